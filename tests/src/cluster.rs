@@ -204,13 +204,18 @@ impl Cluster {
         })
     }
 
-    pub fn leader(&self) -> Value {
+    /// The id of the leader, which may be a member that a test started itself.
+    pub fn leader_id(&self) -> u64 {
         until("a leader", 30, || {
             let ran = self.kctl(&["cluster", "status", "-o", "json"]);
-            let view: Value = serde_json::from_str(&ran.out).ok()?;
-            let leader = view["leader"].as_u64()?;
-            self.members().into_iter().find(|m| m["id"] == leader)
+            serde_json::from_str::<Value>(&ran.out).ok()?["leader"].as_u64()
         })
+    }
+
+    /// The leader's entry in `dev.json`.
+    pub fn leader(&self) -> Value {
+        let leader = self.leader_id();
+        self.members().into_iter().find(|m| m["id"] == leader).unwrap()
     }
 }
 

@@ -101,13 +101,16 @@ fn a_member_is_replaced_while_a_plugin_is_installed() {
     let held = std::fs::read_dir(root.join("data-4/artifacts")).unwrap().count();
     assert!(held >= 2, "it became a voter with only {held} artifacts");
 
+    if cluster.leader_id() == 4 {
+        assert_eq!(cluster.kctl(&["cluster", "transfer-leader"]).code, 0);
+    }
     let leader = cluster.leader();
     let id = leader["id"].to_string();
     let refused = cluster.kctl(&["cluster", "remove", &id]);
     assert_eq!(refused.code, 64, "{refused:?}");
     let ran = cluster.kctl(&["cluster", "remove", &id, "--yes"]);
     assert_eq!(ran.code, 0, "{ran:?}");
-    assert_ne!(cluster.leader()["id"], leader["id"]);
+    assert_ne!(cluster.leader_id(), leader["id"]);
     let view = cluster.wait_ended(&operation, 120);
     assert_eq!(view["phase"], "Succeeded", "{view:#}");
 

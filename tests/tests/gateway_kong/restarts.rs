@@ -8,7 +8,7 @@ use kctl_node_agent::gateway::Preflight;
 use kctl_node_agent::gateway::{EnactError, Gateway as _};
 use kctl_shared::spec::KongState;
 
-use crate::node::{Node, enact, put_back, waiting, without};
+use crate::node::{Node, enact, is_alive, put_back, waiting, without};
 use crate::versions::plugin;
 
 fn hups(node: &Node) -> usize {
@@ -141,10 +141,12 @@ async fn an_interrupted_restart_is_finished() {
     fs::write(&slow, script).unwrap();
     fs::set_permissions(&slow, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let kong = node.restarting_with(slow);
+    // The master deletes its pid file before it exits.
+    let master = node.pid().unwrap();
     let cut_off = tokio::time::timeout(Duration::from_secs(60), async {
         tokio::select! {
             ended = enact(&kong, &wanted, &without) => panic!("{ended:?}"),
-            () = async { while node.is_up() { tokio::time::sleep(Duration::from_millis(10)).await } } => {}
+            () = async { while is_alive(master) { tokio::time::sleep(Duration::from_millis(10)).await } } => {}
         }
     });
     cut_off.await.unwrap();

@@ -10,8 +10,10 @@ mod gate;
 mod guarded;
 pub mod identity;
 pub mod table;
+mod visitors;
 
 pub use caller::{Caller, Right, caller, may_read_artifact, may_touch, require, speaks_for};
 pub use door::{Door, Peer, Served};
 pub use gate::{Gate, Permit};
 pub use guarded::Guarded;
+pub use visitors::ANONYMOUS;

@@ -163,7 +163,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
             guarded.of(agent::agent_service_server::AgentServiceServer::new(AgentApi(api))
                 .max_decoding_message_size(MAX_MESSAGE)),
         )
-        .add_service(health_service)
+        .add_service(guarded.of(health_service.max_decoding_message_size(FROM_STRANGERS)))
         .add_service(guarded.of(reflection().build_v1().map_err(unreflected)?))
         // Most tools still use this version.
         .add_service(guarded.of(reflection().build_v1alpha().map_err(unreflected)?));
@@ -233,22 +233,22 @@ struct Web(Door);
 
 impl axum::serve::Listener for Web {
     type Io = Served;
-    type Addr = Peer;
+    type Addr = SocketAddr;
 
-    async fn accept(&mut self) -> (Served, Peer) {
+    async fn accept(&mut self) -> (Served, SocketAddr) {
         let served = self.0.next().await;
-        let peer = served.peer.clone();
-        (served, peer)
+        let address = SocketAddr::new(served.peer.address(), 0);
+        (served, address)
     }
 
-    fn local_addr(&self) -> std::io::Result<Peer> {
-        Ok(Peer { address: self.0.local_addr()?.ip(), certificate: None })
+    fn local_addr(&self) -> std::io::Result<SocketAddr> {
+        self.0.local_addr()
     }
 }
 
 impl axum::extract::connect_info::Connected<axum::serve::IncomingStream<'_, Web>> for Peer {
     fn connect_info(stream: axum::serve::IncomingStream<'_, Web>) -> Self {
-        stream.remote_addr().clone()
+        stream.io().peer.clone()
     }
 }
 

@@ -6,6 +6,7 @@
 
 mod authority;
 mod join;
+mod refusal;
 mod subject;
 mod token;
 mod verify;
@@ -30,13 +31,13 @@ use tonic::{Request, Status};
 
 pub use authority::{Authority, LIFETIME, new_key};
 pub use join::{JOIN_TOKEN, certify, give_join_token, join_token};
+use refusal::{complaint, explained, refusal};
 pub use subject::Subject;
 pub use token::Token;
 
 use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::network::Io;
-use crate::time::Timestamp;
 
 /// The protocol that is spoken inside a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -326,26 +327,24 @@ impl Keys {
         let mut config = (*self.held().client).clone();
         config.alpn_protocols = inside.names();
         let connected = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, io).await;
-        match connected {
-            Ok(stream) => Ok(Box::new(stream)),
-            Err(e) => Err(match e.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
-                Some(error) => io::Error::other(refusal(error, &format!("the member at {host}"))),
-                None => e,
-            }),
-        }
+        Ok(Box::new(
+            connected
+                .map_err(|e| explained(e, |error| Some(refusal(error, &format!("the member at {host}")))))?,
+        ))
     }
 
     /// Encrypts a connection that a client opened. The second value is whom the client's certificate identifies, if it shows one,
     /// or why the certificate does not count.
     ///
     /// # Errors
-    /// Those of the handshake.
+    /// Those of the handshake. The source is a [`Fault`] if the client rejected this member's certificate.
     pub async fn accept(&self, io: Io, inside: Inside) -> io::Result<(Io, Option<Result<Subject, Fault>>)> {
         let held = self.held();
         let server = held.server.as_ref().ok_or_else(|| io::Error::other("there is no certificate yet"))?;
         let mut config = (**server).clone();
         config.alpn_protocols = inside.names();
-        let stream = tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(io).await?;
+        let stream = tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(io).await;
+        let stream = stream.map_err(|e| explained(e, complaint))?;
         let shown = stream.get_ref().1.peer_certificates().map(|chain| held.identify(chain));
         Ok((Box::new(stream), shown))
     }
@@ -362,39 +361,5 @@ impl Held {
             return Ok(subject);
         }
         Err(refusal(&Error::InvalidCertificate(CertificateError::UnknownIssuer), &subject.to_string()))
-    }
-}
-
-/// Why a certificate or a handshake is rejected. `whose`: the subject of the sentence, without the certificate.
-fn refusal(error: &Error, whose: &str) -> Fault {
-    let at = |time: &UnixTime| Timestamp(time.as_secs() * 1_000).to_string();
-    match error {
-        Error::InvalidCertificate(CertificateError::ExpiredContext { time, not_after }) => Fault::new(
-            "CERTIFICATE_EXPIRED",
-            format!("the certificate of {whose} expired at {}; the clock here says {}", at(not_after), at(time)),
-        )
-        .hint("compare the clocks of both machines; a node needs a new join token: kctl node token create"),
-        Error::InvalidCertificate(CertificateError::NotValidYetContext { time, not_before }) => Fault::new(
-            "CERTIFICATE_NOT_YET_VALID",
-            format!(
-                "the certificate of {whose} is valid from {} on, but the clock here says {}",
-                at(not_before),
-                at(time)
-            ),
-        )
-        .hint("compare the clocks of both machines, and correct the wrong one"),
-        Error::InvalidCertificate(
-            CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        ) => Fault::new(
-            "CERTIFICATE_FOREIGN",
-            format!("the certificate of {whose} was not issued by this cluster's authority"),
-        )
-        .hint("check the address; a person logs in again with kctl auth login, a node joins with a new token"),
-        Error::InvalidMessage(_) => {
-            Fault::new("NOT_ENCRYPTED", format!("{whose} does not speak TLS"))
-                .hint("use http:// for a cluster without encryption")
-        }
-        other => Fault::new("CERTIFICATE_INVALID", format!("{whose}: {other}"))
-            .hint("check the certificates on both sides"),
     }
 }

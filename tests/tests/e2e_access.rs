@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+#[path = "e2e_access/flood.rs"]
+mod flood;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,30 +1,30 @@
-//! Accepts connections, encrypts them, and limits how many there are.
+//! Accepts connections and encrypts them.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use kctl_shared::fault::Fault;
-use kctl_shared::network::{Io, Listener};
+use kctl_shared::network::{Io, Listener, cause};
 use kctl_shared::tls::{Inside, Keys, Subject};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tonic::transport::server::Connected;
 
-/// Pause after a failed accept. The usual cause is a lack of file descriptors, which ends only when some are closed.
-const PAUSE: Duration = Duration::from_secs(1);
-/// How long a client may take to say what it wants, and for the handshake. A slow connection needs a second.
+use super::visitors::{Visit, Visitors};
+
+/// Pause while there is no room for another connection.
+const PAUSE: Duration = Duration::from_millis(10);
+/// Time limit for the first byte and the handshake. A slow connection needs a second.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Most handshakes at the same time. Each takes a millisecond of processor time and some memory.
-const HANDSHAKES: usize = 512;
-/// Most connections from one address, so that a single machine cannot take all file descriptors. Thousands of agents may share the
-/// address of a gateway.
-const FROM_ONE_ADDRESS: usize = 8_192;
+/// Most warnings in one period, so that callers cannot fill the log.
+const WARNINGS: (usize, Duration) = (32, Duration::from_secs(60));
 /// First byte of a TLS connection.
 const HANDSHAKE: u8 = 0x16;
 const PLAIN_REFUSED: &[u8] =
@@ -34,9 +34,15 @@ const PLAIN_REFUSED: &[u8] =
 /// The other side of a connection.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    pub address: IpAddr,
+    pub(super) visit: Arc<Visit>,
     /// Whom its certificate identifies, or why that does not count. Absent without a certificate.
     pub certificate: Option<Result<Subject, Fault>>,
+}
+
+impl Peer {
+    pub fn address(&self) -> IpAddr {
+        self.visit.address
+    }
 }
 
 /// Accepts plain connections, and encrypted ones once this member has a certificate.
@@ -46,8 +52,10 @@ pub struct Door {
     inside: Inside,
     /// Whether plain connections are accepted now.
     takes_plain: Arc<dyn Fn() -> bool + Send + Sync>,
-    handshakes: JoinSet<io::Result<Served>>,
+    handshakes: JoinSet<(IpAddr, io::Result<Served>)>,
     visitors: Visitors,
+    /// What was logged in the period that began at this time.
+    warned: (Instant, BTreeSet<String>),
 }
 
 impl Door {
@@ -58,38 +66,82 @@ impl Door {
         takes_plain: Arc<dyn Fn() -> bool + Send + Sync>,
     ) -> Self {
         let (handshakes, visitors) = Default::default();
-        Self { listener, keys, inside, takes_plain, handshakes, visitors }
+        Self {
+            listener,
+            keys,
+            inside,
+            takes_plain,
+            handshakes,
+            visitors,
+            warned: (Instant::now(), BTreeSet::new()),
+        }
     }
 
     /// The next connection that is ready for requests. Cancel-safe.
     pub async fn next(&mut self) -> Served {
         loop {
+            let has_room = self.visitors.make_room();
             tokio::select! {
-                accepted = self.listener.accept(), if self.handshakes.len() < HANDSHAKES => match accepted {
-                    Ok((io, address)) => {
-                        let Some(visit) = self.visitors.enter(address.ip()) else { continue };
-                        if !self.keys.can_serve() {
-                            let peer = Peer { address: address.ip(), certificate: None };
-                            return Served { io, peer, _visit: visit };
-                        }
-                        let greeting = greet(io, self.keys.clone(), self.inside, (self.takes_plain)(), visit);
-                        self.handshakes.spawn(async {
-                            let late = |_| io::Error::from(io::ErrorKind::TimedOut);
-                            tokio::time::timeout(PATIENCE, greeting).await.map_err(late)?
-                        });
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot accept a connection");
-                        tokio::time::sleep(PAUSE).await;
-                    }
+                () = tokio::time::sleep(PAUSE), if !has_room => {}
+                accepted = self.listener.accept(), if has_room => match accepted {
+                    Ok((io, address)) => if let Some(served) = self.enter(io, address.ip()) { return served },
+                    Err(error) => self.recover(&error).await,
                 },
                 Some(ready) = self.handshakes.join_next() => match ready {
-                    Ok(Ok(served)) => return served,
-                    Ok(Err(error)) => tracing::debug!(%error, "a connection failed before its first request"),
+                    Ok((address, greeted)) => if let Some(served) = self.review(address, greeted) { return served },
                     Err(error) => tracing::error!(%error, "a handshake failed"),
                 },
             }
         }
+    }
+
+    /// Begins the handshake. Returns the connection if it needs none.
+    fn enter(&mut self, io: Io, address: IpAddr) -> Option<Served> {
+        let visit = Arc::new(self.visitors.enter(address)?);
+        let socket = Socket { first: None, io, visit: visit.clone() };
+        if !self.keys.can_serve() {
+            return Some(Served { io: Box::new(socket), peer: Peer { visit, certificate: None } });
+        }
+        let greeting = greet(socket, self.keys.clone(), self.inside, (self.takes_plain)());
+        self.handshakes.spawn(async move {
+            let greeted = tokio::time::timeout(PATIENCE, greeting).await;
+            (address, greeted.unwrap_or_else(|late| Err(late.into())))
+        });
+        None
+    }
+
+    /// The usual cause of a failed accept is a lack of file descriptors, which ends only when a connection closes.
+    async fn recover(&mut self, error: &io::Error) {
+        if self.is_news(error.to_string()) {
+            tracing::warn!(%error, "cannot accept a connection");
+        }
+        if self.visitors.evict() {
+            tokio::task::yield_now().await;
+        } else {
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Logs why either side rejected the other's certificate.
+    fn review(&mut self, address: IpAddr, greeted: io::Result<Served>) -> Option<Served> {
+        let fault = match &greeted {
+            Ok(served) => served.peer.certificate.clone().and_then(Result::err),
+            Err(error) => {
+                tracing::debug!(%address, %error, "a connection failed before its first request");
+                cause(error)
+            }
+        };
+        if let Some(fault) = fault.filter(|fault| self.is_news(format!("{address} {}", fault.code))) {
+            tracing::warn!(%address, %fault, hint = fault.hint, "a certificate was rejected");
+        }
+        greeted.ok()
+    }
+
+    fn is_news(&mut self, warning: String) -> bool {
+        if self.warned.0.elapsed() > WARNINGS.1 {
+            self.warned = (Instant::now(), BTreeSet::new());
+        }
+        self.warned.1.len() < WARNINGS.0 && self.warned.1.insert(warning)
     }
 
     /// # Errors
@@ -105,13 +157,7 @@ impl fmt::Debug for Door {
     }
 }
 
-async fn greet(
-    mut io: Io,
-    keys: Keys,
-    inside: Inside,
-    takes_plain: bool,
-    visit: Visit,
-) -> io::Result<Served> {
+async fn greet(mut io: Socket, keys: Keys, inside: Inside, takes_plain: bool) -> io::Result<Served> {
     let first = io.read_u8().await?;
     let is_plain = first != HANDSHAKE;
     if is_plain && !takes_plain {
@@ -119,18 +165,33 @@ async fn greet(
         io.shutdown().await?;
         return Err(io::Error::other("a client did not use TLS"));
     }
-    let io: Io = Box::new(Replayed { first: Some(first), io });
+    let visit = io.visit.clone();
+    let io: Io = Box::new(Socket { first: Some(first), ..io });
     let (io, certificate) = if is_plain { (io, None) } else { keys.accept(io, inside).await? };
-    Ok(Served { io, peer: Peer { address: visit.address, certificate }, _visit: visit })
+    if matches!(certificate, Some(Ok(_))) {
+        visit.recognise();
+    }
+    Ok(Served { io, peer: Peer { visit, certificate } })
 }
 
-/// A connection whose first byte was read already.
-struct Replayed {
+/// A connection below TLS. It fails once it is evicted.
+struct Socket {
+    /// The first byte, if it was read already.
     first: Option<u8>,
     io: Io,
+    visit: Arc<Visit>,
 }
 
-impl AsyncRead for Replayed {
+impl Socket {
+    fn io(&mut self, cx: &Context<'_>) -> io::Result<Pin<&mut Io>> {
+        if self.visit.is_evicted(cx.waker()) {
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "too many anonymous connections"));
+        }
+        Ok(Pin::new(&mut self.io))
+    }
+}
+
+impl AsyncRead for Socket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -142,7 +203,7 @@ impl AsyncRead for Replayed {
             buf.put_slice(&[first]);
             return Poll::Ready(Ok(()));
         }
-        Pin::new(&mut self.io).poll_read(cx, buf)
+        self.io(cx)?.poll_read(cx, buf)
     }
 }
 
@@ -155,15 +216,15 @@ macro_rules! write_through {
                 cx: &mut Context<'_>,
                 buf: &[u8],
             ) -> Poll<io::Result<usize>> {
-                Pin::new(&mut self.io).poll_write(cx, buf)
+                self.io(cx)?.poll_write(cx, buf)
             }
 
             fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-                Pin::new(&mut self.io).poll_flush(cx)
+                self.io(cx)?.poll_flush(cx)
             }
 
             fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-                Pin::new(&mut self.io).poll_shutdown(cx)
+                self.io(cx)?.poll_shutdown(cx)
             }
 
             fn poll_write_vectored(
@@ -171,7 +232,7 @@ macro_rules! write_through {
                 cx: &mut Context<'_>,
                 bufs: &[io::IoSlice<'_>],
             ) -> Poll<io::Result<usize>> {
-                Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
+                self.io(cx)?.poll_write_vectored(cx, bufs)
             }
 
             fn is_write_vectored(&self) -> bool {
@@ -180,14 +241,19 @@ macro_rules! write_through {
         }
     };
 }
-write_through!(Replayed);
+write_through!(Socket);
 write_through!(Served);
 
 /// A connection that is ready for requests.
 pub struct Served {
     io: Io,
     pub peer: Peer,
-    _visit: Visit,
+}
+
+impl Served {
+    fn io(&mut self, _: &Context<'_>) -> io::Result<Pin<&mut Io>> {
+        Ok(Pin::new(&mut self.io))
+    }
 }
 
 impl AsyncRead for Served {
@@ -196,7 +262,7 @@ impl AsyncRead for Served {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_read(cx, buf)
+        self.io(cx)?.poll_read(cx, buf)
     }
 }
 
@@ -210,39 +276,6 @@ impl Connected for Served {
 
 impl fmt::Debug for Served {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Served").field("peer", &self.peer).finish_non_exhaustive()
-    }
-}
-
-/// Counts the connections of each address.
-#[derive(Clone, Default)]
-struct Visitors(Arc<Mutex<BTreeMap<IpAddr, usize>>>);
-
-struct Visit {
-    address: IpAddr,
-    visitors: Visitors,
-}
-
-impl Visitors {
-    fn enter(&self, address: IpAddr) -> Option<Visit> {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = counts.entry(address).or_default();
-        if *count >= FROM_ONE_ADDRESS {
-            return None;
-        }
-        *count += 1;
-        Some(Visit { address, visitors: self.clone() })
-    }
-}
-
-impl Drop for Visit {
-    fn drop(&mut self) {
-        let mut counts = self.visitors.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = counts.get_mut(&self.address) {
-            *count -= 1;
-            if *count == 0 {
-                counts.remove(&self.address);
-            }
-        }
+        f.debug_struct("Served").field("address", &self.peer.visit.address).finish_non_exhaustive()
     }
 }

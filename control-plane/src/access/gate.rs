@@ -23,6 +23,8 @@ use crate::state::{CONTROL_PLANE, ClusterState};
 const NAME: usize = 200;
 /// Most requests of one caller at the same time, streams included. A dashboard or a pipeline needs a few.
 const AT_ONCE: usize = 256;
+/// The same for one connection without credentials. Health checks and joining need one.
+const ANONYMOUS_AT_ONCE: usize = 4;
 /// A removed member learns from this method that it was removed. The answer names the cluster's epoch, so that a member does not take
 /// the answer of a restored copy of its cluster for its own.
 const HOLDINGS: &str = "kctl.raft.v1.PeerService/Holdings";
@@ -60,7 +62,9 @@ impl Gate {
         token: Option<&str>,
     ) -> Result<(Caller, Option<Permit>), Fault> {
         let certificate = peer.and_then(|peer| peer.certificate.clone());
+        let recognise = || peer.iter().for_each(|peer| peer.visit.recognise());
         if !self.is_closed() {
+            recognise();
             let right = match certificate {
                 Some(Ok(subject)) => Right::Machine(subject),
                 _ => Right::All,
@@ -86,11 +90,15 @@ impl Gate {
             Err(_) if row.open => Caller { name: claimed(headers), right: Right::Open },
             known => known?,
         };
-        let who = match (&caller.right, peer) {
-            (Right::Open, Some(peer)) => peer.address.to_string(),
-            _ => caller.name.clone(),
+        let permit = match (&caller.right, peer) {
+            (Right::Open, Some(Peer { visit, .. })) => self
+                .callers
+                .enter(format!("connection {} from {}", visit.number, visit.address), ANONYMOUS_AT_ONCE)?,
+            _ => {
+                recognise();
+                self.callers.enter(caller.name.clone(), AT_ONCE)?
+            }
         };
-        let permit = self.callers.enter(who)?;
         Ok((caller, Some(permit)))
     }
 
@@ -186,11 +194,11 @@ pub struct Permit {
 }
 
 impl Callers {
-    fn enter(&self, who: String) -> Result<Permit, Fault> {
+    fn enter(&self, who: String, limit: usize) -> Result<Permit, Fault> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry(who.clone()).or_default();
-        if *count >= AT_ONCE {
-            let message = format!("{who} already has {AT_ONCE} requests at the same time, the limit");
+        if *count >= limit {
+            let message = format!("{who} already has {limit} requests at the same time, the limit");
             return Err(Fault::new("TOO_MANY_REQUESTS", message).hint("wait for the others to end"));
         }
         *count += 1;

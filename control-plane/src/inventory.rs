@@ -30,8 +30,8 @@ struct Inner {
     fleet: Fleet,
     sessions: BTreeMap<NodeId, Session>,
     versions: BTreeMap<NodeId, Arc<str>>,
-    /// Nodes whose agents showed a certificate.
-    certified: BTreeSet<NodeId>,
+    /// The authority of the certificate that each agent showed last.
+    certified: BTreeMap<NodeId, Digest>,
     /// What agents were asked to upload.
     collected: BTreeSet<(NodeId, Digest)>,
     /// One shared copy of values that thousands of nodes report alike.
@@ -166,17 +166,15 @@ impl Inventory {
         Ok((Ticket { node, id, replaced }, asked))
     }
 
-    /// Records whether the node's agent showed a certificate.
-    pub fn certify(&self, node: &NodeId, has_certificate: bool) {
-        let mut inner = self.lock();
-        if has_certificate {
-            inner.certified.insert(node.clone());
-        } else {
-            inner.certified.remove(node);
-        }
+    /// Records the authority of the certificate that the node's agent showed, if it showed one.
+    pub fn certify(&self, node: &NodeId, authority: Option<Digest>) {
+        match authority {
+            Some(authority) => self.lock().certified.insert(node.clone(), authority),
+            None => self.lock().certified.remove(node),
+        };
     }
 
-    pub fn certified(&self) -> BTreeSet<NodeId> {
+    pub fn certified(&self) -> BTreeMap<NodeId, Digest> {
         self.lock().certified.clone()
     }
 

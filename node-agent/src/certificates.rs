@@ -1,7 +1,8 @@
 //! The certificate of this node: the control plane issues the first one for a token, and renews it.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use kctl_shared::endpoint::is_encrypted;
 use kctl_shared::fault::Fault;
@@ -9,66 +10,102 @@ use kctl_shared::name::NodeId;
 use kctl_shared::network::{Dialer, Network};
 use kctl_shared::proto::v1::RenewRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
+use kctl_shared::time::Timestamp;
 use kctl_shared::tls::{Keys, Material, Subject, certify, fingerprint, join_token, new_key};
+use tokio::time::Instant;
 
 use crate::config::{Config, TlsFiles};
 use crate::session::PATIENCE;
 
 /// In the state directory.
 const FILE: &str = "certificates";
+/// How long an agent with a valid certificate tries a token of another authority before it starts without it.
+const TRIAL: Duration = Duration::from_secs(10);
+/// Shortest time between two renewals because of age. To a clock that is days ahead, every new certificate looks old.
+const RENEW_EVERY: Duration = Duration::from_secs(3_600);
 
 #[derive(Clone, Debug)]
 pub struct Certificates {
     node: NodeId,
-    file: PathBuf,
     keys: Keys,
-    /// They come from the operator, who also renews them.
-    given: bool,
+    source: Source,
+    renewed: Arc<Mutex<Option<Instant>>>,
+}
+
+#[derive(Clone, Debug)]
+enum Source {
+    /// The cluster issues them, and the agent keeps them in this file.
+    Cluster(PathBuf),
+    /// The operator provides and renews them.
+    Operator(TlsFiles),
+    Fixed,
+}
+
+fn read(TlsFiles { ca_file, cert_file, key_file }: &TlsFiles) -> Result<Material, Fault> {
+    Material::from_files(cert_file.as_deref(), key_file.as_deref(), ca_file.as_deref())
 }
 
 impl Certificates {
+    fn new(node: NodeId, material: Material, source: Source) -> Result<Self, Fault> {
+        Ok(Self { node, keys: Keys::new(material)?, source, renewed: Arc::default() })
+    }
+
     /// Gets the node's certificate: from its configuration, from an earlier start, or for a token. A cluster without encryption
-    /// needs none.
+    /// needs none. `nonce`: that of the ledger.
     ///
     /// # Errors
-    /// `JOIN_TOKEN_REQUIRED`, why the control plane refuses the token, `CERTIFICATE_INVALID`.
-    pub async fn open(config: &Config, network: Arc<dyn Network>) -> Result<Self, Fault> {
+    /// `JOIN_TOKEN_REQUIRED`, `CERTIFICATE_EXPIRED`, why the control plane refuses the token, `CERTIFICATE_INVALID`.
+    pub async fn open(config: &Config, nonce: &str, network: Arc<dyn Network>) -> Result<Self, Fault> {
+        let node = config.node.clone();
+        if config.tls.cert_file.is_some() {
+            return Self::new(node, read(&config.tls)?, Source::Operator(config.tls.clone()));
+        }
         let file = config.state_dir.join(FILE);
-        let given = config.tls.cert_file.is_some();
-        let TlsFiles { ca_file, cert_file, key_file } = &config.tls;
-        let material = if given {
-            Material::from_files(cert_file.as_deref(), key_file.as_deref(), ca_file.as_deref())?
-        } else {
-            Material::load(&file)?.unwrap_or_default()
+        let subject = Subject::Node(node.clone());
+        let own = Self::new(node, Material::load(&file)?.unwrap_or_default(), Source::Cluster(file))?;
+        let join =
+            async |token| own.adopt(certify(network, &token, &subject, Vec::new(), nonce.to_owned()).await?);
+        let is_plain = !own.keys.can_serve() && !config.control_plane.iter().any(|url| is_encrypted(url));
+        match (own.check(config, nonce), join_token(config.join_token.as_deref())) {
+            // The node moves to another cluster, or its authority was retired while it was away.
+            (Ok(()), Ok(Some(token))) if token.pin().is_some_and(|pin| !own.keys.knows(&pin)) => {
+                let late = |_| Err(Fault::new("UNREACHABLE", "no member that the token names answers"));
+                if let Err(fault) = tokio::time::timeout(TRIAL, join(token)).await.unwrap_or_else(late) {
+                    tracing::warn!(%fault, "cannot use the join token; keeping the present certificate");
+                }
+            }
+            (Ok(()), _) => {}
+            (Err(fault), token) => match token? {
+                Some(token) => {
+                    tracing::info!(why = fault.message, "using the join token");
+                    join(token).await?;
+                }
+                None if is_plain => {}
+                None => return Err(fault),
+            },
+        }
+        Ok(own)
+    }
+
+    /// Checks that the stored certificate can be used.
+    fn check(&self, config: &Config, nonce: &str) -> Result<(), Fault> {
+        let (code, why) = match (self.keys.holder(), self.keys.expired_at()) {
+            (None, _) => ("JOIN_TOKEN_REQUIRED", "it has no certificate".to_owned()),
+            (Some(holder), _) if !holder.fits(nonce) => {
+                ("JOIN_TOKEN_REQUIRED", "its certificate belongs to a former installation".to_owned())
+            }
+            (_, Some(at)) => (
+                "CERTIFICATE_EXPIRED",
+                format!("its certificate expired at {at}; the clock here says {}", Timestamp::now()),
+            ),
+            _ => return Ok(()),
         };
-        let keys = Keys::new(material)?;
-        let certificates = Self { node: config.node.clone(), file, keys, given };
-        if given || certificates.keys.can_serve() && !certificates.keys.are_expired() {
-            return Ok(certificates);
-        }
-        let token = join_token(config.join_token.as_deref())?;
-        match token {
-            Some(token) => {
-                let subject = Subject::Node(config.node.clone());
-                certificates.adopt(certify(network, &token, &subject, Vec::new()).await?)?;
-            }
-            None if config.control_plane.iter().any(|url| is_encrypted(url))
-                || certificates.keys.can_serve() =>
-            {
-                let why = if certificates.keys.can_serve() {
-                    "its certificate has expired"
-                } else {
-                    "it has no certificate"
-                };
-                let message = format!("node {} needs a token to join the cluster: {why}", config.node);
-                return Err(Fault::new("JOIN_TOKEN_REQUIRED", message).hint(format!(
-                    "on a machine with kctl: kctl node token create --group {}; then set KCTL_JOIN_TOKEN here",
-                    config.group
-                )));
-            }
-            None => {}
-        }
-        Ok(certificates)
+        Err(Fault::new(code, format!("node {} needs a token to join the cluster: {why}", self.node)).hint(
+            format!(
+                "on a machine with kctl: kctl node token create --group {}; then set KCTL_JOIN_TOKEN here",
+                config.group
+            ),
+        ))
     }
 
     /// Certificates that the agent does not renew; for a node without any, an empty `material`.
@@ -76,7 +113,7 @@ impl Certificates {
     /// # Errors
     /// `CERTIFICATE_INVALID`.
     pub fn given(node: NodeId, material: Material) -> Result<Self, Fault> {
-        Ok(Self { node, file: PathBuf::new(), keys: Keys::new(material)?, given: true })
+        Self::new(node, material, Source::Fixed)
     }
 
     pub fn keys(&self) -> Keys {
@@ -101,30 +138,49 @@ impl Certificates {
     }
 
     fn adopt(&self, material: Material) -> Result<(), Fault> {
-        material.save(&self.file)?;
+        if let Source::Cluster(file) = &self.source {
+            material.save(file)?;
+        }
         self.keys.replace(material)
     }
 
-    /// Renews the certificate if it is old, or if the newest authority in `trusted` did not issue it. Returns whether the connection
-    /// should be opened again, because it was not encrypted.
+    /// Reads the operator's files again. While they do not fit together, the former certificate stays in use.
+    pub fn reread(&self) {
+        let Source::Operator(files) = &self.source else { return };
+        let replace = |now| if now == self.keys.material() { Ok(()) } else { self.keys.replace(now) };
+        if let Err(fault) = read(files).and_then(replace) {
+            tracing::warn!(%fault, "cannot use the files in [tls]; keeping the present certificate");
+        }
+    }
+
+    /// Follows the cluster's authorities in `trusted`, and renews the certificate if it is old or the newest one did not issue it.
+    /// Returns whether to connect again, so that the leader sees the certificate of a new authority.
     ///
     /// # Errors
     /// Those of the request; the former certificate still counts.
     pub async fn renew(&self, trusted: &str, dialer: &Dialer, member: &str) -> Result<bool, Fault> {
-        let newest = if trusted.is_empty() { None } else { Some(fingerprint(trusted)?) };
-        let is_first = newest.is_some() && !self.keys.can_serve();
-        if self.given || !is_first && !self.keys.are_old(newest.as_ref()) {
+        self.reread();
+        if trusted.is_empty() || !matches!(self.source, Source::Cluster(_)) {
+            return Ok(false);
+        }
+        let former = self.keys.material();
+        let renewed = || self.renewed.lock().unwrap_or_else(PoisonError::into_inner);
+        let changes_authority = fingerprint(&former.chain).ok() != Some(fingerprint(trusted)?);
+        let is_old = self.keys.are_old(None) && renewed().is_none_or(|at| at.elapsed() > RENEW_EVERY);
+        if !changes_authority && !is_old {
+            if former.trusted != trusted {
+                self.adopt(Material { trusted: trusted.to_owned(), ..former })?;
+            }
             return Ok(false);
         }
         let (key, request) = new_key()?;
         let mut client = AuthServiceClient::new(dialer.connect(member, PATIENCE).await?);
         let asked = client.renew(RenewRequest { request, node: self.node.to_string() }).await;
         let answer = asked.map_err(|status| Fault::from_status(&status).0)?.into_inner();
-        let former = self.keys.material();
         // The members of a cluster that was encrypted later still have addresses with http://.
-        let always = former.always || !is_encrypted(member);
-        self.adopt(Material { chain: answer.chain, key, trusted: answer.trusted, always, ..former })?;
+        self.adopt(Material { chain: answer.chain, key, trusted: answer.trusted, always: true, ..former })?;
+        *renewed() = Some(Instant::now());
         tracing::info!("renewed this node's certificate");
-        Ok(is_first)
+        Ok(changes_authority)
     }
 }

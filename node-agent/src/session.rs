@@ -105,6 +105,14 @@ impl Session {
                     hint = Some(leader).filter(|l| !l.is_empty() && *l != url);
                 }
                 Ended::Served => (failures, said) = (0, String::new()),
+                Ended::Rejected(fault) => {
+                    // Once for each code: the message has the time.
+                    if fault.code != said {
+                        tracing::error!(%url, %fault, hint = fault.hint, "a certificate was rejected; retrying");
+                        said = fault.code;
+                    }
+                    failures = failures.saturating_add(1);
+                }
                 Ended::Failed(why) => {
                     // Once for each cause, because the agent retries for as long as it lives.
                     if why == said {
@@ -145,9 +153,10 @@ impl Session {
     }
 
     async fn connect(&self, url: &str) -> Ended {
+        self.certificates.reread();
         let channel = match self.dialer.connect(url, PATIENCE).await {
             Ok(channel) => channel,
-            Err(fault) => return Ended::Failed(fault.to_string()),
+            Err(fault) => return fault.into(),
         };
         let (out, messages) = mpsc::channel(16);
         let mut status = self.status.clone();
@@ -158,7 +167,7 @@ impl Session {
         let mut member = AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
         let mut incoming = match member.session(ReceiverStream::new(messages)).await {
             Ok(response) => response.into_inner(),
-            Err(status) => return Ended::Failed(Fault::from_status(&status).0.to_string()),
+            Err(status) => return Fault::from_status(&status).0.into(),
         };
         let welcome = match tokio::time::timeout(FIRST_ANSWER, incoming.message()).await {
             Ok(Ok(Some(pb::ControlMessage { body: Some(body) }))) => match body {
@@ -174,7 +183,7 @@ impl Session {
                 _ => return Ended::Failed("unexpected first answer".into()),
             },
             Ok(Ok(_)) => return Ended::Failed("closed".into()),
-            Ok(Err(status)) => return Ended::Failed(Fault::from_status(&status).0.to_string()),
+            Ok(Err(status)) => return Fault::from_status(&status).0.into(),
             Err(_) => return Ended::Failed("no answer in time".into()),
         };
         tracing::info!(%url, member = welcome.member, "connected");
@@ -339,5 +348,16 @@ fn ticker(welcome: &pb::Welcome, first: Duration) -> Interval {
 enum Ended {
     Redirected(String),
     Served,
+    /// One side does not accept the other's credentials.
+    Rejected(Fault),
     Failed(String),
+}
+
+impl From<Fault> for Ended {
+    fn from(fault: Fault) -> Self {
+        match fault.class() {
+            tonic::Code::Unauthenticated => Self::Rejected(fault),
+            _ => Self::Failed(fault.to_string()),
+        }
+    }
 }

@@ -118,7 +118,8 @@ pub async fn gate(config: &Config, options: &Options) -> Result<String, Fault> {
         return Ok("Kong is already running; nothing was changed".into());
     }
     let status = NodeStatus { kong: seen.facts.clone(), ..NodeStatus::default() };
-    let opened = tokio::time::timeout(options.wait, Certificates::open(config, Arc::new(Tcp))).await;
+    let opening = Certificates::open(config, &ledger.record().nonce, Arc::new(Tcp));
+    let opened = tokio::time::timeout(options.wait, opening).await;
     let certificates = match opened {
         Ok(Ok(certificates)) => certificates,
         // Kong must be able to start without the control plane.

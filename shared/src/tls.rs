@@ -32,12 +32,13 @@ use tonic::{Request, Status};
 pub use authority::{Authority, LIFETIME, new_key};
 pub use join::{JOIN_TOKEN, certify, give_join_token, join_token};
 use refusal::{complaint, explained, refusal};
-pub use subject::Subject;
+pub use subject::{Holder, Subject};
 pub use token::Token;
 
 use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::network::Io;
+use crate::time::Timestamp;
 
 /// The protocol that is spoken inside a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,6 +184,14 @@ impl Interceptor for Bearer {
     }
 }
 
+/// A valid certificate of a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shown {
+    pub holder: Holder,
+    /// The [`fingerprint`] of its chain. The client chooses the chain, so this shows the progress of a rotation and grants nothing.
+    pub authority: Digest,
+}
+
 /// The certificates that a process shows and trusts. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Keys(Arc<RwLock<Arc<Held>>>);
@@ -261,10 +270,12 @@ fn validity(certificate: &CertificateDer<'_>) -> Result<(SystemTime, SystemTime)
     Ok((at(validity.not_before.timestamp()), at(validity.not_after.timestamp())))
 }
 
-fn subject(certificate: &CertificateDer<'_>) -> Result<Subject, Fault> {
+fn holder(certificate: &CertificateDer<'_>) -> Result<Holder, Fault> {
     let (_, read) = x509_parser::parse_x509_certificate(certificate).map_err(invalid)?;
     let name = read.subject().iter_common_name().next().and_then(|n| n.as_str().ok()).unwrap_or_default();
-    name.parse()
+    let unit = read.subject().iter_organizational_unit().next().and_then(|unit| unit.as_str().ok());
+    let installation = unit.and_then(|unit| hex::decode(unit).ok()?.try_into().ok()).map(Digest);
+    Ok(Holder { subject: name.parse()?, installation })
 }
 
 impl Keys {
@@ -293,9 +304,25 @@ impl Keys {
         self.held().server.is_some()
     }
 
-    /// Whether the own certificate has expired.
-    pub fn are_expired(&self) -> bool {
-        self.held().valid.is_some_and(|(_, to)| SystemTime::now() > to)
+    /// When the own certificate expired; `None` while it has not.
+    pub fn expired_at(&self) -> Option<Timestamp> {
+        let (_, to) = self.held().valid.filter(|(_, to)| SystemTime::now() > *to)?;
+        Some(Timestamp(to.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() * 1_000))
+    }
+
+    /// Whom the own certificate identifies.
+    pub fn holder(&self) -> Option<Holder> {
+        holder(certificates(&self.held().material.chain).ok()?.first()?).ok()
+    }
+
+    /// Whether the authority with this [`fingerprint`] is trusted, or is a predecessor of the own certificate's authority.
+    pub fn knows(&self, authority: &Digest) -> bool {
+        let Material { chain, trusted, .. } = &self.held().material;
+        [chain, trusted]
+            .into_iter()
+            .flat_map(|pem| certificates(pem))
+            .flatten()
+            .any(|c| Digest::of(&c) == *authority)
     }
 
     /// See [`Material::always`].
@@ -307,13 +334,14 @@ impl Keys {
         self.held().material.clone()
     }
 
-    /// Whether the own certificate should be renewed: half of its time is over, or `authority` did not issue it.
+    /// Whether the own certificate should be renewed: half of its time is over, it is from the future, or `authority` did not issue it.
     pub fn are_old(&self, authority: Option<&Digest>) -> bool {
         let held = self.held();
         let Some((from, to)) = held.valid else { return false };
         let half = to.duration_since(from).unwrap_or_default() / 2;
         let issuer = || certificates(&held.material.chain).ok()?.last().map(|c| Digest::of(c));
-        SystemTime::now() > from + half || authority.is_some_and(|a| issuer().as_ref() != Some(a))
+        !(from..from + half).contains(&SystemTime::now())
+            || authority.is_some_and(|a| issuer().as_ref() != Some(a))
     }
 
     /// Encrypts a connection to the member at `host`.
@@ -338,7 +366,7 @@ impl Keys {
     ///
     /// # Errors
     /// Those of the handshake. The source is a [`Fault`] if the client rejected this member's certificate.
-    pub async fn accept(&self, io: Io, inside: Inside) -> io::Result<(Io, Option<Result<Subject, Fault>>)> {
+    pub async fn accept(&self, io: Io, inside: Inside) -> io::Result<(Io, Option<Result<Shown, Fault>>)> {
         let held = self.held();
         let server = held.server.as_ref().ok_or_else(|| io::Error::other("there is no certificate yet"))?;
         let mut config = (**server).clone();
@@ -351,14 +379,15 @@ impl Keys {
 }
 
 impl Held {
-    fn identify(&self, chain: &[CertificateDer<'_>]) -> Result<Subject, Fault> {
+    fn identify(&self, chain: &[CertificateDer<'_>]) -> Result<Shown, Fault> {
         let (own, others) =
             chain.split_first().ok_or_else(|| invalid("the list of certificates is empty"))?;
-        let subject = subject(own)?;
+        let holder = holder(own)?;
+        let subject = &holder.subject;
         if let Some(clients) = &self.clients {
             let checked = clients.verify_client_cert(own, others, UnixTime::now());
             checked.map_err(|e| refusal(&e, &subject.to_string()))?;
-            return Ok(subject);
+            return Ok(Shown { holder, authority: Digest::of(others.last().unwrap_or(own)) });
         }
         Err(refusal(&Error::InvalidCertificate(CertificateError::UnknownIssuer), &subject.to_string()))
     }

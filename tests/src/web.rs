@@ -34,7 +34,8 @@ pub async fn status(dialer: &Dialer, token: Option<&str>, method: &str, url: &st
     open(dialer, token, method, url).await.map_or(0, |(status, _)| status)
 }
 
-fn block_on<T>(work: impl Future<Output = T>) -> T {
+/// Runs asynchronous work from a test that has no runtime.
+pub fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
 }
 

@@ -4,6 +4,8 @@
 
 #[path = "e2e_access/flood.rs"]
 mod flood;
+#[path = "e2e_access/machines.rs"]
+mod machines;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -44,7 +46,7 @@ fn connections(cluster: &Cluster, issuer: &Authority, subject: Option<&str>, val
     if let Some(subject) = subject {
         let (key, request) = new_key().unwrap();
         let subject: Subject = subject.parse().unwrap();
-        material.chain = issuer.issue(&subject, &request, &[], valid).unwrap();
+        material.chain = issuer.issue(&subject.into(), &request, &[], valid).unwrap();
         material.key = key;
     }
     dialer(Arc::new(Tcp), false).with_keys(Keys::new(material).unwrap())

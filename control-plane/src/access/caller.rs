@@ -2,8 +2,8 @@
 
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::GroupName;
-use kctl_shared::tls::Subject;
+use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::tls::{Shown, Subject};
 
 use crate::desired::node_spec;
 use crate::state::access::{AccessChange, Role};
@@ -31,12 +31,28 @@ pub enum Right {
         /// Id and hash of the token.
         token: (String, Digest),
     },
-    Machine(Subject),
+    Machine(Shown),
     /// What needs no credentials.
     Open,
 }
 
 impl Caller {
+    /// The certificate that the caller showed.
+    pub fn certificate(&self) -> Option<&Shown> {
+        match &self.right {
+            Right::Machine(shown) => Some(shown),
+            _ => None,
+        }
+    }
+
+    /// The node whose certificate the caller showed.
+    pub fn node(&self) -> Option<&NodeId> {
+        match &self.certificate()?.holder.subject {
+            Subject::Node(node) => Some(node),
+            Subject::Member(_) => None,
+        }
+    }
+
     /// Runs `work` on behalf of this caller.
     pub fn scope<F: Future>(self, work: F) -> tokio::task::futures::TaskLocalFuture<Self, F> {
         CALLER.scope(self, work)
@@ -72,8 +88,8 @@ pub(super) fn too_low(name: &str, role: Role, needed: Role, what: &str) -> Fault
 /// # Errors
 /// `NODE_MISMATCH`.
 pub fn speaks_for(caller: &Caller, node: &str) -> Result<(), Fault> {
-    match &caller.right {
-        Right::Machine(Subject::Node(own)) if own.as_str() != node => {
+    match caller.node() {
+        Some(own) if own.as_str() != node => {
             let message =
                 format!("the certificate is that of node {own}, but the request is for node {node}");
             Err(Fault::new("NODE_MISMATCH", message).hint(
@@ -115,7 +131,7 @@ pub fn may_touch(state: &ClusterState, command: &Command) -> Result<(), Fault> {
 /// # Errors
 /// `ARTIFACT_NOT_FOUND`, as if it did not exist.
 pub fn may_read_artifact(caller: &Caller, state: &ClusterState, digest: &Digest) -> Result<(), Fault> {
-    let Right::Machine(Subject::Node(node)) = &caller.right else { return Ok(()) };
+    let Some(node) = caller.node() else { return Ok(()) };
     let wants = || {
         let spec = node_spec(state, node);
         let mut releases =

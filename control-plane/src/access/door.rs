@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use kctl_shared::fault::Fault;
 use kctl_shared::network::{Io, Listener, cause};
-use kctl_shared::tls::{Inside, Keys, Subject};
+use kctl_shared::tls::{Inside, Keys, Shown};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -36,7 +36,7 @@ const PLAIN_REFUSED: &[u8] =
 pub struct Peer {
     pub(super) visit: Arc<Visit>,
     /// Whom its certificate identifies, or why that does not count. Absent without a certificate.
-    pub certificate: Option<Result<Subject, Fault>>,
+    pub certificate: Option<Result<Shown, Fault>>,
 }
 
 impl Peer {

@@ -9,14 +9,13 @@ use http::header::AUTHORIZATION;
 use kctl_shared::audit::CLIENT;
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::{Subject, Token};
+use kctl_shared::tls::{Shown, Token};
 
 use super::caller::{Caller, Right, outside, too_low};
 use super::door::Peer;
 use super::table::Row;
 use crate::raft::Consensus;
-use crate::state::access::{Purpose, Role};
-use crate::state::members::Standing;
+use crate::state::access::{Purpose, Role, check_holder};
 use crate::state::{CONTROL_PLANE, ClusterState};
 
 /// Characters of the name that a client gives itself; longer ones are truncated.
@@ -25,9 +24,12 @@ const NAME: usize = 200;
 const AT_ONCE: usize = 256;
 /// The same for one connection without credentials. Health checks and joining need one.
 const ANONYMOUS_AT_ONCE: usize = 4;
-/// A removed member learns from this method that it was removed. The answer names the cluster's epoch, so that a member does not take
-/// the answer of a restored copy of its cluster for its own.
-const HOLDINGS: &str = "kctl.raft.v1.PeerService/Holdings";
+/// The methods that accept a revoked certificate, because they tell its holder what happened.
+///
+/// The answer to a removed member names the cluster's epoch, so that it does not take a restored copy of its cluster for its own. A
+/// rejected agent is listed for `kctl node approve`.
+const TELL_THE_REVOKED: [&str; 2] =
+    ["kctl.raft.v1.PeerService/Holdings", "kctl.agent.v1.AgentService/Session"];
 /// How often an open stream checks whether its token still counts.
 const CHECK: Duration = Duration::from_secs(1);
 
@@ -66,7 +68,7 @@ impl Gate {
         if !self.is_closed() {
             recognise();
             let right = match certificate {
-                Some(Ok(subject)) => Right::Machine(subject),
+                Some(Ok(shown)) => Right::Machine(shown),
                 _ => Right::All,
             };
             return Ok((Caller { name: claimed(headers), right }, None));
@@ -78,9 +80,9 @@ impl Gate {
         });
         let known = match (bearer.or(token), certificate) {
             (Some(token), _) => self.person(token).and_then(|caller| check(row, caller)),
-            (None, Some(certificate)) => certificate
-                .and_then(|subject| self.machine(row, subject))
-                .and_then(|caller| check(row, caller)),
+            (None, Some(certificate)) => {
+                certificate.and_then(|shown| self.machine(row, shown)).and_then(|caller| check(row, caller))
+            }
             (None, None) => {
                 Err(Fault::new("CREDENTIALS_REQUIRED", "this cluster answers only with credentials")
                     .hint("kctl auth login URL, or set KCTL_TOKEN"))
@@ -121,12 +123,11 @@ impl Gate {
         })
     }
 
-    fn machine(&self, row: &Row, subject: Subject) -> Result<Caller, Fault> {
-        if row.what != HOLDINGS && self.consensus.with_state(|s| is_revoked(s, &subject)) {
-            return Err(Fault::new("CERTIFICATE_REVOKED", format!("{subject} was removed from the cluster"))
-                .hint("a member needs a new id; a node joins again: kctl node token create"));
+    fn machine(&self, row: &Row, shown: Shown) -> Result<Caller, Fault> {
+        if !TELL_THE_REVOKED.contains(&row.what) {
+            self.consensus.with_state(|s| check_holder(s, &shown.holder))?;
         }
-        Ok(Caller { name: subject.to_string(), right: Right::Machine(subject) })
+        Ok(Caller { name: shown.holder.subject.to_string(), right: Right::Machine(shown) })
     }
 
     /// Returns once the caller's token does not count any more.
@@ -141,14 +142,6 @@ impl Gate {
                 return fault;
             }
         }
-    }
-}
-
-/// A node that was decommissioned may still open a session, which tells it so, and lets a person approve it again.
-fn is_revoked(state: &ClusterState, subject: &Subject) -> bool {
-    match subject {
-        Subject::Member(id) => state.members.get(id).is_some_and(|m| m.standing == Standing::Removed),
-        Subject::Node(_) => false,
     }
 }
 
@@ -171,8 +164,8 @@ fn check(row: &Row, caller: Caller) -> Result<Caller, Fault> {
             (Some(Role::Admin), Some(group)) => return Err(outside(&caller.name, group)),
             (needed, _) => needed.is_some(),
         },
-        Right::Machine(Subject::Node(_)) => row.nodes,
-        Right::Machine(Subject::Member(_)) => row.members,
+        Right::Machine(_) if caller.node().is_some() => row.nodes,
+        Right::Machine(_) => row.members,
         Right::All | Right::Open => false,
     };
     if is_allowed || row.open {

@@ -92,7 +92,7 @@ fn certify_itself(
     always: bool,
 ) -> Result<Material, Fault> {
     let (key, request) = new_key()?;
-    let chain = authority.issue(&Subject::Member(config.id), &request, &hosts(config)?, LIFETIME)?;
+    let chain = authority.issue(&Subject::Member(config.id).into(), &request, &hosts(config)?, LIFETIME)?;
     Ok(Material { chain, key, trusted, always, ..Material::default() })
 }
 
@@ -107,7 +107,7 @@ pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> R
     }
     let material = if config.join.is_none() {
         let authority = founding(config)?;
-        certify_itself(config, &authority, authority.certificate.clone(), false)?
+        certify_itself(config, &authority, authority.certificate.clone(), true)?
     } else {
         let Some(token) = join_token(config.join_token.as_deref())? else {
             return Err(Fault::new(
@@ -116,7 +116,7 @@ pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> R
             )
             .hint("on a machine with kctl: kctl cluster token create; then set KCTL_JOIN_TOKEN here"));
         };
-        tls::certify(network, &token, &Subject::Member(config.id), hosts(config)?).await?
+        tls::certify(network, &token, &Subject::Member(config.id), hosts(config)?, String::new()).await?
     };
     keys.replace(material.clone())?;
     material.save(&config.data_dir.join(CERTIFICATES))
@@ -160,9 +160,12 @@ impl Identity {
     }
 
     fn certify_itself(&self, authority: &Authority, trusted: String) -> Result<(), Fault> {
-        // Before credentials are required, some members may not speak TLS yet.
-        let always = !self.config.is_encrypted() && self.consensus.with_state(|s| s.access.required);
-        self.adopt(certify_itself(&self.config, authority, trusted, always)?)
+        self.adopt(certify_itself(&self.config, authority, trusted, self.needs_tls())?)
+    }
+
+    /// Whether to dial `http://` addresses with TLS too. Before credentials are required, some members may not speak it yet.
+    fn needs_tls(&self) -> bool {
+        self.config.is_encrypted() || self.consensus.with_state(|s| s.access.required)
     }
 
     /// Issues this member's certificate, if it has none that counts but knows the cluster's authority: after a restore, or if the
@@ -171,7 +174,7 @@ impl Identity {
     /// # Errors
     /// `NOT_SECURED` if only the configuration asks for encryption, `SEALING_KEY_WRONG`, `CERTIFICATE_INVALID`.
     pub async fn catch_up(&self) -> Result<(), Fault> {
-        if self.keys.can_serve() && !self.keys.are_expired() {
+        if self.keys.can_serve() && self.keys.expired_at().is_none() {
             return Ok(());
         }
         match self.authority().await? {
@@ -236,8 +239,7 @@ impl Identity {
             };
             (s.access.required, s.access.tokens.values().any(is_admin), s.access.trusted())
         });
-        let is_secured = is_required || self.config.is_encrypted();
-        if is_secured && !has_admin && self.consensus.watch_leadership().borrow().is_leader {
+        if self.needs_tls() && !has_admin && self.consensus.watch_leadership().borrow().is_leader {
             self.appoint(is_required).await?;
         }
         if is_required {
@@ -257,7 +259,7 @@ impl Identity {
             }
             return Ok(());
         }
-        let always = is_required && !self.config.is_encrypted();
+        let always = self.needs_tls();
         let now = self.keys.material();
         if now.trusted != trusted || now.always != always {
             self.adopt(Material { trusted, always, ..now })?;

@@ -22,11 +22,12 @@ use tonic::{Request, Response, Status, Streaming};
 use super::Api;
 use super::entities::Chunks;
 use super::references::Questions;
-use crate::access::{Caller, Right, caller, speaks_for};
+use crate::access::{Caller, caller, speaks_for};
 use crate::desired::node_spec;
 use crate::inventory::{Ask, Ticket};
 use crate::rollout::detach::LEASE_MS;
 use crate::rollout::fleet::{Fleet, Refused, Why};
+use crate::state::access::check_agent;
 use crate::state::{ClusterState, presented};
 
 /// Interval of an agent's heartbeats in milliseconds: with few agents, and at most. The lease of an entity task and the
@@ -140,7 +141,13 @@ impl Session {
         let node = NodeId::parse(&hello.node).map_err(invalid)?;
         let group = GroupName::parse(&hello.group).map_err(invalid)?;
         speaks_for(&self.caller, &hello.node)?;
-        self.api.hub.consensus.with_state(|s| s.access.check_group(s, &node, &group))?;
+        let shown = self.caller.certificate();
+        if let Some(shown) = shown {
+            self.api
+                .hub
+                .consensus
+                .with_state(|s| check_agent(s, &shown.holder, &group, &hello.install_nonce))?;
+        }
         let status: NodeStatus = hello.status.clone().unwrap_or_default().try_into()?;
         let (epoch, generation, approved) = self
             .api
@@ -181,7 +188,7 @@ impl Session {
         let now = Timestamp::now();
         let (ticket, asks) =
             self.api.hub.inventory.open(node, hello.boot_counter, hello.agent_version, now)?;
-        self.api.hub.inventory.certify(&ticket.node, matches!(self.caller.right, Right::Machine(_)));
+        self.api.hub.inventory.certify(&ticket.node, shown.map(|shown| shown.authority));
         self.api.hub.inventory.ingest(&ticket, status, now);
         Ok(Peer { identity, ticket, asks, questions: Questions::default() })
     }

@@ -7,7 +7,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::proto::v1::{self, auth_service_server::AuthService};
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::{Authority, LIFETIME, Subject, Token, fingerprint};
+use kctl_shared::tls::{Authority, Holder, LIFETIME, Subject, Token, fingerprint};
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
@@ -70,11 +70,11 @@ impl Api {
 
     async fn issue(
         &self,
-        subject: &Subject,
+        holder: &Holder,
         request: &[u8],
         hosts: &[String],
     ) -> Result<Response<v1::Certificate>, Status> {
-        let chain = self.authority().await?.issue(subject, request, hosts, LIFETIME);
+        let chain = self.authority().await?.issue(holder, request, hosts, LIFETIME);
         let chain = chain.map_err(|f| self.fail(&f))?;
         let trusted = self.hub.consensus.with_state(|s| s.access.trusted());
         Ok(Response::new(v1::Certificate { chain, trusted }))
@@ -92,7 +92,7 @@ impl Api {
         let nodes: Vec<NodeId> = self
             .hub
             .consensus
-            .with_state(|s| s.nodes.keys().filter(|node| !certified.contains(*node)).cloned().collect());
+            .with_state(|s| s.nodes.keys().filter(|node| !certified.contains_key(*node)).cloned().collect());
         members.chain(nodes.into_iter().map(|node| Subject::Node(node).to_string())).collect()
     }
 }
@@ -242,31 +242,37 @@ impl AuthService for Api {
         let r = r.into_inner();
         let token: Token = r.token.parse().map_err(|f| self.fail(&f))?;
         let subject: Subject = r.subject.parse().map_err(|f| self.fail(&f))?;
-        // An authority that is missing must not cost a use.
-        self.authority().await?;
-        let change = AccessChange::Redeem {
-            id: token.id(),
-            hash: token.hash(),
-            subject: r.subject,
-            key: Digest::of(&r.request),
+        // Callers without a token must not cause signatures or log entries.
+        let (id, hash) = (token.id(), token.hash());
+        let found = self.hub.consensus.with_state(|s| s.access.find(&id, &hash, Timestamp::now()).map(drop));
+        found.map_err(|f| self.fail(&f))?;
+        let holder = match subject {
+            Subject::Node(node) => Holder::agent(node, &r.nonce),
+            member @ Subject::Member(_) => member.into(),
         };
-        self.change_access(change, "").await?;
-        self.issue(&subject, &r.request, &r.hosts).await
+        // Issued first, so that a request that cannot be served costs no use.
+        let certificate = self.issue(&holder, &r.request, &r.hosts).await?;
+        let key = Digest::of(format!("{} {} {}", Digest::of(&r.request), r.subject, r.nonce).as_bytes());
+        self.change_access(AccessChange::Redeem { id, hash, subject: r.subject, key }, "").await?;
+        Ok(certificate)
     }
 
     async fn renew(&self, r: Request<v1::RenewRequest>) -> Result<Response<v1::Certificate>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();
-        let subject = match caller().right {
-            Right::Machine(subject @ Subject::Node(_)) => subject,
+        let node = match caller().node() {
+            Some(node) => node.clone(),
             // While encryption is being turned on, agents have no certificates yet.
-            Right::All => {
-                let node = NodeId::parse(&r.node).map_err(|e| self.fail(&Fault::new(e.code, e.message)))?;
-                Subject::Node(node)
-            }
-            _ => return Err(self.fail(&Fault::new("NOT_ALLOWED", "only nodes get new certificates here"))),
+            None => NodeId::parse(&r.node).map_err(|e| self.fail(&Fault::new(e.code, e.message)))?,
         };
-        self.issue(&subject, &r.request, &[]).await
+        let registered = |s: &ClusterState| Some(Holder::agent(node.clone(), &s.nodes.get(&node)?.nonce));
+        let holder = self.hub.consensus.with_state(registered).ok_or_else(|| {
+            self.fail(
+                &Fault::new("NODE_NOT_FOUND", format!("node {node} is not registered"))
+                    .hint("kctl node list"),
+            )
+        })?;
+        self.issue(&holder, &r.request, &[]).await
     }
 
     async fn rotate_authority(

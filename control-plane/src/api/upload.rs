@@ -11,11 +11,10 @@ use kctl_shared::package::{FileEntry, Limits, MAX_VERSION, Package, is_version};
 use kctl_shared::proto::v1::{self, artifact_service_server::ArtifactService, upload_message::Part};
 use kctl_shared::signature;
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::Subject;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Api, request};
-use crate::access::{Right, caller, may_read_artifact};
+use crate::access::{caller, may_read_artifact};
 use crate::state::command::Command;
 use crate::state::model::Release;
 
@@ -103,7 +102,7 @@ impl ArtifactService for Api {
         let (bytes, header) = self.receive(r.into_inner()).await?;
         let (release, _) = validate(&bytes, &header).map_err(|f| self.fail(&f))?;
         let digest = release.digest;
-        if let Right::Machine(Subject::Node(node)) = caller().right
+        if let Some(node) = caller().node().cloned()
             && !self.hub.inventory.collects(&node, &digest)
         {
             let message = format!("node {node} was not asked to upload {digest}");

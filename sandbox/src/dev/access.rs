@@ -58,7 +58,7 @@ impl Access {
     pub fn certify(&self, node: &str) -> Result<Material, Fault> {
         let subject: Subject = format!("node/{node}").parse()?;
         let (key, request) = new_key()?;
-        let chain = self.authority.issue(&subject, &request, &[], VALID)?;
+        let chain = self.authority.issue(&subject.into(), &request, &[], VALID)?;
         let trusted = self.authority.certificate.clone();
         Ok(Material { chain, key, trusted, ..Material::default() })
     }

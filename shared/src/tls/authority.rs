@@ -9,7 +9,7 @@ use rcgen::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::subject::Subject;
+use super::subject::{Holder, Subject};
 use crate::digest::Digest;
 use crate::fault::Fault;
 
@@ -105,13 +105,16 @@ impl Authority {
     /// `CERTIFICATE_INVALID`.
     pub fn issue(
         &self,
-        subject: &Subject,
+        Holder { subject, installation }: &Holder,
         request: &[u8],
         hosts: &[String],
         valid: Duration,
     ) -> Result<String, Fault> {
         let request = CertificateSigningRequestParams::from_der(&request.into()).map_err(failed)?;
         let mut params = params(subject.to_string(), valid);
+        if let Some(installation) = installation {
+            params.distinguished_name.push(DnType::OrganizationalUnitName, installation.hex());
+        }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if let Subject::Member(_) = subject {

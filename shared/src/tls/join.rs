@@ -37,7 +37,7 @@ pub fn join_token(configured: Option<&str>) -> Result<Option<Token>, Fault> {
 }
 
 /// Makes a key and asks the members that the token names for its certificate, until one answers. `hosts`: names and addresses of a
-/// member.
+/// member. `nonce`: that of an agent.
 ///
 /// # Errors
 /// Why the control plane refuses the token.
@@ -46,11 +46,13 @@ pub async fn certify(
     token: &Token,
     subject: &Subject,
     hosts: Vec<String>,
+    nonce: String,
 ) -> Result<Material, Fault> {
     let (key, request) = new_key()?;
     let pins = token.pin().into_iter().collect();
     let dialer = dialer(network, false).with_keys(Keys::new(Material { pins, ..Material::default() })?);
-    let request = CertifyRequest { token: token.to_string(), subject: subject.to_string(), request, hosts };
+    let request =
+        CertifyRequest { token: token.to_string(), subject: subject.to_string(), request, hosts, nonce };
     let mut members = token.members.iter().cycle();
     let mut leader = None;
     loop {
@@ -77,6 +79,7 @@ pub async fn certify(
                     key,
                     trusted: answer.trusted,
                     members,
+                    always: true,
                     ..Material::default()
                 });
             }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::name::NodeId;
 
@@ -11,6 +12,33 @@ use crate::name::NodeId;
 pub enum Subject {
     Member(u64),
     Node(NodeId),
+}
+
+/// What a certificate says about the machine that shows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Holder {
+    pub subject: Subject,
+    /// Hash of the nonce of the agent that the certificate was issued to. It tells two machines with one node id apart. Members and
+    /// certificates from an operator have none.
+    pub installation: Option<Digest>,
+}
+
+impl Holder {
+    /// The agent of `node` whose state directory has this nonce.
+    pub fn agent(node: NodeId, nonce: &str) -> Self {
+        Self { subject: Subject::Node(node), installation: Some(Digest::of(nonce.as_bytes())) }
+    }
+
+    /// Whether the agent with this nonce may use the certificate.
+    pub fn fits(&self, nonce: &str) -> bool {
+        self.installation.is_none_or(|own| own == Digest::of(nonce.as_bytes()))
+    }
+}
+
+impl From<Subject> for Holder {
+    fn from(subject: Subject) -> Self {
+        Self { subject, installation: None }
+    }
 }
 
 impl fmt::Display for Subject {

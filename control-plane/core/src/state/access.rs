@@ -3,6 +3,8 @@
 //!
 //! A cluster without encryption has none of this, and everybody may do everything.
 
+mod holders;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
@@ -13,6 +15,8 @@ use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::time::Timestamp;
 use kctl_shared::tls::Subject;
 use serde::{Deserialize, Serialize};
+
+pub use holders::{check_agent, check_holder};
 
 use super::command::{Event, LogStamp, Rejection};
 use super::model::ClusterState;
@@ -31,7 +35,7 @@ pub struct Access {
     pub authorities: Vec<SealedAuthority>,
     /// By their public id.
     pub tokens: BTreeMap<String, Token>,
-    /// The group for which each node got its first certificate.
+    /// The group for which each node got its first certificate. Decommissioning removes the entry.
     pub admitted: BTreeMap<NodeId, GroupName>,
 }
 
@@ -111,7 +115,7 @@ pub struct Token {
     pub created_at: Timestamp,
     pub expires_at: Timestamp,
     pub revoked: bool,
-    /// Hashes of the keys that got a certificate for it.
+    /// Hashes of the requests that got a certificate for it: key, subject and installation.
     pub keys: BTreeSet<Digest>,
 }
 
@@ -206,23 +210,6 @@ impl Access {
             .hint("ask an administrator for a new one"));
         }
         Ok(token)
-    }
-
-    /// Checks that a new node joins the group that its token was for.
-    ///
-    /// # Errors
-    /// `WRONG_GROUPING`.
-    pub fn check_group(&self, state: &ClusterState, node: &NodeId, group: &GroupName) -> Result<(), Fault> {
-        match self.admitted.get(node).filter(|admitted| !state.nodes.contains_key(node) && *admitted != group)
-        {
-            None => Ok(()),
-            Some(admitted) => {
-                let message =
-                    format!("node {node} joined with a token for group {admitted}, not for group {group}");
-                Err(Fault::new("WRONG_GROUPING", message)
-                    .hint("correct `group` in the agent's configuration, or let it join with another token"))
-            }
-        }
     }
 
     /// Whether the cluster uses certificates.

@@ -1,0 +1,67 @@
+//! Decides whether the holder of a valid certificate still belongs to the cluster. The records of members and nodes take the place
+//! of a revocation list.
+
+use kctl_shared::fault::Fault;
+use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::tls::{Holder, Subject};
+
+use crate::state::members::Standing;
+use crate::state::model::ClusterState;
+
+fn revoked(node: &NodeId, why: &str) -> Fault {
+    Fault::new("CERTIFICATE_REVOKED", format!("the certificate of node {node} does not count: {why}"))
+        .hint("let the node join again: kctl node token create")
+}
+
+/// Rejects removed members, decommissioned nodes, and every installation of a node except the registered one.
+///
+/// # Errors
+/// `CERTIFICATE_REVOKED`.
+pub fn check_holder(state: &ClusterState, holder: &Holder) -> Result<(), Fault> {
+    match &holder.subject {
+        Subject::Member(id) if state.members.get(id).is_some_and(|m| m.standing == Standing::Removed) => {
+            Err(Fault::new("CERTIFICATE_REVOKED", format!("member {id} was removed from the cluster"))
+                .hint("let the machine join with a new id: kctl cluster token create"))
+        }
+        Subject::Node(node) if state.gone.contains_key(node) => {
+            Err(revoked(node, "the node was decommissioned"))
+        }
+        Subject::Node(node) if state.nodes.get(node).is_some_and(|known| !holder.fits(&known.nonce)) => {
+            Err(revoked(node, "the node is registered with another installation")
+                .hint(format!("if this installation replaces it: kctl node approve {node}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks what an agent says about itself when it connects, against its certificate and its join token.
+///
+/// # Errors
+/// `CERTIFICATE_REVOKED`, `WRONG_GROUPING`.
+pub fn check_agent(
+    state: &ClusterState,
+    holder: &Holder,
+    group: &GroupName,
+    nonce: &str,
+) -> Result<(), Fault> {
+    let Subject::Node(node) = &holder.subject else { return Ok(()) };
+    if !holder.fits(nonce) {
+        return Err(revoked(node, "it was issued to another installation"));
+    }
+    match state.access.admitted.get(node) {
+        Some(admitted) if admitted != group && !state.nodes.contains_key(node) => {
+            let message =
+                format!("node {node} joined with a token for group {admitted}, not for group {group}");
+            Err(Fault::new("WRONG_GROUPING", message)
+                .hint("correct `group` in the agent's configuration, or let it join with another token"))
+        }
+        // A new installation may take the id of a decommissioned node without approval, so it needs a new token. A cluster
+        // without an authority has no such tokens.
+        None if state.access.issuer().is_some()
+            && state.gone.get(node).is_some_and(|gone| gone.nonce != nonce) =>
+        {
+            Err(revoked(node, "the node was decommissioned"))
+        }
+        _ => Ok(()),
+    }
+}

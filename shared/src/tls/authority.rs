@@ -20,6 +20,8 @@ pub const LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// Certificates are valid from this long ago on, because clocks differ.
 const SKEW: Duration = Duration::from_secs(3_600);
+/// Most former authorities whose clients still accept the present one. Verifiers limit the length of a chain.
+const PREDECESSORS: usize = 4;
 /// A name that is in the certificate of every member, and in no other one. So a client knows a member even if it reaches it under
 /// an address that the member does not know.
 pub const MEMBER: &str = "member.kctl.internal";
@@ -28,7 +30,8 @@ pub const MEMBER: &str = "member.kctl.internal";
 pub struct Authority {
     /// PEM.
     pub certificate: String,
-    /// PEM: the same authority, certified by the one before. Clients that know only that one accept it. Empty for the first.
+    /// PEM: this authority certified by the one before, that one's `cross`, and that one's certificate. With them, clients accept this
+    /// authority if they know a former one, or only its hash. Empty for the first.
     pub cross: String,
     /// PEM.
     pub key: String,
@@ -70,10 +73,22 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).map_err(failed)?.pem();
         let cross = match before {
-            Some(before) => params.signed_by(&key, &before.issuer()?).map_err(failed)?.pem(),
+            Some(before) => {
+                params.signed_by(&key, &before.issuer()?).map_err(failed)?.pem() + &before.lineage()
+            }
             None => String::new(),
         };
         Ok(Self { certificate, cross, key: key.serialize_pem() })
+    }
+
+    /// PEM: what a successor shows of this authority and its predecessors.
+    fn lineage(&self) -> String {
+        let mut blocks: Vec<&str> = self.cross.split_inclusive("-----END CERTIFICATE-----\n").collect();
+        if blocks.len() >= 2 * PREDECESSORS {
+            // The two certificates that lead to the oldest authority are in the middle.
+            blocks.drain(PREDECESSORS - 1..=blocks.len() - PREDECESSORS);
+        }
+        format!("{}{}\n", blocks.concat(), self.certificate.replace('\r', "").trim())
     }
 
     fn issuer(&self) -> Result<Issuer<'static, KeyPair>, Fault> {
@@ -139,4 +154,40 @@ pub fn new_key() -> Result<(String, Vec<u8>), Fault> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let request = CertificateParams::default().serialize_request(&key).map_err(failed)?;
     Ok((key.serialize_pem(), request.der().to_vec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tls::{Inside, Keys, Material, fingerprint};
+
+    async fn accepts(client: Material, member: &Keys) -> bool {
+        let (client, (near, far)) = (Keys::new(client).unwrap(), tokio::io::duplex(1 << 16));
+        let connecting = client.connect("localhost", Box::new(near), Inside::Grpc);
+        tokio::join!(connecting, member.accept(Box::new(far), Inside::Grpc)).0.is_ok()
+    }
+
+    #[tokio::test]
+    async fn clients_of_the_last_authorities_accept_the_newest_by_certificate_and_by_pin() {
+        let mut line = vec![Authority::new(None).unwrap()];
+        for _ in 0..PREDECESSORS + 2 {
+            line.insert(0, Authority::new(line.first()).unwrap());
+            let (key, request) = new_key().unwrap();
+            let chain = line[0].issue(&Subject::Member(1).into(), &request, &[], LIFETIME).unwrap();
+            let member = Keys::new(Material { chain, key, ..Material::default() }).unwrap();
+            for (age, Authority { certificate, .. }) in line.iter().enumerate() {
+                let trusting = Material { trusted: certificate.clone(), ..Material::default() };
+                let pinning =
+                    Material { pins: vec![fingerprint(certificate).unwrap()], ..Material::default() };
+                for client in [trusting, pinning] {
+                    assert_eq!(
+                        accepts(client, &member).await,
+                        age <= PREDECESSORS,
+                        "{age} of {}",
+                        line.len()
+                    );
+                }
+            }
+        }
+    }
 }

@@ -106,6 +106,7 @@ impl Fault {
             | "RESTORE_NOT_EMPTY"
             | "EPOCH_USED"
             | "NOT_SECURED"
+            | "AUTHORITY_IN_USE"
             | "NO_AUTHORITY"
             | "SUPERSEDED" => Code::FailedPrecondition,
             "CREDENTIALS_REQUIRED"

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use kctl_shared::attention::names;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::proto::v1::{self, auth_service_server::AuthService};
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::{Authority, Holder, LIFETIME, Subject, Token, fingerprint};
+use kctl_shared::tls::{Authority, Holder, Keys, LIFETIME, Material, Subject, Token, fingerprint};
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
@@ -24,6 +25,10 @@ const TTL_MS: (u64, u64) = (3_600_000, 5 * 365 * 86_400_000);
 const MAX_USES: u32 = 10_000;
 /// Characters of a token's name.
 const MAX_NAME: usize = 100;
+/// How long members and connected agents need to follow a new authority.
+const CHANGE_OVER: Duration = Duration::from_secs(10);
+/// Pause between two looks at who has followed.
+const PAUSE: Duration = Duration::from_millis(500);
 
 impl Api {
     async fn change_access(&self, change: AccessChange, reason: &str) -> Result<(), Status> {
@@ -80,20 +85,43 @@ impl Api {
         Ok(Response::new(v1::Certificate { chain, trusted }))
     }
 
-    /// Members and nodes that do not use TLS yet.
-    async fn plain(&self) -> Vec<String> {
+    /// Members and nodes that have not shown a certificate of the newest authority. `force` leaves out nodes that are away. It
+    /// leaves out no member: a token cannot bring one back.
+    async fn behind(&self, force: bool) -> Result<Vec<String>, Fault> {
+        let Some(trusted) = self.hub.consensus.with_state(|s| s.access.issuer().map(str::to_owned)) else {
+            return Ok(Vec::new());
+        };
+        let newest = fingerprint(&trusted)?;
+        let dialer =
+            &self.hub.dialer.clone().with_keys(Keys::new(Material { trusted, ..Material::default() })?);
         let members = self.hub.consensus.members().into_iter().map(|(id, member)| async move {
-            let url = member.address.encrypted().grpc;
-            let reached = self.hub.dialer.connect(&url, PATIENCE).await;
-            reached.is_err().then(|| Subject::Member(id).to_string())
+            let reached = dialer.connect(&member.address.encrypted().grpc, PATIENCE).await;
+            reached.is_err().then_some(Subject::Member(id))
         });
         let members = futures_util::future::join_all(members).await.into_iter().flatten();
-        let certified = self.hub.inventory.certified();
-        let nodes: Vec<NodeId> = self
-            .hub
-            .consensus
-            .with_state(|s| s.nodes.keys().filter(|node| !certified.contains_key(*node)).cloned().collect());
-        members.chain(nodes.into_iter().map(|node| Subject::Node(node).to_string())).collect()
+        let inventory = &self.hub.inventory;
+        let certified = inventory.certified();
+        let mut nodes: Vec<NodeId> = self.hub.consensus.with_state(|s| s.nodes.keys().cloned().collect());
+        nodes.retain(|node| certified.get(node) != Some(&newest) && (!force || inventory.is_connected(node)));
+        Ok(members.chain(nodes.into_iter().map(Subject::Node)).map(|subject| subject.to_string()).collect())
+    }
+
+    /// Waits until retiring the former authorities locks no machine out.
+    async fn changed_over(&self, force: bool) -> Result<(), Fault> {
+        let begun = tokio::time::Instant::now();
+        loop {
+            let behind = self.behind(force).await?;
+            if behind.is_empty() {
+                return Ok(());
+            }
+            if begun.elapsed() > CHANGE_OVER {
+                let message =
+                    format!("no certificate of the newest authority was seen from {}", names(&behind));
+                return Err(Fault::new("AUTHORITY_IN_USE", message)
+                    .hint("start them; or remove such members, and lock such nodes out with --force"));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
     }
 }
 
@@ -282,6 +310,7 @@ impl AuthService for Api {
         self.as_leader().await?;
         let r = r.into_inner();
         if r.retire {
+            self.changed_over(r.force).await.map_err(|f| self.fail(&f))?;
             self.change_access(AccessChange::RetireAuthorities, &r.reason).await?;
         } else {
             let before = self.authority().await?;
@@ -295,7 +324,7 @@ impl AuthService for Api {
 
     async fn encrypt(&self, r: Request<v1::EncryptRequest>) -> Result<Response<v1::EncryptResponse>, Status> {
         self.as_leader().await?;
-        let reason = r.into_inner().reason;
+        let v1::EncryptRequest { reason, force } = r.into_inner();
         let (is_secured, is_required) =
             self.hub.consensus.with_state(|s| (s.access.is_secured(), s.access.required));
         let mut token = String::new();
@@ -311,7 +340,8 @@ impl AuthService for Api {
             self.change_access(change, &reason).await?;
             token = first.to_string();
         }
-        let plain = self.plain().await;
+        let plain =
+            if is_required { Vec::new() } else { self.behind(force).await.map_err(|f| self.fail(&f))? };
         if is_secured && !is_required && plain.is_empty() {
             self.change_access(AccessChange::Require, &reason).await?;
         }

@@ -101,10 +101,11 @@ pub enum CaCommand {
 #[derive(Clone, Debug, Args)]
 pub struct RotateArgs {
     /// Do not create another one, but stop accepting certificates of former authorities.
-    ///
-    /// Nodes that were away since the last rotation need a new join token.
     #[arg(long)]
     pub retire: bool,
+    /// Retire them although nodes are away; these need a join token afterwards.
+    #[arg(long, requires = "retire")]
+    pub force: bool,
     #[command(flatten)]
     pub why: ReasonArgs,
 }

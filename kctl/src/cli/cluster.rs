@@ -35,6 +35,9 @@ pub enum ClusterCommand {
     ///
     /// Members and agents change over while operations continue. Plain connections are rejected once all of them use TLS.
     Encrypt {
+        /// Do not wait for nodes that are away; these need a join token afterwards.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         why: ReasonArgs,
         /// Stop waiting after this time.

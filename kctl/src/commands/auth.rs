@@ -198,12 +198,12 @@ pub async fn join_token(verb: &Verb, role: &str, args: JoinTokenArgs) -> Outcome
 }
 
 pub async fn ca(verb: &Verb, command: CaCommand) -> Outcome {
-    let RotateArgs { retire, why } = match command {
+    let RotateArgs { retire, force, why } = match command {
         CaCommand::Show => return verb.printer.text(&who_am_i(&verb.client).await?.trusted),
         CaCommand::Rotate(args) => args,
     };
     let call = |channel| {
-        let request = RotateAuthorityRequest { retire, reason: why.reason.clone() };
+        let request = RotateAuthorityRequest { retire, force, reason: why.reason.clone() };
         async move { Ok(client::auth(channel).rotate_authority(request).await?.into_inner()) }
     };
     let authorities = verb.client.call(call).await?;
@@ -218,14 +218,20 @@ pub async fn ca(verb: &Verb, command: CaCommand) -> Outcome {
     })
 }
 
-/// Turns on encryption: the first call creates the authority, later ones wait until everybody uses it.
-pub async fn encrypt(global: &Global, verb: &Verb, reason: String, timeout: std::time::Duration) -> Outcome {
+/// Turns on encryption: the first call creates the authority, later ones wait until all machines use it.
+pub async fn encrypt(
+    global: &Global,
+    verb: &Verb,
+    reason: String,
+    force: bool,
+    timeout: std::time::Duration,
+) -> Outcome {
     let name = context::name(global)?;
     let deadline = tokio::time::Instant::now() + timeout;
     let mut told = Vec::new();
     loop {
         let call = |channel| {
-            let request = EncryptRequest { reason: reason.clone() };
+            let request = EncryptRequest { reason: reason.clone(), force };
             async move { Ok(client::auth(channel).encrypt(request).await?.into_inner()) }
         };
         let answer = verb.client.call(call).await?;
@@ -251,7 +257,7 @@ pub async fn encrypt(global: &Global, verb: &Verb, reason: String, timeout: std:
             told.clone_from(&answer.plain);
         }
         if tokio::time::Instant::now() > deadline {
-            eprintln!("plain connections are still accepted; to continue: kctl cluster encrypt");
+            eprintln!("plain connections are still accepted; to continue: kctl cluster encrypt [--force]");
             return Err(Fail::Unfinished);
         }
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;

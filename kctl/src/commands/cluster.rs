@@ -26,7 +26,9 @@ pub async fn run(global: &Global, verb: &Verb, command: ClusterCommand) -> Outco
         ClusterCommand::Remove { id, change, yes } => members::remove(verb, id, change, yes).await,
         ClusterCommand::Token(JoinTokenCommand::Create(args)) => auth::join_token(verb, "member", args).await,
         ClusterCommand::Ca(command) => auth::ca(verb, command).await,
-        ClusterCommand::Encrypt { why, timeout } => auth::encrypt(global, verb, why.reason, timeout).await,
+        ClusterCommand::Encrypt { force, why, timeout } => {
+            auth::encrypt(global, verb, why.reason, force, timeout).await
+        }
         ClusterCommand::TransferLeader { id } => members::transfer(verb, id).await,
         ClusterCommand::Backup { file, force } => backup::write(verb, &file, force).await,
         ClusterCommand::Inspect { .. } | ClusterCommand::Restore(_) => {

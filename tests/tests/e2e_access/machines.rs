@@ -75,3 +75,24 @@ fn one_use_of_a_token_certifies_one_node() {
     assert_eq!(ask("node/a", &request), Ok(()), "a retry after a lost answer");
     assert_eq!(ask("node/b", &request), Err("TOKEN_USED".into()));
 }
+
+#[test]
+fn retiring_an_authority_locks_an_absent_node_out_only_by_force_and_a_token_brings_it_back() {
+    let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
+    let away = cluster.node("kong-2");
+    signal(&away["agent_pid"], "KILL");
+    assert_eq!(cluster.kctl(&["cluster", "ca", "rotate"]).code, 0);
+    let ran = cluster.kctl(&["cluster", "ca", "rotate", "--retire"]);
+    assert!(ran.code == 6 && ran.err.contains("from node/kong-2\n"), "{ran:?}");
+    let ran = cluster.kctl(&["cluster", "ca", "rotate", "--retire", "--force"]);
+    assert_eq!(ran.code, 0, "{ran:?}");
+
+    let config = agent_config(&away);
+    let text = std::fs::read_to_string(&config).unwrap();
+    std::fs::write(&config, format!("join_token = {:?}\n{text}", join_token(&cluster))).unwrap();
+    let _agent = Agent::start(&config);
+    let ran = cluster.kctl(&["cluster", "ca", "rotate", "--retire"]);
+    assert_eq!(ran.code, 0, "{ran:?}");
+    let tokens = cluster.json(&["auth", "token", "list"]);
+    assert!(tokens.as_array().unwrap().iter().any(|token| token["state"] == "used"), "{tokens:#}");
+}

@@ -17,7 +17,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use axum::extract::{DefaultBodyLimit, State};
-use axum::http::StatusCode;
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router, middleware};
@@ -157,5 +157,6 @@ async fn no_such_method() -> Response {
 
 /// A fault as an answer: `{"code","message","hint"}`.
 fn refuse(status: StatusCode, fault: &Fault) -> Response {
-    (status, Json(fault)).into_response()
+    let challenge = (status == StatusCode::UNAUTHORIZED).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
+    (status, challenge, Json(fault)).into_response()
 }

@@ -91,8 +91,11 @@ impl Client {
     /// # Errors
     /// `CERTIFICATE_INVALID`, `TOKEN_MISTYPED`.
     pub fn new(context: Context) -> Result<Self, Fault> {
-        let dialer = dialer(Arc::new(Tcp), context.insecure).with_keys(context.keys()?);
-        Ok(Self { claim: Claim::new(context.token.as_deref())?, context, dialer })
+        let keys = context.keys()?;
+        // A token never travels in the clear, e.g. to another cluster that --server names.
+        let claim = Claim::new(context.token.as_deref().filter(|_| keys.always()))?;
+        let dialer = dialer(Arc::new(Tcp), context.insecure).with_keys(keys);
+        Ok(Self { claim, context, dialer })
     }
 
     async fn connect(&self, url: &str) -> Result<Channel, Fault> {
@@ -121,6 +124,7 @@ impl Client {
             url: String::new(),
             leader: None,
             turn: 0,
+            rejections: 0,
             said: None,
         };
         loop {
@@ -141,6 +145,8 @@ struct Search<'a> {
     /// The leader that the last member named.
     leader: Option<String>,
     turn: usize,
+    /// How many tries failed because of credentials.
+    rejections: usize,
     /// The last fault that a member answered with. It tells the user more than `UNREACHABLE` from another member.
     said: Option<Fault>,
 }
@@ -172,6 +178,10 @@ impl Search<'_> {
     async fn go_on(&mut self, fault: Fault) -> Result<(), Fault> {
         let again =
             matches!(fault.code.as_str(), "NOT_LEADER" | "NO_QUORUM" | "UNREACHABLE" | "SHUTTING_DOWN");
+        // One member may have a wrong clock or lag behind, so each of them gets a try.
+        let is_local = fault.code.starts_with("CERTIFICATE_") || fault.code == "TOKEN_UNKNOWN";
+        self.rejections += usize::from(is_local);
+        let again = again || is_local && self.rejections < self.client.context.endpoints.len();
         // If the only endpoint refuses connections, a few tries are enough.
         let only = self.client.context.endpoints.len() == 1;
         let hopeless = fault.code == "UNREACHABLE" && only && self.turn > 3;

@@ -6,6 +6,8 @@
 mod flood;
 #[path = "e2e_access/machines.rs"]
 mod machines;
+#[path = "e2e_access/people.rs"]
+mod people;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -34,7 +34,7 @@ use crate::vault::Vault;
 const CERTIFICATES: &str = "certificates";
 /// In the data directory: a new authority, until the cluster has stored it.
 const FOUNDING: &str = "authority";
-/// In the data directory: the first administrator's token, until it was used.
+/// In the data directory: the first administrator's token, until it was used. An empty file asks the leader for a new one.
 const ADMIN_TOKEN: &str = "admin-token";
 /// How often a member checks whether something has to be renewed.
 const CHECK: Duration = Duration::from_secs(2);
@@ -239,8 +239,12 @@ impl Identity {
             };
             (s.access.required, s.access.tokens.values().any(is_admin), s.access.trusted())
         });
-        if self.needs_tls() && !has_admin && self.consensus.watch_leadership().borrow().is_leader {
-            self.appoint(is_required).await?;
+        let is_secured = self.consensus.with_state(|s| s.access.is_secured());
+        let is_asked = is_secured && self.file(ADMIN_TOKEN).metadata().is_ok_and(|file| file.len() == 0);
+        if (is_asked || self.needs_tls() && !has_admin)
+            && self.consensus.watch_leadership().borrow().is_leader
+        {
+            self.appoint(is_secured).await?;
         }
         if is_required {
             self.tidy();
@@ -268,8 +272,8 @@ impl Identity {
     }
 
     /// Creates a token for the first administrator. In a new cluster, also makes credentials necessary.
-    async fn appoint(&self, is_required: bool) -> Result<(), Fault> {
-        let founding = if is_required || self.config.tls.cert_file.is_some() {
+    async fn appoint(&self, is_secured: bool) -> Result<(), Fault> {
+        let founding = if is_secured || self.config.tls.cert_file.is_some() {
             None
         } else {
             Some(founding(&self.config)?)
@@ -278,7 +282,7 @@ impl Identity {
             Some(authority) => Some(fingerprint(&authority.certificate)?),
             None => self.issuer()?,
         };
-        let chosen = self.config.tls.admin_token_file.as_deref().filter(|_| !is_required);
+        let chosen = self.config.tls.admin_token_file.as_deref().filter(|_| !is_secured);
         let token: Token = match chosen {
             Some(path) => read(path)?.parse()?,
             None => Token::new(rand::random(), pin, Vec::new()),
@@ -288,7 +292,7 @@ impl Identity {
         let record =
             Record::new(token.hash(), purpose, "first administrator".into(), Timestamp::now(), lasts);
         let id = token.id();
-        let change = if is_required {
+        let change = if is_secured {
             AccessChange::CreateToken { id, token: record }
         } else {
             let authority = match founding {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use kctl_shared::attention::names;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -25,6 +26,8 @@ const TTL_MS: (u64, u64) = (3_600_000, 5 * 365 * 86_400_000);
 const MAX_USES: u32 = 10_000;
 /// Characters of a token's name.
 const MAX_NAME: usize = 100;
+/// How long a new token is held back while followers do not know it. A script may use it with any member at once.
+const SPREAD: Duration = Duration::from_millis(500);
 /// How long members and connected agents need to follow a new authority.
 const CHANGE_OVER: Duration = Duration::from_secs(10);
 /// Pause between two looks at who has followed.
@@ -36,12 +39,13 @@ impl Api {
         self.propose(Command::ChangeAccess { change: Box::new(change), reason }).await.map(drop)
     }
 
-    /// Creates a token and answers with its secret.
+    /// Creates a token and answers with its secret. `replaces`: the id of a token that ends with that.
     async fn mint(
         &self,
         purpose: Purpose,
         name: String,
         ttl_ms: u64,
+        replaces: Option<String>,
         reason: &str,
     ) -> Result<v1::NewToken, Status> {
         let members = match purpose {
@@ -59,9 +63,26 @@ impl Api {
         let token = Token::new(rand::random(), pin, members);
         let record = Record::new(token.hash(), purpose, name, Timestamp::now(), ttl_ms);
         let expires_at = Some(record.expires_at.to_proto());
-        let change = AccessChange::CreateToken { id: token.id(), token: record };
+        let change = match replaces {
+            Some(used) => AccessChange::ExchangeToken { used, id: token.id(), token: record },
+            None => AccessChange::CreateToken { id: token.id(), token: record },
+        };
         self.change_access(change, reason).await?;
+        let _late = tokio::time::timeout(SPREAD, self.applied_everywhere()).await;
         Ok(v1::NewToken { id: token.id(), token: token.to_string(), expires_at })
+    }
+
+    /// Returns once the reachable members have applied what this one has.
+    async fn applied_everywhere(&self) {
+        let index = self.hub.consensus.applied_index();
+        while join_all(self.artifacts.ask_all())
+            .await
+            .iter()
+            .flatten()
+            .any(|(_, has)| has.applied_index < index)
+        {
+            tokio::time::sleep(SPREAD / 50).await;
+        }
     }
 
     /// The authority that issues certificates.
@@ -98,7 +119,7 @@ impl Api {
             let reached = dialer.connect(&member.address.encrypted().grpc, PATIENCE).await;
             reached.is_err().then_some(Subject::Member(id))
         });
-        let members = futures_util::future::join_all(members).await.into_iter().flatten();
+        let members = join_all(members).await.into_iter().flatten();
         let inventory = &self.hub.inventory;
         let certified = inventory.certified();
         let mut nodes: Vec<NodeId> = self.hub.consensus.with_state(|s| s.nodes.keys().cloned().collect());
@@ -188,9 +209,7 @@ impl AuthService for Api {
             return Ok(Response::new(v1::NewToken::default()));
         };
         let purpose = Purpose::Requests { role, group, once: false };
-        let new = self.mint(purpose, "administrator".into(), LOGIN_MS, "").await?;
-        self.change_access(AccessChange::RevokeToken { id }, "").await?;
-        Ok(Response::new(new))
+        self.mint(purpose, "administrator".into(), LOGIN_MS, Some(id), "").await.map(Response::new)
     }
 
     async fn logout(&self, _: Request<v1::LogoutRequest>) -> Result<Response<v1::LogoutResponse>, Status> {
@@ -237,7 +256,7 @@ impl AuthService for Api {
             let fault = Fault::new("TOKEN_TTL_INVALID", format!("a token counts for at most {days} days"));
             return Err(self.fail(&fault.hint("choose a shorter --ttl")));
         }
-        self.mint(purpose, name, ttl, &r.reason).await.map(Response::new)
+        self.mint(purpose, name, ttl, None, &r.reason).await.map(Response::new)
     }
 
     async fn list_tokens(

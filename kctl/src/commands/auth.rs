@@ -83,6 +83,8 @@ async fn login(global: &Global, args: LoginArgs) -> Outcome {
     let new: NewToken = client.call(call).await?;
     if !new.token.is_empty() {
         context.token = Some(new.token);
+        // The given token is used up, so a failure below must not lose this one.
+        context::store(&name, &context)?;
     }
     let client = Client::new(context.clone())?;
     let caller = who_am_i(&client).await?;
@@ -114,7 +116,7 @@ async fn logout(global: &Global, verb: &Verb) -> Outcome {
 }
 
 async fn create(verb: &Verb, request: CreateTokenRequest) -> Result<NewToken, Fault> {
-    // Not repeated after a lost answer: another token would be left over.
+    // A retry after a lost answer leaves a token over. Its secret is lost with the answer, and it expires.
     let call = |channel| {
         let request = request.clone();
         async move { Ok(client::auth(channel).create_token(request).await?.into_inner()) }

@@ -1,7 +1,7 @@
 //! Who may use the control plane: the tokens of people and scripts, those with which machines join, and the authorities that
 //! issue certificates.
 //!
-//! A cluster without encryption has none of this, and everybody may do everything.
+//! A cluster without encryption has none of this, and every caller may do everything.
 
 mod holders;
 
@@ -135,6 +135,12 @@ pub enum AccessChange {
         id: String,
         token: Token,
     },
+    /// Revokes the token `used` and creates another, so that of two logins with it only one succeeds.
+    ExchangeToken {
+        used: String,
+        id: String,
+        token: Token,
+    },
     RevokeToken {
         id: String,
     },
@@ -158,6 +164,7 @@ impl AccessChange {
             Self::Secure { .. } => "access.secure",
             Self::Require => "access.require",
             Self::CreateToken { .. } => "token.create",
+            Self::ExchangeToken { .. } => "token.exchange",
             Self::RevokeToken { .. } => "token.revoke",
             Self::Redeem { .. } => "token.use",
             Self::AddAuthority { .. } => "authority.add",
@@ -167,7 +174,9 @@ impl AccessChange {
 
     pub(super) fn detail(&self) -> String {
         match self {
-            Self::Secure { id, token, .. } | Self::CreateToken { id, token } => {
+            Self::Secure { id, token, .. }
+            | Self::CreateToken { id, token }
+            | Self::ExchangeToken { id, token, .. } => {
                 format!("{id}: {}, until {}", token.purpose, token.expires_at)
             }
             Self::RevokeToken { id } => id.clone(),
@@ -315,6 +324,17 @@ pub(super) fn change(
         }
         AccessChange::Require => state.access.required = true,
         AccessChange::CreateToken { id, token } => create(state, at, id, token)?,
+        AccessChange::ExchangeToken { used, id, token } => {
+            if state.access.tokens.get(&used).is_none_or(|used| used.revoked) {
+                return Err(Rejection::new(
+                    "TOKEN_REVOKED",
+                    format!("the token {used} was used for a login already"),
+                )
+                .hint("ask an administrator for: kctl auth token create"));
+            }
+            create(state, at, id, token)?;
+            state.access.tokens.entry(used).and_modify(|used| used.revoked = true);
+        }
         AccessChange::RevokeToken { id } => {
             let Some(token) = state.access.tokens.get_mut(&id) else {
                 return Err(Rejection::new("TOKEN_NOT_FOUND", format!("there is no token {id}"))

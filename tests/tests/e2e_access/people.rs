@@ -1,0 +1,50 @@
+//! The tokens of administrators, and where no token may appear.
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use kctl_tests::cluster::Cluster;
+use kctl_tests::newcomer::{Agent, new_node};
+use kctl_tests::until;
+
+use crate::machines::grpc;
+use crate::token;
+
+#[test]
+fn an_empty_file_gets_a_token_for_exactly_one_login() {
+    let cluster = Cluster::start(1, 1);
+    let file = cluster.dir.join("members/1/data/admin-token");
+    fs::write(&file, "").unwrap();
+    let token = until("a token that the cluster knows", 30, || {
+        let token = fs::read_to_string(&file).ok().filter(|text| !text.is_empty())?;
+        let asked = cluster.command(&["auth", "whoami"]).env("KCTL_TOKEN", &token).output().unwrap();
+        asked.status.success().then_some(token)
+    });
+    let logins = ["a", "b", "c", "d"].map(|name| {
+        let mut login = cluster.command(&["auth", "login", &grpc(&cluster), "--token", &token]);
+        login.env("KCTL_CONFIG", cluster.temp().join(name)).stderr(Stdio::null()).spawn().unwrap()
+    });
+    let mut codes = logins.map(|mut login| login.wait().unwrap().code().unwrap());
+    codes.sort_unstable();
+    assert_eq!(codes, [0, 4, 4, 4]);
+}
+
+#[test]
+fn no_token_is_in_a_log_a_store_or_a_backup() {
+    let cluster = Cluster::start(1, 1);
+    let person = token(&cluster, &["--role", "admin"]);
+    let (_, config) = new_node(&cluster, "kong-9");
+    let text = fs::read_to_string(&config).unwrap();
+    let join = text.split('"').nth(1).unwrap();
+    let _agent = Agent::start(&config);
+    until("the node to join", 30, || cluster.json(&["node", "list"]).get(1).cloned());
+    let backup = cluster.dir.join("backup.tar");
+    let ran =
+        cluster.command(&["cluster", "backup"]).arg(&backup).env("KCTL_TOKEN", &person).output().unwrap();
+    assert!(ran.status.success(), "{ran:?}");
+    fs::write(cluster.dir.join("audit.json"), cluster.json(&["audit"]).to_string()).unwrap();
+
+    let found =
+        Command::new("grep").args(["-rlF", "-e", &person, "-e", join]).arg(&cluster.dir).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&found.stdout).trim(), config.to_str().unwrap());
+}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use kctl_kong_config::compare::{Action, Comparison};
+use kctl_kong_config::compare::Comparison;
 use kctl_kong_config::exchange::Answer;
 use kctl_kong_config::problem::{Code, Problem};
 use kctl_kong_config::schema::Schema;
@@ -78,10 +78,11 @@ impl Questions {
         schemas: &BTreeMap<String, Schema>,
     ) -> Result<Vec<Problem>, Failure> {
         let mut bodies = Vec::new();
-        for change in comparison.changes.iter().filter(|c| c.action != Action::Delete) {
-            bodies.push((change.entry.unwrap_or_default(), change.body.clone()));
+        for change in &comparison.changes {
+            bodies.extend(change.body.clone().map(|body| (change.entry.unwrap_or_default(), body)));
         }
         let verdicts = bodies.into_iter().map(|(entry, body)| {
+            let body = body.to_value();
             let gateway = self.gateway.clone();
             // Kong's messages quote values.
             let secrets = Secrets::new(body["name"].as_str().and_then(|name| schemas.get(name)));

@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use kctl_kong_config::Entry;
 use kctl_kong_config::compare::{Action, Change};
 use kctl_kong_config::exchange::{Set, compare_usable};
 use kctl_kong_config::order::{Write, order};
 use kctl_kong_config::problem::{Code, Problem};
 use kctl_kong_config::secret::Secrets;
+use kctl_kong_config::{Entry, Packed};
 use kctl_shared::configs::{ConfigReport, ConfigTask, Healed, SecretFields};
 use kctl_shared::spec::{Entity, Failure, Grant};
 use kctl_shared::time::Timestamp;
@@ -55,7 +55,7 @@ struct Found {
     /// The changes that this agent has to make.
     due: Vec<Change>,
     /// The entities that those change, before and after.
-    versions: Vec<Entity>,
+    versions: Vec<Packed>,
     /// Configurations that Kong does not accept, by id.
     refused: BTreeMap<String, Failure>,
     /// Kong has no database.
@@ -136,7 +136,7 @@ impl Worker {
                 refused.insert(id, rejected(&secrets, &subject, &body.unwrap_or_default(), &why));
             }
         } else if wrote {
-            self.followers.2.remember(&*self.gateway, versions.iter()).await?;
+            self.followers.2.remember(&*self.gateway, versions.into_iter().map(entity)).await?;
             for batch in batches(open, &due) {
                 let size = batch.len();
                 let rejected = self.write(batch, &due, &tenure, &secrets).await?;
@@ -190,7 +190,7 @@ impl Worker {
         let plugins = set.entries.iter().map(|e| e.name.clone()).filter(|p| !task.except.contains(p));
         let mut kong = self.gateway.configuration(&plugins.collect()).await?;
         kong.mark_secret(secrets);
-        kong.rows.retain(|row| !row["name"].as_str().is_some_and(|name| task.except.contains(name)));
+        kong.rows.retain(|row| !task.except.contains(&row.plugin));
         let wanted = set.entries.iter().enumerate().filter(|(_, e)| !task.except.contains(&e.name)).collect();
         let (comparison, unusable) = compare_usable(wanted, 0, &set.owned, &kong, false);
         let is_due = |id: &str| super::is_due(task, &set.changed, id);
@@ -212,17 +212,12 @@ impl Worker {
                 refused.insert(id.clone(), why.clone());
             }
         }
-        let mut due: Vec<Change> = Vec::new();
-        let mut changes = comparison.changes;
-        for change in changes.iter_mut().filter(|c| is_due(&c.id) && !refused.contains_key(&c.id)) {
-            let body = change.body.take();
-            due.push(Change { body, ..change.clone() });
-        }
+        let changes = comparison.changes;
+        let due: Vec<Change> =
+            changes.iter().filter(|c| is_due(&c.id) && !refused.contains_key(&c.id)).cloned().collect();
         let ids: BTreeSet<&str> = due.iter().map(|change| change.id.as_str()).collect();
-        let before = kong.rows.iter().filter_map(|row| Some((row["id"].as_str()?, row)));
-        let before = before.filter(|(id, _)| ids.contains(id));
-        let after = due.iter().filter(|c| !c.body.is_null()).map(|c| (c.id.as_str(), &c.body));
-        let versions = before.chain(after).map(|(id, body)| entity(id, body)).collect();
+        let before = kong.rows.iter().filter(|row| ids.contains(row.id.as_str())).map(|row| &row.fields);
+        let versions = before.chain(due.iter().flat_map(|change| &change.body)).cloned().collect();
         let secrets =
             kong.schemas.iter().map(|(plugin, schema)| (plugin.clone(), Secrets::new(Some(schema))));
         Ok(Found {
@@ -252,10 +247,10 @@ impl Worker {
                 tracing::info!(id = %write.id, "plugin configuration deleted");
                 return Ok(None);
             };
-            match self.gateway.put_entity(&entity(&write.id, &body)).await {
+            match self.gateway.put_entity(&entity(body.clone())).await {
                 Ok(()) => tracing::info!(id = %write.id, "plugin configuration written"),
                 Err(why) if why.code == REFUSED => {
-                    let why = rejected(secrets, &subject, &body, &why);
+                    let why = rejected(secrets, &subject, &body.to_value(), &why);
                     tracing::warn!(id = %write.id, %why, "Kong rejects a plugin configuration");
                     return Ok(Some((write.id, why)));
                 }
@@ -315,9 +310,10 @@ fn batches(writes: Vec<Write>, changes: &[Change]) -> Vec<Vec<Write>> {
     batches
 }
 
-fn entity(id: &str, body: &Value) -> Entity {
+fn entity(body: Packed) -> Entity {
+    let body = body.to_value();
     Entity {
-        id: id.to_owned(),
+        id: body["id"].as_str().unwrap_or_default().to_owned(),
         scope: String::new(),
         target: String::new(),
         body: body.to_string(),

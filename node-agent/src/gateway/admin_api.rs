@@ -7,6 +7,7 @@ mod configuration;
 mod declarative;
 mod hybrid;
 mod metrics;
+mod page;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::SocketAddr;
@@ -16,8 +17,10 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Entity, Failure};
+use page::Page;
 use reqwest::header::HeaderValue;
 use reqwest::{Client, Method, StatusCode};
+use serde::Deserialize;
 use serde_json::Value;
 
 pub use hybrid::DataPlane;
@@ -182,9 +185,9 @@ impl AdminApi {
         let base = format!("{path}?size={PAGE_SIZE}");
         let mut next = base.clone();
         for _ in 0..MAX_PAGES {
-            let page = self.json(&next).await?;
-            let rows = rows(&page).ok_or_else(|| bad(&format!("a page of {path} has no data")))?;
-            for row in rows {
+            let (status, body) = self.ask(Method::GET, &next).await?;
+            let page: Page = answer(&next, status, &body)?;
+            for row in page.rows(path)? {
                 let id = row
                     .get("id")
                     .and_then(Value::as_str)
@@ -192,12 +195,12 @@ impl AdminApi {
                 if !ids.insert(id.to_owned()) {
                     return Err(bad(&format!("{path} lists {id} twice")));
                 }
-                take(id, row);
+                take(id, &row);
             }
-            let Some(offset) = page.get("offset").and_then(Value::as_str) else {
-                return match page.get("next") {
-                    None | Some(Value::Null) => Ok(()),
-                    Some(_) => Err(bad(&format!("a page of {path} has `next` but no `offset`"))),
+            let Some(offset) = page.offset.as_str() else {
+                return match page.next {
+                    Value::Null => Ok(()),
+                    _ => Err(bad(&format!("a page of {path} has `next` but no `offset`"))),
                 };
             };
             if !offsets.insert(offset.to_owned()) {
@@ -269,9 +272,9 @@ impl AdminApi {
         if status == StatusCode::NOT_FOUND {
             return Ok(vec![PATHLESS.to_owned()]);
         }
-        let value = answer("/workspaces", status, &body)?;
-        let rows = rows(&value).ok_or_else(|| bad("/workspaces has no data"))?;
-        if !matches!(value.get("next"), None | Some(Value::Null)) {
+        let page: Page = answer("/workspaces", status, &body)?;
+        let rows: Vec<Value> = page.rows("/workspaces")?.collect();
+        if !page.next.is_null() {
             return Err(bad("there are more workspaces than one page holds"));
         }
         let names = rows.iter().map(|row| row.get("name").and_then(Value::as_str));
@@ -285,7 +288,7 @@ impl AdminApi {
             if status == StatusCode::NOT_FOUND {
                 return Ok(vec![PATHLESS.to_owned()]);
             }
-            answer(&path, status, &body)?;
+            answer::<Value>(&path, status, &body)?;
         }
         Ok(names)
     }
@@ -394,16 +397,7 @@ fn bad(message: &str) -> Failure {
     Failure::new("ADMIN_API_BAD_ANSWER", message)
 }
 
-/// The rows of a page. A Kong with LuaRocks' cjson in place of OpenResty's writes an empty list as `{}`.
-fn rows(page: &Value) -> Option<&[Value]> {
-    match page.get("data")? {
-        Value::Array(rows) => Some(rows),
-        Value::Object(fields) if fields.is_empty() => Some(&[]),
-        _ => None,
-    }
-}
-
-fn answer(path: &str, status: StatusCode, body: &[u8]) -> Result<Value, Failure> {
+fn answer<'a, T: Deserialize<'a>>(path: &str, status: StatusCode, body: &'a [u8]) -> Result<T, Failure> {
     if status != StatusCode::OK {
         return Err(refusal(path, status, body));
     }

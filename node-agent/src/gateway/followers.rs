@@ -1,5 +1,6 @@
 //! Checks that the data planes of a hybrid cluster load what changes on their control plane.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use kctl_shared::spec::{Entity, Failure, LatePlane};
@@ -38,14 +39,14 @@ impl Followers {
     pub async fn remember(
         &mut self,
         gateway: &dyn Gateway,
-        entities: impl Iterator<Item = &Entity>,
+        entities: impl Iterator<Item = impl Borrow<Entity>>,
     ) -> Result<(), Failure> {
         if self.former.is_some() {
             return Ok(());
         }
         // The hash stays the same if data planes get none of the entities.
         for entity in entities {
-            if gateway.is_exported(entity).await? {
+            if gateway.is_exported(entity.borrow()).await? {
                 self.former = Some(hashes(&gateway.data_planes().await?));
                 break;
             }

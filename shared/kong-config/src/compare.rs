@@ -14,13 +14,13 @@ mod resolve;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 pub use diff::FieldChange;
 pub use entity::TAG;
 pub use id::derived as derived_id;
-pub use live::scope as live_scope;
+pub use live::{Row, scope as live_scope};
 
+use crate::Packed;
 use crate::entry::{Entry, Scope};
 use crate::problem::Problem;
 use crate::schema::Schema;
@@ -32,7 +32,7 @@ pub struct Input<'a> {
     /// The wanted entries, each with a number of its own, which comes back in changes and problems.
     pub wanted: Vec<(usize, &'a Entry)>,
     /// The rows of `GET /plugins`.
-    pub live: &'a [Value],
+    pub live: &'a [Row],
     /// By plugin name.
     pub schemas: &'a BTreeMap<String, Schema>,
     pub objects: &'a Objects,
@@ -81,10 +81,10 @@ pub struct Change {
     pub old_instance_name: Option<String>,
     /// What changes. For a creation or deletion: what differs from the plugin's defaults.
     pub fields: Vec<FieldChange>,
-    /// The complete entity for `PUT /plugins/ID`, secrets included; null for a deletion. It can also be an element of
+    /// The complete entity for `PUT /plugins/ID`, secrets included; `None` for a deletion. It can also be an element of
     /// `plugins` in a declarative configuration, even if the objects that it refers to have only names there.
-    #[serde(default, skip_serializing_if = "Value::is_null")]
-    pub body: Value,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body: Option<Packed>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -115,9 +115,9 @@ pub fn compare(input: &Input) -> Comparison {
             Err(problems) => result.problems.extend(problems),
         }
     }
-    result
-        .changes
-        .extend(live.all.iter().filter(|live| matches.gone.contains(live.id)).map(|live| maker.delete(live)));
+    result.changes.extend(
+        live.all.iter().filter(|live| matches.gone.contains(live.id.as_str())).map(|live| maker.delete(live)),
+    );
 
     result.problems.sort_by(|a, b| (a.entry, a.code, &a.field).cmp(&(b.entry, b.code, &b.field)));
     result.changes.sort_by(|a, b| a.position().cmp(&b.position()));

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::Value;
+
+use crate::Packed;
 
 /// One configured instance of a plugin.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -18,7 +20,7 @@ pub struct Entry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance_name: Option<String>,
     #[serde(default)]
-    pub config: Map<String, Value>,
+    pub config: Packed,
     #[serde(default = "yes")]
     pub enabled: bool,
     /// `None`: Kong's default.

@@ -9,8 +9,9 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::Packed;
 use crate::canonical::minimal;
-use crate::compare::{Action, Comparison, Input, compare, live_scope};
+use crate::compare::{Action, Comparison, Input, Row, compare};
 use crate::effective;
 use crate::entry::{Entry, Scope};
 use crate::export::export;
@@ -52,7 +53,7 @@ impl Set {
 #[derive(Clone, Debug, Default)]
 pub struct Kong {
     /// The rows of `GET /plugins`.
-    pub rows: Vec<Value>,
+    pub rows: Vec<Row>,
     /// By plugin name.
     pub schemas: BTreeMap<String, Schema>,
     pub objects: Objects,
@@ -83,7 +84,8 @@ impl Kong {
         let fields = row.as_object().into_iter().flatten();
         let fields = fields.filter(|(name, value)| !is_left_out(name) && !value.is_null());
         let fields = fields.map(|(name, value)| (name.clone(), value.clone()));
-        self.rows.push(fields.chain(config.map(|config| ("config".to_owned(), config))).collect());
+        self.rows
+            .extend(Row::new(fields.chain(config.map(|config| ("config".to_owned(), config))).collect()));
     }
 
     /// Adds these to the secret fields that the schemas mark.
@@ -242,7 +244,7 @@ impl Question {
         });
         comparison.unchanged = requested
             .saturating_sub(comparison.changes.iter().filter(|change| change.entry.is_some()).count());
-        let mut set = self.changed(&entries, &comparison, kong);
+        let mut set = self.changed(&entries, &comparison, kong, &index);
         // Kong deletes a plugin entity together with the object that it is limited to.
         let gone = |number: usize| {
             set_aside.get(&number).is_some_and(|problem| problem.code == Code::ConfigReferenceUnknown)
@@ -281,12 +283,13 @@ impl Question {
     }
 
     /// The set with the ids that the comparison gave, and with Kong's values in place of masks.
-    fn changed(&self, entries: &[&Entry], comparison: &Comparison, kong: &Kong) -> Set {
-        let live: HashMap<&str, &Value> =
-            kong.rows.iter().filter_map(|row| Some((row.get("id")?.as_str()?, row))).collect();
-        let written: HashMap<&str, &Value> =
-            comparison.changes.iter().map(|change| (change.id.as_str(), &change.body)).collect();
-        let index = Index::new(&kong.objects);
+    fn changed(&self, entries: &[&Entry], comparison: &Comparison, kong: &Kong, index: &Index<'_>) -> Set {
+        let live: HashMap<&str, &Row> = kong.rows.iter().map(|row| (row.id.as_str(), row)).collect();
+        let written: HashMap<&str, &Packed> = comparison
+            .changes
+            .iter()
+            .filter_map(|change| Some((change.id.as_str(), change.body.as_ref()?)))
+            .collect();
         let complete = Listing { with_secrets: true, request: None };
         let mut set = Set {
             entries: Vec::with_capacity(entries.len()),
@@ -301,16 +304,18 @@ impl Question {
                 entry.id = Some(id.clone());
                 if set.owned.insert(id.clone())
                     && let Some(before) =
-                        live.get(id.as_str()).and_then(|row| from_row(row, &index, kong, &complete))
+                        live.get(id.as_str()).and_then(|row| from_row(row, index, kong, &complete))
                 {
                     set.adopted.insert(id.clone(), before);
                 }
                 // The body that kctl writes has no masks. Without a change, Kong has the complete values.
-                let complete = written.get(id.as_str()).or(live.get(id.as_str()));
-                if let Some(config) = complete.and_then(|body| body.get("config")?.as_object())
-                    && entry.config.values().any(contains_mask)
+                let complete =
+                    written.get(id.as_str()).copied().or(live.get(id.as_str()).map(|row| &row.fields));
+                if contains_mask(&entry.config.to_value())
+                    && let Some(Value::Object(config)) =
+                        complete.and_then(|body| body.unpack().remove("config"))
                 {
-                    entry.config.clone_from(config);
+                    entry.config = config.into();
                 }
             }
             set.entries.push(entry);
@@ -338,7 +343,7 @@ impl Question {
         let mut there = BTreeSet::new();
         let mut listed = Vec::new();
         for row in &kong.rows {
-            let id = row.get("id").and_then(Value::as_str).unwrap_or_default();
+            let id = row.id.as_str();
             there.insert(id);
             let state = match (ours.contains(id), changed.contains(id)) {
                 (false, _) => State::Foreign,
@@ -353,11 +358,11 @@ impl Question {
             self.stored.entries.iter().filter(|e| e.id.as_deref().is_none_or(|id| !there.contains(id)));
         listed.extend(missing.map(|entry| {
             let secrets = Secrets::new(kong.schemas.get(&entry.name));
-            let mut config = Value::Object(entry.config.clone());
+            let mut config = entry.config.to_value();
             if !listing.with_secrets {
                 mask(&secrets, &mut config);
             }
-            let config = config.as_object().cloned().unwrap_or_default();
+            let config = config.as_object().cloned().unwrap_or_default().into();
             Listed { entry: Entry { config, ..entry.clone() }, state: State::Missing, effective: None }
         }));
         listed.sort_by(|a, b| (&a.entry.name, &a.entry.scope).cmp(&(&b.entry.name, &b.entry.scope)));
@@ -377,9 +382,8 @@ fn used<'a>(kong: &'a Kong, index: &Index<'_>, request: &Scope) -> HashMap<&'a s
     };
     let mut plugins: BTreeMap<&str, Vec<(&str, Scope)>> = BTreeMap::new();
     for row in &kong.rows {
-        let text = |key: &str| row.get(key).and_then(Value::as_str).unwrap_or_default();
-        if row.get("enabled").and_then(Value::as_bool) != Some(false) {
-            plugins.entry(text("name")).or_default().push((text("id"), scope_of(row)));
+        if row.fields.unpack().get("enabled").and_then(Value::as_bool) != Some(false) {
+            plugins.entry(&row.plugin).or_default().push((&row.id, row.scope.clone()));
         }
     }
     let mut used = HashMap::new();
@@ -409,17 +413,12 @@ fn resolved(index: &Index<'_>, scope: &Scope) -> Scope {
     ids
 }
 
-fn scope_of(row: &Value) -> Scope {
-    row.as_object().map(live_scope).unwrap_or_default()
-}
-
 /// Describes an entity as a user would, with its id.
-fn from_row(row: &Value, index: &Index<'_>, kong: &Kong, listing: &Listing) -> Option<Entry> {
-    let row = row.as_object()?;
-    let schema = kong.schemas.get(row.get("name")?.as_str()?);
+fn from_row(row: &Row, index: &Index<'_>, kong: &Kong, listing: &Listing) -> Option<Entry> {
+    let schema = kong.schemas.get(&row.plugin);
     let secrets = if listing.with_secrets { Secrets::NONE } else { Secrets::new(schema) };
-    let entry = export(row, schema, &secrets, index)?;
-    Some(Entry { id: row.get("id")?.as_str().map(str::to_owned), ..entry })
+    let entry = export(&row.fields.unpack(), schema, &secrets, index)?;
+    Some(Entry { id: Some(row.id.clone()), ..entry })
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ pub fn export(
         id: None,
         scope,
         instance_name: row.get("instance_name").and_then(Value::as_str).map(str::to_owned),
-        config: config.get("config").and_then(Value::as_object).cloned().unwrap_or_default(),
+        config: config.get("config").and_then(Value::as_object).cloned().unwrap_or_default().into(),
         enabled: row.get("enabled").and_then(Value::as_bool).unwrap_or(true),
         protocols: names("protocols").filter(|names| schema.is_none_or(|schema| schema.protocols != *names)),
         tags,

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use serde_json::{Map, Value};
 
 use crate::canonical::{canonical, minimal};
-use crate::compare::{Action, Comparison, Input, compare};
+use crate::compare::{Action, Comparison, Input, Row, compare};
 use crate::entry::Entry;
 use crate::export::export;
 use crate::fake::{Kong, entries, objects};
@@ -34,7 +34,7 @@ impl World {
     fn compare<'a>(&self, wanted: impl IntoIterator<Item = (usize, &'a Entry)>) -> Comparison {
         compare(&Input {
             wanted: wanted.into_iter().collect(),
-            live: &self.kong.rows(),
+            live: &self.kong.rows().into_iter().filter_map(Row::new).collect::<Vec<_>>(),
             schemas: &self.schemas,
             objects: &self.objects,
             owned: &self.owned,
@@ -45,7 +45,7 @@ impl World {
 
     fn write(&mut self, write: &Write) -> Result<(), TestCaseError> {
         match &write.body {
-            Some(body) => self.kong.put(&write.id, body).map_err(TestCaseError::fail)?,
+            Some(body) => self.kong.put(&write.id, &body.to_value()).map_err(TestCaseError::fail)?,
             None => self.kong.delete(&write.id),
         }
         Ok(())
@@ -69,7 +69,7 @@ fn two_states() -> impl Strategy<Value = (Vec<Entry>, Vec<Entry>)> {
 }
 
 fn configs(entries: &[Entry]) -> impl Iterator<Item = (&str, Value)> {
-    entries.iter().map(|entry| (entry.name.as_str(), Value::Object(entry.config.clone())))
+    entries.iter().map(|entry| (entry.name.as_str(), entry.config.to_value()))
 }
 
 proptest! {

@@ -35,9 +35,11 @@ mod fake;
 #[cfg(test)]
 mod laws;
 pub mod order;
+mod packed;
 pub mod problem;
 pub mod schema;
 pub mod scope;
 pub mod secret;
 
 pub use entry::{Entry, Scope};
+pub use packed::Packed;

@@ -9,8 +9,7 @@
 
 use std::collections::HashMap;
 
-use serde_json::Value;
-
+use crate::Packed;
 use crate::compare::{Action, Change};
 use crate::entry::Scope;
 
@@ -22,7 +21,7 @@ pub struct Write {
     /// `PUT` or `DELETE /plugins/ID`.
     pub id: String,
     /// The body for PUT; `None` for DELETE.
-    pub body: Option<Value>,
+    pub body: Option<Packed>,
 }
 
 /// The requests that make `changes`, all from one comparison without problems.
@@ -136,15 +135,14 @@ impl Sorter<'_> {
             return;
         }
         self.set(index, state);
-        let body = (change.action != Action::Delete).then(|| {
-            let mut body = change.body.clone();
-            if state == State::Nameless
-                && let Some(body) = body.as_object_mut()
-            {
-                body.remove("instance_name");
-            }
-            body
-        });
+        let mut body = change.body.clone();
+        if state == State::Nameless
+            && let Some(body) = &mut body
+        {
+            let mut fields = body.unpack();
+            fields.remove("instance_name");
+            *body = fields.into();
+        }
         self.writes.push(Write { change: index, id: change.id.clone(), body });
     }
 

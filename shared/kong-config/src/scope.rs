@@ -90,7 +90,7 @@ pub struct Route {
     #[serde(default)]
     pub service: Option<Id>,
     #[serde(default)]
-    pub protocols: BTreeSet<String>,
+    pub protocols: Box<[String]>,
 }
 
 /// A reference as Kong writes it: `{"id": "…"}`.

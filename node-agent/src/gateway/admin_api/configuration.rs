@@ -36,8 +36,8 @@ impl AdminApi {
             self.objects(groups),
         )?;
         kong.objects = Objects { services, routes, consumers, consumer_groups };
-        let configured = kong.rows.iter().filter_map(|row| row.get("name")?.as_str()).map(str::to_owned);
-        let others = configured.filter(|plugin| !plugins.contains(plugin)).collect();
+        let configured = kong.rows.iter().map(|row| &row.plugin);
+        let others = configured.filter(|plugin| !plugins.contains(*plugin)).cloned().collect();
         self.add_schemas(&base, &mut kong, others).await?;
         Ok(kong)
     }
@@ -98,7 +98,7 @@ impl AdminApi {
             return Ok(objects);
         }
         let mut unreadable = None;
-        self.each_row(path, |id, row| match serde_json::from_value(row.clone()) {
+        self.each_row(path, |id, row| match T::deserialize(row) {
             Ok(object) => objects.push(object),
             Err(error) => unreadable = Some(bad(&format!("{path} has an unreadable row {id}: {error}"))),
         })
@@ -136,7 +136,7 @@ impl AdminApi {
             }
             // Kong before 2.0 has no validator. A write then gives the verdict.
             StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => Ok(BTreeMap::new()),
-            _ => answer(PATH, status, &answered).map(|_| BTreeMap::new()),
+            _ => answer::<Value>(PATH, status, &answered).map(|_| BTreeMap::new()),
         }
     }
 }

@@ -37,7 +37,7 @@ impl AdminApi {
             }
             // Kong answers with all entities and their secrets, which must not get into a message.
             status if status.is_success() => Ok(BTreeMap::new()),
-            _ => answer(PATH, status, &answered).map(|_| BTreeMap::new()),
+            _ => answer::<Value>(PATH, status, &answered).map(|_| BTreeMap::new()),
         }
     }
 }

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-
 use super::diff::diff;
 use super::entity::{blank, body, form};
-use super::live::Live;
+use super::live::Row;
 use super::matching::Match;
 use super::{Action, Change, Input};
 use crate::canonical::writable;
@@ -34,8 +32,9 @@ impl<'a, 'b> Maker<'a, 'b> {
     pub fn change(&self, found: &Match) -> Result<Option<Change>, Vec<Problem>> {
         let claim = &found.claim;
         let entry = claim.entry;
-        let live_config = found.live.and_then(Live::config);
-        let config = writable(claim.schema, &entry.config, live_config).map_err(|paths| {
+        let live = found.live.map(|row| row.fields.unpack());
+        let live_config = live.as_ref().and_then(|fields| fields.get("config")?.as_object());
+        let config = writable(claim.schema, &entry.config.unpack(), live_config).map_err(|paths| {
             let problem = |field: String| Problem {
                 code: Code::ConfigMaskedValue,
                 entry: claim.index,
@@ -45,11 +44,11 @@ impl<'a, 'b> Maker<'a, 'b> {
             };
             paths.into_iter().map(problem).collect::<Vec<_>>()
         })?;
-        let body = body(claim, &found.id, config, found.live);
+        let body = body(claim, &found.id, config, live.as_ref());
         let schema = Some(claim.schema);
         let new = form(&body, schema);
-        let old = match found.live {
-            Some(live) if found.keeps_id() => form(live.row, schema),
+        let old = match &live {
+            Some(live) if found.keeps_id() => form(live, schema),
             _ => blank(schema),
         };
         let fields = diff(&old, &new, self.secrets(&entry.name));
@@ -57,7 +56,8 @@ impl<'a, 'b> Maker<'a, 'b> {
         if action == Action::Update && fields.is_empty() {
             return Ok(None);
         }
-        let old_instance_name = found.live.filter(|_| found.keeps_id()).and_then(|live| live.instance_name);
+        let old_instance_name =
+            found.live.filter(|_| found.keeps_id()).and_then(|live| live.instance_name.clone());
         Ok(Some(Change {
             action,
             entry: Some(claim.index),
@@ -66,25 +66,25 @@ impl<'a, 'b> Maker<'a, 'b> {
             names: self.names(&claim.scope),
             scope: claim.scope.clone(),
             instance_name: entry.instance_name.clone(),
-            old_instance_name: old_instance_name.map(str::to_owned),
+            old_instance_name,
             fields,
-            body: Value::Object(body),
+            body: Some(body.into()),
         }))
     }
 
-    pub fn delete(&self, live: &Live) -> Change {
-        let schema = self.input.schemas.get(live.plugin);
+    pub fn delete(&self, live: &Row) -> Change {
+        let schema = self.input.schemas.get(&live.plugin);
         Change {
             action: Action::Delete,
             entry: None,
-            id: live.id.to_owned(),
-            plugin: live.plugin.to_owned(),
+            id: live.id.clone(),
+            plugin: live.plugin.clone(),
             names: self.names(&live.scope),
             scope: live.scope.clone(),
-            instance_name: live.instance_name.map(str::to_owned),
-            old_instance_name: live.instance_name.map(str::to_owned),
-            fields: diff(&form(live.row, schema), &blank(schema), self.secrets(live.plugin)),
-            body: Value::Null,
+            instance_name: live.instance_name.clone(),
+            old_instance_name: live.instance_name.clone(),
+            fields: diff(&form(&live.fields.unpack(), schema), &blank(schema), self.secrets(&live.plugin)),
+            body: None,
         }
     }
 

@@ -33,6 +33,7 @@ impl FieldChange {
 pub(super) fn diff(old: &Value, new: &Value, secrets: &Secrets) -> Vec<FieldChange> {
     let mut found = Vec::new();
     below(&mut Vec::new(), old, new, secrets, &mut found);
+    found.shrink_to_fit();
     found
 }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::live::Live;
 use super::resolve::Claim;
 use crate::canonical::canonical;
 use crate::schema::Schema;
@@ -39,7 +38,7 @@ pub(super) fn body(
     claim: &Claim,
     id: &str,
     config: Map<String, Value>,
-    live: Option<&Live>,
+    live: Option<&Map<String, Value>>,
 ) -> Map<String, Value> {
     let entry = claim.entry;
     let mut body = Map::new();
@@ -64,7 +63,7 @@ pub(super) fn body(
     if let Some(ordering) = &entry.ordering {
         set("ordering", ordering.clone());
     }
-    let kept = live.into_iter().flat_map(|live| live.row);
+    let kept = live.into_iter().flatten();
     for (name, value) in kept.filter(|(name, value)| !KNOWN.contains(&name.as_str()) && !value.is_null()) {
         set(name, value.clone());
     }

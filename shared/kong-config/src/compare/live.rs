@@ -4,62 +4,58 @@ use std::collections::HashMap;
 
 use serde_json::{Map, Value};
 
+use crate::Packed;
 use crate::entry::Scope;
 use crate::scope::Part;
 
 /// A row of `GET /plugins`.
 #[derive(Clone, Debug)]
-pub(super) struct Live<'a> {
-    pub row: &'a Map<String, Value>,
-    pub id: &'a str,
-    pub plugin: &'a str,
+pub struct Row {
+    pub id: String,
+    pub plugin: String,
     /// Ids of the objects that it is limited to.
     pub scope: Scope,
-    pub instance_name: Option<&'a str>,
+    pub instance_name: Option<String>,
+    /// All fields, including those above.
+    pub fields: Packed,
+}
+
+impl Row {
+    /// `None` without an id or a name: such a row is no entity.
+    pub fn new(row: Value) -> Option<Self> {
+        let Value::Object(fields) = row else { return None };
+        let text = |name: &str| fields.get(name).and_then(Value::as_str).map(str::to_owned);
+        Some(Self {
+            id: text("id")?,
+            plugin: text("name")?,
+            scope: scope(&fields),
+            instance_name: text("instance_name"),
+            fields: fields.into(),
+        })
+    }
 }
 
 /// All entities, found by id and by what makes them unique.
 #[derive(Debug)]
 pub(super) struct Entities<'a> {
-    pub all: Vec<Live<'a>>,
-    ids: HashMap<&'a str, usize>,
-    scopes: HashMap<(&'a str, Scope), usize>,
+    pub all: &'a [Row],
+    ids: HashMap<&'a str, &'a Row>,
+    scopes: HashMap<(&'a str, &'a Scope), &'a Row>,
 }
 
 impl<'a> Entities<'a> {
-    /// Reads the rows. Rows without id or name are no entities.
-    pub fn new(rows: &'a [Value]) -> Self {
-        let all: Vec<Live<'a>> = rows.iter().filter_map(Live::parse).collect();
-        let ids = all.iter().enumerate().map(|(index, live)| (live.id, index)).collect();
-        let scopes =
-            all.iter().enumerate().map(|(index, live)| ((live.plugin, live.scope.clone()), index)).collect();
+    pub fn new(all: &'a [Row]) -> Self {
+        let ids = all.iter().map(|row| (row.id.as_str(), row)).collect();
+        let scopes = all.iter().map(|row| ((row.plugin.as_str(), &row.scope), row)).collect();
         Self { all, ids, scopes }
     }
 
-    pub fn by_id(&self, id: &str) -> Option<&Live<'a>> {
-        self.all.get(*self.ids.get(id)?)
+    pub fn by_id(&self, id: &str) -> Option<&'a Row> {
+        self.ids.get(id).copied()
     }
 
-    pub fn by_scope(&self, plugin: &str, scope: &Scope) -> Option<&Live<'a>> {
-        self.all.get(*self.scopes.get(&(plugin, scope.clone()))?)
-    }
-}
-
-impl<'a> Live<'a> {
-    fn parse(row: &'a Value) -> Option<Self> {
-        let row = row.as_object()?;
-        let text = |name: &str| row.get(name).and_then(Value::as_str);
-        Some(Self {
-            row,
-            id: text("id")?,
-            plugin: text("name")?,
-            scope: scope(row),
-            instance_name: text("instance_name"),
-        })
-    }
-
-    pub fn config(&self) -> Option<&'a Map<String, Value>> {
-        self.row.get("config").and_then(Value::as_object)
+    pub fn by_scope(&self, plugin: &str, scope: &Scope) -> Option<&'a Row> {
+        self.scopes.get(&(plugin, scope)).copied()
     }
 }
 

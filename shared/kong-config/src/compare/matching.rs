@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::live::{Entities, Live};
+use super::live::{Entities, Row};
 use super::resolve::{Claim, resolve};
 use super::{Input, derived_id};
 use crate::entry::Scope;
@@ -17,20 +17,20 @@ pub(super) struct Claims<'a> {
 }
 
 /// An entry with the entity that it will have.
-pub(super) struct Match<'a, 'b> {
+pub(super) struct Match<'a> {
     pub claim: Claim<'a>,
     /// The live entity of the same scope.
-    pub live: Option<&'b Live<'a>>,
+    pub live: Option<&'a Row>,
     pub id: String,
 }
 
-pub(super) struct Matches<'a, 'b> {
-    pub all: Vec<Match<'a, 'b>>,
+pub(super) struct Matches<'a> {
+    pub all: Vec<Match<'a>>,
     /// Ids of the live entities to delete.
     pub gone: HashSet<&'a str>,
 }
 
-impl Match<'_, '_> {
+impl Match<'_> {
     /// Whether the live entity has the right id. Otherwise it is deleted and created again.
     pub fn keeps_id(&self) -> bool {
         self.live.is_some_and(|live| live.id == self.id)
@@ -78,19 +78,19 @@ pub(super) fn claims<'a>(input: &Input<'a>, objects: &Index, problems: &mut Vec<
 }
 
 /// Gives each entry its id, and finds the live entities to delete.
-pub(super) fn assign<'a, 'b>(
+pub(super) fn assign<'a>(
     input: &Input<'a>,
-    live: &'b Entities<'a>,
+    live: &Entities<'a>,
     claims: Claims<'a>,
     problems: &mut Vec<Problem>,
-) -> Matches<'a, 'b> {
-    let is_owned = |live: &Live| input.owned.contains(live.id);
+) -> Matches<'a> {
+    let is_owned = |live: &Row| input.owned.contains(live.id.as_str());
     let asked: HashSet<String> = claims.all.iter().filter_map(|claim| claim.id.clone()).collect();
     let mut matches = Matches { all: Vec::new(), gone: HashSet::new() };
     let mut described: HashSet<&str> = HashSet::new();
     for claim in claims.all {
         let found = live.by_scope(&claim.entry.name, &claim.scope);
-        described.extend(found.map(|found| found.id));
+        described.extend(found.map(|found| found.id.as_str()));
         let mut problem = |code, field, message| problems.push(single(code, claim.index, field, message));
         if let Some(found) = found.filter(|found| !is_owned(found) && !input.adopt) {
             let message = format!(
@@ -102,7 +102,7 @@ pub(super) fn assign<'a, 'b>(
         }
         let id = match (&claim.id, found) {
             (Some(id), _) => id.clone(),
-            (None, Some(found)) if !asked.contains(found.id) => found.id.to_owned(),
+            (None, Some(found)) if !asked.contains(&found.id) => found.id.clone(),
             (None, _) => derived_id(&claim.entry.name, &claim.scope, |id| {
                 live.by_id(id).is_some() || asked.contains(id)
             }),
@@ -115,29 +115,37 @@ pub(super) fn assign<'a, 'b>(
             problem(Code::ConfigIdTaken, "id", message);
             continue;
         }
-        matches.gone.extend(holder.map(|holder| holder.id));
-        matches.gone.extend(found.map(|found| found.id).filter(|found| **found != id));
+        matches.gone.extend(holder.map(|holder| holder.id.as_str()));
+        matches.gone.extend(found.map(|found| found.id.as_str()).filter(|found| **found != id));
         matches.all.push(Match { claim, live: found, id });
     }
     if input.delete {
         let unwanted = live.all.iter().filter(|live| {
-            is_owned(live) && !described.contains(live.id) && !claims.uncertain.contains(live.plugin)
+            is_owned(live)
+                && !described.contains(live.id.as_str())
+                && !claims.uncertain.contains(live.plugin.as_str())
         });
-        matches.gone.extend(unwanted.map(|live| live.id));
+        matches.gone.extend(unwanted.map(|live| live.id.as_str()));
     }
     matches
 }
 
 /// Rejects entries whose instance name another entity keeps or another entry wants. Kong allows each name once.
-pub(super) fn check_names<'a, 'b>(
+pub(super) fn check_names<'a>(
     live: &Entities<'a>,
-    mut matches: Matches<'a, 'b>,
+    mut matches: Matches<'a>,
     problems: &mut Vec<Problem>,
-) -> Matches<'a, 'b> {
-    let described: HashSet<&str> = matches.all.iter().filter_map(|found| Some(found.live?.id)).collect();
-    let stays = |live: &&Live| !matches.gone.contains(live.id) && !described.contains(live.id);
-    let kept: HashMap<&str, &str> =
-        live.all.iter().filter(stays).filter_map(|live| Some((live.instance_name?, live.id))).collect();
+) -> Matches<'a> {
+    let described: HashSet<&str> =
+        matches.all.iter().filter_map(|found| Some(found.live?.id.as_str())).collect();
+    let stays =
+        |live: &&Row| !matches.gone.contains(live.id.as_str()) && !described.contains(live.id.as_str());
+    let kept: HashMap<&str, &str> = live
+        .all
+        .iter()
+        .filter(stays)
+        .filter_map(|live| Some((live.instance_name.as_deref()?, live.id.as_str())))
+        .collect();
     let mut wanted: HashMap<&str, usize> = HashMap::new();
     matches.all.retain(|found| {
         let index = found.claim.index;

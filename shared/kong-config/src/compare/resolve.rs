@@ -64,7 +64,7 @@ pub(super) fn resolve<'a>(
     if report.problems.is_empty() {
         protocols(entry, &scope, objects, &mut report);
     }
-    for finding in check(schema, &entry.config) {
+    for finding in check(schema, &entry.config.unpack()) {
         report.add(finding.code, &finding.path, finding.message);
     }
     if report.problems.is_empty() {

@@ -1,4 +1,4 @@
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
 use crate::fake::{Kong, objects};
@@ -38,7 +38,7 @@ impl Test {
             self.kong.schemas.iter().map(|(name, json)| (name.clone(), Schema::parse(json).unwrap()));
         compare(&Input {
             wanted: wanted.iter().enumerate().collect(),
-            live: &self.kong.rows(),
+            live: &self.kong.rows().into_iter().filter_map(Row::new).collect::<Vec<_>>(),
             schemas: &schemas.collect(),
             objects: &objects(),
             owned: &self.owned,
@@ -81,7 +81,7 @@ fn a_change_names_the_fields_and_has_the_whole_body() {
     assert_eq!(fields[2].masked(), field("config.redis.password", json!("****"), json!("****"), true));
     let body = json!({"id": id(1), "name": "rate-limiting", "service": {"id": "a-id"}, "enabled": true,
         "config": {"minute": 6, "redis": {"password": "new"}}, "tags": ["kctl", "x"]});
-    assert_eq!(change.body, body);
+    assert_eq!(json!(change.body), body);
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn another_id_for_a_scope_is_a_deletion_and_a_creation() {
     let test = Test::new([(1, json!({"name": "oauth2", "config": {"provision_key": "p"}}))]);
     let comparison = test.compare([json!({"name": "oauth2", "id": id(2)})]);
     assert_eq!(actions(&comparison), [(Action::Delete, id(1).as_str()), (Action::Create, id(2).as_str())]);
-    assert_eq!(comparison.changes[1].body["config"], json!({"provision_key": "p"}));
+    assert_eq!(json!(comparison.changes[1].body)["config"], json!({"provision_key": "p"}));
 }
 
 #[test]
@@ -192,12 +192,12 @@ fn fields_that_an_entry_cannot_describe_are_kept() {
     let wanted = entry(json!({"name": "shapes", "enabled": false}));
     let comparison = compare(&Input {
         wanted: vec![(0, &wanted)],
-        live: &rows,
+        live: &rows.clone().into_iter().filter_map(Row::new).collect::<Vec<_>>(),
         schemas: &schemas,
         objects: &objects(),
         owned: &test.owned,
         adopt: false,
         delete: false,
     });
-    assert_eq!(comparison.changes[0].body["condition"], rows[0]["condition"]);
+    assert_eq!(json!(comparison.changes[0].body)["condition"], rows[0]["condition"]);
 }

@@ -27,7 +27,7 @@ pub(super) fn read(
         id: None,
         scope: Scope::default(),
         instance_name: None,
-        config: Map::new(),
+        config: Map::new().into(),
         enabled: true,
         protocols: None,
         tags: header.select_tags.clone(),
@@ -70,7 +70,7 @@ pub(super) fn read(
     let all = config(own.unwrap_or_default(), shared, header, budget, problems);
     let mut converter = Converter { path: format!("{}.config", found.path), problems };
     let (config, below) = converter.map(all.as_deref().or(own).unwrap_or_default());
-    entry.config = config;
+    entry.config = config.into();
     match lines.below.iter_mut().find(|field| field.key.as_deref() == Some("config")) {
         Some(field) => field.below = below,
         None => lines.below.push(Lines { key: Some("config".to_owned()), at: found.node.at, below }),

@@ -57,7 +57,12 @@ fn row(entry: &Entry, select_tags: &BTreeSet<String>) -> Map<String, Value> {
         ("protocols", entry.protocols.as_ref().map(|protocols| json!(protocols))),
         ("tags", (!tags.is_empty()).then(|| json!(tags))),
         ("ordering", entry.ordering.as_ref().map(sorted)),
-        ("config", (!entry.config.is_empty()).then(|| sorted(&Value::Object(entry.config.clone())))),
+        (
+            "config",
+            Some(entry.config.unpack())
+                .filter(|config| !config.is_empty())
+                .map(|config| sorted(&config.into())),
+        ),
     ];
     fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
 }

@@ -52,7 +52,7 @@ pub(crate) fn entries(schemas: &BTreeMap<String, Value>) -> BoxedStrategy<Vec<En
                     consumer_group: None,
                 },
                 instance_name: instance.map(|number| format!("name-{number}")),
-                config,
+                config: config.into(),
                 enabled,
                 protocols: None,
                 tags: tags.into_iter().map(str::to_owned).collect(),

@@ -15,7 +15,8 @@ fn change(id: &str, action: Action, old: Option<&str>, new: Option<&str>) -> Cha
         instance_name: new.map(str::to_owned),
         old_instance_name: old.map(str::to_owned),
         fields: Vec::new(),
-        body: if action == Action::Delete { Value::Null } else { json!({"instance_name": new}) },
+        body: (action != Action::Delete)
+            .then(|| serde_json::from_value(json!({"instance_name": new})).unwrap()),
     }
 }
 
@@ -23,7 +24,9 @@ fn change(id: &str, action: Action, old: Option<&str>, new: Option<&str>) -> Cha
 fn written(changes: &[Change]) -> String {
     let writes = order(changes).into_iter().map(|write| match write.body {
         None => format!("{}-", write.id),
-        Some(body) => format!("{}={}", write.id, body["instance_name"].as_str().unwrap_or_default()),
+        Some(body) => {
+            format!("{}={}", write.id, body.to_value()["instance_name"].as_str().unwrap_or_default())
+        }
     });
     writes.collect::<Vec<_>>().join(" ")
 }

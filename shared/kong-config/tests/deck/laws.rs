@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kctl_kong_config::deck::{Source, read, write};
-use kctl_kong_config::{Entry, Scope};
+use kctl_kong_config::{Entry, Packed, Scope};
 use proptest::collection::{btree_set, vec};
 use proptest::option::of;
 use proptest::prelude::*;
@@ -125,7 +125,7 @@ prop_compose! {
         let (service, route, consumer, consumer_group) = scope;
         let scope = Scope { service, route, consumer, consumer_group };
         let ordering = ordering.map(Value::Object);
-        Entry { name, id, scope, instance_name, config, enabled, protocols, tags, ordering }
+        Entry { name, id, scope, instance_name, config: config.into(), enabled, protocols, tags, ordering }
     }
 }
 
@@ -161,9 +161,17 @@ proptest! {
 
     /// decK and Kong use libyaml, or a translation of it, and serde_norway does too.
     #[test]
+    fn packing_changes_neither_values_nor_their_text(mut config in map(), number: f64) {
+        config.insert("number".into(), json!(number));
+        let packed = Packed::from(config.clone());
+        prop_assert_eq!(serde_json::to_string(&packed).unwrap(), serde_json::to_string(&config).unwrap());
+        prop_assert_eq!(packed.unpack(), config);
+    }
+
+    #[test]
     fn libyaml_reads_what_was_written(config in map()) {
         let entry = Entry {
-            name: "x".to_owned(), id: None, scope: Scope::default(), instance_name: None, config: config.clone(),
+            name: "x".to_owned(), id: None, scope: Scope::default(), instance_name: None, config: config.clone().into(),
             enabled: true, protocols: None, tags: BTreeSet::new(), ordering: None,
         };
         let text = write(&[entry], &BTreeSet::new());
@@ -177,7 +185,7 @@ proptest! {
         let text = write(&entries, &select_tags);
         entries.reverse();
         for entry in &mut entries {
-            entry.config = std::mem::take(&mut entry.config).into_iter().rev().collect();
+            entry.config = entry.config.unpack().into_iter().rev().collect::<Map<_, _>>().into();
         }
         prop_assert_eq!(write(&entries, &select_tags), text);
     }

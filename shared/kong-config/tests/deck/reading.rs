@@ -102,7 +102,7 @@ fn plugins_are_found_at_the_top_and_under_every_parent() {
 fn shared_configurations_fill_what_a_plugin_leaves_open() {
     let file = read_one(TEAM).unwrap();
     let expected = json!({"minute": 9, "redis": {"host": "redis.internal", "port": 6380}, "headers": ["c"]});
-    assert_eq!(Value::Object(file.entries[0].entry.config.clone()), expected);
+    assert_eq!(file.entries[0].entry.config.to_value(), expected);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn several_files_are_one_configuration() {
         ("b.json", r#"{"_info": {"select_tags": ["b"]}, "plugins": [{"name": "two", "_config": "p"}]}"#),
     ];
     let file = read_all(&files).unwrap();
-    assert_eq!(file.entries[1].entry.config["x"], 1);
+    assert_eq!(file.entries[1].entry.config.unpack()["x"], 1);
     assert_eq!(file.entries[1].entry.tags, BTreeSet::from(["a".to_owned(), "b".to_owned()]));
     assert_eq!(file.entries[1].place_of("config.x").file, "a.yml");
 }
@@ -159,7 +159,7 @@ fn a_declarative_file_of_kong_is_read_too() {
     assert_eq!(entry.scope.service.as_deref(), Some("356ebaf8-b7af-5cba-99a1-f392e34730ab"));
     assert_eq!(entry.id.as_deref(), Some("4726a05a-d550-537e-9fc3-a07c7a1188c7"));
     assert_eq!(entry.protocols.as_ref().map(BTreeSet::len), Some(2));
-    assert_eq!(entry.config["redis"], Value::Null);
+    assert_eq!(entry.config.unpack()["redis"], Value::Null);
     assert_eq!(file.entries[1].entry.scope.service.as_deref(), Some("tls"));
     assert_eq!(file.left_alone.keys().collect::<Vec<_>>(), ["acme_storage", "certificates", "services"]);
 }
@@ -194,9 +194,9 @@ fn anchors_and_merge_keys_are_followed() {
          - name: c\n  config:\n    <<: [*deep, *base]\n    again: *deep\n",
     );
     let entries = file.unwrap().entries;
-    assert_eq!(Value::Object(entries[1].entry.config.clone()), json!({"x": 2, "deep": {"z": [1]}}));
+    assert_eq!(entries[1].entry.config.to_value(), json!({"x": 2, "deep": {"z": [1]}}));
     let expected = json!({"z": [1], "x": 1, "deep": {"z": [1]}, "again": {"z": [1]}});
-    assert_eq!(Value::Object(entries[2].entry.config.clone()), expected);
+    assert_eq!(entries[2].entry.config.to_value(), expected);
     assert_eq!(entries[1].place_of("config.deep.z").line, 4, "where it can be corrected");
 }
 

@@ -10,9 +10,9 @@ fn expressions_are_evaluated_before_yaml_is_read() {
     );
     let located = &file.unwrap().entries[0];
     assert!(located.entry.enabled);
-    assert_eq!(located.entry.config["key"], "s3cr3t");
-    assert_eq!(located.entry.config["port"], 6379);
-    assert_eq!(located.entry.config["cert"], "-----BEGIN-----\nMIIB\n-----END-----\n");
+    assert_eq!(located.entry.config.unpack()["key"], "s3cr3t");
+    assert_eq!(located.entry.config.unpack()["port"], 6379);
+    assert_eq!(located.entry.config.unpack()["cert"], "-----BEGIN-----\nMIIB\n-----END-----\n");
     assert_eq!(located.place_of("config.last").line, 10, "the line in the file, not in the evaluated text");
 }
 

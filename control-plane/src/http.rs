@@ -8,6 +8,7 @@ mod assets;
 mod events;
 mod exposition;
 mod guard;
+mod listener;
 mod page;
 mod rest;
 mod session;
@@ -28,6 +29,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 pub use guard::hosts_for;
+pub use listener::serve;
 pub use session::StepIn;
 
 use crate::access::{Caller, Gate};

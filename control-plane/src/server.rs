@@ -18,7 +18,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use crate::access::identity::{self, Identity};
-use crate::access::{Door, Gate, Guarded, Peer, Served};
+use crate::access::{Door, Gate, Guarded};
 use crate::api::{AgentApi, Api};
 use crate::artifacts::Artifacts;
 use crate::config::Config;
@@ -170,12 +170,10 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     tasks.spawn(serve(public, door(grpc, Inside::Grpc), shutdown.clone()));
 
     let router = http::router(metrics::http_state(&hub, viewed, &config, artifacts, gate, shutdown.clone()));
-    let (token, web) = (shutdown.clone(), Web(door(web, Inside::Http)));
+    let serving = http::serve(router, door(web, Inside::Http), shutdown.clone());
     tasks.spawn(async move {
-        // Without this, axum builds the table of routes again for each connection.
-        let serving = axum::serve(web, router.into_make_service_with_connect_info::<Peer>())
-            .with_graceful_shutdown(async move { token.cancelled().await });
-        serving.await.map_err(|e| Fault::new("INTERNAL", format!("http server: {e}")))
+        serving.await;
+        Ok(())
     });
     tracing::info!(member = config.id, grpc = %config.listen.grpc, http = %config.listen.http, started = %Timestamp::now(), "member is up");
 
@@ -225,30 +223,6 @@ struct Guard(Gate);
 impl Guard {
     fn of<S>(&self, service: S) -> Guarded<S> {
         Guarded { service, gate: self.0.clone() }
-    }
-}
-
-/// Gives axum the connections of a door.
-struct Web(Door);
-
-impl axum::serve::Listener for Web {
-    type Io = Served;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (Served, SocketAddr) {
-        let served = self.0.next().await;
-        let address = SocketAddr::new(served.peer.address(), 0);
-        (served, address)
-    }
-
-    fn local_addr(&self) -> std::io::Result<SocketAddr> {
-        self.0.local_addr()
-    }
-}
-
-impl axum::extract::connect_info::Connected<axum::serve::IncomingStream<'_, Web>> for Peer {
-    fn connect_info(stream: axum::serve::IncomingStream<'_, Web>) -> Self {
-        stream.io().peer.clone()
     }
 }
 

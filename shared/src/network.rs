@@ -54,10 +54,6 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
 pub trait Listener: Send + 'static {
     /// Cancel-safe.
     fn accept(&mut self) -> Promise<'_, (Io, SocketAddr)>;
-
-    /// # Errors
-    /// The error of the operating system.
-    fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
 /// The real network.
@@ -98,10 +94,6 @@ impl Listener for TcpListener {
             let _closed = stream.set_nodelay(true);
             Ok((Box::new(stream) as Io, peer))
         })
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        Self::local_addr(self)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -37,12 +37,6 @@ pub struct Peer {
     pub(super) visit: Arc<Visit>,
     /// Whom its certificate identifies, or why that does not count. Absent without a certificate.
     pub certificate: Option<Result<Shown, Fault>>,
-}
-
-impl Peer {
-    pub fn address(&self) -> IpAddr {
-        self.visit.address
-    }
 }
 
 /// Accepts plain connections, and encrypted ones once this member has a certificate.
@@ -142,12 +136,6 @@ impl Door {
             self.warned = (Instant::now(), BTreeSet::new());
         }
         self.warned.1.len() < WARNINGS.0 && self.warned.1.insert(warning)
-    }
-
-    /// # Errors
-    /// The error of the operating system.
-    pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
     }
 }
 

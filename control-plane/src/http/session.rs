@@ -74,7 +74,7 @@ pub(super) async fn admit(State(shared): State<Arc<Shared>>, mut request: Reques
             &Fault::new("NOT_ALLOWED", "this path is closed to all callers"),
         );
     };
-    let peer = request.extensions().get::<axum::extract::ConnectInfo<Peer>>().map(|info| info.0.clone());
+    let peer = request.extensions().get::<Peer>().cloned();
     let session = cookie(request.headers(), SESSION).map(str::to_owned);
     let has_header = request.headers().contains_key(header::AUTHORIZATION);
     match gate.admit(row, peer.as_ref(), request.headers(), session.as_deref()) {

@@ -35,3 +35,15 @@ fn a_flood_keeps_a_bounded_number_of_connections_and_clients_are_served() {
         });
     }
 }
+
+#[test]
+fn a_request_with_a_huge_head_is_not_served() {
+    let cluster = Cluster::start(1, 1);
+    let status = |size: usize| {
+        let url = format!("{}/healthz?{}", cluster.members()[0]["http"].as_str().unwrap(), "a".repeat(size));
+        cluster.page(&url).map(|(status, _)| status)
+    };
+    assert_eq!(status(8 << 10), Some(200));
+    // The connection may be reset before the answer is read.
+    assert!(matches!(status(63 << 10), Some(431) | None));
+}

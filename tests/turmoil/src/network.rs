@@ -37,8 +37,4 @@ impl Listener for Ear {
             Ok((Box::new(stream) as Io, peer))
         })
     }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
-    }
 }

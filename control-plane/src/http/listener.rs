@@ -1,0 +1,47 @@
+//! Serves HTTP on the connections of a door. `axum::serve` has no limits for the head of a request.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use axum::Router;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tonic::codegen::Service as _;
+
+use crate::access::{Door, Served};
+
+/// Largest head of a request, as in nginx. Every connection without credentials can occupy this much.
+const MAX_HEAD: usize = 32 << 10;
+/// Time limit for the head of the next request. It is longer than load balancers keep an idle connection.
+const IDLE: Duration = Duration::from_secs(75);
+
+/// Runs until `shutdown`, and then finishes the requests that have begun.
+pub async fn serve(router: Router, mut door: Door, shutdown: CancellationToken) {
+    let connections = TaskTracker::new();
+    while let Some(served) = shutdown.run_until_cancelled(door.next()).await {
+        connections.spawn(answer(router.clone(), served, shutdown.clone()));
+    }
+    drop(door);
+    connections.close();
+    connections.wait().await;
+}
+
+async fn answer(router: Router, served: Served, shutdown: CancellationToken) {
+    let peer = served.peer.clone();
+    let service = service_fn(move |mut request: http::Request<Incoming>| {
+        request.extensions_mut().insert(peer.clone());
+        router.clone().call(request)
+    });
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(IDLE).max_buf_size(MAX_HEAD);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(served), service));
+    // An error concerns only this client, which has got its status or is gone.
+    if shutdown.run_until_cancelled(connection.as_mut()).await.is_none() {
+        connection.as_mut().graceful_shutdown();
+        let _gone = connection.await;
+    }
+}

@@ -4,6 +4,7 @@ mod agent;
 mod auth;
 mod batch;
 mod beside;
+mod change_over;
 mod cluster;
 mod comparisons;
 mod configs;

@@ -40,6 +40,10 @@ const FIRST_TURNS: usize = 64;
 /// Changes of status closer together than this are sent as one.
 const MERGE: Duration = Duration::from_millis(50);
 
+/// An encrypted cluster closes a plain connection without an answer in gRPC.
+const HUNG_UP: &str = "UNREACHABLE: the member closed the connection; \
+                       if the cluster is encrypted now, this node needs a token: kctl node token create";
+
 /// The member of the present session, or the first one to try.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Home {
@@ -167,7 +171,12 @@ impl Session {
         let mut member = AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
         let mut incoming = match member.session(ReceiverStream::new(messages)).await {
             Ok(response) => response.into_inner(),
-            Err(status) => return Fault::from_status(&status).0.into(),
+            Err(status) => match Fault::from_status(&status).0 {
+                fault if fault.code == "UNREACHABLE" && !self.certificates.keys().can_serve() => {
+                    return Ended::Failed(HUNG_UP.into());
+                }
+                fault => return fault.into(),
+            },
         };
         let welcome = match tokio::time::timeout(FIRST_ANSWER, incoming.message()).await {
             Ok(Ok(Some(pb::ControlMessage { body: Some(body) }))) => match body {

@@ -116,7 +116,7 @@ impl Door {
         }
     }
 
-    /// Logs why either side rejected the other's certificate.
+    /// Logs why either side rejected the other.
     fn review(&mut self, address: IpAddr, greeted: io::Result<Served>) -> Option<Served> {
         let fault = match &greeted {
             Ok(served) => served.peer.certificate.clone().and_then(Result::err),
@@ -126,7 +126,7 @@ impl Door {
             }
         };
         if let Some(fault) = fault.filter(|fault| self.is_news(format!("{address} {}", fault.code))) {
-            tracing::warn!(%address, %fault, hint = fault.hint, "a certificate was rejected");
+            tracing::warn!(%address, %fault, hint = fault.hint, "a connection was rejected");
         }
         greeted.ok()
     }
@@ -151,7 +151,9 @@ async fn greet(mut io: Socket, keys: Keys, inside: Inside, takes_plain: bool) ->
     if is_plain && !takes_plain {
         io.write_all(PLAIN_REFUSED).await?;
         io.shutdown().await?;
-        return Err(io::Error::other("a client did not use TLS"));
+        let fault = Fault::new("NOT_ENCRYPTED", "a client did not use TLS")
+            .hint("use https://; a node without a certificate needs a token: kctl node token create");
+        return Err(io::Error::other(fault));
     }
     let visit = io.visit.clone();
     let io: Io = Box::new(Socket { first: Some(first), ..io });

@@ -37,7 +37,7 @@ const FOUNDING: &str = "authority";
 /// In the data directory: the first administrator's token, until it was used. An empty file asks the leader for a new one.
 const ADMIN_TOKEN: &str = "admin-token";
 /// How often a member checks whether something has to be renewed.
-const CHECK: Duration = Duration::from_secs(2);
+pub const CHECK: Duration = Duration::from_secs(2);
 /// How long the first administrator may take to log in. Afterwards there is another token.
 const FIRST_LOGIN_MS: u64 = 86_400_000;
 /// How long a token counts that the operator chose in a file.
@@ -315,9 +315,11 @@ impl Identity {
         drop(std::fs::remove_file(self.file(FOUNDING)));
         if chosen.is_none() {
             let url = self.config.address()?.grpc;
+            let ca_file = self.config.tls.ca_file.as_ref().filter(|_| pin.is_none());
+            let ca = ca_file.map(|path| format!(" --ca-file {}", path.display())).unwrap_or_default();
             // Not in the log, which others may read.
             println!(
-                "To administer the cluster, log in once within a day:\n  kctl auth login {url} --token {token}"
+                "To administer the cluster, log in once within a day:\n  kctl auth login {url}{ca} --token {token}"
             );
         }
         Ok(())

@@ -3,19 +3,17 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kctl_shared::attention::names;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::proto::v1::{self, auth_service_server::AuthService};
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::{Authority, Holder, Keys, LIFETIME, Material, Subject, Token, fingerprint};
+use kctl_shared::tls::{Authority, Holder, LIFETIME, Subject, Token, fingerprint};
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
 use crate::access::{Caller, Right, caller};
-use crate::raft::PATIENCE;
-use crate::state::access::{AccessChange, Purpose, Role, Token as Record};
+use crate::state::access::{AccessChange, Purpose, Role, Token as Record, not_secured};
 use crate::state::{ClusterState, Command};
 
 /// How long the token of a login counts.
@@ -28,10 +26,6 @@ const MAX_USES: u32 = 10_000;
 const MAX_NAME: usize = 100;
 /// How long a new token is held back while followers do not know it. A script may use it with any member at once.
 const SPREAD: Duration = Duration::from_millis(500);
-/// How long members and connected agents need to follow a new authority.
-const CHANGE_OVER: Duration = Duration::from_secs(10);
-/// Pause between two looks at who has followed.
-const PAUSE: Duration = Duration::from_millis(500);
 
 impl Api {
     async fn change_access(&self, change: AccessChange, reason: &str) -> Result<(), Status> {
@@ -51,6 +45,7 @@ impl Api {
         let members = match purpose {
             Purpose::Requests { .. } => Vec::new(),
             Purpose::Nodes { .. } | Purpose::Members { .. } => {
+                self.authority().await?;
                 let members = self.hub.consensus.members();
                 // The leader first: it answers at once.
                 let (this, others): (Vec<_>, Vec<_>) =
@@ -89,6 +84,9 @@ impl Api {
     async fn authority(&self) -> Result<Authority, Status> {
         let authority = self.identity.authority().await.map_err(|f| self.fail(&f))?;
         authority.ok_or_else(|| {
+            if !self.hub.consensus.with_state(|s| s.access.is_secured()) {
+                return self.fail(&not_secured());
+            }
             let message = "this cluster issues no certificates: its operator provides them";
             self.fail(&Fault::new("NO_AUTHORITY", message).hint("set cert_file and key_file in [tls]"))
         })
@@ -104,45 +102,6 @@ impl Api {
         let chain = chain.map_err(|f| self.fail(&f))?;
         let trusted = self.hub.consensus.with_state(|s| s.access.trusted());
         Ok(Response::new(v1::Certificate { chain, trusted }))
-    }
-
-    /// Members and nodes that have not shown a certificate of the newest authority. `force` leaves out nodes that are away. It
-    /// leaves out no member: a token cannot bring one back.
-    async fn behind(&self, force: bool) -> Result<Vec<String>, Fault> {
-        let Some(trusted) = self.hub.consensus.with_state(|s| s.access.issuer().map(str::to_owned)) else {
-            return Ok(Vec::new());
-        };
-        let newest = fingerprint(&trusted)?;
-        let dialer =
-            &self.hub.dialer.clone().with_keys(Keys::new(Material { trusted, ..Material::default() })?);
-        let members = self.hub.consensus.members().into_iter().map(|(id, member)| async move {
-            let reached = dialer.connect(&member.address.encrypted().grpc, PATIENCE).await;
-            reached.is_err().then_some(Subject::Member(id))
-        });
-        let members = join_all(members).await.into_iter().flatten();
-        let inventory = &self.hub.inventory;
-        let certified = inventory.certified();
-        let mut nodes: Vec<NodeId> = self.hub.consensus.with_state(|s| s.nodes.keys().cloned().collect());
-        nodes.retain(|node| certified.get(node) != Some(&newest) && (!force || inventory.is_connected(node)));
-        Ok(members.chain(nodes.into_iter().map(Subject::Node)).map(|subject| subject.to_string()).collect())
-    }
-
-    /// Waits until retiring the former authorities locks no machine out.
-    async fn changed_over(&self, force: bool) -> Result<(), Fault> {
-        let begun = tokio::time::Instant::now();
-        loop {
-            let behind = self.behind(force).await?;
-            if behind.is_empty() {
-                return Ok(());
-            }
-            if begun.elapsed() > CHANGE_OVER {
-                let message =
-                    format!("no certificate of the newest authority was seen from {}", names(&behind));
-                return Err(Fault::new("AUTHORITY_IN_USE", message)
-                    .hint("start them; or remove such members, and lock such nodes out with --force"));
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
     }
 }
 
@@ -235,7 +194,10 @@ impl AuthService for Api {
                     .hub
                     .consensus
                     .with_state(|s| s.access.tokens.get(&id).map(|token| token.expires_at.to_proto())),
-                trusted: self.hub.consensus.with_state(|s| s.access.trusted()),
+                trusted: match self.identity.config.tls.cert_file {
+                    Some(_) => self.identity.keys.material().trusted,
+                    None => self.hub.consensus.with_state(|s| s.access.trusted()),
+                },
             },
         };
         Ok(Response::new(view))
@@ -328,11 +290,11 @@ impl AuthService for Api {
     ) -> Result<Response<v1::AuthorityView>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();
+        let before = self.authority().await?;
         if r.retire {
             self.changed_over(r.force).await.map_err(|f| self.fail(&f))?;
             self.change_access(AccessChange::RetireAuthorities, &r.reason).await?;
         } else {
-            let before = self.authority().await?;
             let new = Authority::new(Some(&before)).map_err(|f| self.fail(&f))?;
             let authority = self.identity.seal(new).await.map_err(|f| self.fail(&f))?;
             self.change_access(AccessChange::AddAuthority { authority }, &r.reason).await?;

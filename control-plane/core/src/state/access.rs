@@ -292,6 +292,12 @@ fn create(state: &mut ClusterState, at: LogStamp, id: String, token: Token) -> R
     Ok(())
 }
 
+/// The answer of a plain cluster to a request about credentials.
+pub fn not_secured() -> Fault {
+    Fault::new("NOT_SECURED", "this cluster has no encryption and needs no credentials")
+        .hint("turn it on first: kctl cluster encrypt")
+}
+
 /// Whether the change was made already.
 pub(super) fn is_so(state: &ClusterState, change: &AccessChange) -> bool {
     let tokens = &state.access.tokens;
@@ -310,8 +316,7 @@ pub(super) fn change(
 ) -> Result<Vec<Event>, Rejection> {
     let event = Event::AccessChanged { verb: change.verb().into() };
     if !state.access.is_secured() && !matches!(change, AccessChange::Secure { .. }) {
-        return Err(Rejection::new("NOT_SECURED", "this cluster has no encryption and needs no credentials")
-            .hint("turn it on first: kctl cluster encrypt"));
+        return Err(not_secured());
     }
     match change {
         AccessChange::Secure { authority, id, token, required } => {

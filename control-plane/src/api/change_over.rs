@@ -1,0 +1,67 @@
+//! Finds the machines that would be locked out if the cluster accepted only its newest authority.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kctl_shared::attention::names;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::NodeId;
+use kctl_shared::time::Timestamp;
+use kctl_shared::tls::{Keys, Material, Subject, fingerprint};
+
+use super::Api;
+use crate::access::identity::CHECK;
+use crate::raft::PATIENCE;
+
+/// How long members and connected agents need to follow a new authority.
+const CHANGE_OVER: Duration = Duration::from_secs(10);
+/// Pause between two looks at who has followed.
+const PAUSE: Duration = Duration::from_millis(500);
+
+impl Api {
+    /// Members and nodes that have not shown a certificate of the newest authority. `force` leaves out nodes that are away. It
+    /// leaves out no member: a token cannot bring one back.
+    pub(super) async fn behind(&self, force: bool) -> Result<Vec<String>, Fault> {
+        let Some(trusted) = self.hub.consensus.with_state(|s| s.access.issuer().map(str::to_owned)) else {
+            return Ok(Vec::new());
+        };
+        let newest = fingerprint(&trusted)?;
+        let dialer =
+            &self.hub.dialer.clone().with_keys(Keys::new(Material { trusted, ..Material::default() })?);
+        let members = self.hub.consensus.members().into_iter().map(|(id, member)| async move {
+            let reached = dialer.connect(&member.address.encrypted().grpc, PATIENCE).await;
+            reached.is_err().then_some(Subject::Member(id))
+        });
+        let members = join_all(members).await.into_iter().flatten();
+        let inventory = &self.hub.inventory;
+        let certified = inventory.certified();
+        let mut nodes: Vec<NodeId> = self.hub.consensus.with_state(|s| s.nodes.keys().cloned().collect());
+        nodes.retain(|node| certified.get(node) != Some(&newest) && (!force || inventory.is_connected(node)));
+        Ok(members.chain(nodes.into_iter().map(Subject::Node)).map(|subject| subject.to_string()).collect())
+    }
+
+    /// Waits until retiring the former authorities locks no machine out.
+    pub(super) async fn changed_over(&self, force: bool) -> Result<(), Fault> {
+        // A member logs a warning if it is probed before it has renewed its certificate.
+        let age = self
+            .hub
+            .consensus
+            .with_state(|s| Some(Timestamp::now().since(s.access.authorities.last()?.since)));
+        tokio::time::sleep((CHECK + PAUSE).saturating_sub(Duration::from_millis(age.unwrap_or_default())))
+            .await;
+        let begun = tokio::time::Instant::now();
+        loop {
+            let behind = self.behind(force).await?;
+            if behind.is_empty() {
+                return Ok(());
+            }
+            if begun.elapsed() > CHANGE_OVER {
+                let message =
+                    format!("no certificate of the newest authority was seen from {}", names(&behind));
+                return Err(Fault::new("AUTHORITY_IN_USE", message)
+                    .hint("start them; or remove such members, and lock such nodes out with --force"));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+}

@@ -74,13 +74,14 @@ pub struct Ports {
 /// If it cannot start: `AGENT_RUNNING`, `LEDGER_CORRUPT`, `STATE_DIR`, `LUA_DIR`.
 pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> Result<(), Fault> {
     let Ports { gateway, network } = ports;
-    let ledger = Ledger::open(&config.state_dir, &config.node)?;
+    let mut ledger = Ledger::lock(&config.state_dir, &config.node)?;
     let certificates = tokio::select! {
         () = shutdown.cancelled() => return Ok(()),
-        opened = Certificates::open(&config, &ledger.record().nonce, network.clone()) => opened?,
+        opened = Certificates::open(&config, ledger.durable_nonce(), network.clone()) => opened?,
     };
     let dialer = dialer(network, config.insecure).with_keys(certificates.keys());
     let control_plane = certificates.members(&config)?;
+    let ledger = ledger.start(&config.node);
     let packages = Packages::open(&config.lua_dir, config.kong.luarocks.clone())?;
     let _ours = Claim::on(&[&config.lua_dir])?;
     let identity = Identity {

@@ -139,9 +139,20 @@ fn seal(body: &[u8]) -> Vec<u8> {
 }
 
 impl Ledger {
+    /// Locks the directory and records a start of the agent.
+    ///
     /// # Errors
     /// `AGENT_RUNNING` when another agent has the directory, `LEDGER_CORRUPT`, `STATE_DIR`.
     pub fn open(dir: &Path, node: &NodeId) -> Result<Self, Fault> {
+        Ok(Self::lock(dir, node)?.start(node))
+    }
+
+    /// Like [`Self::open`], but records nothing yet. A start that fails early must not count: the number of starts reveals a state
+    /// directory that was restored from an old copy.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn lock(dir: &Path, node: &NodeId) -> Result<Self, Fault> {
         let failed = |e: io::Error| {
             Fault::new("STATE_DIR", format!("{}: {e}", dir.display())).hint("check the agent's state_dir")
         };
@@ -153,7 +164,7 @@ impl Ledger {
                 .hint("stop the other agent, or give this one its own state_dir"));
         }
         let path = dir.join("ledger");
-        let mut record = match fs::read(&path) {
+        let record = match fs::read(&path) {
             Ok(bytes) => parse(&bytes).map_err(|why| corrupt(&path, why))?,
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 Record { nonce: uuid::Uuid::new_v4().to_string(), ..Record::default() }
@@ -164,12 +175,26 @@ impl Ledger {
             return Err(Fault::new("STATE_DIR", format!("{} belongs to another node", dir.display()))
                 .hint("give each node its own state_dir"));
         }
-        record.node = Some(node.clone());
-        record.restart();
         let generation = record.generation;
-        let mut ledger = Self { path, record, generation, written: Vec::new(), _lock: lock };
-        ledger.write("ledger.start");
-        Ok(ledger)
+        Ok(Self { path, record, generation, written: Vec::new(), _lock: lock })
+    }
+
+    /// The nonce of this installation, written to disk first if it is new.
+    pub fn durable_nonce(&mut self) -> &str {
+        if self.record.node.is_none() {
+            self.write("ledger.start");
+        }
+        &self.record.nonce
+    }
+
+    /// Records a start of the agent, after [`Self::lock`].
+    #[must_use]
+    pub fn start(mut self, node: &NodeId) -> Self {
+        self.record.node = Some(node.clone());
+        self.record.restart();
+        self.generation = self.record.generation;
+        self.write("ledger.start");
+        self
     }
 
     /// Reads the record without locking it, while another process may use it.
@@ -278,6 +303,7 @@ mod tests {
         assert!(ledger.accept(spec(5)).unwrap());
         let (nonce, boot) = (ledger.record().nonce.clone(), ledger.record().boot);
         drop(ledger);
+        assert_eq!(Ledger::lock(dir.path(), &node()).unwrap().durable_nonce(), nonce);
         let mut ledger = Ledger::open(dir.path(), &node()).unwrap();
         assert_eq!(ledger.record().nonce, nonce);
         assert_eq!(ledger.record().boot, boot + 1);

@@ -1,7 +1,7 @@
 //! The certificate of this node: the control plane issues the first one for a token, and renews it.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kctl_shared::endpoint::is_encrypted;
@@ -11,7 +11,7 @@ use kctl_shared::network::{Dialer, Network};
 use kctl_shared::proto::v1::RenewRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::{Keys, Material, Subject, certify, fingerprint, join_token, new_key};
+use kctl_shared::tls::{Keys, Material, Subject, Token, certify, fingerprint, join_token, new_key};
 use tokio::time::Instant;
 
 use crate::config::{Config, TlsFiles};
@@ -19,7 +19,7 @@ use crate::session::PATIENCE;
 
 /// In the state directory.
 const FILE: &str = "certificates";
-/// How long an agent with a valid certificate tries a token of another authority before it starts without it.
+/// How long a rejected agent tries its join token before it goes on with its certificate.
 const TRIAL: Duration = Duration::from_secs(10);
 /// Shortest time between two renewals because of age. To a clock that is days ahead, every new certificate looks old.
 const RENEW_EVERY: Duration = Duration::from_secs(3_600);
@@ -30,6 +30,15 @@ pub struct Certificates {
     keys: Keys,
     source: Source,
     renewed: Arc<Mutex<Option<Instant>>>,
+    /// The join token, if the start did not need it.
+    spare: Arc<Mutex<Option<Joining>>>,
+}
+
+#[derive(Debug)]
+struct Joining {
+    token: Token,
+    nonce: String,
+    network: Arc<dyn Network>,
 }
 
 #[derive(Clone, Debug)]
@@ -41,13 +50,17 @@ enum Source {
     Fixed,
 }
 
+fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 fn read(TlsFiles { ca_file, cert_file, key_file }: &TlsFiles) -> Result<Material, Fault> {
     Material::from_files(cert_file.as_deref(), key_file.as_deref(), ca_file.as_deref())
 }
 
 impl Certificates {
     fn new(node: NodeId, material: Material, source: Source) -> Result<Self, Fault> {
-        Ok(Self { node, keys: Keys::new(material)?, source, renewed: Arc::default() })
+        Ok(Self { node, keys: Keys::new(material)?, source, renewed: Arc::default(), spare: Arc::default() })
     }
 
     /// Gets the node's certificate: from its configuration, from an earlier start, or for a token. A cluster without encryption
@@ -61,30 +74,35 @@ impl Certificates {
             return Self::new(node, read(&config.tls)?, Source::Operator(config.tls.clone()));
         }
         let file = config.state_dir.join(FILE);
-        let subject = Subject::Node(node.clone());
         let own = Self::new(node, Material::load(&file)?.unwrap_or_default(), Source::Cluster(file))?;
-        let join =
-            async |token| own.adopt(certify(network, &token, &subject, Vec::new(), nonce.to_owned()).await?);
+        let joining = |token| Joining { token, nonce: nonce.to_owned(), network };
         let is_plain = !own.keys.can_serve() && !config.control_plane.iter().any(|url| is_encrypted(url));
         match (own.check(config, nonce), join_token(config.join_token.as_deref())) {
-            // The node moves to another cluster, or its authority was retired while it was away.
-            (Ok(()), Ok(Some(token))) if token.pin().is_some_and(|pin| !own.keys.knows(&pin)) => {
-                let late = |_| Err(Fault::new("UNREACHABLE", "no member that the token names answers"));
-                if let Err(fault) = tokio::time::timeout(TRIAL, join(token)).await.unwrap_or_else(late) {
-                    tracing::warn!(%fault, "cannot use the join token; keeping the present certificate");
-                }
-            }
-            (Ok(()), _) => {}
+            (Ok(()), token) => *lock(&own.spare) = token.ok().flatten().map(joining),
             (Err(fault), token) => match token? {
                 Some(token) => {
                     tracing::info!(why = fault.message, "using the join token");
-                    join(token).await?;
+                    own.join(joining(token)).await?;
                 }
                 None if is_plain => {}
                 None => return Err(fault),
             },
         }
         Ok(own)
+    }
+
+    async fn join(&self, Joining { token, nonce, network }: Joining) -> Result<(), Fault> {
+        self.adopt(certify(network, &token, &Subject::Node(self.node.clone()), Vec::new(), nonce).await?)
+    }
+
+    /// Replaces a certificate that the cluster rejects, if the agent has a join token. Tries once for each start, so that a token
+    /// for many nodes is not used up by one.
+    pub async fn rejoin(&self) {
+        let Some(joining) = lock(&self.spare).take() else { return };
+        let late = |_| Err(Fault::new("UNREACHABLE", "no member that the token names answers"));
+        if let Err(fault) = tokio::time::timeout(TRIAL, self.join(joining)).await.unwrap_or_else(late) {
+            tracing::error!(%fault, hint = fault.hint, "cannot join again with the token");
+        }
     }
 
     /// Checks that the stored certificate can be used.
@@ -164,9 +182,9 @@ impl Certificates {
             return Ok(false);
         }
         let former = self.keys.material();
-        let renewed = || self.renewed.lock().unwrap_or_else(PoisonError::into_inner);
         let changes_authority = fingerprint(&former.chain).ok() != Some(fingerprint(trusted)?);
-        let is_old = self.keys.are_old(None) && renewed().is_none_or(|at| at.elapsed() > RENEW_EVERY);
+        let is_old =
+            self.keys.are_old(None) && lock(&self.renewed).is_none_or(|at| at.elapsed() > RENEW_EVERY);
         if !changes_authority && !is_old {
             if former.trusted != trusted {
                 self.adopt(Material { trusted: trusted.to_owned(), ..former })?;
@@ -179,7 +197,7 @@ impl Certificates {
         let answer = asked.map_err(|status| Fault::from_status(&status).0)?.into_inner();
         // The members of a cluster that was encrypted later still have addresses with http://.
         self.adopt(Material { chain: answer.chain, key, trusted: answer.trusted, always: true, ..former })?;
-        *renewed() = Some(Instant::now());
+        *lock(&self.renewed) = Some(Instant::now());
         tracing::info!("renewed this node's certificate");
         Ok(changes_authority)
     }

@@ -112,9 +112,10 @@ impl Session {
                 Ended::Rejected(fault) => {
                     // Once for each code: the message has the time.
                     if fault.code != said {
-                        tracing::error!(%url, %fault, hint = fault.hint, "a certificate was rejected; retrying");
+                        tracing::error!(%url, %fault, hint = fault.hint, "no session with these credentials; retrying");
                         said = fault.code;
                     }
+                    shutdown.run_until_cancelled(Box::pin(self.certificates.rejoin())).await;
                     failures = failures.saturating_add(1);
                 }
                 Ended::Failed(why) => {
@@ -184,6 +185,11 @@ impl Session {
                 Down::NotLeader(n) => {
                     self.members.learn(n.members);
                     return Ended::Redirected(n.leader);
+                }
+                Down::Refused(r) if matches!(r.code.as_str(), "CERTIFICATE_REVOKED" | "WRONG_GROUPING") => {
+                    return Ended::Rejected(
+                        Fault::new(&r.code, r.message).hint(format!("kctl explain {}", r.code)),
+                    );
                 }
                 Down::Refused(r) => {
                     tracing::error!(code = %r.code, message = %r.message, "the control plane rejects this agent");

@@ -315,16 +315,6 @@ impl Keys {
         holder(certificates(&self.held().material.chain).ok()?.first()?).ok()
     }
 
-    /// Whether the authority with this [`fingerprint`] is trusted, or is a predecessor of the own certificate's authority.
-    pub fn knows(&self, authority: &Digest) -> bool {
-        let Material { chain, trusted, .. } = &self.held().material;
-        [chain, trusted]
-            .into_iter()
-            .flat_map(|pem| certificates(pem))
-            .flatten()
-            .any(|c| Digest::of(&c) == *authority)
-    }
-
     /// See [`Material::always`].
     pub fn always(&self) -> bool {
         self.held().material.always

@@ -262,7 +262,9 @@ impl AuthService for Api {
         // Issued first, so that a request that cannot be served costs no use.
         let certificate = self.issue(&holder, &r.request, &r.hosts).await?;
         let key = Digest::of(format!("{} {} {}", Digest::of(&r.request), r.subject, r.nonce).as_bytes());
-        self.change_access(AccessChange::Redeem { id, hash, subject: r.subject, key }, "").await?;
+        let change =
+            AccessChange::Redeem { id, hash, subject: r.subject, installation: holder.installation, key };
+        self.change_access(change, "").await?;
         Ok(certificate)
     }
 

@@ -23,6 +23,13 @@ pub fn join_token(cluster: &Cluster) -> String {
     cluster.json(&["node", "token", "create"])["token"].as_str().unwrap().to_owned()
 }
 
+fn start_with_token(cluster: &Cluster, node: &serde_json::Value) -> Agent {
+    let config = agent_config(node);
+    let text = std::fs::read_to_string(&config).unwrap();
+    std::fs::write(&config, format!("join_token = {:?}\n{text}", join_token(cluster))).unwrap();
+    Agent::start(&config)
+}
+
 /// Whether the holder of the certificate is kept from both secrets and renewal.
 fn is_revoked(cluster: &Cluster, material: &Material) -> bool {
     let dialer = dialer(Arc::new(Tcp), false).with_keys(Keys::new(material.clone()).unwrap());
@@ -49,10 +56,16 @@ fn a_second_installation_and_a_decommissioned_node_get_nothing() {
     signal(&node["agent_pid"], "KILL");
     until("the agent to end", 30, || (cluster.node("kong-1")["agent_pid"] == 0).then_some(()));
     std::fs::remove_file(state.join("ledger")).unwrap();
-    let _agent = Agent::start(&agent_config(&node));
+    let agent = Agent::start(&agent_config(&node));
     until("the member to reject the agent", 30, || {
         let log = std::fs::read_to_string(cluster.dir.join("log/member-1.log")).unwrap();
         log.contains("CERTIFICATE_REVOKED").then_some(())
+    });
+
+    drop(agent);
+    let _agent = start_with_token(&cluster, &node);
+    until("the node to join again", 30, || {
+        (cluster.json(&["node", "list"])[0]["state"] == "Live").then_some(())
     });
 }
 
@@ -87,10 +100,11 @@ fn retiring_an_authority_locks_an_absent_node_out_only_by_force_and_a_token_brin
     let ran = cluster.kctl(&["cluster", "ca", "rotate", "--retire", "--force"]);
     assert_eq!(ran.code, 0, "{ran:?}");
 
-    let config = agent_config(&away);
-    let text = std::fs::read_to_string(&config).unwrap();
-    std::fs::write(&config, format!("join_token = {:?}\n{text}", join_token(&cluster))).unwrap();
-    let _agent = Agent::start(&config);
+    until("the member to trust one authority", 30, || {
+        let own = Material::load(&cluster.dir.join("members/1/data/certificates")).unwrap()?;
+        (own.trusted.matches("BEGIN").count() == 1).then_some(())
+    });
+    let _agent = start_with_token(&cluster, &away);
     let ran = cluster.kctl(&["cluster", "ca", "rotate", "--retire"]);
     assert_eq!(ran.code, 0, "{ran:?}");
     let tokens = cluster.json(&["auth", "token", "list"]);

@@ -35,8 +35,16 @@ pub struct Access {
     pub authorities: Vec<SealedAuthority>,
     /// By their public id.
     pub tokens: BTreeMap<String, Token>,
-    /// The group for which each node got its first certificate. Decommissioning removes the entry.
-    pub admitted: BTreeMap<NodeId, GroupName>,
+    /// The last join of each node.
+    pub admitted: BTreeMap<NodeId, Admission>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Admission {
+    /// The group that the token was for.
+    pub group: GroupName,
+    /// See [`kctl_shared::tls::Holder::installation`].
+    pub installation: Option<Digest>,
 }
 
 /// A certificate authority. Its key is sealed like saved plugin configurations.
@@ -149,6 +157,7 @@ pub enum AccessChange {
         id: String,
         hash: Digest,
         subject: String,
+        installation: Option<Digest>,
         key: Digest,
     },
     AddAuthority {
@@ -347,13 +356,13 @@ pub(super) fn change(
             };
             token.revoked = true;
         }
-        AccessChange::Redeem { id, hash, subject, key } => {
+        AccessChange::Redeem { id, hash, subject, installation, key } => {
             let subject = subject.parse()?;
             state.access.find(&id, &hash, at.proposed_at)?.may_certify(state, &subject, &key)?;
             let Some(token) = state.access.tokens.get_mut(&id) else { return Ok(vec![event]) };
             token.keys.insert(key);
             if let (Purpose::Nodes { group, .. }, Subject::Node(node)) = (&token.purpose, subject) {
-                state.access.admitted.insert(node, group.clone());
+                state.access.admitted.insert(node, Admission { group: group.clone(), installation });
             }
         }
         AccessChange::AddAuthority { authority } => state.access.authorities.push(authority),

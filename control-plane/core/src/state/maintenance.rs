@@ -280,7 +280,6 @@ fn remove(state: &mut ClusterState, at: LogStamp, node: &NodeId) {
     let Some(record) = state.nodes.remove(node) else { return };
     release_from_operations(state, at, node);
     state.approved.remove(node);
-    state.access.admitted.remove(node);
     for group in state.groups.values_mut() {
         group.leftovers.retain(|_, nodes| {
             nodes.remove(node);

@@ -48,19 +48,20 @@ pub fn check_agent(
     if !holder.fits(nonce) {
         return Err(revoked(node, "it was issued to another installation"));
     }
-    match state.access.admitted.get(node) {
+    let admission = state.access.admitted.get(node);
+    // A new installation may take the id of a decommissioned node without approval, so it needs a token of its own. A cluster
+    // without an authority has no such tokens.
+    let succeeds = state.gone.get(node).is_some_and(|gone| gone.nonce != nonce);
+    let has_joined = admission.is_some_and(|last| last.installation == holder.installation);
+    if succeeds && !has_joined && state.access.issuer().is_some() {
+        return Err(revoked(node, "the node was decommissioned"));
+    }
+    match admission.map(|last| &last.group) {
         Some(admitted) if admitted != group && !state.nodes.contains_key(node) => {
             let message =
                 format!("node {node} joined with a token for group {admitted}, not for group {group}");
             Err(Fault::new("WRONG_GROUPING", message)
                 .hint("correct `group` in the agent's configuration, or let it join with another token"))
-        }
-        // A new installation may take the id of a decommissioned node without approval, so it needs a new token. A cluster
-        // without an authority has no such tokens.
-        None if state.access.issuer().is_some()
-            && state.gone.get(node).is_some_and(|gone| gone.nonce != nonce) =>
-        {
-            Err(revoked(node, "the node was decommissioned"))
         }
         _ => Ok(()),
     }

@@ -127,6 +127,8 @@ fn founding(config: &Config) -> Result<Authority, Fault> {
     let files = &config.tls;
     if let (Some(certificate), Some(key)) = (&files.ca_file, &files.ca_key_file) {
         let (certificate, key) = (read(certificate)?, read(key)?);
+        // Lists of authorities are made by joining these texts.
+        let certificate = format!("{}\n", certificate.trim());
         let authority = Authority { certificate, cross: String::new(), key };
         authority.check()?;
         return Ok(authority);
@@ -314,7 +316,7 @@ impl Identity {
         outcome.into_iter().next().unwrap_or_else(|| Ok(Vec::new()))?;
         drop(std::fs::remove_file(self.file(FOUNDING)));
         if chosen.is_none() {
-            let url = self.config.address()?.grpc;
+            let url = self.config.address()?.encrypted().grpc;
             let ca_file = self.config.tls.ca_file.as_ref().filter(|_| pin.is_none());
             let ca = ca_file.map(|path| format!(" --ca-file {}", path.display())).unwrap_or_default();
             // Not in the log, which others may read.

@@ -236,7 +236,10 @@ impl Held {
         }
         let roots = Arc::new(roots);
         let check = verify::MemberCheck { roots: roots.clone(), pins: material.pins.clone(), algorithms };
-        let client = ClientConfig::builder_with_provider(provider.clone())
+        // Given the choice, rustls takes P-384, which costs more than all the rest of a connection. Members accept it from others.
+        let mut offered = CryptoProvider::clone(&provider);
+        offered.kx_groups.retain(|group| group.name() == rustls::NamedGroup::X25519);
+        let client = ClientConfig::builder_with_provider(Arc::new(offered))
             .with_protocol_versions(&[&TLS13])
             .map_err(invalid)?
             .dangerous()

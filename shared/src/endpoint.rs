@@ -51,12 +51,11 @@ pub fn check_dial(url: &str, insecure: bool) -> Result<(), Fault> {
 ///
 /// # Errors
 /// As [`check_dial`].
-pub fn dial(url: &str, insecure: bool, connect: Duration, keepalive: Duration) -> Result<Endpoint, Fault> {
+pub fn dial(url: &str, insecure: bool, keepalive: Duration) -> Result<Endpoint, Fault> {
     check_dial(url, insecure)?;
     let endpoint = Endpoint::from_shared(url.to_owned())
         .map_err(|e| Fault::new("ADDRESS_INVALID", format!("{url}: {e}")))?;
     Ok(endpoint
-        .connect_timeout(connect)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(keepalive)
         .keep_alive_timeout(keepalive)

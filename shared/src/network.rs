@@ -15,6 +15,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket};
+use tokio::time::timeout;
 use tonic::codegen::Service;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -100,9 +101,10 @@ impl Listener for TcpListener {
 /// Timeouts for connections to members.
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
-    /// How long connecting may take.
+    /// How long connecting may take, without the TLS handshake.
     pub connect: Duration,
-    /// Keepalive interval. A dead peer is detected within two of them.
+    /// Keepalive interval. A dead peer is detected within two of them. The handshake may take one: it waits in the member's queue
+    /// when thousands of agents connect.
     pub keepalive: Duration,
 }
 
@@ -121,14 +123,17 @@ struct Line {
 }
 
 impl Line {
-    fn connect(&self, uri: Uri, inside: Inside) -> Promise<'static, Io> {
+    fn connect(&self, uri: Uri, inside: Inside, patience: Patience) -> Promise<'static, Io> {
         let keys = self.keys.clone().filter(|keys| uri.scheme_str() == Some("https") || keys.always());
         let host = uri.host().unwrap_or_default().to_owned();
         let connecting = self.network.connect(uri);
         Box::pin(async move {
-            let io = connecting.await?;
+            let late = |what: &str| io::Error::new(io::ErrorKind::TimedOut, format!("no {what} in time"));
+            let io = timeout(patience.connect, connecting).await.map_err(|_| late("connection"))??;
             match keys {
-                Some(keys) => keys.connect(&host, io, inside).await,
+                Some(keys) => timeout(patience.keepalive, keys.connect(&host, io, inside))
+                    .await
+                    .map_err(|_| late("TLS handshake"))?,
                 None => Ok(io),
             }
         })
@@ -174,15 +179,14 @@ impl Dialer {
         self.check(url)?;
         let failed = |why: &dyn fmt::Display| Fault::new("UNREACHABLE", format!("{url}: {why}"));
         let uri: Uri = url.parse().map_err(|e| failed(&e))?;
-        let connected = tokio::time::timeout(patience.connect, self.line.connect(uri, Inside::Http)).await;
-        let connected = connected.map_err(|_| failed(&"no connection in time"))?;
+        let connected = self.line.connect(uri, Inside::Http, patience).await;
         connected.map_err(|e| cause(&e).unwrap_or_else(|| failed(&e)))
     }
 
     /// Whether the machine at `url` refuses connections: no process listens on that port.
     pub async fn is_refused(&self, url: &str, patience: Patience) -> bool {
         let Some(uri) = self.check(url).ok().and_then(|()| url.parse().ok()) else { return false };
-        let connected = tokio::time::timeout(patience.connect, self.line.network.connect(uri)).await;
+        let connected = timeout(patience.connect, self.line.network.connect(uri)).await;
         matches!(connected, Ok(Err(error)) if is_refusal(&error))
     }
 
@@ -191,7 +195,7 @@ impl Dialer {
     /// # Errors
     /// As [`endpoint::check_dial`].
     pub fn channel(&self, url: &str, patience: Patience) -> Result<Channel, Fault> {
-        Ok(self.endpoint(url, patience)?.connect_with_connector_lazy(Connector(self.line.clone())))
+        Ok(self.endpoint(url, patience)?.connect_with_connector_lazy(Connector(self.line.clone(), patience)))
     }
 
     /// Like [`Self::channel`], but connects at once.
@@ -199,8 +203,10 @@ impl Dialer {
     /// # Errors
     /// `UNREACHABLE`, those of [`Self::check`], and those of certificates, see [`Keys::connect`].
     pub async fn connect(&self, url: &str, patience: Patience) -> Result<Channel, Fault> {
-        let connected =
-            self.endpoint(url, patience)?.connect_with_connector(Connector(self.line.clone())).await;
+        let connected = self
+            .endpoint(url, patience)?
+            .connect_with_connector(Connector(self.line.clone(), patience))
+            .await;
         connected.map_err(|e| {
             // The error itself only says that the transport failed.
             let why = causes(&e).last().map(ToString::to_string).unwrap_or_default();
@@ -210,7 +216,7 @@ impl Dialer {
 
     fn endpoint(&self, url: &str, patience: Patience) -> Result<Endpoint, Fault> {
         self.check(url)?;
-        endpoint::dial(url, self.is_insecure(), patience.connect, patience.keepalive)
+        endpoint::dial(url, self.is_insecure(), patience.keepalive)
     }
 }
 
@@ -237,7 +243,7 @@ pub fn cause(error: &(dyn Error + 'static)) -> Option<Fault> {
     })
 }
 
-struct Connector(Line);
+struct Connector(Line, Patience);
 
 impl Service<Uri> for Connector {
     type Response = TokioIo<Io>;
@@ -249,7 +255,7 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let connecting = self.0.connect(uri, Inside::Grpc);
+        let connecting = self.0.connect(uri, Inside::Grpc, self.1);
         Box::pin(async move { Ok(TokioIo::new(connecting.await?)) })
     }
 }

@@ -3,7 +3,7 @@
 //! A connection is anonymous until it shows valid credentials. Anonymous connections share a fixed number of places. A new one
 //! takes the place of the oldest one from the address that has the most, so a flood closes its own connections first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,6 +23,9 @@ pub const ANONYMOUS: usize = 1_024;
 /// How long an anonymous connection keeps its place for certain: enough for a handshake between continents. During a flood, a
 /// listener accepts [`ANONYMOUS`] connections in this time.
 const GRACE: Duration = Duration::from_millis(400);
+/// While this many connections show credentials within this time, agents are reconnecting, and the places become free by
+/// themselves. To close handshakes then would waste the work on them.
+const RUSH: (usize, Duration) = (32, Duration::from_millis(500));
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Visitors(Arc<Mutex<Book>>);
@@ -36,6 +39,8 @@ struct Book {
     anonymous: usize,
     /// By address and number, so the oldest connection of an address comes first.
     places: BTreeMap<IpAddr, BTreeMap<u64, Place>>,
+    /// When the latest connections showed credentials, oldest first.
+    recognised: VecDeque<Instant>,
 }
 
 #[derive(Debug)]
@@ -61,6 +66,10 @@ pub(super) struct Visit {
 }
 
 impl Book {
+    fn is_rush(&self) -> bool {
+        self.recognised.len() == RUSH.0 && self.recognised.front().is_some_and(|at| at.elapsed() < RUSH.1)
+    }
+
     fn vacate(&mut self, address: IpAddr, number: u64) -> Option<Place> {
         let places = self.places.get_mut(&address)?;
         let place = places.remove(&number)?;
@@ -83,14 +92,14 @@ impl Visitors {
         has_room || self.evict()
     }
 
-    /// Closes one anonymous connection, unless it is too young. Returns whether it did.
+    /// Closes one anonymous connection, unless it is too young or there is a [`RUSH`]. Returns whether it did.
     pub fn evict(&self) -> bool {
         let mut book = self.book();
         let oldest = book.places.iter().filter_map(|(address, places)| {
             let (number, place) = places.first_key_value()?;
             Some((std::cmp::Reverse(places.len()), *number, *address, place.since))
         });
-        let chosen = oldest.min().filter(|(.., since)| since.elapsed() >= GRACE);
+        let chosen = oldest.min().filter(|(.., since)| since.elapsed() >= GRACE && !book.is_rush());
         let Some(place) = chosen.and_then(|(_, number, address, _)| book.vacate(address, number)) else {
             return false;
         };
@@ -119,7 +128,13 @@ impl Visitors {
 impl Visit {
     /// Records that the connection showed valid credentials. No other connection displaces it from now on.
     pub fn recognise(&self) {
-        self.visitors.book().vacate(self.address, self.number);
+        let mut book = self.visitors.book();
+        if book.vacate(self.address, self.number).is_some() {
+            if book.recognised.len() == RUSH.0 {
+                book.recognised.pop_front();
+            }
+            book.recognised.push_back(Instant::now());
+        }
     }
 
     /// Whether the connection lost its place. If that happens later, `task` is woken.
@@ -143,6 +158,18 @@ impl Drop for Visit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_handshakes_keep_their_places_while_many_succeed() {
+        let visitors = Visitors::default();
+        let enter = |_| visitors.enter([10, 0, 0, 1].into()).unwrap();
+        let agents: Vec<Visit> = (0..ANONYMOUS + RUSH.0).map(enter).collect();
+        tokio::time::advance(GRACE).await;
+        agents[..RUSH.0].iter().for_each(Visit::recognise);
+        assert!(!visitors.make_room());
+        tokio::time::advance(RUSH.1).await;
+        assert!(visitors.make_room());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_flood_displaces_only_its_own_anonymous_connections() {

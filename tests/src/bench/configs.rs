@@ -17,7 +17,7 @@ const MANY: usize = 5_000;
 /// How long `kctl diff` may take with many configurations.
 const LONGEST: Duration = Duration::from_secs(2);
 /// Memory that the agent may use more with many configurations than with a few, in KiB.
-const MORE: u64 = 48 << 10;
+const MORE: u64 = 28 << 10;
 const NAME: &str = "compared";
 
 /// Measures `rounds` of `kctl diff` on a real Kong with its Postgres server, or on the stand-in. Returns whether the targets

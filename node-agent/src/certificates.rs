@@ -165,8 +165,7 @@ impl Certificates {
     /// Reads the operator's files again. While they do not fit together, the former certificate stays in use.
     pub fn reread(&self) {
         let Source::Operator(files) = &self.source else { return };
-        let replace = |now| if now == self.keys.material() { Ok(()) } else { self.keys.replace(now) };
-        if let Err(fault) = read(files).and_then(replace) {
+        if let Err(fault) = read(files).and_then(|now| self.keys.replace(now)) {
             tracing::warn!(%fault, "cannot use the files in [tls]; keeping the present certificate");
         }
     }
@@ -182,9 +181,8 @@ impl Certificates {
             return Ok(false);
         }
         let former = self.keys.material();
-        let changes_authority = fingerprint(&former.chain).ok() != Some(fingerprint(trusted)?);
-        let is_old =
-            self.keys.are_old(None) && lock(&self.renewed).is_none_or(|at| at.elapsed() > RENEW_EVERY);
+        let changes_authority = self.keys.issuer() != Some(fingerprint(trusted)?);
+        let is_old = self.keys.are_old() && lock(&self.renewed).is_none_or(|at| at.elapsed() > RENEW_EVERY);
         if !changes_authority && !is_old {
             if former.trusted != trusted {
                 self.adopt(Material { trusted: trusted.to_owned(), ..former })?;

@@ -292,11 +292,14 @@ impl Keys {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// New connections use `material` from now on.
+    /// New connections use `material` from now on. If it is the present one, session tickets stay valid.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`; nothing changes then.
     pub fn replace(&self, material: Material) -> Result<(), Fault> {
+        if self.held().material == material {
+            return Ok(());
+        }
         let held = Arc::new(Held::new(material)?);
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = held;
         Ok(())
@@ -327,14 +330,16 @@ impl Keys {
         self.held().material.clone()
     }
 
-    /// Whether the own certificate should be renewed: half of its time is over, it is from the future, or `authority` did not issue it.
-    pub fn are_old(&self, authority: Option<&Digest>) -> bool {
-        let held = self.held();
-        let Some((from, to)) = held.valid else { return false };
+    /// The [`fingerprint`] of the authority that issued the own certificate; `None` without one.
+    pub fn issuer(&self) -> Option<Digest> {
+        fingerprint(&self.held().material.chain).ok()
+    }
+
+    /// Whether the own certificate should be renewed: half of its time is over, or it is from the future.
+    pub fn are_old(&self) -> bool {
+        let Some((from, to)) = self.held().valid else { return false };
         let half = to.duration_since(from).unwrap_or_default() / 2;
-        let issuer = || certificates(&held.material.chain).ok()?.last().map(|c| Digest::of(c));
         !(from..from + half).contains(&SystemTime::now())
-            || authority.is_some_and(|a| issuer().as_ref() != Some(a))
     }
 
     /// Encrypts a connection to the member at `host`.

@@ -277,6 +277,11 @@ fn a_token_lets_as_many_nodes_join_as_it_says_and_a_new_authority_loses_none() {
     assert_eq!(cluster.kctl(&["cluster", "ca", "rotate"]).code, 0);
     signal(&cluster.leader()["pid"], "KILL");
     assert_eq!(cluster.wait_ended(ran.out.trim(), 60)["phase"], "Succeeded");
+    let renewed = || {
+        let file = Path::new(cluster.nodes()[0]["agent_dir"].as_str().unwrap()).join("certificates");
+        Material::load(&file).unwrap().unwrap().trusted.matches("BEGIN").count() == 2
+    };
+    until("the agent to have a certificate of the new authority", 30, || renewed().then_some(()));
     until("all machines to have a certificate of the new authority", 60, || {
         (cluster.kctl(&["cluster", "ca", "rotate", "--retire"]).code == 0).then_some(())
     });

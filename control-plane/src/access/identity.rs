@@ -127,8 +127,7 @@ fn founding(config: &Config) -> Result<Authority, Fault> {
     let files = &config.tls;
     if let (Some(certificate), Some(key)) = (&files.ca_file, &files.ca_key_file) {
         let (certificate, key) = (read(certificate)?, read(key)?);
-        // Lists of authorities are made by joining these texts.
-        let certificate = format!("{}\n", certificate.trim());
+        let certificate = format!("{}\n", certificate.replace('\r', "").trim());
         let authority = Authority { certificate, cross: String::new(), key };
         authority.check()?;
         return Ok(authority);
@@ -252,13 +251,12 @@ impl Identity {
             self.tidy();
         }
         if self.config.tls.cert_file.is_some() {
-            let material = configured(&self.config)?;
-            return if material == self.keys.material() { Ok(()) } else { self.keys.replace(material) };
+            return self.keys.replace(configured(&self.config)?);
         }
         if trusted.is_empty() {
             return Ok(());
         }
-        if !self.keys.can_serve() || self.keys.are_old(self.issuer()?.as_ref()) {
+        if self.keys.issuer() != self.issuer()? || self.keys.are_old() {
             if let Some(authority) = self.authority().await? {
                 self.certify_itself(&authority, trusted)?;
                 tracing::info!("renewed this member's certificate");

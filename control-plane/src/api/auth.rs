@@ -271,10 +271,14 @@ impl AuthService for Api {
     async fn renew(&self, r: Request<v1::RenewRequest>) -> Result<Response<v1::Certificate>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();
-        let node = match caller().node() {
+        let caller = caller();
+        let node = match caller.node() {
             Some(node) => node.clone(),
             // While encryption is being turned on, agents have no certificates yet.
-            None => NodeId::parse(&r.node).map_err(|e| self.fail(&Fault::new(e.code, e.message)))?,
+            None if caller.right == Right::All => {
+                NodeId::parse(&r.node).map_err(|e| self.fail(&Fault::new(e.code, e.message)))?
+            }
+            None => return Err(self.fail(&Fault::new("NOT_ALLOWED", "only nodes get new certificates here"))),
         };
         let registered = |s: &ClusterState| Some(Holder::agent(node.clone(), &s.nodes.get(&node)?.nonce));
         let holder = self.hub.consensus.with_state(registered).ok_or_else(|| {

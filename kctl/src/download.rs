@@ -1,23 +1,24 @@
 //! Downloads plugins that are given as a URL into a temporary folder, where kctl reads them like local files.
 
+mod proxy;
+
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::http;
 use kctl_shared::package::Limits;
+use reqwest::redirect::Policy;
+use reqwest::{Client, ClientBuilder, Url};
 use tempfile::TempDir;
-use ureq::ResponseExt as _;
-use ureq::http::Uri;
-use ureq::tls::{RootCerts, TlsConfig};
 
 use crate::cli::SourceArgs;
 use crate::fail::Outcome;
 
 /// A release page redirects to a mirror, and that to a store; more redirects are a loop.
-const MAX_REDIRECTS: u32 = 5;
+const MAX_REDIRECTS: usize = 5;
 const CONNECT: Duration = Duration::from_secs(10);
 /// Limit for the whole download: the largest archive at 100 KiB a second.
 const PATIENCE: Duration = Duration::from_secs(640);
@@ -40,8 +41,7 @@ pub async fn localize(source: &mut SourceArgs) -> Outcome<Option<TempDir>> {
         let place = folder.path().join(number.to_string());
         std::fs::create_dir(&place)?;
         eprintln!("… fetching   {}", shown(&url));
-        let fetched = tokio::task::spawn_blocking(move || fetch(&url, &place)).await;
-        *reference = fetched.map_err(|e| Fault::new("INTERNAL", e.to_string()))??;
+        *reference = fetch(&url, &place).await?;
     }
     if let Some(wanted) = source.sha256 {
         check(&source.reference, wanted)?;
@@ -49,69 +49,83 @@ pub async fn localize(source: &mut SourceArgs) -> Outcome<Option<TempDir>> {
     Ok(folder)
 }
 
-fn url(reference: &Path) -> Option<Uri> {
+fn url(reference: &Path) -> Option<Url> {
     let text = reference.to_str()?;
     let scheme = text.split_once("://")?.0.to_ascii_lowercase();
     matches!(scheme.as_str(), "http" | "https").then(|| text.parse().ok())?
 }
 
 /// The URL without user, password and query, which may be secrets.
-fn shown(url: &Uri) -> String {
+fn shown(url: &Url) -> String {
     let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
-    format!(
-        "{}://{}{port}{}",
-        url.scheme_str().unwrap_or_default(),
-        url.host().unwrap_or_default(),
-        url.path()
-    )
+    format!("{}://{}{port}{}", url.scheme(), url.host_str().unwrap_or_default(), url.path())
 }
 
-fn fetch(url: &Uri, folder: &Path) -> Result<PathBuf, Fault> {
-    let failed = |e: ureq::Error| {
-        let why = match &e {
-            ureq::Error::StatusCode(status) => format!("the server answers {status}"),
-            ureq::Error::RequireHttpsOnly(_) => "it redirects from https to http".into(),
-            ureq::Error::TooManyRedirects => format!("it redirects more than {MAX_REDIRECTS} times"),
-            other => other.to_string(),
-        };
-        Fault::new("DOWNLOAD_FAILED", format!("{}: {why}", shown(url)))
-            .hint("check the address with curl -fL; or download the file and pass its path")
-    };
-    let limit = Limits::default().max_compressed;
-    let tls = TlsConfig::builder()
-        .root_certs(RootCerts::PlatformVerifier)
-        .unversioned_rustls_crypto_provider(Arc::new(kctl_shared::tls::provider()));
-    let agent = ureq::Agent::config_builder()
-        .user_agent(concat!("kctl/", env!("CARGO_PKG_VERSION")))
-        .https_only(url.scheme_str() == Some("https"))
-        .max_redirects(MAX_REDIRECTS)
-        .timeout_connect(Some(CONNECT))
-        .timeout_global(Some(PATIENCE))
-        .tls_config(tls.build())
-        .build()
-        .new_agent();
-    let mut response = agent.get(url).call().map_err(failed)?;
+async fn fetch(url: &Url, folder: &Path) -> Outcome<PathBuf> {
+    let response = client(url)?.get(url.clone()).send().await;
+    let mut response = response.map_err(|e| failed(url, &reason(e)))?;
+    if !response.status().is_success() {
+        return Err(failed(url, &format!("the server answers {}", response.status().as_u16())).into());
+    }
+
     // If the URL names no file, the last redirect may.
-    let name = file_name(url).or_else(|| file_name(response.get_uri())).unwrap_or_else(|| "plugin".into());
+    let name = file_name(url).or_else(|| file_name(response.url())).unwrap_or_else(|| "plugin".into());
     let path = folder.join(name);
-    let written = std::fs::File::create(&path).and_then(|mut file| {
-        let mut body = response.body_mut().with_config().limit(limit).reader();
-        std::io::copy(&mut body, &mut file)?;
-        file.flush()
-    });
-    written.map_err(|e| match e.downcast::<ureq::Error>() {
-        Ok(ureq::Error::BodyExceedsLimit(_)) => {
+    let unwritable = |e: std::io::Error| failed(url, &format!("cannot write {}: {e}", path.display()));
+    let mut file = std::fs::File::create(&path).map_err(unwritable)?;
+
+    let (mut length, limit) = (0, Limits::default().max_compressed);
+    while let Some(chunk) = response.chunk().await.map_err(|e| failed(url, &reason(e)))? {
+        length += chunk.len() as u64;
+        if length > limit {
             let message = format!("{}: the file exceeds the limit of {limit} bytes", shown(url));
-            Fault::new("ARCHIVE_TOO_LARGE", message).hint("pass a .rock, .tar.gz or .zip of one plugin")
+            let fault = Fault::new("ARCHIVE_TOO_LARGE", message);
+            return Err(fault.hint("pass a .rock, .tar.gz or .zip of one plugin").into());
         }
-        Ok(error) => failed(error),
-        Err(error) => failed(ureq::Error::Io(error)),
-    })?;
+        file.write_all(&chunk).map_err(unwritable)?;
+    }
     Ok(path)
 }
 
+fn client(url: &Url) -> Result<Client, Fault> {
+    let proxies = proxy::from_environment(|name| std::env::var(name).ok())?;
+    let is_encrypted = url.scheme() == "https";
+    let build = |builder: ClientBuilder| {
+        let redirects = Policy::custom(move |attempt| {
+            if attempt.previous().len() > MAX_REDIRECTS {
+                attempt.error(format!("it redirects more than {MAX_REDIRECTS} times"))
+            } else if is_encrypted && attempt.url().scheme() == "http" {
+                attempt.error("it redirects from https to http")
+            } else {
+                attempt.follow()
+            }
+        });
+        let builder = builder
+            .user_agent(concat!("kctl/", env!("CARGO_PKG_VERSION")))
+            .redirect(redirects)
+            // The header would pass a token in the query on to the next server.
+            .referer(false)
+            .connect_timeout(CONNECT)
+            .timeout(PATIENCE);
+        proxies.iter().cloned().fold(builder, ClientBuilder::proxy).build()
+    };
+
+    // Plain HTTP also works on a machine without a certificate store.
+    let client = build(http::public()).or_else(|e| if is_encrypted { Err(e) } else { build(http::direct()) });
+    client.map_err(|e| failed(url, &reason(e)))
+}
+
+fn reason(error: reqwest::Error) -> String {
+    http::reason(&error.without_url())
+}
+
+fn failed(url: &Url, why: &str) -> Fault {
+    Fault::new("DOWNLOAD_FAILED", format!("{}: {why}", shown(url)))
+        .hint("check the address with curl -fL; or download the file and pass its path")
+}
+
 /// The file name at the end of the URL's path. It is needed because a rock's name contains its version.
-fn file_name(url: &Uri) -> Option<String> {
+fn file_name(url: &Url) -> Option<String> {
     let last = url.path().rsplit('/').next()?;
     let name = percent_encoding::percent_decode_str(last).decode_utf8().ok()?;
     let known = [".rock", ".tar.gz", ".tgz", ".tar", ".zip"].iter().any(|end| name.ends_with(end));

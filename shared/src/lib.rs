@@ -29,6 +29,7 @@ pub mod daemon;
 pub mod digest;
 pub mod endpoint;
 pub mod fault;
+pub mod http;
 pub mod method;
 pub mod mutant;
 pub mod name;

@@ -61,7 +61,11 @@ async fn assets_are_named_after_their_content_and_cached() {
         assert!(answer.headers()["content-type"].to_str().unwrap().starts_with(media));
         assert!(answer.headers()[CACHE_CONTROL].to_str().unwrap().contains("immutable"));
         let etag = answer.headers()[ETAG].clone();
-        let again = reqwest::Client::new().get(format!("{}{path}", server.url)).header(IF_NONE_MATCH, etag);
+        let again = kctl_shared::http::direct()
+            .build()
+            .unwrap()
+            .get(format!("{}{path}", server.url))
+            .header(IF_NONE_MATCH, etag);
         assert_eq!(again.send().await.unwrap().status(), StatusCode::NOT_MODIFIED);
     }
     assert_eq!(server.get("/").await.headers()[CACHE_CONTROL], "no-store");
@@ -70,7 +74,7 @@ async fn assets_are_named_after_their_content_and_cached() {
 #[tokio::test]
 async fn unknown_host_names_are_rejected_on_loopback() {
     let server = Server::start(view()).await;
-    let client = reqwest::Client::new();
+    let client = kctl_shared::http::direct().build().unwrap();
     for (host, status) in [
         ("localhost", 200),
         ("LOCALHOST:7000", 200),

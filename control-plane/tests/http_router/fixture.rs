@@ -63,7 +63,7 @@ impl Server {
     }
 
     pub async fn get(&self, path: &str) -> reqwest::Response {
-        reqwest::get(format!("{}{path}", self.url)).await.unwrap()
+        kctl_shared::http::direct().build().unwrap().get(format!("{}{path}", self.url)).send().await.unwrap()
     }
 
     pub async fn text(&self, path: &str) -> String {

@@ -83,10 +83,9 @@ pub enum Readiness {
 
 impl AdminApi {
     pub fn new(address: SocketAddr, limit: Duration) -> Result<Self, Failure> {
-        let client = Client::builder()
+        let client = kctl_shared::http::direct()
             .pool_max_idle_per_host(0)
             .timeout(limit)
-            .no_proxy()
             .redirect(reqwest::redirect::Policy::none())
             .build()
             .map_err(|e| Failure::new("ADMIN_API_UNREACHABLE", e.to_string()))?;

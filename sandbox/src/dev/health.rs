@@ -22,7 +22,7 @@ const REQUEST: Duration = Duration::from_secs(5);
 /// # Errors
 /// `INTERNAL`.
 pub fn http() -> Result<reqwest::Client, Fault> {
-    let client = reqwest::Client::builder().no_proxy().timeout(REQUEST).pool_max_idle_per_host(0).build();
+    let client = kctl_shared::http::direct().timeout(REQUEST).pool_max_idle_per_host(0).build();
     client.map_err(|e| Fault::new("INTERNAL", format!("http client: {e}")))
 }
 

@@ -47,8 +47,7 @@ impl Node {
             temp.path().join("p").display()
         );
         fs::write(temp.path().join("kong.conf"), text).unwrap();
-        let client = reqwest::Client::builder()
-            .no_proxy()
+        let client = kctl_shared::http::direct()
             .pool_max_idle_per_host(0)
             .timeout(Duration::from_secs(5))
             .build()

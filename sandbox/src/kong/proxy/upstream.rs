@@ -63,9 +63,8 @@ thread_local! {
 fn client() -> reqwest::Client {
     CLIENT.with(|cell| {
         let build = || {
-            reqwest::Client::builder()
+            kctl_shared::http::direct()
                 .redirect(reqwest::redirect::Policy::none())
-                .no_proxy()
                 .build()
                 .unwrap_or_default()
         };

@@ -1,0 +1,28 @@
+//! Builds HTTP clients. reqwest is compiled without cryptography of its own, so every client starts here.
+
+use reqwest::{Client, ClientBuilder};
+
+/// A client that trusts the authorities of the operating system. It ignores the proxy variables.
+pub fn public() -> ClientBuilder {
+    // This fails only if an earlier call installed the provider.
+    let _ = crate::tls::provider().install_default();
+    Client::builder().no_proxy()
+}
+
+/// A client that uses no proxy and trusts no authority, so it works on a machine without a certificate store.
+pub fn direct() -> ClientBuilder {
+    public().tls_certs_only([])
+}
+
+/// Why a request failed. Only the innermost of reqwest's errors says it.
+pub fn reason(error: &reqwest::Error) -> String {
+    if error.is_timeout() {
+        return "no answer in time".to_owned();
+    }
+
+    let mut source: &dyn std::error::Error = error;
+    while let Some(next) = source.source() {
+        source = next;
+    }
+    source.to_string()
+}

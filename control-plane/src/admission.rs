@@ -6,6 +6,7 @@
 
 pub(crate) mod configs;
 mod install;
+mod order;
 mod ownership;
 mod pin;
 mod policy;

@@ -13,6 +13,7 @@ use kctl_shared::time::Timestamp;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::rollout::clones;
 use crate::rollout::detach::LEASE_MS;
 use crate::rollout::fleet::{Alike, Fleet, Refused};
 
@@ -66,6 +67,7 @@ impl Inner {
 struct Session {
     id: u64,
     boot: u64,
+    instance: u64,
     ended: CancellationToken,
     asks: mpsc::Sender<Ask>,
 }
@@ -131,6 +133,26 @@ impl Inventory {
         self.lock().versions.get(node).map(|v| v.to_string()).unwrap_or_default()
     }
 
+    /// Checks that an agent is no second copy of the connected one. A restart has a higher `boot`, and a new connection
+    /// of the same process has the same `instance`. A copy that started later is found when the one that it displaced
+    /// connects again.
+    ///
+    /// # Errors
+    /// `NODE_ID_IN_USE`; the node then counts as cloned for a while.
+    pub fn check_clone(&self, node: &NodeId, boot: u64, instance: u64, now: Timestamp) -> Result<(), Fault> {
+        let mut inner = self.lock();
+        let is_other =
+            |present: &Session| present.boot > boot || (present.boot == boot && present.instance != instance);
+        if !inner.sessions.get(node).is_some_and(is_other) {
+            return Ok(());
+        }
+
+        inner.fleet.clones.insert(node.clone(), now);
+        drop(inner);
+        self.bump();
+        Err(Fault::new(clones::CODE, clones::message(node)))
+    }
+
     /// Opens a node's stream and ends its previous one.
     ///
     /// # Errors
@@ -139,6 +161,7 @@ impl Inventory {
         &self,
         node: NodeId,
         boot: u64,
+        instance: u64,
         version: String,
         now: Timestamp,
     ) -> Result<(Ticket, mpsc::Receiver<Ask>), Fault> {
@@ -156,7 +179,7 @@ impl Inventory {
         inner.next += 1;
         let id = inner.next;
         let (replaced, (asks, asked)) = (CancellationToken::new(), mpsc::channel(ASKS));
-        inner.sessions.insert(node.clone(), Session { id, boot, ended: replaced.clone(), asks });
+        inner.sessions.insert(node.clone(), Session { id, boot, instance, ended: replaced.clone(), asks });
         let version = inner.known.version(&version);
         inner.versions.insert(node.clone(), version);
         inner.fleet.reports.entry(node.clone()).or_default().last_seen = now;
@@ -288,7 +311,7 @@ mod tests {
     fn reports_on_a_replaced_stream_are_ignored() {
         let (inventory, node) = (Inventory::default(), NodeId::parse("n1").unwrap());
         let status = |generation| NodeStatus { observed_generation: generation, ..NodeStatus::default() };
-        let open = |boot| inventory.open(node.clone(), boot, String::new(), Timestamp(1)).unwrap().0;
+        let open = |boot| inventory.open(node.clone(), boot, 0, String::new(), Timestamp(1)).unwrap().0;
         let (old, new) = (open(1), open(2));
         inventory.ingest(&new, status(7), Timestamp(2));
         inventory.ingest(&old, status(6), Timestamp(3));

@@ -1,11 +1,12 @@
 //! Shows the progress of operations, as bars on a terminal and as plain lines elsewhere, and their result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle as BarStyle};
+use kctl_shared::attention::names;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView};
 use tokio::time::Instant;
@@ -119,7 +120,7 @@ async fn watch(
 
 enum Shown {
     Bars { all: MultiProgress, bars: BTreeMap<usize, ProgressBar>, waiting: Option<ProgressBar> },
-    Lines { last: BTreeMap<String, String> },
+    Lines { steps: BTreeMap<usize, String>, waits: BTreeSet<String> },
     Json,
     Nothing,
 }
@@ -130,7 +131,9 @@ impl Shown {
             ProgressStyle::Auto if io::stderr().is_terminal() => {
                 Self::Bars { all: bars.clone(), bars: BTreeMap::new(), waiting: None }
             }
-            ProgressStyle::Auto | ProgressStyle::Plain => Self::Lines { last: BTreeMap::new() },
+            ProgressStyle::Auto | ProgressStyle::Plain => {
+                Self::Lines { steps: BTreeMap::new(), waits: BTreeSet::new() }
+            }
             ProgressStyle::Json => Self::Json,
             ProgressStyle::None => Self::Nothing,
         }
@@ -162,21 +165,19 @@ impl Shown {
                     waits(view).iter().map(|w| format!("{label}{w}")).collect::<Vec<_>>().join("\n"),
                 );
             }
-            Self::Lines { last } => {
-                let steps = view.steps.iter().enumerate().filter(|(_, s)| s.phase != "Pending");
-                let mut lines: Vec<_> = steps
-                    .map(|(i, s)| {
-                        (
-                            format!("step {i:04}"),
-                            format!("{:12} {}/{}  {}", title(s), done(s), s.nodes.len(), detail(s)),
-                        )
-                    })
-                    .collect();
-                lines.extend(waits(view).into_iter().map(|w| (format!("wait {w}"), w)));
-                for (key, line) in lines {
-                    if last.get(&key) != Some(&line) {
+            Self::Lines { steps, waits: shown } => {
+                for (index, step) in view.steps.iter().enumerate().filter(|(_, s)| s.phase != "Pending") {
+                    let line =
+                        format!("{:12} {}/{}  {}", title(step), done(step), step.nodes.len(), detail(step));
+                    if steps.insert(index, line.clone()).as_ref() != Some(&line) {
                         eprintln!("{label}{line}");
-                        last.insert(key, line);
+                    }
+                }
+                for wait in waits(view) {
+                    // A wait that only counts seconds is the same wait.
+                    let words = wait.split(' ').filter(|word| word.parse::<f64>().is_err());
+                    if shown.insert(format!("{} {}", steps.len(), words.collect::<String>())) {
+                        eprintln!("{label}{wait}");
                     }
                 }
             }
@@ -270,6 +271,11 @@ pub fn verdict(view: &OperationView) -> Outcome {
         );
     } else if view.kind != "remove" {
         eprintln!("↺ everything is as before; {restored} nodes were rolled back.");
+    }
+    let unstaged = view.steps.iter().filter(|s| s.name == "unstage").flat_map(|s| &s.nodes);
+    let late: Vec<_> = unstaged.filter(|n| n.status == "excused").map(|n| &n.node).collect();
+    if !late.is_empty() {
+        eprintln!("  staged files may remain on {}; the agent deletes them as soon as it can", names(&late));
     }
     eprintln!("  details: kctl operation status {}", view.id);
     Err(Fail::Operation)

@@ -1,6 +1,7 @@
 //! The actions of the agent.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Grant, Placement, ReleaseRef};
@@ -32,4 +33,33 @@ pub enum Action {
     Delete { plugin: PluginName, placement: Placement },
     /// Delete generation directories that nothing reads any more.
     CollectGenerations,
+}
+
+/// A sentence for the agent's log.
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Fetch { plugin, release, .. } => {
+                write!(f, "fetching {plugin} {} ({})", release.version, release.digest.short())
+            }
+            Self::Preflight { plugin, release: Some(release), .. } => {
+                write!(f, "trying {plugin} {} in a scratch Kong", release.version)
+            }
+            Self::Preflight { plugin, release: None, .. } => {
+                write!(f, "trying a scratch Kong without {plugin}")
+            }
+            Self::Enact { plugins, .. } => write!(f, "changing the running Kong for {}", names(plugins)),
+            Self::Drain { .. } => f.write_str("draining the node"),
+            Self::Undrain => f.write_str("bringing the node back into its load balancer"),
+            Self::PutBack => f.write_str("rolling back to the last proven configuration"),
+            Self::Delete { plugin, placement } => {
+                write!(f, "deleting the files of {plugin} ({})", placement.digest.short())
+            }
+            Self::CollectGenerations => f.write_str("deleting unused generations"),
+        }
+    }
+}
+
+pub(crate) fn names(plugins: &BTreeMap<PluginName, Grant>) -> String {
+    plugins.keys().map(PluginName::as_str).collect::<Vec<_>>().join(", ")
 }

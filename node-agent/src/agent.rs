@@ -29,6 +29,7 @@ use crate::ledger::Ledger;
 use crate::packages::{Links, Packages};
 use crate::reconcile::{Observed, Policy, reconcile};
 use crate::status;
+use crate::traffic::Monitor;
 pub use drain::Balancer;
 use verified::Verified;
 
@@ -64,6 +65,7 @@ pub struct Agent {
     pub signers: BTreeSet<String>,
     pub balancer: Balancer,
     pub meter: Meter,
+    pub monitor: Monitor,
     /// The accepted spec, for the entity worker.
     pub accepted: watch::Sender<Option<NodeSpec>>,
 }
@@ -89,6 +91,7 @@ impl Agent {
             let observed = self.observed(&mut verified, kong).await;
             let spec = self.ledger.record().spec.clone();
             self.meter.turn(&self.gateway, spec.as_ref());
+            self.monitor.turn(&*self.gateway, spec.as_ref(), &observed).await;
             self.publish(spec.as_ref(), &observed, None);
             let record = self.ledger.record();
             let action = spec
@@ -100,7 +103,7 @@ impl Agent {
                 continue;
             }
             if let Some(action) = action {
-                tracing::info!(?action, "acting");
+                tracing::info!("{action}");
                 let enacts = matches!(action, Action::Enact { .. });
                 self.execute(action, spec.as_ref(), &observed).await;
                 if enacts && self.ledger.record().proven != observed.proven {
@@ -119,6 +122,7 @@ impl Agent {
                 },
                 _ = self.entities.changed() => {}
                 Ok(()) = self.comparisons.changed() => {}
+                () = self.monitor.changed(&*self.gateway) => {}
                 () = rest(&*self.gateway, pause, observed.kong.facts.old_workers) => pause = (pause * 2).min(IDLE),
             }
         }
@@ -175,6 +179,7 @@ impl Agent {
             status.conditions.extend(report.conditions(task));
         }
         status.served = self.meter.told().cloned();
+        status.traffic = self.monitor.report();
         send(&self.status, status);
     }
 
@@ -212,9 +217,25 @@ impl Agent {
                 let secrets = spec.and_then(|s| s.secrets.get(plugin.as_str())).cloned().unwrap_or_default();
                 let checked = release.is_some() && spec.is_some_and(checks);
                 let upgraded = checked.then_some((&plugin, &secrets));
+                // A rollback must not wait for a preflight of the release that runs now.
+                let stays = |running: &&_| {
+                    spec.and_then(|s| s.plugins.get(&plugin)?.enabled.as_ref()) == Some(*running)
+                };
+                let running = observed
+                    .proven
+                    .listed
+                    .get(&plugin)
+                    .filter(stays)
+                    .filter(|_| observed.proof_holds)
+                    .cloned();
                 match self.preflight(wanted, how, upgraded).await {
                     // Not durable: after a power loss the preflight runs again.
-                    Ok(()) => self.ledger.remember(|r| r.attempts.pass(&plugin, grant, release, how)),
+                    Ok(()) => self.ledger.remember(|r| {
+                        if running.is_some() {
+                            r.attempts.pass(&plugin, grant, running, Preflight::Parse);
+                        }
+                        r.attempts.pass(&plugin, grant, release, how);
+                    }),
                     Err(f) if may_pass(&f) => self.wait(&plugin, grant, f),
                     Err(f) => self.fail(&plugin, grant, f),
                 }

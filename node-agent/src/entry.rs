@@ -137,6 +137,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         signers: config.signed_by.clone(),
         balancer: Balancer::new(config.hooks.clone()),
         meter: Meter::default(),
+        monitor: Default::default(),
     };
     tokio::select! {
         // An action in progress may be dropped: every durable step can be repeated.

@@ -14,12 +14,14 @@ pub mod kong;
 pub(crate) mod kong_messages;
 pub(crate) mod listen;
 pub mod locate;
+mod log_file;
 pub(crate) mod preflight;
 pub(crate) mod process;
 mod record;
 pub(crate) mod resolve;
 pub(crate) mod scratch;
 pub(crate) mod start_environment;
+pub(crate) mod uncaught;
 pub(crate) mod working_directory;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,9 +32,11 @@ use kctl_kong_config::Entry;
 use kctl_kong_config::exchange::Kong;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
+use kctl_shared::probe::Probe;
 use kctl_shared::served::Answers;
 use kctl_shared::spec::{Entity, Failure, KongFacts, LatePlane, ReleaseRef, StepWord};
 pub(crate) use resolve::extras_list;
+pub use uncaught::Uncaught;
 
 use admin_api::DataPlane;
 use dialect::Dialect;
@@ -118,6 +122,28 @@ pub enum Preflight {
     Parse,
     /// Always a scratch boot too.
     Boot,
+}
+
+/// What Kong's serving workers did since the previous sample.
+#[derive(Clone, Debug, Default)]
+pub struct TrafficSample {
+    /// `None` if the agent cannot count them.
+    pub requests: Option<u64>,
+    pub errors: Vec<Uncaught>,
+    /// There was no previous sample, so the errors may be of any age.
+    pub is_backlog: bool,
+    /// Why errors may be missing.
+    pub unreadable: Option<String>,
+    /// Kong restarts for every change.
+    pub restarts: bool,
+}
+
+/// How exactly a sample counts requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Counting {
+    /// Only whether there were any, which costs nothing on a busy node.
+    Any,
+    Each,
 }
 
 /// Callback that receives the current step.
@@ -227,6 +253,16 @@ pub trait Gateway: Send + Sync {
     /// Requests that Kong answered since its start; `None` when it does not count them by status code or does not show
     /// the counters.
     async fn answers(&self) -> Option<Answers> {
+        None
+    }
+
+    /// Requests and plugin errors since the last call; `None` while Kong does not run. Cancel-safe.
+    async fn traffic(&self, _counting: Counting) -> Option<TrafficSample> {
+        None
+    }
+
+    /// Sends the probe through Kong's proxy; the error says what was wrong. `None` on a node without a proxy.
+    async fn probe(&self, _probe: &Probe) -> Option<Result<(), String>> {
         None
     }
 

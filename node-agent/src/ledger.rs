@@ -292,6 +292,7 @@ mod tests {
             configs: None,
             secrets: BTreeMap::new(),
             signed: Default::default(),
+            watch: Default::default(),
         }
     }
 

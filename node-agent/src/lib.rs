@@ -34,5 +34,6 @@ pub mod references;
 pub mod session;
 pub mod status;
 pub mod sync;
+pub mod traffic;
 
 pub use entry::{DAEMON, main};

@@ -92,6 +92,7 @@ impl Session {
     pub async fn run(self, shutdown: CancellationToken) {
         let mut hint: Option<String> = None;
         let mut turn = rand::rng().random_range(0..FIRST_TURNS);
+        let instance = rand::rng().random();
         let mut failures: u32 = 0;
         let mut said = String::new();
         loop {
@@ -101,7 +102,7 @@ impl Session {
             });
             let ended = tokio::select! {
                 () = shutdown.cancelled() => return,
-                ended = self.connect(&url) => ended,
+                ended = self.connect(&url, instance) => ended,
             };
             match ended {
                 Ended::Redirected(leader) => {
@@ -140,7 +141,7 @@ impl Session {
         }
     }
 
-    fn hello(&self) -> pb::AgentMessage {
+    fn hello(&self, instance: u64) -> pb::AgentMessage {
         let fence = self.accepted.borrow().as_ref().map_or((0, 0), |s| (s.epoch, s.generation));
         let status = self.status.borrow().clone();
         pb::AgentMessage {
@@ -153,11 +154,12 @@ impl Session {
                 status: Some((&status).into()),
                 epoch: fence.0,
                 generation: fence.1,
+                instance,
             })),
         }
     }
 
-    async fn connect(&self, url: &str) -> Ended {
+    async fn connect(&self, url: &str, instance: u64) -> Ended {
         self.certificates.reread();
         let channel = match self.dialer.connect(url, PATIENCE).await {
             Ok(channel) => channel,
@@ -166,7 +168,7 @@ impl Session {
         let (out, messages) = mpsc::channel(16);
         let mut status = self.status.clone();
         status.mark_unchanged();
-        if out.send(self.hello()).await.is_err() {
+        if out.send(self.hello(instance)).await.is_err() {
             return Ended::Failed("closed".into());
         }
         let mut member = AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE);

@@ -78,6 +78,7 @@ impl Node {
             configs: None,
             secrets: BTreeMap::new(),
             signed: Default::default(),
+            watch: Default::default(),
         };
         let rng = StdRng::seed_from_u64(seed);
         Self { rng, now: Timestamp(0), grants: 0, spec, seen, attempts: Attempts::default(), reloads: 0 }

@@ -2,6 +2,8 @@
 //!
 //! Reading is strict: a message that gives no valid domain value is an error of the sender (`BAD_MESSAGE`).
 
+mod traffic;
+
 use crate::configs::{ConfigReport, ConfigTask, Healed};
 use crate::fault::Fault;
 use crate::method::Method;
@@ -129,6 +131,7 @@ impl From<&NodeSpec> for pb::NodeSpec {
                     paths: paths.iter().cloned().collect(),
                 })
                 .collect(),
+            watch: s.watch.iter().map(traffic::write_task).collect(),
             signers: s.signed.keys.iter().cloned().collect(),
             signed: s
                 .signed
@@ -186,9 +189,21 @@ impl TryFrom<pb::NodeSpec> for NodeSpec {
         });
         let signatures = signatures.collect::<Result<_, Fault>>()?;
         let signed = Signed { keys: s.signers.into_iter().collect(), signatures };
+        let watch = s.watch.into_iter().map(traffic::read_task).collect::<Result<_, _>>()?;
         let generation = s.generation;
-        let spec =
-            Self { node, epoch, supersedes, generation, plugins, task, hold, configs, secrets, signed };
+        let spec = Self {
+            node,
+            epoch,
+            supersedes,
+            generation,
+            plugins,
+            task,
+            hold,
+            configs,
+            secrets,
+            signed,
+            watch,
+        };
         if spec.hash() != s.hash {
             return Err(bad("spec", "the hash does not fit the content"));
         }
@@ -238,6 +253,7 @@ impl From<&NodeStatus> for pb::NodeStatus {
                 .collect(),
             found: s.found.iter().map(found).collect(),
             drained: s.drained,
+            traffic: s.traffic.as_ref().map(Into::into),
             served: s.served.as_ref().map(served),
             configures: s.configures,
             configs: s.configs.as_ref().map(|r| pb::ConfigReport {
@@ -380,6 +396,7 @@ impl TryFrom<pb::NodeStatus> for NodeStatus {
             drained: s.drained,
             configures: s.configures,
             configs: s.configs.map(config_report),
+            traffic: s.traffic.map(TryInto::try_into).transpose()?,
             served: s.served.map(|s| Served {
                 grants: s.grants.into_iter().map(|g| grant(Some(g))).collect(),
                 before: answers(s.before),

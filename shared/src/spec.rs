@@ -16,7 +16,9 @@ use crate::fault::Fault;
 use crate::method::Method;
 use crate::name::{NodeId, PluginName};
 use crate::nginx::NginxSetting;
+use crate::probe::Probe;
 use crate::served::Served;
+use crate::traffic::TrafficReport;
 
 /// Log position of the entry that authorised an action: unique, ordered, never reused. Several commands may share one
 /// log entry, hence the offset.
@@ -139,6 +141,10 @@ pub struct NodeSpec {
     pub secrets: SecretFields,
     #[serde(default, skip_serializing_if = "Signed::is_empty")]
     pub signed: Signed,
+    /// Plugins to watch on traffic, with their probes. This changes only with a grant, so the hash can leave it out, and
+    /// agents that cannot watch accept the spec.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub watch: BTreeMap<PluginName, Vec<Probe>>,
 }
 
 /// Who may sign releases, and the signatures of those that the spec names.
@@ -261,6 +267,9 @@ pub struct NodeStatus {
     pub configures: bool,
     #[serde(default)]
     pub configs: Option<ConfigReport>,
+    /// `None` from agents of older versions.
+    #[serde(default)]
+    pub traffic: Option<TrafficReport>,
 }
 
 /// A plugin that is listed in `plugins` or loaded, but not managed by this cluster.

@@ -49,7 +49,7 @@ pub fn mark(word: &str) -> (Tone, &'static str) {
         "Suspect" | "not ready" | "starting" => (Tone::Warn, "▲"),
         "Aborted" => (Tone::Warn, "■"),
         "would not restart" | "failed" | "Failed" | "Lost" | "down" | "unreachable" | "Refused"
-        | "quarantined" => (Tone::Bad, "✖"),
+        | "quarantined" | "throwing" => (Tone::Bad, "✖"),
         _ => (Tone::Idle, "?"),
     }
 }

@@ -49,6 +49,7 @@ impl World {
             configs: None,
             secrets: std::collections::BTreeMap::new(),
             signed: Default::default(),
+            watch: Default::default(),
         };
         Self { node, job, spec }
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::mutant;
 use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::{EntityTask, HoldSpec, NodeSpec, PluginSpec, Signed};
+use kctl_shared::spec::{EntityTask, Grant, HoldSpec, NodeSpec, PluginSpec, Signed};
 
 use crate::state::configs::suspended;
 use crate::state::leftovers;
@@ -26,6 +26,7 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
         configs: None,
         secrets: BTreeMap::new(),
         signed: Default::default(),
+        watch: Default::default(),
     };
     let Some(record) = state.nodes.get(node) else { return spec };
     let Some(group) = state.groups.get(&record.group) else { return spec };
@@ -52,6 +53,9 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
     for (name, plugin) in &group.plugins {
         let operation = plugin.operation.as_ref().and_then(|id| state.operations.get(id));
         if let Some(plugin_spec) = plugin_spec(state, node, plugin, operation) {
+            if let Some(operation) = operation.filter(|o| is_watched(o, node, plugin_spec.grant)) {
+                spec.watch.insert(name.clone(), operation.policy.probes.clone());
+            }
             spec.plugins.insert(name.clone(), plugin_spec);
         }
         if let Some(task) = operation.and_then(|o| entity_task(o, node)) {
@@ -145,6 +149,13 @@ fn plugin_spec(
         }
     }
     named.then_some(spec)
+}
+
+/// Whether `grant` lets the node enable a release that the operation watches on traffic.
+fn is_watched(operation: &Operation, node: &NodeId, grant: Grant) -> bool {
+    let enables =
+        |s: &Step| s.kind == StepKind::Enable && s.nodes.get(node).is_some_and(|n| n.grant == Some(grant));
+    operation.policy.watches() && operation.steps.iter().any(enables)
 }
 
 /// Whether the node joined a removal after the detach step. It does not get the plugin any more. Files that it already

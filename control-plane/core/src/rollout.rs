@@ -7,6 +7,7 @@
 mod attach;
 pub mod barrier;
 mod batch;
+pub mod clones;
 pub mod configs;
 pub mod detach;
 mod error_rate;
@@ -17,6 +18,8 @@ mod node_lookup;
 mod on_failure;
 pub(crate) mod planes;
 pub mod runbook;
+pub mod traffic;
+mod unstage;
 pub mod waves;
 
 use std::borrow::Cow;
@@ -175,8 +178,11 @@ impl<'a> Round<'a> {
         if let Some(command) = settled(self.state, operation, verdicts) {
             return Some(command);
         }
-        if let Some(stop) = on_failure::stop(self, step) {
+        if let Some(stop) = on_failure::stop(self, step).or_else(|| traffic::stop(self, step)) {
             return Some(stop);
+        }
+        if let Some(excuse) = unstage::excuse_held(self, step) {
+            return Some(excuse);
         }
         if step.open_nodes().next().is_none() {
             return self.pass(step);
@@ -205,6 +211,10 @@ impl<'a> Round<'a> {
             self.waiting.extend(waiting);
             return None;
         }
+        if let Some(waiting) = clones::before_passing(self).or_else(|| traffic::watching(self, step)) {
+            self.waiting.push(waiting);
+            return None;
+        }
         if let Gate::Closed(command) = gate::gate(self, step) {
             return command;
         }
@@ -215,7 +225,7 @@ impl<'a> Round<'a> {
         Some(Command::AdvanceCursor {
             operation: self.operation.id.clone(),
             from: self.operation.cursor,
-            summary: barrier::summary(self.operation, step),
+            summary: barrier::summary(self.operation, step) + &traffic::summary::suffix(self, step),
             scanned: Some(
                 fence::grant(self.state, self.operation, self.operation.cursor).unwrap_or_default(),
             ),
@@ -256,8 +266,9 @@ impl<'a> Round<'a> {
             for node in waiting {
                 // At most half of a group's nodes reload at the same time, whatever the policies allow. A node that
                 // already reloads for another operation is not counted again.
-                if own > 0 && (busy.contains(&node) || busy.len() < half) {
-                    own -= 1;
+                let has_room = own > 0 && (busy.contains(&node) || busy.len() < half);
+                if has_room || traffic::is_urgent(self, step, &node) {
+                    own = own.saturating_sub(1);
                     busy.insert(node.clone());
                     nodes.push(node);
                 }

@@ -1,10 +1,12 @@
 //! Builds the views that people see from the replicated state, the leader's inventory and the plan's report.
 
 mod audit;
+mod errors;
 mod history;
 mod in_use;
 mod interventions;
 mod maintenance;
+mod warnings;
 
 use kctl_shared::attention;
 use kctl_shared::name::{NodeId, PluginName};
@@ -14,7 +16,7 @@ use kctl_shared::spec::{FoundPlugin, PluginStatus, Stage, StepWord};
 use kctl_shared::time::Timestamp;
 
 use crate::rollout::fleet::{Fleet, LOST_MS, Liveness, Refused};
-use crate::rollout::{Report, WaitingOn};
+use crate::rollout::{Report, WaitingOn, clones, traffic};
 use crate::state::model::{ClusterState, Plugin};
 use crate::state::operation::{NodeStep, Operation, Step, StepKind, StepPhase, Verdict};
 
@@ -129,6 +131,9 @@ impl Sources<'_> {
             maintenance::of(id, node, self.fleet, liveness, &mut view);
             view.conditions.extend(maintenance::left_over(self.state, id, self.fleet));
         }
+        if self.fleet.is_cloned(id, self.now) {
+            view.conditions.push(v1::Condition { code: clones::CODE.into(), message: clones::message(id) });
+        }
         let Some(status) = self.fleet.status(id) else { return view };
         view.kong_version = status.kong.version.clone();
         view.kong_state = status.kong.state.as_str().into();
@@ -140,9 +145,26 @@ impl Sources<'_> {
         let told = status.conditions.iter();
         let told = told.map(|c| v1::Condition { code: c.code.clone(), message: c.message.clone() });
         view.conditions.extend(told);
-        view.found = status.found.iter().map(found).collect();
+        view.found = self.found(id).map(found).collect();
         view.plugins = status.plugins.iter().map(|(n, p)| node_plugin(n, p, liveness)).collect();
+        if let Some(node) = self.state.nodes.get(id) {
+            self.add_errors(&node.group, status, &mut view);
+        }
         view
+    }
+
+    /// Plugins on the node that the cluster does not manage. A report may be older than the install or the adoption of a
+    /// plugin, so for those of the node's spec only the agent's explicit refusal counts.
+    pub fn found(&self, id: &NodeId) -> impl Iterator<Item = &FoundPlugin> {
+        let status = self.fleet.status(id);
+        status.into_iter().flat_map(|status| &status.found).filter(move |found| {
+            let plugin =
+                self.state.nodes.get(id).and_then(|node| self.state.plugin(&node.group, &found.plugin));
+            let is_installed =
+                plugin.is_some_and(|plugin| plugin.release.is_some() && plugin.target.includes(id));
+            let failure = status.and_then(|status| status.plugins.get(&found.plugin)?.failure.as_ref());
+            !is_installed || failure.is_some_and(|failure| failure.code == "PLUGIN_NOT_OURS")
+        })
     }
 
     pub fn operation(&self, operation: &Operation) -> v1::OperationView {
@@ -175,6 +197,7 @@ impl Sources<'_> {
             refused: interventions::refused(operation),
             undo_to: operation.undo_to.unwrap_or_default(),
             batch: operation.batch.clone().unwrap_or_default(),
+            checked: traffic::summary::of(operation).into(),
         }
     }
 

@@ -9,7 +9,7 @@ use kctl_shared::package::refuse_shadows;
 use kctl_shared::proto::v1;
 use kctl_shared::version;
 
-use super::{Decision, Wish, ownership, request, wish};
+use super::{Decision, Wish, order, ownership, request, wish};
 use crate::rollout::runbook;
 use crate::state::installed::Installed;
 use crate::state::model::{ClusterState, Plugin, Target};
@@ -49,10 +49,11 @@ pub(crate) fn install(s: Sources<'_>, r: &v1::InstallRequest) -> Result<Decision
         wish.kind = OperationKind::Upgrade;
         check_upgrade(state, &wish, present, &installed.version, &version)?;
     }
-    let decision =
-        wish.operation(s, version, wanted, before, |nodes, waves| runbook::install(state, nodes, waves))?;
+    let decision = wish.operation(s, version, wanted, before, |nodes, waves| {
+        runbook::install(state, &order::canaries_first(s, nodes), waves)
+    })?;
     if let Decision::Start(operation) = &decision {
-        ownership::check(s.fleet, operation)?;
+        ownership::check(s, operation)?;
     }
     Ok(decision)
 }

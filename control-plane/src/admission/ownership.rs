@@ -4,26 +4,23 @@ use kctl_shared::attention::group_flag;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{NodeId, comes_with};
 
-use crate::rollout::fleet::Fleet;
 use crate::state::operation::Operation;
+use crate::views::Sources;
 
 /// # Errors
 /// `PLUGIN_BUNDLED`, `PLUGIN_NOT_OURS`.
-pub(super) fn check(fleet: &Fleet, operation: &Operation) -> Result<(), Fault> {
+pub(super) fn check(s: Sources<'_>, operation: &Operation) -> Result<(), Fault> {
     let plugin = &operation.plugin;
     let nodes = operation.nodes();
     let bundled = nodes.iter().find_map(|node| {
-        let kong = &fleet.status(node)?.kong.version;
+        let kong = &s.fleet.status(node)?.kong.version;
         is_bundled(plugin.as_str(), kong).then_some((node, kong))
     });
     if let Some((node, kong)) = bundled {
         let message = format!("{plugin} comes with Kong {kong}, which runs on node {node}");
         return Err(Fault::new("PLUGIN_BUNDLED", message).hint("give the plugin another name"));
     }
-    let is_foreign = |node: &&NodeId| {
-        let found = fleet.status(node).map(|status| status.found.as_slice()).unwrap_or_default();
-        found.iter().any(|f| f.plugin == *plugin && f.placed.is_none())
-    };
+    let is_foreign = |node: &&NodeId| s.found(node).any(|f| f.plugin == *plugin && f.placed.is_none());
     match nodes.iter().find(is_foreign).filter(|_| !operation.adopt) {
         None => Ok(()),
         Some(node) => {

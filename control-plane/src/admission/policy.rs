@@ -3,15 +3,17 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::fault::Fault;
+use kctl_shared::probe::Probe;
 use kctl_shared::proto::v1;
 
 use crate::rollout::waves;
-use crate::state::operation::{OnFailure, OperationKind, Policy, Preflight, StepKind};
+use crate::state::operation::{OnFailure, OperationKind, Policy, Preflight, StepKind, TrafficCheck};
 
 const DEFAULT_NODE_DEADLINE_MS: u64 = 300_000;
 /// A deadline or a bake beyond a day is a typing error.
 const MAX_MS: u64 = 86_400_000;
 const MAX_WAVES: usize = 100;
+const MAX_PROBES: usize = 16;
 
 fn invalid(message: impl Into<String>, hint: &str) -> Fault {
     Fault::new("INVALID_ROLLOUT", message).hint(hint)
@@ -20,6 +22,7 @@ fn invalid(message: impl Into<String>, hint: &str) -> Fault {
 /// Rejects a policy that fits no operation, even if the request would change nothing.
 pub(super) fn checked(policy: Option<v1::RolloutPolicy>) -> Result<Option<v1::RolloutPolicy>, Fault> {
     waves::check(policy.as_ref().map_or(&[], |p| &p.waves))?;
+    probes(OperationKind::Install, policy.as_ref().map_or(&[], |p| &p.probes))?;
     Ok(policy)
 }
 
@@ -48,6 +51,7 @@ pub(super) fn policy(
         invalid(message, "--preflight canary, boot or parse")
     })?;
     let reached = waves::split(&vec![(); nodes], &waves)?.len();
+    let is_unchecked = policy.no_traffic_check || kind == OperationKind::Remove;
     Ok(Policy {
         preflight,
         max_parallel: waves::parallel(parallel, nodes)?,
@@ -58,8 +62,24 @@ pub(super) fn policy(
         pause_after: pause_after(&policy.pause_after, reached)?,
         on_failure: on_failure(kind, &policy.on_failure)?,
         stop_after: None,
+        traffic: if is_unchecked { TrafficCheck::Off } else { TrafficCheck::Enforce },
+        probes: probes(kind, &policy.probes)?,
+        urgent: false,
         waves,
     })
+}
+
+fn probes(kind: OperationKind, asked: &[v1::Probe]) -> Result<Vec<Probe>, Fault> {
+    if kind == OperationKind::Remove && !asked.is_empty() {
+        return Err(invalid(
+            "a removal sends no probes",
+            "leave --probe out; to check in between: --step detach",
+        ));
+    }
+    if asked.len() > MAX_PROBES {
+        return Err(invalid(format!("a change has at most {MAX_PROBES} probes"), "leave some out"));
+    }
+    asked.iter().map(Probe::try_from).collect()
 }
 
 fn on_failure(kind: OperationKind, text: &str) -> Result<OnFailure, Fault> {

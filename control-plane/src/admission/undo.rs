@@ -3,7 +3,7 @@
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
 
-use super::{Decision, install, repeated, request};
+use super::{Decision, install, order, repeated, request};
 use crate::state::history::{Revision, taken_away};
 use crate::state::model::{ClusterState, Group, Target};
 use crate::state::operation::{Operation, Step, StepKind};
@@ -74,6 +74,7 @@ pub(crate) fn undo(s: Sources<'_>, r: &v1::UndoRequest) -> Result<Decision, Faul
     let Decision::Start(mut operation) = decision else { return Ok(decision) };
     operation.request_body = body;
     operation.undo_to = Some(wanted.number);
+    order::throwing_first(s, &mut operation, r.policy.as_ref())?;
     attach(state, &record, &mut operation)?;
     Ok(Decision::Start(operation))
 }

@@ -180,14 +180,20 @@ impl Session {
             self.api.hub.inventory.refuse(&node, asks(why, &hello, group));
             return Err(Refusal::Fault(fault));
         }
+        self.api.hub.inventory.check_clone(&node, hello.boot_counter, hello.instance, Timestamp::now())?;
         let identity = Identity { group, nonce: hello.install_nonce, boot: hello.boot_counter };
         self.register(&node, &identity, &status).await?;
         // Share one copy of the name between the state, the session and its reports.
         let known = |s: &ClusterState| s.nodes.get_key_value(&node).map(|(known, _)| known.clone());
         let node = self.api.hub.consensus.with_state(known).unwrap_or(node);
         let now = Timestamp::now();
-        let (ticket, asks) =
-            self.api.hub.inventory.open(node, hello.boot_counter, hello.agent_version, now)?;
+        let (ticket, asks) = self.api.hub.inventory.open(
+            node,
+            hello.boot_counter,
+            hello.instance,
+            hello.agent_version,
+            now,
+        )?;
         self.api.hub.inventory.certify(&ticket.node, shown.map(|shown| shown.authority));
         self.api.hub.inventory.ingest(&ticket, status, now);
         Ok(Peer { identity, ticket, asks, questions: Questions::default() })

@@ -131,14 +131,17 @@ impl Api {
         let view = |(id, note): (Option<String>, String)| -> Result<v1::OperationAccepted, Fault> {
             let Some(id) = id else { return Ok(v1::OperationAccepted::default()) };
             let plan = planned.iter().find(|o| dry_run && o.id == id);
-            let operation = self.hub.view(|s| match plan {
-                Some(plan) => Ok(v1::OperationView { id: String::new(), ..s.operation(plan) }),
-                None => s.state.operation(&id).map(|o| s.operation(o)),
+            let (operation, warnings) = self.hub.view(|s| match plan {
+                Some(plan) => {
+                    Ok((v1::OperationView { id: String::new(), ..s.operation(plan) }, s.warnings(plan)))
+                }
+                None => s.state.operation(&id).map(|o| (s.operation(o), s.warnings(o))),
             })?;
             Ok(v1::OperationAccepted {
                 operation: Some(operation),
                 started: plan.is_none(),
                 note,
+                warnings,
                 ..v1::OperationAccepted::default()
             })
         };

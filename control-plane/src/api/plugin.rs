@@ -37,6 +37,7 @@ impl Api {
                 view.id.clear();
                 return Ok(Response::new(v1::OperationAccepted {
                     operation: Some(view),
+                    warnings: self.hub.view(|s| s.warnings(&operation)),
                     note: self.note(&operation).await,
                     ..v1::OperationAccepted::default()
                 }));
@@ -52,9 +53,15 @@ impl Api {
                 (started.unwrap_or(wanted), true)
             }
         };
-        let view = self.hub.view(|s| s.state.operation(&id).map(|o| s.operation(o)));
-        let view = view.map_err(|f| self.fail(&f))?;
-        Ok(Response::new(v1::OperationAccepted { operation: Some(view), started, preview: None, note }))
+        let view = self.hub.view(|s| s.state.operation(&id).map(|o| (s.operation(o), s.warnings(o))));
+        let (view, warnings) = view.map_err(|f| self.fail(&f))?;
+        Ok(Response::new(v1::OperationAccepted {
+            operation: Some(view),
+            started,
+            preview: None,
+            note,
+            warnings,
+        }))
     }
 
     /// What the user has to do after the operation has succeeded.

@@ -27,6 +27,7 @@ pub(super) async fn show(State(shared): Context) -> Response {
     text.gauge("kctl_http_event_streams", "Open event streams on this member.", [(vec![], open)]);
     fleet(&mut text, &view);
     plugins(&mut text, &view);
+    errors(&mut text, &view);
     operations(&mut text, &view);
     ([(header::CONTENT_TYPE, MEDIA)], text.0).into_response()
 }
@@ -76,6 +77,26 @@ fn plugins(text: &mut Exposition, view: &StatusView) {
     text.gauge("kctl_plugin_nodes", "Nodes that should have the plugin.", total);
 }
 
+fn errors(text: &mut Exposition, view: &StatusView) {
+    let mut counts: BTreeMap<Labels<'_>, u64> = BTreeMap::new();
+    for node in &view.nodes {
+        // A counter that begins at 0 lets `increase` see its first errors.
+        let running = node.plugins.iter().filter(|p| p.stage == "Enabled").map(|p| (&p.name, &p.version, 0));
+        for (plugin, version, count) in
+            running.chain(node.errors.iter().map(|e| (&e.plugin, &e.version, e.count)))
+        {
+            *counts.entry(vec![("node", &node.id), ("plugin", plugin), ("version", version)]).or_default() +=
+                count;
+        }
+    }
+    text.metric(
+        "counter",
+        "kctl_node_plugin_errors_total",
+        "Uncaught Lua errors of a release on a node.",
+        counts,
+    );
+}
+
 fn labels_of(plugin: &PluginView) -> Labels<'_> {
     vec![("group", &plugin.group), ("plugin", &plugin.name), ("version", &plugin.version)]
 }
@@ -109,11 +130,21 @@ fn counted<'a>(
 struct Exposition(String);
 
 impl Exposition {
+    fn gauge<'a>(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (Labels<'a>, u64)>) {
+        self.metric("gauge", name, help, samples);
+    }
+
     /// Writes one metric. Of samples with equal labels only the last is kept, because Prometheus rejects a whole scrape
     /// with a duplicate.
-    fn gauge<'a>(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (Labels<'a>, u64)>) {
+    fn metric<'a>(
+        &mut self,
+        kind: &str,
+        name: &str,
+        help: &str,
+        samples: impl IntoIterator<Item = (Labels<'a>, u64)>,
+    ) {
         // Writing to a String cannot fail.
-        let _ = write!(self.0, "# HELP {name} {help}\n# TYPE {name} gauge\n");
+        let _ = write!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
         for (labels, value) in samples.into_iter().collect::<BTreeMap<_, _>>() {
             self.0.push_str(name);
             for (i, (label, text)) in labels.iter().enumerate() {

@@ -90,6 +90,21 @@ pub struct RolloutArgs {
     /// Nodes that test the new plugin list in a temporary Kong before they change the running one.
     #[arg(long, value_enum, value_name = "WHERE")]
     pub preflight: Option<PreflightArg>,
+    /// Do not watch the new release on real traffic, and do not roll back for its Lua errors.
+    #[arg(long)]
+    pub no_traffic_check: bool,
+    /// Send a request like 'GET /path' through the proxy of each changed node; repeatable. Not for removals.
+    #[arg(long, value_name = "REQUEST")]
+    pub probe: Vec<String>,
+    /// Host header of the probes.
+    #[arg(long, value_name = "HOST", requires = "probe")]
+    pub probe_host: Option<String>,
+    /// Header of the probes, like 'apikey: KEY'; repeatable.
+    #[arg(long, value_name = "HEADER", requires = "probe")]
+    pub probe_header: Vec<String>,
+    /// Status that the probes must get. Default: any 2xx or 3xx.
+    #[arg(long, value_name = "CODE", requires = "probe", value_parser = clap::value_parser!(u32).range(200..600))]
+    pub probe_status: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -22,6 +22,7 @@ pub async fn finish(
     plugins: &[String],
     line: impl Fn(&str, Option<&OperationView>, &str) -> String,
 ) -> Outcome {
+    accepted.operations.iter().for_each(super::change::warn);
     if flow.dry_run {
         return plan(verb, &accepted, plugins, line);
     }

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{InstallRequest, OperationAccepted, OperationView, RolloutPolicy, Target};
+use kctl_shared::proto::v1::{
+    InstallRequest, OperationAccepted, OperationView, Probe, RolloutPolicy, Target,
+};
 
 use super::Verb;
 use crate::cli::{FlowArgs, RolloutArgs, TargetArgs};
@@ -29,7 +31,15 @@ pub fn target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
 
 pub fn policy(args: &RolloutArgs) -> RolloutPolicy {
     let ms = |d: Option<Duration>| d.map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX));
+    let probe = |request: &String| Probe {
+        request: request.clone(),
+        host: args.probe_host.clone().unwrap_or_default(),
+        headers: args.probe_header.clone(),
+        status: args.probe_status.unwrap_or_default(),
+    };
     RolloutPolicy {
+        no_traffic_check: args.no_traffic_check,
+        probes: args.probe.iter().map(probe).collect(),
         canary: args.canary.clone().unwrap_or_default(),
         waves: args.waves.clone(),
         max_parallel: args.max_parallel.clone().unwrap_or_default(),
@@ -78,6 +88,7 @@ pub async fn finish(
     name: &str,
     text: impl Fn(Option<&OperationView>) -> String,
 ) -> Outcome {
+    warn(&accepted);
     let Some(view) = accepted.operation else {
         return verb.printer.one(&serde_json::json!({"started": false}), name, || text(None));
     };
@@ -99,6 +110,16 @@ pub async fn finish(
     progress::verdict(&view)
 }
 
+/// Prints what will hold the operation up.
+pub fn warn(accepted: &OperationAccepted) {
+    accepted.warnings.iter().for_each(|warning| eprintln!("▲ {warning}"));
+}
+
+/// The sentence about what was checked on traffic, with a space before it.
+pub fn checked(view: &OperationView) -> String {
+    if view.checked.is_empty() { String::new() } else { format!(" Traffic: {}.", view.checked) }
+}
+
 /// The result of an install. `note` says what the user has to do before the plugin can be used.
 pub fn is_loaded(plugin: &str, view: Option<&OperationView>, note: &str) -> String {
     let Some(view) = view else { return format!("✔ {plugin} is already installed; nothing to do.\n") };
@@ -106,15 +127,17 @@ pub fn is_loaded(plugin: &str, view: Option<&OperationView>, note: &str) -> Stri
     let mark = if view.partial { "▲" } else { "✔" };
     let next = match note {
         _ if view.partial => String::new(),
+        "" if view.kind == "upgrade" => String::new(),
         "" => " Safe to attach to routes.".into(),
         note => format!(" {note}"),
     };
     format!(
-        "{mark} {} {} is loaded on {loaded}/{all} nodes (operation {}{}).{next}\n",
+        "{mark} {} {} is loaded on {loaded}/{all} nodes (operation {}{}).{next}{}\n",
         view.plugins.join(" "),
         view.version,
         view.id,
-        took(view)
+        took(view),
+        checked(view)
     )
 }
 

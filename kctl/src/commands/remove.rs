@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 
 use kctl_shared::proto::v1::{OperationView, RemoveBatchRequest, RemovePreview, RemoveRequest};
 
-use super::change::{finish, policy, request_id, target, took};
+use super::change::{finish, policy, request_id, target, took, warn};
 use super::{Verb, batch, consent, preview};
 use crate::cli::{RemovalArgs, RemoveStep, TargetArgs};
 use crate::client;
@@ -50,6 +50,7 @@ pub async fn run(verb: &Verb, args: RemovalArgs, step: RemoveStep) -> Outcome {
     });
     let accepted = accepted.await?;
     if let Some(preview) = accepted.preview.as_ref().filter(|_| args.flow.dry_run) {
+        warn(&accepted);
         return show(verb, preview, accepted.operation.as_ref());
     }
     let (name, note) = (&request.plugin, accepted.note.clone());

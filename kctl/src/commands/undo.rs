@@ -3,7 +3,7 @@
 use kctl_shared::proto::v1::{HistoryRequest, PinRequest, RevisionView, UndoRequest};
 
 use super::Verb;
-use super::change::{finish, policy, request_id, target, took};
+use super::change::{checked, finish, policy, request_id, target, took};
 use crate::cli::{HistoryArgs, PinArgs, UndoArgs};
 use crate::client;
 use crate::fail::Outcome;
@@ -65,12 +65,13 @@ pub async fn undo(verb: &Verb, args: UndoArgs) -> Outcome {
             let attached = view.steps.iter().find(|s| s.name == "attach").map(|s| format!("; {}", s.summary));
             let mark = if view.partial || !view.refused.is_empty() { "▲" } else { "✔" };
             format!(
-                "{mark} {} is {} again (operation {}{}){}.{note}\n",
+                "{mark} {} is {} again (operation {}{}){}.{note}{}\n",
                 args.name,
                 view.version,
                 view.id,
                 took(view),
-                attached.unwrap_or_default()
+                attached.unwrap_or_default(),
+                checked(view)
             )
         }
         None => format!("✔ {} is already in that state; nothing to do.\n", args.name),

@@ -59,6 +59,7 @@ impl Agent {
         let progress = |word: StepWord| {
             let mut status = status::compose(spec, observed, &record.attempts, Some((&names, word)));
             status.task = entities.clone();
+            status.traffic = self.monitor.report();
             send(&self.status, status);
         };
         let outcome = self.gateway.enact(&wanted, &before, &progress).await;
@@ -88,7 +89,7 @@ impl Agent {
     fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) {
         let mut failed = false;
         self.ledger.update("ledger.failed", |r| failed = r.attempts.give_up(plugins, failure));
-        tracing::warn!(?plugins, %failure, "{}", if failed { "failed" } else { "failed together, now trying them one by one" });
+        tracing::warn!(plugins = crate::action::names(plugins), %failure, "{}", if failed { "failed" } else { "failed together, now trying them one by one" });
     }
 
     pub(super) fn hold(&mut self, plugins: &BTreeMap<PluginName, Grant>, why: &Failure) {

@@ -24,6 +24,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 pub use hybrid::DataPlane;
+pub use metrics::requests_sent;
 
 /// Largest answer read, in bytes: a page of a thousand plugins with large configurations fits.
 const MAX_BODY: usize = 64 << 20;
@@ -316,6 +317,7 @@ impl AdminApi {
             if let Some(json) = json {
                 request = request.header("content-type", "application/json").body(json.to_owned());
             }
+            metrics::count_request();
             match request.send().await {
                 Err(error) if tries < TRIES && !error.is_timeout() && !error.is_connect() => tries += 1,
                 answer => return answer,

@@ -1,27 +1,13 @@
 //! Reads Kong's error log from a given position, to find the errors of a reload or of a new worker.
-//!
-//! It keeps the file open and also watches its path, so that it sees the lines before and after a rotation.
 
-use std::fs::{self, File};
-use std::io::{Read, Seek, SeekFrom};
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-
-use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
 
 use super::kong_messages;
+use super::log_file::LogFile;
+pub use super::log_file::LogMark;
 
 /// Bytes that are read at once. A reload that writes more has logged its errors in the first part.
 const MAX_READ: u64 = 8 << 20;
-
-/// A position in a log file that stays valid when the agent restarts.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogMark {
-    pub path: PathBuf,
-    pub device: u64,
-    pub inode: u64,
-    pub offset: u64,
-}
 
 /// An error in the log, with Kong's own message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,24 +24,16 @@ pub enum Finding {
     Runtime(String),
 }
 
-#[derive(Debug)]
-struct Watched {
-    mark: LogMark,
-    file: Option<File>,
-    /// The last line, while it has no newline yet.
-    partial: Vec<u8>,
-}
-
 /// Follows one or more log files.
 #[derive(Debug)]
 pub struct ErrorLog {
-    files: Vec<Watched>,
+    files: Vec<LogFile>,
 }
 
 impl ErrorLog {
     /// Starts at the current end of each file. Files that are not regular (a container's stderr) cannot be read back.
     pub fn from_now(paths: &[PathBuf]) -> Self {
-        let files = paths.iter().map(|path| Watched::new(path, None)).collect();
+        let files = paths.iter().map(|path| LogFile::near_end(path, 0)).collect();
         Self { files }
     }
 
@@ -67,71 +45,19 @@ impl ErrorLog {
 
     /// Starts at remembered positions.
     pub fn from_marks(marks: &[LogMark]) -> Self {
-        Self { files: marks.iter().map(|mark| Watched::new(&mark.path, Some(mark))).collect() }
+        Self { files: marks.iter().map(LogFile::at).collect() }
     }
 
     pub fn marks(&self) -> Vec<LogMark> {
-        self.files.iter().map(|watched| watched.mark.clone()).collect()
+        self.files.iter().map(LogFile::mark).collect()
     }
 
     /// The errors that were logged since the last call.
     pub fn poll(&mut self) -> Vec<Finding> {
-        self.files.iter_mut().flat_map(Watched::poll).collect()
-    }
-}
-
-fn identity(file: &File) -> Option<(u64, u64, u64)> {
-    let metadata = file.metadata().ok()?;
-    metadata.is_file().then(|| (metadata.dev(), metadata.ino(), metadata.len()))
-}
-
-/// Opens regular files only, because opening a pipe could block forever.
-fn open(path: &Path) -> Option<File> {
-    fs::metadata(path).ok()?.is_file().then(|| File::open(path).ok())?
-}
-
-impl Watched {
-    fn new(path: &Path, mark: Option<&LogMark>) -> Self {
-        let file = open(path);
-        let (device, inode, length) = file.as_ref().and_then(identity).unwrap_or_default();
-        let offset = match mark {
-            None => length,
-            Some(mark) if (mark.device, mark.inode) == (device, inode) && mark.offset <= length => {
-                mark.offset
-            }
-            // Rotated since then: everything in the new file is newer.
-            Some(_) => 0,
-        };
-        Self { mark: LogMark { path: path.to_path_buf(), device, inode, offset }, file, partial: Vec::new() }
-    }
-
-    fn poll(&mut self) -> Vec<Finding> {
-        let mut text = std::mem::take(&mut self.partial);
-        self.read_on(&mut text);
-        let now = open(&self.mark.path);
-        let there = now.as_ref().and_then(identity);
-        if let Some((device, inode, length)) = there {
-            let rotated = (device, inode) != (self.mark.device, self.mark.inode);
-            if rotated || length < self.mark.offset {
-                self.mark = LogMark { path: self.mark.path.clone(), device, inode, offset: 0 };
-                self.file = now;
-                self.read_on(&mut text);
-            }
-        }
-        // An unfinished line waits until it is complete.
-        let whole = text.iter().rposition(|b| *b == b'\n').map_or(0, |i| i + 1);
-        self.partial = text.split_off(whole);
-        findings(&String::from_utf8_lossy(&text))
-    }
-
-    fn read_on(&mut self, text: &mut Vec<u8>) {
-        let Some(file) = self.file.as_mut() else { return };
-        if file.seek(SeekFrom::Start(self.mark.offset)).is_err() {
-            return;
-        }
-        if let Ok(count) = file.take(MAX_READ).read_to_end(text) {
-            self.mark.offset += count as u64;
-        }
+        self.files
+            .iter_mut()
+            .flat_map(|file| findings(&String::from_utf8_lossy(&file.read(MAX_READ))))
+            .collect()
     }
 }
 
@@ -197,6 +123,7 @@ fn in_brackets(entry: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::{self, File};
     use std::io::Write;
 
     use super::*;

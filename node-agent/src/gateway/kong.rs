@@ -8,7 +8,9 @@ mod enact;
 mod load;
 mod migrate;
 mod observe;
+mod probe;
 mod prove;
+mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -20,6 +22,7 @@ use kctl_kong_config::Entry;
 use kctl_kong_config::exchange::Kong as Configuration;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
+use kctl_shared::probe::Probe;
 use kctl_shared::served::Answers;
 use kctl_shared::spec::{Entity, Failure, LatePlane};
 use tokio::sync::Mutex;
@@ -38,7 +41,9 @@ use super::process::{self, ProcessId, Tree};
 use super::record::Record;
 use super::start_environment;
 use super::working_directory;
-use super::{EnactError, Gateway, KongObserved, Preflight, Progress, Wanted, scratch};
+use super::{
+    Counting, EnactError, Gateway, KongObserved, Preflight, Progress, TrafficSample, Wanted, scratch,
+};
 use detach::POSTED;
 
 /// Where a node's Kong is. All paths are absolute.
@@ -102,6 +107,7 @@ pub struct Kong {
     following: detach::Following,
     readable: declare::Readable,
     directory: working_directory::Remembered,
+    sampler: Mutex<traffic::Sampler>,
     /// One change at a time.
     changing: Mutex<()>,
 }
@@ -130,6 +136,7 @@ impl Kong {
             following: detach::Following::default(),
             readable: declare::Readable::default(),
             directory: working_directory::Remembered::default(),
+            sampler: Mutex::default(),
             changing: Mutex::default(),
         }
     }
@@ -450,6 +457,14 @@ impl Gateway for Kong {
 
     async fn answers(&self) -> Option<Answers> {
         self.counted().await
+    }
+
+    async fn traffic(&self, counting: Counting) -> Option<TrafficSample> {
+        self.sampled(counting).await
+    }
+
+    async fn probe(&self, probe: &Probe) -> Option<Result<(), String>> {
+        self.probed(probe).await
     }
 
     async fn put_entity(&self, entity: &Entity) -> Result<(), Failure> {

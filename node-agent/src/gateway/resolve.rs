@@ -153,7 +153,7 @@ pub(crate) fn extras_list(plugin: &PluginName) -> String {
     format!(".kctl/{plugin}.json")
 }
 
-fn extras_of(generation: &Path, plugin: &PluginName) -> Vec<String> {
+pub(super) fn extras_of(generation: &Path, plugin: &PluginName) -> Vec<String> {
     let list = fs::read(generation.join(extras_list(plugin))).ok();
     list.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }

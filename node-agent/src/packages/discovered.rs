@@ -26,13 +26,18 @@ impl Packages {
         let proven = &record.proven.listed;
         let known_there =
             |name: &PluginName| record.spec.as_ref().is_none_or(|s| s.plugins.contains_key(name));
+        // The boot gate lists plugins before any proof.
+        let is_arranged = |name: &PluginName| {
+            let wanted = record.spec.as_ref().and_then(|spec| spec.plugins.get(name));
+            record.managed.contains(name) && wanted.is_some_and(|wanted| wanted.enabled.is_some())
+        };
         let listed = [&kong.conf_plugins, &kong.armed_plugins].into_iter().flatten().flatten();
         let loaded = kong.loaded.iter().flatten().map(|(name, _)| name);
         let mut names: Vec<PluginName> = listed
             .chain(loaded)
             .filter(|name| !kong.dialect.has(name))
             .filter_map(|name| PluginName::parse(name).ok())
-            .filter(|name| !(proven.contains_key(name) && known_there(name)))
+            .filter(|name| !(is_arranged(name) || proven.contains_key(name) && known_there(name)))
             .collect();
         names.sort();
         names.dedup();

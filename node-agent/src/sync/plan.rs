@@ -86,6 +86,7 @@ mod tests {
             configs: None,
             secrets: Default::default(),
             signed: Default::default(),
+            watch: Default::default(),
         };
         let mut record = Record::default();
         record.managed.extend([name("gone"), name("broken")]);

@@ -87,6 +87,7 @@ fn start(prefix: &std::path::Path, title: Option<raw::Title>) -> Result<(), Stri
     log::open(&log_path, &level).map_err(|error| {
         format!("nginx: [alert] could not open error log file: {}: {error}\n", log_path.display())
     })?;
+    log::open_access(prefix, conf.text("proxy_access_log"));
     let shared = shm::Shared::new().map_err(|error| format!("nginx: [emerg] mmap() failed: {error}\n"))?;
     let node_id = node_id(prefix, &conf)?;
     let mut cycle = Cycle::init(prefix, conf, shared, &node_id, true).map_err(|failure| match failure {

@@ -21,6 +21,18 @@ pub use router::Router;
 
 /// Answers a request to the proxy.
 pub async fn handle(node: &Rc<Node>, incoming: Incoming) -> Reply {
+    let (client, head) = (incoming.peer.ip(), &incoming.parts);
+    let request = format!("{} {} {:?}", head.method, head.uri, head.version);
+    let reply = answer(node, incoming).await;
+    log::access(
+        client,
+        &request,
+        if let Reply::Response(response) = &reply { response.status().as_u16() } else { 500 },
+    );
+    reply
+}
+
+async fn answer(node: &Rc<Node>, incoming: Incoming) -> Reply {
     node.adopt_if_due();
     let router = node.router();
     let Some(found) = router.find(&incoming) else {

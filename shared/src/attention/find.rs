@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::cure::{self, Cures, group_flag};
 use super::{Cure, Trouble};
 use crate::codes;
-use crate::proto::v1::{ClusterView, GroupView, NodeView, OperationView, StatusView, WaitingOn};
+use crate::proto::v1::{
+    ClusterView, GroupView, NodeView, OperationView, PluginErrorView, StatusView, WaitingOn,
+};
 
 impl Trouble {
     fn new(grave: bool, code: &str, message: impl Into<String>, cure: impl Into<Cure>) -> Self {
@@ -55,7 +57,7 @@ pub fn members(cluster: &ClusterView) -> Vec<Trouble> {
 
 /// Whether an operation waits because work is in progress, which is no problem.
 fn is_work(reason: &str) -> bool {
-    matches!(reason, "IN_PROGRESS" | "BAKING")
+    matches!(reason, "IN_PROGRESS" | "BAKING" | "WATCHING_TRAFFIC")
 }
 
 fn waiting(operation: &OperationView) -> impl Iterator<Item = Trouble> {
@@ -121,7 +123,8 @@ fn node(view: &NodeView, cures: &Cures<'_>) -> Vec<Trouble> {
     found.extend(silent.map(|(grave, code, message)| Trouble::new(grave, code, message, cure::silent(code))));
     // Planned conditions are no problem.
     let planned = |code: &str| matches!(code, "NODE_HELD" | "LEAVING" | "NO_DRAIN_HOOK");
-    for condition in view.conditions.iter().filter(|c| !planned(&c.code)) {
+    found.extend(view.errors.iter().filter(|error| error.ongoing).map(throws));
+    for condition in view.conditions.iter().filter(|c| !planned(&c.code) && c.code != "PLUGIN_THROWS") {
         let cure = cures.of(view, &condition.code, &condition.message);
         found.push(condition_of(&condition.code, &condition.message, cure));
     }
@@ -142,6 +145,15 @@ fn node(view: &NodeView, cures: &Cures<'_>) -> Vec<Trouble> {
     found
 }
 
+/// The message has no count, so that it is the same on all nodes.
+fn throws(error: &PluginErrorView) -> Trouble {
+    let release = format!("{} {}", error.plugin, error.version);
+    let message = format!("{} throws errors: {}", release.trim_end(), error.message);
+    let cure = if error.fix.is_empty() { cure::todo("PLUGIN_THROWS") } else { error.fix.clone() };
+    let details = vec![format!("errors at this line: {}", error.count)];
+    Trouble { details, ..Trouble::new(true, "PLUGIN_THROWS", message, cure).about(&error.plugin) }
+}
+
 fn condition_of(code: &str, message: &str, cure: Cure) -> Trouble {
     let mild = matches!(
         code,
@@ -154,6 +166,7 @@ fn condition_of(code: &str, message: &str, cure: Cure) -> Trouble {
             | "MIGRATIONS_UNFINISHED"
             | "NO_PREFLIGHT"
             | "LEFT_OVER"
+            | "ERROR_LOG_UNREADABLE"
     ) || code.starts_with("CONFIG_");
     let todo = codes::find(code).map(|entry| entry.todo.to_owned());
     Trouble { details: todo.into_iter().collect(), ..Trouble::new(!mild, code, message, cure) }

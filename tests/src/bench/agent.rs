@@ -132,6 +132,7 @@ impl Driven {
             signers: Default::default(),
             balancer: Balancer::default(),
             meter: Meter::default(),
+            monitor: Default::default(),
         };
         let shutdown = CancellationToken::new();
         let until = shutdown.clone();
@@ -189,6 +190,7 @@ impl Driven {
             configs: None,
             secrets: BTreeMap::new(),
             signed: Default::default(),
+            watch: Default::default(),
         }
     }
 

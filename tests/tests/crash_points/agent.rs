@@ -102,6 +102,7 @@ pub async fn run_watched(job: &Job, policy: Policy, mut look: impl FnMut(&NodeSt
         signers: Default::default(),
         balancer: Balancer::default(),
         meter: Meter::default(),
+        monitor: Default::default(),
     };
     specs.send(spec.clone()).await.unwrap();
     let running = tokio::spawn(agent.run(CancellationToken::new()));

@@ -132,6 +132,7 @@ impl Machine {
             configs: None,
             secrets: std::collections::BTreeMap::new(),
             signed: Default::default(),
+            watch: Default::default(),
         };
         fs::write(self.job.path("spec.json"), serde_json::to_vec(&spec).unwrap()).unwrap();
     }

@@ -12,7 +12,7 @@ use kctl_shared::time::Timestamp;
 
 use super::fleet::{GRACE_MS, Liveness};
 use super::node_lookup::Place;
-use super::{Round, WaitingOn, limits};
+use super::{Round, WaitingOn, clones, limits, unstage};
 use crate::state::fence;
 use crate::state::model::Target;
 use crate::state::operation::{NodeStep, Operation, RETRY_MS, Step, StepKind, Verdict};
@@ -30,7 +30,8 @@ pub(crate) fn judge(
     grant: Grant,
 ) -> Judgement {
     let dispatched = place.entry.dispatched_at.unwrap_or(round.now);
-    let answer = place.answer(&round.operation.plugin, grant);
+    let cloned = clones::waiting(round, place.node);
+    let answer = place.answer(&round.operation.plugin, grant).filter(|_| cloned.is_none());
     // A drained node is not verified, whatever it runs.
     let drained = step.kind.reloads() && place.report.is_some_and(|r| r.status.drained);
     if let Some(answer) = answer.filter(|a| !drained || a.failure.is_some()) {
@@ -41,10 +42,13 @@ pub(crate) fn judge(
             return Judgement::Over(Verdict::Failed(failure.clone()));
         }
     }
+    if unstage::is_excused(round, step, place.node, dispatched) {
+        return Judgement::Over(Verdict::Excused);
+    }
     if let Some(held) = limits::held(place.node, place.record, &round.operation.id) {
         return Judgement::Open(held);
     }
-    let waiting = reason(round, place, answer, dispatched);
+    let waiting = cloned.unwrap_or_else(|| reason(round, place, answer, dispatched));
     let overdue = round.now.since(dispatched) > round.operation.policy.node_deadline_ms;
     let informed = round.now.since(round.fleet.leader_since) > GRACE_MS;
     if overdue && informed && !step.kind.waits_for_ever() {

@@ -39,7 +39,7 @@ pub(crate) fn last_step(round: &Round<'_>) -> Option<WaitingOn> {
     Some(waits(round.operation, message))
 }
 
-fn waits(operation: &Operation, message: String) -> WaitingOn {
+pub(super) fn waits(operation: &Operation, message: String) -> WaitingOn {
     WaitingOn { node: None, reason: "BATCH_BEHIND".into(), message, since: operation.progressed_at() }
 }
 

@@ -27,6 +27,8 @@ pub struct Fleet {
     pub leader_since: Timestamp,
     /// Nodes whose agents are rejected until a person approves them.
     pub refused: BTreeMap<NodeId, Refused>,
+    /// When a second copy of a connected agent last tried to connect, which it does every few seconds.
+    pub clones: BTreeMap<NodeId, Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -212,6 +214,11 @@ impl Fleet {
         }
     }
 
+    /// Whether two copies of the node's agent run.
+    pub fn is_cloned(&self, node: &NodeId, now: Timestamp) -> bool {
+        self.clones.get(node).is_some_and(|tried| now.since(*tried) < LOST_MS)
+    }
+
     pub fn status(&self, node: &NodeId) -> Option<&NodeStatus> {
         self.reports.get(node).map(|r| &r.status)
     }
@@ -239,6 +246,7 @@ impl Fleet {
     /// Whether the node can work on Kong's Admin API now.
     pub fn can_apply(&self, node: &NodeId, now: Timestamp) -> bool {
         self.liveness(node, now) == Liveness::Live
+            && !self.is_cloned(node, now)
             && self.status(node).is_some_and(|s| s.kong.state == KongState::Running && s.kong.has_admin_api)
     }
 }

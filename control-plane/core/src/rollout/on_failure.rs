@@ -28,7 +28,7 @@ pub(crate) fn stop(round: &Round<'_>, step: &Step) -> Option<Command> {
     settled(round.state, operation, verdicts)
 }
 
-fn take(round: &Round<'_>, way: OnFailure, failure: Failure) -> Option<Command> {
+pub(super) fn take(round: &Round<'_>, way: OnFailure, failure: Failure) -> Option<Command> {
     let operation = round.operation;
     let (id, from) = (operation.id.clone(), operation.cursor);
     // A removal never rolls back by itself, and neither does an operation whose batch is past the point of no return.

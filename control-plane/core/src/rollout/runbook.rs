@@ -12,18 +12,30 @@ use crate::state::model::{ClusterState, Target, has_admin_api};
 use crate::state::operation::{Operation, OperationKind, Step, StepKind, Verdict};
 
 /// Steps of an install: stage and preflight everywhere, then enable in waves. Nodes without an Admin API go first,
-/// because an Admin API must not accept configuration that some node cannot run.
+/// because an Admin API must not accept configuration that some node cannot run. Otherwise `nodes` keep their order.
 ///
 /// # Errors
 /// `INVALID_ROLLOUT`.
 pub fn install(state: &ClusterState, nodes: &[NodeId], waves: &[String]) -> Result<Vec<Step>, Fault> {
-    let mut steps = vec![
-        Step::new(StepKind::Stage, 0, nodes.iter().cloned()),
-        Step::new(StepKind::Preflight, 0, nodes.iter().cloned()),
-    ];
-    let order = by_admin(state, nodes, false);
-    steps.extend(in_waves(state, StepKind::Enable, &order, waves)?);
-    Ok(steps)
+    install_after(state, &[], nodes, waves)
+}
+
+/// Like [`install`], with a wave of the nodes `first` before the waves of the `others`.
+///
+/// # Errors
+/// `INVALID_ROLLOUT`.
+pub fn install_after(
+    state: &ClusterState,
+    first: &[NodeId],
+    others: &[NodeId],
+    waves: &[String],
+) -> Result<Vec<Step>, Fault> {
+    let everywhere = |kind| Step::new(kind, 0, first.iter().chain(others).cloned());
+    let first = (!first.is_empty()).then(|| Step::new(StepKind::Enable, 1, first.iter().cloned()));
+    let later = in_waves(state, StepKind::Enable, &by_admin(state, others, false), waves)?;
+
+    let enable = first.into_iter().chain(later).zip(1..).map(|(step, wave)| Step { wave, ..step });
+    Ok([StepKind::Stage, StepKind::Preflight].map(everywhere).into_iter().chain(enable).collect())
 }
 
 /// Steps of a removal: detach once per group, disable in waves (nodes with an Admin API first), purge everywhere.
@@ -115,7 +127,7 @@ pub fn detach_again(state: &ClusterState, operation: &Operation) -> Vec<Step> {
 
 fn by_admin(state: &ClusterState, nodes: &[NodeId], admin_first: bool) -> Vec<NodeId> {
     let mut order = nodes.to_vec();
-    order.sort_by_key(|n| (has_admin_api(&state.nodes, n) != admin_first, n.clone()));
+    order.sort_by_key(|n| has_admin_api(&state.nodes, n) != admin_first);
     order
 }
 

@@ -13,11 +13,14 @@ use kctl_shared::spec::{EntityReport, EntityTask};
 
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
-use super::operation::Operation;
+use super::operation::{Operation, Step, StepKind, Verdict};
 
 /// Remembers leftovers after `operation` removed its plugin from the group. `leaving`: nodes that were not waited for.
 pub(super) fn keep(group: &mut Group, at: LogStamp, operation: &Operation, leaving: Vec<NodeId>) {
-    let excused = operation.interventions.excused.keys().cloned();
+    let unstaged =
+        operation.steps.iter().filter(|step| step.kind == StepKind::Unstage).flat_map(Step::entries);
+    let staged = unstaged.filter(|(_, entry)| entry.verdict == Some(Verdict::Excused)).map(|(node, _)| node);
+    let excused = operation.interventions.excused.keys().chain(staged).cloned();
     let nodes: Vec<_> = excused.chain(leaving).map(|node| (node, at.grant())).collect();
     if !nodes.is_empty() {
         group.leftovers.entry(operation.plugin.clone()).or_default().extend(nodes);

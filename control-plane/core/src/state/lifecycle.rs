@@ -1,6 +1,7 @@
 //! Starts and ends operations.
 
 use kctl_shared::mutant;
+use kctl_shared::probe::Probe;
 use kctl_shared::spec::Grant;
 use kctl_shared::version;
 
@@ -203,6 +204,7 @@ pub(super) fn end(state: &mut ClusterState, at: LogStamp, id: &str, phase: Phase
         operation.phase = phase;
         operation.finished_at = Some(at.proposed_at);
         operation.applier = None;
+        operation.policy.probes.iter_mut().for_each(Probe::redact);
     }
     state.generation = at.index;
     state.ended.push(id.to_owned());

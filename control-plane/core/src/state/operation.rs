@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::model::Target;
 
 pub use intervention::{Cause, Excuse, Hold, Intervention, Interventions, MAX_NOTES, Note, RequestKey};
-pub use policy::{OnFailure, Policy, Preflight};
+pub use policy::{OnFailure, Policy, Preflight, TrafficCheck};
 
 /// Chosen by the client that makes the request, so that a retry is recognised.
 pub type OperationId = String;

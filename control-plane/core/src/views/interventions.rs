@@ -15,6 +15,8 @@ pub(super) fn policy(policy: &Policy) -> v1::RolloutView {
         progress_deadline_ms: policy.progress_deadline_ms,
         pause_after: policy.pause_after.iter().copied().collect(),
         on_failure: policy.on_failure.as_str().into(),
+        traffic_check: policy.traffic.as_str().into(),
+        probes: policy.probes.iter().map(ToString::to_string).collect(),
         stop_after: policy.stop_after.map(|step| step.as_str().to_owned()).unwrap_or_default(),
     }
 }

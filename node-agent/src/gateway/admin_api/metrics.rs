@@ -1,5 +1,8 @@
-//! Request counters of the `prometheus` plugin, from the Admin or the Status API.
+//! Request counters of nginx and of the `prometheus` plugin, from the Admin or the Status API.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use kctl_shared::probe::Probe;
 use kctl_shared::served::Answers;
 use kctl_shared::spec::Failure;
 use reqwest::{Method, StatusCode};
@@ -10,7 +13,34 @@ use crate::answers::scrape::Scrape;
 /// Largest `/metrics` answer that is read, in bytes. It is parsed as a stream and never held in memory.
 pub(super) const MAX_METRICS: usize = 32 << 20;
 
+/// Clients are made for each use, so the count belongs to the process.
+static SENT: AtomicU64 = AtomicU64::new(0);
+
+pub(super) fn count_request() {
+    SENT.fetch_add(1, Ordering::Relaxed);
+}
+
+/// Requests that this process has sent to Kong's APIs. They are part of [`AdminApi::total_requests`].
+pub fn requests_sent() -> u64 {
+    SENT.load(Ordering::Relaxed)
+}
+
 impl AdminApi {
+    /// Requests to all listeners since Kong's start.
+    pub async fn total_requests(&self) -> Option<u64> {
+        self.json("/status").await.ok()?.pointer("/server/total_requests")?.as_u64()
+    }
+
+    /// The status of the answer to a probe.
+    pub async fn status_of(&self, probe: &Probe) -> Result<u16, String> {
+        let method = probe.method.parse::<Method>().map_err(|error| error.to_string())?;
+        let request = self.client.request(method, format!("{}{}", self.base, probe.path));
+        let request =
+            probe.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+        let response = request.send().await.map_err(|error| super::innermost(&error.without_url()))?;
+        Ok(response.status().as_u16())
+    }
+
     /// Requests that Kong answered since its start; `None` when it does not count them by status code.
     ///
     /// # Errors

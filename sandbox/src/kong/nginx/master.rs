@@ -136,6 +136,7 @@ impl Master<'_> {
         if let Err(error) = log::open(&log_path, conf.text("log_level")) {
             return log::write("emerg", &format!("open() \"{}\" failed ({error})", log_path.display()));
         }
+        log::open_access(self.prefix, conf.text("proxy_access_log"));
         let mut cycle = match Cycle::init(self.prefix, conf, self.shared, self.node_id, false) {
             Ok(cycle) => cycle,
             // Before 0.9, this error ended the master and orphaned its workers. Here they are stopped too.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::name::NodeId;
+use kctl_shared::probe::Probe;
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +34,43 @@ pub struct Policy {
     /// The step of a removal after which the operation waits for a person's approval.
     #[serde(default)]
     pub stop_after: Option<StepKind>,
+    #[serde(default)]
+    pub traffic: TrafficCheck,
+    /// Redacted when the operation ends.
+    #[serde(default)]
+    pub probes: Vec<Probe>,
+    /// Nodes on which the former release throws reload at once, beyond `max_parallel`.
+    #[serde(default)]
+    pub urgent: bool,
+}
+
+impl Policy {
+    /// Whether agents watch the new release.
+    pub fn watches(&self) -> bool {
+        self.traffic != TrafficCheck::Off || !self.probes.is_empty()
+    }
+}
+
+/// What the errors of a new release on real traffic lead to; ordered by strictness.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum TrafficCheck {
+    /// Also for removals, and for operations that an older version started.
+    #[default]
+    Off,
+    /// The result names them, but no wave waits or fails.
+    Report,
+    /// Waves wait for traffic, and errors that the former release did not have fail their node.
+    Enforce,
+}
+
+impl TrafficCheck {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Report => "report",
+            Self::Enforce => "enforce",
+        }
+    }
 }
 
 /// What happens when more nodes fail than the policy allows.

@@ -140,7 +140,27 @@ function M.build_iterator(rows)
   end
   for _, name in ipairs(state.names) do
     local handler = state.handlers[name]
-    if handler and type(handler.configure) == "function" then pcall(handler.configure, handler, configs[name]) end
+    if handler and type(handler.configure) == "function" then
+      local ok, err = pcall(handler.configure, handler, configs[name])
+      if not ok then
+        host.log("error", "[kong] plugins_iterator.lua:515 failed to execute plugin '" .. name .. ":configure ("
+          .. tostring(err) .. "), context: ngx.timer")
+      end
+    end
+  end
+end
+
+local function traced(err)
+  return debug.traceback(tostring(err), 2) .. ""
+end
+
+-- Runs a phase that Kong does not guard, so that nginx logs its error with a stack.
+local function unguarded(r, entry, method)
+  local ok, err = xpcall(method, traced, entry.handler, entry.config)
+  if not ok then
+    local how = r.phase == "response" and "lua entry thread aborted: runtime error: "
+      or "failed to run " .. r.phase .. "_by_lua*: "
+    host.log("error", "*5 " .. how .. err .. host.request_tail(r))
   end
 end
 
@@ -226,7 +246,7 @@ function M.header_filter(r)
     local method = wants(entry, "header_filter")
     if method then
       enter(r, entry)
-      local ok, err = xpcall(method, function(e) e = debug.traceback(e, 2) return e end, entry.handler, entry.config)
+      local ok, err = xpcall(method, traced, entry.handler, entry.config)
       if not ok then request.current = nil return tostring(err) end
     end
   end
@@ -250,8 +270,7 @@ function M.body_filter(r, body)
       if method then
         r.arg = phase == "body_filter" and { body, true } or nil
         enter(r, entry)
-        local ok, err = pcall(method, entry.handler, entry.config)
-        if not ok then host.log("error", "[kong] init.lua:462 [" .. entry.name .. "] " .. tostring(err)) end
+        unguarded(r, entry, method)
         if r.arg then body = r.arg[1] or "" end
       end
     end
@@ -266,8 +285,7 @@ function M.log(r)
     local method = wants(entry, "log")
     if method then
       enter(r, entry)
-      local ok, err = pcall(method, entry.handler, entry.config)
-      if not ok then host.log("error", "[kong] init.lua:462 [" .. entry.name .. "] " .. tostring(err)) end
+      unguarded(r, entry, method)
     end
   end
   request.current = nil

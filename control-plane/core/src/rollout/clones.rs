@@ -1,0 +1,34 @@
+//! Two machines under one node id. A proof of one says nothing about the other, so no barrier accepts it.
+
+use kctl_shared::name::NodeId;
+
+use super::{Round, WaitingOn};
+use crate::state::operation::Phase;
+
+pub const CODE: &str = "NODE_ID_IN_USE";
+
+pub fn message(node: &NodeId) -> String {
+    format!(
+        "two agents run as node {node} with copies of one state directory, and kctl sees the Kong of only one"
+    )
+}
+
+pub(super) fn waiting(round: &Round<'_>, node: &NodeId) -> Option<WaitingOn> {
+    round.fleet.is_cloned(node, round.now).then(|| WaitingOn {
+        node: Some(node.clone()),
+        reason: CODE.into(),
+        message: message(node),
+        since: round.operation.progressed_at(),
+    })
+}
+
+/// Why the barrier waits although every node has its verdict: a clone may appear after its node was verified.
+pub(super) fn before_passing(round: &Round<'_>) -> Option<WaitingOn> {
+    let operation = round.operation;
+    let takes_part = |node: &&NodeId| {
+        operation.phase != Phase::RollingBack
+            && operation.steps.iter().any(|step| step.nodes.contains_key(*node))
+            && !operation.unserved().contains(*node)
+    };
+    round.fleet.clones.keys().filter(takes_part).find_map(|node| waiting(round, node))
+}

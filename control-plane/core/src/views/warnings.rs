@@ -1,0 +1,43 @@
+//! What a person should know before an operation changes anything.
+
+use kctl_shared::attention::names;
+use kctl_shared::name::NodeId;
+
+use super::Sources;
+use crate::rollout::clones;
+use crate::rollout::fleet::Liveness;
+use crate::state::operation::{Operation, OperationKind};
+
+impl Sources<'_> {
+    /// A sentence about the nodes that the operation will wait for, and one for each clone.
+    pub fn warnings(&self, operation: &Operation) -> Vec<String> {
+        let mut nodes = operation.nodes();
+        nodes.retain(|node| {
+            !operation.phase.has_ended() && !operation.interventions.excused.contains_key(node)
+        });
+        let is_silent = |node: &&NodeId| {
+            matches!(self.fleet.liveness(node, self.now), Liveness::Suspect | Liveness::Lost)
+        };
+        let silent: Vec<_> = nodes.iter().filter(is_silent).map(NodeId::as_str).collect();
+
+        let id = if self.state.operations.contains_key(&operation.id) { &operation.id } else { "ID" };
+        let then = match operation.kind {
+            OperationKind::Remove => "without a time limit".into(),
+            _ => format!("for {} s, then counts that as a failure", operation.policy.node_deadline_ms / 1000),
+        };
+        let lost = silent.first().map(|first| {
+            format!(
+                "{}: the agent does not report (NODE_LOST). The {} waits {then}. To go on without the node once it has \
+                 started: kctl operation excuse {id} --node {first} -m REASON",
+                names(&silent),
+                operation.kind.as_str()
+            )
+        });
+
+        let cloned = nodes.iter().filter(|node| self.fleet.is_cloned(node, self.now));
+        let cloned = cloned.map(|node| {
+            format!("{}. Stop one of them: kctl explain {}", clones::message(node), clones::CODE)
+        });
+        lost.into_iter().chain(cloned).collect()
+    }
+}

@@ -1,0 +1,157 @@
+//! Follows a log file across rotations, like `tail -F`.
+
+use std::fs::{self, File};
+use std::io::{Read, Seek, SeekFrom};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+/// A position in a log file that stays valid when the agent restarts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogMark {
+    pub path: PathBuf,
+    pub device: u64,
+    pub inode: u64,
+    pub offset: u64,
+}
+
+#[derive(Debug)]
+pub struct LogFile {
+    path: PathBuf,
+    present: Option<Cursor>,
+    /// The file before the last rotation. nginx writes to it until it is told to reopen its logs.
+    rotated: Option<Cursor>,
+}
+
+impl LogFile {
+    /// Starts `back` bytes before the end.
+    pub fn near_end(path: &Path, back: u64) -> Self {
+        let mut log = Self { path: path.to_owned(), present: Cursor::open(path), rotated: None };
+        log.skip(back);
+        log
+    }
+
+    /// Starts at a remembered position, or at the beginning if the log was rotated since.
+    pub fn at(mark: &LogMark) -> Self {
+        let mut present = Cursor::open(&mark.path);
+        if let Some(cursor) = present.as_mut().filter(|c| c.id == (mark.device, mark.inode)) {
+            cursor.offset = mark.offset;
+        }
+        Self { path: mark.path.clone(), present, rotated: None }
+    }
+
+    pub fn mark(&self) -> LogMark {
+        let ((device, inode), offset) = self.present.as_ref().map(|c| (c.id, c.offset)).unwrap_or_default();
+        LogMark { path: self.path.clone(), device, inode, offset }
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Device and inode of the files that are being followed.
+    pub fn ids(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.present.iter().chain(&self.rotated).map(|cursor| cursor.id)
+    }
+
+    /// The next whole lines, at most `limit` bytes of each file.
+    pub fn read(&mut self, limit: u64) -> Vec<u8> {
+        let mut text = Vec::new();
+        self.cursors().for_each(|cursor| cursor.read(limit, &mut text));
+        text
+    }
+
+    /// Leaves at most `keep` bytes of each file unread; returns the number of skipped bytes.
+    pub fn skip(&mut self, keep: u64) -> u64 {
+        let skip = |cursor: &mut Cursor| {
+            let skipped = cursor.unread().saturating_sub(keep);
+            cursor.offset += skipped;
+            skipped
+        };
+        self.cursors().map(skip).sum()
+    }
+
+    /// The files to read, oldest first.
+    fn cursors(&mut self) -> impl Iterator<Item = &mut Cursor> {
+        // An open file keeps its disk space after it is deleted.
+        self.rotated.take_if(|old| old.unread() == 0 && old.file.metadata().is_ok_and(|m| m.nlink() == 0));
+
+        let known = self.present.as_ref().map(|cursor| cursor.id);
+        if let Some(new) = Cursor::open(&self.path).filter(|new| Some(new.id) != known) {
+            self.rotated = self.present.replace(new);
+        }
+        self.rotated.iter_mut().chain(&mut self.present)
+    }
+}
+
+#[derive(Debug)]
+struct Cursor {
+    file: File,
+    id: (u64, u64),
+    offset: u64,
+}
+
+impl Cursor {
+    /// Opens regular files only, because opening a pipe could block forever.
+    fn open(path: &Path) -> Option<Self> {
+        let file = fs::metadata(path).ok()?.is_file().then(|| File::open(path).ok())??;
+        let metadata = file.metadata().ok()?;
+        Some(Self { file, id: (metadata.dev(), metadata.ino()), offset: 0 })
+    }
+
+    fn unread(&mut self) -> u64 {
+        let length = self.file.metadata().map_or(self.offset, |metadata| metadata.len());
+        if length < self.offset {
+            // Emptied in place.
+            self.offset = 0;
+        }
+        length - self.offset
+    }
+
+    fn read(&mut self, limit: u64, text: &mut Vec<u8>) {
+        let begin = text.len();
+        if self.unread() == 0 || self.file.seek(SeekFrom::Start(self.offset)).is_err() {
+            return;
+        }
+        let is_full = (&self.file).take(limit).read_to_end(text).is_ok_and(|count| count as u64 == limit);
+
+        // An unfinished line waits until it is complete, unless it is longer than the limit.
+        let whole = text[begin..].iter().rposition(|b| *b == b'\n').map_or(0, |at| at + 1);
+        text.truncate(begin + whole);
+        self.offset += if whole == 0 && is_full { limit } else { whole as u64 };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[test]
+    fn a_rotated_file_is_read_while_nginx_still_writes_to_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("error.log");
+        let mut writer = File::create(&path).unwrap();
+        let mut log = LogFile::near_end(&path, 0);
+        fs::rename(&path, dir.path().join("error.log.1")).unwrap();
+        fs::write(&path, "").unwrap();
+        assert_eq!(log.read(100), b"");
+
+        writer.write_all(b"late\nhal").unwrap();
+        fs::write(&path, "new\n").unwrap();
+        assert_eq!(log.read(100), b"late\nnew\n");
+        writer.write_all(b"f\n").unwrap();
+        assert_eq!(log.read(100), b"half\n");
+    }
+
+    #[test]
+    fn a_line_beyond_the_limit_does_not_stop_the_reading() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut log = LogFile::near_end(file.path(), 0);
+        fs::write(file.path(), "0123456789\nnext\n").unwrap();
+        assert_eq!(log.read(10), b"");
+        assert_eq!(log.read(10), b"\nnext\n");
+    }
+}

@@ -1,0 +1,134 @@
+//! A request that agents send through their own Kong's proxy after a change.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use tonic::codegen::http::uri::{Authority, PathAndQuery};
+use tonic::codegen::http::{HeaderName, HeaderValue};
+
+use crate::fault::Fault;
+
+/// Most bytes of path and headers; nginx accepts no longer line by default.
+const MAX_BYTES: usize = 8 << 10;
+
+/// `Display` and `Debug` leave out the query and the headers, which may hold credentials.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Probe {
+    pub method: String,
+    /// With the query.
+    pub path: String,
+    /// Including `host`, if one was given.
+    pub headers: Vec<(String, String)>,
+    /// `None`: any 2xx or 3xx.
+    pub status: Option<u16>,
+}
+
+impl Probe {
+    /// Reads `GET /path` or `/path`, and headers like `Name: value`. An empty `host` and a `status` of 0 mean none.
+    ///
+    /// # Errors
+    /// `INVALID_ROLLOUT`.
+    pub fn parse(request: &str, host: &str, headers: &[String], status: u32) -> Result<Self, Fault> {
+        let (method, path) = request.trim().split_once(' ').unwrap_or(("GET", request));
+        let path = path.trim();
+        let is_method = method.bytes().all(|b| b.is_ascii_alphabetic());
+        if !is_method || !path.starts_with('/') || path.parse::<PathAndQuery>().is_err() {
+            return Err(invalid("a probe is a method and a path that begins with / and has no spaces"));
+        }
+        if request.len() + host.len() + headers.iter().map(String::len).sum::<usize>() > MAX_BYTES {
+            return Err(invalid("a probe has at most 8 KiB"));
+        }
+
+        let mut headers: Vec<_> = headers.iter().map(|line| header(line)).collect::<Result<_, _>>()?;
+        if !host.is_empty() {
+            host.parse::<Authority>().map_err(|_| invalid("the host of a probe is a name, not a URL"))?;
+            headers.retain(|(name, _)| name != "host");
+            headers.push(("host".into(), host.into()));
+        }
+
+        let status = match u16::try_from(status) {
+            Ok(0) => None,
+            Ok(status @ 200..600) => Some(status),
+            _ => return Err(invalid("the status of a probe is between 200 and 599")),
+        };
+        Ok(Self { method: method.to_ascii_uppercase(), path: path.into(), headers, status })
+    }
+
+    /// # Errors
+    /// A sentence if `status` is not the expected one.
+    pub fn check(&self, status: u16) -> Result<(), String> {
+        let expected = match self.status {
+            Some(expected) if expected != status => expected.to_string(),
+            None if !(200..400).contains(&status) => "2xx or 3xx".into(),
+            _ => return Ok(()),
+        };
+        Err(format!("the probe {self} got status {status}, not {expected}"))
+    }
+
+    /// Drops the query and the headers.
+    pub fn redact(&mut self) {
+        self.path.truncate(self.without_query().len());
+        self.headers.clear();
+    }
+
+    fn without_query(&self) -> &str {
+        self.path.split('?').next().unwrap_or_default()
+    }
+}
+
+fn header(line: &str) -> Result<(String, String), Fault> {
+    let parsed = line.split_once(':').and_then(|(name, value)| {
+        HeaderValue::from_str(value.trim()).ok()?;
+        Some((name.trim().parse::<HeaderName>().ok()?.to_string(), value.trim().to_owned()))
+    });
+    parsed.ok_or_else(|| invalid("a header of a probe is one line like 'Name: value'"))
+}
+
+fn invalid(message: &str) -> Fault {
+    Fault::new("INVALID_ROLLOUT", message).hint(
+        "for example: --probe 'GET /orders' --probe-host api.example.com --probe-header 'apikey: KEY' --probe-status 200",
+    )
+}
+
+impl fmt::Display for Probe {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.method, self.without_query())
+    }
+}
+
+impl fmt::Debug for Probe {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_probe_names_no_other_server_and_no_second_request() {
+        for (request, host, header, status) in [
+            ("GET http://example.com/", "", "a: b", 0),
+            ("GET @example.com/", "", "a: b", 0),
+            ("GET /a HTTP/1.1", "", "a: b", 0),
+            ("GET /a\r\nb", "", "a: b", 0),
+            ("", "", "a: b", 0),
+            ("GET /a", "http://example.com", "a: b", 0),
+            ("GET /a", "", "a: b\r\nc: d", 0),
+            ("GET /a", "", "a", 0),
+            ("GET /a", "", "a: b", 99),
+        ] {
+            let refused = Probe::parse(request, host, &[header.into()], status).unwrap_err();
+            assert_eq!(refused.code, "INVALID_ROLLOUT", "{request}");
+        }
+    }
+
+    #[test]
+    fn messages_have_no_credentials() {
+        let probe = Probe::parse("/a?key=sesame", "", &["apikey: sesame".into()], 0).unwrap();
+        assert_eq!(probe.check(302), Ok(()));
+        assert_eq!(probe.check(404).unwrap_err(), "the probe GET /a got status 404, not 2xx or 3xx");
+        assert_eq!(format!("{probe:?}"), "GET /a");
+    }
+}

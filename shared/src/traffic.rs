@@ -1,0 +1,82 @@
+//! What an agent sees of its Kong's traffic: requests, and the uncaught Lua errors of plugins.
+//!
+//! The agent only counts. The leader decides whether a wave has been watched for long enough, and which errors are new.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::digest::Digest;
+use crate::name::PluginName;
+use crate::spec::Grant;
+use crate::time::Timestamp;
+
+/// A watch is complete after this many requests. An error on one request in ten escapes it once in 37,000 times.
+pub const WATCH_REQUESTS: u64 = 100;
+/// A watch is complete after this many milliseconds, however few requests came.
+pub const WATCH_MS: u64 = 10_000;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrafficReport {
+    /// Requests arrive at the node's proxy.
+    pub busy: bool,
+    /// A change takes this node out of service for a moment: the agent drains it, or restarts its Kong.
+    pub interrupts: bool,
+    /// Why the agent cannot read Kong's error log, or not all of it.
+    pub unreadable: Option<String>,
+    /// Errors of the releases that run, and of their predecessors.
+    pub errors: Vec<LuaError>,
+    pub watches: BTreeMap<PluginName, Watch>,
+}
+
+/// What happened on a node since it loaded a release for an operation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Watch {
+    pub grant: Grant,
+    /// The node's own Admin API shows configurations of the plugin.
+    pub configured: bool,
+    /// For how many milliseconds the agent has watched, up to [`WATCH_MS`]; `None` on a node that is known to be idle.
+    pub watched_ms: Option<u64>,
+    /// Requests on all routes, without probes; `None` if the agent cannot count them.
+    pub requests: Option<u64>,
+    pub errors: Vec<LuaError>,
+    pub probes_passed: u32,
+    /// What was wrong with the first probe that failed.
+    pub probe_failure: Option<String>,
+}
+
+/// The uncaught errors of one release at one line.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LuaError {
+    pub plugin: String,
+    /// `None` for a plugin that kctl does not manage.
+    pub release: Option<Digest>,
+    /// Relative to a Lua root where that is known; empty if Lua named no file.
+    pub file: String,
+    pub line: u32,
+    /// Lua's words for the latest error.
+    pub words: String,
+    /// The beginning that the words of all these errors share, with `#` in place of numbers and ids.
+    pub pattern: String,
+    pub count: u64,
+    /// When the present series of errors began, and its latest error, by the node's clock; `None` once it has ended.
+    pub ongoing: Option<(Timestamp, Timestamp)>,
+}
+
+impl LuaError {
+    /// Whether `former` is the same error in another release. Lines move between releases, so the words decide.
+    pub fn repeats(&self, former: &Self) -> bool {
+        let says_enough = !former.pattern.is_empty() || self.line == former.line;
+        (&self.plugin, &self.file) == (&former.plugin, &former.file)
+            && says_enough
+            && self.pattern.starts_with(&former.pattern)
+    }
+
+    /// `file:line: words`.
+    pub fn message(&self) -> String {
+        match self.file.as_str() {
+            "" => self.words.clone(),
+            file => format!("{file}:{}: {}", self.line, self.words),
+        }
+    }
+}

@@ -231,13 +231,20 @@ pub fn verdict(view: &OperationView) -> Outcome {
     if (view.phase == "Succeeded" && !view.partial) || has_stopped(view) {
         return Ok(());
     }
+    // The last step of a node counts.
+    let nodes = view.steps.iter().filter(|step| step.name != "unstage").flat_map(|step| &step.nodes);
+    let mut deferred: BTreeMap<_, _> = nodes.map(|n| (&n.node, n)).collect();
+    deferred.retain(|_, n| n.code == "AWAITS_START");
+    for (node, step) in &deferred {
+        eprintln!("▲ {node}: {}", step.message);
+    }
     for excuse in &view.excused {
         eprintln!("~ excused {}: {}", excuse.node, excuse.reason);
     }
     for step in &view.steps {
         for node in step.nodes.iter().filter(|n| n.status == "failed") {
             eprintln!("✖ {}: {} failed", title(step), node.node);
-            eprintln!("    Kong said: {}", node.message);
+            eprintln!("    {}", node.message);
             eprintln!("    {}", node.code);
         }
     }
@@ -253,12 +260,15 @@ pub fn verdict(view: &OperationView) -> Outcome {
     }
     for refused in &view.refused {
         eprintln!("✖ {} {} could not be restored", refused.what, refused.id);
-        eprintln!("    Kong said: {}", refused.message);
+        let said = if refused.code == "ENTITY_REFUSED" { "Kong said: " } else { "" };
+        eprintln!("    {said}{}", refused.message);
     }
     let restored = view.steps.iter().filter(|s| s.name == "restore");
     let restored: usize = restored.map(|s| s.nodes.len() + s.forgotten as usize).sum();
     if view.partial && !view.refused.is_empty() {
         eprintln!("▲ partial: everything was restored except the configuration named above.");
+    } else if !deferred.is_empty() {
+        eprintln!("▲ not proven on the nodes named above: start Kong there, then: kctl status");
     } else if view.partial {
         eprintln!(
             "▲ partial: the excused nodes catch up when they can; until then they differ from the others."

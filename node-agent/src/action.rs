@@ -23,6 +23,10 @@ pub enum Action {
     },
     /// Change the running Kong to `wanted` and prove it, with one reload for all plugins that wait for one.
     Enact { plugins: BTreeMap<PluginName, Grant>, wanted: Wanted },
+    /// While Kong is down: test a change of one plugin, and make Kong's next start load `wanted`.
+    Arrange { plugin: PluginName, grant: Grant, wanted: Wanted },
+    /// Record that Kong has started with what was arranged.
+    Confirm,
     /// Take the node out of its load balancer, before a reload or because its hold asks for it.
     Drain { plugins: BTreeMap<PluginName, Grant> },
     /// Bring the node back into its load balancer.
@@ -49,6 +53,8 @@ impl fmt::Display for Action {
                 write!(f, "trying a scratch Kong without {plugin}")
             }
             Self::Enact { plugins, .. } => write!(f, "changing the running Kong for {}", names(plugins)),
+            Self::Arrange { plugin, .. } => write!(f, "changing {plugin} for Kong's next start"),
+            Self::Confirm => f.write_str("Kong has started with the arranged plugins"),
             Self::Drain { .. } => f.write_str("draining the node"),
             Self::Undrain => f.write_str("bringing the node back into its load balancer"),
             Self::PutBack => f.write_str("rolling back to the last proven configuration"),

@@ -15,7 +15,7 @@ use kctl_shared::configs::ConfigReport;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{EntityReport, Failure, Grant, NodeSpec, NodeStatus, Placement, StepWord};
+use kctl_shared::spec::{EntityReport, Failure, Grant, KongState, NodeSpec, NodeStatus, Placement, StepWord};
 use kctl_shared::time::Timestamp;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -145,6 +145,7 @@ impl Agent {
         let mut observed = Observed {
             stored: self.packages.stored(),
             proven: record.proven.clone(),
+            next_start: record.next_start.clone(),
             proof_holds,
             put_back_due: record.put_back_due || kong.stopped_by_us,
             managed: record.managed.clone(),
@@ -216,7 +217,6 @@ impl Agent {
                 let checks = |s: &NodeSpec| s.plugins.get(&plugin).is_some_and(|p| !p.force_config);
                 let secrets = spec.and_then(|s| s.secrets.get(plugin.as_str())).cloned().unwrap_or_default();
                 let checked = release.is_some() && spec.is_some_and(checks);
-                let upgraded = checked.then_some((&plugin, &secrets));
                 // A rollback must not wait for a preflight of the release that runs now.
                 let stays = |running: &&_| {
                     spec.and_then(|s| s.plugins.get(&plugin)?.enabled.as_ref()) == Some(*running)
@@ -228,7 +228,8 @@ impl Agent {
                     .filter(stays)
                     .filter(|_| observed.proof_holds)
                     .cloned();
-                match self.preflight(wanted, how, upgraded).await {
+                match self.preflight(wanted, how, &plugin, checked.then_some(&secrets), &observed.kong).await
+                {
                     // Not durable: after a power loss the preflight runs again.
                     Ok(()) => self.ledger.remember(|r| {
                         if running.is_some() {
@@ -245,6 +246,11 @@ impl Agent {
                 self.publish(spec, observed, Some((&names, StepWord::Linking)));
                 self.enact(&plugins, wanted, spec, observed).await;
             }
+            Action::Arrange { plugin, grant, wanted } => {
+                self.publish(spec, observed, Some((std::slice::from_ref(&plugin), StepWord::Configuring)));
+                self.arrange(&plugin, grant, wanted, spec, observed).await;
+            }
+            Action::Confirm => self.ledger.update("ledger.confirmed", |r| r.next_start.confirm()),
             Action::Drain { plugins } => {
                 let names: Vec<PluginName> = plugins.keys().cloned().collect();
                 self.publish(spec, observed, Some((&names, StepWord::Draining)));
@@ -287,16 +293,22 @@ impl Agent {
         spec.map_or(Ok(()), |spec| spec.signed.check(&self.signers, plugin, digest))
     }
 
-    /// Tries the list in a scratch Kong, with a temporary generation that is deleted afterwards.
+    /// Tries the list in a scratch Kong, with a temporary generation that is deleted afterwards. With `secrets`, it
+    /// also checks the plugin's configurations.
     async fn preflight(
         &mut self,
         mut wanted: Wanted,
         how: Preflight,
-        upgraded: Option<(&PluginName, &BTreeSet<String>)>,
+        plugin: &PluginName,
+        secrets: Option<&BTreeSet<String>>,
+        kong: &KongObserved,
     ) -> Result<(), Failure> {
         wanted.generation = self.link(&wanted, Links::Tried)?;
-        let tried = match upgraded {
-            Some((plugin, secrets)) => self.gateway.preflight_upgrade(&wanted, how, plugin, secrets).await,
+        let tried = match secrets {
+            _ if kong.facts.state == KongState::Down => {
+                self.gateway.preflight_start(&wanted, how, plugin).await
+            }
+            Some(secrets) => self.gateway.preflight_upgrade(&wanted, how, plugin, secrets).await,
             None => self.gateway.preflight(&wanted, how).await,
         };
         if let Some(generation) = &wanted.generation

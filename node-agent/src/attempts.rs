@@ -139,6 +139,11 @@ impl Attempts {
         booted.retain(|b| passed.contains(b));
     }
 
+    /// Records a success after which every release needs a new preflight.
+    pub fn forget_passes(&mut self, plugin: &PluginName, grant: Grant) {
+        self.plugins.insert(plugin.clone(), Attempt { grant, ..Attempt::default() });
+    }
+
     /// Drops plugins that the spec no longer names.
     pub fn retain(&mut self, keep: impl Fn(&PluginName) -> bool) {
         self.plugins.retain(|p, _| keep(p));

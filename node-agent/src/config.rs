@@ -79,6 +79,8 @@ pub struct KongSection {
     /// The file the running Kong was started with.
     pub conf: Option<PathBuf>,
     pub prefix: Option<PathBuf>,
+    /// The template that Kong is started with (`--nginx-conf`); by default the one in its unit or command line.
+    pub nginx_conf: Option<PathBuf>,
     /// A file with the `Kong-Admin-Token` of a user who may read and write plugins, if the Admin API requires one.
     pub admin_token_file: Option<PathBuf>,
     /// The LuaRocks executable for the method luarocks; by default the one in `PATH`.
@@ -98,6 +100,7 @@ impl Default for KongSection {
             bin: None,
             conf: None,
             prefix: None,
+            nginx_conf: None,
             admin_token_file: None,
             luarocks: None,
             preflight: Preflight::default(),
@@ -135,8 +138,8 @@ impl Config {
         for url in &config.control_plane {
             endpoint::check_dial(url, config.insecure)?;
         }
-        let KongSection { conf, prefix, luarocks, admin_token_file, .. } = &config.kong;
-        let kong = [conf, prefix, luarocks, admin_token_file].into_iter().flatten();
+        let KongSection { conf, prefix, nginx_conf, luarocks, admin_token_file, .. } = &config.kong;
+        let kong = [conf, prefix, nginx_conf, luarocks, admin_token_file].into_iter().flatten();
         for dir in [&config.state_dir, &config.lua_dir].into_iter().chain(kong) {
             if !dir.is_absolute() {
                 return Err(invalid(format!("{} is not an absolute path", dir.display())));
@@ -168,6 +171,7 @@ impl Config {
             bin: told.bin.map_or_else(locate::bin, Ok)?,
             conf: told.conf.unwrap_or_else(locate::conf),
             prefix: told.prefix.map_or_else(locate::prefix, Ok)?,
+            nginx_conf: told.nginx_conf,
             state_dir: self.state_dir.clone(),
             lua_dir: self.lua_dir.clone(),
             preflight: told.preflight,

@@ -149,6 +149,15 @@ impl Finding {
         self
     }
 
+    /// Shows Kong's words in the message of `failure` as a quotation, and a message without any as a detail.
+    #[must_use]
+    pub fn because(self, failure: &Failure) -> Self {
+        match failure.message.split_once(crate::gateway::kong_messages::SAID) {
+            Some((_, words)) => self.says(words),
+            None => self.detail(&failure.message),
+        }
+    }
+
     #[must_use]
     pub fn fix(mut self, command: impl Into<String>) -> Self {
         self.fix = command.into();

@@ -10,18 +10,22 @@ pub(crate) mod declared;
 pub mod dialect;
 pub(crate) mod error_log;
 pub(crate) mod followers;
+mod isolation;
 pub mod kong;
 pub(crate) mod kong_messages;
 pub(crate) mod listen;
 pub mod locate;
 mod log_file;
+pub(crate) mod migrations;
 pub(crate) mod preflight;
 pub(crate) mod process;
 mod record;
 pub(crate) mod resolve;
 pub(crate) mod scratch;
+pub(crate) mod start_command;
 pub(crate) mod start_environment;
 pub(crate) mod uncaught;
+mod unit;
 pub(crate) mod working_directory;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -184,6 +188,22 @@ pub trait Gateway: Send + Sync {
         self.preflight(wanted, how).await
     }
 
+    /// Like [`Self::preflight`], for a change of `plugin` while Kong is down. Other plugins may be broken too.
+    async fn preflight_start(
+        &self,
+        wanted: &Wanted,
+        how: Preflight,
+        _plugin: &PluginName,
+    ) -> Result<(), Failure> {
+        self.preflight(wanted, how).await
+    }
+
+    /// While Kong is down: tests a change of `plugin`, and makes Kong's next start load `wanted`.
+    ///
+    /// # Errors
+    /// `KONG_RUNNING`, and those of the preflight and of migrations. kong.conf is unchanged after each.
+    async fn arrange_start(&self, wanted: &Wanted, plugin: &PluginName) -> Result<(), Failure>;
+
     /// Makes the running Kong match `wanted` and proves it: edit conf, prepare, reload, prove. Steps that are already
     /// done are skipped, so a retry after a crash sends at most one more HUP. If the proof fails, it rolls back to
     /// `before`, the last proven state.
@@ -279,10 +299,10 @@ pub trait Gateway: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Finishes the migrations that this node began. Call it once every node that shares the database has the plugins.
+    /// Finishes the migrations that this node began. Call it once no node of the database runs a former release.
     ///
     /// # Errors
-    /// `MIGRATIONS_UNFINISHED`.
+    /// `MIGRATIONS_FAILED`, `MIGRATIONS_NOT_OURS`.
     async fn finish_migrations(&self) -> Result<(), Failure> {
         Ok(())
     }

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::attempts::Attempts;
 use crate::durable;
 use crate::gateway::Wanted;
+use crate::next_start::NextStart;
 
 /// How many numbers for generation directories are reserved with one write.
 const GENERATIONS: u64 = 12;
@@ -49,6 +50,8 @@ pub struct Record {
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
     #[serde(default)]
     pub traffic: Traffic,
+    #[serde(default)]
+    pub next_start: NextStart,
 }
 
 /// Whether the node is in its load balancer, according to the hooks that succeeded.

@@ -28,6 +28,7 @@ pub mod entry;
 pub mod gateway;
 pub mod hooks;
 pub mod ledger;
+pub mod next_start;
 pub mod packages;
 pub mod reconcile;
 pub mod references;

@@ -19,6 +19,7 @@ use crate::attempts::Attempts;
 use crate::gateway::Preflight;
 use crate::gateway::{KongObserved, Wanted};
 use crate::ledger::Traffic;
+use crate::next_start::NextStart;
 use round::{Next, Round};
 
 /// The observed state of the node.
@@ -29,6 +30,8 @@ pub struct Observed {
     pub stored: BTreeMap<PluginName, BTreeSet<Placement>>,
     /// The last proven configuration. The agent restores it when a new one fails.
     pub proven: Wanted,
+    /// The parts of `proven` that were arranged while Kong was down.
+    pub next_start: NextStart,
     /// Whether the running Kong still matches `proven`.
     pub proof_holds: bool,
     /// A reload could not be proven, and the former configuration is not restored yet.
@@ -74,10 +77,31 @@ impl Default for Policy {
 
 pub fn reconcile(spec: &NodeSpec, observed: &Observed, attempts: &Attempts, now: Timestamp) -> Vec<Action> {
     if observed.put_back_due {
-        return vec![Action::PutBack];
+        // The files are restored, but Kong may need a fix before it can start and end the rollback.
+        let helps = |a: &Action| {
+            matches!(a, Action::Fetch { .. } | Action::Preflight { .. } | Action::Arrange { .. })
+        };
+        let fixes = is_ready_to_start(observed).then(|| follow(spec, observed, attempts, now));
+        return fixes.into_iter().flatten().filter(helps).chain([Action::PutBack]).collect();
     }
+    follow(spec, observed, attempts, now)
+}
+
+/// Whether Kong is down, and kong.conf names the generation of `observed.proven`.
+fn is_ready_to_start(observed: &Observed) -> bool {
+    observed.kong.facts.state == KongState::Down
+        && observed.kong.conf_generation == observed.proven.generation
+}
+
+fn follow(spec: &NodeSpec, observed: &Observed, attempts: &Attempts, now: Timestamp) -> Vec<Action> {
     if let Some(hold) = &spec.hold {
         return drain(observed, hold.drain, None).into_iter().collect();
+    }
+    if observed.next_start.is_awaited()
+        && observed.kong.facts.state == KongState::Running
+        && observed.proof_holds
+    {
+        return vec![Action::Confirm];
     }
     let rounds = spec.plugins.iter();
     let rounds: Vec<_> =
@@ -106,10 +130,10 @@ pub fn reconcile(spec: &NodeSpec, observed: &Observed, attempts: &Attempts, now:
     }
     // Cheap and harmless actions first, so that a reload delays as little as possible.
     actions.sort_by_key(|a| match a {
-        Action::PutBack => 0,
+        Action::PutBack | Action::Confirm => 0,
         Action::Fetch { .. } => 1,
         Action::Preflight { .. } => 2,
-        Action::Drain { .. } | Action::Enact { .. } => 3,
+        Action::Drain { .. } | Action::Enact { .. } | Action::Arrange { .. } => 3,
         Action::Undrain => 4,
         Action::Delete { .. } => 5,
         Action::CollectGenerations => 6,

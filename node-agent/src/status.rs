@@ -12,6 +12,7 @@ use kctl_shared::spec::{
 use crate::attempts::Attempts;
 use crate::doctor::conditions;
 use crate::ledger::Traffic;
+use crate::next_start;
 use crate::reconcile::{self, Observed};
 
 /// The report for `spec`; `doing` is the step in progress and its plugins.
@@ -126,6 +127,7 @@ fn plugin_status(
     let seen = coming || kong.loaded.as_ref().is_some_and(|l| l.contains_key(plugin.as_str()));
     // The last proven configuration counts as loaded until Kong itself reports something else.
     let proven = observed.proven.listed.get(plugin).filter(|_| !running || seen || kong.loaded.is_none());
+    let proven = proven.filter(|_| wanted.enabled.is_none() || !observed.next_start.awaits(plugin));
     let stored = observed.stored.get(plugin);
     let known = wanted.staged.iter().chain(&wanted.enabled).chain(observed.proven.listed.get(plugin));
     let mut staged: BTreeSet<ReleaseRef> =
@@ -156,13 +158,16 @@ fn plugin_status(
     }
     if !as_wanted && failure.is_none() {
         match kong.facts.state {
-            KongState::Down => waiting = Some(Failure::new("KONG_DOWN", "Kong is not running")),
+            KongState::Down => {
+                waiting = waiting.or_else(|| Some(Failure::new("KONG_DOWN", "Kong is not running")))
+            }
             KongState::Stopped => {
                 waiting = Some(Failure::new("KONG_STOPPED", "Kong's master process is stopped"))
             }
             KongState::Running | KongState::Unknown => {}
         }
     }
+    let waiting = next_start::waiting(plugin, wanted, observed, failure.is_some()).or(waiting);
     let word = match (&failure, stage) {
         (Some(_), _) => StepWord::Failed,
         (None, Stage::Enabled) if as_wanted => StepWord::Healthy,

@@ -221,6 +221,14 @@ impl Node {
                     assert!(stored, "tries {name} without its files");
                 }
             }
+            Action::Arrange { plugin, wanted, .. } => {
+                assert!(!running, "edits for the next start of a Kong that runs");
+                assert_ne!(plugin.as_str(), FOREIGN);
+                let is_stored =
+                    |release: &ReleaseRef| self.seen.stored[plugin].contains(&release.placement());
+                assert!(wanted.listed.get(plugin).is_none_or(is_stored), "lists {plugin} without its files");
+            }
+            Action::Confirm => assert!(running && self.seen.proof_holds, "confirms without a proof"),
             Action::PutBack => assert!(self.seen.put_back_due),
             Action::Drain { .. } => assert_ne!(self.seen.traffic, Traffic::Out, "drains twice"),
             Action::Undrain => {
@@ -245,7 +253,9 @@ impl Node {
             "reloads a Kong that is in its load balancer"
         );
         assert!(
-            !self.seen.put_back_due || *action == Action::PutBack,
+            !self.seen.put_back_due
+                || *action == Action::PutBack
+                || (!running && !matches!(action, Action::Delete { .. })),
             "continues before the rollback is done"
         );
     }
@@ -318,6 +328,14 @@ impl Node {
                     }
                 }
             }
+            Action::Arrange { plugin, grant, .. } if !luck => self.attempts.fail(&plugin, grant, trouble()),
+            Action::Arrange { plugin, grant, wanted } => {
+                self.list(&wanted, false);
+                self.seen.next_start.arranged(&plugin, grant, &wanted, &mut self.attempts);
+                self.seen.managed.insert(plugin);
+                (self.seen.proven, self.seen.proof_holds, self.seen.put_back_due) = (wanted, false, false);
+            }
+            Action::Confirm => self.seen.next_start.confirm(),
             Action::PutBack if !luck => {}
             Action::PutBack => {
                 let mut before = self.seen.proven.clone();

@@ -27,6 +27,7 @@ mod prefix;
 mod proxy;
 mod raw;
 mod shm;
+mod template;
 mod version;
 
 /// The Lua side of the stand-in, for the linter, which loads plugins without running a node.

@@ -3,6 +3,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+#[path = "e2e_shapes/down.rs"]
+mod down;
+#[path = "e2e_shapes/migrations.rs"]
+mod migrations;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;

@@ -21,5 +21,7 @@ mod relative;
 mod restarts;
 #[path = "gateway_kong/surroundings.rs"]
 mod surroundings;
+#[path = "gateway_kong/templates.rs"]
+mod templates;
 #[path = "gateway_kong/versions.rs"]
 mod versions;

@@ -14,6 +14,8 @@ mod error_rate;
 pub mod fleet;
 mod gate;
 mod limits;
+pub mod migrations;
+mod next_start;
 mod node_lookup;
 mod on_failure;
 pub(crate) mod planes;

@@ -234,7 +234,12 @@ impl Sources<'_> {
                 view.message = f.message.clone();
                 StepWord::Failed.as_str().into()
             }
-            (Some(Verdict::Excused), _) => StepWord::Excused.as_str().into(),
+            (Some(Verdict::Excused), _) => {
+                if step.kind.reloads() && !operation.interventions.excused.contains_key(id) {
+                    (view.code, view.message) = interventions::deferred(operation, step.kind);
+                }
+                StepWord::Excused.as_str().into()
+            }
             (None, Some(grant)) if step.phase == StepPhase::Running => {
                 match self.fleet.liveness(id, self.now) {
                     Liveness::Live => {}

@@ -27,6 +27,7 @@ use crate::desired::node_spec;
 use crate::inventory::{Ask, Ticket};
 use crate::rollout::detach::LEASE_MS;
 use crate::rollout::fleet::{Fleet, Refused, Why};
+use crate::rollout::migrations::may_finish;
 use crate::state::access::check_agent;
 use crate::state::{ClusterState, presented};
 
@@ -328,16 +329,14 @@ impl Session {
         self.send(Down::Welcome(welcome.clone())).await
     }
 
-    /// Whether the node may finish its migrations: it started them, and no running operation of its group may bring the
-    /// plugin to another node.
+    /// Whether the node has migrations to finish, and may do so now.
     fn can_finish(&self, peer: &Peer) -> bool {
         let began = |fleet: &Fleet| {
             let status = fleet.status(&peer.ticket.node);
             status.is_some_and(|s| s.conditions.iter().any(|c| c.code == "MIGRATIONS_UNFINISHED"))
         };
         let hub = &self.api.hub;
-        hub.inventory.with(began)
-            && hub.consensus.with_state(|s| s.live_operations().all(|o| o.group != peer.identity.group))
+        hub.inventory.with(began) && hub.view(|s| may_finish(s.state, s.fleet, &peer.ticket.node, s.now))
     }
 
     async fn take(&self, peer: &Peer, body: Up) -> Result<(), ()> {

@@ -18,6 +18,9 @@ pub struct DoctorArgs {
     /// Prefix directory of Kong. Default: as in kong.conf.
     #[arg(long, value_name = "DIR", requires = "local")]
     pub prefix: Option<PathBuf>,
+    /// Custom nginx template that Kong is started with. Default: as in its systemd unit or command line.
+    #[arg(long, value_name = "FILE", requires = "local")]
+    pub nginx_conf: Option<PathBuf>,
     /// Executable of Kong. Default: `kong` in PATH.
     #[arg(long, value_name = "BIN", requires = "local")]
     pub kong: Option<PathBuf>,
@@ -27,7 +30,7 @@ pub struct DoctorArgs {
     /// Repair what kctl can repair, then check again.
     #[arg(long)]
     pub fix: bool,
-    /// With --fix: also run `kong migrations up` if Kong needs it.
+    /// With --fix: also run new migrations of custom plugins; never Kong's own.
     #[arg(long, requires = "fix")]
     pub migrations: bool,
     /// With --fix: do not ask for confirmation.

@@ -95,32 +95,37 @@ async fn install(verb: &Verb, args: InstallArgs) -> Outcome {
             let batch = batch.clone();
             async move { Ok(client::plugins(channel).install_batch(batch).await?.into_inner()) }
         });
-        batch::finish(verb, accepted.await?, &args.flow, &names, is_loaded).await?;
-        tell_variables(verb, &args.flow).await;
-        return Ok(());
+        let ended = batch::finish(verb, accepted.await?, &args.flow, &names, is_loaded).await;
+        tell_variables(verb, &args.flow, &names, &ended).await;
+        return ended;
     };
     let accepted = ask(verb, request.clone()).await?;
     let name = format!("{} {}", request.plugin, request.version);
     let note = accepted.note.clone();
-    finish(verb, accepted, &args.flow, &format!("plugin/{}", request.plugin), |view| {
+    let ended = finish(verb, accepted, &args.flow, &format!("plugin/{}", request.plugin), |view| {
         is_loaded(&name, view, &note)
     })
-    .await?;
-    tell_variables(verb, &args.flow).await;
-    Ok(())
+    .await;
+    tell_variables(verb, &args.flow, &names, &ended).await;
+    ended
 }
 
 /// Warns about nodes where a `KONG_PLUGINS` variable, which the agent cannot see, would override kong.conf at Kong's next
 /// start.
-async fn tell_variables(verb: &Verb, flow: &FlowArgs) {
-    if flow.dry_run || flow.detach {
+async fn tell_variables(verb: &Verb, flow: &FlowArgs, plugins: &[String], ended: &Outcome) {
+    // A partial install has changed nodes too.
+    if flow.dry_run || flow.detach || !matches!(ended, Ok(()) | Err(Fail::Operation)) {
         return;
     }
     let mut told: BTreeMap<String, Vec<String>> = BTreeMap::new();
     // An error here must not hide that the install succeeded.
     for node in all_nodes(verb).await.unwrap_or_default() {
-        let hidden = node.conditions.into_iter().find(|c| c.code == "START_ENVIRONMENT_HIDDEN");
-        if let Some(condition) = hidden {
+        let hidden = node
+            .conditions
+            .into_iter()
+            .find(|c| matches!(c.code.as_str(), "START_ENVIRONMENT_HIDDEN" | "START_UNSEEN"));
+        let has_one = node.plugins.iter().any(|p| plugins.contains(&p.name) && p.stage != "Absent");
+        if let Some(condition) = hidden.filter(|_| has_one) {
             told.entry(condition.message).or_default().push(node.id);
         }
     }

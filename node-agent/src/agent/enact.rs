@@ -17,36 +17,13 @@ impl Agent {
     pub(super) async fn enact(
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,
-        mut wanted: Wanted,
+        wanted: Wanted,
         spec: Option<&NodeSpec>,
         observed: &Observed,
     ) {
-        // Verify the files again right before they get onto the Lua path, not only when they are placed.
-        for (name, release) in &wanted.listed {
-            let runs = observed.proven.listed.get(name) == Some(release);
-            if !runs && let Err(fault) = self.check_signature(spec, name, &release.digest) {
-                return self.give_up(plugins, &fault.into());
-            }
-            if !self.packages.verify(name, &release.placement()) {
-                let message =
-                    format!("the files of {name} {} changed after they were placed", release.version);
-                return self.give_up(plugins, &Failure::new("FILES_CHANGED", message));
-            }
-        }
-        if let Err(failure) = self.deploy(&wanted).await {
-            return if may_pass(&failure) {
-                self.hold(plugins, &failure)
-            } else {
-                self.give_up(plugins, &failure)
-            };
-        }
-        // An interrupted attempt may have left the right generation in kong.conf. Reuse it.
-        wanted.generation = match self.reusable(&wanted, observed) {
-            Some(generation) => Some(generation),
-            None => match self.link(&wanted, Links::Placed) {
-                Ok(generation) => generation,
-                Err(failure) => return self.hold(plugins, &failure),
-            },
+        let wanted = match self.place(wanted, spec, observed).await {
+            Ok(wanted) => wanted,
+            Err(error) => return self.failed(plugins, error),
         };
         self.ledger.update("ledger.managed", |r| {
             r.managed.extend(plugins.keys().cloned());
@@ -64,23 +41,93 @@ impl Agent {
         };
         let outcome = self.gateway.enact(&wanted, &before, &progress).await;
         self.meter.done();
-        if outcome.is_err()
-            && let Err(failure) = self.packages.deploy(&before).await
-        {
-            tracing::warn!(%failure, "could not put the previous release back into a shared tree yet");
+        if outcome.is_err() {
+            self.deploy_again(&before).await;
         }
         match outcome {
             Ok(()) => self.ledger.update("ledger.proven", |r| {
                 r.proven = wanted;
+                r.next_start.confirm();
                 r.tainted.retain(|p| !plugins.contains_key(p));
                 plugins.iter().for_each(|(plugin, grant)| r.attempts.succeed(plugin, *grant));
             }),
-            Err(EnactError::Waiting(failure)) => self.hold(plugins, &failure),
-            Err(EnactError::Refused(failure) | EnactError::PutBack(failure)) => {
-                self.give_up(plugins, &failure)
+            Err(error) => self.failed(plugins, error),
+        }
+    }
+
+    /// Changes one plugin for the next start of a Kong that is down.
+    pub(super) async fn arrange(
+        &mut self,
+        plugin: &PluginName,
+        grant: Grant,
+        wanted: Wanted,
+        spec: Option<&NodeSpec>,
+        observed: &Observed,
+    ) {
+        let wanted = match self.place(wanted, spec, observed).await {
+            Ok(wanted) => wanted,
+            Err(error) => return self.failed(&[(plugin.clone(), grant)].into(), error),
+        };
+        self.ledger.update("ledger.managed", |r| r.managed.extend([plugin.clone()]));
+
+        let Err(failure) = self.gateway.arrange_start(&wanted, plugin).await else {
+            return self.ledger.update("ledger.arranged", |r| {
+                r.next_start.arranged(plugin, grant, &wanted, &mut r.attempts);
+                r.proven = wanted;
+                // The fix replaces what a rollback would have restored.
+                r.put_back_due = false;
+            });
+        };
+
+        self.deploy_again(&observed.proven).await;
+        if may_pass(&failure) || matches!(failure.code.as_str(), "KONG_RUNNING" | "DATABASE_UNREACHABLE") {
+            self.wait(plugin, grant, failure);
+        } else {
+            self.fail(plugin, grant, failure);
+        }
+    }
+
+    /// Puts the files of `wanted` where Kong can load them. Returns it with its generation.
+    async fn place(
+        &mut self,
+        mut wanted: Wanted,
+        spec: Option<&NodeSpec>,
+        observed: &Observed,
+    ) -> Result<Wanted, EnactError> {
+        // Verify the files again right before they get onto the Lua path, not only when they are placed.
+        for (name, release) in &wanted.listed {
+            let runs = observed.proven.listed.get(name) == Some(release);
+            if !runs && let Err(fault) = self.check_signature(spec, name, &release.digest) {
+                return Err(EnactError::Refused(fault.into()));
             }
-            Err(EnactError::NotPutBack(failure)) => {
-                self.ledger.update("ledger.put-back-due", |r| r.put_back_due = true);
+            if !self.packages.verify(name, &release.placement()) {
+                let message =
+                    format!("the files of {name} {} changed after they were placed", release.version);
+                return Err(EnactError::Refused(Failure::new("FILES_CHANGED", message)));
+            }
+        }
+        if let Err(failure) = self.deploy(&wanted).await {
+            return Err(if may_pass(&failure) {
+                EnactError::Waiting(failure)
+            } else {
+                EnactError::Refused(failure)
+            });
+        }
+        // An interrupted attempt may have left the right generation in kong.conf. Reuse it.
+        wanted.generation = match self.reusable(&wanted, observed) {
+            Some(generation) => Some(generation),
+            None => self.link(&wanted, Links::Placed).map_err(EnactError::Waiting)?,
+        };
+        Ok(wanted)
+    }
+
+    fn failed(&mut self, plugins: &BTreeMap<PluginName, Grant>, error: EnactError) {
+        match error {
+            EnactError::Waiting(failure) => self.hold(plugins, &failure),
+            EnactError::Refused(failure) | EnactError::PutBack(failure) => self.give_up(plugins, &failure),
+            EnactError::NotPutBack(failure) => {
+                // What was only arranged may never load. Insisting on it would block the next fix.
+                self.ledger.update("ledger.put-back-due", |r| r.put_back_due = !r.next_start.is_awaited());
                 self.give_up(plugins, &failure);
             }
         }
@@ -105,12 +152,16 @@ impl Agent {
             self.ledger.update("ledger.kept", |r| r.proven.generation = kept);
         }
         let deployed = self.packages.deploy(wanted).await;
-        if deployed.is_err()
-            && let Err(failure) = self.packages.deploy(&before).await
-        {
-            tracing::warn!(%failure, "could not put the previous release back into a shared tree yet");
+        if deployed.is_err() {
+            self.deploy_again(&before).await;
         }
         deployed
+    }
+
+    async fn deploy_again(&self, before: &Wanted) {
+        if let Err(failure) = self.packages.deploy(before).await {
+            tracing::warn!(%failure, "could not put the previous release back into a shared tree yet");
+        }
     }
 
     /// An existing generation that links exactly what is wanted.

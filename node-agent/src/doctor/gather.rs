@@ -21,13 +21,13 @@ use super::facts::{Api, Armed, Conf, Database, Disk, Facts, Processes, State};
 use super::{lines, log};
 use crate::durable;
 use crate::gateway::admin_api::AdminApi;
-use crate::gateway::cli::Cli;
+use crate::gateway::cli::{Cli, Template};
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_conf::ConfError;
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::dialect::{Dialect, Grammar};
 use crate::gateway::process::{self, Tree};
-use crate::gateway::{start_environment, working_directory};
+use crate::gateway::{start_command, start_environment, working_directory};
 
 pub use subject::subject;
 
@@ -43,6 +43,8 @@ pub struct Place {
     /// `None`: the prefix in kong.conf, or Kong's default.
     pub prefix: Option<PathBuf>,
     pub bin: PathBuf,
+    /// The custom nginx template; `None`: the one in Kong's unit or command line.
+    pub nginx_conf: Option<PathBuf>,
     /// A file with the `Kong-Admin-Token`, for an Admin API that requires one.
     pub admin_token_file: Option<PathBuf>,
     /// Time limit for one `kong` command.
@@ -50,6 +52,13 @@ pub struct Place {
 }
 
 impl Place {
+    pub(super) fn cli(&self, prefix: &Path, env: Option<&KongEnv>) -> Cli {
+        let path =
+            self.nginx_conf.clone().or_else(|| start_command::template(prefix, Tree::of(prefix).as_ref()));
+        let template = path.map(|path| Template { path, prefix: prefix.to_owned() });
+        Cli { user: user(env), template, ..Cli::plain(&self.bin) }
+    }
+
     pub fn prefix(&self, grammar: Grammar) -> PathBuf {
         let written = || {
             let conf = ConfFile::read(&self.conf, grammar).ok()?;
@@ -105,7 +114,7 @@ pub async fn gather(place: &Place, progress: &(dyn Fn(&str) + Sync)) -> Facts {
         || env.as_ref().is_ok_and(|env| env.database() != "off"),
         |file| file.conf.get("database").is_none_or(|database| database != "off"),
     );
-    let cli = Cli { bin: place.bin.clone(), user: user(env.as_ref().ok()), open_files: None };
+    let cli = place.cli(&facts.prefix, env.as_ref().ok());
     let reader = plugins::reader(tree.as_ref(), &facts, env.as_ref().ok());
     if let (Ok(file), true) = (&file, runnable) {
         let trials = trials::Trials { place, cli: &cli, file, env: env.as_ref().ok(), progress };
@@ -131,7 +140,7 @@ pub async fn gather(place: &Place, progress: &(dyn Fn(&str) + Sync)) -> Facts {
 }
 
 /// The user to run Kong's commands as: the owner of the rendered configuration, if this process is root.
-pub(super) fn user(env: Option<&KongEnv>) -> Option<(u32, u32)> {
+fn user(env: Option<&KongEnv>) -> Option<(u32, u32)> {
     let root = rustix::process::geteuid().is_root();
     env.map(|env| env.owner).filter(|owner| root && owner.0 != 0)
 }

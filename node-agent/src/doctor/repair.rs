@@ -12,7 +12,7 @@ use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal};
 
 use super::facts::Conf;
-use super::gather::{Place, armed_env, subject, user};
+use super::gather::{Place, armed_env, subject};
 use super::origin::from_outside;
 use super::{Facts, Finding, Repair, checks, lines};
 use crate::gateway::Preflight;
@@ -24,9 +24,9 @@ use crate::gateway::conf::node_conf::NodeConf;
 use crate::gateway::dialect::{Takes, Trials};
 use crate::gateway::kong::Apply;
 use crate::gateway::kong::{Kong, KongConfig, Limits};
-use crate::gateway::preflight::{Stored, Trial};
+use crate::gateway::migrations::{Migrations, custom_plugins};
+use crate::gateway::preflight::Trial;
 use crate::gateway::process::Tree;
-use crate::gateway::scratch::Scratch;
 use crate::gateway::{Gateway as _, Wanted};
 
 const TURNOVER: Duration = Duration::from_secs(6);
@@ -60,6 +60,7 @@ pub async fn repair(
     if !repairs.iter().any(|repair| repair.loads()) {
         return Ok(Vec::new());
     }
+    shell.kong().keeps_template().await?;
     let mut edited = shell.edited(&repairs)?;
     progress("the new kong.conf in a scratch Kong");
     let mut left_out = Vec::new();
@@ -131,7 +132,7 @@ impl<'a> Shell<'a> {
         Ok(Self {
             place,
             facts,
-            cli: Cli { bin: place.bin.clone(), user: user(env.as_ref()), open_files: None },
+            cli: place.cli(&facts.prefix, env.as_ref()),
             environment,
             ours: OurPath::new(&lua_dir),
             state: tempfile::tempdir().map_err(|e| Failure::new("SCRATCH_FAILED", e.to_string()))?,
@@ -232,7 +233,8 @@ impl<'a> Shell<'a> {
             dialect: self.facts.dialect,
             directory: &self.facts.directory,
             declared: None,
-            stored: &Stored::default(),
+            stored: None,
+            must_start: false,
         };
         match trial.load(text).await {
             Err(failure) if failure.code == "INIT_WORKER_FAILED" && self.facts.database.used => Ok(()),
@@ -245,6 +247,7 @@ impl<'a> Shell<'a> {
             bin: self.place.bin.clone(),
             conf: self.place.conf.clone(),
             prefix: self.facts.prefix.clone(),
+            nginx_conf: self.place.nginx_conf.clone(),
             state_dir: self.state.path().to_path_buf(),
             lua_dir: self.lua_dir(),
             preflight: Preflight::Boot,
@@ -292,7 +295,7 @@ impl<'a> Shell<'a> {
                 )
             }
         };
-        Err(Failure { message: format!("{}; {then}", failure.message), ..failure })
+        Err(Failure { message: format!("{then}; the reload failed: {}", failure.message), ..failure })
     }
 
     /// Waits for idle workers of the previous configuration, which exit within a few seconds.
@@ -304,13 +307,18 @@ impl<'a> Shell<'a> {
         }
     }
 
+    /// Migrates the plugins that do not come with Kong.
     async fn migrate(&self) -> Result<(), Failure> {
-        // Use a separate prefix: in the real one, Kong would read the rendered configuration instead of the file.
-        let scratch = Scratch::new(&self.facts.prefix.join("doctor"), self.cli.user)?;
-        let (conf, there) = (scratch.write("kong.conf", &self.file.text)?, scratch.prefix());
-        let args = ["migrations", "up", "-c", &*conf.to_string_lossy(), "-p", &*there.to_string_lossy()];
-        let ended = self.cli.run(&args, &self.environment, self.place.limit * 5).await?;
-        if ended.succeeded() { Ok(()) } else { Err(Failure::new("REPAIR_FAILED", ended.words())) }
+        let migrations = Migrations {
+            cli: &self.cli,
+            prefix: &self.facts.prefix.join("doctor"),
+            conf: &self.file.text,
+            environment: self.environment.clone(),
+            dialect: self.facts.dialect,
+            limit: self.place.limit * 5,
+            planned: custom_plugins(&self.file.text, &self.facts.dialect)?,
+        };
+        migrations.up(|| Ok(())).await
     }
 }
 

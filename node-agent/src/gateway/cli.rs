@@ -16,12 +16,24 @@ use tokio::process::{Child, Command};
 
 use super::kong_messages;
 use super::resolve::permits;
+use super::start_command::TEMPLATE;
 
 /// Bytes that are kept of each output stream; the rest is read and dropped.
 const MAX_OUTPUT: usize = 256 << 10;
 
 /// How long a finished command's streams may stay open. A daemon that inherited them must not block the agent.
 const STREAM_GRACE: Duration = Duration::from_secs(1);
+
+/// Commands that write nginx.conf.
+const RENDERING: [&str; 4] = ["prepare", "reload", "restart", "start"];
+
+/// A custom nginx template.
+#[derive(Clone, Debug)]
+pub struct Template {
+    pub path: PathBuf,
+    /// The prefix in which its relative paths start.
+    pub prefix: PathBuf,
+}
 
 /// Kong's executable and the user to run it as.
 #[derive(Clone, Debug)]
@@ -32,6 +44,8 @@ pub struct Cli {
     pub user: Option<(u32, u32)>,
     /// Soft limit on open files; Kong renders its worker connections from it.
     pub open_files: Option<u64>,
+    /// Every command that writes nginx.conf gets it.
+    pub template: Option<Template>,
 }
 
 #[derive(Clone, Debug)]
@@ -47,17 +61,18 @@ impl Ended {
         self.code == Some(0)
     }
 
-    /// Kong's own error message.
+    /// Kong's own error message; empty if it printed none.
     pub fn words(&self) -> String {
         let words = kong_messages::sentence(&self.stderr);
-        if !words.is_empty() {
-            return words;
-        }
-        let words = kong_messages::sentence(&self.stdout);
-        match (words.is_empty(), self.code) {
-            (false, _) => words,
-            (true, Some(code)) => format!("exit code {code} without a message"),
-            (true, None) => "ended by a signal without a message".into(),
+        if words.is_empty() { kong_messages::sentence(&self.stdout) } else { words }
+    }
+
+    /// Why the command failed, for the end of a message.
+    pub fn quoted(&self) -> String {
+        match (self.words().as_str(), self.code) {
+            ("", Some(code)) => format!("exit code {code} without a message"),
+            ("", None) => "ended by a signal without a message".into(),
+            (words, _) => kong_messages::quote(words),
         }
     }
 }
@@ -81,6 +96,15 @@ impl Drop for Group {
 }
 
 impl Cli {
+    /// For commands that touch no prefix.
+    pub fn plain(bin: &Path) -> Self {
+        Self { bin: bin.to_owned(), user: None, open_files: None, template: None }
+    }
+
+    pub fn template_path(&self) -> Option<&Path> {
+        self.template.as_ref().map(|template| template.path.as_path())
+    }
+
     /// Runs `kong ARGS…` with PATH, HOME and `environment`, and nothing else.
     ///
     /// # Errors
@@ -124,6 +148,11 @@ impl Cli {
             .stderr(Stdio::piped())
             .process_group(0)
             .kill_on_drop(true);
+        if let Some(path) =
+            self.template_path().filter(|_| args.first().is_some_and(|verb| RENDERING.contains(verb)))
+        {
+            command.arg(TEMPLATE).arg(path);
+        }
         if let Some((user, group)) = self.user {
             command.uid(user).gid(group);
         }

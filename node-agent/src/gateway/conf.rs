@@ -7,10 +7,13 @@
 //! | [`file`] | Reads the operator's file and replaces it atomically |
 //! | [`kong_env`] | Reads `.kong_env`, which the next reload loads |
 //! | [`effective`] | Compares what a `prepare` would render with what runs |
+//! | [`nginx_conf`], [`rendered`] | Read nginx's files, and compare them likewise |
 
 pub(crate) mod effective;
 pub mod file;
 pub mod kong_conf;
 pub(crate) mod kong_env;
 pub mod kong_yml;
+pub(crate) mod nginx_conf;
 pub mod node_conf;
+pub(crate) mod rendered;

@@ -4,17 +4,22 @@ mod answers;
 mod declare;
 mod detach;
 mod dialect;
+mod down;
 mod enact;
 mod load;
 mod migrate;
 mod observe;
 mod probe;
 mod prove;
+mod render;
+mod restart;
 mod traffic;
+mod trial;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -29,17 +34,15 @@ use tokio::sync::Mutex;
 
 use super::admin_api::{AdminApi, DataPlane};
 use super::cli::Cli;
-use super::conf::effective::{self, Environment, Inferred};
+use super::conf::effective::Inferred;
 use super::conf::file::{self, ConfFile};
 use super::conf::kong_conf::{Change, OurPath};
 use super::conf::kong_env::KongEnv;
-use super::conf::node_conf::NodeConf;
-use super::dialect::{Takes, Trials};
+use super::dialect::Takes;
 use super::locate;
-use super::preflight::{Stored, Trial};
-use super::process::{self, ProcessId, Tree};
+use super::preflight::Stored;
+use super::process::{self, Tree};
 use super::record::Record;
-use super::start_environment;
 use super::working_directory;
 use super::{
     Counting, EnactError, Gateway, KongObserved, Preflight, Progress, TrafficSample, Wanted, scratch,
@@ -52,6 +55,8 @@ pub struct KongConfig {
     pub bin: PathBuf,
     pub conf: PathBuf,
     pub prefix: PathBuf,
+    /// The custom nginx template, where Kong's start command does not show it.
+    pub nginx_conf: Option<PathBuf>,
     pub state_dir: PathBuf,
     /// Holds `gen/<generation>`.
     pub lua_dir: PathBuf,
@@ -108,6 +113,9 @@ pub struct Kong {
     readable: declare::Readable,
     directory: working_directory::Remembered,
     sampler: Mutex<traffic::Sampler>,
+    migrating: migrate::Migrating,
+    /// The last change was the first on this node, and Kong's start command was not visible.
+    start_unseen: AtomicBool,
     /// One change at a time.
     changing: Mutex<()>,
 }
@@ -137,6 +145,8 @@ impl Kong {
             readable: declare::Readable::default(),
             directory: working_directory::Remembered::default(),
             sampler: Mutex::default(),
+            migrating: migrate::Migrating::default(),
+            start_unseen: AtomicBool::default(),
             changing: Mutex::default(),
         }
     }
@@ -188,7 +198,7 @@ impl Kong {
             _ => None,
         };
         let open_files = tree.and_then(|tree| process::open_files_limit(tree.master.pid));
-        Ok(Cli { bin: self.config.bin.clone(), user, open_files })
+        Ok(Cli { bin: self.config.bin.clone(), user, open_files, template: self.template(tree) })
     }
 
     fn admin(&self, armed: &KongEnv) -> Option<AdminApi> {
@@ -200,51 +210,6 @@ impl Kong {
         AdminApi::new(armed.status_listener().address()?, self.limits.http).ok()
     }
 
-    /// Loads the list of `wanted` in a scratch Kong, which also validates the `stored` entities if it is started.
-    async fn tried(&self, wanted: &Wanted, how: Preflight, stored: &Stored) -> Result<(), Failure> {
-        let dialect = self.ask_version().await?;
-        let conf = self.conf()?;
-        let edited = self.edit(&conf, &change_for(wanted))?;
-        if dialect.trials == Trials::None {
-            return Ok(());
-        }
-        let tree = Tree::of(self.prefix());
-        let armed = self.armed().ok();
-        let cli = self.cli(armed.as_ref(), tree.as_ref())?;
-        let started = start_environment::of(tree.as_ref());
-        let environment = match &armed {
-            Some(armed) => {
-                // Kong would reject the reload.
-                self.declared(armed)?;
-                self.can_be_restarted(armed, tree.as_ref())?;
-                effective::check_directives(&conf, armed, &self.ours, &self.explained(wanted))?;
-                effective::check_nginx(&conf, armed, &self.own_nginx(&conf, wanted))?;
-                start_environment::check(&started, wanted)?;
-                let master = tree.map(|t| t.master);
-                let environment = self.environment(&cli, &edited, armed, wanted, master).await?;
-                self.inferred.compare(&started);
-                environment
-            }
-            // Kong was never started here, so there are no running settings to preserve.
-            None => Environment::new(),
-        };
-        let (how, limit) = (how.max(self.config.preflight), self.limits.command);
-        let (prefix, directory) = (self.prefix(), &*self.running_in());
-        let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
-        let trial = Trial {
-            cli: &cli,
-            prefix,
-            environment: &environment,
-            how,
-            limit,
-            dialect,
-            directory,
-            declared: declared.as_deref(),
-            stored,
-        };
-        trial.judge(&edited, &conf.text).await
-    }
-
     /// The Admin API, or an error where there is none.
     fn entities_api(&self) -> Result<AdminApi, Failure> {
         let armed = self.armed()?;
@@ -252,40 +217,6 @@ impl Kong {
             let message = "this node has no Admin API over plain HTTP (admin_listen)";
             Failure::new("NO_ADMIN_API", message)
         })
-    }
-
-    /// The environment in which rendering `text` changes only settings that kctl manages.
-    async fn environment(
-        &self,
-        cli: &Cli,
-        text: &[u8],
-        armed: &KongEnv,
-        wanted: &Wanted,
-        master: Option<ProcessId>,
-    ) -> Result<Environment, Failure> {
-        if self.dialect().takes == Takes::Restart {
-            // This Kong has no command to render with. The callers already checked where plugins and paths come from.
-            return Ok(Environment::new());
-        }
-        let ours = self.nginx_keys(text, wanted, armed)?;
-        let renderer =
-            effective::Renderer { cli, prefix: self.prefix(), limit: self.limits.command, ours: &ours };
-        self.inferred.settle(&renderer, text, armed, master).await
-    }
-
-    /// Keys whose values may differ from the running Kong. These are the keys of kctl's nginx lines, in the current
-    /// file, in `text` and in the last proof. They are also the keys of the user's lines that plugins need and that
-    /// Kong has not loaded yet.
-    fn nginx_keys(&self, text: &[u8], wanted: &Wanted, armed: &KongEnv) -> Result<BTreeSet<String>, Failure> {
-        let conf = NodeConf::parse(text, self.dialect().grammar)?;
-        let mut keys = &self.conf()?.conf.own_nginx_keys() | &conf.own_nginx_keys();
-        let proven = self.record.memory().proof.map(|proof| proof.wanted.nginx()).unwrap_or_default();
-        keys.extend(proven.into_iter().chain(wanted.nginx()).map(|setting| setting.key));
-        let (users, running) = (conf.users_nginx(), armed.nginx());
-        let explained = |key: &str| running.iter().all(|s| s.key != key || users.contains(s));
-        let needed = wanted.listed.values().flat_map(|release| &release.nginx);
-        keys.extend(needed.filter(|s| users.contains(s) && explained(&s.key)).map(|s| s.key.clone()));
-        Ok(keys)
     }
 
     /// The text with `change` applied, if this Kong supports it.
@@ -347,7 +278,7 @@ impl Gateway for Kong {
     }
 
     async fn preflight(&self, wanted: &Wanted, how: Preflight) -> Result<(), Failure> {
-        self.tried(wanted, how, &Stored::default()).await
+        self.tried(wanted, how, None).await
     }
 
     async fn preflight_upgrade(
@@ -359,11 +290,24 @@ impl Gateway for Kong {
     ) -> Result<(), Failure> {
         let stored = match self.entities_api() {
             Ok(api) if how.max(self.config.preflight) == Preflight::Boot => {
-                Stored { entities: api.entities(plugin).await?, secrets: secrets.clone(), owner: Some(api) }
+                Some(Stored { entities: api.entities(plugin).await?, secrets: secrets.clone(), owner: api })
             }
-            _ => Stored::default(),
+            _ => None,
         };
-        self.tried(wanted, how, &stored).await
+        self.tried(wanted, how, stored.as_ref()).await
+    }
+
+    async fn preflight_start(
+        &self,
+        wanted: &Wanted,
+        how: Preflight,
+        plugin: &PluginName,
+    ) -> Result<(), Failure> {
+        self.tried_for_start(wanted, plugin, how).await.map(drop)
+    }
+
+    async fn arrange_start(&self, wanted: &Wanted, plugin: &PluginName) -> Result<(), Failure> {
+        self.arrange_plugin(wanted, plugin).await
     }
 
     async fn enact(
@@ -446,7 +390,8 @@ impl Gateway for Kong {
     }
 
     async fn finish_migrations(&self) -> Result<(), Failure> {
-        let _one = self.changing.lock().await;
+        // The request does not hold for what a change in progress brings. The leader repeats it.
+        let Ok(_one) = self.changing.try_lock() else { return Ok(()) };
         self.finish_now().await
     }
 

@@ -3,6 +3,9 @@
 /// Longest message that is passed on, in characters.
 const MAX_CHARS: usize = 1000;
 
+/// In a message, kctl's own words stand before this and Kong's after it.
+pub const SAID: &str = "Kong said: ";
+
 /// Markers right before the actual message; the last one in the text wins.
 const MARKERS: [&str; 6] = [
     "init_by_lua error: ",
@@ -31,6 +34,11 @@ pub fn sentence(text: &str) -> String {
     let lines = text.lines().map(str::trim).filter(|line| !is_noise(line));
     let line = lines.collect::<Vec<_>>().join(" ");
     line.chars().filter(|c| !c.is_control()).take(MAX_CHARS).collect()
+}
+
+/// Marks `words` as Kong's own. Nothing may be appended to the result.
+pub fn quote(words: &str) -> String {
+    format!("{SAID}{words}")
 }
 
 /// The text after the last `Error: ` at the beginning of a line.

@@ -4,24 +4,26 @@
 //! `kong config parse` loads every handler and schema in about a second, but is wrong in both directions: it accepts
 //! what the real init rejects (timers, sockets) and rejects what init accepts (`kong.db`, `ngx.sleep`). For a missing
 //! plugin, its message is useless. When it rejects a list, a Kong is started for a moment, and that result counts.
+//! The same goes for a node with `stream_listen`: only a started Kong loads plugins in the stream subsystem too.
 
-use std::collections::BTreeSet;
+mod stored;
+
 use std::path::Path;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream};
-use kctl_kong_config::secret::Secrets;
-use kctl_shared::spec::{Entity, Failure};
-
-use serde_json::Value;
+use kctl_shared::spec::Failure;
+use stored::CONFIG_BREAKS;
+pub use stored::Stored;
 
 use super::Preflight;
 use super::admin_api::AdminApi;
-use super::cli::Cli;
+use super::cli::{Cli, Ended, Template};
 use super::conf::effective::Environment;
+use super::conf::node_conf::NodeConf;
 use super::dialect::{Dialect, Trials};
 use super::error_log::{ErrorLog, Finding};
-use super::kong_messages;
+use super::isolation;
+use super::kong_messages::{self, quote};
 use super::process::Tree;
 use super::resolve;
 use super::scratch::{Scratch, free_ports};
@@ -29,11 +31,9 @@ use super::scratch::{Scratch, free_ports};
 const POLL: Duration = Duration::from_millis(10);
 /// A port that was free may be taken a moment later.
 const BOOT_TRIES: usize = 3;
-const CONFIG_BREAKS: &str = "CONFIG_BREAKS";
+pub const ALREADY_BROKEN: &str = "NODE_ALREADY_BROKEN";
+const STREAM_LISTEN: &str = "KONG_STREAM_LISTEN";
 const DECLARED_INVALID: &str = "DECLARATIVE_CONFIG_INVALID";
-/// Configurations that an error names.
-const BROKEN_NAMED: usize = 20;
-const CHECKED_AT_ONCE: usize = 8;
 
 /// What to load, and how.
 #[derive(Debug)]
@@ -42,6 +42,8 @@ pub struct Trial<'a> {
     pub prefix: &'a Path,
     pub environment: &'a Environment,
     pub how: Preflight,
+    /// Check that a Kong starts with the list, even if `how` does not ask for one.
+    pub must_start: bool,
     pub limit: Duration,
     pub dialect: Dialect,
     /// Working directory of the node's Kong.
@@ -49,17 +51,7 @@ pub struct Trial<'a> {
     /// The declarative configuration of a node without a database.
     pub declared: Option<&'a Path>,
     /// Configurations of the plugin that is being upgraded. A started scratch Kong checks them against its schema.
-    pub stored: &'a Stored,
-}
-
-/// The configurations of a plugin in Kong.
-#[derive(Debug, Default)]
-pub struct Stored {
-    pub entities: Vec<Entity>,
-    /// Their secret fields, besides those that the schema marks.
-    pub secrets: BTreeSet<String>,
-    /// The Kong that has them, to find the names of their routes, services and consumers.
-    pub owner: Option<AdminApi>,
+    pub stored: Option<&'a Stored>,
 }
 
 impl Trial<'_> {
@@ -77,7 +69,7 @@ impl Trial<'_> {
             && let Err(before) = self.load(present).await
         {
             let message = format!("the node's present plugins do not load either: {}", before.message);
-            return Err(Failure::new("NODE_ALREADY_BROKEN", message));
+            return Err(Failure::new(ALREADY_BROKEN, message));
         }
         Err(refused)
     }
@@ -100,10 +92,35 @@ impl Trial<'_> {
             }
             parsed = without;
         }
-        if parsed.is_ok() && self.how == Preflight::Parse {
+        if parsed.is_err() || self.how == Preflight::Boot {
+            return self.boot(conf, &environment).await;
+        }
+        if !self.must_start && !self.streams(conf) {
             return Ok(());
         }
-        self.boot(conf, &environment).await
+        match self.boot(conf, &environment).await {
+            // Kong has started. `parse` is the choice for plugins whose `init_worker` needs the real node.
+            Err(failure) if failure.code == "INIT_WORKER_FAILED" => Ok(()),
+            verdict => verdict,
+        }
+    }
+
+    /// The node's settings from the file `conf` and from its environment, named as variables.
+    fn settings(&self, conf: &[u8]) -> Environment {
+        let written =
+            NodeConf::parse(conf, self.dialect.grammar).map(|conf| conf.to_map()).unwrap_or_default();
+        let written = written.into_iter().map(|(key, value)| (format!("KONG_{}", key.to_uppercase()), value));
+        written.chain(self.environment.clone()).collect()
+    }
+
+    fn streams(&self, conf: &[u8]) -> bool {
+        self.settings(conf).get(STREAM_LISTEN).is_some_and(|value| !matches!(value.as_str(), "" | "off"))
+    }
+
+    /// Whether nginx gets configuration from the node's owner that may have servers of its own.
+    fn is_customized(&self, conf: &[u8]) -> bool {
+        let includes = |key: &String| key.starts_with("KONG_NGINX_") && key.ends_with("_INCLUDE");
+        self.cli.template.is_some() || self.settings(conf).keys().any(includes)
     }
 
     /// Has Kong read a declarative configuration with this conf, an empty one if there is no `declared`. The outer error means
@@ -134,14 +151,14 @@ impl Trial<'_> {
         let ended = self.cli.run(&args, &environment, self.limit).await?;
         // A plugin that calls `os.exit(0)` ends the command before it prints its result.
         let loaded = ended.succeeded() && ended.stdout.contains("parse successful");
-        Ok(if loaded { Ok(()) } else { Err(ended.words()) })
+        Ok(if loaded { Ok(()) } else { Err(ended.quoted()) })
     }
 
     async fn boot(&self, conf: &[u8], environment: &Environment) -> Result<(), Failure> {
         let mut tries = 0;
         loop {
             tries += 1;
-            let scratch = Scratch::new(self.prefix, self.cli.user)?;
+            let scratch = Scratch::for_nginx(self.prefix, self.cli)?;
             let verdict = self.boot_in(&scratch, conf, environment).await;
             scratch.stop().await;
             match verdict {
@@ -157,9 +174,8 @@ impl Trial<'_> {
         conf: &[u8],
         environment: &Environment,
     ) -> Result<(), Failure> {
-        let conf = scratch.write("kong.conf", conf)?;
         let prefix = scratch.prefix();
-        let [admin, status, proxy] = free_ports()?;
+        let ports @ [admin, status, proxy, stream] = free_ports()?;
         let mut environment = environment.clone();
         if self.dialect.trials == Trials::BootOnDatabase {
             environment.extend(beside(proxy));
@@ -167,12 +183,12 @@ impl Trial<'_> {
             environment.extend(isolated());
         }
         environment.extend(alone(admin, status, &self.dialect));
-        let args = ["start", "-c", &*conf.to_string_lossy(), "-p", &*prefix.to_string_lossy()];
-        let ended = self.cli.run(&args, &environment, self.limit).await?;
-        if !ended.succeeded() {
-            let words = ended.words();
-            return Err(Failure::new(kong_messages::load_failure_code(&words, "PREFLIGHT_FAILED"), words));
+        if self.streams(conf) {
+            environment.insert(STREAM_LISTEN.into(), format!("127.0.0.1:{stream}"));
         }
+
+        self.start(scratch, conf, &environment, ports).await?;
+
         let api = AdminApi::new(([127, 0, 0, 1], admin).into(), self.limit)?;
         let asked = self.ask(&api, &prefix).await;
         let mut log = ErrorLog::from_start(&[prefix.join("logs/error.log")]);
@@ -180,67 +196,41 @@ impl Trial<'_> {
         if let Some(failure) = crippled(&findings) {
             return Err(failure);
         }
-        if asked.is_ok() {
-            self.check_stored(&api).await?;
+        if let Some(stored) = self.stored.filter(|_| asked.is_ok()) {
+            stored.check(&api).await?;
         }
         asked.map_err(|failure| match findings.iter().find_map(runtime) {
-            Some(words) => Failure::new("ADMIN_API_BROKEN", words),
+            Some(words) => Failure::new("ADMIN_API_BROKEN", quote(&words)),
             None => failure,
         })
     }
 
-    /// Checks that the new release accepts the plugin's configurations, whoever created them. Kong itself checks them only when
-    /// somebody writes them again.
-    async fn check_stored(&self, api: &AdminApi) -> Result<(), Failure> {
-        if self.stored.entities.is_empty() {
-            return Ok(());
-        }
-        let secrets = self.secrets(api).await?;
-        let secrets = &secrets;
-        let checks = self.stored.entities.iter().cloned().map(|entity| async move {
-            let body: Value = serde_json::from_str(&entity.body).unwrap_or_default();
-            let found = api.validate(&body).await?;
-            let fields: Vec<_> = found
-                .iter()
-                .map(|(field, message)| format!("{field}: {}", secrets.scrub(&body, message)))
-                .collect();
-            Ok((!found.is_empty()).then(|| (body, format!("({}): {}", entity.id, fields.join(", ")))))
-        });
-        let checks: Vec<Result<Option<(Value, String)>, Failure>> =
-            stream::iter(checks).buffered(CHECKED_AT_ONCE).collect().await;
-        let broken: Vec<(Value, String)> =
-            checks.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
-        if broken.is_empty() {
-            return Ok(());
-        }
-        let more = broken.len().saturating_sub(BROKEN_NAMED);
-        let more = if more > 0 { format!("; and {more} more") } else { String::new() };
-        let mut named = Vec::new();
-        for (body, what) in broken.iter().take(BROKEN_NAMED) {
-            let scope = match &self.stored.owner {
-                Some(owner) => owner.scope_of(body).await,
-                None => Default::default(),
-            };
-            named.push(format!("{} {what}", scope.describe()));
-        }
-        let message = format!(
-            "the new release rejects {} of {} configurations of the plugin: {}{more}",
-            broken.len(),
-            self.stored.entities.len(),
-            named.join("; ")
-        );
-        Err(Failure::new(CONFIG_BREAKS, message))
-    }
+    /// Starts the scratch Kong. It listens only on `ports`; the first is that of its Admin API.
+    async fn start(
+        &self,
+        scratch: &Scratch,
+        conf: &[u8],
+        environment: &Environment,
+        ports: [u16; 4],
+    ) -> Result<(), Failure> {
+        let (file, prefix) = (scratch.write("kong.conf", conf)?, scratch.prefix());
+        let (file, there) = (file.to_string_lossy(), prefix.to_string_lossy());
+        let args = |verb| [verb, "-c", &*file, "-p", &*there];
 
-    /// The secret fields of the plugin, by the schema of its new release. Kong's messages quote values.
-    async fn secrets(&self, api: &AdminApi) -> Result<Secrets, Failure> {
-        let body = self.stored.entities.first().and_then(|entity| serde_json::from_str(&entity.body).ok());
-        let name = body.and_then(|body: Value| Some(body.get("name")?.as_str()?.to_owned()));
-        let mut schema = api.schema("", &name.unwrap_or_default()).await?;
-        if let Some(schema) = &mut schema {
-            schema.secrets.extend(self.stored.secrets.iter().cloned());
+        let mut cli = self.cli.clone();
+        if self.is_customized(conf) {
+            succeeded(&cli.run(&args("prepare"), environment, self.limit).await?)?;
+            let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
+            let text = isolation::isolated(&prefix, &addresses);
+            // Kong must not take the rendered text for a template again.
+            let whole = scratch.write("isolated.conf", text.as_bytes())?;
+            let path =
+                scratch.write("isolated.template", format!("include '{}';\n", whole.display()).as_bytes())?;
+            // A template that ignores `admin_listen` would leave nothing to ask.
+            cli.template = text.contains(&addresses[0]).then(|| Template { path, prefix: prefix.clone() });
         }
-        Ok(Secrets::new(schema.as_ref()))
+
+        succeeded(&cli.run(&args("start"), environment, self.limit).await?)
     }
 
     /// Waits for the Admin API's first answer.
@@ -263,20 +253,27 @@ impl Trial<'_> {
     }
 }
 
+fn succeeded(ended: &Ended) -> Result<(), Failure> {
+    if ended.succeeded() {
+        return Ok(());
+    }
+    Err(Failure::new(kong_messages::load_failure_code(&ended.words(), "PREFLIGHT_FAILED"), ended.quoted()))
+}
+
 /// The first error of a worker that failed to initialize, or of a master that rejected its configuration.
 pub fn crippled(findings: &[Finding]) -> Option<Failure> {
     findings.iter().find_map(|finding| match finding {
         Finding::InitFailed(words) => {
-            Some(Failure::new(kong_messages::load_failure_code(words, "RELOAD_NOT_TAKEN"), words))
+            Some(Failure::new(kong_messages::load_failure_code(words, "RELOAD_NOT_TAKEN"), quote(words)))
         }
-        Finding::Emergency(words) => Some(Failure::new("RELOAD_NOT_TAKEN", words)),
+        Finding::Emergency(words) => Some(Failure::new("RELOAD_NOT_TAKEN", quote(words))),
         Finding::WorkerInit(words) | Finding::Unsafe(words) => {
             let code = if words.contains("is in use but not enabled") {
                 "IN_USE_NOT_ENABLED"
             } else {
                 "INIT_WORKER_FAILED"
             };
-            Some(Failure::new(code, words))
+            Some(Failure::new(code, quote(words)))
         }
         Finding::Runtime(_) => None,
     })
@@ -318,6 +315,8 @@ fn alone(admin: u16, status: u16, dialect: &Dialect) -> Environment {
         ("PROXY_ACCESS_LOG", "off"),
         ("ADMIN_ACCESS_LOG", "off"),
         ("STATUS_ACCESS_LOG", "off"),
+        ("PROXY_STREAM_ACCESS_LOG", "off"),
+        ("PROXY_STREAM_ERROR_LOG", "logs/error.log"),
         ("PROXY_ERROR_LOG", "logs/error.log"),
         ("ADMIN_ERROR_LOG", "logs/error.log"),
         ("STATUS_ERROR_LOG", "logs/error.log"),

@@ -222,6 +222,13 @@ pub fn parent_environment(pid: i32) -> Vec<(String, String)> {
     in_text(environment).collect()
 }
 
+/// The words of the command lines of a process's ancestors, nearest first.
+pub fn commands_above(pid: i32) -> Vec<Vec<String>> {
+    let parent = |process: &Process| Process::new(process.stat().ok()?.ppid).ok();
+    let above = std::iter::successors(Process::new(pid).ok(), parent).skip(1);
+    above.map(|process| title(&process).split_whitespace().map(str::to_owned).collect()).collect()
+}
+
 /// The variables whose names and values are valid UTF-8.
 pub fn in_text(
     environment: impl IntoIterator<Item = (OsString, OsString)>,

@@ -43,6 +43,12 @@ pub struct Memory {
     /// This node began migrations that are to be finished once every node has the plugin.
     #[serde(default)]
     pub migrating: bool,
+    /// The custom nginx template of the last reload or restart.
+    #[serde(default)]
+    template: Option<PathBuf>,
+    /// Where the error logs ended when kong.conf was changed for the next master.
+    #[serde(default)]
+    start_log: Vec<LogMark>,
 }
 
 /// A configuration that was sent to the master with a HUP.
@@ -65,6 +71,9 @@ pub struct Proof {
 pub struct Pending {
     pub added: BTreeSet<String>,
     pub removed: BTreeSet<String>,
+    /// The master that ran during the edit.
+    #[serde(default)]
+    pub master: Option<ProcessId>,
 }
 
 impl Memory {
@@ -79,6 +88,7 @@ impl Memory {
                 loads,
                 pending: self.pending.take(),
                 migrating: self.migrating,
+                template: self.template.take().filter(|_| self.restarting),
                 ..Self::default()
             };
         }
@@ -89,9 +99,14 @@ impl Memory {
         self.restarting && self.boot == process::boot_id()
     }
 
-    /// Where the logs of this master ended before its latest reload.
+    /// Where the logs of this master ended before its latest reload, or before its start.
     pub fn log_of(&self, tree: &Tree) -> &[LogMark] {
-        if self.master == Some(tree.master) { &self.log } else { &[] }
+        if self.master == Some(tree.master) { &self.log } else { &self.start_log }
+    }
+
+    /// The template of the last reload or restart, unless others have started Kong since.
+    pub fn template(self, tree: Option<&Tree>) -> Option<PathBuf> {
+        self.template.filter(|_| self.restarting || tree.is_none_or(|tree| self.master == Some(tree.master)))
     }
 
     /// Whether all workers that take new connections were proven to match `wanted`.
@@ -205,6 +220,7 @@ impl Record {
             let known = memory.pending.get_or_insert_default();
             known.added.extend(pending.added);
             known.removed.extend(pending.removed);
+            known.master = pending.master;
         })
     }
 
@@ -215,6 +231,7 @@ impl Record {
         before: Option<PathBuf>,
         generation: Option<PathBuf>,
         log: Vec<LogMark>,
+        template: Option<&Path>,
     ) -> Result<(), Failure> {
         self.change("kong.sending", |memory| {
             memory.about(tree, before);
@@ -223,8 +240,14 @@ impl Record {
                 memory.loads.remove(0);
             }
             memory.log = log;
+            memory.template = template.map(Path::to_owned);
             memory.proof = None;
         })
+    }
+
+    /// Records where the logs end while Kong is down, so that the proof of its next start reads only newer lines.
+    pub fn awaiting_start(&self, log: Vec<LogMark>) -> Result<(), Failure> {
+        self.change("kong.awaiting-start", |memory| memory.start_log = log)
     }
 
     /// Records a restart of Kong before it begins.
@@ -340,9 +363,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let record = Record::open(dir.path());
         let (first, wanted) = (tree(&[(2, 50, false), (3, 50, false)]), Wanted::default());
-        let pending = Pending { added: BTreeSet::from(["a".into()]), removed: BTreeSet::new() };
+        let pending = Pending { added: BTreeSet::from(["a".into()]), ..Pending::default() };
         record.intend(pending, None, None).unwrap();
-        record.sending(&first, None, None, Vec::new()).unwrap();
+        record.sending(&first, None, None, Vec::new(), None).unwrap();
         record.proven(&first, &wanted).unwrap();
         let memory = Record::open(dir.path()).memory();
         assert_eq!(memory.pending, None);
@@ -360,11 +383,11 @@ mod tests {
         let (plugin, digest) = (PluginName::parse("hello").unwrap(), Digest::of(b"1"));
         let listed = [(plugin.clone(), ReleaseRef::new("1.0.0", digest))].into();
         let wanted = Wanted { listed, ..Wanted::default() };
-        record.sending(&tree, None, None, Vec::new()).unwrap();
+        record.sending(&tree, None, None, Vec::new(), None).unwrap();
         record.proven(&tree, &wanted).unwrap();
         assert_eq!(record.memory().loaded(&plugin, None, &tree), Some(digest));
         assert_eq!(record.memory().loaded(&plugin, Some(Path::new("/g/2")), &tree), None);
-        record.sending(&tree, None, None, Vec::new()).unwrap();
+        record.sending(&tree, None, None, Vec::new(), None).unwrap();
         assert_eq!(record.memory().loaded(&plugin, None, &tree), None);
     }
 }

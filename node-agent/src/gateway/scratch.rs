@@ -6,7 +6,9 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, TcpListener};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown, fchown};
+use std::os::unix::fs::{
+    MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown, fchown, lchown, symlink,
+};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,6 +17,8 @@ use rustix::process::{Pid, Signal};
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 
+use super::cli::Cli;
+use super::isolation;
 use super::process::{self, Tree};
 
 /// Time that a Kong gets to shut down.
@@ -48,6 +52,35 @@ impl Scratch {
             Ok(Self { directory, user })
         };
         made().map_err(|e| failed(&e))
+    }
+
+    /// As [`Self::new`], for a command that runs nginx: with links to the files that a template needs in its prefix.
+    ///
+    /// # Errors
+    /// `SCRATCH_FAILED`.
+    pub fn for_nginx(prefix: &Path, cli: &Cli) -> Result<Self, Failure> {
+        let scratch = Self::new(prefix, cli.user)?;
+        let Some(template) = &cli.template else { return Ok(scratch) };
+        for file in isolation::owners_files(&template.prefix) {
+            scratch.link(&template.prefix, &file).map_err(|e| failed(&e))?;
+        }
+        Ok(scratch)
+    }
+
+    /// A link keeps a key under the permissions that its owner gave it.
+    fn link(&self, from: &Path, file: &Path) -> io::Result<()> {
+        let mut target = self.prefix();
+        for part in file {
+            fs::create_dir_all(&target)?;
+            if let Some((uid, gid)) = self.user {
+                lchown(&target, Some(uid), Some(gid))?;
+            }
+            target.push(part);
+        }
+        match symlink(from.join(file), target) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            linked => linked,
+        }
     }
 
     pub fn prefix(&self) -> PathBuf {

@@ -5,13 +5,13 @@
 //! own environment, which in a container is Kong's too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::process::Command;
+use std::path::Path;
 
 use kctl_shared::spec::Failure;
 
 use super::Wanted;
 use super::process::{self, Tree};
+use super::unit::Unit;
 
 pub type Variables = BTreeMap<String, String>;
 
@@ -35,7 +35,9 @@ pub fn own() -> Variables {
 /// Variables that the master was started with, as far as its parent and its unit show them.
 fn started(tree: &Tree) -> impl Iterator<Item = (String, String)> {
     let pid = tree.master.pid;
-    process::parent_environment(pid).into_iter().chain(unit(pid).map(variables).unwrap_or_default())
+    process::parent_environment(pid)
+        .into_iter()
+        .chain(Unit::of_process(pid).map(|unit| unit.variables()).unwrap_or_default())
 }
 
 /// `KONG_…` variables of this process, of the master's parent and of its systemd unit.
@@ -43,6 +45,12 @@ pub fn of(tree: Option<&Tree>) -> Variables {
     let mut found = own();
     found.extend(tree.into_iter().flat_map(started).filter(|(key, _)| key.starts_with("KONG_")));
     found
+}
+
+/// `KONG_…` variables of this process, and of the systemd unit that starts the stopped Kong of `prefix`.
+pub fn of_next_start(prefix: &Path) -> Variables {
+    let unit = Unit::of(prefix, None).map(|unit| unit.variables()).unwrap_or_default();
+    own().into_iter().chain(unit).filter(|(key, _)| key.starts_with("KONG_")).collect()
 }
 
 /// Variables that nginx passes from its own environment to Kong's workers: the names in `nginx_main_env` without a
@@ -79,38 +87,6 @@ pub fn can_restart(tree: Option<&Tree>, main_env: &str) -> Result<(), Failure> {
     Err(Failure::new("RESTART_LOSES_ENVIRONMENT", message))
 }
 
-/// The environment of the unit that a process belongs to, as `systemctl show` prints it.
-fn unit(pid: i32) -> Option<String> {
-    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let unit =
-        groups.lines().find_map(|line| line.rsplit('/').next().filter(|name| name.ends_with(".service")))?;
-    let asked = ["show", "--property=Environment", "--property=EnvironmentFiles", "--", unit];
-    let answer = Command::new("systemctl").args(asked).output().ok()?;
-    answer.status.success().then(|| String::from_utf8_lossy(&answer.stdout).into_owned())
-}
-
-/// Reads the answer of `systemctl show`, and the files that it names.
-fn variables(answer: String) -> Vec<(String, String)> {
-    let mut found = Vec::new();
-    for line in answer.lines() {
-        if let Some(words) = line.strip_prefix("Environment=") {
-            found.extend(assignments(words));
-        } else if let Some(file) = line.strip_prefix("EnvironmentFiles=") {
-            let path = file.rsplit_once(" (").map_or(file, |(path, _)| path);
-            let text = fs::read_to_string(path).unwrap_or_default();
-            let lines = text.lines().filter(|line| !line.trim_start().starts_with(['#', ';']));
-            found.extend(lines.flat_map(assignments));
-        }
-    }
-    found
-}
-
-/// `A=1 "B=two words"`.
-fn assignments(text: &str) -> Vec<(String, String)> {
-    let words = shlex::split(text).unwrap_or_default();
-    words.iter().filter_map(|word| word.split_once('=')).map(|(k, v)| (k.to_owned(), v.to_owned())).collect()
-}
-
 /// Returns an error when a variable would override `wanted` at Kong's next start.
 ///
 /// # Errors
@@ -139,27 +115,11 @@ pub fn check(variables: &Variables, wanted: &Wanted) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
-
     use kctl_shared::digest::Digest;
     use kctl_shared::name::PluginName;
     use kctl_shared::spec::ReleaseRef;
 
     use super::*;
-
-    #[test]
-    fn a_units_variables_and_those_of_its_files_are_read() {
-        let mut file = tempfile::NamedTempFile::new().unwrap();
-        writeln!(file, "# settings\nKONG_PLUGINS='bundled, mine'\nOTHER=1").unwrap();
-        let answer = format!(
-            "Environment=KONG_NGINX_DAEMON=off \"KONG_PG_PASSWORD=two words\"\nEnvironmentFiles={} (ignore_errors=yes)\n",
-            file.path().display()
-        );
-        let found: Variables = variables(answer).into_iter().collect();
-        assert_eq!(found["KONG_PG_PASSWORD"], "two words");
-        assert_eq!(found["KONG_PLUGINS"], "bundled, mine");
-        assert_eq!(found.len(), 4);
-    }
 
     #[test]
     fn a_restart_that_would_lose_a_variable_is_refused() {

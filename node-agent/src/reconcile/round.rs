@@ -9,7 +9,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{KongState, Placement, PluginSpec, ReleaseRef};
 use kctl_shared::time::Timestamp;
 
-use super::{Observed, how, undone};
+use super::{Observed, how, is_ready_to_start, undone};
 use crate::action::Action;
 use crate::attempts::Attempts;
 use crate::gateway::Preflight;
@@ -48,7 +48,7 @@ impl Round<'_> {
 
     /// The next step towards the wanted files and list.
     fn towards(&self) -> Option<Next> {
-        self.may_try().then(|| self.work().or_else(|| self.list()))?
+        self.may_try().then(|| self.work().or_else(|| self.arrange()).or_else(|| self.list()))?
     }
 
     fn prepare(&self) -> Option<Next> {
@@ -73,13 +73,46 @@ impl Round<'_> {
         None
     }
 
+    /// Changes the release for the next start of a Kong that is down.
+    fn arrange(&self) -> Option<Next> {
+        let (seen, enabled) = (self.observed, self.spec.enabled.as_ref());
+        if seen.kong.facts.state != KongState::Down || self.is_foreign() {
+            return None;
+        }
+        let awaits = seen.next_start.awaits(self.plugin);
+        let is_due = match enabled {
+            Some(_) => {
+                !self.has_release() || (awaits && seen.policy.heal && undone(seen).any(|p| p == self.plugin))
+            }
+            // Only a name that Kong has never read. Any other removal needs a running Kong as its proof.
+            None => awaits && !self.is_named_in(&seen.kong.armed_plugins),
+        };
+        let (plugin, grant) = (self.plugin.clone(), self.spec.grant);
+        is_due.then(|| Next::now(Action::Arrange { plugin, grant, wanted: self.wanted(enabled) }))
+    }
+
+    /// Whether the release to enable is the proven or arranged one.
+    fn has_release(&self) -> bool {
+        let listed = self.observed.proven.listed.get(self.plugin);
+        listed.zip(self.spec.enabled.as_ref()).is_some_and(|(listed, enabled)| listed.is(enabled))
+    }
+
+    /// Whether Kong is down, and both its written and its prepared configuration have the release to enable.
+    fn starts_as_wanted(&self) -> bool {
+        let kong = &self.observed.kong;
+        is_ready_to_start(self.observed)
+            && kong.armed_generation == kong.conf_generation
+            && self.has_release()
+    }
+
     fn list(&self) -> Option<Next> {
         // Kong must run for this; the status says why it does not.
         if self.observed.kong.facts.state != KongState::Running || self.is_as_wanted() || self.is_foreign() {
             return None;
         }
         let enabled = self.spec.enabled.as_ref();
-        if !self.passed(enabled, Preflight::Parse) {
+        let is_arranged = self.observed.next_start.awaits(self.plugin) && self.has_release();
+        if !is_arranged && !self.passed(enabled, Preflight::Parse) {
             return Some(Next::now(self.preflight(enabled, Preflight::Parse)));
         }
         Some(Next::Turn)
@@ -223,7 +256,7 @@ impl Round<'_> {
             if self.is_listed() || unknown || proven.is_some() {
                 return None;
             }
-        } else if self.spec.enabled.is_some() && !self.is_as_wanted() {
+        } else if self.spec.enabled.is_some() && !self.is_as_wanted() && !self.starts_as_wanted() {
             return None;
         }
         let stored = self.observed.stored.get(self.plugin)?;

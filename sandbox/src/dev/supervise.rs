@@ -113,6 +113,8 @@ async fn kong_cli(node: &Node, verb: &[&str], dir: &Path) -> Result<(), Fault> {
     };
     let done = command.stdin(Stdio::null()).output().await.map_err(|e| failed(&e))?;
     if done.status.success() {
+        // Tells the agent that this master got no variables. After a stop there is no pid file to copy.
+        let _ = std::fs::copy(node.prefix.join("pids/nginx.pid"), node.prefix.join("pids/plain-start.pid"));
         return Ok(());
     }
     Err(failed(&String::from_utf8_lossy(&done.stderr).trim())

@@ -1,6 +1,7 @@
 //! The nginx directives that may be injected through `nginx_<block>_<directive>` settings.
 
 use crate::kong::conf::Conf;
+use crate::kong::template;
 
 const BLOCKS: [&str; 13] = [
     "main",
@@ -137,7 +138,7 @@ const KNOWN: &[&str] = &[
 ];
 
 /// Names of the dictionaries that `nginx_http_lua_shared_dict` creates: its value defines the first, and directives
-/// behind a semicolon define others.
+/// behind a semicolon define others. Then those of a custom template.
 pub fn shared_dicts(conf: &Conf) -> Vec<String> {
     let value = conf.text("nginx_http_lua_shared_dict");
     let name = |(at, part): (usize, &str)| {
@@ -145,7 +146,7 @@ pub fn shared_dicts(conf: &Conf) -> Vec<String> {
         let made = if at == 0 { part } else { part.strip_prefix("lua_shared_dict ")? };
         made.split_whitespace().next().map(str::to_owned)
     };
-    value.split(';').enumerate().filter_map(name).collect()
+    value.split(';').enumerate().filter_map(name).chain(template::shared_dicts(conf)).collect()
 }
 
 /// The complaint of `nginx -t` about the first injected directive that nginx does not know.

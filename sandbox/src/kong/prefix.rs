@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::kong::conf::{Conf, grammar};
 use crate::kong::lua::paths;
-use crate::kong::{directives, version};
+use crate::kong::{directives, template, version};
 
 const HEADER: &str = "\
 # *************************
@@ -48,11 +48,12 @@ pub fn create(conf: &Conf) -> io::Result<bool> {
 }
 
 /// Writes `.kong_env` and the nginx configuration, then tests the latter as `nginx -t` would.
-pub fn prepare(conf: &Conf) -> Result<(), String> {
+pub fn prepare(conf: &Conf, template: Option<&Path>) -> Result<(), String> {
+    let custom = template.map(|path| template::render(path, conf)).transpose()?;
     let prefix = conf.prefix();
     let failed = |error: io::Error| format!("could not prepare Kong prefix at {}: {error}", prefix.display());
     create(conf).map_err(failed)?;
-    write_conf(conf, &prefix).map_err(failed)?;
+    write_conf(conf, &prefix, custom).map_err(failed)?;
     write_env(conf, &prefix).map_err(failed)?;
     directives::check(conf).map_err(|complaint| {
         format!(
@@ -75,7 +76,7 @@ fn write_env(conf: &Conf, prefix: &Path) -> io::Result<()> {
     fs::rename(scratch, kong_env(prefix))
 }
 
-fn write_conf(conf: &Conf, prefix: &Path) -> io::Result<()> {
+fn write_conf(conf: &Conf, prefix: &Path, custom: Option<String>) -> io::Result<()> {
     let inject = |block: &str| {
         let family = format!("nginx_{block}_");
         conf.settings()
@@ -115,7 +116,7 @@ fn write_conf(conf: &Conf, prefix: &Path) -> io::Result<()> {
         inject("http"),
         inject("proxy"),
     );
-    fs::write(prefix.join("nginx.conf"), main)?;
+    fs::write(prefix.join("nginx.conf"), custom.unwrap_or(main))?;
     fs::write(prefix.join("nginx-kong.conf"), http)?;
     fs::write(prefix.join("nginx-inject.conf"), inject("main"))?;
     for name in [

@@ -82,6 +82,7 @@ impl<'a> Cures<'a> {
             .into(),
             code if code.starts_with("CONFIG_") => todo(code).into(),
             "START_ENVIRONMENT_HIDDEN" | "MIGRATIONS_UNFINISHED" | "NO_PREFLIGHT" | "LEFT_OVER"
+            | "AWAITS_START" | "MIGRATIONS_NOT_OURS" | "NGINX_CONF_DIFFERS"
             | "REFERENCED_AFTER_REMOVAL" => todo(code).into(),
             _ => ON_NODE.into(),
         }

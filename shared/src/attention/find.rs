@@ -121,8 +121,8 @@ fn node(view: &NodeView, cures: &Cures<'_>) -> Vec<Trouble> {
         _ => None,
     };
     found.extend(silent.map(|(grave, code, message)| Trouble::new(grave, code, message, cure::silent(code))));
-    // Planned conditions are no problem.
-    let planned = |code: &str| matches!(code, "NODE_HELD" | "LEAVING" | "NO_DRAIN_HOOK");
+    // Planned conditions and mere notes are no problem.
+    let planned = |code: &str| matches!(code, "NODE_HELD" | "LEAVING" | "NO_DRAIN_HOOK" | "START_UNSEEN");
     found.extend(view.errors.iter().filter(|error| error.ongoing).map(throws));
     for condition in view.conditions.iter().filter(|c| !planned(&c.code) && c.code != "PLUGIN_THROWS") {
         let cure = cures.of(view, &condition.code, &condition.message);
@@ -164,6 +164,7 @@ fn condition_of(code: &str, message: &str, cure: Cure) -> Trouble {
             | "CONF_NOT_PREPARED"
             | "START_ENVIRONMENT_HIDDEN"
             | "MIGRATIONS_UNFINISHED"
+            | "AWAITS_START"
             | "NO_PREFLIGHT"
             | "LEFT_OVER"
             | "ERROR_LOG_UNREADABLE"

@@ -110,6 +110,7 @@ impl Driven {
             prefix: node.prefix(),
             state_dir: node.path("state"),
             lua_dir: node.path("kctl"),
+            nginx_conf: None,
             preflight: Preflight::Parse,
             apply: Apply::default(),
             admin_token_file: None,

@@ -77,6 +77,7 @@ pub async fn run_watched(job: &Job, policy: Policy, mut look: impl FnMut(&NodeSt
         prefix: job.path("p"),
         state_dir: job.path("state"),
         lua_dir: job.lua_dir(),
+        nginx_conf: None,
         preflight: Preflight::Parse,
         apply: Apply::default(),
         admin_token_file: None,

@@ -340,13 +340,14 @@ impl Node {
         Kong::with_limits(KongConfig { bin, ..self.config() }, limits)
     }
 
-    fn config(&self) -> KongConfig {
+    pub fn config(&self) -> KongConfig {
         KongConfig {
             bin: self.bin.clone(),
             conf: self.conf(),
             prefix: self.prefix(),
             state_dir: self.path("state"),
             lua_dir: self.lua_dir(),
+            nginx_conf: None,
             preflight: Preflight::Parse,
             apply: Apply::Reload,
             admin_token_file: None,

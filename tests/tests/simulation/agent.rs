@@ -208,6 +208,7 @@ impl Process {
             kong: machine.observe(in_use),
             stored: machine.stored.clone(),
             proven: record.proven.clone(),
+            next_start: record.next_start.clone(),
             proof_holds: machine.still_runs(&record.proven),
             put_back_due: record.put_back_due,
             managed: record.managed.clone(),
@@ -258,6 +259,20 @@ impl Process {
                 let unlucky = unlucky && around.rng.random_bool(0.4);
                 self.doing = Some(Doing { plugins, wanted, at: At::Write, unlucky });
             }
+            Action::Arrange { plugin, grant, wanted } if !machine.tries(&wanted) => {
+                attempts.fail(&plugin, grant, Failure::new("PREFLIGHT_FAILED", "made up"));
+            }
+            Action::Arrange { plugin, grant, mut wanted } => {
+                wanted.generation = machine.link(self.next_generation(), &wanted);
+                machine.conf.edit(&wanted);
+                // A real start prepares by itself.
+                machine.armed = machine.conf.clone();
+                let record = &mut self.record;
+                record.next_start.arranged(&plugin, grant, &wanted, &mut record.attempts);
+                record.managed.insert(plugin);
+                (record.proven, record.put_back_due) = (wanted, false);
+            }
+            Action::Confirm => self.record.next_start.confirm(),
             Action::PutBack => {
                 self.doing = Some(Doing {
                     plugins: BTreeMap::new(),
@@ -371,7 +386,7 @@ impl Process {
                     around.facts.push(Fact::PutBack);
                     return self.was_put_back(&doing);
                 }
-                self.record.put_back_due = true;
+                self.record.put_back_due = !self.record.next_start.is_awaited();
                 self.give_up(&doing.plugins, "RELOAD_UNPROVEN");
                 return None;
             }
@@ -396,6 +411,7 @@ impl Process {
 
     fn proven(&mut self, doing: Doing) {
         self.record.proven = doing.wanted;
+        self.record.next_start.confirm();
         for (plugin, grant) in &doing.plugins {
             self.record.attempts.succeed(plugin, *grant);
         }

@@ -132,6 +132,17 @@ impl Gateway for Kong {
         loads.then_some(()).ok_or_else(|| Failure::new("PREFLIGHT_FAILED", "files are missing"))
     }
 
+    async fn arrange_start(&self, wanted: &Wanted, _: &PluginName) -> Result<(), Failure> {
+        self.preflight(wanted, Preflight::Parse).await?;
+        if self.with(|node| node.up) {
+            return Err(Failure::new("KONG_RUNNING", "Kong has started meanwhile"));
+        }
+        self.write(wanted);
+        // A real start prepares by itself.
+        self.prepare();
+        Ok(())
+    }
+
     async fn enact(
         &self,
         wanted: &Wanted,

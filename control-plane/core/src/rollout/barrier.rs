@@ -12,7 +12,7 @@ use kctl_shared::time::Timestamp;
 
 use super::fleet::{GRACE_MS, Liveness};
 use super::node_lookup::Place;
-use super::{Round, WaitingOn, clones, limits, unstage};
+use super::{Round, WaitingOn, clones, limits, next_start, unstage};
 use crate::state::fence;
 use crate::state::model::Target;
 use crate::state::operation::{NodeStep, Operation, RETRY_MS, Step, StepKind, Verdict};
@@ -43,6 +43,9 @@ pub(crate) fn judge(
         }
     }
     if unstage::is_excused(round, step, place.node, dispatched) {
+        return Judgement::Over(Verdict::Excused);
+    }
+    if answer.is_some_and(|answer| next_start::is_deferred(round, step, answer, dispatched)) {
         return Judgement::Over(Verdict::Excused);
     }
     if let Some(held) = limits::held(place.node, place.record, &round.operation.id) {
@@ -137,6 +140,9 @@ fn reason(
         return waiting(failure.code.clone().into(), failure.message.clone(), since);
     }
     match answer {
+        Some(PluginStatus { waiting: Some(w), .. }) if w.code == "AWAITS_START" => {
+            waiting("KONG_DOWN".into(), w.message.clone(), since)
+        }
         Some(PluginStatus { waiting: Some(w), .. }) => {
             waiting(w.code.clone().into(), w.message.clone(), since)
         }

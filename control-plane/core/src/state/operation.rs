@@ -322,7 +322,7 @@ pub struct NodeStep {
 pub enum Verdict {
     Verified,
     Failed(Failure),
-    /// A person decided that the barrier passes without this node.
+    /// The barrier passes without this node: a person decided so, or the change waits for its Kong's next start.
     Excused,
 }
 

@@ -2,7 +2,7 @@
 
 use kctl_shared::proto::v1;
 
-use crate::state::operation::{Operation, Policy};
+use crate::state::operation::{Operation, Policy, StepKind};
 
 pub(super) fn policy(policy: &Policy) -> v1::RolloutView {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
@@ -49,4 +49,17 @@ pub(super) fn refused(operation: &Operation) -> Vec<v1::RefusedEntityView> {
         message: why.message.clone(),
     };
     operation.refused.iter().map(view).collect()
+}
+
+/// Code and message for a node that a step of this kind went on without, because its Kong was down.
+pub(super) fn deferred(operation: &Operation, kind: StepKind) -> (String, String) {
+    let Operation { plugin, version, previous_version, .. } = operation;
+    let message = if kind == StepKind::Enable {
+        format!(
+            "Kong is down; {plugin} {version} is in place for its next start, and the agent proves it then"
+        )
+    } else {
+        format!("Kong was down; the node returns to {plugin} {previous_version} only if that loads there")
+    };
+    ("AWAITS_START".into(), message)
 }

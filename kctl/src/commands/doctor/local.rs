@@ -41,6 +41,7 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
     let place = Place {
         conf: std::path::absolute(&conf).unwrap_or(conf),
         prefix: args.prefix.clone().map(|p| std::path::absolute(&p).unwrap_or(p)),
+        nginx_conf: args.nginx_conf.clone().map(|p| std::path::absolute(&p).unwrap_or(p)),
         bin: args.kong.clone().unwrap_or_else(found),
         admin_token_file: args.admin_token_file.clone(),
         limit: LIMIT,

@@ -130,7 +130,7 @@ fn admin(facts: &Facts) -> Option<Finding> {
         if let Some(name) = name.or_else(|| crate::doctor::gather::subject(&words)) {
             finding = finding.about(name);
         }
-        finding = finding.says(words);
+        finding = if facts.log.runtime.is_some() { finding.says(words) } else { finding.because(failure) };
         if loads_now(facts) {
             finding = finding.repair(Repair::Load);
         }

@@ -24,10 +24,5 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         _ => Finding::error(&failure.code, "Kong could not list the migrations of its database")
             .fix(format!("kong migrations list -c {conf}")),
     };
-    // This message is kctl's own, not a quotation of Kong.
-    vec![if failure.code == "DATABASE_UNREACHABLE" && failure.message.starts_with("Kong cannot") {
-        finding
-    } else {
-        finding.says(&failure.message)
-    }]
+    vec![if finding.message == failure.message { finding } else { finding.because(failure) }]
 }

@@ -32,7 +32,7 @@ fn refused(facts: &Facts) -> Vec<Finding> {
         if !code.starts_with("KONG_") {
             found.push(
                 Finding::error(code, format!("Kong rejects {}", facts.conf_path.display()))
-                    .says(&failure.message)
+                    .because(failure)
                     .fix(format!("correct the file, then: {}", facts.load_command())),
             );
         }

@@ -51,7 +51,7 @@ fn plugin(facts: &Facts, refused: &Refused) -> Finding {
     if (matches!(failure.code.as_str(), "NO_HANDLER" | "NO_SCHEMA") || unread)
         && let Some(miss) = name.and_then(|name| near::miss(facts, name))
     {
-        return miss.says(&failure.message);
+        return miss.because(failure);
     }
     let message = match failure.code.as_str() {
         "PLUGIN_SYNTAX_ERROR" if unread => format!("Lua cannot read a file of {shown}"),
@@ -66,7 +66,7 @@ fn plugin(facts: &Facts, refused: &Refused) -> Finding {
         "ADMIN_API_BROKEN" => format!("api.lua of {shown} fails and breaks the whole Admin API"),
         _ => "Kong cannot load the list of plugins".to_owned(),
     };
-    let mut finding = Finding::error(&failure.code, message).says(&failure.message);
+    let mut finding = Finding::error(&failure.code, message).because(failure);
     if let Some(name) = name {
         finding = finding.about(name);
     }
@@ -257,7 +257,7 @@ fn declarative(facts: &Facts) -> Option<Finding> {
         if facts.in_use().is_some_and(|used| used.contains(&name)) {
             return None;
         }
-        let mut finding = used_one(facts, &name).says(&failure.message);
+        let mut finding = used_one(facts, &name).because(failure);
         finding.details.retain(|d| !d.contains("configuration references it"));
         return Some(finding.detail("the declarative configuration refers to it"));
     }
@@ -266,7 +266,7 @@ fn declarative(facts: &Facts) -> Option<Finding> {
             "DECLARATIVE_CONFIG_INVALID",
             "Kong rejects the declarative configuration of this node",
         )
-        .says(&failure.message)
+        .because(failure)
         .fix("correct the file that declarative_config names, then reload"),
     )
 }

@@ -16,8 +16,9 @@ use crate::gateway::conf::kong_conf::{Change, Lists, OurPath};
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::conf::node_conf::NodeConf;
 use crate::gateway::dialect::{Dialect, Grammar, Takes, Trials as Tries};
-use crate::gateway::kong_messages;
-use crate::gateway::preflight::{Stored, Trial};
+use crate::gateway::kong_messages::{self, SAID, quote};
+use crate::gateway::migrations::Outstanding;
+use crate::gateway::preflight::Trial;
 use crate::gateway::resolve;
 use crate::gateway::scratch::Scratch;
 
@@ -39,10 +40,10 @@ pub async fn version(place: &Place) -> (Result<String, Failure>, Dialect) {
 
 async fn ask(place: &Place) -> Result<(String, Dialect), Failure> {
     // The command reads and writes no files, so any user may run it.
-    let cli = Cli { bin: place.bin.clone(), user: None, open_files: None };
+    let cli = Cli::plain(&place.bin);
     let ended = cli.run(&["version"], &Environment::new(), place.limit).await?;
     if !ended.succeeded() {
-        return Err(Failure::new("KONG_NOT_RUNNABLE", format!("`kong version` failed: {}", ended.words())));
+        return Err(Failure::new("KONG_NOT_RUNNABLE", format!("`kong version` failed: {}", ended.quoted())));
     }
     let dialect = Dialect::of(&ended.stdout)?;
     let text = ended.stdout.trim();
@@ -97,7 +98,7 @@ impl Trials<'_> {
 
     /// Uses a separate tag, because an agent that starts meanwhile deletes the leftovers under its own tag.
     fn scratch(&self, facts: &Facts) -> Result<Scratch, Failure> {
-        Scratch::new(&tag(&facts.prefix), self.cli.user)
+        Scratch::for_nginx(&tag(&facts.prefix), self.cli)
     }
 
     async fn prepare(&self, facts: &Facts, text: &[u8]) -> Result<(Scratch, KongEnv), Failure> {
@@ -106,7 +107,7 @@ impl Trials<'_> {
         let args = ["prepare", "-c", &*conf.to_string_lossy(), "-p", &*there.to_string_lossy()];
         let ended = self.cli.run(&args, &Environment::new(), self.place.limit).await?;
         if !ended.succeeded() {
-            let words = ended.words().replace(&*there.to_string_lossy(), &facts.prefix.to_string_lossy());
+            let words = ended.quoted().replace(&*there.to_string_lossy(), &facts.prefix.to_string_lossy());
             return Err(Failure::new("CONF_REFUSED", words));
         }
         let env = KongEnv::read(&there, &facts.dialect)?;
@@ -136,8 +137,12 @@ impl Trials<'_> {
         let injected = rendered.differing.iter().any(|key| key.starts_with("nginx_"));
         let Some(env) = self.env.filter(|_| injected) else { return };
         let Ok(text) = std::fs::read(KongEnv::path(&facts.prefix, &facts.dialect)) else { return };
-        let refused =
-            self.prepare(facts, &text).await.err().filter(|f| f.code == "CONF_REFUSED").map(|f| f.message);
+        let refused = self
+            .prepare(facts, &text)
+            .await
+            .err()
+            .filter(|f| f.code == "CONF_REFUSED")
+            .map(|f| f.message.replacen(SAID, "", 1));
         tracing::debug!(owner = env.owner.0, ?refused, "rendered the prepared configuration again");
         if let Some(Ok(armed)) = &mut facts.armed {
             armed.refused = refused;
@@ -171,7 +176,8 @@ impl Trials<'_> {
                 dialect: facts.dialect,
                 directory: &facts.directory,
                 declared: None,
-                stored: &Stored::default(),
+                stored: None,
+                must_start: false,
             };
             let Err(failure) = trial.load(&text).await else { break };
             let plugin = super::subject(&failure.message);
@@ -214,25 +220,28 @@ impl Trials<'_> {
             Ok((_, ended)) => {
                 let words = ended.words();
                 let first = |text: &str| {
-                    text.lines()
-                        .filter(|l| !l.trim().is_empty() && !l.starts_with("prefix directory"))
-                        .take(6)
-                        .collect::<Vec<_>>()
-                        .join(" ")
+                    quote(
+                        &text
+                            .lines()
+                            .filter(|l| !l.trim().is_empty() && !l.starts_with("prefix directory"))
+                            .take(6)
+                            .collect::<Vec<_>>()
+                            .join(" "),
+                    )
                 };
                 match ended.code {
                     Some(0) => {}
                     Some(3) => facts.database = super::trouble("DATABASE_NEEDS_BOOTSTRAP", first(&words)),
-                    Some(4) => {
+                    Some(4) if !Outstanding::parse(&ended.stdout).has_new() => {
                         let left = left_to_do(&ended.stdout);
                         facts.database = super::trouble("MIGRATIONS_UNFINISHED", first(left));
                     }
-                    Some(5) => {
+                    Some(4 | 5) => {
                         let left = left_to_do(&ended.stdout);
                         facts.database = super::trouble("MIGRATIONS_PENDING", first(left));
                     }
                     _ if kong_messages::is_about_database(&words) => {
-                        facts.database = super::trouble("DATABASE_UNREACHABLE", words);
+                        facts.database = super::trouble("DATABASE_UNREACHABLE", quote(&words));
                     }
                     // A list that does not load fails here too; the trial reports it.
                     _ => tracing::debug!(words, "could not list the migrations"),
@@ -284,7 +293,7 @@ impl Trials<'_> {
             || !ended.words().contains("declarative")
                 && !ended.words().contains("not enabled")
                 && !ended.words().contains("parsing");
-        (!fine).then(|| Failure::new("DECLARATIVE_CONFIG_INVALID", ended.words()))
+        (!fine).then(|| Failure::new("DECLARATIVE_CONFIG_INVALID", ended.quoted()))
     }
 }
 

@@ -19,6 +19,7 @@ use super::file::ConfFile;
 use super::kong_conf::OurPath;
 use super::kong_env::{self, KongEnv};
 use super::node_conf::NodeConf;
+use super::rendered::Rendered;
 use crate::gateway::cli::Cli;
 use crate::gateway::process::ProcessId;
 use crate::gateway::scratch::Scratch;
@@ -43,6 +44,8 @@ struct Known {
     overridden: BTreeSet<String>,
     /// Settings come from variables, and the agent can see none of them.
     hidden: bool,
+    /// nginx's files for the settings of `fingerprint`.
+    rendered: Rendered,
 }
 
 impl Inferred {
@@ -63,6 +66,11 @@ impl Inferred {
         self.lock().hidden
     }
 
+    /// nginx's files as the last [`Self::settle`] rendered them.
+    pub fn rendered(&self) -> Rendered {
+        self.lock().rendered.clone()
+    }
+
     fn lock(&self) -> std::sync::MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
@@ -80,7 +88,7 @@ impl Inferred {
         master: Option<ProcessId>,
     ) -> Result<Environment, Failure> {
         let conf = NodeConf::parse(text, armed.dialect.grammar)?;
-        let fingerprint = fingerprint(&conf, armed);
+        let fingerprint = fingerprint(&conf, armed, renderer.cli.template_path());
         if let Some(key) = armed.secret_from_environment() {
             let message = format!(
                 "{key} refers to an environment variable that only Kong's supervisor has, so a reload by the agent would lose its value; \
@@ -98,17 +106,15 @@ impl Inferred {
             }
             &known.keys - renderer.ours
         };
-        let compare = async |environment: &Environment| -> Result<BTreeSet<String>, Failure> {
-            renderer.render(text, environment, armed).await
-        };
+        let compare = async |environment: &Environment| renderer.render(text, environment, armed).await;
         let mut keys = remembered;
-        let mut left = compare(&armed.as_environment(&keys)).await?;
+        let (mut left, mut rendered) = compare(&armed.as_environment(&keys)).await?;
         if !left.is_empty() {
             if !keys.is_empty() {
-                left = compare(&Environment::new()).await?;
+                (left, _) = compare(&Environment::new()).await?;
             }
             keys = left;
-            left = compare(&armed.as_environment(&keys)).await?;
+            (left, rendered) = compare(&armed.as_environment(&keys)).await?;
         }
         if !left.is_empty() {
             let names = left.into_iter().collect::<Vec<_>>().join(", ");
@@ -126,16 +132,18 @@ impl Inferred {
             .cloned()
             .collect();
         known.keys = keys;
+        known.rendered = rendered;
         known.fingerprint = Some(fingerprint);
         Ok(environment)
     }
 }
 
-/// A hash of all settings except the values that kctl changes, which do not affect the others.
-fn fingerprint(conf: &NodeConf, armed: &KongEnv) -> [u8; 32] {
+/// A hash of the template and of all settings except the values that kctl changes, which do not affect the others.
+fn fingerprint(conf: &NodeConf, armed: &KongEnv, template: Option<&Path>) -> [u8; 32] {
     let mut hasher = Sha256::new();
     hasher.update(kong_env::fingerprint(&conf.to_map()));
     hasher.update(armed.fingerprint());
+    hasher.update(template.and_then(|path| std::fs::read(path).ok()).unwrap_or_default());
     hasher.finalize().into()
 }
 
@@ -152,15 +160,15 @@ pub struct Renderer<'a> {
 }
 
 impl Renderer<'_> {
-    /// Renders `text` into a scratch prefix. Returns the keys whose values differ from the armed ones.
+    /// Renders `text` into a scratch prefix. Returns the keys whose values differ from the armed ones, and nginx's files.
     pub async fn render(
         &self,
         text: &[u8],
         environment: &Environment,
         armed: &KongEnv,
-    ) -> Result<BTreeSet<String>, Failure> {
+    ) -> Result<(BTreeSet<String>, Rendered), Failure> {
         let Self { cli, prefix, limit, ours } = *self;
-        let scratch = Scratch::new(prefix, cli.user)?;
+        let scratch = Scratch::for_nginx(prefix, cli)?;
         let conf = scratch.write("kong.conf", text)?;
         let there = scratch.prefix();
         let (conf, there_text) = (conf.to_string_lossy(), there.to_string_lossy());
@@ -168,7 +176,7 @@ impl Renderer<'_> {
         if !ended.succeeded() {
             return Err(Failure::new(
                 "CONF_REFUSED",
-                ended.words().replace(&*there_text, &prefix.to_string_lossy()),
+                ended.quoted().replace(&*there_text, &prefix.to_string_lossy()),
             ));
         }
         let here = armed.get("prefix").map_or(prefix, Path::new);
@@ -180,7 +188,15 @@ impl Renderer<'_> {
         if kong_env::stray_lua_path(prefix, armed.lua_path()).iter().any(|entry| !brought.contains(entry)) {
             differences.insert("LUA_PATH (environment)".into());
         }
-        Ok(differences)
+
+        let mut files = Rendered::read(&there, here);
+        for key in ours {
+            [armed.get(key), rendered.get(key)]
+                .into_iter()
+                .flatten()
+                .for_each(|value| files.permit(key, value));
+        }
+        Ok((differences, files))
     }
 }
 

@@ -42,10 +42,10 @@ impl Kong {
             return Ok(dialect);
         }
         // The command reads and writes no files of Kong, so it can run as any user.
-        let cli = Cli { bin: self.config.bin.clone(), user: None, open_files: None };
+        let cli = Cli::plain(&self.config.bin);
         let ended = cli.run(&["version"], &Environment::new(), self.limits.command).await?;
         if !ended.succeeded() {
-            let message = format!("`kong version` failed ({}), so Kong's version is unknown", ended.words());
+            let message = format!("`kong version` failed, so Kong's version is unknown: {}", ended.quoted());
             return Err(Failure::new("KONG_NOT_RUNNABLE", message));
         }
         let dialect = Dialect::of(&ended.stdout)?;

@@ -18,7 +18,7 @@ use crate::gateway::dialect::Takes;
 use crate::gateway::error_log::ErrorLog;
 use crate::gateway::process::{self, Tree};
 use crate::gateway::record::Pending;
-use crate::gateway::{EnactError, Progress, Wanted, kong_messages, start_environment};
+use crate::gateway::{EnactError, Progress, Wanted, kong_messages};
 
 /// How often an edit of kong.conf is tried while another program writes the file.
 const EDIT_TRIES: usize = 3;
@@ -55,20 +55,15 @@ impl Kong {
         let cli = self.cli(Some(&armed), Some(&tree)).map_err(refused)?;
         let environment =
             self.environment(&cli, &edited, &armed, wanted, Some(tree.master)).await.map_err(refused)?;
+        self.keeps_nginx_conf(&cli, &tree).map_err(refused)?;
+        self.note_start(before.listed.is_empty() && !wanted.listed.is_empty(), Some(&tree));
 
         progress(StepWord::Configuring);
+        self.migrate(wanted, before, &edited, &cli, &environment).await.map_err(unchanged)?;
         self.write(&change).map_err(refused)?;
-        let prepared = match self.prepare(&cli, &environment).await {
-            Ok(()) => self.migrate(wanted, &cli, &environment).await,
-            Err(failure) => Err(failure),
-        };
-        if let Err(failure) = prepared {
+        if let Err(failure) = self.prepare(&cli, &environment).await {
             self.restore_files(before, &cli, &environment).await;
-            return Err(if failure.code == "DATABASE_UNREACHABLE" {
-                waiting(failure)
-            } else {
-                refused(failure)
-            });
+            return Err(refused(failure));
         }
         // Only the files differed. Now they match the running Kong again.
         if self.proven_now(wanted).await.is_ok() {
@@ -78,16 +73,17 @@ impl Kong {
             Ok(()) => Ok(()),
             Err(Unproven::NotSent(failure)) => {
                 self.restore_files(before, &cli, &environment).await;
-                let outside =
-                    matches!(failure.code.as_str(), "DATABASE_UNREACHABLE" | "KONG_DOWN" | "KONG_STOPPED");
-                Err(if outside { waiting(failure) } else { refused(failure) })
+                Err(unchanged(failure))
             }
             Err(Unproven::Sent(failure)) => {
                 progress(StepWord::RollingBack);
                 match self.put_back_now(before, progress).await {
                     Ok(()) => Err(EnactError::PutBack(failure)),
                     Err(hindered) => {
-                        let message = format!("{}; the rollback is waiting ({hindered})", failure.message);
+                        let message = format!(
+                            "the rollback is waiting ({hindered}); the change failed: {}",
+                            failure.message
+                        );
                         Err(EnactError::NotPutBack(Failure { message, ..failure }))
                     }
                 }
@@ -233,6 +229,7 @@ impl Kong {
             let pending = Pending {
                 added: new.difference(&old).cloned().collect(),
                 removed: old.difference(&new).cloned().collect(),
+                master: Tree::of(self.prefix()).map(|tree| tree.master),
             };
             let copy = conf.backup(&backups).map_err(|error| conf.not_written(&error))?;
             let armed = (self.dialect().takes != Takes::Restart).then(|| self.armed_path());
@@ -246,7 +243,7 @@ impl Kong {
         Ok(())
     }
 
-    fn armed_path(&self) -> PathBuf {
+    pub(super) fn armed_path(&self) -> PathBuf {
         KongEnv::path(self.prefix(), &self.dialect())
     }
 
@@ -266,7 +263,7 @@ impl Kong {
         let ended =
             cli.run(&["prepare", "-c", &conf, "-p", &prefix], environment, self.limits.command).await?;
         passed("kong.prepare", "done")?;
-        if ended.succeeded() { Ok(()) } else { Err(Failure::new("PREPARE_FAILED", ended.words())) }
+        if ended.succeeded() { Ok(()) } else { Err(Failure::new("PREPARE_FAILED", ended.quoted())) }
     }
 
     /// Sends the HUP, or restarts Kong, and proves the result.
@@ -282,7 +279,7 @@ impl Kong {
         let log = ErrorLog::from_now(&armed.error_logs(self.prefix()));
         let earlier: Option<PathBuf> = self.record.memory().proof.and_then(|proof| proof.wanted.generation);
         self.record
-            .sending(&tree, earlier, wanted.generation.clone(), log.marks())
+            .sending(&tree, earlier, wanted.generation.clone(), log.marks(), cli.template_path())
             .map_err(Unproven::NotSent)?;
         let mut before = Before {
             at: process::ticks_now(),
@@ -318,7 +315,7 @@ impl Kong {
                 } else {
                     "RELOAD_FAILED"
                 };
-                return Err(Unproven::NotSent(Failure::new(code, words)));
+                return Err(Unproven::NotSent(Failure::new(code, ended.quoted())));
             }
             // The command may have been stopped before or after it sent the signal. Only the processes show which.
             Err(failure) if failure.code == "KONG_HANGS" => {
@@ -329,46 +326,6 @@ impl Kong {
         passed("kong.reload", "done").map_err(Unproven::Sent)?;
         progress(StepWord::Proving);
         self.prove(wanted, &mut before).await.map_err(Unproven::Sent)
-    }
-
-    /// Returns an error when the agent cannot restart Kong. A Kong in the foreground belongs to its supervisor:
-    /// `kong restart` would end it, and the command itself would become the new Kong.
-    ///
-    /// # Errors
-    /// `RESTART_IN_FOREGROUND`, `RESTART_LOSES_ENVIRONMENT`.
-    pub(super) fn can_be_restarted(&self, armed: &KongEnv, tree: Option<&Tree>) -> Result<(), Failure> {
-        if !self.restarts() {
-            return Ok(());
-        }
-        start_environment::can_restart(tree, armed.get("nginx_main_env").unwrap_or_default())?;
-        let in_foreground =
-            ["nginx_main_daemon", "nginx_daemon"].iter().any(|key| armed.get(key) == Some("off"));
-        if !in_foreground {
-            return Ok(());
-        }
-        let message = "this node's Kong runs in the foreground (nginx_main_daemon = off), so only its supervisor can restart it";
-        Err(Failure::new("RESTART_IN_FOREGROUND", message))
-    }
-
-    /// Stops Kong and starts it with the node's file. If the start fails, Kong is down.
-    async fn restart(&self, cli: &Cli, armed: &KongEnv, environment: &Environment) -> Result<(), Failure> {
-        let (conf, prefix) = (self.config.conf.to_string_lossy(), self.prefix().to_string_lossy());
-        let mut args = vec!["restart", "-c", &*conf];
-        if self.dialect().armed.is_some() {
-            args.extend(["-p", &*prefix]);
-        }
-        let mut environment = environment.clone();
-        let main_env = armed.get("nginx_main_env").unwrap_or_default();
-        environment.extend(start_environment::to_restart_with(main_env));
-        // Relative entries of Kong's Lua path start in the directory in which it is started.
-        let ended = cli.run_in(&self.running_in(), &args, &environment, self.limits.command).await?;
-        if ended.succeeded() {
-            return Ok(());
-        }
-        let words = ended.words();
-        let code =
-            if kong_messages::is_about_database(&words) { "DATABASE_UNREACHABLE" } else { "RESTART_FAILED" };
-        Err(Failure::new(kong_messages::load_failure_code(&words, code), words))
     }
 
     /// Restores the files after a failure without a HUP, so that any later reload loads the configuration that runs.
@@ -390,6 +347,14 @@ impl Kong {
         change.remove.extend(pending.added.into_iter().filter(|name| !change.add.contains(name)));
         change.add.extend(pending.removed.into_iter().filter(|name| !change.remove.contains(name)));
         change
+    }
+}
+
+/// The outcome of a failure that left the running Kong as it was.
+fn unchanged(failure: Failure) -> EnactError {
+    match failure.code.as_str() {
+        "DATABASE_UNREACHABLE" | "KONG_DOWN" | "KONG_STOPPED" => EnactError::Waiting(failure),
+        _ => EnactError::Refused(failure),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Loads, tests and edits kong.conf without a spec, for the doctor and the boot gate.
+//! Loads and edits kong.conf without a spec, for the doctor and the boot gate.
 
 use std::path::{Path, PathBuf};
 
@@ -8,9 +8,7 @@ use super::enact::Unproven;
 use super::{Kong, change_for};
 use crate::durable::ensure_room;
 use crate::gateway::Wanted;
-use crate::gateway::conf::effective::{self, Environment};
-use crate::gateway::dialect::Trials;
-use crate::gateway::preflight::{Stored, Trial};
+use crate::gateway::conf::effective::Environment;
 use crate::gateway::process::Tree;
 
 impl Kong {
@@ -49,46 +47,6 @@ impl Kong {
         let (armed, tree) = (self.armed().ok(), Tree::of(self.prefix()));
         let cli = self.cli(armed.as_ref(), tree.as_ref())?;
         self.prepare(&cli, environment).await
-    }
-
-    /// Tests the plugin list of `wanted` in a scratch Kong. From the prepared configuration, it uses only the settings
-    /// that kong.conf does not have. Those came from Kong's start environment, like `own`.
-    ///
-    /// # Errors
-    /// As [`crate::gateway::Gateway::preflight`].
-    pub async fn try_out(&self, wanted: &Wanted, own: &Environment) -> Result<(), Failure> {
-        let dialect = self.ask_version().await?;
-        let conf = self.conf()?;
-        let edited = self.edit(&conf, &change_for(wanted))?;
-        if dialect.trials == Trials::None {
-            return Ok(());
-        }
-        let armed = self.armed().ok();
-        let cli = self.cli(armed.as_ref(), None)?;
-        let mut environment = Environment::new();
-        if let Some(armed) = &armed {
-            let limit = self.limits.command;
-            let ours = self.nginx_keys(&edited, wanted, armed)?;
-            let renderer = effective::Renderer { cli: &cli, prefix: self.prefix(), limit, ours: &ours };
-            let mut keys = renderer.render(&edited, own, armed).await?;
-            keys.retain(|key| conf.conf.get(key).is_none() && !key.contains(' '));
-            environment = armed.as_environment(&keys);
-        }
-        environment.extend(own.clone());
-        let (how, limit) = (self.config.preflight, self.limits.command);
-        let (prefix, directory) = (self.prefix(), &*self.running_in());
-        let trial = Trial {
-            cli: &cli,
-            prefix,
-            environment: &environment,
-            how,
-            limit,
-            dialect,
-            directory,
-            declared: None,
-            stored: &Stored::default(),
-        };
-        trial.judge(&edited, &conf.text).await
     }
 
     /// Names in kong.conf's directive, and our generation directory in it.

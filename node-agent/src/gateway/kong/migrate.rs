@@ -1,90 +1,159 @@
-//! Runs the database migrations of plugins: once before the first node loads the plugin. They are finished after the
-//! last node has loaded it.
+//! Decides when the database migrations of plugins run: once before the first node loads a release. They are finished
+//! after the last node has loaded it.
 
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 use tokio::time::Instant;
 
 use super::Kong;
-use crate::gateway::cli::{Cli, Ended};
+use crate::gateway::Wanted;
+use crate::gateway::cli::Cli;
 use crate::gateway::conf::effective::Environment;
-use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::process::Tree;
-use crate::gateway::resolve::resolve;
-use crate::gateway::scratch::Scratch;
-use crate::gateway::{Wanted, kong_messages};
+use crate::gateway::conf::node_conf::NodeConf;
+use crate::gateway::migrations::{Migrations, UNFINISHED};
+use crate::gateway::resolve::{self, resolve};
 
 /// Kong finds the list of migrations under either name.
 const MODULES: [&str; 2] = ["migrations", "migrations.init"];
-/// Exit code of `kong migrations list` when some have not run.
-const NEW: i32 = 5;
-/// Time between two checks of migrations that another node runs.
-const POLL: Duration = Duration::from_millis(200);
+/// Time until a `finish` that failed is tried again.
+const RETRY: Duration = Duration::from_secs(15);
+
+/// What earlier attempts found out about the database.
+#[derive(Debug, Default)]
+pub(super) struct Migrating(Mutex<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    /// The fully migrated release that each plugin had before its last change. A rollback to it does not ask the database.
+    former: BTreeMap<PluginName, Digest>,
+    hindrance: Option<(Instant, Failure)>,
+}
+
+impl Migrating {
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn hindered(&self, why: Failure) {
+        self.lock().hindrance = Some((Instant::now(), why));
+    }
+}
 
 impl Kong {
-    /// Runs the new migrations of the plugins in `wanted`, with the list that is already written and prepared. Kong
-    /// itself lets only one node do this at a time; the others wait for it.
+    /// Runs the new migrations of the plugins that change from `before` to `wanted`. `conf` is the edited kong.conf.
     pub(super) async fn migrate(
         &self,
         wanted: &Wanted,
+        before: &Wanted,
+        conf: &[u8],
         cli: &Cli,
         environment: &Environment,
     ) -> Result<(), Failure> {
-        let armed = self.armed()?;
-        if !self.dialect().tells_migrations() || !wanted.listed.keys().any(|p| self.has_tables(&armed, p)) {
-            return Ok(());
-        }
-        let deadline = Instant::now() + self.limits.command;
-        while self.migrations("list", cli, environment).await?.code == Some(NEW) {
-            self.record.migrating(true)?;
-            let ended = self.migrations("up", cli, environment).await?;
-            if !ended.succeeded() || Instant::now() > deadline {
-                let words = ended.words();
-                let code = if kong_messages::is_about_database(&words) {
-                    "DATABASE_UNREACHABLE"
-                } else {
-                    "MIGRATIONS_FAILED"
-                };
-                return Err(Failure::new(code, words));
+        let is_finished = !self.record.memory().migrating;
+        let mut planned = Vec::new();
+        for (plugin, release) in &wanted.listed {
+            let running = before.listed.get(plugin).map(|release| release.digest);
+            if running == Some(release.digest) {
+                continue;
             }
-            tokio::time::sleep(POLL).await;
+            let former = &mut self.migrating.lock().former;
+            if former.remove(plugin) != Some(release.digest) {
+                planned.push(plugin);
+            }
+            former.extend(running.filter(|_| is_finished).map(|digest| (plugin.clone(), digest)));
         }
-        Ok(())
+        self.migrate_up(&planned, conf, cli, environment).await
     }
 
-    /// Finishes the migrations: deletes what only earlier releases of the plugins needed.
+    pub(super) async fn migrate_up(
+        &self,
+        plugins: &[&PluginName],
+        conf: &[u8],
+        cli: &Cli,
+        environment: &Environment,
+    ) -> Result<(), Failure> {
+        let Some(migrations) = self.migrations(plugins, conf, cli, environment)? else { return Ok(()) };
+        self.migrating.lock().hindrance = None;
+        migrations.up(|| self.record.migrating(true)).await
+    }
+
+    /// Finishes the migrations of the proven releases: deletes what only earlier releases needed.
     pub(super) async fn finish_now(&self) -> Result<(), Failure> {
-        if !self.record.memory().migrating {
-            return Ok(());
+        let memory = self.record.memory();
+        let rests = self.migrating.lock().hindrance.as_ref().is_some_and(|(at, _)| at.elapsed() < RETRY);
+        let is_due = memory.migrating && memory.pending.is_none() && !rests;
+        let Some(proof) = memory.proof.filter(|_| is_due) else { return Ok(()) };
+
+        let finished = self.finish(&proof.wanted).await;
+        self.migrating.lock().hindrance = finished.clone().err().map(|why| (Instant::now(), why));
+        if finished? { self.record.migrating(false) } else { Ok(()) }
+    }
+
+    async fn finish(&self, proven: &Wanted) -> Result<bool, Failure> {
+        let (conf, armed, tree) = (self.conf()?, self.armed()?, self.running()?);
+        if conf.conf.generation(&self.ours) != proven.generation {
+            // Others have edited the file, and Kong's command would find other releases.
+            return Ok(false);
         }
-        let (armed, tree) = (self.armed()?, Tree::of(self.prefix()));
-        let cli = self.cli(Some(&armed), tree.as_ref())?;
-        let master = tree.map(|tree| tree.master);
-        let wanted = self.record.memory().proof.map(|proof| proof.wanted).unwrap_or_default();
-        let environment = self.environment(&cli, &self.conf()?.text, &armed, &wanted, master).await?;
-        let ended = self.migrations("finish", &cli, &environment).await?;
-        if ended.succeeded() {
-            self.record.migrating(false)
-        } else {
-            Err(Failure::new("MIGRATIONS_UNFINISHED", ended.words()))
+
+        let cli = self.cli(Some(&armed), Some(&tree))?;
+        let environment = self.environment(&cli, &conf.text, &armed, proven, Some(tree.master)).await?;
+        let plugins: Vec<_> = proven.listed.keys().collect();
+        match self.migrations(&plugins, &conf.text, &cli, &environment)? {
+            Some(migrations) => migrations.finish().await,
+            None => Ok(true),
         }
     }
 
-    fn has_tables(&self, armed: &KongEnv, plugin: &PluginName) -> bool {
-        let path = armed.get("lua_package_path").unwrap_or_default();
-        let directory = self.running_in();
-        let found = |part| resolve(path, &directory, &format!("kong.plugins.{plugin}.{part}")).is_some();
-        armed.database() != "off" && armed.role() != "data_plane" && MODULES.into_iter().any(found)
+    /// The condition of a node whose migrations are not done.
+    pub(super) fn unfinished(&self, is_running: bool) -> Option<Failure> {
+        let hindrance = self.migrating.lock().hindrance.clone().map(|(_, why)| why);
+        if !is_running {
+            return hindrance.filter(|why| why.code.starts_with("MIGRATIONS_"));
+        }
+        let why = hindrance.map_or_else(
+            || "kctl finishes them once every node of the group is proven to run the new release".to_owned(),
+            |why| why.message,
+        );
+        let message = format!("migrations of plugins are not finished; {why}");
+        self.record.memory().migrating.then(|| Failure::new(UNFINISHED, message))
     }
 
-    /// Runs `kong migrations` in a scratch prefix. In the real one, Kong would read the rendered settings instead of
-    /// the file.
-    async fn migrations(&self, verb: &str, cli: &Cli, environment: &Environment) -> Result<Ended, Failure> {
-        let scratch = Scratch::new(self.prefix(), cli.user)?;
-        let (conf, there) = (scratch.write("kong.conf", &self.conf()?.text)?, scratch.prefix());
-        let args = ["migrations", verb, "-c", &*conf.to_string_lossy(), "-p", &*there.to_string_lossy()];
-        cli.run(&args, environment, self.limits.command).await
+    /// `None` if the node has no database, or none of `plugins` has tables.
+    fn migrations<'a>(
+        &'a self,
+        plugins: &[&PluginName],
+        conf: &'a [u8],
+        cli: &'a Cli,
+        environment: &Environment,
+    ) -> Result<Option<Migrations<'a>>, Failure> {
+        let (dialect, directory) = (self.dialect(), self.running_in());
+        let parsed = NodeConf::parse(conf, dialect.grammar)?;
+        let database = environment.get("KONG_DATABASE").cloned().or_else(|| parsed.get("database"));
+        if !dialect.tells_migrations() || database.as_deref() == Some("off") {
+            return Ok(None);
+        }
+
+        let path = parsed.get("lua_package_path").unwrap_or_default();
+        let has_tables = |plugin: &String| {
+            MODULES
+                .iter()
+                .any(|part| resolve(&path, &directory, &format!("kong.plugins.{plugin}.{part}")).is_some())
+        };
+        let migrations = Migrations {
+            cli,
+            prefix: self.prefix(),
+            conf,
+            environment: resolve::spelled_out(environment, conf, dialect.grammar, &directory),
+            dialect,
+            limit: self.limits.command,
+            planned: plugins.iter().map(ToString::to_string).filter(has_tables).collect(),
+        };
+        Ok((!migrations.planned.is_empty()).then_some(migrations))
     }
 }

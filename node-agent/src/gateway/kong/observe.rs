@@ -1,6 +1,7 @@
 //! Reads the state of Kong without changing anything.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use kctl_shared::spec::{Failure, KongFacts, KongState};
 
@@ -12,7 +13,7 @@ use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::dialect::{Dialect, Trials};
 use crate::gateway::listen::Listener;
 use crate::gateway::process::Tree;
-use crate::gateway::resolve;
+use crate::gateway::{resolve, start_command};
 
 /// Limitations of this Kong compared with newer versions.
 fn limits(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
@@ -55,6 +56,10 @@ impl Kong {
             Err(failure) => seen.trouble = Some(failure),
         }
         let tree = Tree::of(self.prefix());
+        if tree.is_none() && seen.trouble.is_none() {
+            // A fix is linted for the version that starts next.
+            seen.facts.version = seen.dialect.version.to_string();
+        }
         let memory = self.record.memory();
         seen.stopped_by_us = tree.is_none() && memory.stopped_by_us();
         seen.facts.state = match &tree {
@@ -75,7 +80,35 @@ impl Kong {
             Ok(armed) => self.observe_armed(&armed, &mut seen).await,
             Err(failure) => drop(seen.trouble.get_or_insert(failure)),
         }
+        seen.limits.extend(seen.conf_plugins.as_deref().and_then(|names| self.hidden_variables(names)));
+        seen.limits.extend(self.unfinished(tree.is_some()));
         seen
+    }
+
+    /// Notes before a change whether it has to warn of Kong's start. Only the first one on a node does.
+    pub(super) fn note_start(&self, is_first: bool, tree: Option<&Tree>) {
+        self.start_unseen
+            .store(is_first && !start_command::is_visible(self.prefix(), tree), Ordering::Relaxed);
+    }
+
+    /// The warning that a `KONG_PLUGINS` may override `names` at Kong's next start. One that repeats kong.conf leaves no
+    /// trace in the running Kong.
+    fn hidden_variables(&self, names: &[String]) -> Option<Failure> {
+        let (code, why) = if self.inferred.is_hidden() {
+            (
+                "START_ENVIRONMENT_HIDDEN",
+                "Kong takes settings from variables that the agent cannot see; if KONG_PLUGINS is one of them",
+            )
+        } else if self.start_unseen.load(Ordering::Relaxed) {
+            ("START_UNSEEN", "kctl cannot see how Kong is started; if that sets KONG_PLUGINS")
+        } else {
+            return None;
+        };
+        let names = names.join(",");
+        Some(Failure::new(
+            code,
+            format!("{why}, set KONG_PLUGINS={names} before Kong's next start, or unset it"),
+        ))
     }
 
     async fn observe_armed(&self, armed: &KongEnv, seen: &mut KongObserved) {
@@ -131,19 +164,6 @@ impl Kong {
             // Only the Admin API can answer.
             Some(Readiness::Unknown) | None => seen.loaded.is_some(),
         };
-        if let (true, Some(names)) = (self.inferred.is_hidden(), &seen.conf_plugins) {
-            let message = format!(
-                "Kong takes settings from variables that the agent cannot see; if KONG_PLUGINS is one of them, set KONG_PLUGINS={} \
-                 before Kong's next start, or unset it",
-                names.join(",")
-            );
-            seen.limits.push(Failure::new("START_ENVIRONMENT_HIDDEN", message));
-        }
-        if self.record.memory().migrating {
-            let message =
-                "this node began migrations; kctl finishes them once the operations of the group have ended";
-            seen.limits.push(Failure::new("MIGRATIONS_UNFINISHED", message));
-        }
         match self.declared_plugins(armed) {
             // The file counts, not what Kong has loaded: the next reload loads the file.
             Some(Ok(mut names)) => {

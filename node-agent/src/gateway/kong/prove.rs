@@ -13,6 +13,7 @@ use crate::gateway::Wanted;
 use crate::gateway::admin_api::{AdminApi, Readiness, Root};
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::error_log::{ErrorLog, Finding};
+use crate::gateway::kong_messages::quote;
 use crate::gateway::preflight::{crippled, runtime};
 use crate::gateway::process::{self, ProcessId, Tree};
 use crate::gateway::record::Memory;
@@ -215,7 +216,7 @@ impl Kong {
                 return Err(match (crippled(&late), words) {
                     (Some(failure), _) => failure,
                     (None, Some(words)) if why.code == "ADMIN_API_BROKEN" => {
-                        Failure::new("ADMIN_API_BROKEN", words)
+                        Failure::new("ADMIN_API_BROKEN", quote(&words))
                     }
                     (None, _) => why,
                 });

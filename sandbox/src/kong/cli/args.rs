@@ -9,6 +9,8 @@ pub struct Args {
     pub conf: Option<PathBuf>,
     /// `-p`, `--prefix`, made absolute.
     pub prefix: Option<PathBuf>,
+    /// `--nginx-conf`.
+    pub template: Option<PathBuf>,
     /// `-t`, `--timeout`, in seconds.
     pub timeout: Option<f64>,
     /// `-w`, `--wait`, in seconds.
@@ -46,7 +48,8 @@ pub fn parse(words: impl Iterator<Item = String>) -> Result<Args, String> {
             }
             "t" | "timeout" => args.timeout = Some(value()?.parse().map_err(|_| "timeout is not a number")?),
             "w" | "wait" => args.wait = Some(value()?.parse().map_err(|_| "wait is not a number")?),
-            "nginx-conf" | "nginx-conf-flags" | "db-timeout" | "lock-timeout" => {
+            "nginx-conf" => args.template = Some(PathBuf::from(value()?)),
+            "nginx-conf-flags" | "db-timeout" | "lock-timeout" => {
                 value()?;
             }
             "a" | "all" => args.all = true,

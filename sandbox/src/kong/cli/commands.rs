@@ -44,7 +44,7 @@ pub fn check(args: &Args, output: &mut Output) -> Outcome {
 pub fn prepare(args: &Args, output: &mut Output) -> Outcome {
     let conf = loading::conf(args)?;
     create(&conf, output)?;
-    prefix::prepare(&conf)
+    prefix::prepare(&conf, args.template.as_deref())
         .map_err(|error| format!("could not prepare Kong prefix at {}: {error}", conf.text("prefix")))?;
     Ok(())
 }

@@ -28,16 +28,16 @@ const QUIT_TIMEOUT: f64 = 10.0;
 /// `kong start`.
 pub fn start(args: &Args, output: &mut Output) -> Outcome {
     let conf = loading::conf(args)?;
-    start_with(&conf, output)
+    start_with(&conf, args, output)
 }
 
-fn start_with(conf: &Conf, output: &mut Output) -> Outcome {
+fn start_with(conf: &Conf, args: &Args, output: &mut Output) -> Outcome {
     let prefix = conf.prefix();
     if prefix::running_master(&prefix).is_some() {
         return Err(format!("Kong is already running in {}", prefix.display()).into());
     }
     commands::create(conf, output)?;
-    prefix::prepare(conf)?;
+    prefix::prepare(conf, args.template.as_deref())?;
     let store = Store::new(conf);
     if store.is_shared() && !store.reachable() {
         return Err(UNREACHABLE.into());
@@ -128,5 +128,5 @@ pub fn restart(args: &Args, output: &mut Output) -> Outcome {
         output.say("Kong stopped");
         gone_within(&prefix, RESTART_WAIT);
     }
-    start_with(&conf, output)
+    start_with(&conf, args, output)
 }

@@ -17,6 +17,9 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
     let state = if store.is_shared() { State::of(&conf, &store)? } else { State::default() };
     match args.words.first().map(String::as_str) {
         Some("list") => return list(&state, output),
+        Some("up") if !state.pending.is_empty() => {
+            return Err("Database has pending migrations; run 'kong migrations finish'".into());
+        }
         Some("bootstrap" | "up") if state.new.is_empty() => output.say("Database is already up-to-date"),
         Some("bootstrap" | "up") => {
             let waiting =
@@ -45,17 +48,21 @@ fn list(state: &State, output: &mut Output) -> Outcome {
     for (plugin, names) in &state.executed {
         output.say(format!("{plugin:>21}: {}", names.join(", ")));
     }
-    let (kind, names, then, code) = if !state.new.is_empty() {
-        ("New migrations available", &state.new, "Run 'kong migrations up' to proceed", 5)
-    } else if !state.pending.is_empty() {
-        ("Pending migrations", &state.pending, "Run 'kong migrations finish' when ready", 4)
+    for (kind, names) in [("Pending migrations", &state.pending), ("New migrations available", &state.new)] {
+        if !names.is_empty() {
+            output.say(format!("\n{kind}:"));
+        }
+        for (plugin, names) in names {
+            output.say(format!("{plugin}: {}", names.join(", ")));
+        }
+    }
+    let (then, code) = if !state.pending.is_empty() {
+        ("Run 'kong migrations finish' when ready", 4)
+    } else if !state.new.is_empty() {
+        ("Run 'kong migrations up' to proceed", 5)
     } else {
         return Ok(());
     };
-    output.say(format!("\n{kind}:"));
-    for (plugin, names) in names {
-        output.say(format!("{plugin}: {}", names.join(", ")));
-    }
     output.say(format!("\n{then}"));
     Err(Failure::Code(code))
 }

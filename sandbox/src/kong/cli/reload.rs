@@ -28,7 +28,7 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
     }
     verbose::configuration(args, &conf);
     verbose::verbose(args, || format!("preparing nginx prefix directory at {}", prefix.display()));
-    prefix::prepare(&conf)?;
+    prefix::prepare(&conf, args.template.as_deref())?;
     let store = Store::new(&conf);
     if version::since(3, 0, 0) && store.is_shared() && !store.reachable() {
         return Err(UNREACHABLE.into());

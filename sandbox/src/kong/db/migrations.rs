@@ -13,6 +13,9 @@ use crate::kong::conf::Conf;
 use crate::kong::lua::paths;
 use crate::kong::raw;
 
+/// Kong's own migrations after the base. The stand-in has none, but this module on the Lua path plays an upgrade of Kong.
+const CORE: &str = "kong.db.migrations.core";
+
 /// Names by plugin.
 pub type Names = BTreeMap<String, Vec<String>>;
 
@@ -33,8 +36,10 @@ impl State {
         let data = store.read().map_err(|_| super::UNREACHABLE)?;
         let (path, lua) = (paths::command_line(conf).path, raw::lua());
         let mut state = Self::default();
-        for plugin in conf.loaded_plugins() {
-            let Some(list) = find(&path, &format!("kong.plugins.{plugin}.migrations")) else { continue };
+        let plugins =
+            conf.loaded_plugins().into_iter().map(|name| (format!("kong.plugins.{name}.migrations"), name));
+        for (namespace, plugin) in plugins.chain([(CORE.to_owned(), "core".to_owned())]) {
+            let Some(list) = find(&path, &namespace) else { continue };
             let known = |names: &Names, name: &String| names.get(&plugin).is_some_and(|n| n.contains(name));
             for name in load::<Vec<String>>(&lua, &list)? {
                 let kind = if known(&data.migrations.executed, &name) {
@@ -42,7 +47,7 @@ impl State {
                 } else if known(&data.migrations.pending, &name) {
                     &mut state.pending
                 } else {
-                    let module = format!("kong.plugins.{plugin}.migrations.{name}");
+                    let module = format!("{namespace}.{name}");
                     let file = find(&path, &module).ok_or_else(|| format!("module '{module}' not found"))?;
                     let steps: Option<Table> =
                         load::<Table>(&lua, &file)?.get("postgres").unwrap_or_default();

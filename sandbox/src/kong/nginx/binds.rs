@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::kong::conf::Conf;
+use crate::kong::template;
 
 /// Which of Kong's servers answers on a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +52,8 @@ pub fn open(conf: &Conf, inherited: &[Bound], mut complain: impl FnMut(&str)) ->
         wanted
             .extend(conf.listeners(key).iter().filter(|listener| !listener.ssl).map(|l| (server, l.address)));
     }
+    // The servers of a custom template answer like the Status API.
+    wanted.extend(template::listeners(conf).into_iter().map(|address| (Server::Status, address)));
     for attempt in 0..ATTEMPTS {
         if attempt > 0 {
             std::thread::sleep(PAUSE);

@@ -11,6 +11,14 @@ use crate::kong::lua::{Engine, Host, Phase};
 use crate::kong::shm::{MAX_WORKERS, Shared};
 use crate::kong::{prefix, version};
 
+/// Turns a fresh VM into one of the stream subsystem.
+const STREAM: &str = r#"
+ngx.config.subsystem, ngx.resp = "stream", nil
+for _, name in ipairs { "ngx.req", "ngx.resp", "ngx.ocsp", "ngx.ssl.session" } do
+  package.preload[name] = function() error("unsupported subsystem: stream", 0) end
+end
+"#;
+
 /// A master's present configuration.
 #[derive(Debug)]
 pub struct Cycle {
@@ -69,6 +77,13 @@ impl Cycle {
         let engine =
             Engine::new(Rc::clone(&host), &search).map_err(|error| Failure::Lua(error.to_string()))?;
         engine.init_by_lua().map_err(Failure::Lua)?;
+        if !conf.listeners("stream_listen").is_empty() {
+            // The stand-in proxies no streams, but loads the plugins for them in a second VM, as Kong does.
+            let host = Rc::new(Host::new(conf.clone(), node_id.to_owned(), Phase::Init, None));
+            let stream = Engine::new(host, &search).map_err(|error| Failure::Lua(error.to_string()))?;
+            stream.lua().load(STREAM).exec().map_err(|error| Failure::Lua(error.to_string()))?;
+            stream.init_by_lua().map_err(Failure::Lua)?;
+        }
         if let Some(data) = host.declared.take() {
             host.store
                 .write(|stored| replace(stored, data))

@@ -1,0 +1,144 @@
+//! Reads nginx's configuration syntax, as far as kctl needs it to compare two files and to edit single directives.
+#![deny(clippy::disallowed_methods)]
+
+use std::ops::Range;
+
+/// A simple directive, or the head of a block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Directive {
+    /// Names of the blocks around it, outermost first.
+    pub context: Vec<String>,
+    pub name: String,
+    /// Without quotation marks. The code of a `…_by_lua_block` is its last argument.
+    pub args: Vec<String>,
+    /// Its bytes in the text, with the final `;` or `{`.
+    pub span: Range<usize>,
+}
+
+impl Directive {
+    /// The first argument; empty without one.
+    pub fn first(&self) -> &str {
+        self.args.first().map_or("", String::as_str)
+    }
+}
+
+/// The directives of `text` in order. Syntax errors are left for nginx to report.
+pub fn parse(text: &str) -> Vec<Directive> {
+    let (mut found, mut context, mut words) = (Vec::new(), Vec::new(), Vec::<String>::new());
+    let (mut at, mut start) = (0, 0);
+    while let Some(&byte) = text.as_bytes().get(at) {
+        let rest = &text[at..];
+        at += 1;
+        match byte {
+            b'#' => at += through(&rest[1..], "\n"),
+            b'}' => drop(context.pop()),
+            b';' | b'{' if words.is_empty() => {}
+            b';' | b'{' => {
+                let (name, around) = (words.remove(0), context.clone());
+                if byte == b'{' && name.ends_with("_by_lua_block") {
+                    let code = &rest[..lua_block(rest)];
+                    words.push(code.split_whitespace().collect::<Vec<_>>().join(" "));
+                    at += code.len() - 1;
+                } else if byte == b'{' {
+                    context.push(name.clone());
+                }
+                let args = std::mem::take(&mut words);
+                found.push(Directive { context: around, name, args, span: start..at });
+            }
+            _ if byte.is_ascii_whitespace() => {}
+            _ => {
+                if words.is_empty() {
+                    start = at - 1;
+                }
+                let length = if matches!(byte, b'"' | b'\'') { quoted(rest) } else { bare(rest) };
+                words.push(rest[..length].trim_matches(['"', '\'']).to_owned());
+                at += length - 1;
+            }
+        }
+    }
+    found
+}
+
+/// Length of `text` up to and including `end`, or of all of it.
+fn through(text: &str, end: &str) -> usize {
+    text.find(end).map_or(text.len(), |at| at + end.len())
+}
+
+/// Length of the string that `text` begins with.
+fn quoted(text: &str) -> usize {
+    let mut bytes = text.bytes().enumerate();
+    let quote = bytes.next().map(|(_, quote)| quote);
+    while let Some((at, byte)) = bytes.next() {
+        if byte == b'\\' {
+            bytes.next();
+        } else if Some(byte) == quote {
+            return at + 1;
+        }
+    }
+    text.len()
+}
+
+/// Length of the word that `text` begins with. The brace of `${name}` opens no block.
+fn bare(text: &str) -> usize {
+    let ends = |pair: &[u8]| match pair {
+        [b'\\', _] | [b'$', b'{'] => false,
+        [_, next] => next.is_ascii_whitespace() || b";{".contains(next),
+        _ => false,
+    };
+    text.as_bytes().windows(2).position(ends).map_or(text.len(), |at| at + 1)
+}
+
+/// Length of the `{ … }` that `text` begins with. Braces in Lua's strings and comments do not count.
+fn lua_block(text: &str) -> usize {
+    let (mut at, mut depth) = (0, 0);
+    while let Some(next) = text[at..].chars().next() {
+        let rest = &text[at..];
+        depth += i32::from(next == '{') - i32::from(next == '}');
+        at += match (next, rest.strip_prefix("--")) {
+            (_, Some(comment)) => 2 + long_bracket(comment).unwrap_or_else(|| through(comment, "\n")),
+            ('"' | '\'', _) => quoted(rest),
+            _ => long_bracket(rest).unwrap_or(next.len_utf8()),
+        };
+        if depth == 0 {
+            break;
+        }
+    }
+    at
+}
+
+/// Length of the `[==[ … ]==]` that `text` begins with.
+fn long_bracket(text: &str) -> Option<usize> {
+    let inner = text.strip_prefix('[')?;
+    let level = inner.bytes().take_while(|byte| *byte == b'=').count();
+    inner[level..].starts_with('[').then(|| through(text, &format!("]{}]", &inner[..level])))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn strings_comments_and_lua_hide_their_braces() {
+        let text = "http { # listen 1;\n server { set $a ${b}c; return 200 'a;}';\n\
+                    content_by_lua_block { local n = #t -- it's }\n x = { [=[}]=], \"}\" } }\n listen 2; } }\npid p;";
+        let found = parse(text);
+        let names: Vec<_> = found.iter().map(|d| (d.context.len(), d.name.as_str())).collect();
+        let inner = [(2, "set"), (2, "return"), (2, "content_by_lua_block"), (2, "listen")];
+        assert_eq!(names, [&[(0, "http"), (1, "server")], &inner[..], &[(0, "pid")]].concat());
+        assert_eq!(found[3].args, ["200", "a;}"]);
+        assert_eq!(&text[found[5].span.clone()], "listen 2;");
+    }
+
+    proptest! {
+        #[test]
+        fn spans_are_in_order_in_any_text(text in r#"(a_by_lua_block|[-aé$ \n#;{}\[\]='"\\]){0,40}"#) {
+            let mut end = 0;
+            for Directive { span, .. } in parse(&text) {
+                prop_assert!(end <= span.start && text.get(span.clone()).is_some());
+                end = span.end;
+            }
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Compares the nginx configuration that Kong runs with the one that kctl's commands would render. Kong keeps no record
+//! of a custom template, and every `prepare` and `reload` overwrites these files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use kctl_shared::spec::Failure;
+
+use super::nginx_conf::{self, Directive};
+
+/// The file that a template is rendered to.
+pub const MAIN: &str = "nginx.conf";
+/// Differences that an error names, for each direction.
+const NAMED: usize = 6;
+/// Directives whose arguments an error shows. Those of others may be secrets.
+const PUBLIC: [&str; 8] = [
+    "listen",
+    "server_name",
+    "location",
+    "upstream",
+    "include",
+    "lua_shared_dict",
+    "lua_package_cpath",
+    "user",
+];
+
+/// The nginx files of a scratch prefix, as they would read in the real one.
+#[derive(Clone, Debug, Default)]
+pub struct Rendered {
+    files: BTreeMap<String, String>,
+    /// Directives that the plan adds or removes.
+    planned: Vec<Directive>,
+}
+
+impl Rendered {
+    /// Reads the files in `scratch`. `prefix` is the real prefix, spelled as in Kong's own files.
+    pub fn read(scratch: &Path, prefix: &Path) -> Self {
+        let names = fs::read_dir(scratch).into_iter().flatten().flatten();
+        let names = names.filter_map(|entry| entry.file_name().into_string().ok());
+        let (there, here) = (scratch.to_string_lossy(), prefix.to_string_lossy());
+        let files = names
+            .filter(|name| is_kongs(name))
+            .filter_map(|name| Some((name.clone(), read(&scratch.join(name))?.replace(&*there, &here))));
+        Self { files: files.collect(), planned: Vec::new() }
+    }
+
+    /// Permits a difference in the directives of the setting `nginx_<block>_<directive> = value`.
+    pub fn permit(&mut self, key: &str, value: &str) {
+        let directive = key.splitn(3, '_').nth(2).unwrap_or_default();
+        self.planned.extend(nginx_conf::parse(&format!("{directive} {value};")));
+    }
+
+    /// Keeps only the file that comes from the template.
+    #[must_use]
+    pub fn main_only(mut self) -> Self {
+        self.files.retain(|name, _| name == MAIN);
+        self
+    }
+
+    /// Checks that the files in `prefix` have the same directives. `template` is the one that was rendered, and
+    /// `option` says how to name another.
+    ///
+    /// # Errors
+    /// `NGINX_CONF_DIFFERS`.
+    pub fn check(&self, prefix: &Path, template: Option<&Path>, option: &str) -> Result<(), Failure> {
+        // nginx.conf is last in the map. Its cure comes first.
+        for (name, rendered) in self.files.iter().rev() {
+            let path = prefix.join(name);
+            let Some(difference) = read(&path).and_then(|running| self.difference(&running, rendered)) else {
+                continue;
+            };
+            let cure = match (name.as_str(), template) {
+                (MAIN, Some(template)) => format!(
+                    "kctl rendered the template {}: if it was edited, reload Kong with it by hand; if Kong runs another one, {option}",
+                    template.display()
+                ),
+                (MAIN, None) => format!(
+                    "if Kong is started with --nginx-conf, {option}; otherwise move the difference into kong.conf and reload Kong by hand"
+                ),
+                _ => "move the difference into kong.conf and reload Kong by hand".to_owned(),
+            };
+            let message =
+                format!("kctl cannot reproduce {}: a reload would {difference}; {cure}", path.display());
+            return Err(Failure::new("NGINX_CONF_DIFFERS", message));
+        }
+        Ok(())
+    }
+
+    /// The order does not count, because some versions of Kong inject directives in random order.
+    fn difference(&self, running: &str, rendered: &str) -> Option<String> {
+        let (mut lost, mut added) = (self.compared(running), self.compared(rendered));
+        lost.retain(|old| {
+            let twin = added.iter().position(|new| is_same(old, new) && old.context == new.context);
+            twin.map(|at| added.remove(at)).is_none()
+        });
+
+        let line = |d: &Directive| running[..d.span.start].matches('\n').count() + 1;
+        let lost = lost.iter().map(|d| format!("`{}` (line {})", shown(d), line(d))).collect();
+        let added = added.iter().map(|d| format!("`{}`", shown(d))).collect();
+        let parts: Vec<String> = [listed("lose", lost), listed("add", added)].into_iter().flatten().collect();
+        (!parts.is_empty()).then(|| parts.join(", and "))
+    }
+
+    /// The directives of `text` that a change of plugins must leave alone.
+    fn compared(&self, text: &str) -> Vec<Directive> {
+        let follows_plugins = |d: &Directive| {
+            d.name == "lua_package_path"
+                || (d.name == "lua_shared_dict" && d.first().ends_with("prometheus_metrics"))
+        };
+        let mut all = nginx_conf::parse(text);
+        all.retain(|d| !follows_plugins(d) && !self.planned.iter().any(|planned| is_same(planned, d)));
+        all
+    }
+}
+
+/// Whether Kong renders a file of this name into its prefix.
+pub fn is_kongs(name: &str) -> bool {
+    let stem = name.strip_suffix(".conf").unwrap_or_default();
+    matches!(stem, "nginx" | "nginx-inject") || stem.starts_with("nginx-kong")
+}
+
+/// The text of a file, even if a comment in it is not UTF-8.
+pub fn read(path: &Path) -> Option<String> {
+    fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn is_same(a: &Directive, b: &Directive) -> bool {
+    // A script around Kong may repeat entries that its caller has set already.
+    let entries = |d: &Directive| d.first().split(';').map(str::to_owned).collect::<BTreeSet<_>>();
+    a.name == b.name && (a.args == b.args || (a.name == "lua_package_cpath" && entries(a) == entries(b)))
+}
+
+fn shown(directive: &Directive) -> String {
+    let Directive { name, args, .. } = directive;
+    // A number, a size or a switch.
+    let is_short = matches!(&args[..], [only] if only.len() <= 6);
+    if args.is_empty() {
+        name.clone()
+    } else if is_short || PUBLIC.contains(&name.as_str()) {
+        format!("{name} {}", args.join(" "))
+    } else {
+        format!("{name} …")
+    }
+}
+
+fn listed(verb: &str, mut items: Vec<String>) -> Option<String> {
+    let more = items.len().saturating_sub(NAMED);
+    items.truncate(NAMED);
+    items.extend((more > 0).then(|| format!("{more} more")));
+    (!items.is_empty()).then(|| format!("{verb} {}", items.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unplanned_directives_differ_and_values_stay_secret() {
+        let mut rendered = Rendered::default();
+        rendered.permit("nginx_http_lua_shared_dict", "a 1m; lua_shared_dict b 1m");
+        let new = "http { gzip on; lua_shared_dict b 1m; lua_package_path '/gen/2'; etag off; }";
+        assert_eq!(rendered.difference("# mine\nhttp {\n etag  'off';\n gzip on;\n}", new), None);
+
+        let running = "env TOKEN=hunter2;\nhttp { gzip on;\n lua_shared_dict c 1m; }";
+        assert_eq!(
+            rendered.difference(running, new).unwrap(),
+            "lose `env …` (line 1), `lua_shared_dict c 1m` (line 3), and add `etag off`"
+        );
+    }
+}

@@ -1,0 +1,69 @@
+//! Changes a plugin for the next start of a Kong that is down, perhaps because of that plugin.
+
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::Failure;
+
+use super::{Kong, change_for};
+use crate::gateway::conf::effective::Environment;
+use crate::gateway::dialect::Trials;
+use crate::gateway::error_log::ErrorLog;
+use crate::gateway::preflight::{ALREADY_BROKEN, Trial};
+use crate::gateway::{Preflight, Wanted, migrations, start_environment};
+
+impl Kong {
+    /// Tests `plugin` with the list of `wanted`. Returns the environment in which it loads.
+    ///
+    /// An upgrade of Kong may break several plugins at once, and their fixes arrive one by one. So if the present list
+    /// fails too, it is enough that the plugin loads beside Kong's own.
+    pub(super) async fn tried_for_start(
+        &self,
+        wanted: &Wanted,
+        plugin: &PluginName,
+        how: Preflight,
+    ) -> Result<Environment, Failure> {
+        let dialect = self.ask_version().await?;
+        let started = start_environment::of_next_start(self.prefix());
+        start_environment::check(&started, wanted)?;
+        let conf = self.conf()?;
+        let edited = self.edit(&conf, &change_for(wanted))?;
+        if dialect.trials == Trials::None {
+            return Ok(Environment::new());
+        }
+
+        let armed = self.armed().ok();
+        let cli = self.cli(armed.as_ref(), None)?;
+        let mut environment = self.start_settings(&cli, &conf, wanted, &started).await?;
+        let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
+        let directory = self.running_in();
+        let trial = self.trial(&cli, &environment, &directory, how);
+        let trial = Trial { declared: declared.as_deref(), must_start: true, ..trial };
+        let mut verdict = trial.judge(&edited, &conf.text).await;
+
+        if verdict.as_ref().is_err_and(|failure| failure.code == ALREADY_BROKEN) {
+            environment.insert("KONG_PLUGINS".into(), format!("bundled,{plugin}"));
+            let alone = Trial { must_start: true, ..self.trial(&cli, &environment, &directory, how) };
+            verdict = alone.load(&edited).await;
+        }
+        verdict.map(|()| environment)
+    }
+
+    /// Tests and migrates `plugin`, then writes kong.conf.
+    pub(super) async fn arrange_plugin(&self, wanted: &Wanted, plugin: &PluginName) -> Result<(), Failure> {
+        let armed = self.armed().ok();
+        if wanted.listed.contains_key(plugin) {
+            let environment = self.tried_for_start(wanted, plugin, Preflight::Parse).await?;
+            let cli = self.cli(armed.as_ref(), None)?;
+            let edited = self.edit(&self.conf()?, &change_for(wanted))?;
+            match self.migrate_up(&[plugin], &edited, &cli, &environment).await {
+                // The owner has to migrate before Kong starts, and Kong's command may need this release for that.
+                Err(failure) if failure.code == migrations::NOT_OURS => self.migrating.hindered(failure),
+                migrated => migrated?,
+            }
+        }
+
+        let logs = armed.map(|armed| armed.error_logs(self.prefix())).unwrap_or_default();
+        self.record.awaiting_start(ErrorLog::from_now(&logs).marks())?;
+        self.note_start(self.written()?.1.is_none(), None);
+        self.arrange(wanted).await.map(drop)
+    }
+}

@@ -1,0 +1,109 @@
+//! Makes sure that Kong's commands render what runs, apart from the planned change.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use kctl_shared::spec::Failure;
+
+use super::Kong;
+use crate::gateway::cli::{Cli, Template};
+use crate::gateway::conf::effective::{self, Environment};
+use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::conf::node_conf::NodeConf;
+use crate::gateway::conf::rendered::Rendered;
+use crate::gateway::dialect::Takes;
+use crate::gateway::process::{ProcessId, Tree};
+use crate::gateway::scratch::Scratch;
+use crate::gateway::{Wanted, start_command};
+
+impl Kong {
+    pub(super) fn template(&self, tree: Option<&Tree>) -> Option<Template> {
+        let found =
+            || start_command::template(self.prefix(), tree).or_else(|| self.record.memory().template(tree));
+        Some(Template {
+            path: self.config.nginx_conf.clone().or_else(found)?,
+            prefix: self.prefix().to_owned(),
+        })
+    }
+
+    /// Checks that a reload keeps nginx's configuration. Uses what [`Self::environment`] has rendered, and runs no command.
+    ///
+    /// # Errors
+    /// `NGINX_CONF_DIFFERS`.
+    pub(super) fn keeps_nginx_conf(&self, cli: &Cli, tree: &Tree) -> Result<(), Failure> {
+        // The check passed before that edit. An interrupted `prepare` may have left incomplete files since.
+        if self.record.memory().pending.is_some_and(|edit| edit.master == Some(tree.master)) {
+            return Ok(());
+        }
+        let option = "name that file as kong.nginx_conf in the agent's configuration and restart the agent";
+        self.inferred.rendered().check(self.prefix(), cli.template_path(), option)
+    }
+
+    /// Checks that a repair of kong.conf keeps the template. Renders the prepared settings, because those in the file
+    /// may differ on purpose.
+    ///
+    /// # Errors
+    /// `NGINX_CONF_DIFFERS`.
+    pub async fn keeps_template(&self) -> Result<(), Failure> {
+        let renders = self.ask_version().await?.takes == Takes::Reload;
+        let (true, Some(tree), Ok(armed), Ok(settings)) =
+            (renders, Tree::of(self.prefix()), self.armed(), fs::read(self.armed_path()))
+        else {
+            return Ok(());
+        };
+
+        let cli = self.cli(Some(&armed), Some(&tree))?;
+        let scratch = Scratch::for_nginx(self.prefix(), &cli)?;
+        let (conf, there) = (scratch.write("kong.conf", &settings)?, scratch.prefix());
+        let args = ["prepare", "-c", &*conf.to_string_lossy(), "-p", &*there.to_string_lossy()];
+        // Kong writes the files even if nginx then rejects them, which may be the fault to repair.
+        cli.run(&args, &Environment::new(), self.limits.command).await?;
+
+        let rendered = Rendered::read(&there, armed.get("prefix").map_or(self.prefix(), Path::new));
+        rendered.main_only().check(
+            self.prefix(),
+            cli.template_path(),
+            "pass that file to kctl doctor as --nginx-conf",
+        )
+    }
+
+    /// The environment in which rendering `text` changes only settings that kctl manages.
+    pub(super) async fn environment(
+        &self,
+        cli: &Cli,
+        text: &[u8],
+        armed: &KongEnv,
+        wanted: &Wanted,
+        master: Option<ProcessId>,
+    ) -> Result<Environment, Failure> {
+        if self.dialect().takes == Takes::Restart {
+            // This Kong has no command to render with. The callers already checked where plugins and paths come from.
+            return Ok(Environment::new());
+        }
+        let ours = self.nginx_keys(text, wanted, armed)?;
+        let renderer =
+            effective::Renderer { cli, prefix: self.prefix(), limit: self.limits.command, ours: &ours };
+        self.inferred.settle(&renderer, text, armed, master).await
+    }
+
+    /// Keys whose values may differ from the running Kong. These are the keys of kctl's nginx lines, in the current
+    /// file, in `text` and in the last proof. They are also the keys of the user's lines that plugins need and that
+    /// Kong has not loaded yet.
+    pub(super) fn nginx_keys(
+        &self,
+        text: &[u8],
+        wanted: &Wanted,
+        armed: &KongEnv,
+    ) -> Result<BTreeSet<String>, Failure> {
+        let conf = NodeConf::parse(text, self.dialect().grammar)?;
+        let mut keys = &self.conf()?.conf.own_nginx_keys() | &conf.own_nginx_keys();
+        let proven = self.record.memory().proof.map(|proof| proof.wanted.nginx()).unwrap_or_default();
+        keys.extend(proven.into_iter().chain(wanted.nginx()).map(|setting| setting.key));
+        let (users, running) = (conf.users_nginx(), armed.nginx());
+        let explained = |key: &str| running.iter().all(|s| s.key != key || users.contains(s));
+        let needed = wanted.listed.values().flat_map(|release| &release.nginx);
+        keys.extend(needed.filter(|s| users.contains(s) && explained(&s.key)).map(|s| s.key.clone()));
+        Ok(keys)
+    }
+}

@@ -1,0 +1,120 @@
+//! Sets up the scratch Kongs that test a list of plugins with this node's settings.
+
+use std::path::Path;
+
+use kctl_shared::spec::Failure;
+
+use super::{Kong, change_for};
+use crate::gateway::cli::Cli;
+use crate::gateway::conf::effective::{self, Environment};
+use crate::gateway::conf::file::ConfFile;
+use crate::gateway::dialect::Trials;
+use crate::gateway::preflight::{Stored, Trial};
+use crate::gateway::process::Tree;
+use crate::gateway::{Preflight, Wanted, start_environment};
+
+impl Kong {
+    /// Loads the list of `wanted` in a scratch Kong, which also validates the `stored` entities if it is started.
+    pub(super) async fn tried(
+        &self,
+        wanted: &Wanted,
+        how: Preflight,
+        stored: Option<&Stored>,
+    ) -> Result<(), Failure> {
+        let dialect = self.ask_version().await?;
+        let conf = self.conf()?;
+        let edited = self.edit(&conf, &change_for(wanted))?;
+        if dialect.trials == Trials::None {
+            return Ok(());
+        }
+        let tree = Tree::of(self.prefix());
+        let armed = self.armed().ok();
+        let cli = self.cli(armed.as_ref(), tree.as_ref())?;
+        let started = start_environment::of(tree.as_ref());
+        let environment = match &armed {
+            Some(armed) => {
+                // Kong would reject the reload.
+                self.declared(armed)?;
+                self.can_be_restarted(armed, tree.as_ref())?;
+                effective::check_directives(&conf, armed, &self.ours, &self.explained(wanted))?;
+                effective::check_nginx(&conf, armed, &self.own_nginx(&conf, wanted))?;
+                start_environment::check(&started, wanted)?;
+                let master = tree.as_ref().map(|t| t.master);
+                let environment = self.environment(&cli, &edited, armed, wanted, master).await?;
+                tree.iter().try_for_each(|tree| self.keeps_nginx_conf(&cli, tree))?;
+                self.inferred.compare(&started);
+                environment
+            }
+            // Kong was never started here, so there are no running settings to preserve.
+            None => Environment::new(),
+        };
+
+        let directory = self.running_in();
+        let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
+        let trial = Trial {
+            declared: declared.as_deref(),
+            stored,
+            ..self.trial(&cli, &environment, &directory, how)
+        };
+        trial.judge(&edited, &conf.text).await
+    }
+
+    /// Tests the plugin list of `wanted` in a scratch Kong. From the prepared configuration, it uses only the settings
+    /// that kong.conf does not have. Those came from Kong's start environment, like `own`.
+    ///
+    /// # Errors
+    /// As [`crate::gateway::Gateway::preflight`].
+    pub async fn try_out(&self, wanted: &Wanted, own: &Environment) -> Result<(), Failure> {
+        let dialect = self.ask_version().await?;
+        let conf = self.conf()?;
+        let edited = self.edit(&conf, &change_for(wanted))?;
+        if dialect.trials == Trials::None {
+            return Ok(());
+        }
+        let armed = self.armed().ok();
+        let cli = self.cli(armed.as_ref(), None)?;
+        let environment = self.start_settings(&cli, &conf, wanted, own).await?;
+        self.trial(&cli, &environment, &self.running_in(), Preflight::Parse).judge(&edited, &conf.text).await
+    }
+
+    /// The settings of Kong's next start that are not in kong.conf: prepared ones, and the visible variables `own`.
+    pub(super) async fn start_settings(
+        &self,
+        cli: &Cli,
+        conf: &ConfFile,
+        wanted: &Wanted,
+        own: &Environment,
+    ) -> Result<Environment, Failure> {
+        let Ok(armed) = self.armed() else { return Ok(own.clone()) };
+        let edited = self.edit(conf, &change_for(wanted))?;
+        let ours = self.nginx_keys(&edited, wanted, &armed)?;
+        let renderer =
+            effective::Renderer { cli, prefix: self.prefix(), limit: self.limits.command, ours: &ours };
+        let (mut keys, _) = renderer.render(&edited, own, &armed).await?;
+
+        // An older Kong may have prepared the prefix. Settings that it did not know keep their defaults.
+        keys.retain(|key| conf.conf.get(key).is_none() && armed.get(key).is_some());
+        Ok(armed.as_environment(&keys).into_iter().chain(own.clone()).collect())
+    }
+
+    pub(super) fn trial<'a>(
+        &'a self,
+        cli: &'a Cli,
+        environment: &'a Environment,
+        directory: &'a Path,
+        how: Preflight,
+    ) -> Trial<'a> {
+        Trial {
+            cli,
+            prefix: self.prefix(),
+            environment,
+            how: how.max(self.config.preflight),
+            must_start: false,
+            limit: self.limits.command,
+            dialect: self.dialect(),
+            directory,
+            declared: None,
+            stored: None,
+        }
+    }
+}

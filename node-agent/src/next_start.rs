@@ -1,0 +1,69 @@
+//! Tracks releases that the agent put into kong.conf while Kong was down.
+//!
+//! Such a release replaces the proven one in the ledger at once: the former release may be why Kong is down, so nothing
+//! may return to it untested. It is reported as loaded only after Kong has started and the proof holds.
+#![deny(clippy::disallowed_methods)]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::digest::Digest;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{Failure, Grant, KongState, PluginSpec};
+use serde::{Deserialize, Serialize};
+
+use crate::attempts::Attempts;
+use crate::gateway::Wanted;
+use crate::reconcile::{Observed, undone};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NextStart {
+    /// The last release of each plugin that was arranged.
+    arranged: BTreeMap<PluginName, Digest>,
+    /// Plugins whose arranged release no Kong was seen to run yet.
+    awaited: BTreeSet<PluginName>,
+}
+
+impl NextStart {
+    /// Records that kong.conf has `wanted` now, after a change of `plugin`.
+    pub fn arranged(&mut self, plugin: &PluginName, grant: Grant, wanted: &Wanted, attempts: &mut Attempts) {
+        // Earlier preflights may have run on another version of Kong.
+        attempts.forget_passes(plugin, grant);
+        if let Some(release) = wanted.listed.get(plugin) {
+            self.arranged.insert(plugin.clone(), release.digest);
+            self.awaited.insert(plugin.clone());
+        } else {
+            self.arranged.remove(plugin);
+            self.awaited.remove(plugin);
+        }
+    }
+
+    /// Records that a running Kong was proven.
+    pub fn confirm(&mut self) {
+        self.awaited.clear();
+    }
+
+    pub fn awaits(&self, plugin: &PluginName) -> bool {
+        self.awaited.contains(plugin)
+    }
+
+    pub fn is_awaited(&self) -> bool {
+        !self.awaited.is_empty()
+    }
+}
+
+/// Why the agent can do no more for an arranged plugin, if so. `failed`: it gave up on the present grant.
+pub fn waiting(plugin: &PluginName, spec: &PluginSpec, observed: &Observed, failed: bool) -> Option<Failure> {
+    let (release, enabled) = (observed.proven.listed.get(plugin)?, spec.enabled.as_ref()?);
+    let (next, version) = (&observed.next_start, &release.version);
+    if !release.is(enabled) {
+        let is_kept = failed && next.arranged.get(plugin) == Some(&release.digest);
+        let message = || format!("the node keeps {version}, because {} does not load there", enabled.version);
+        return is_kept.then(|| Failure::new("FIX_KEPT", message()));
+    }
+
+    let is_down = observed.kong.facts.state == KongState::Down;
+    let is_in_place = is_down && next.awaits(plugin) && !undone(observed).any(|name| name == plugin);
+    is_in_place.then(|| {
+        Failure::new("AWAITS_START", format!("Kong is not running; {version} is in place for its next start"))
+    })
+}

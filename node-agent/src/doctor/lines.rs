@@ -13,6 +13,8 @@ pub struct Line {
     pub key: String,
     /// As written, without a trailing comment.
     pub value: String,
+    /// Whether a `#` ends the value.
+    pub has_comment: bool,
     /// The value with its `#` escaped, if Kong would take a `#` inside it for the start of a comment.
     pub uncut: Option<String>,
 }
@@ -20,6 +22,11 @@ pub struct Line {
 impl Line {
     pub fn names(&self) -> Vec<String> {
         names_meant(&self.value)
+    }
+
+    /// The whole value, if it has a `#` that is not meant as a comment.
+    pub fn meant(&self) -> Option<String> {
+        Some(without_comment(self.uncut.as_ref()?).trim().replace("\\#", "#"))
     }
 }
 
@@ -38,52 +45,68 @@ pub fn scan(text: &[u8]) -> Vec<Line> {
             let name = name.split(']').next().unwrap_or(name).to_owned();
             section = Some(name);
             let (key, value) = (String::new(), String::new());
-            lines.push(Line { number, section: section.clone(), key, value, uncut: None });
+            lines.push(Line {
+                number,
+                section: section.clone(),
+                key,
+                value,
+                has_comment: false,
+                uncut: None,
+            });
         } else if let Some((key, value)) = line.split_once('=') {
             let key: String =
                 key.trim().chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
             let uncut = uncut(&key, value.trim());
+            let has_comment = hashes(value).next().is_some();
             let value = without_comment(value).trim().to_owned();
-            lines.push(Line { number, section: section.clone(), key, value, uncut });
+            lines.push(Line { number, section: section.clone(), key, value, has_comment, uncut });
         }
     }
     lines
 }
 
 fn without_comment(value: &str) -> &str {
-    let bytes = value.as_bytes();
-    let at = (0..bytes.len()).find(|i| bytes[*i] == b'#' && (*i == 0 || bytes[i - 1] != b'\\'));
-    at.map_or(value, |at| &value[..at])
+    hashes(value).next().map_or(value, |at| &value[..at])
+}
+
+/// Positions of each `#` without a backslash before it.
+fn hashes(value: &str) -> impl Iterator<Item = usize> {
+    value.match_indices('#').map(|(at, _)| at).filter(|at| !value[..*at].ends_with('\\'))
 }
 
 /// Whether the value of a key must not be shown.
 pub fn is_secret(key: &str) -> bool {
-    ["password", "secret", "token", "passphrase"].iter().any(|word| key.contains(word))
+    let is_named = ["password", "secret", "token", "passphrase"].iter().any(|word| key.contains(word));
+    // The URL of a proxy may contain a password.
+    (is_named && !key.ends_with("server_tokens")) || key == "proxy_server"
 }
 
-/// The value with a backslash before each `#` that has no space around it, as in a password. People do not start
-/// comments with such a `#`.
+/// The value with a backslash before each `#` that its writer did not mean as the start of a comment.
 fn uncut(key: &str, value: &str) -> Option<String> {
-    let inner = ['"', '\''].iter().find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
-    let text = inner.unwrap_or(value);
-    let mut out = String::new();
-    let (mut before, mut found) = (None, false);
-    for (at, c) in text.char_indices() {
-        if c == '#' && before != Some('\\') {
-            let rest = &text[at + 1..];
-            let blank_before =
-                before.map_or(!is_secret(key) || rest.contains(char::is_whitespace), char::is_whitespace);
-            if blank_before || rest.starts_with(char::is_whitespace) {
-                out.push_str(&text[at..]);
-                break;
-            }
-            out.push('\\');
-            found = true;
-        }
-        out.push(c);
-        before = Some(c);
+    let (meant, comment) = quoted(value).unwrap_or_else(|| {
+        let comment = hashes(value).find(|at| starts_comment(key, &value[..*at], &value[at + 1..]));
+        value.split_at(comment.unwrap_or(value.len()))
+    });
+    hashes(meant).next()?;
+    Some(meant.replace("\\#", "#").replace('#', "\\#") + comment)
+}
+
+/// The text inside quotation marks, and the comment after them.
+fn quoted(value: &str) -> Option<(&str, &str)> {
+    let (inner, rest) =
+        ['"', '\''].iter().find_map(|quote| value.strip_prefix(*quote)?.split_once(*quote))?;
+    (rest.is_empty() || rest.trim_start().starts_with('#')).then_some((inner, rest))
+}
+
+/// Whether a person reads the `#` between `before` and `after` as the start of a comment.
+fn starts_comment(key: &str, before: &str, after: &str) -> bool {
+    let (space_before, space_after) =
+        (before.ends_with(char::is_whitespace), after.starts_with(char::is_whitespace));
+    if !is_secret(key) {
+        return before.is_empty() || space_before || space_after;
     }
-    found.then_some(out)
+    // A password may contain spaces too.
+    (before.is_empty() && space_after) || (space_before && after.contains(char::is_whitespace))
 }
 
 #[cfg(test)]
@@ -99,6 +122,13 @@ mod tests {
             ("pg_password = #summer", Some("\\#summer")),
             ("pg_password = a#b#c # of the database", Some("a\\#b\\#c # of the database")),
             ("pg_password = \"summer#26\"", Some("summer\\#26")),
+            ("pg_password = summer# 26", Some("summer\\# 26")),
+            ("pg_password = summer #26", Some("summer \\#26")),
+            ("pg_password = summer# # of the database", Some("summer\\# # of the database")),
+            ("pg_password = #summer # of the database", Some("\\#summer # of the database")),
+            ("pg_password = 'a # b' # of the database", Some("a \\# b # of the database")),
+            ("pg_password = a\\#b##", Some("a\\#b\\#\\#")),
+            ("nginx_http_server_tokens = off #quiet", None),
             ("pg_user = kong#1", Some("kong\\#1")),
             ("pg_password = summer\\#26", None),
             ("pg_password = summer # of the database", None),

@@ -12,16 +12,26 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         last.is_some_and(|last| last.number == line.number)
             && !facts.environment.contains_key(&format!("KONG_{}", line.key.to_uppercase()))
     };
-    let cut = conf.lines.iter().filter_map(|line| Some((line, line.uncut.as_ref()?)));
-    cut.filter(|(line, _)| counts(line))
-        .map(|(line, uncut)| {
-            let read = conf.values.get(&line.key).unwrap_or(&line.value);
-            of(facts, line, read, uncut)
-        })
-        .collect()
+    // What looks like a comment may be the rest of a password. Only a failed login suggests that.
+    let is_suspect = |line: &Line| line.has_comment && line.key == "pg_password" && is_login_rejected(facts);
+
+    let cut = conf.lines.iter().filter(|line| line.uncut.is_some() || is_suspect(line)).filter(counts);
+    cut.filter_map(|line| {
+        let read = conf.values.get(&line.key).unwrap_or(&line.value);
+        // Before 3.2, Kong keeps a `#` at the start of a value.
+        let is_whole = line.meant().is_some_and(|meant| meant == *read);
+        (!is_whole).then(|| of(facts, line, read))
+    })
+    .collect()
 }
 
-fn of(facts: &Facts, line: &Line, read: &str, uncut: &str) -> Finding {
+/// Whether the database may have rejected Kong's settings. A server that is down proves nothing about them.
+fn is_login_rejected(facts: &Facts) -> bool {
+    let trouble = facts.database.trouble.as_ref().filter(|f| f.code == "DATABASE_UNREACHABLE");
+    trouble.is_some_and(|f| !f.message.contains("connection refused"))
+}
+
+fn of(facts: &Facts, line: &Line, read: &str) -> Finding {
     let (key, number, path) = (&line.key, line.number, facts.conf_path.display());
     let read = match (read.chars().count(), is_secret(key)) {
         (0, _) => "nothing".to_owned(),
@@ -43,10 +53,11 @@ fn of(facts: &Facts, line: &Line, read: &str, uncut: &str) -> Finding {
     }
     let finding = finding
         .fix(format!("write `\\#` for `#` in line {number} of {path}, then: {}", facts.load_command()));
-    // Repair only if the database rejects the value that Kong reads. A working value may have been adapted to the cut,
-    // and an unreachable server proves nothing.
-    let trouble = facts.database.trouble.as_ref().filter(|f| f.code == "DATABASE_UNREACHABLE");
-    if key.starts_with("pg_") && trouble.is_some_and(|f| !f.message.contains("connection refused")) {
+    // Repair only if the database rejects the value that Kong reads. A working value may have been adapted to the cut.
+    if let Some(uncut) = &line.uncut
+        && key.starts_with("pg_")
+        && is_login_rejected(facts)
+    {
         return finding.repair(Repair::Lines(vec![(number, Some(format!("{key} = {uncut}")))]));
     }
     finding

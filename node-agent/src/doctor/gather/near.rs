@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::doctor::spelling::is_folder_of;
 
-/// Limits of the search: folders and time.
+/// Limits of the search: folders below each starting folder, and time for all.
 const MOST_FOLDERS: usize = 2000;
 const LONGEST: Duration = Duration::from_secs(2);
 /// How deep to search below each starting folder.
@@ -43,48 +43,55 @@ pub fn without_handler(name: &str, lua_path: &str, directory: &Path) -> Option<(
     Some((folder, names))
 }
 
-/// Where to start a search: the folder of each entry of the Lua path, `conf` (the folder of kong.conf), and their
-/// parents.
+/// Where to start a search, nearest first: the folder of each entry of the Lua path, `conf` (the folder of kong.conf),
+/// and their parents.
 pub fn around(lua_path: &str, directory: &Path, conf: &Path) -> Vec<PathBuf> {
     let entries = lua_path.split(';').filter(|entry| !entry.is_empty());
-    let roots = entries.map(|entry| directory.join(entry.split(['?', '*']).next().unwrap_or(entry).trim()));
-    let mut found: Vec<PathBuf> = Vec::new();
-    for root in roots.chain([conf.to_path_buf()]) {
-        let is_own = |folder: &&Path| {
-            folder.components().count() > 2 || SHARED.iter().any(|shared| *folder == Path::new(shared))
-        };
-        let own = root.ancestors().take(4).filter(is_own);
-        for folder in own.filter(|folder| folder.is_dir()) {
-            let folder: PathBuf = folder.components().filter(|c| c.as_os_str() != ".").collect();
-            if !found.contains(&folder) {
-                found.push(folder);
+    let roots = entries.map(|entry| entry.split(['?', '*']).next().unwrap_or(entry).trim());
+    // `./?.lua` is Kong's default. Like the folder of kong.conf, it says less about where the owner keeps plugins.
+    let (default, chosen): (Vec<_>, Vec<_>) = roots.partition(|root| matches!(*root, "" | "./"));
+    let chosen = chosen.iter().map(|root| (directory.join(root), 0));
+    let others = [conf].into_iter().chain(default.first().map(|_| directory));
+
+    let is_shared = |folder: &Path| SHARED.iter().any(|shared| folder == Path::new(shared));
+    let mut found: Vec<(PathBuf, usize)> = Vec::new();
+    for (root, offset) in chosen.chain(others.map(|root| (root.to_owned(), 1))) {
+        for (folder, distance) in root.ancestors().take(4).zip(offset..) {
+            let is_small = folder.components().count() > 2 || is_shared(folder);
+            if is_small && folder.is_dir() && found.iter().all(|(known, _)| known != folder) {
+                found.push((folder.components().collect(), distance));
             }
         }
     }
-    // Deepest folders first.
-    found.sort_by_key(|folder| std::cmp::Reverse(folder.components().count()));
-    found
+
+    found.sort_by_key(|(folder, distance)| (is_shared(folder), *distance));
+    found.into_iter().map(|(folder, _)| folder).collect()
 }
 
-/// Searches from `begin` for the nearest folder with the files of plugin `name`.
+/// Searches for the folder with the files of plugin `name`. It finishes each folder of `begin` before the next, which
+/// may contain other installations.
 pub fn find(name: &str, begin: &[PathBuf]) -> Option<PathBuf> {
     let until = Instant::now() + LONGEST;
     let mut seen = BTreeSet::new();
-    let mut open: VecDeque<(PathBuf, usize)> = begin.iter().map(|folder| (folder.clone(), DEPTH)).collect();
-    while let Some((folder, depth)) = open.pop_front() {
-        if seen.len() >= MOST_FOLDERS || Instant::now() > until {
-            break;
-        }
-        if !seen.insert(fs::canonicalize(&folder).unwrap_or_else(|_| folder.clone())) {
-            continue;
-        }
-        if is_plugin(&folder, name) {
-            return Some(folder);
-        }
-        if depth > 0 {
-            open.extend(below(&folder).into_iter().map(|folder| (folder, depth - 1)));
+    for start in begin {
+        let most = seen.len() + MOST_FOLDERS;
+        let mut open = VecDeque::from([(start.clone(), DEPTH)]);
+        while let Some((folder, depth)) = open.pop_front() {
+            if seen.len() >= most || Instant::now() > until {
+                break;
+            }
+            if !seen.insert(fs::canonicalize(&folder).unwrap_or_else(|_| folder.clone())) {
+                continue;
+            }
+            if is_plugin(&folder, name) {
+                return Some(folder);
+            }
+            if depth > 0 {
+                open.extend(below(&folder).into_iter().map(|folder| (folder, depth - 1)));
+            }
         }
     }
+
     let of_trees = |tree: PathBuf| tree.join("kong/plugins").join(name);
     other_trees().into_iter().map(of_trees).find(|folder| is_plugin(folder, name))
 }
@@ -166,6 +173,25 @@ mod tests {
                 "{entry} {folder}"
             );
             assert_eq!(find("ghost", &around(&path, Path::new("/"), Path::new("/"))), None, "{entry}");
+        }
+    }
+
+    #[test]
+    fn the_copy_nearest_to_the_lua_path_is_found() {
+        for (near, far) in [
+            ("gateway/lua/kong/plugins/stamp/kong/plugins/stamp", "another/stamp"),
+            ("gateway/src/kong/plugins/stamp", "another/plugins/stamp"),
+            ("gateway/lua/plugins/stamp", "gateway/stamp"),
+            ("gateway/plugins/stamp", "etc/of/kong/stamp"),
+            ("etc/of/kong/custom/plugins/stamp", "another/stamp"),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let there = place(dir.path(), near);
+            place(dir.path(), far);
+
+            let path = format!("./?.lua;{}/gateway/lua/?.lua;;", dir.path().display());
+            let begin = around(&path, dir.path(), &dir.path().join("etc/of/kong"));
+            assert_eq!(find("stamp", &begin), Some(there), "{far}");
         }
     }
 

@@ -112,6 +112,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         status: reported,
         lease,
         current,
+        rejection: watch::Sender::new(None),
         packages: packages.clone(),
         references: Some(References::new(gateway.clone())),
         configs: Some(configs::Questions::new(gateway.clone(), leader.clone())),

@@ -80,6 +80,8 @@ pub struct Session {
     pub lease: watch::Sender<Option<Instant>>,
     /// The member that answered last, for fetching artifacts.
     pub current: watch::Sender<Home>,
+    /// Why the control plane last rejected this agent.
+    pub rejection: watch::Sender<Option<Fault>>,
     pub packages: Packages,
     /// Answers questions about references; `None` in the boot gate.
     pub references: Option<References>,
@@ -104,6 +106,9 @@ impl Session {
                 () = shutdown.cancelled() => return,
                 ended = self.connect(&url, instance) => ended,
             };
+            if let Ended::Rejected(fault) | Ended::Refused(fault) = &ended {
+                self.rejection.send_replace(Some(fault.clone()));
+            }
             match ended {
                 Ended::Redirected(leader) => {
                     failures = failures.saturating_add(1);
@@ -117,6 +122,13 @@ impl Session {
                         said = fault.code;
                     }
                     shutdown.run_until_cancelled(Box::pin(self.certificates.rejoin())).await;
+                    failures = failures.saturating_add(1);
+                }
+                Ended::Refused(fault) => {
+                    if fault.code != said {
+                        tracing::error!(%url, %fault, hint = fault.hint, "the control plane rejects this agent");
+                        said = fault.code;
+                    }
                     failures = failures.saturating_add(1);
                 }
                 Ended::Failed(why) => {
@@ -188,15 +200,7 @@ impl Session {
                     self.members.learn(n.members);
                     return Ended::Redirected(n.leader);
                 }
-                Down::Refused(r) if matches!(r.code.as_str(), "CERTIFICATE_REVOKED" | "WRONG_GROUPING") => {
-                    return Ended::Rejected(
-                        Fault::new(&r.code, r.message).hint(format!("kctl explain {}", r.code)),
-                    );
-                }
-                Down::Refused(r) => {
-                    tracing::error!(code = %r.code, message = %r.message, "the control plane rejects this agent");
-                    return Ended::Failed(r.code);
-                }
+                Down::Refused(refused) => return refused.into(),
                 _ => return Ended::Failed("unexpected first answer".into()),
             },
             Ok(Ok(_)) => return Ended::Failed("closed".into()),
@@ -268,7 +272,7 @@ impl Session {
                             }
                         }
                         Down::NotLeader(n) => return Ended::Redirected(n.leader),
-                        Down::Refused(r) => return Ended::Failed(r.code),
+                        Down::Refused(refused) => return refused.into(),
                         Down::Collect(wish) => self.collect(wish),
                         Down::FindReferences(asked) => {
                             if let Some(references) = self.references.clone() {
@@ -367,7 +371,19 @@ enum Ended {
     Served,
     /// One side does not accept the other's credentials.
     Rejected(Fault),
+    /// The control plane does not admit the node, and new credentials would not change that.
+    Refused(Fault),
     Failed(String),
+}
+
+impl From<pb::Refused> for Ended {
+    fn from(pb::Refused { code, message }: pb::Refused) -> Self {
+        let fault = Fault::new(&code, message).hint(format!("kctl explain {code}"));
+        match code.as_str() {
+            "CERTIFICATE_REVOKED" | "WRONG_GROUPING" => Self::Rejected(fault),
+            _ => Self::Refused(fault),
+        }
+    }
 }
 
 impl From<Fault> for Ended {

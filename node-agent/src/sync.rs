@@ -120,27 +120,30 @@ pub async fn gate(config: &Config, options: &Options) -> Result<String, Fault> {
     let status = NodeStatus { kong: seen.facts.clone(), ..NodeStatus::default() };
     let opening = Certificates::open(config, &ledger.record().nonce, Arc::new(Tcp));
     let opened = tokio::time::timeout(options.wait, opening).await;
-    let certificates = match opened {
-        Ok(Ok(certificates)) => certificates,
+    let (certificates, unjoined) = match opened {
+        Ok(Ok(certificates)) => (certificates, None),
         // Kong must be able to start without the control plane.
-        Ok(Err(fault)) => {
-            tracing::warn!(%fault, "this node cannot ask the control plane");
-            Certificates::given(config.node.clone(), Material::default())?
-        }
-        Err(_) => Certificates::given(config.node.clone(), Material::default())?,
+        failed => (
+            Certificates::given(config.node.clone(), Material::default())?,
+            failed.ok().and_then(Result::err),
+        ),
     };
-    let answered = learn(config, certificates.clone(), options.wait, &mut ledger, status).await;
+
+    let learned = learn(config, certificates.clone(), options.wait, &mut ledger, status).await;
+    // A missing certificate is the cause of whatever happened without it.
+    let missed = learned.err().map(|missed| unjoined.map_or(missed, Missed::CannotAsk));
     let record = ledger.record();
+    if let Some(missed) = &missed
+        && record.spec.is_some()
+    {
+        tracing::warn!(hint = missed.hint(), "{missed}; using the last known spec");
+    }
     let spec = record.spec.clone().ok_or_else(|| {
-        Fault::new(
-            "NO_SPEC",
-            format!(
-                "no control plane member answered within {:?}, and node {} has no earlier spec",
-                options.wait, config.node
-            ),
-        )
-        .hint("start the control plane, or let Kong start without a spec: --best-effort")
+        let missed = missed.clone().unwrap_or(Missed::Silence(options.wait));
+        Fault::new("NO_SPEC", format!("{missed}, and node {} has no earlier spec", config.node))
+            .hint(format!("{}; or let Kong start without a spec: --best-effort", missed.hint()))
     })?;
+
     let names = match (&seen.conf_plugins, &seen.trouble) {
         (Some(names), _) => names.clone(),
         (None, Some(trouble)) => return Err(fault(trouble.clone())),
@@ -176,7 +179,7 @@ pub async fn gate(config: &Config, options: &Options) -> Result<String, Fault> {
     let listed: Vec<PluginName> = wanted.listed.keys().cloned().collect();
     ledger.update("ledger.managed", |r| r.managed.extend(listed));
     match kong.arrange(&wanted).await {
-        Ok(changed) => Ok(sentence(&wanted, answered, spec.generation, changed)),
+        Ok(changed) => Ok(sentence(&wanted, missed.as_ref(), spec.generation, changed)),
         Err(failure) if failure.code == "KONG_RUNNING" => Ok(failure.message),
         Err(failure) => Err(fault(failure)),
     }
@@ -187,15 +190,41 @@ fn fault(failure: Failure) -> Fault {
     Fault::new(&failure.code, failure.message).hint(hint)
 }
 
-/// Asks the control plane for the node's spec. Returns whether it answered.
+/// Why the gate has no current spec.
+#[derive(Clone, Debug, thiserror::Error)]
+enum Missed {
+    #[error("no control plane member answered within {0:?}")]
+    Silence(Duration),
+    #[error("this node cannot ask the control plane ({0})")]
+    CannotAsk(Fault),
+    #[error("the control plane rejects this agent ({0})")]
+    Rejected(Fault),
+    #[error("this agent rejects the control plane's spec ({0})")]
+    BadSpec(Fault),
+}
+
+impl Missed {
+    fn hint(&self) -> String {
+        match self {
+            Self::Silence(_) => "start the control plane".to_owned(),
+            Self::CannotAsk(fault) | Self::Rejected(fault) | Self::BadSpec(fault) => {
+                format!("kctl explain {}", fault.code)
+            }
+        }
+    }
+}
+
+/// Asks the control plane for the node's spec and records it. A rejected agent keeps asking for all of `wait`, because
+/// it may be accepted or join again meanwhile.
 async fn learn(
     config: &Config,
     certificates: Certificates,
     wait: Duration,
     ledger: &mut Ledger,
     status: NodeStatus,
-) -> bool {
-    let Ok(control_plane) = certificates.members(config) else { return false };
+) -> Result<(), Missed> {
+    let control_plane = certificates.members(config).map_err(Missed::CannotAsk)?;
+    let (rejection, rejected) = watch::channel(None);
     let (specs, mut incoming) = mpsc::channel(1);
     let (_status, reported) = watch::channel(status);
     let (lease, _lease) = watch::channel(None);
@@ -218,6 +247,7 @@ async fn learn(
         status: reported,
         lease,
         current,
+        rejection,
         packages: Packages::beside(&config.lua_dir),
         references: None,
         configs: None,
@@ -229,17 +259,8 @@ async fn learn(
     // Do not wait for a connection attempt that is still in progress.
     running.abort();
     match heard {
-        Ok(Some(spec)) => match ledger.accept(spec) {
-            Ok(_) => true,
-            Err(fault) => {
-                tracing::warn!(%fault, "rejected the new spec; using the last known one");
-                false
-            }
-        },
-        Ok(None) | Err(_) => {
-            tracing::warn!("no control plane member answered; using the last known spec");
-            false
-        }
+        Ok(Some(spec)) => ledger.accept(spec).map(drop).map_err(Missed::BadSpec),
+        Ok(None) | Err(_) => Err(rejected.borrow().clone().map_or(Missed::Silence(wait), Missed::Rejected)),
     }
 }
 
@@ -316,10 +337,13 @@ fn beside_agent(config: &Config) -> Result<String, Fault> {
     Ok("a running agent manages this node, and everything is in place; nothing was changed".into())
 }
 
-fn sentence(wanted: &Wanted, answered: bool, generation: u64, changed: bool) -> String {
+fn sentence(wanted: &Wanted, missed: Option<&Missed>, generation: u64, changed: bool) -> String {
     let names: Vec<String> = wanted.listed.iter().map(|(name, r)| format!("{name} {}", r.version)).collect();
     let names = if names.is_empty() { "no plugins from kctl".to_owned() } else { names.join(", ") };
-    let source = if answered { "as the control plane requires" } else { "from the last known spec" };
+    let source = match missed {
+        None => format!("as the control plane requires (generation {generation})"),
+        Some(missed) => format!("from the last known spec (generation {generation}), because {missed}"),
+    };
     let done = if changed { "kong.conf was updated" } else { "kong.conf was up to date" };
-    format!("{names}, {source} (generation {generation}); {done}")
+    format!("{names}, {source}; {done}")
 }

@@ -137,6 +137,25 @@ fn sync_repairs_files_and_works_without_the_control_plane() {
 }
 
 #[test]
+fn a_rejected_agent_names_the_rejection() {
+    let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
+    let (_, config) = new_node(&cluster, "kong-9");
+    let (_, stranger) = new_node(&cluster, "kong-8");
+    assert_eq!(sync(&config, &[]).code, 0);
+    let ran = cluster.kctl(&["node", "decommission", "kong-9", "--yes", "-m", "sold"]);
+    assert_eq!(ran.code, 0, "{ran:?}");
+
+    let ran = sync(&config, &["--wait", "3s"]);
+    assert!(ran.code == 0 && ran.out.contains("because the control plane rejects this agent"), "{ran:?}");
+    assert!(!ran.err.contains("member answered"), "{ran:?}");
+
+    let with_token = fs::read_to_string(&stranger).unwrap();
+    fs::write(&stranger, with_token.split_once('\n').unwrap().1).unwrap();
+    let ran = sync(&stranger, &["--wait", "500ms"]);
+    assert!(ran.code == 1 && ran.err.contains("NO_SPEC") && ran.err.contains("cannot ask"), "{ran:?}");
+}
+
+#[test]
 fn a_plugin_that_waits_for_a_stopped_kong_is_loaded_when_kong_starts() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let node = cluster.node("kong-2");

@@ -174,6 +174,7 @@ impl Agent {
             status: says,
             lease: watch::Sender::new(None),
             current,
+            rejection: watch::Sender::new(None),
             packages,
             references: None,
             configs: None,

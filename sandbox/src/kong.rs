@@ -3,7 +3,7 @@
 //!
 //! With it, everything that drives a Kong node can be tested where no Kong is installed. It reproduces what an agent
 //! sees: exit codes and texts, the prefix, the error log, worker generations, the refusal of a bad reload, readiness,
-//! and propagation between the nodes of a group. It handles traffic as far as plugins need it. It has no TLS, no
+//! and propagation between the nodes of a group. It handles traffic as far as plugins need it. It has no HTTP/2, no
 //! streams, and no tables for the migrations of plugins.
 //!
 //! ```text

@@ -1,5 +1,6 @@
 //! Kong's configuration as its command line computes it: defaults, file, environment, arguments.
 
+mod certificates;
 mod defaults;
 pub mod grammar;
 pub mod listen;

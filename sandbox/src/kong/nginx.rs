@@ -7,6 +7,7 @@ mod master;
 mod serve;
 pub mod signaller;
 mod timers;
+mod tls;
 mod worker;
 
 use std::ffi::OsString;

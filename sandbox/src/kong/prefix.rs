@@ -53,6 +53,7 @@ pub fn prepare(conf: &Conf, template: Option<&Path>) -> Result<(), String> {
     let prefix = conf.prefix();
     let failed = |error: io::Error| format!("could not prepare Kong prefix at {}: {error}", prefix.display());
     create(conf).map_err(failed)?;
+    let conf = &conf.with_certificate_files().map_err(failed)?;
     write_conf(conf, &prefix, custom).map_err(failed)?;
     write_env(conf, &prefix).map_err(failed)?;
     directives::check(conf).map_err(|complaint| {

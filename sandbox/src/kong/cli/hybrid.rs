@@ -5,7 +5,7 @@ use std::path::Path;
 use super::args::Args;
 use super::{Outcome, Output};
 
-/// Runs the command. The stand-in has no TLS, so the files only need to contain a unique secret.
+/// Runs the command. Its planes use no TLS, so the files only need to contain a unique secret.
 pub fn run(args: &Args, output: &mut Output) -> Outcome {
     let word = |at: usize, default: &'static str| args.words.get(at).map_or(default, String::as_str);
     if args.words.first().is_none_or(|verb| verb != "gen_cert") {

@@ -4,6 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::tls::Tls;
 use crate::kong::conf::Conf;
 use crate::kong::template;
 
@@ -29,14 +30,16 @@ pub struct Bound {
     pub address: SocketAddr,
     /// The socket; shared with the cycle before when the address did not change.
     pub socket: Rc<TcpListener>,
+    /// Present on a listener with the flag `ssl`.
+    pub tls: Option<Tls>,
 }
 
 /// Rounds of attempts, half a second apart, as nginx makes them.
 const ATTEMPTS: usize = 5;
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Opens every plain-text listener of a configuration, taking over what `inherited` has open already. TLS listeners
-/// are left out: the stand-in speaks none. Complaints go to `complain`, line by line.
+/// Opens every listener of a configuration, taking over what `inherited` has open already. Complaints go to
+/// `complain`, line by line.
 pub fn open(conf: &Conf, inherited: &[Bound], mut complain: impl FnMut(&str)) -> Result<Vec<Bound>, ()> {
     let mut wanted = Vec::new();
     let role = conf.text("role");
@@ -49,26 +52,34 @@ pub fn open(conf: &Conf, inherited: &[Bound], mut complain: impl FnMut(&str)) ->
         if !open {
             continue;
         }
-        wanted
-            .extend(conf.listeners(key).iter().filter(|listener| !listener.ssl).map(|l| (server, l.address)));
+        for listener in conf.listeners(key) {
+            let is_encrypted = listener.ssl && server != Server::Cluster;
+            let tls = is_encrypted.then(|| Tls::load(conf, key.trim_end_matches("_listen"))).transpose();
+            let tls =
+                tls.map_err(|error| complain(&format!("cannot load certificate for {key}: {error}")))?;
+            wanted.push((server, listener.address, tls));
+        }
     }
     // The servers of a custom template answer like the Status API.
-    wanted.extend(template::listeners(conf).into_iter().map(|address| (Server::Status, address)));
+    wanted.extend(template::listeners(conf).into_iter().map(|address| (Server::Status, address, None)));
     for attempt in 0..ATTEMPTS {
         if attempt > 0 {
             std::thread::sleep(PAUSE);
         }
         let mut bound = Vec::with_capacity(wanted.len());
         let mut taken = false;
-        for (server, address) in &wanted {
+        for (server, address, tls) in &wanted {
             if let Some(open) = inherited.iter().find(|open| open.address == *address) {
-                bound.push(Bound { server: *server, ..open.clone() });
+                bound.push(Bound { server: *server, tls: tls.clone(), ..open.clone() });
                 continue;
             }
             match TcpListener::bind(address) {
-                Ok(socket) => {
-                    bound.push(Bound { server: *server, address: *address, socket: Rc::new(socket) })
-                }
+                Ok(socket) => bound.push(Bound {
+                    server: *server,
+                    tls: tls.clone(),
+                    address: *address,
+                    socket: Rc::new(socket),
+                }),
                 Err(error) => {
                     taken = true;
                     let number = error.raw_os_error().unwrap_or_default();

@@ -11,9 +11,13 @@ use std::time::Duration;
 
 use axum::extract::connect_info::Connected;
 use axum::serve::{IncomingStream, Listener};
+use kctl_shared::network::Io;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::tls::{Tls, Transport};
 
 /// How long to wait for the first byte of a connection.
 const FIRST_BYTE: Duration = Duration::from_secs(1);
@@ -22,13 +26,15 @@ const FIRST_BYTE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Entrance {
     listener: TcpListener,
+    tls: Option<Tls>,
+    handshakes: JoinSet<io::Result<(Connection, SocketAddr)>>,
     draining: watch::Receiver<bool>,
     silent: watch::Sender<usize>,
 }
 
 impl Entrance {
-    pub fn new(listener: TcpListener, draining: watch::Receiver<bool>) -> Self {
-        Self { listener, draining, silent: watch::Sender::new(0) }
+    pub fn new(listener: TcpListener, tls: Option<Tls>, draining: watch::Receiver<bool>) -> Self {
+        Self { listener, tls, handshakes: JoinSet::new(), draining, silent: watch::Sender::new(0) }
     }
 
     /// Ends when the worker drains and every accepted connection has sent its first byte or timed out.
@@ -47,17 +53,30 @@ impl Listener for Entrance {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
-        let mut draining = self.draining.clone();
-        let told = async move { drop(draining.wait_for(|draining| *draining).await) };
-        tokio::select! {
-            biased;
-            () = told => {}
-            (stream, peer) = Listener::accept(&mut self.listener) => {
-                self.silent.send_modify(|count| *count += 1);
-                return (Connection { stream, silent: Some(self.silent.clone()) }, peer);
+        loop {
+            let is_open = !*self.draining.borrow() && self.draining.has_changed().is_ok();
+            // All arms are cancel-safe. Handshakes that have begun also finish during a drain.
+            tokio::select! {
+                biased;
+                _ = self.draining.changed(), if is_open => {}
+                Some(ended) = self.handshakes.join_next() => {
+                    if let Ok(Ok(accepted)) = ended {
+                        return accepted;
+                    }
+                }
+                (stream, peer) = Listener::accept(&mut self.listener), if is_open => {
+                    let silence = Some(Silence::begin(&self.silent));
+                    let Some(tls) = self.tls.clone() else {
+                        return (Connection { stream: Box::new(stream), transport: Transport::Plain, silence }, peer);
+                    };
+                    self.handshakes.spawn(async move {
+                        let (stream, transport) = tls.accept(stream).await?;
+                        Ok((Connection { stream, transport, silence }, peer))
+                    });
+                }
+                else => std::future::pending().await,
             }
         }
-        std::future::pending().await
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -65,34 +84,36 @@ impl Listener for Entrance {
     }
 }
 
-/// The client's address.
+/// The client's address, and how it is connected.
 #[derive(Clone, Copy, Debug)]
-pub struct Peer(pub SocketAddr);
+pub struct Peer(pub SocketAddr, pub Transport);
 
 impl Connected<IncomingStream<'_, Entrance>> for Peer {
     fn connect_info(stream: IncomingStream<'_, Entrance>) -> Self {
-        Self(*stream.remote_addr())
+        Self(*stream.remote_addr(), stream.io().transport)
     }
 }
 
 /// A stream that reports its first byte.
-#[derive(Debug)]
 pub struct Connection {
-    stream: TcpStream,
-    silent: Option<watch::Sender<usize>>,
+    stream: Io,
+    transport: Transport,
+    silence: Option<Silence>,
 }
 
-impl Connection {
-    fn heard(&mut self) {
-        if let Some(silent) = self.silent.take() {
-            silent.send_modify(|count| *count -= 1);
-        }
+/// Counts a connection as silent until it is dropped.
+struct Silence(watch::Sender<usize>);
+
+impl Silence {
+    fn begin(silent: &watch::Sender<usize>) -> Self {
+        silent.send_modify(|count| *count += 1);
+        Self(silent.clone())
     }
 }
 
-impl Drop for Connection {
+impl Drop for Silence {
     fn drop(&mut self) {
-        self.heard();
+        self.0.send_modify(|count| *count -= 1);
     }
 }
 
@@ -104,7 +125,7 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let outcome = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if outcome.is_ready() {
-            self.heard();
+            self.silence = None;
         }
         outcome
     }

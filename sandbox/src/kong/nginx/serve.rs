@@ -6,7 +6,7 @@ use std::rc::Rc;
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, Request, State};
-use axum::response::Response;
+use axum::response::{Html, IntoResponse as _, Response};
 use http::StatusCode;
 use http::request::Parts;
 use tokio::net::TcpListener;
@@ -15,11 +15,13 @@ use tokio::task::JoinSet;
 
 use super::binds::{Bound, Server};
 use super::fresh::{Entrance, Peer};
+use super::tls::Transport;
 use crate::kong::node::Node;
 use crate::kong::{api, proxy};
 
 /// Largest request body the stand-in reads; it keeps bodies in memory.
 const MAX_BODY: usize = 64 << 20;
+const UNCERTIFIED: &str = "<html><head><title>400 No required SSL certificate was sent</title></head></html>";
 
 /// One request as a node handles it.
 #[derive(Debug)]
@@ -32,6 +34,8 @@ pub struct Incoming {
     pub peer: SocketAddr,
     /// The address it came to.
     pub local: SocketAddr,
+    /// `http` or `https`.
+    pub scheme: &'static str,
 }
 
 impl Incoming {
@@ -75,7 +79,7 @@ pub fn start(
         let listener = TcpListener::from_std(socket)?;
         let door = Door { server: bound.server, local: bound.address, jobs: jobs.clone() };
         let app = Router::new().fallback(enter).with_state(door);
-        let entrance = Entrance::new(listener, draining.clone());
+        let entrance = Entrance::new(listener, bound.tls.clone(), draining.clone());
         let closing = entrance.closing();
         servers.spawn(async move {
             let service = app.into_make_service_with_connect_info::<Peer>();
@@ -106,15 +110,21 @@ pub fn start(
 
 async fn enter(
     State(door): State<Door>,
-    ConnectInfo(Peer(peer)): ConnectInfo<Peer>,
+    ConnectInfo(Peer(peer, transport)): ConnectInfo<Peer>,
     request: Request,
 ) -> Response {
     let (parts, body) = request.into_parts();
     let Ok(body) = axum::body::to_bytes(body, MAX_BODY).await else {
         return plain(StatusCode::PAYLOAD_TOO_LARGE);
     };
+    let scheme = match transport {
+        Transport::Plain => "http",
+        Transport::Tls => "https",
+        Transport::Uncertified => return (StatusCode::BAD_REQUEST, Html(UNCERTIFIED)).into_response(),
+    };
+
     let (reply, answer) = oneshot::channel();
-    let incoming = Incoming { parts, body, peer, local: door.local };
+    let incoming = Incoming { parts, body, peer, local: door.local, scheme };
     if door.jobs.send((door.server, incoming, reply)).is_err() {
         return plain(StatusCode::INTERNAL_SERVER_ERROR);
     }

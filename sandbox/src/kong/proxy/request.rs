@@ -43,7 +43,7 @@ impl LuaRequest {
         let started =
             SystemTime::now().duration_since(UNIX_EPOCH).map(|since| since.as_secs_f64()).unwrap_or_default();
         raw.set("method", request.parts.method.as_str())?;
-        raw.set("scheme", "http")?;
+        raw.set("scheme", request.scheme)?;
         raw.set("authority", host)?;
         raw.set("host", host.rsplit_once(':').map_or(host, |(name, _)| name))?;
         raw.set("port", request.local.port())?;

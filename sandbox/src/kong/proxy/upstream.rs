@@ -177,7 +177,7 @@ fn upstream_headers(
     let forwarded = [
         ("x-forwarded-for", incoming.peer.ip().to_string()),
         ("x-real-ip", incoming.peer.ip().to_string()),
-        ("x-forwarded-proto", "http".to_owned()),
+        ("x-forwarded-proto", incoming.scheme.to_owned()),
         ("x-forwarded-host", authority.as_ref().and_then(|a| a.to_str().ok()).unwrap_or_default().to_owned()),
         ("x-forwarded-port", incoming.local.port().to_string()),
         ("x-forwarded-path", incoming.parts.uri.path().to_owned()),

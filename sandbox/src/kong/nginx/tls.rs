@@ -1,0 +1,73 @@
+//! TLS on listeners with the flag `ssl`. The master reads the certificates, so a new file counts from the next reload.
+
+use std::error::Error;
+use std::io;
+use std::sync::Arc;
+
+use kctl_shared::network::Io;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::version::{TLS12, TLS13};
+use rustls::{RootCertStore, ServerConfig};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+
+use crate::kong::conf::Conf;
+
+/// How a client is connected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    Plain,
+    Tls,
+    /// TLS without the required client certificate. nginx completes the handshake and rejects each request.
+    Uncertified,
+}
+
+/// The TLS settings of one server.
+#[derive(Clone, Debug)]
+pub struct Tls {
+    config: Arc<ServerConfig>,
+    verifies_clients: bool,
+}
+
+impl Tls {
+    /// Reads the settings of `proxy`, `admin` or `status`. Of several certificates, the server shows the last.
+    pub fn load(conf: &Conf, server: &str) -> Result<Self, Box<dyn Error>> {
+        let directive = |name: &str| {
+            let blocks = [server, "http"].map(|block| conf.get(&format!("nginx_{block}_{name}")));
+            blocks.into_iter().flatten().next().unwrap_or_default()
+        };
+        let provider = Arc::new(kctl_shared::tls::provider());
+
+        let verifies_clients = directive("ssl_verify_client") == "on";
+        let clients = if verifies_clients {
+            let mut roots = RootCertStore::empty();
+            for root in
+                CertificateDer::pem_file_iter(conf.prefix().join(directive("ssl_client_certificate")))?
+            {
+                roots.add(root?)?;
+            }
+            let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+            verifier.allow_unauthenticated().build()?
+        } else {
+            WebPkiClientVerifier::no_client_auth()
+        };
+
+        let [cert, key] = Conf::certificate_settings(server)
+            .map(|setting| conf.text(&setting).rsplit(',').next().unwrap_or_default());
+        let chain = CertificateDer::pem_file_iter(cert)?.collect::<Result<_, _>>()?;
+        let version = if directive("ssl_protocols").contains("TLSv1.3") { &TLS13 } else { &TLS12 };
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[version])?
+            .with_client_cert_verifier(clients)
+            .with_single_cert(chain, PrivateKeyDer::from_pem_file(key)?)?;
+        Ok(Self { config: Arc::new(config), verifies_clients })
+    }
+
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<(Io, Transport)> {
+        let stream = TlsAcceptor::from(self.config.clone()).accept(stream).await?;
+        let is_uncertified = self.verifies_clients && stream.get_ref().1.peer_certificates().is_none();
+        Ok((Box::new(stream), if is_uncertified { Transport::Uncertified } else { Transport::Tls }))
+    }
+}

@@ -9,6 +9,7 @@ use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::signature;
 use serde::Deserialize;
 
+use crate::gateway::Credentials;
 use crate::gateway::Preflight;
 use crate::gateway::kong::{Apply, KongConfig, Limits};
 use crate::gateway::locate;
@@ -83,6 +84,9 @@ pub struct KongSection {
     pub nginx_conf: Option<PathBuf>,
     /// A file with the `Kong-Admin-Token` of a user who may read and write plugins, if the Admin API requires one.
     pub admin_token_file: Option<PathBuf>,
+    /// A client certificate and its key, if the Admin or the Status API requires one.
+    pub admin_cert_file: Option<PathBuf>,
+    pub admin_key_file: Option<PathBuf>,
     /// The LuaRocks executable for the method luarocks; by default the one in `PATH`.
     pub luarocks: Option<PathBuf>,
     pub preflight: Preflight,
@@ -102,6 +106,8 @@ impl Default for KongSection {
             prefix: None,
             nginx_conf: None,
             admin_token_file: None,
+            admin_cert_file: None,
+            admin_key_file: None,
             luarocks: None,
             preflight: Preflight::default(),
             apply: Apply::default(),
@@ -138,8 +144,24 @@ impl Config {
         for url in &config.control_plane {
             endpoint::check_dial(url, config.insecure)?;
         }
-        let KongSection { conf, prefix, nginx_conf, luarocks, admin_token_file, .. } = &config.kong;
-        let kong = [conf, prefix, nginx_conf, luarocks, admin_token_file].into_iter().flatten();
+        let KongSection {
+            conf,
+            prefix,
+            nginx_conf,
+            luarocks,
+            admin_token_file,
+            admin_cert_file,
+            admin_key_file,
+            ..
+        } = &config.kong;
+        if admin_cert_file.is_some() != admin_key_file.is_some() {
+            return Err(invalid(
+                "[kong] needs both admin_cert_file and admin_key_file, or none of them".into(),
+            ));
+        }
+        let kong = [conf, prefix, nginx_conf, luarocks, admin_token_file, admin_cert_file, admin_key_file]
+            .into_iter()
+            .flatten();
         for dir in [&config.state_dir, &config.lua_dir].into_iter().chain(kong) {
             if !dir.is_absolute() {
                 return Err(invalid(format!("{} is not an absolute path", dir.display())));
@@ -176,7 +198,7 @@ impl Config {
             lua_dir: self.lua_dir.clone(),
             preflight: told.preflight,
             apply: told.apply,
-            admin_token_file: told.admin_token_file,
+            credentials: Credentials::new(told.admin_token_file, told.admin_cert_file, told.admin_key_file),
         })
     }
 }

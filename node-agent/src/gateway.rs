@@ -42,6 +42,7 @@ use kctl_shared::spec::{Entity, Failure, KongFacts, LatePlane, ReleaseRef, StepW
 pub(crate) use resolve::extras_list;
 pub use uncaught::Uncaught;
 
+pub use admin_api::Credentials;
 use admin_api::DataPlane;
 use dialect::Dialect;
 

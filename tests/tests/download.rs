@@ -13,7 +13,14 @@ use kctl_tests::cluster::{Ran, kctl_binary};
 use kctl_tests::plugins;
 
 fn kctl(dir: &Path, args: &[&str]) -> Ran {
-    Command::new(kctl_binary()).args(args).current_dir(dir).env("HOME", dir).output().unwrap().into()
+    command(dir, args).output().unwrap().into()
+}
+
+/// A command without the proxy variables of this machine.
+fn command(dir: &Path, args: &[&str]) -> Command {
+    let mut command = Command::new(kctl_binary());
+    command.args(args).current_dir(dir).env_clear().env("HOME", dir);
+    command
 }
 
 /// Starts a server with a rock, a redirect to it, and URLs that fail. It ends with the test.
@@ -46,6 +53,8 @@ fn answer(mut stream: TcpStream, rock: &[u8]) -> std::io::Result<()> {
             stream.write_all(head("200 OK", &format!("Content-Length: {}\r\n", rock.len())).as_bytes())?;
             stream.write_all(rock)
         }
+        // Only a proxy is asked for a whole URL.
+        url if url.starts_with("http://") => stream.write_all(head("502 Bad Gateway", "").as_bytes()),
         _ => stream.write_all(head("404 Not Found", "").as_bytes()),
     }
 }
@@ -81,4 +90,29 @@ fn a_plugin_can_be_given_as_a_url() {
         &["plugin", "lint", packed.out.trim(), "--sha256", &Digest::of(b"other").to_string()],
     );
     assert!(ran.err.contains("SHA256_MISMATCH"), "{ran:?}");
+}
+
+#[test]
+fn proxy_variables_follow_the_rules_of_curl() {
+    const DIRECT: &str = "answers 404";
+    const PROXIED: &str = "answers 502";
+    let temp = tempfile::tempdir().unwrap();
+    let (server, proxy) = (serve(Vec::new()), serve(Vec::new()));
+    let (proxy, named) = (proxy.as_str(), server.replace("127.0.0.1", "localhost"));
+
+    for (url, variables, expected) in [
+        (&server, &[("http_proxy", proxy)][..], PROXIED),
+        (&server, &[("http_proxy", ""), ("ALL_PROXY", proxy.trim_start_matches("http://"))], PROXIED),
+        (&server, &[("HTTP_PROXY", proxy), ("https_proxy", proxy)], DIRECT),
+        (&server, &[("http_proxy", proxy), ("no_proxy", "*")], DIRECT),
+        (&server, &[("http_proxy", proxy), ("NO_PROXY", "repo.lan, 127.0.0.0/8")], DIRECT),
+        (&server, &[("http_proxy", proxy), ("no_proxy", "10.0.0.0/8"), ("NO_PROXY", "*")], PROXIED),
+        (&named, &[("http_proxy", proxy), ("no_proxy", "repo.lan .LocalHost")], DIRECT),
+        (&named, &[("http_proxy", proxy), ("no_proxy", "host,127.0.0.1")], PROXIED),
+        (&server, &[("http_proxy", "me:secret@localhost:port")], "http_proxy is not the address"),
+    ] {
+        let mut lint = command(temp.path(), &["plugin", "lint", &format!("{url}/absent.rock")]);
+        let ran: Ran = lint.envs(variables.iter().copied()).output().unwrap().into();
+        assert!(ran.err.contains(expected) && !ran.err.contains("secret"), "{variables:?}: {ran:?}");
+    }
 }

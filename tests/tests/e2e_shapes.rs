@@ -7,6 +7,8 @@
 mod down;
 #[path = "e2e_shapes/migrations.rs"]
 mod migrations;
+#[path = "e2e_shapes/tls.rs"]
+mod tls;
 
 use std::fs;
 use std::path::Path;

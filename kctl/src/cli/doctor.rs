@@ -27,6 +27,12 @@ pub struct DoctorArgs {
     /// File with the `Kong-Admin-Token` for the Admin API of Kong Enterprise.
     #[arg(long, value_name = "FILE", requires = "local")]
     pub admin_token_file: Option<PathBuf>,
+    /// Client certificate (PEM) for an Admin or Status API that requires one.
+    #[arg(long, value_name = "FILE", requires_all = ["local", "admin_key_file"])]
+    pub admin_cert_file: Option<PathBuf>,
+    /// Key (PEM) of the client certificate.
+    #[arg(long, value_name = "FILE", requires = "admin_cert_file")]
+    pub admin_key_file: Option<PathBuf>,
     /// Repair what kctl can repair, then check again.
     #[arg(long)]
     pub fix: bool,

@@ -52,7 +52,13 @@ const LAYERS: &[&[&str]] = &[
     &["RELOAD_NOT_TAKEN"],
     &["STALE_ITERATOR"],
     &["KONG_DOWN"],
-    &["ADMIN_API_UNREACHABLE", "ADMIN_API_REFUSED", "ADMIN_API_BAD_ANSWER", "NOT_READY"],
+    &[
+        "ADMIN_API_UNREACHABLE",
+        "ADMIN_API_REFUSED",
+        "ADMIN_API_UNTRUSTED",
+        "ADMIN_API_BAD_ANSWER",
+        "NOT_READY",
+    ],
     &["RESTART_WOULD_FAIL"],
     &["LUA_PATH_RELATIVE"],
 ];

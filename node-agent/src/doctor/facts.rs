@@ -119,6 +119,8 @@ pub struct Api {
     /// `None`: there is no Admin API, or Kong does not run.
     pub root: Option<Result<Root, Failure>>,
     pub readiness: Option<Readiness>,
+    /// Why kctl and the Status API do not accept each other's certificates.
+    pub status_failure: Option<Failure>,
     /// For each plugin, what its configurations are attached to.
     pub uses: BTreeMap<String, Vec<String>>,
 }

@@ -20,7 +20,7 @@ use kctl_shared::spec::Failure;
 use super::facts::{Api, Armed, Conf, Database, Disk, Facts, Processes, State};
 use super::{lines, log};
 use crate::durable;
-use crate::gateway::admin_api::AdminApi;
+use crate::gateway::admin_api::{AdminApi, Credentials};
 use crate::gateway::cli::{Cli, Template};
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_conf::ConfError;
@@ -45,8 +45,7 @@ pub struct Place {
     pub bin: PathBuf,
     /// The custom nginx template; `None`: the one in Kong's unit or command line.
     pub nginx_conf: Option<PathBuf>,
-    /// A file with the `Kong-Admin-Token`, for an Admin API that requires one.
-    pub admin_token_file: Option<PathBuf>,
+    pub credentials: Credentials,
     /// Time limit for one `kong` command.
     pub limit: Duration,
 }
@@ -72,8 +71,7 @@ impl Place {
     }
 
     fn admin_api(&self, env: &KongEnv) -> Option<AdminApi> {
-        let api = AdminApi::new(env.admin_listener().address()?, HTTP).ok()?;
-        Some(api.with_token(self.admin_token_file.clone()))
+        AdminApi::admin(env, &self.credentials, HTTP)
     }
 }
 
@@ -296,7 +294,8 @@ async fn api(place: &Place, env: &KongEnv) -> Api {
     if let Some(admin) = place.admin_api(env) {
         api.root = Some(admin.root().await);
     }
-    if let Some(status) = env.status_listener().address().and_then(|a| AdminApi::new(a, HTTP).ok()) {
+    if let Some(status) = AdminApi::status(env, &place.credentials, HTTP) {
+        api.status_failure = status.check_certificates().await.err();
         api.readiness = status.readiness().await.ok();
     }
     api

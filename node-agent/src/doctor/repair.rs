@@ -252,7 +252,7 @@ impl<'a> Shell<'a> {
             lua_dir: self.lua_dir(),
             preflight: Preflight::Boot,
             apply: Apply::default(),
-            admin_token_file: self.place.admin_token_file.clone(),
+            credentials: self.place.credentials.clone(),
         };
         Kong::beside(config, Limits { command: self.place.limit, ..Limits::default() })
     }

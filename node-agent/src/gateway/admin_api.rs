@@ -1,28 +1,30 @@
 //! A small client for Kong's Admin and Status API on this machine.
 //!
-//! Every request uses its own connection, because an old worker may answer a kept one long after a reload. The client
-//! also copes with answers that are not JSON, too large or endless.
+//! It copes with answers that are not JSON, too large or endless.
 
 mod configuration;
+mod credentials;
 mod declarative;
 mod hybrid;
 mod metrics;
 mod page;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use kctl_shared::http;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Entity, Failure};
 use page::Page;
-use reqwest::header::HeaderValue;
-use reqwest::{Client, Method, StatusCode};
+use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::conf::kong_env::KongEnv;
+use super::listen::{Endpoint, Server};
+
+pub use credentials::Credentials;
 pub use hybrid::DataPlane;
 pub use metrics::requests_sent;
 
@@ -40,10 +42,10 @@ const DEFAULT_WORKSPACE: &str = "default";
 
 #[derive(Clone, Debug)]
 pub struct AdminApi {
-    base: String,
-    client: Client,
-    /// File with the token that Kong Enterprise requires when it uses roles (RBAC).
-    token: Option<PathBuf>,
+    endpoint: Endpoint,
+    /// Time limit for one request.
+    limit: Duration,
+    credentials: Credentials,
 }
 
 /// The fields of `GET /` that the agent needs.
@@ -83,24 +85,28 @@ pub enum Readiness {
 }
 
 impl AdminApi {
-    pub fn new(address: SocketAddr, limit: Duration) -> Result<Self, Failure> {
-        let client = kctl_shared::http::direct()
-            .pool_max_idle_per_host(0)
-            .timeout(limit)
-            .redirect(reqwest::redirect::Policy::none())
-            .build()
-            .map_err(|e| Failure::new("ADMIN_API_UNREACHABLE", e.to_string()))?;
-        Ok(Self { base: format!("http://{address}"), client, token: None })
+    pub fn new(endpoint: Endpoint, limit: Duration) -> Self {
+        Self { endpoint, limit, credentials: Credentials::default() }
     }
 
-    /// Sends the token in this file. The file is read for each request, because it may be replaced at any time.
-    #[must_use]
-    pub fn with_token(self, token: Option<PathBuf>) -> Self {
-        Self { token, ..self }
+    /// The Admin API of a Kong, if it has one that the agent can use.
+    pub fn admin(armed: &KongEnv, credentials: &Credentials, limit: Duration) -> Option<Self> {
+        Some(Self {
+            endpoint: armed.listener(Server::Admin).endpoint()?,
+            limit,
+            credentials: credentials.clone(),
+        })
+    }
+
+    /// The Status API, which needs no token.
+    pub fn status(armed: &KongEnv, credentials: &Credentials, limit: Duration) -> Option<Self> {
+        let credentials = Credentials { token_file: None, ..credentials.clone() };
+        Some(Self { endpoint: armed.listener(Server::Status).endpoint()?, limit, credentials })
     }
 
     /// # Errors
-    /// `ADMIN_API_UNREACHABLE`, `ADMIN_API_REFUSED` (401, 403), `ADMIN_API_BROKEN` (5xx), `ADMIN_API_BAD_ANSWER`.
+    /// `ADMIN_API_UNREACHABLE`, `ADMIN_API_REFUSED` (401, 403), `ADMIN_API_BROKEN` (5xx), `ADMIN_API_BAD_ANSWER`, and
+    /// those of [`Self::check_certificates`].
     pub async fn root(&self) -> Result<Root, Failure> {
         let value = self.json("/").await?;
         let object = value.as_object().ok_or_else(|| bad("GET / is not an object"))?;
@@ -300,18 +306,20 @@ impl AdminApi {
 
     /// Sends a request. Retries when the connection closes without an answer: the worker may have shut down, and
     /// another one will answer.
-    async fn answered(
+    async fn answer_to(
         &self,
         method: Method,
         path: &str,
         json: Option<&str>,
-        token: Option<&HeaderValue>,
-    ) -> Result<reqwest::Response, reqwest::Error> {
+    ) -> Result<reqwest::Response, Failure> {
+        let client = self.endpoint.client(self.limit, self.credentials.certificate.as_ref())?;
+        let token = self.credentials.token()?;
+        let url = format!("{}{path}", self.endpoint.url());
+
         let mut tries = 1;
         loop {
-            let url = format!("{}{path}", self.base);
-            let mut request = self.client.request(method.clone(), url).header("connection", "close");
-            if let Some(token) = token {
+            let mut request = client.request(method.clone(), &url).header("connection", "close");
+            if let Some(token) = &token {
                 request = request.header("kong-admin-token", token);
             }
             if let Some(json) = json {
@@ -320,7 +328,7 @@ impl AdminApi {
             metrics::count_request();
             match request.send().await {
                 Err(error) if tries < TRIES && !error.is_timeout() && !error.is_connect() => tries += 1,
-                answer => return answer,
+                answer => return answer.map_err(|error| self.unanswered(&url, &error)),
             }
         }
     }
@@ -339,31 +347,15 @@ impl AdminApi {
         let status = response.status();
         let mut body = Vec::new();
         read(path, response, MAX_BODY, |chunk| body.extend_from_slice(chunk)).await?;
-        Ok((status, body))
+        self.credentials.rejection(&self.endpoint.url(), status, &body).map_or(Ok((status, body)), Err)
     }
 
-    async fn answer_to(
-        &self,
-        method: Method,
-        path: &str,
-        json: Option<&str>,
-    ) -> Result<reqwest::Response, Failure> {
-        let token = self.token.as_deref().map(read_token).transpose()?;
-        self.answered(method, path, json, token.as_ref()).await.map_err(|error| {
-            let why = if error.is_timeout() { "no answer in time".to_owned() } else { innermost(&error) };
-            Failure::new("ADMIN_API_UNREACHABLE", format!("{}{path}: {why}", self.base))
-        })
+    fn unanswered(&self, url: &str, error: &reqwest::Error) -> Failure {
+        match self.endpoint.distrust(error) {
+            Some(why) => Failure::new("ADMIN_API_UNTRUSTED", format!("{}: {why}", self.endpoint.url())),
+            None => Failure::new("ADMIN_API_UNREACHABLE", format!("{url}: {}", http::reason(error))),
+        }
     }
-}
-
-fn read_token(path: &Path) -> Result<HeaderValue, Failure> {
-    let unusable = |why: &dyn std::fmt::Display| {
-        Failure::new("ADMIN_TOKEN_UNREADABLE", format!("{}: {why}", path.display()))
-    };
-    let text = std::fs::read_to_string(path).map_err(|e| unusable(&e))?;
-    let mut value = HeaderValue::from_str(text.trim()).map_err(|_| unusable(&"not a valid token"))?;
-    value.set_sensitive(true);
-    Ok(value)
 }
 
 /// Passes a body to `take` chunk by chunk.
@@ -375,8 +367,8 @@ async fn read(
 ) -> Result<(), Failure> {
     let (mut length, mut stream) = (0, response.bytes_stream());
     while let Some(chunk) = stream.next().await {
-        let chunk =
-            chunk.map_err(|error| bad(&format!("the answer to {path} broke off: {}", innermost(&error))))?;
+        let chunk = chunk
+            .map_err(|error| bad(&format!("the answer to {path} broke off: {}", http::reason(&error))))?;
         length += chunk.len();
         if length > most {
             return Err(bad(&format!("the answer to {path} is larger than {most} bytes")));
@@ -384,14 +376,6 @@ async fn read(
         take(&chunk);
     }
     Ok(())
-}
-
-fn innermost(error: &dyn std::error::Error) -> String {
-    let mut source = error;
-    while let Some(next) = source.source() {
-        source = next;
-    }
-    source.to_string()
 }
 
 fn bad(message: &str) -> Failure {

@@ -32,7 +32,7 @@ use kctl_shared::served::Answers;
 use kctl_shared::spec::{Entity, Failure, LatePlane};
 use tokio::sync::Mutex;
 
-use super::admin_api::{AdminApi, DataPlane};
+use super::admin_api::{AdminApi, Credentials, DataPlane};
 use super::cli::Cli;
 use super::conf::effective::Inferred;
 use super::conf::file::{self, ConfFile};
@@ -62,8 +62,7 @@ pub struct KongConfig {
     pub lua_dir: PathBuf,
     pub preflight: Preflight,
     pub apply: Apply,
-    /// See [`AdminApi::with_token`].
-    pub admin_token_file: Option<PathBuf>,
+    pub credentials: Credentials,
 }
 
 /// How Kong loads a changed list of plugins. Kong before 0.11 is always restarted.
@@ -202,19 +201,26 @@ impl Kong {
     }
 
     fn admin(&self, armed: &KongEnv) -> Option<AdminApi> {
-        let api = AdminApi::new(armed.admin_listener().address()?, self.limits.http).ok()?;
-        Some(api.with_token(self.config.admin_token_file.clone()))
+        AdminApi::admin(armed, &self.config.credentials, self.limits.http)
     }
 
     fn status_api(&self, armed: &KongEnv) -> Option<AdminApi> {
-        AdminApi::new(armed.status_listener().address()?, self.limits.http).ok()
+        AdminApi::status(armed, &self.config.credentials, self.limits.http)
+    }
+
+    /// See [`AdminApi::check_certificates`]. Without both APIs, a reload cannot be proved.
+    async fn check_certificates(&self, armed: &KongEnv) -> Result<(), Failure> {
+        for api in [self.admin(armed), self.status_api(armed)].into_iter().flatten() {
+            api.check_certificates().await?;
+        }
+        Ok(())
     }
 
     /// The Admin API, or an error where there is none.
     fn entities_api(&self) -> Result<AdminApi, Failure> {
         let armed = self.armed()?;
         self.admin(&armed).ok_or_else(|| {
-            let message = "this node has no Admin API over plain HTTP (admin_listen)";
+            let message = "this node has no Admin API that the agent can use (admin_listen)";
             Failure::new("NO_ADMIN_API", message)
         })
     }

@@ -1,49 +1,159 @@
-//! Finds the address in Kong's listener directives that this machine can reach over plain HTTP.
+//! Finds the listener of one of Kong's servers that this machine can reach, and builds an HTTP client for it.
+
+mod tls;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-/// How the API behind a directive such as `admin_listen` can be reached.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+use kctl_shared::http;
+use kctl_shared::spec::Failure;
+use reqwest::Client;
+use reqwest::redirect::Policy;
+
+pub use tls::ClientCertificate;
+
+/// One of Kong's HTTP servers.
+#[derive(Clone, Copy, Debug)]
+pub enum Server {
+    Proxy,
+    Admin,
+    Status,
+}
+
+impl Server {
+    /// Its name in Kong's settings and files.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Proxy => "proxy",
+            Self::Admin => "admin",
+            Self::Status => "status",
+        }
+    }
+
+    /// The files of its certificates. Kong writes generated ones and those given as content into its prefix.
+    /// `.kong_env` has their paths, but keeps a vault reference as it is.
+    fn certificates<'a>(self, setting: impl Fn(&str) -> Option<&'a str>) -> Vec<PathBuf> {
+        let (name, prefix) = (self.name(), Path::new(setting("prefix").unwrap_or_default()));
+        let listed = match self {
+            Self::Proxy => setting("ssl_cert"),
+            Self::Admin | Self::Status => setting(&format!("{name}_ssl_cert")),
+        };
+
+        let items = listed.into_iter().flat_map(|list| list.split(',')).map(str::trim);
+        let files = items.zip(1..).map(|(item, number)| {
+            if item.starts_with("{vault://") { format!("ssl/{name}-{number}.crt") } else { item.to_owned() }
+        });
+        let injected = setting(&format!("nginx_{name}_ssl_certificate")).map(str::to_owned);
+        files.chain(injected).map(|file| prefix.join(file)).collect()
+    }
+}
+
+/// How a server can be reached.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Listener {
     /// `off`, or not set.
     Off,
-    /// Only TLS listeners, or ones that are not network sockets.
+    /// Only listeners that expect the PROXY protocol, or that have no IP address.
     Unusable,
-    Plain(SocketAddr),
+    Open(Endpoint),
 }
 
 impl Listener {
-    /// `127.0.0.1:8001 reuseport backlog=16384, 127.0.0.1:8444 http2 ssl`: the first listener without TLS counts. One
-    /// for all addresses is reached on loopback.
-    pub fn parse(directive: Option<&str>) -> Self {
-        let directive = directive.unwrap_or("off").trim();
-        if directive.is_empty() || directive == "off" {
+    /// Chooses from a list like `127.0.0.1:8001 reuseport, 127.0.0.1:8444 http2 ssl`. `setting` reads `.kong_env`.
+    pub fn of<'a>(server: Server, setting: impl Fn(&str) -> Option<&'a str>) -> Self {
+        let list = setting(&format!("{}_listen", server.name())).unwrap_or_default().trim();
+        if list.is_empty() || list == "off" {
             return Self::Off;
         }
-        let plain = directive.split(',').find_map(|item| {
-            let mut words = item.split_whitespace();
-            let address = words.next()?;
-            if words.any(|flag| flag == "ssl") {
-                return None;
+
+        match list.split(',').filter_map(parse).min_by_key(|(protocol, _)| *protocol) {
+            Some((protocol, address)) => {
+                let certificates = (protocol == Protocol::Tls).then(|| server.certificates(setting));
+                Self::Open(Endpoint { address, certificates })
             }
-            let address: SocketAddr = match address.strip_prefix("localhost:") {
-                Some(port) => (Ipv4Addr::LOCALHOST, port.parse().ok()?).into(),
-                None => address.parse().ok()?,
-            };
-            Some(match address.ip() {
-                IpAddr::V4(ip) if ip.is_unspecified() => (Ipv4Addr::LOCALHOST, address.port()).into(),
-                IpAddr::V6(ip) if ip.is_unspecified() => (Ipv6Addr::LOCALHOST, address.port()).into(),
-                _ => address,
-            })
-        });
-        plain.map_or(Self::Unusable, Self::Plain)
+            None => Self::Unusable,
+        }
     }
 
-    pub fn address(self) -> Option<SocketAddr> {
+    pub fn endpoint(self) -> Option<Endpoint> {
         match self {
-            Self::Plain(address) => Some(address),
+            Self::Open(endpoint) => Some(endpoint),
             Self::Off | Self::Unusable => None,
         }
+    }
+}
+
+/// What a listener speaks, in order of preference.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Protocol {
+    Plain,
+    Tls,
+    /// `http2` without `ssl`, which accepts HTTP/1.1 only since Kong 3.6.
+    PlainHttp2,
+}
+
+/// Reads one listener. One for all addresses is reached on loopback.
+fn parse(item: &str) -> Option<(Protocol, SocketAddr)> {
+    let address = item.split_whitespace().next()?;
+    let mut address: SocketAddr = match address.strip_prefix("localhost:") {
+        Some(port) => (Ipv4Addr::LOCALHOST, port.parse().ok()?).into(),
+        None => address.parse().ok()?,
+    };
+    match address.ip() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => address.set_ip(Ipv6Addr::LOCALHOST.into()),
+        _ => {}
+    }
+
+    let has = |flag: &str| item.split_whitespace().any(|word| word == flag);
+    let protocol = match (has("ssl"), has("http2")) {
+        (true, _) => Protocol::Tls,
+        (false, true) => Protocol::PlainHttp2,
+        (false, false) => Protocol::Plain,
+    };
+    (!has("proxy_protocol")).then_some((protocol, address))
+}
+
+/// A listener that the agent can use.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Endpoint {
+    address: SocketAddr,
+    /// Files of the certificates that it may show; `None` without TLS.
+    certificates: Option<Vec<PathBuf>>,
+}
+
+impl Endpoint {
+    pub fn plain(address: SocketAddr) -> Self {
+        Self { address, certificates: None }
+    }
+
+    pub fn is_encrypted(&self) -> bool {
+        self.certificates.is_some()
+    }
+
+    /// Scheme and address, without a trailing slash.
+    pub fn url(&self) -> String {
+        let scheme = if self.is_encrypted() { "https" } else { "http" };
+        format!("{scheme}://{}", self.address)
+    }
+
+    /// A client that uses no proxy and follows no redirect. Every request has its own connection, because an old
+    /// worker may answer a kept one long after a reload.
+    ///
+    /// # Errors
+    /// `CERTIFICATE_INVALID` if `own` cannot be used.
+    pub fn client(&self, limit: Duration, own: Option<&ClientCertificate>) -> Result<Client, Failure> {
+        let mut builder = http::direct().pool_max_idle_per_host(0).timeout(limit).redirect(Policy::none());
+        if let Some(files) = &self.certificates {
+            builder = builder.tls_backend_preconfigured(tls::config(self.address, files, own)?);
+        }
+        builder.build().map_err(|e| Failure::new("INTERNAL", http::reason(&e)))
+    }
+
+    /// Explains a request that failed because of the listener's certificate.
+    pub fn distrust(&self, error: &reqwest::Error) -> Option<String> {
+        tls::distrust(error, self.certificates.as_ref()?)
     }
 }
 
@@ -51,23 +161,38 @@ impl Listener {
 mod tests {
     use super::*;
 
+    fn listener(server: Server, settings: &[(&str, &str)]) -> Listener {
+        Listener::of(server, |key| settings.iter().find(|(k, _)| *k == key).map(|(_, value)| *value))
+    }
+
     #[test]
-    fn the_first_plain_listener_counts() {
-        for (directive, expected) in [
-            (
-                Some("127.0.0.1:8001 reuseport backlog=16384, 127.0.0.1:8444 http2 ssl reuseport"),
-                Some("127.0.0.1:8001"),
-            ),
-            (Some("0.0.0.0:8444 ssl, 0.0.0.0:8001"), Some("127.0.0.1:8001")),
-            (Some("[::]:8001"), Some("[::1]:8001")),
-            (Some("localhost:8444 ssl, localhost:8001"), Some("127.0.0.1:8001")),
-            (Some("off"), None),
-            (Some("unix:/x/admin.sock"), None),
-            (None, None),
+    fn a_plain_listener_is_preferred_to_one_with_tls() {
+        let admin = |list| listener(Server::Admin, &[("admin_listen", list)]);
+        for (list, url) in [
+            ("127.0.0.1:8001 reuseport backlog=16384, 127.0.0.1:8002", "http://127.0.0.1:8001"),
+            ("0.0.0.0:8444 ssl, 0.0.0.0:8001", "http://127.0.0.1:8001"),
+            ("localhost:8444 http2 ssl", "https://127.0.0.1:8444"),
+            ("[::]:8001 http2, [::]:8444 ssl", "https://[::1]:8444"),
+            ("0.0.0.0:8001 proxy_protocol, 0.0.0.0:8444 ssl", "https://127.0.0.1:8444"),
         ] {
-            let expected: Option<SocketAddr> = expected.map(|e| e.parse().unwrap());
-            assert_eq!(Listener::parse(directive).address(), expected, "{directive:?}");
+            assert_eq!(admin(list).endpoint().unwrap().url(), url, "{list}");
         }
-        assert_eq!(Listener::parse(Some("127.0.0.1:8444 ssl")), Listener::Unusable);
+        assert_eq!(admin("unix:/x/admin.sock"), Listener::Unusable);
+        assert_eq!((admin("off"), listener(Server::Status, &[])), (Listener::Off, Listener::Off));
+    }
+
+    #[test]
+    fn each_server_has_its_own_certificates() {
+        let settings = [
+            ("prefix", "/p"),
+            ("proxy_listen", "0.0.0.0:8443 ssl"),
+            ("ssl_cert", "/rsa.crt,{vault://env/ecdsa}"),
+            ("admin_listen", "0.0.0.0:8444 ssl"),
+            ("admin_ssl_cert", "/admin.crt"),
+            ("nginx_admin_ssl_certificate", "more.crt"),
+        ];
+        let files = |server| listener(server, &settings).endpoint().unwrap().certificates.unwrap();
+        assert_eq!(files(Server::Proxy), ["/rsa.crt", "/p/ssl/proxy-2.crt"].map(PathBuf::from));
+        assert_eq!(files(Server::Admin), ["/admin.crt", "/p/more.crt"].map(PathBuf::from));
     }
 }

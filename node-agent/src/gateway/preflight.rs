@@ -24,6 +24,7 @@ use super::dialect::{Dialect, Trials};
 use super::error_log::{ErrorLog, Finding};
 use super::isolation;
 use super::kong_messages::{self, quote};
+use super::listen::Endpoint;
 use super::process::Tree;
 use super::resolve;
 use super::scratch::{Scratch, free_ports};
@@ -189,7 +190,7 @@ impl Trial<'_> {
 
         self.start(scratch, conf, &environment, ports).await?;
 
-        let api = AdminApi::new(([127, 0, 0, 1], admin).into(), self.limit)?;
+        let api = AdminApi::new(Endpoint::plain(([127, 0, 0, 1], admin).into()), self.limit);
         let asked = self.ask(&api, &prefix).await;
         let mut log = ErrorLog::from_start(&[prefix.join("logs/error.log")]);
         let findings = log.poll();

@@ -113,7 +113,7 @@ impl Driven {
             nginx_conf: None,
             preflight: Preflight::Parse,
             apply: Apply::default(),
-            admin_token_file: None,
+            credentials: Default::default(),
         }));
         let (specs, incoming) = mpsc::channel(1);
         let (status, reported) = watch::channel(NodeStatus::default());

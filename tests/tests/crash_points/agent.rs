@@ -80,7 +80,7 @@ pub async fn run_watched(job: &Job, policy: Policy, mut look: impl FnMut(&NodeSt
         nginx_conf: None,
         preflight: Preflight::Parse,
         apply: Apply::default(),
-        admin_token_file: None,
+        credentials: Default::default(),
     }));
     let ledger = Ledger::open(&job.path("state"), &spec.node).unwrap();
     let packages = Packages::open(&job.lua_dir(), None).unwrap();

@@ -350,7 +350,7 @@ impl Node {
             nginx_conf: None,
             preflight: Preflight::Parse,
             apply: Apply::Reload,
-            admin_token_file: None,
+            credentials: Default::default(),
         }
     }
 

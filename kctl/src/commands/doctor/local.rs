@@ -7,6 +7,7 @@ use std::time::Duration;
 use kctl_node_agent::doctor::gather::{Place, gather};
 use kctl_node_agent::doctor::repair::repair;
 use kctl_node_agent::doctor::{Facts, Finding, Repair, diagnose, passed};
+use kctl_node_agent::gateway::Credentials;
 use serde::Serialize;
 
 use super::{permitted, show, status, verdict};
@@ -43,7 +44,11 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
         prefix: args.prefix.clone().map(|p| std::path::absolute(&p).unwrap_or(p)),
         nginx_conf: args.nginx_conf.clone().map(|p| std::path::absolute(&p).unwrap_or(p)),
         bin: args.kong.clone().unwrap_or_else(found),
-        admin_token_file: args.admin_token_file.clone(),
+        credentials: Credentials::new(
+            args.admin_token_file.clone(),
+            args.admin_cert_file.clone(),
+            args.admin_key_file.clone(),
+        ),
         limit: LIMIT,
     };
     let (mut facts, mut findings) = look(&place).await;

@@ -107,7 +107,8 @@ fn stale(facts: &Facts) -> Option<Finding> {
 }
 
 fn admin(facts: &Facts) -> Option<Finding> {
-    let failure = facts.api.root.as_ref()?.as_ref().err()?;
+    let failure =
+        facts.api.root.as_ref().and_then(|root| root.as_ref().err()).or(facts.api.status_failure.as_ref())?;
     let mut finding = match failure.code.as_str() {
         "ADMIN_API_BROKEN" => {
             Finding::error(&failure.code, "every request to the Admin API fails with an internal error").fix(format!(
@@ -116,9 +117,13 @@ fn admin(facts: &Facts) -> Option<Finding> {
             ))
         }
         "ADMIN_API_REFUSED" => {
-            Finding::warning(&failure.code, "the Admin API requires credentials, so many checks were skipped")
-                .fix("pass a file with the token (--admin-token-file FILE), or add a loopback listener that needs no credentials")
+            Finding::warning(&failure.code, "Kong's API requires credentials, so checks were skipped")
+                .detail(&failure.message)
+                .fix("pass a token (--admin-token-file FILE) or a client certificate (--admin-cert-file FILE --admin-key-file FILE)")
         }
+        "ADMIN_API_UNTRUSTED" => Finding::of(failure)
+            .fix(format!("check the certificate's file and who listens there (ss -ltnp), then: {}", facts.load_command())),
+        "CERTIFICATE_INVALID" => Finding::of(failure).fix("pass a certificate and its key as PEM files"),
         "ADMIN_TOKEN_UNREADABLE" => Finding::of(failure).fix("put the token, and nothing else, into that file"),
         _ => Finding::error(&failure.code, &failure.message)
             .fix("compare admin_listen with the open ports: ss -ltnp"),

@@ -2,7 +2,6 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kctl_shared::probe::Probe;
 use kctl_shared::served::Answers;
 use kctl_shared::spec::Failure;
 use reqwest::{Method, StatusCode};
@@ -29,16 +28,6 @@ impl AdminApi {
     /// Requests to all listeners since Kong's start.
     pub async fn total_requests(&self) -> Option<u64> {
         self.json("/status").await.ok()?.pointer("/server/total_requests")?.as_u64()
-    }
-
-    /// The status of the answer to a probe.
-    pub async fn status_of(&self, probe: &Probe) -> Result<u16, String> {
-        let method = probe.method.parse::<Method>().map_err(|error| error.to_string())?;
-        let request = self.client.request(method, format!("{}{}", self.base, probe.path));
-        let request =
-            probe.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
-        let response = request.send().await.map_err(|error| super::innermost(&error.without_url()))?;
-        Ok(response.status().as_u16())
     }
 
     /// Requests that Kong answered since its start; `None` when it does not count them by status code.

@@ -31,7 +31,7 @@ async fn api_by_head(answer: impl Fn(&str) -> String + Send + Sync + 'static) ->
             });
         }
     });
-    AdminApi::new(address, Duration::from_millis(500)).unwrap()
+    AdminApi::new(Endpoint::plain(address), Duration::from_millis(500))
 }
 
 fn answer(status: &str, body: &str) -> String {
@@ -68,7 +68,8 @@ async fn the_token_file_is_read_for_each_request() {
         answer(if right { "404 Not Found" } else { "401 Unauthorized" }, "{}")
     });
     let file = tempfile::NamedTempFile::new().unwrap();
-    let api = api.await.with_token(Some(file.path().to_owned()));
+    let api =
+        AdminApi { credentials: Credentials::new(Some(file.path().to_owned()), None, None), ..api.await };
     for (token, code) in [
         ("first\n", "ADMIN_API_REFUSED"),
         ("second\n", "ADMIN_API_BAD_ANSWER"),
@@ -82,7 +83,7 @@ async fn the_token_file_is_read_for_each_request() {
 #[tokio::test]
 async fn requests_without_an_answer_time_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let api = AdminApi::new(listener.local_addr().unwrap(), Duration::from_millis(100)).unwrap();
+    let api = AdminApi::new(Endpoint::plain(listener.local_addr().unwrap()), Duration::from_millis(100));
     let failure = api.root().await.unwrap_err();
     assert_eq!(
         (failure.code.as_str(), failure.message.contains("no answer in time")),

@@ -20,7 +20,7 @@ use super::kong_conf::OurPath;
 use super::kong_conf::{Comments, DEFAULT_LUA_PATH, Style};
 use super::node_conf::NodeConf;
 use crate::gateway::dialect::{Dialect, Grammar};
-use crate::gateway::listen::Listener;
+use crate::gateway::listen::{Listener, Server};
 use crate::gateway::process;
 
 /// A list to which Kong adds the certificate of its cluster at every load, even if the list already has it.
@@ -144,13 +144,12 @@ impl KongEnv {
         self.get("role").unwrap_or("traditional")
     }
 
-    /// Where the Admin API answers. Kong opens none on a data plane, whatever `admin_listen` says.
-    pub fn admin_listener(&self) -> Listener {
-        if self.role() == "data_plane" { Listener::Off } else { Listener::parse(self.get("admin_listen")) }
-    }
-
-    pub fn status_listener(&self) -> Listener {
-        Listener::parse(self.get("status_listen"))
+    /// Where a server answers. A data plane has no Admin API and a control plane no proxy, whatever the settings say.
+    pub fn listener(&self, server: Server) -> Listener {
+        match (server, self.role()) {
+            (Server::Admin, "data_plane") | (Server::Proxy, "control_plane") => Listener::Off,
+            _ => Listener::of(server, |key| self.get(key)),
+        }
     }
 
     pub fn database(&self) -> &str {

@@ -157,6 +157,8 @@ impl Kong {
         tree: &Tree,
         names: &[String],
     ) -> Result<(), Failure> {
+        self.check_certificates(armed).await?;
+
         let asked = async {
             match self.admin(armed).or_else(|| self.status_api(armed)) {
                 Some(api) if armed.database() != "off" => api.database_reachable().await,

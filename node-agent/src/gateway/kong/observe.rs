@@ -11,7 +11,7 @@ use crate::gateway::KongObserved;
 use crate::gateway::admin_api::Readiness;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::dialect::{Dialect, Trials};
-use crate::gateway::listen::Listener;
+use crate::gateway::listen::{Listener, Server};
 use crate::gateway::process::Tree;
 use crate::gateway::{resolve, start_command};
 
@@ -116,7 +116,7 @@ impl Kong {
         seen.armed_generation = armed.generation(&self.ours);
         seen.armed_nginx = armed.nginx();
         seen.lua_path = Some(resolve::absolute(&armed.users_lua_path(&self.ours), &self.running_in()));
-        let listener = armed.admin_listener();
+        let listener = armed.listener(Server::Admin);
         let facts = &mut seen.facts;
         *facts = KongFacts {
             has_admin_api: listener != Listener::Off,
@@ -149,14 +149,16 @@ impl Kong {
             }
             Some(Err(failure)) => drop(seen.trouble.get_or_insert(failure)),
             None if listener == Listener::Unusable => {
-                let message =
-                    "no listener of admin_listen speaks plain HTTP over the network; add one on loopback";
+                let message = "the agent cannot use any listener of admin_listen; add one on 127.0.0.1 without proxy_protocol";
                 seen.trouble.get_or_insert_with(|| Failure::new("ADMIN_API_UNREACHABLE", message));
             }
             None => {
                 seen.facts.version = seen.dialect.version.to_string();
                 seen.loaded = self.started_with(armed);
             }
+        }
+        if let (None, None, Some(status)) = (&readiness, &seen.trouble, self.status_api(armed)) {
+            seen.trouble = status.check_certificates().await.err();
         }
         seen.facts.ready = match readiness {
             Some(Readiness::Ready) => true,

@@ -1,29 +1,37 @@
 //! Sends a probe through the node's own proxy.
 
+use kctl_shared::http;
 use kctl_shared::probe::Probe;
+use reqwest::Method;
 
 use super::Kong;
-use crate::gateway::admin_api::AdminApi;
-use crate::gateway::listen::Listener;
+use crate::gateway::listen::{Endpoint, Listener, Server};
 
 impl Kong {
     /// `None` on a node without an HTTP proxy.
     pub(super) async fn probed(&self, probe: &Probe) -> Option<Result<(), String>> {
-        let armed = self.armed().ok()?;
-        let listener = Listener::parse(armed.get("proxy_listen"));
-        if listener == Listener::Off || armed.role() == "control_plane" {
-            return None;
-        }
-
-        let answered =
-            match listener.address().and_then(|address| AdminApi::new(address, self.limits.http).ok()) {
-                Some(proxy) => proxy.status_of(probe).await,
-                None => Err("the agent cannot use any listener of proxy_listen".into()),
-            };
+        let answered = match self.armed().ok()?.listener(Server::Proxy) {
+            Listener::Off => return None,
+            Listener::Unusable => Err("the agent cannot use any listener of proxy_listen".into()),
+            Listener::Open(proxy) => self.status_of(probe, &proxy).await,
+        };
         Some(
             answered
                 .map_err(|why| format!("the probe {probe} got no answer: {why}"))
                 .and_then(|s| probe.check(s)),
         )
+    }
+
+    async fn status_of(&self, probe: &Probe, proxy: &Endpoint) -> Result<u16, String> {
+        let client = proxy.client(self.limits.http, None).map_err(|failure| failure.message)?;
+        let method = probe.method.parse::<Method>().map_err(|error| error.to_string())?;
+        let request = client.request(method, format!("{}{}", proxy.url(), probe.path));
+        let request =
+            probe.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+
+        match request.send().await {
+            Ok(response) => Ok(response.status().as_u16()),
+            Err(error) => Err(proxy.distrust(&error).unwrap_or_else(|| http::reason(&error.without_url()))),
+        }
     }
 }

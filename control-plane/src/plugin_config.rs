@@ -48,6 +48,7 @@ pub fn entry(config: &PluginConfig) -> Result<Entry, Fault> {
         instance_name: text(&config.instance_name),
         config: match json("config", &config.config)? {
             Value::Null => Map::new().into(),
+            Value::Array(list) if list.is_empty() => Map::new().into(),
             Value::Object(fields) => fields.into(),
             _ => return Err(invalid("config", &"not an object")),
         },

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_shared::configs::{ConfigReport, ConfigTask};
+use kctl_shared::configs::{ConfigReport, ConfigTask, is_about_file};
 use kctl_shared::mutant;
 use kctl_shared::spec::NodeSpec;
 use tokio::sync::watch;
@@ -30,6 +30,8 @@ const WATCH_EVERY: Duration = Duration::from_secs(30);
 const AGAIN: Duration = Duration::from_millis(200);
 /// Pause after a round that could not, and while data planes still have to load the revision.
 const RETRY: Duration = Duration::from_secs(2);
+/// Pause while a person has to see to the declarative file. Each try can make Kong export all its entities.
+const RETRY_FILE: Duration = Duration::from_secs(10);
 
 /// Whether the agent makes Kong's entity as the task wants it. `changed`: what the revision changes.
 pub fn is_due(task: &ConfigTask, changed: &BTreeSet<String>, id: &str) -> bool {
@@ -73,7 +75,7 @@ pub async fn run(
                         None
                     }
                     Err(why) => {
-                        pause = RETRY;
+                        pause = if is_about_file(&why.code) { RETRY_FILE } else { RETRY };
                         Some(why)
                     }
                 };

@@ -16,7 +16,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::bodies::Bodies;
 use crate::gateway::Gateway;
-use crate::gateway::followers::Followers;
 
 const SCAN_EVERY: Duration = Duration::from_secs(1);
 const SCAN_SOON: Duration = Duration::from_millis(50);
@@ -37,14 +36,13 @@ pub async fn run(
     report: watch::Sender<Option<EntityReport>>,
     shutdown: CancellationToken,
 ) {
-    let mut worker =
-        Worker { gateway, bodies, lease, saved: None, fetched: None, followers: Followers::default() };
+    let mut worker = Worker { gateway, bodies, lease, saved: None, fetched: None };
     loop {
         let task = accepted.borrow_and_update().as_ref().and_then(|s| s.task.clone());
         let mut pause = SCAN_EVERY;
         match &task {
             None => {
-                (worker.saved, worker.fetched, worker.followers) = (None, None, Followers::default());
+                (worker.saved, worker.fetched) = (None, None);
                 report.send_if_modified(|r| r.take().is_some());
             }
             Some(task) => {
@@ -91,7 +89,6 @@ struct Worker {
     saved: Option<(Vec<Entity>, Digest)>,
     /// The entities to re-create, with the task that they were fetched for.
     fetched: Option<(EntityTask, BTreeMap<String, Entity>)>,
-    followers: Followers,
 }
 
 impl Worker {
@@ -104,7 +101,7 @@ impl Worker {
         let found = self.gateway.scan(&task.plugin).await?;
         if !task.attach.is_empty() {
             let refused = self.attach(task, &found).await?;
-            report.late = self.followers.late(&*self.gateway).await?;
+            report.late = self.gateway.late_planes().await?;
             tally_attached(report, task, found, refused);
             return Ok(());
         }
@@ -143,8 +140,9 @@ impl Worker {
             self.fetched = Some((task.clone(), by_id));
         }
         let bodies = self.fetched.as_ref().map(|(_, bodies)| bodies);
-        let known = missing.iter().filter_map(|id| bodies?.get(id));
-        self.followers.remember(&*self.gateway, known).await?;
+        if !missing.is_empty() {
+            self.gateway.remember_planes().await?;
+        }
         for id in missing {
             self.check()?;
             let Some(entity) = bodies.and_then(|b| b.get(&id)) else {
@@ -157,7 +155,6 @@ impl Worker {
             };
             match self.gateway.put_entity(entity).await {
                 Ok(()) => {
-                    self.followers.wrote();
                     tracing::info!(plugin = %task.plugin, %id, "plugin configuration re-created");
                 }
                 Err(why) if why.code == REFUSED => {

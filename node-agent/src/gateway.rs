@@ -7,9 +7,10 @@ pub(crate) mod admin_api;
 pub(crate) mod cli;
 pub mod conf;
 pub(crate) mod declared;
+mod declared_file;
 pub mod dialect;
 pub(crate) mod error_log;
-pub(crate) mod followers;
+mod followers;
 mod isolation;
 pub mod kong;
 pub(crate) mod kong_messages;
@@ -32,8 +33,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use async_trait::async_trait;
-use kctl_kong_config::Entry;
-use kctl_kong_config::exchange::Kong;
+use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::exchange::{Kong, Needs};
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
@@ -43,7 +44,6 @@ pub(crate) use resolve::extras_list;
 pub use uncaught::Uncaught;
 
 pub use admin_api::Credentials;
-use admin_api::DataPlane;
 use dialect::Dialect;
 
 /// The part of a node's configuration that kctl manages. Names in the directive that are in neither set always stay.
@@ -229,36 +229,36 @@ pub trait Gateway: Send + Sync {
         Ok(None)
     }
 
-    /// All plugin entities with their bodies, and what is needed to compare them with configurations of `plugins`.
+    /// All plugin entities with their bodies, and what is needed to compare them with configurations.
     ///
     /// # Errors
     /// `CONFIG_UNSUPPORTED` on a node without a database, or as [`Self::scan`].
-    async fn configuration(&self, _plugins: &BTreeSet<String>) -> Result<Kong, Failure> {
+    async fn configuration(&self, _needs: &Needs) -> Result<Kong, Failure> {
         Err(Failure::new("CONFIG_UNSUPPORTED", "this node cannot change plugin configurations"))
     }
 
-    /// On a node without a database: makes its declarative configuration have exactly these entries of kctl's. Returns those
-    /// that Kong rejects, by id.
-    async fn declare(&self, _entries: &[Entry]) -> Result<BTreeMap<String, Failure>, Failure> {
+    /// On a node without a database: edits its declarative file and loads it. `differs`: Kong lacks a part of the edit, so
+    /// the file is loaded even if it stays the same. Returns the entries that Kong rejects, by id.
+    async fn declare(&self, _edit: &Edit, _differs: bool) -> Result<BTreeMap<String, Failure>, Failure> {
         Err(Failure::new("CONFIG_UNSUPPORTED", "this node cannot change plugin configurations"))
     }
 
-    /// Checks that [`Self::declare`] can write these entries into the present declarative configuration.
+    /// Checks that [`Self::declare`] would change nothing but what the edit names.
     ///
     /// # Errors
-    /// `CONFIG_UNSUPPORTED`, `DECLARATIVE_CONFIG_INVALID`.
-    fn can_declare(&self, _entries: &[Entry]) -> Result<(), Failure> {
+    /// `CONFIG_UNSUPPORTED`, `DECLARATIVE_CONFIG_INVALID`, `DECLARATIVE_CONFIG_DIFFERS`.
+    async fn can_declare(&self, _edit: &Edit) -> Result<(), Failure> {
         Ok(())
     }
 
-    /// The data planes, if this Kong is a control plane of a hybrid cluster.
-    async fn data_planes(&self) -> Result<Vec<DataPlane>, Failure> {
-        Ok(Vec::new())
+    /// Records what the data planes run, if this Kong is a control plane. Call it before writing entities.
+    async fn remember_planes(&self) -> Result<(), Failure> {
+        Ok(())
     }
 
-    /// Whether data planes get this plugin entity from this Kong.
-    async fn is_exported(&self, _entity: &Entity) -> Result<bool, Failure> {
-        Ok(false)
+    /// The data planes that do not run the present plugin entities yet.
+    async fn late_planes(&self) -> Result<Vec<LatePlane>, Failure> {
+        Ok(Vec::new())
     }
 
     /// A number that changes when any plugin entity changes. Reads them page by page and keeps none.

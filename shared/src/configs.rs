@@ -68,6 +68,11 @@ pub struct Healed {
     pub what: Vec<String>,
 }
 
+/// Whether an error code says that a node's declarative file cannot take a change until a person sees to it.
+pub fn is_about_file(code: &str) -> bool {
+    code.starts_with("DECLARATIVE_CONFIG_")
+}
+
 impl ConfigReport {
     /// An empty report for a task that begins.
     pub fn of(task: &ConfigTask) -> Self {
@@ -82,6 +87,8 @@ impl ConfigReport {
                 format!("Kong lacks {} of the plugin configurations: {}", self.refused.len(), why.message);
             found.push(Failure::new(&why.code, message));
         }
+        // While the revision is being written, its own wait shows this.
+        found.extend(self.waiting.clone().filter(|why| !task.write && is_about_file(&why.code)));
         let drifted = (self.differing as usize).saturating_sub(self.refused.len());
         if self.pending == 0 && !task.heal && drifted > 0 {
             let message = format!(

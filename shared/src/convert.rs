@@ -13,7 +13,7 @@ use crate::proto::agent as pb;
 use crate::served::{Answers, Served};
 use crate::spec::{
     Entity, EntityReport, EntityTask, Failure, FoundPlugin, Grant, HoldSpec, KongFacts, KongState, LatePlane,
-    NodeSpec, NodeStatus, PluginSpec, PluginStatus, ReleaseRef, Signed, StepWord,
+    LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus, ReleaseRef, Signed, StepWord,
 };
 use crate::time::Timestamp;
 
@@ -231,6 +231,7 @@ impl From<&NodeStatus> for pb::NodeStatus {
                 cluster: k.cluster.clone(),
                 in_use: k.in_use.iter().cloned().collect(),
                 plane: k.plane.clone(),
+                lost_planes: k.lost_planes.iter().cloned().map(lost).collect(),
             }),
             plugins: s.plugins.iter().map(|(plugin, p)| plugin_status(plugin, p)).collect(),
             task: s.task.as_ref().map(|t| pb::EntityReport {
@@ -286,6 +287,14 @@ impl From<&Entity> for pb::Entity {
 
 fn late(plane: &LatePlane) -> pb::LatePlane {
     pb::LatePlane { id: plane.id.clone(), name: plane.name.clone(), connected: plane.connected }
+}
+
+fn lost(LostPlane { id, name, recent, incompatible }: LostPlane) -> pb::LostPlane {
+    pb::LostPlane { id, name, recent, incompatible }
+}
+
+fn lost_plane(pb::LostPlane { id, name, recent, incompatible }: pb::LostPlane) -> LostPlane {
+    LostPlane { id, name, recent, incompatible }
 }
 
 fn late_plane(plane: pb::LatePlane) -> LatePlane {
@@ -388,6 +397,7 @@ impl TryFrom<pb::NodeStatus> for NodeStatus {
                 cluster: k.cluster,
                 in_use: k.in_use.into_iter().collect(),
                 plane: k.plane,
+                lost_planes: k.lost_planes.into_iter().map(lost_plane).collect(),
             },
             plugins: plugins.into(),
             task: s.task.map(report).transpose()?,

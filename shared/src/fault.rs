@@ -57,6 +57,7 @@ impl Fault {
             | "CONFIG_PLAN_OUTDATED"
             | "CONFIG_PLUGIN_NOT_EVERYWHERE"
             | "CONFIG_UNSUPPORTED"
+            | "DECLARATIVE_CONFIG_DIFFERS"
             | "PLUGIN_NOT_OURS"
             | "ADOPT_DIFFERS"
             | "VERSION_CONFLICT"

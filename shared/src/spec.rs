@@ -337,6 +337,21 @@ pub struct KongFacts {
     /// The id under which a data plane reports to its control plane; else empty.
     #[serde(default)]
     pub plane: String,
+    #[serde(default)]
+    pub lost_planes: Vec<LostPlane>,
+}
+
+/// A data plane that gets no configuration from the reporting node, its control plane.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostPlane {
+    /// As in [`KongFacts::plane`].
+    pub id: String,
+    /// As in [`LatePlane::name`].
+    pub name: String,
+    /// It reported within the last minutes, so its machine probably still exists.
+    pub recent: bool,
+    /// Kong's `sync_status`, if it is connected but cannot run the configuration.
+    pub incompatible: Option<String>,
 }
 
 /// A data plane of Kong's hybrid mode that has not shown its control plane that it runs the present configuration.

@@ -3,6 +3,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+#[path = "e2e_config/declarative.rs"]
+mod declarative;
+#[path = "e2e_config/others.rs"]
+mod others;
+
 use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::{Cluster, Ran, get, request, signal};

@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use kctl_tests::cluster::{Cluster, get};
+use kctl_tests::cluster::{Cluster, get, signal};
 use kctl_tests::newcomer::{Agent, new_node_in};
 use kctl_tests::relay::Relay;
 use kctl_tests::shapes::{comes, goes, kong, reshape, text, until_served, use_on_route};
@@ -79,14 +79,8 @@ fn data_planes_run_a_configuration_when_kctl_says_that_it_is_applied() {
 
 #[test]
 fn a_change_waits_for_a_data_plane_that_is_cut_off() {
-    let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
+    let (cluster, relay) = relayed(&[("admin_listen", "")]);
     let nodes = cluster.nodes();
-    let pair = make_control(&cluster, &nodes[0]);
-    let relay = Relay::to(outlet(&nodes[0])).unwrap();
-    let address = relay.address.to_string();
-    let control = json!({ "proxy": format!("http://{address}") });
-    make_data(&nodes[1], &control, &pair, &[("admin_listen", "")]);
-    until_known(&nodes[0], 1);
     assert_eq!(cluster.install(&plugins::good(cluster.temp(), "golden", "1.0.0")).code, 0);
     use_on_route(&cluster, "golden");
     until_served(&nodes[1..], Some("1.0.0"));
@@ -152,4 +146,59 @@ fn a_hybrid_cluster_of_two_groups_removes_from_the_control_plane_first() {
         assert_eq!(removed.code, 0, "{removed:?}");
     }
     until_served(&edge, None);
+}
+
+/// A control plane, and a data plane that reaches it through the relay.
+fn relayed(data_lines: &[(&str, &str)]) -> (Cluster, Relay) {
+    let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
+    let nodes = cluster.nodes();
+    let pair = make_control(&cluster, &nodes[0]);
+    let relay = Relay::to(outlet(&nodes[0])).unwrap();
+    make_data(&nodes[1], &json!({ "proxy": format!("http://{}", relay.address) }), &pair, data_lines);
+    until_known(&nodes[0], 1);
+    (cluster, relay)
+}
+
+#[test]
+fn a_revision_that_a_data_plane_lacks_survives_the_agent_and_can_be_undone() {
+    let (cluster, relay) = relayed(&[("plugins", "cors,key-auth")]);
+    let control = cluster.nodes()[0].clone();
+    let set = |plugin, timeout| cluster.kctl(&["config", "set", plugin, "-y", "--timeout", timeout]);
+    until("a first revision", 60, || (set("cors", "30s").code == 0).then_some(()));
+
+    assert_eq!(set("correlation-id", "3s").code, 8);
+    until("the reason", 30, || {
+        cluster.kctl(&["status"]).out.contains("plugin_set_incompatible").then_some(())
+    });
+    let ran = cluster.kctl(&["config", "undo", "--timeout", "40s"]);
+    assert_eq!(ran.code, 0, "{ran:?}");
+    until("the reason to go", 40, || {
+        (!cluster.kctl(&["status"]).out.contains("_incompatible")).then_some(())
+    });
+
+    relay.cut();
+    assert_eq!(set("key-auth", "3s").code, 8);
+    signal(&control["agent_pid"], "KILL");
+    let _agent = Agent::start(&std::path::Path::new(text(&control, "conf")).with_file_name("agent.toml"));
+    // Data planes never get a disabled plugin, so this waits only for the revision before.
+    let waits = until("the new agent", 30, || {
+        let ran =
+            cluster.kctl(&["config", "set", "correlation-id", "--enabled", "false", "-y", "--timeout", "4s"]);
+        [0, 8].contains(&ran.code).then_some(ran)
+    });
+    assert!(waits.code == 8 && waits.err.contains("data plane kong-2"), "{waits:?}");
+    let ran = cluster.kctl(&["config", "undo", "--to", "1", "--timeout", "20s"]);
+    assert_eq!(ran.code, 0, "{ran:?}");
+}
+
+#[test]
+fn status_names_a_data_plane_that_is_cut_off() {
+    let (cluster, relay) = relayed(&[]);
+    let is_named = || cluster.kctl(&["status"]).out.contains("data plane kong-2 has not reached");
+    assert!(!is_named());
+
+    relay.cut();
+    until("the data plane to be named", 75, || is_named().then_some(()));
+    relay.mend();
+    until("the condition to go", 30, || (!is_named()).then_some(()));
 }

@@ -6,6 +6,7 @@ mod history;
 mod in_use;
 mod interventions;
 mod maintenance;
+mod planes;
 mod warnings;
 
 use kctl_shared::attention;
@@ -34,9 +35,11 @@ impl Sources<'_> {
         let mut operations: Vec<_> = self.state.live_operations().map(|o| self.operation(o)).collect();
         operations.sort_by_key(|o| o.created_at.map(|t| (t.seconds, t.nanos)));
         let used = in_use::by_database(self);
+        let mut lost = planes::lost(self);
         let node = |id: &NodeId| {
             let mut view = self.node(id);
             view.conditions.extend(self.fleet.status(id).and_then(|status| in_use::missing(&used, status)));
+            view.conditions.extend(lost.remove(id).unwrap_or_default());
             view
         };
         let nodes = self.node_ids().iter().map(node).collect();

@@ -7,6 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use kctl_kong_config::exchange::{Answer, Question, Set};
+use kctl_kong_config::problem::Code;
+use kctl_shared::configs::is_about_file;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::network::MAX_MESSAGE;
@@ -27,6 +29,8 @@ use crate::inventory::Ask;
 const ANSWER: Duration = Duration::from_secs(60);
 /// Most nodes that are asked, one after the other, until one answers.
 const ASKED: usize = 2;
+/// Nodes that check their own declarative files at the same time.
+const CHECKED_AT_ONCE: usize = 32;
 
 /// Questions that agents are answering.
 #[derive(Debug, Default)]
@@ -94,29 +98,63 @@ impl Api {
         let now = Timestamp::now();
         let able: Vec<NodeId> = self.hub.view(|s| {
             let nodes = s.state.staying_in(group).map(|(node, _)| node);
-            nodes.filter(|node| s.fleet.configures(node, now)).take(ASKED).cloned().collect()
+            nodes.filter(|node| s.fleet.configures(node, now)).cloned().collect()
         });
         let message = format!("no node of group {group} with a running Admin API can be reached");
         let mut why = Fault::new("ADMIN_API_UNREACHABLE", message).hint("kctl node list");
         let bytes = Bytes::from(serde_json::to_vec(question).map_err(internal)?);
-        for node in able {
-            let (answer, answered) = oneshot::channel();
-            let asked = Asked { node: node.clone(), question: bytes.clone(), answer };
-            let question = self.comparisons.put(asked);
-            if let Err(fault) = self.hub.inventory.ask(&node, Ask::Configs { question }) {
-                why = fault;
-                continue;
-            }
-            match tokio::time::timeout(ANSWER, answered).await {
-                Ok(Ok(Ok(answer))) => return Ok(answer),
-                Ok(Ok(Err(fault))) => why = Fault::new(&fault.code, format!("{node}: {}", fault.message)),
-                Ok(Err(_)) | Err(_) => {
-                    let message = format!("the agent of node {node} did not answer");
-                    why = Fault::new("AGENT_UNREACHABLE", message).hint("kctl node list");
+
+        for (position, node) in able.iter().enumerate().take(ASKED) {
+            match self.ask_node(node.clone(), bytes.clone()).await {
+                Ok(mut answer) => {
+                    let found = &answer.comparison;
+                    if question.in_files && found.problems.is_empty() && !found.changes.is_empty() {
+                        self.check_files(able[position + 1..].to_vec(), bytes, &mut answer).await?;
+                    }
+                    return Ok(answer);
                 }
+                Err(fault) if is_about_file(&fault.code) => return Err(fault),
+                Err(fault) => why = fault,
             }
         }
         Err(why)
+    }
+
+    /// Asks the other nodes too, because each has its own file. A node that does not answer checks before it writes.
+    async fn check_files(
+        &self,
+        nodes: Vec<NodeId>,
+        question: Bytes,
+        answer: &mut Answer,
+    ) -> Result<(), Fault> {
+        let question = &question;
+        let ask = |node: NodeId| async move { (self.ask_node(node.clone(), question.clone()).await, node) };
+        let mut answers = tokio_stream::iter(nodes).map(ask).buffered(CHECKED_AT_ONCE);
+
+        while let Some((other, node)) = answers.next().await {
+            let problems = match other {
+                Ok(other) => other.comparison.problems,
+                Err(fault) if is_about_file(&fault.code) => return Err(fault),
+                Err(_) => continue,
+            };
+            for mut problem in problems.into_iter().filter(|problem| problem.code == Code::ConfigNotOurs) {
+                problem.message = format!("{node}: {}", problem.message);
+                answer.comparison.problems.push(problem);
+            }
+        }
+        Ok(())
+    }
+
+    async fn ask_node(&self, node: NodeId, question: Bytes) -> Result<Answer, Fault> {
+        let (answer, answered) = oneshot::channel();
+        let question = self.comparisons.put(Asked { node: node.clone(), question, answer });
+        self.hub.inventory.ask(&node, Ask::Configs { question })?;
+
+        let Ok(Ok(answer)) = tokio::time::timeout(ANSWER, answered).await else {
+            let message = format!("the agent of node {node} did not answer");
+            return Err(Fault::new("AGENT_UNREACHABLE", message).hint("kctl node list"));
+        };
+        answer.map_err(|fault| Fault::new(&fault.code, format!("{node}: {}", fault.message)))
     }
 
     /// The configurations that a task or a question of the asking node is about.

@@ -83,12 +83,12 @@ impl Api {
         })?;
         let (newest, secrets) = self.hub.consensus.with_state(|s| {
             let Some(configs) = s.groups.get(&group).map(|g| &g.configs) else { return Default::default() };
-            let newest = configs.newest().map(|r| (r.number, r.set, r.applied.is_some()));
+            let newest = configs.newest().map(|r| (r.number, r.set, r.applied.clone()));
             (newest, configs.secrets.clone())
         });
-        let mut stored = self.configs_of(&group, newest.map(|(_, set, _)| set)).await?;
-        if newest.is_some_and(|(_, _, applied)| applied) {
-            stored.changed.clear();
+        let mut stored = self.configs_of(&group, newest.as_ref().map(|(_, set, _)| *set)).await?;
+        if let Some((_, _, Some(refused))) = &newest {
+            stored.settle(|id| refused.contains_key(id));
         }
         self.hub.consensus.with_state(|s| {
             let Some(record) = s.groups.get(&group) else { return };
@@ -373,9 +373,13 @@ impl Api {
         old.entries.extend(adopted.map(|(_, before)| before));
         let suspended = self.suspended(&group, &old);
         old.entries.retain(|entry| !suspended.contains(&entry.name));
-        let entries = old.entries;
-        let request =
-            exchange::Request { entries, prune: Some(BTreeSet::new()), ..exchange::Request::default() };
+        let parents = Some(present.parents.into_iter().chain(old.parents).collect());
+        let request = exchange::Request {
+            entries: old.entries,
+            prune: Some(BTreeSet::new()),
+            parents,
+            ..exchange::Request::default()
+        };
         let (undo_to, dry_run) = (Some(number), r.dry_run);
         Ok(Wish { group, request, key, reason, undo_to, dry_run, fingerprint: String::new() })
     }
@@ -387,6 +391,7 @@ fn read(r: &v1::ConfigsRequest) -> Result<exchange::Request, Fault> {
         delete: r.delete.iter().cloned().collect(),
         prune: r.prune.then(|| r.prune_tags.iter().cloned().collect()),
         adopt: r.adopt,
+        parents: None,
     })
 }
 

@@ -51,7 +51,7 @@ pub struct ScopeArgs {
     /// Name or id of the route.
     #[arg(long, value_name = "NAME")]
     pub route: Option<String>,
-    /// Username or id of the consumer.
+    /// Username, id or custom id of the consumer.
     #[arg(long, value_name = "NAME")]
     pub consumer: Option<String>,
     /// Name or id of the consumer group.
@@ -123,7 +123,7 @@ pub struct ConfigIdsArgs {
 
 #[derive(Clone, Debug, Args)]
 pub struct FilesArgs {
-    /// decK file to read; `-` for standard input; repeatable.
+    /// decK file to read, or a directory with such files; `-` for standard input; repeatable.
     ///
     /// kctl uses the plugins in it and leaves all other entities to decK.
     #[arg(short = 'f', long = "file", value_name = "FILE")]
@@ -136,6 +136,9 @@ pub struct FilesArgs {
     /// Also change configurations that were created without kctl, and manage them from now on.
     #[arg(long)]
     pub adopt: bool,
+    /// Show the values of `DECK_` variables in the plan, instead of `****`.
+    #[arg(long, visible_alias = "no-mask-deck-env-vars-value")]
+    pub show_env_values: bool,
     #[command(flatten)]
     pub group: ConfigGroupArgs,
 }
@@ -144,7 +147,7 @@ impl FilesArgs {
     /// These files for a group, with no other option.
     pub fn only(files: &[PathBuf], group: Option<&str>) -> Self {
         let group = ConfigGroupArgs { group: group.unwrap_or_default().to_owned() };
-        Self { files: files.to_vec(), prune: false, adopt: false, group }
+        Self { files: files.to_vec(), prune: false, adopt: false, show_env_values: false, group }
     }
 }
 

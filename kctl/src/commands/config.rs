@@ -1,6 +1,7 @@
 //! `kctl config …`: plugin configurations in Kong.
 
 mod edit;
+mod environment;
 mod files;
 mod follow;
 mod plan;
@@ -81,7 +82,7 @@ async fn show_differences(verb: &Verb, args: DiffArgs) -> Outcome {
                 "install it first: kctl plugin install PATH",
             ));
         }
-        plan::save(path, &files.request, &comparison)?;
+        plan::save(path, &files, &comparison)?;
     }
     let report = Report { installs, after_installs, ..Report::new(comparison, Some(&files)) };
     let differs = !report.changes.is_empty() || !report.installs.is_empty();
@@ -92,7 +93,13 @@ async fn show_differences(verb: &Verb, args: DiffArgs) -> Outcome {
 async fn apply_files(verb: &Verb, args: ApplyArgs) -> Outcome {
     if let Some(path) = &args.plan {
         let plan = plan::load(path)?;
-        return change(verb, plan.request, None, &args.flow, Some(plan.fingerprint)).await;
+        let files = Files {
+            env_values: plan.env_values,
+            show_env_values: args.files.show_env_values,
+            outcome: report::UNCHANGED,
+            ..Files::default()
+        };
+        return change(verb, plan.request, Some(&files), &args.flow, Some(plan.fingerprint)).await;
     }
     let mut files = match Files::read(&args.files) {
         Ok(files) => files,

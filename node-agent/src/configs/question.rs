@@ -1,6 +1,6 @@
 //! Answers the control plane's questions about plugin configurations. Needs no lease and changes nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,13 +57,15 @@ impl Questions {
     async fn find(&self, id: u64) -> Result<Answer, Failure> {
         let _turn = self.turn.acquire().await;
         let question = self.exchange.question(id).await?;
-        let mut kong = self.gateway.configuration(&question.plugins()).await?;
+        let mut kong = self.gateway.configuration(&question.needs()).await?;
         kong.mark_secret(&question.secrets);
+        let edits_file = question.in_files && question.list.is_none();
         let mut answer = question.answer(&kong);
         // On nodes without a database, the digest also covers what differs between nodes.
         answer.digest = if kong.declarative { 0 } else { kong.digest };
-        if question.in_files && question.list.is_none() && answer.comparison.problems.is_empty() {
-            self.gateway.can_declare(&answer.set.entries)?;
+        if edits_file && answer.comparison.problems.is_empty() && !answer.comparison.changes.is_empty() {
+            let edit = answer.set.edit(&kong, &BTreeSet::new(), |id| !answer.unusable.contains(id));
+            self.gateway.can_declare(&edit).await?;
         }
         if answer.comparison.problems.is_empty() {
             answer.comparison.problems = self.verdicts(&answer.comparison, &kong.schemas).await?;

@@ -5,14 +5,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use kctl_kong_config::Packed;
 use kctl_kong_config::compare::{Action, Change};
+use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{Set, compare_usable};
 use kctl_kong_config::order::{Write, order};
 use kctl_kong_config::problem::{Code, Problem};
 use kctl_kong_config::secret::Secrets;
-use kctl_kong_config::{Entry, Packed};
 use kctl_shared::configs::{ConfigReport, ConfigTask, Healed, SecretFields};
-use kctl_shared::spec::{Entity, Failure, Grant};
+use kctl_shared::spec::{Entity, Failure, LatePlane};
 use kctl_shared::time::Timestamp;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -20,7 +21,6 @@ use tokio::time::Instant;
 use super::exchange::Exchange;
 use crate::entities::{Lease, REFUSED, holds};
 use crate::gateway::Gateway;
-use crate::gateway::followers::Followers;
 
 /// Differences that a report describes.
 const DESCRIBED: usize = 20;
@@ -42,8 +42,6 @@ pub(super) struct Worker {
     done: Option<ConfigTask>,
     /// When Kong last rejected a configuration.
     refused_at: Option<Instant>,
-    /// Since the first write for this grant and revision.
-    followers: (Grant, u32, Followers),
 }
 
 /// The result of a comparison.
@@ -54,12 +52,10 @@ struct Found {
     conflicts: Vec<String>,
     /// The changes that this agent has to make.
     due: Vec<Change>,
-    /// The entities that those change, before and after.
-    versions: Vec<Packed>,
     /// Configurations that Kong does not accept, by id.
     refused: BTreeMap<String, Failure>,
-    /// Kong has no database.
-    declarative: bool,
+    /// For a Kong without a database.
+    edit: Option<Edit>,
     /// The secret fields of each plugin.
     secrets: BTreeMap<String, Secrets>,
 }
@@ -72,20 +68,11 @@ struct Settled {
 
 impl Worker {
     pub fn new(gateway: Arc<dyn Gateway>, exchange: Arc<dyn Exchange>, lease: Lease) -> Self {
-        Self {
-            gateway,
-            exchange,
-            lease,
-            fetched: None,
-            settled: None,
-            done: None,
-            refused_at: None,
-            followers: <_>::default(),
-        }
+        Self { gateway, exchange, lease, fetched: None, settled: None, done: None, refused_at: None }
     }
 
     pub fn forget(&mut self) {
-        (self.fetched, self.settled, self.followers) = <_>::default();
+        (self.fetched, self.settled) = <_>::default();
     }
 
     /// Compares once and writes the differences, if the task says so. Returns whether it wrote anything.
@@ -96,54 +83,45 @@ impl Worker {
         report: &mut ConfigReport,
     ) -> Result<bool, Failure> {
         holds(&self.lease)?;
-        if (self.followers.0, self.followers.1) != (task.grant, task.revision) {
-            self.followers = (task.grant, task.revision, Followers::default());
-        }
         // Read before the comparison, so that a change during the comparison is found in the next round.
         let digest = self.gateway.configuration_digest().await?;
         let settled = self.settled.as_ref().filter(|s| s.task == *task && s.digest == digest);
         if settled.is_some_and(|s| s.since.elapsed() < COMPLETE_EVERY) {
-            report.late = self.followers.2.late(&*self.gateway).await?;
+            report.late = self.late(task).await?;
             return Ok(false);
         }
         if self.fetched.as_ref().is_none_or(|(of, _)| of != task) {
             self.fetched = Some((task.clone(), self.exchange.set(task).await?));
         }
-        let Some((_, set)) = &self.fetched else { return Ok(false) };
         let is_done = self.done.as_ref() == Some(task);
+        if let Some((_, set)) = self.fetched.as_mut().filter(|_| is_done || !task.write) {
+            set.settle(|id| task.refused.contains_key(id) || report.refused.contains_key(id));
+        }
+        let Some((_, set)) = &self.fetched else { return Ok(false) };
         let (asked, task) = (task, &ConfigTask { write: task.write && !is_done, ..task.clone() });
         let tried = self.refused_at.is_some_and(|at| at.elapsed() < TRY_REFUSED_EVERY);
         let before = if tried { report.refused.clone() } else { BTreeMap::new() };
-        let Found { changes, conflicts, due, versions, mut refused, declarative, secrets } =
+        let Found { changes, conflicts, due, mut refused, edit, secrets } =
             self.compare(task, set, secrets, &before).await?;
         let open = order(&due);
         let wrote = !open.is_empty() && !task.held;
         report.pending = u32::try_from(open.len()).unwrap_or(u32::MAX);
-        let declares = declarative && (task.write || task.heal) && !task.held;
+        let edit = edit.filter(|_| (task.write || task.heal) && !task.held);
         let tenure = Tenure::new(&self.lease);
-        if super::asks_first(wrote || declares) {
+        if super::asks_first(wrote || edit.is_some()) {
             self.exchange.confirm(task).await?;
         }
-        if declares {
-            let usable = |e: &&Entry| {
-                !task.except.contains(&e.name) && e.id.as_ref().is_none_or(|id| !refused.contains_key(id))
-            };
-            let entries: Vec<Entry> = set.entries.iter().filter(usable).cloned().collect();
-            for (id, why) in self.gateway.declare(&entries).await? {
-                let entry = entries.iter().find(|entry| entry.id.as_ref() == Some(&id));
+        if let Some(edit) = edit {
+            for (id, why) in self.gateway.declare(&edit, wrote).await? {
+                let entry = edit.put.iter().find(|entry| entry.id.as_ref() == Some(&id));
                 let body = entry.map(|entry| json!({ "name": entry.name, "config": entry.config }));
                 let subject = entry.map(|entry| entry.scope.subject(&entry.name)).unwrap_or_default();
                 refused.insert(id, rejected(&secrets, &subject, &body.unwrap_or_default(), &why));
             }
         } else if wrote {
-            self.followers.2.remember(&*self.gateway, versions.into_iter().map(entity)).await?;
+            self.gateway.remember_planes().await?;
             for batch in batches(open, &due) {
-                let size = batch.len();
-                let rejected = self.write(batch, &due, &tenure, &secrets).await?;
-                if rejected.len() < size {
-                    self.followers.2.wrote();
-                }
-                refused.extend(rejected);
+                refused.extend(self.write(batch, &due, &tenure, &secrets).await?);
             }
         }
         if refused.keys().any(|id| !report.refused.contains_key(id)) || !tried {
@@ -168,7 +146,7 @@ impl Worker {
         report.refused = refused;
         report.except.clone_from(&task.except);
         report.scans += 1;
-        report.late = self.followers.2.late(&*self.gateway).await?;
+        report.late = self.late(asked).await?;
         if !wrote && report.pending == 0 {
             self.done = Some(asked.clone());
         }
@@ -179,6 +157,11 @@ impl Worker {
         Ok(wrote)
     }
 
+    /// Only a revision that is not applied yet waits for data planes.
+    async fn late(&self, task: &ConfigTask) -> Result<Vec<LatePlane>, Failure> {
+        if task.write { self.gateway.late_planes().await } else { Ok(Vec::new()) }
+    }
+
     /// `before`: what Kong rejected a short time ago.
     async fn compare(
         &self,
@@ -187,12 +170,17 @@ impl Worker {
         secrets: &SecretFields,
         before: &BTreeMap<String, Failure>,
     ) -> Result<Found, Failure> {
-        let plugins = set.entries.iter().map(|e| e.name.clone()).filter(|p| !task.except.contains(p));
-        let mut kong = self.gateway.configuration(&plugins.collect()).await?;
+        let needs = set.entries.iter().filter(|e| !task.except.contains(&e.name)).collect();
+        let mut kong = self.gateway.configuration(&needs).await?;
         kong.mark_secret(secrets);
         kong.rows.retain(|row| !task.except.contains(&row.plugin));
+
+        let set = set.located(&kong);
         let wanted = set.entries.iter().enumerate().filter(|(_, e)| !task.except.contains(&e.name)).collect();
-        let (comparison, unusable) = compare_usable(wanted, 0, &set.owned, &kong, false);
+        let (mut comparison, unusable) = compare_usable(wanted, 0, &set.owned, &kong, false);
+        // An adoption writes the tag. After that, it does not count.
+        comparison.changes.retain(|change| !change.only_adds_tag() || set.changed.contains(&change.id));
+
         let is_due = |id: &str| super::is_due(task, &set.changed, id);
         let (mut refused, mut conflicts) = (BTreeMap::new(), Vec::new());
         for (number, Problem { code, message, .. }) in unusable {
@@ -215,20 +203,12 @@ impl Worker {
         let changes = comparison.changes;
         let due: Vec<Change> =
             changes.iter().filter(|c| is_due(&c.id) && !refused.contains_key(&c.id)).cloned().collect();
-        let ids: BTreeSet<&str> = due.iter().map(|change| change.id.as_str()).collect();
-        let before = kong.rows.iter().filter(|row| ids.contains(row.id.as_str())).map(|row| &row.fields);
-        let versions = before.chain(due.iter().flat_map(|change| &change.body)).cloned().collect();
+        let usable: BTreeSet<&str> = comparison.ids.values().map(String::as_str).collect();
+        let is_usable = |id: &str| usable.contains(id) && !refused.contains_key(id);
+        let edit = kong.declarative.then(|| set.edit(&kong, &task.except, is_usable));
         let secrets =
             kong.schemas.iter().map(|(plugin, schema)| (plugin.clone(), Secrets::new(Some(schema))));
-        Ok(Found {
-            due,
-            versions,
-            changes,
-            conflicts,
-            refused,
-            declarative: kong.declarative,
-            secrets: secrets.collect(),
-        })
+        Ok(Found { due, changes, conflicts, refused, edit, secrets: secrets.collect() })
     }
 
     /// Makes writes that cannot conflict with each other. Returns those that Kong rejects.

@@ -3,6 +3,7 @@
 //! It copes with answers that are not JSON, too large or endless.
 
 mod configuration;
+mod consumers;
 mod credentials;
 mod declarative;
 mod hybrid;

@@ -1,97 +1,102 @@
-//! Checks that the data planes of a hybrid cluster load what changes on their control plane.
+//! Decides whether the data planes of a hybrid cluster run the plugin entities of their control plane.
+//!
+//! A data plane reports a hash of its configuration, but the control plane does not say which hash is right. So before a
+//! write, the agent records which entities each reported hash stands for.
 
-use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
-use kctl_shared::spec::{Entity, Failure, LatePlane};
+use kctl_shared::spec::LatePlane;
+use serde::{Deserialize, Serialize};
 
-use super::Gateway;
 use super::admin_api::DataPlane;
 
-/// The hash of the configuration that each data plane ran at some moment, by its id.
-pub(super) type Hashes = BTreeMap<String, String>;
+/// By the id of the data plane.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Followers(BTreeMap<String, Baseline>);
 
-pub(super) fn hashes(planes: &[DataPlane]) -> Hashes {
-    planes.iter().map(|plane| (plane.id.clone(), plane.config_hash.clone())).collect()
-}
-
-/// The data planes that have not loaded a new configuration since they ran those of `former`. A data plane that is not
-/// connected can still serve requests, with the configuration that it had last.
-pub(super) fn late(planes: Vec<DataPlane>, former: &Hashes) -> Vec<LatePlane> {
-    let is_late = |plane: &DataPlane| match former.get(&plane.id) {
-        Some(hash) => *hash == plane.config_hash,
-        None => !plane.connected,
-    };
-    let late = planes.into_iter().filter(is_late);
-    late.map(|DataPlane { id, name, connected, .. }| LatePlane { id, name, connected }).collect()
-}
-
-/// Remembers what the data planes ran before the agent's first write.
-#[derive(Debug, Default)]
-pub struct Followers {
-    former: Option<Hashes>,
-    /// Kong has accepted a write since then.
-    wrote: bool,
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Baseline {
+    config_hash: String,
+    /// Digest of the entities; `None` if the data plane was already behind.
+    entities: Option<String>,
 }
 
 impl Followers {
-    /// Call it before a write, with all versions of the entities that it changes.
-    pub async fn remember(
-        &mut self,
-        gateway: &dyn Gateway,
-        entities: impl Iterator<Item = impl Borrow<Entity>>,
-    ) -> Result<(), Failure> {
-        if self.former.is_some() {
-            return Ok(());
-        }
-        // The hash stays the same if data planes get none of the entities.
-        for entity in entities {
-            if gateway.is_exported(entity.borrow()).await? {
-                self.former = Some(hashes(&gateway.data_planes().await?));
-                break;
-            }
-        }
-        Ok(())
+    fn baseline(&self, plane: &DataPlane) -> Option<&Baseline> {
+        self.0.get(&plane.id).filter(|baseline| baseline.config_hash == plane.config_hash)
     }
 
-    pub fn wrote(&mut self) {
-        self.wrote = true;
+    /// Whether [`Self::before_write`] would learn nothing about the data plane.
+    pub fn is_unmoved(&self, plane: &DataPlane) -> bool {
+        self.baseline(plane).is_some_and(|baseline| baseline.entities.is_some() || !follows(plane))
     }
 
-    pub async fn late(&self, gateway: &dyn Gateway) -> Result<Vec<LatePlane>, Failure> {
-        match &self.former {
-            Some(former) if self.wrote && !former.is_empty() => {
-                Ok(late(gateway.data_planes().await?, former))
-            }
-            _ => Ok(Vec::new()),
-        }
+    /// `entities`: the digest of the control plane's entities.
+    pub fn before_write(&self, planes: &[DataPlane], entities: String) -> Self {
+        let baseline = |plane: &DataPlane| match self.baseline(plane) {
+            Some(known) if self.is_unmoved(plane) => known.clone(),
+            _ => Baseline {
+                config_hash: plane.config_hash.clone(),
+                entities: follows(plane).then(|| entities.clone()),
+            },
+        };
+        Self(planes.iter().map(|plane| (plane.id.clone(), baseline(plane))).collect())
     }
+
+    /// The data planes that do not run `entities`. Those that are not connected can still serve requests.
+    pub fn late(&self, mut planes: Vec<DataPlane>, entities: String) -> Vec<LatePlane> {
+        planes.retain(|plane| match self.baseline(plane).and_then(|baseline| baseline.entities.as_ref()) {
+            Some(running) => *running != entities,
+            None => !follows(plane),
+        });
+        let late =
+            |plane: DataPlane| LatePlane { connected: plane.is_connected(), id: plane.id, name: plane.name };
+        planes.into_iter().map(late).collect()
+    }
+}
+
+/// A hash of zeros means that it has no configuration.
+fn follows(plane: &DataPlane) -> bool {
+    plane.is_connected()
+        && plane.incompatible.is_none()
+        && plane.config_hash.bytes().any(|digit| digit != b'0')
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
+    fn plane(hash: &str) -> DataPlane {
+        let (id, name, silent_for, incompatible) = Default::default();
+        DataPlane { id, name, config_hash: hash.to_owned(), silent_for, incompatible }
+    }
+
+    fn is_late(known: &Followers, plane: DataPlane, entities: &str) -> bool {
+        !known.late(vec![plane], entities.to_owned()).is_empty()
+    }
+
     #[test]
-    fn data_planes_are_late_until_they_report_another_configuration() {
-        let plane = |id: &str, hash: &str, connected| DataPlane {
-            id: id.to_owned(),
-            name: String::new(),
-            config_hash: hash.to_owned(),
-            connected,
-        };
-        let former = hashes(&[plane("a", "1", true), plane("b", "1", true), plane("cut-off", "1", false)]);
-        let now = vec![
-            plane("a", "2", true),
-            plane("b", "1", true),
-            plane("cut-off", "1", false),
-            plane("new", "2", true),
-            plane("unknown", "1", false),
-        ];
-        let late: Vec<_> = late(now, &former).into_iter().map(|p| (p.id, p.connected)).collect();
-        assert_eq!(
-            late,
-            [("b".to_owned(), true), ("cut-off".to_owned(), false), ("unknown".to_owned(), false)]
-        );
+    fn a_data_plane_is_late_until_it_moves_or_the_write_is_undone() {
+        let known = Followers::default().before_write(&[plane("1")], "old".into());
+        assert!(is_late(&known, plane("1"), "new"));
+        assert!(!is_late(&known, plane("2"), "new"));
+
+        let known = known.before_write(&[plane("1")], "new".into());
+        assert!(is_late(&known, plane("1"), "newer"));
+        assert!(!is_late(&known, plane("1"), "old"));
+    }
+
+    #[test]
+    fn without_a_record_the_status_decides() {
+        let refusing = DataPlane { incompatible: Some("plugin_set_incompatible".into()), ..plane("1") };
+        let cut_off = DataPlane { silent_for: Duration::from_secs(75), ..plane("1") };
+        for behind in [refusing, cut_off, plane("000")] {
+            assert!(is_late(&Followers::default(), behind.clone(), "new"));
+            let known = Followers::default().before_write(std::slice::from_ref(&behind), "new".into());
+            assert!(is_late(&known, behind, "old"));
+            assert!(!is_late(&known, plane("1"), "old"));
+        }
     }
 }

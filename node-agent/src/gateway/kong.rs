@@ -9,6 +9,8 @@ mod enact;
 mod load;
 mod migrate;
 mod observe;
+mod planes;
+mod posted;
 mod probe;
 mod prove;
 mod render;
@@ -23,8 +25,8 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kctl_kong_config::Entry;
-use kctl_kong_config::exchange::Kong as Configuration;
+use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::exchange::{Kong as Configuration, Needs};
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
@@ -32,7 +34,7 @@ use kctl_shared::served::Answers;
 use kctl_shared::spec::{Entity, Failure, LatePlane};
 use tokio::sync::Mutex;
 
-use super::admin_api::{AdminApi, Credentials, DataPlane};
+use super::admin_api::{AdminApi, Credentials};
 use super::cli::Cli;
 use super::conf::effective::Inferred;
 use super::conf::file::{self, ConfFile};
@@ -341,30 +343,27 @@ impl Gateway for Kong {
         }
     }
 
-    async fn configuration(&self, plugins: &BTreeSet<String>) -> Result<Configuration, Failure> {
+    async fn configuration(&self, needs: &Needs) -> Result<Configuration, Failure> {
         self.ask_version().await?;
         let declarative = self.armed()?.database() == "off";
-        Ok(Configuration { declarative, ..self.entities_api()?.configuration(plugins).await? })
+        Ok(Configuration { declarative, ..self.entities_api()?.configuration(needs).await? })
     }
 
-    async fn declare(&self, entries: &[Entry]) -> Result<BTreeMap<String, Failure>, Failure> {
+    async fn declare(&self, edit: &Edit, differs: bool) -> Result<BTreeMap<String, Failure>, Failure> {
         let _one = self.changing.lock().await;
-        self.declare_all(entries).await
+        self.declare_all(edit, differs).await
     }
 
-    fn can_declare(&self, entries: &[Entry]) -> Result<(), Failure> {
-        self.edited_file(entries).map(drop)
+    async fn can_declare(&self, edit: &Edit) -> Result<(), Failure> {
+        self.checked_edit(edit, true).await.map(drop)
     }
 
-    async fn data_planes(&self) -> Result<Vec<DataPlane>, Failure> {
-        if self.armed()?.role() != "control_plane" {
-            return Ok(Vec::new());
-        }
-        self.entities_api()?.data_planes().await
+    async fn remember_planes(&self) -> Result<(), Failure> {
+        self.record_planes().await
     }
 
-    async fn is_exported(&self, entity: &Entity) -> Result<bool, Failure> {
-        Ok(self.armed()?.role() == "control_plane" && self.entities_api()?.is_exported(entity).await?)
+    async fn late_planes(&self) -> Result<Vec<LatePlane>, Failure> {
+        self.planes_behind().await
     }
 
     async fn configuration_digest(&self) -> Result<u64, Failure> {

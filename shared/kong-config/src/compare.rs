@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use diff::FieldChange;
-pub use entity::TAG;
-pub use id::derived as derived_id;
+pub use entity::{TAG, has_tag};
+pub use id::{derived as derived_id, named as named_id};
 pub use live::{Row, scope as live_scope};
 
 use crate::Packed;
@@ -125,6 +125,14 @@ pub fn compare(input: &Input) -> Comparison {
 }
 
 impl Change {
+    /// Whether Kong's entity lacks nothing but kctl's tag. decK drops it whenever it writes the same configuration.
+    pub fn only_adds_tag(&self) -> bool {
+        let [FieldChange { path, old, new, .. }] = &self.fields[..] else { return false };
+        let [old, new] =
+            [old, new].map(|tags| tags.as_array().into_iter().flatten().filter(|tag| *tag != TAG));
+        self.action == Action::Update && path == "tags" && old.eq(new)
+    }
+
     fn position(&self) -> (&str, &Scope, &Scope, Action, &str) {
         (&self.plugin, &self.names, &self.scope, self.action, &self.id)
     }

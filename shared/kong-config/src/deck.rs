@@ -8,7 +8,7 @@
 //! [`read`] takes what decK takes and means the same by it, and also the declarative files of Kong itself. Where decK
 //! silently does something that nobody wants, [`read`] reports a problem. [`write()`] writes a file for both.
 
-mod budget;
+pub(crate) mod budget;
 mod config;
 mod field;
 mod header;
@@ -18,18 +18,17 @@ mod nested;
 mod node;
 mod plugin;
 pub mod problem;
-mod scalar;
-mod splice;
+pub(crate) mod scalar;
+mod selection;
 mod template;
 mod text;
-mod write;
-mod yaml;
+pub(crate) mod write;
+pub(crate) mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use self::problem::{Place, Problem};
-pub use self::splice::{Unspliced, splice};
 pub use self::write::{plugin, write};
 
 use self::budget::Budget;
@@ -54,8 +53,10 @@ pub struct Source<'a> {
 pub struct File {
     /// In the order of the files.
     pub entries: Vec<Located>,
-    /// Every entry has these tags. Entities in Kong with all of them belong to these files, so they limit a prune.
+    /// Entities in Kong with all these tags belong to these files, so they limit a prune.
     pub select_tags: BTreeSet<String>,
+    /// The files have different `select_tags`, so a prune must not use them.
+    pub prune_conflict: Option<Problem>,
     pub workspace: Option<String>,
     /// How many entities of other kinds the files have; they are left to decK.
     pub left_alone: BTreeMap<String, usize>,
@@ -118,9 +119,18 @@ pub fn read(files: &[Source<'_>], env: &dyn Fn(&str) -> Option<String>) -> Resul
         }
     }
     header.check(&mut problems);
+    header.selection.lend(&roots, entities.plugins.iter().map(|found| found.node.at), &mut problems);
+
     let names: Arc<[String]> = files.iter().map(|source| source.name.to_owned()).collect();
     let mut entries = Vec::new();
     for found in &entities.plugins {
+        // Each entry gets a copy of the tags and of the name of the entity around it.
+        let tags = header.selection.of(found.node.at.file).map(|tag| size_of::<String>() + tag.len());
+        let bytes = tags.chain(found.parent.map(|parent| parent.reference().len())).sum();
+        if let Err((message, hint)) = budget.copy(budget::weight(bytes)) {
+            problems.add(FILE_INVALID, found.node.at, &found.path, message, hint);
+            break;
+        }
         let (entry, lines) = plugin::read(found, &header, &mut budget, &mut problems);
         let place = problems.place(found.node.at, &found.path);
         entries.push(Located { entry, place, lines, files: names.clone() });
@@ -130,7 +140,8 @@ pub fn read(files: &[Source<'_>], env: &dyn Fn(&str) -> Option<String>) -> Resul
     }
     Ok(File {
         entries,
-        select_tags: header.select_tags,
+        select_tags: header.selection.all(),
+        prune_conflict: header.selection.conflict(&problems),
         workspace: header.workspace.map(|(name, _)| name),
         left_alone: entities.others,
         plugins: header.plugins,

@@ -3,6 +3,8 @@
 //! The control plane stores a [`Set`] for each group. A [`Request`] changes it. Only the agent knows the objects that names
 //! refer to and the schemas, so the agent combines the two and compares the result with Kong.
 
+mod set;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
@@ -11,41 +13,34 @@ use serde_json::Value;
 
 use crate::Packed;
 use crate::canonical::minimal;
-use crate::compare::{Action, Comparison, Input, Row, compare};
+use crate::compare::{Action, Change, Comparison, Input, Row, compare};
 use crate::effective;
 use crate::entry::{Entry, Scope};
 use crate::export::export;
 use crate::problem::{Code, Problem};
 use crate::schema::Schema;
-use crate::scope::{Index, Objects, Part};
+use crate::scope::{Index, Objects};
 use crate::secret::{Secrets, contains_mask};
 
-/// The configurations that kctl manages in a group. Every entry has an id.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Set {
-    pub entries: Vec<Entry>,
-    /// Ids that kctl manages in Kong: those of the entries, and those of entities to delete.
-    pub owned: BTreeSet<String>,
-    /// Ids of the entities that differ from the last revision that Kong had. An agent writes only these, unless it restores
-    /// what others changed.
-    #[serde(default)]
-    pub changed: BTreeSet<String>,
-    /// The entities that Kong had before kctl managed them, by id, as they were then. An undo restores them.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub adopted: BTreeMap<String, Entry>,
+pub use set::{Parents, Set};
+
+/// What a comparison needs from Kong besides its plugin entities.
+#[derive(Clone, Debug, Default)]
+pub struct Needs {
+    /// For their schemas.
+    pub plugins: BTreeSet<String>,
+    /// As entries refer to them.
+    pub consumers: BTreeSet<String>,
 }
 
-impl Set {
-    /// Drops entries. Their entities in Kong stay as they are.
-    pub fn forget(&mut self, is_gone: impl Fn(&Entry) -> bool) {
-        let (gone, kept) = std::mem::take(&mut self.entries).into_iter().partition(is_gone);
-        self.entries = kept;
-        let gone: Vec<Entry> = gone;
-        for id in gone.iter().filter_map(|entry| entry.id.as_ref()) {
-            self.owned.remove(id);
-            self.changed.remove(id);
-            self.adopted.remove(id);
+impl<'a> FromIterator<&'a Entry> for Needs {
+    fn from_iter<T: IntoIterator<Item = &'a Entry>>(entries: T) -> Self {
+        let mut needs = Self::default();
+        for entry in entries {
+            needs.plugins.insert(entry.name.clone());
+            needs.consumers.extend(entry.scope.consumer.clone());
         }
+        needs
     }
 }
 
@@ -109,6 +104,9 @@ pub struct Request {
     pub prune: Option<BTreeSet<String>>,
     /// Take over entities that kctl does not manage.
     pub adopt: bool,
+    /// For entries of an earlier revision, whose objects can have other names by now.
+    #[serde(default)]
+    pub parents: Option<Parents>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -148,6 +146,9 @@ pub struct Answer {
     /// Changes with every change of a configuration in Kong; 0 if unknown.
     #[serde(default)]
     pub digest: u64,
+    /// Ids of the stored entries that Kong cannot have now. Only the agent needs them.
+    #[serde(skip)]
+    pub unusable: BTreeSet<String>,
 }
 
 /// One configuration, in Kong or only stored.
@@ -209,14 +210,19 @@ pub fn compare_usable(
 }
 
 impl Question {
-    /// The plugins whose schemas the answer needs.
-    pub fn plugins(&self) -> BTreeSet<String> {
-        let entries = self.stored.entries.iter().chain(&self.request.entries);
-        entries.map(|entry| &entry.name).chain(self.secrets.keys()).cloned().collect()
+    pub fn needs(&self) -> Needs {
+        let mut needs: Needs = self.stored.entries.iter().chain(&self.request.entries).collect();
+        needs.plugins.extend(self.secrets.keys().cloned());
+        let earlier = self.request.parents.iter().flat_map(Parents::values);
+        let scopes = self.list.iter().flat_map(|listing| &listing.request).chain(earlier);
+        needs.consumers.extend(scopes.filter_map(|scope| scope.consumer.clone()));
+        needs
     }
 
-    pub fn answer(&self, kong: &Kong) -> Answer {
+    pub fn answer(mut self, kong: &Kong) -> Answer {
         let index = Index::new(&kong.objects);
+        self.locate(kong, &index);
+
         let requested = self.request.entries.len();
         let entries: Vec<&Entry> = self.request.entries.iter().chain(self.kept(&index)).collect();
         // Stored entries that Kong cannot have now must not keep a request about others from being applied.
@@ -239,6 +245,7 @@ impl Question {
         // What others changed in the remaining stored entries is drift, not a part of this request.
         let kept: BTreeSet<&str> = entries[requested..].iter().filter_map(|e| e.id.as_deref()).collect();
         comparison.changes.retain(|change| match change.entry {
+            Some(_) if change.only_adds_tag() && self.stored.owned.contains(&change.id) => false,
             Some(number) => number < requested,
             None => !kept.contains(change.id.as_str()),
         });
@@ -246,11 +253,12 @@ impl Question {
             .saturating_sub(comparison.changes.iter().filter(|change| change.entry.is_some()).count());
         let mut set = self.changed(&entries, &comparison, kong, &index);
         // Kong deletes a plugin entity together with the object that it is limited to.
-        let gone = |number: usize| {
-            set_aside.get(&number).is_some_and(|problem| problem.code == Code::ConfigReferenceUnknown)
-        };
-        let mut number = 0..;
-        set.entries.retain(|_| !number.next().is_some_and(gone));
+        let gone = set_aside.iter().filter(|(_, problem)| problem.code == Code::ConfigReferenceUnknown);
+        let gone: BTreeSet<_> = gone.map(|(number, _)| &entries[*number].id).collect();
+        // An entity that is still there has an object that kctl may not read.
+        let is_live = |entry: &Entry| kong.rows.iter().any(|row| Some(&row.id) == entry.id.as_ref());
+        set.forget(|entry| gone.contains(&entry.id) && !is_live(entry));
+
         let listed = self.list.as_ref().map(|listing| self.listed(kong, &index, listing)).unwrap_or_default();
         let unknown = |(plugin, paths): (&String, &BTreeSet<String>)| {
             let schema = kong.schemas.get(plugin);
@@ -258,14 +266,27 @@ impl Question {
             unknown.map(|path| format!("{plugin} has no field {path}")).collect::<Vec<_>>()
         };
         let unknown_secrets = self.secrets.iter().flat_map(unknown).collect();
-        Answer { comparison, set, listed, unknown_secrets, digest: 0 }
+        let unusable = set_aside.keys().filter_map(|number| entries[*number].id.clone()).collect();
+        Answer { comparison, set, listed, unknown_secrets, digest: 0, unusable }
+    }
+
+    /// Follows renamed objects, and gives up entries whose place others have taken.
+    fn locate(&mut self, kong: &Kong, index: &Index<'_>) {
+        let located = self.stored.located(kong);
+        let taken = &self.stored.owned - &located.owned;
+        self.stored = located;
+        self.stored.forget(|entry| entry.id.as_ref().is_some_and(|id| taken.contains(id)));
+
+        if let Some(parents) = &self.request.parents {
+            set::follow_renames(&mut self.request.entries, parents, kong, index);
+        }
     }
 
     /// The stored entries that the request neither replaces nor drops.
     fn kept<'a>(&'a self, index: &Index<'_>) -> impl Iterator<Item = &'a Entry> {
         let Request { entries, delete, prune, .. } = &self.request;
         let scopes: BTreeSet<_> =
-            entries.iter().map(|e| (e.name.as_str(), resolved(index, &e.scope))).collect();
+            entries.iter().map(|e| (e.name.as_str(), index.resolved(&e.scope))).collect();
         let ids: BTreeSet<_> = entries.iter().filter_map(|e| e.id.as_deref()).collect();
         let kept: Vec<_> = self
             .stored
@@ -274,7 +295,7 @@ impl Question {
             .filter(|e| {
                 let id = e.id.as_deref().unwrap_or_default();
                 let replaced =
-                    ids.contains(id) || scopes.contains(&(e.name.as_str(), resolved(index, &e.scope)));
+                    ids.contains(id) || scopes.contains(&(e.name.as_str(), index.resolved(&e.scope)));
                 let pruned = prune.as_ref().is_some_and(|tags| tags.is_subset(&e.tags));
                 !(replaced || pruned || delete.contains(id))
             })
@@ -291,17 +312,26 @@ impl Question {
             .filter_map(|change| Some((change.id.as_str(), change.body.as_ref()?)))
             .collect();
         let complete = Listing { with_secrets: true, request: None };
-        let mut set = Set {
-            entries: Vec::with_capacity(entries.len()),
-            owned: self.stored.owned.clone(),
-            changed: self.stored.changed.clone(),
-            adopted: self.stored.adopted.clone(),
-        };
-        set.changed.extend(comparison.changes.iter().map(|change| change.id.clone()));
+        let mut set = Set { entries: Vec::with_capacity(entries.len()), ..self.stored.clone() };
+        for Change { id, action, .. } in &comparison.changes {
+            set.changed.insert(id.clone());
+            if *action == Action::Delete {
+                set.owned.insert(id.clone());
+            } else if !live.contains_key(id.as_str()) {
+                set.created.insert(id.clone());
+            }
+        }
+
         for (number, entry) in entries.iter().enumerate() {
             let mut entry = Entry::clone(entry);
             if let Some(id) = comparison.ids.get(&number) {
                 entry.id = Some(id.clone());
+                if !entry.scope.is_global() {
+                    set.parents.insert(id.clone(), index.resolved(&entry.scope));
+                }
+                if kong.declarative {
+                    entry.scope = index.portable(&entry.scope);
+                }
                 if set.owned.insert(id.clone())
                     && let Some(before) =
                         live.get(id.as_str()).and_then(|row| from_row(row, index, kong, &complete))
@@ -335,7 +365,8 @@ impl Question {
             adopt: false,
             delete: false,
         });
-        let changed: BTreeSet<&str> = stored.changes.iter().map(|change| change.id.as_str()).collect();
+        let changed = stored.changes.iter().filter(|change| !change.only_adds_tag());
+        let changed: BTreeSet<&str> = changed.map(|change| change.id.as_str()).collect();
         let problems = stored.problems.iter().filter_map(|p| self.stored.entries.get(p.entry)?.id.as_deref());
         let invalid: BTreeSet<&str> = problems.collect();
         let ours: BTreeSet<&str> = self.stored.entries.iter().filter_map(|e| e.id.as_deref()).collect();
@@ -372,7 +403,7 @@ impl Question {
 
 /// For each entity that applies to the request, by id: whether Kong uses it, or a more specific one of the same plugin.
 fn used<'a>(kong: &'a Kong, index: &Index<'_>, request: &Scope) -> HashMap<&'a str, bool> {
-    let ids = resolved(index, request);
+    let ids = index.resolved(request);
     let route = kong.objects.routes.iter().find(|route| Some(&route.id) == ids.route.as_ref());
     let request = effective::Request {
         service: ids.service.or_else(|| Some(route?.service.as_ref()?.id.clone())),
@@ -403,16 +434,6 @@ fn mask(secrets: &Secrets, config: &mut Value) {
     *config = body["config"].take();
 }
 
-/// Ids where the objects exist, else the text as it is.
-fn resolved(index: &Index<'_>, scope: &Scope) -> Scope {
-    let mut ids = Scope::default();
-    for part in Part::ALL {
-        let text = scope.get(part);
-        ids.set(part, text.map(|text| index.find(part, text).unwrap_or(text).to_owned()));
-    }
-    ids
-}
-
 /// Describes an entity as a user would, with its id.
 fn from_row(row: &Row, index: &Index<'_>, kong: &Kong, listing: &Listing) -> Option<Entry> {
     let schema = kong.schemas.get(&row.plugin);
@@ -422,48 +443,4 @@ fn from_row(row: &Row, index: &Index<'_>, kong: &Kong, listing: &Listing) -> Opt
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn kong() -> Kong {
-        let schema =
-            json!({"fields": [{"config": {"type": "record", "fields": [{"x": {"type": "number"}}]}}]});
-        let schemas = BTreeMap::from([("p".to_owned(), Schema::parse(&schema).unwrap())]);
-        let objects = json!({"routes": [{"id": "a", "name": "ra"}, {"id": "b", "name": "rb"}]});
-        Kong { schemas, objects: serde_json::from_value(objects).unwrap(), ..Kong::default() }
-    }
-
-    fn request(route: &str) -> Request {
-        let entry = json!({"name": "p", "scope": {"route": route}, "config": {"x": 1}});
-        Request { entries: vec![serde_json::from_value(entry).unwrap()], ..Request::default() }
-    }
-
-    #[test]
-    fn a_change_that_kong_does_not_have_yet_stays_due_after_the_next_request() {
-        let first = Question { request: request("ra"), ..Question::default() }.answer(&kong()).set;
-        let second =
-            Question { stored: first.clone(), request: request("rb"), ..Question::default() }.answer(&kong());
-        assert_eq!(second.comparison.changes.len(), 1);
-        assert!(second.set.changed.len() == 2 && second.set.changed.is_superset(&first.changed));
-    }
-
-    #[test]
-    fn secret_fields_that_a_plugin_lacks_are_named() {
-        let paths = ["config.x", "config.y", "config.x.z"].map(str::to_owned).into();
-        let secrets = BTreeMap::from([("p".to_owned(), paths), ("unknown".to_owned(), BTreeSet::new())]);
-        let answer = Question { secrets, ..Question::default() }.answer(&kong());
-        assert_eq!(answer.unknown_secrets, ["p has no field config.x.z", "p has no field config.y"]);
-    }
-
-    #[test]
-    fn a_stored_entry_whose_route_is_gone_blocks_no_request() {
-        let stored = Question { request: request("ra"), ..Question::default() }.answer(&kong()).set;
-        let mut later = kong();
-        later.objects.routes.remove(0);
-        let answer = Question { stored, request: request("rb"), ..Question::default() }.answer(&later);
-        assert!(answer.comparison.problems.is_empty());
-        assert_eq!(answer.set.entries.len(), 1);
-    }
-}
+mod tests;

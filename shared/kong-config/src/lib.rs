@@ -9,6 +9,7 @@
 //! | Module | Answers |
 //! |---|---|
 //! | `deck` | What does a user's file say about plugins? |
+//! | `declarative` | How does a node's declarative file change, and is it what Kong runs? |
 //! | `schema` | Which fields does a plugin have? |
 //! | `check` | Does a configuration fit the schema? |
 //! | `canonical` | Are two configurations the same for Kong? What is sent to Kong? |
@@ -26,6 +27,7 @@ pub mod canonical;
 pub mod check;
 pub mod compare;
 pub mod deck;
+pub mod declarative;
 pub mod effective;
 pub mod entry;
 pub mod exchange;

@@ -101,9 +101,13 @@ impl Schema {
         let forbidden = Part::ALL.into_iter().filter(is_forbidden).collect();
         Ok(Self { config, protocols, forbidden, secrets: BTreeSet::new() })
     }
-}
 
-impl Schema {
+    /// Reads the answer of `GET /schemas/KIND`. The fields of the entity take the place of `config`.
+    pub fn of_entity(answer: &Value) -> Self {
+        let (protocols, forbidden, secrets) = Default::default();
+        Self { config: Record::parse(answer), protocols, forbidden, secrets }
+    }
+
     /// Whether the plugin has the field at a path such as `config.targets.*.key`.
     pub fn has(&self, path: &str) -> bool {
         let parts: Vec<&str> = path.split('.').collect();

@@ -6,6 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::entry::Scope;
 
+/// Begins a reference to a consumer by its `custom_id`, which can be the username of another one.
+pub const CUSTOM_ID: &str = "custom_id=";
+
+pub fn by_custom_id(custom_id: &str) -> String {
+    format!("{CUSTOM_ID}{custom_id}")
+}
+
 /// One of the four things that a plugin can be limited to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -36,6 +43,11 @@ impl Part {
 }
 
 impl Scope {
+    pub fn from_fn(of: impl FnMut(Part) -> Option<String>) -> Self {
+        let [service, route, consumer, consumer_group] = Part::ALL.map(of);
+        Self { service, route, consumer, consumer_group }
+    }
+
     pub fn get(&self, part: Part) -> Option<&str> {
         match part {
             Part::Service => self.service.as_deref(),
@@ -79,6 +91,8 @@ pub struct Object {
     /// The username of a consumer. Kong allows objects without a name.
     #[serde(default, alias = "username")]
     pub name: Option<String>,
+    #[serde(default)]
+    pub custom_id: Option<String>,
 }
 
 /// A route. Reads the rows of the Admin API.
@@ -99,7 +113,7 @@ pub struct Id {
     pub id: String,
 }
 
-/// Everything in a Kong that a plugin can be limited to.
+/// What plugins can be limited to in a Kong. Consumers that nothing refers to may be left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Objects {
     #[serde(default)]
@@ -117,6 +131,8 @@ pub struct Objects {
 #[derive(Debug)]
 pub struct Index<'a> {
     parts: BTreeMap<Part, Names<'a>>,
+    /// Consumers, with their custom ids as names.
+    custom: Names<'a>,
     routes: HashMap<&'a str, &'a Route>,
     /// By service: the protocols of all its routes.
     protocols: HashMap<&'a str, BTreeSet<&'a str>>,
@@ -156,18 +172,24 @@ impl<'a> Index<'a> {
                 (Part::Consumer, names(&objects.consumers)),
                 (Part::ConsumerGroup, names(&objects.consumer_groups)),
             ]),
+            custom: Names::new(objects.consumers.iter().map(|c| (c.id.as_str(), c.custom_id.as_deref()))),
             routes: objects.routes.iter().map(|route| (route.id.as_str(), route)).collect(),
             protocols,
         }
     }
 
-    /// The id of the object that `text` means: a name (a username for consumers) or an id.
+    /// The id of the object that `text` means: a name or an id; for consumers a username, an id or a custom id.
     pub fn find(&self, part: Part, text: &str) -> Result<&'a str, Unresolved> {
         let Some(names) = self.parts.get(&part) else { return Err(Unresolved::Unknown) };
         // Kong stores ids in lower case and accepts them in any.
         let by_id = names.ids.get_key_value(text.to_ascii_lowercase().as_str()).map(|(id, _)| *id);
         let by_name = names.names.get(text).into_iter().flatten().copied();
-        let found: BTreeSet<&str> = by_name.chain(by_id).collect();
+        let mut found: BTreeSet<&str> = by_name.chain(by_id).collect();
+        if found.is_empty() && part == Part::Consumer {
+            found.extend(
+                self.custom.names.get(text.strip_prefix(CUSTOM_ID).unwrap_or(text)).into_iter().flatten(),
+            );
+        }
         match found.len() {
             0 => Err(Unresolved::Unknown),
             1 => found.first().copied().ok_or(Unresolved::Unknown),
@@ -185,6 +207,21 @@ impl<'a> Index<'a> {
     pub fn reference(&self, part: Part, id: &str) -> String {
         let name = self.name(part, id);
         if self.find(part, &name) == Ok(id) { name } else { id.to_owned() }
+    }
+
+    /// Ids where the objects exist, else the text as it is.
+    pub fn resolved(&self, scope: &Scope) -> Scope {
+        Scope::from_fn(|part| scope.get(part).map(|text| self.find(part, text).unwrap_or(text).to_owned()))
+    }
+
+    /// The scope without ids, where possible. Without a database, they can differ from node to node and from load to load.
+    pub fn portable(&self, scope: &Scope) -> Scope {
+        let ids = self.resolved(scope);
+        Scope::from_fn(|part| {
+            let reference = self.reference(part, ids.get(part)?);
+            let custom = self.custom.ids.get(reference.as_str()).filter(|_| part == Part::Consumer);
+            Some(custom.copied().flatten().map_or(reference, by_custom_id))
+        })
     }
 
     /// The protocols that reach a plugin with this scope, `None` if any does. Kong looks at the route, else at all

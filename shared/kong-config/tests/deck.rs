@@ -3,10 +3,12 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 mod deck {
+    mod editing;
     mod hostile;
     mod laws;
     mod mistakes;
     mod reading;
+    mod shapes;
     mod templates;
     mod writing;
 

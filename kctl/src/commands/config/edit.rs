@@ -1,7 +1,7 @@
 //! `kctl config set | delete | adopt`.
 
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ConfigView, ConfigsRequest, PluginConfig};
+use kctl_shared::proto::v1::{ConfigScope, ConfigView, ConfigsRequest, PluginConfig};
 use serde_json::{Map, Value};
 
 use super::change;
@@ -26,9 +26,14 @@ pub async fn set(verb: &Verb, args: ConfigSetArgs) -> Outcome {
         let key = |c: &PluginConfig| {
             [&c.plugin, &c.service, &c.route, &c.consumer, &c.consumer_group].map(Clone::clone)
         };
-        (key(config) == key(&new)).then(|| config.clone())
+        // A configuration that applies to the scope and has the same parts is the one, whether by name or by id.
+        let parts = |c: &PluginConfig| key(c).map(|part| part.is_empty());
+        let applies = view.effective.is_some() && config.plugin == new.plugin && parts(config) == parts(&new);
+        (applies || key(config) == key(&new)).then(|| config.clone())
     };
-    let found = configs(verb, &args.group.group, false, None).await?;
+    let PluginConfig { service, route, consumer, consumer_group, .. } = new.clone();
+    let scope = ConfigScope { service, route, consumer, consumer_group };
+    let found = configs(verb, &args.group.group, false, Some(scope)).await?;
     let mut config = found.iter().find_map(same).unwrap_or(new);
     let mut values: Value = serde_json::from_str(&config.config).unwrap_or_default();
     for (path, text) in &args.values {

@@ -1,13 +1,15 @@
 //! Reads decK files into a request, and remembers where each configuration came from.
 
-use std::collections::BTreeMap;
-use std::io::Read as _;
-use std::path::Path;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
 
 use kctl_control_plane::plugin_config::message;
 use kctl_kong_config::deck::{self, Located, Source, Wanted};
 use kctl_shared::proto::v1::ConfigsRequest;
 
+use super::environment::EnvValues;
 use super::report::{Problem, Report, UNCHANGED};
 use crate::cli::FilesArgs;
 
@@ -19,6 +21,8 @@ pub struct Files {
     /// What problems in these files mean for the cluster, as a line of text.
     pub outcome: &'static str,
     pub entries: Vec<Located>,
+    pub env_values: EnvValues,
+    pub show_env_values: bool,
 }
 
 impl Files {
@@ -28,16 +32,25 @@ impl Files {
             return Ok(Self::default());
         }
         let mut read = Vec::new();
-        for path in &args.files {
-            let name = path.display().to_string();
-            match bytes(path) {
-                Ok(bytes) => read.push((name, bytes)),
-                Err(error) => return Err(Report::unreadable(name, &error)),
+        for given in &args.files {
+            let unreadable = |path: &Path, error| Report::unreadable(path.display().to_string(), &error);
+            for path in files_of(given).map_err(|error| unreadable(given, error))? {
+                read.push((
+                    path.display().to_string(),
+                    bytes(&path).map_err(|error| unreadable(&path, error))?,
+                ));
             }
         }
+
         let sources: Vec<_> = read.iter().map(|(name, bytes)| Source { name, bytes }).collect();
-        let found = deck::read(&sources, &|name| std::env::var(name).ok())
+        let used = RefCell::new(BTreeSet::new());
+        let env =
+            |name: &str| std::env::var(name).ok().inspect(|value| used.borrow_mut().extend([value.clone()]));
+        let found = deck::read(&sources, &env)
             .map_err(|problems| Report::of_problems(problems.into_iter().map(Problem::from).collect()))?;
+        if let Some(conflict) = found.prune_conflict.filter(|_| args.prune) {
+            return Err(Report::of_problems(vec![conflict.into()]));
+        }
         if let Some(workspace) = found.workspace.as_ref().filter(|name| *name != "default") {
             return Err(Report::of_problems(vec![Problem {
                 code: "CONFIG_UNSUPPORTED".into(),
@@ -59,7 +72,8 @@ impl Files {
             adopt: args.adopt,
         };
         let (left_alone, plugins, entries) = (found.left_alone, found.plugins, found.entries);
-        Ok(Self { request, left_alone, plugins, outcome: UNCHANGED, entries })
+        let (env_values, show_env_values) = (EnvValues::new(used.take()), args.show_env_values);
+        Ok(Self { request, left_alone, plugins, outcome: UNCHANGED, entries, env_values, show_env_values })
     }
 
     /// The request with only the configurations of some plugins.
@@ -76,11 +90,42 @@ impl Files {
     }
 }
 
-fn bytes(path: &Path) -> std::io::Result<Vec<u8>> {
+/// The path itself, or all YAML and JSON files below a directory.
+fn files_of(given: &Path) -> io::Result<Vec<PathBuf>> {
+    if given == Path::new("-") || !given.is_dir() {
+        return Ok(vec![given.to_owned()]);
+    }
+
+    let (mut open, mut seen, mut files) = (BTreeSet::from([given.to_owned()]), BTreeSet::new(), Vec::new());
+    while let Some(path) = open.pop_first() {
+        let extension = path.extension().unwrap_or_default();
+        let is_config = ["yaml", "yml", "json"].iter().any(|known| extension.eq_ignore_ascii_case(known));
+        // Links can lead in a circle, or to one file twice as in a mounted ConfigMap.
+        if !(is_config || path.is_dir()) || !seen.insert(path.canonicalize().unwrap_or_else(|_| path.clone()))
+        {
+            continue;
+        }
+        if path.is_dir() {
+            for entry in path.read_dir()? {
+                open.insert(entry?.path());
+            }
+        } else {
+            files.push(path);
+        }
+    }
+
+    if files.is_empty() {
+        Err(io::Error::other("the directory has no .yaml, .yml or .json file"))
+    } else {
+        Ok(files)
+    }
+}
+
+fn bytes(path: &Path) -> io::Result<Vec<u8>> {
     if path != Path::new("-") {
         return std::fs::read(path);
     }
     let mut bytes = Vec::new();
-    std::io::stdin().lock().read_to_end(&mut bytes)?;
+    io::stdin().lock().read_to_end(&mut bytes)?;
     Ok(bytes)
 }

@@ -73,7 +73,7 @@ pub async fn until_applied(
         format!("{mark} Kong has revision {revision}: {}.{undo}\n", applied.summary)
     })?;
     for refused in &applied.refused {
-        eprintln!("✖ Kong rejected {}\n    {}", refused.message, refused.code);
+        eprintln!("✖ Kong rejected {}\n    {}", report.hidden.hide(&refused.message), refused.code);
     }
     if applied.refused.is_empty() { Ok(()) } else { Err(Fail::Operation) }
 }

@@ -9,6 +9,8 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ConfigComparison, ConfigsRequest};
 use serde::{Deserialize, Serialize};
 
+use super::Files;
+use super::environment::EnvValues;
 use crate::fail::Outcome;
 
 const FORMAT: u32 = 1;
@@ -19,12 +21,19 @@ pub struct Plan {
     kctl_plan: u32,
     pub fingerprint: String,
     pub request: ConfigsRequest,
+    /// The variables may not be set where the plan is applied.
+    #[serde(default)]
+    pub env_values: EnvValues,
 }
 
 /// Only the user can read the file, because it has the secret values of the request.
-pub fn save(path: &Path, request: &ConfigsRequest, comparison: &ConfigComparison) -> Outcome {
-    let plan =
-        Plan { kctl_plan: FORMAT, fingerprint: comparison.fingerprint.clone(), request: request.clone() };
+pub fn save(path: &Path, files: &Files, comparison: &ConfigComparison) -> Outcome {
+    let plan = Plan {
+        kctl_plan: FORMAT,
+        fingerprint: comparison.fingerprint.clone(),
+        request: files.request.clone(),
+        env_values: files.env_values.clone(),
+    };
     let failed = |error: std::io::Error| {
         Fault::new("CONFIG_PLAN_INVALID", format!("cannot write {}: {error}", path.display()))
             .hint("choose a new file in a directory that you can write to")

@@ -8,6 +8,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ConfigChange, ConfigComparison};
 use serde::Serialize;
 
+use super::environment::EnvValues;
 use super::files::Files;
 use super::plugins::Install;
 use super::unfolded::Unfolded;
@@ -33,6 +34,8 @@ pub struct Report {
     /// What the problems mean for the cluster, as a line of text.
     #[serde(skip)]
     pub outcome: &'static str,
+    #[serde(skip)]
+    pub hidden: EnvValues,
 }
 
 pub const UNCHANGED: &str = "nothing was changed\n";
@@ -64,7 +67,14 @@ impl From<Fault> for Problem {
 }
 
 impl Report {
-    pub fn new(comparison: ConfigComparison, files: Option<&Files>) -> Self {
+    pub fn new(mut comparison: ConfigComparison, files: Option<&Files>) -> Self {
+        let hidden = match files {
+            Some(files) if files.show_env_values => EnvValues::default(),
+            Some(files) => files.env_values.clone(),
+            None => EnvValues::new([]),
+        };
+        hidden.mask(&mut comparison);
+
         let problems = comparison.problems.into_iter().map(|p| {
             let place = p.index.and_then(|index| files?.place(index, &p.path));
             let other = p.other.and_then(|other| files?.place(other, ""));
@@ -92,6 +102,7 @@ impl Report {
             after_installs: 0,
             revision: None,
             outcome: files.map_or(UNCHANGED, |files| files.outcome),
+            hidden,
         }
     }
 

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::Scope;
 use kctl_kong_config::compare::live_scope;
-use kctl_kong_config::exchange::{Kong, row_digest};
+use kctl_kong_config::exchange::{Kong, Needs, row_digest};
 use kctl_kong_config::schema::Schema;
-use kctl_kong_config::scope::{Objects, Part};
+use kctl_kong_config::scope::{Object, Objects, Part};
 use kctl_shared::spec::Failure;
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
@@ -15,26 +15,29 @@ use serde_json::Value;
 use super::{AdminApi, DEFAULT_WORKSPACE, answer, bad, encoded, prefix, shown};
 
 impl AdminApi {
-    /// All plugin entities of the default workspace, the schemas of `plugins` and of the configured ones, and the objects
+    /// All plugin entities of the default workspace, the schemas of the needed and the configured plugins, and the objects
     /// that plugins can be limited to. A plugin that is not enabled has no schema.
     ///
     /// # Errors
     /// As [`Self::root`].
-    pub async fn configuration(&self, plugins: &BTreeSet<String>) -> Result<Kong, Failure> {
+    pub async fn configuration(&self, needs: &Needs) -> Result<Kong, Failure> {
+        let plugins = &needs.plugins;
         let base = self.default_workspace().await?;
         let mut kong = Kong::default();
         self.add_schemas(&base, &mut kong, plugins.clone()).await?;
-        let paths = ["plugins", "services", "routes", "consumers", "consumer_groups"]
-            .map(|kind| format!("{base}/{kind}"));
-        let [plugins_path, services, routes, consumers, groups] = &paths;
+        let paths = ["plugins", "services", "routes", "consumer_groups"].map(|kind| format!("{base}/{kind}"));
+        let [plugins_path, services, routes, groups] = &paths;
         // Kong's workers and its database share the work.
-        let ((), services, routes, consumers, consumer_groups) = tokio::try_join!(
+        let ((), services, routes, consumer_groups) = tokio::try_join!(
             self.each_row(plugins_path, |_, row| kong.add_row(row)),
             self.objects(services),
             self.objects(routes),
-            self.objects(consumers),
-            self.objects(groups),
+            self.consumer_groups(groups),
         )?;
+
+        let attached = kong.rows.iter().flat_map(|row| &row.scope.consumer);
+        let references = attached.chain(&needs.consumers).cloned().collect();
+        let consumers = self.consumers(&base, references).await?;
         kong.objects = Objects { services, routes, consumers, consumer_groups };
         let configured = kong.rows.iter().map(|row| &row.plugin);
         let others = configured.filter(|plugin| !plugins.contains(*plugin)).cloned().collect();
@@ -88,6 +91,14 @@ impl AdminApi {
         let workspaces = self.workspaces().await?;
         let workspace = workspaces.iter().find(|name| *name == DEFAULT_WORKSPACE).or(workspaces.first());
         Ok(prefix(workspace.map(String::as_str).unwrap_or_default()))
+    }
+
+    /// Kong Enterprise answers 403 without a licence for consumer groups, or without the right to read them.
+    async fn consumer_groups(&self, path: &str) -> Result<Vec<Object>, Failure> {
+        match self.ask(Method::GET, &format!("{path}?size=1")).await? {
+            (StatusCode::FORBIDDEN | StatusCode::NOT_FOUND, _) => Ok(Vec::new()),
+            _ => self.objects(path).await,
+        }
     }
 
     /// All rows of a collection; none where this Kong does not have it.

@@ -1,14 +1,43 @@
-//! Loads a declarative configuration into a Kong without a database.
+//! Reads and replaces the configuration of a Kong without a database.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_kong_config::declarative::{self, Entities, Entity, Schemas};
+use kctl_kong_config::schema::Schema;
 use kctl_shared::spec::Failure;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::{AdminApi, answer, shown};
+use super::{AdminApi, answer, bad, encoded, shown};
 
 impl AdminApi {
+    /// The MD5 of the text that Kong loaded last; `None` if this Kong does not tell.
+    pub async fn configuration_hash(&self) -> Result<Option<String>, Failure> {
+        Ok(self.json("/status").await?["configuration_hash"].as_str().map(str::to_owned))
+    }
+
+    /// All entities that Kong runs, as a declarative configuration.
+    pub async fn exported(&self) -> Result<Value, Failure> {
+        let answer = self.json("/config").await?;
+        let text = answer["config"].as_str().ok_or_else(|| bad("GET /config has no configuration"))?;
+        declarative::read(text).map_err(|why| bad(&format!("GET /config: {}", why.message)))
+    }
+
+    pub async fn schemas_of(&self, entities: &Entities<'_>) -> Result<Schemas, Failure> {
+        let kinds: BTreeSet<&str> = entities.iter().map(|entity| entity.kind).collect();
+        let plugins: BTreeSet<&str> = entities.plugins().filter_map(Entity::name).collect();
+
+        let mut schemas = Schemas::default();
+        for kind in kinds {
+            let answer = self.row(&format!("/schemas/{}", encoded(kind))).await?;
+            schemas.kinds.extend(answer.map(|answer| (kind.to_owned(), Schema::of_entity(&answer))));
+        }
+        for plugin in plugins {
+            schemas.plugins.extend(self.schema("", plugin).await?.map(|schema| (plugin.to_owned(), schema)));
+        }
+        Ok(schemas)
+    }
+
     /// Loads the whole configuration, unless Kong already runs it. Returns the plugin entities that Kong rejects, by id; then it
     /// keeps its present configuration.
     ///

@@ -1,12 +1,14 @@
 //! Data planes, as the Admin API of their control plane lists them.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use kctl_shared::spec::{Entity, Failure};
+use kctl_shared::spec::Failure;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
+use sha2::{Digest as _, Sha256};
 
-use super::{AdminApi, answer, check_id, plain, prefix};
+use super::{AdminApi, answer, plain, prefix};
 
 /// A data plane is connected if it reported within this time. It reports its configuration every 30 seconds, and at
 /// once after a change.
@@ -20,7 +22,16 @@ pub struct DataPlane {
     pub name: String,
     /// Hash of the configuration that it ran when it last reported.
     pub config_hash: String,
-    pub connected: bool,
+    /// The time since then.
+    pub silent_for: Duration,
+    /// Kong's `sync_status`, if the control plane sends it nothing because it could not run the configuration.
+    pub incompatible: Option<String>,
+}
+
+impl DataPlane {
+    pub fn is_connected(&self) -> bool {
+        self.silent_for <= CONNECTED
+    }
 }
 
 impl AdminApi {
@@ -42,43 +53,45 @@ impl AdminApi {
                 id: id.to_owned(),
                 name: format!("{} ({})", text("hostname"), text("ip")),
                 config_hash: text("config_hash"),
-                connected: row.get("last_seen").and_then(Value::as_u64).unwrap_or_default()
-                    + CONNECTED.as_secs()
-                    >= now.as_secs(),
+                silent_for: now
+                    .saturating_sub(Duration::from_secs(row["last_seen"].as_u64().unwrap_or_default())),
+                incompatible: Some(text("sync_status")).filter(|status| status.ends_with("_incompatible")),
             });
         })
         .await?;
         Ok(found)
     }
 
-    /// Whether data planes get the plugin entity. Kong leaves out entities that are disabled, attached to a disabled
-    /// service, or attached to nothing that exists.
+    /// A digest of the plugin entities that data planes get: not the disabled ones, nor those of a disabled service. Like the
+    /// hash of a data plane, it is the same again after an entity was created and deleted.
     ///
     /// # Errors
     /// As [`Self::root`].
-    pub async fn is_exported(&self, entity: &Entity) -> Result<bool, Failure> {
-        let body: Value = serde_json::from_str(&entity.body).unwrap_or_default();
-        let disabled = |row: &Value| row.get("enabled") == Some(&Value::Bool(false));
-        if disabled(&body) {
-            return Ok(false);
+    pub async fn exported_digest(&self) -> Result<String, Failure> {
+        let (mut left_out, mut hashes) = (BTreeSet::new(), BTreeSet::<[u8; 32]>::new());
+        for workspace in self.workspaces().await? {
+            for kind in ["services", "routes", "plugins"] {
+                if kind == "routes" && left_out.is_empty() {
+                    continue;
+                }
+                self.each_row(&format!("{}/{kind}", prefix(&workspace)), |id, row| {
+                    let mut parents = ["service", "route"].into_iter().filter_map(|kind| target(row, kind));
+                    if row["enabled"] == false || parents.any(|parent| left_out.contains(&parent)) {
+                        left_out.insert(id.to_owned());
+                    } else if kind == "plugins" {
+                        let mut row = row.clone();
+                        row.sort_all_objects();
+                        hashes.insert(Sha256::digest(row.to_string()).into());
+                    }
+                })
+                .await?;
+            }
         }
-        let mut service = target(&body, "service");
-        if let Some(route) = target(&body, "route") {
-            check_id(&route)?;
-            let Some(route) = self.row(&format!("{}/routes/{route}", prefix(&entity.workspace))).await?
-            else {
-                return Ok(false);
-            };
-            service = target(&route, "service").or(service);
-        }
-        let Some(service) = service else { return Ok(true) };
-        check_id(&service)?;
-        let service = self.row(&format!("{}/services/{service}", prefix(&entity.workspace))).await?;
-        Ok(service.is_some_and(|row| !disabled(&row)))
+        Ok(hex::encode(hashes.iter().fold(Sha256::new(), Sha256::chain_update).finalize()))
     }
 
     /// `None`: Kong has no such entity.
-    async fn row(&self, path: &str) -> Result<Option<Value>, Failure> {
+    pub(super) async fn row(&self, path: &str) -> Result<Option<Value>, Failure> {
         match self.ask(Method::GET, path).await? {
             (StatusCode::NOT_FOUND, _) => Ok(None),
             (status, body) => answer(path, status, &body).map(Some),

@@ -248,3 +248,21 @@ fn plugins_loaded_without_the_list_are_recognized() {
     assert!(!root("streamed").has_untold("streamed", false));
     assert!(!root("bundled").has_untold("gone", true));
 }
+
+#[tokio::test]
+async fn a_comparison_needs_neither_all_consumers_nor_consumer_groups() {
+    let api = api(|path| match path.split_once("?size").map_or(path, |(collection, _)| collection) {
+        "/plugins" => answer("200 OK", r#"{"data": [{"id": "p", "name": "acl", "consumer": {"id": "c1"}}]}"#),
+        "/consumers/c1" => answer("200 OK", r#"{"id": "c1"}"#),
+        "/consumers/ana" => answer("200 OK", r#"{"id": "c2", "username": "ana"}"#),
+        "/consumers?custom_id=k" => answer("200 OK", r#"{"data": [{"id": "c3", "custom_id": "k"}]}"#),
+        "/consumers" => answer("500 Internal Server Error", "too many"),
+        "/consumer_groups" => answer("403 Forbidden", "{}"),
+        _ => answer("404 Not Found", "{}"),
+    });
+    let consumers = ["ana", "custom_id=k"].map(str::to_owned).into();
+    let needs = kctl_kong_config::exchange::Needs { consumers, plugins: BTreeSet::new() };
+
+    let found = api.await.configuration(&needs).await.unwrap().objects.consumers;
+    assert_eq!(found.iter().map(|consumer| &consumer.id).collect::<Vec<_>>(), ["c1", "c2", "c3"]);
+}

@@ -11,10 +11,9 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::Kong;
-use crate::gateway::admin_api::AdminApi;
+use crate::gateway::admin_api::DataPlane;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::declared::Declared;
-use crate::gateway::followers::{Hashes, hashes, late};
 
 /// Scans further apart than this belong to different removals.
 const CONTINUOUS: Duration = Duration::from_secs(30);
@@ -24,14 +23,16 @@ pub(super) const POSTED: &str = "the configuration that was posted to this node'
 
 const BEHIND: &str = "DATA_PLANE_BEHIND";
 
-/// For each plugin: the configurations that data planes ran while it was in use, and since when it is no longer used.
 #[derive(Debug, Default)]
-pub(super) struct Following(Mutex<BTreeMap<PluginName, Watch>>);
+pub(super) struct Following {
+    watches: Mutex<BTreeMap<PluginName, Watch>>,
+    /// Held while the record of the data planes is replaced.
+    pub recording: tokio::sync::Mutex<()>,
+}
 
 #[derive(Clone, Debug)]
 struct Watch {
-    /// Empty when no data plane got the plugin.
-    former: Hashes,
+    /// Since when the plugin is no longer used.
     clear_since: Option<Instant>,
     looked: Instant,
 }
@@ -40,9 +41,9 @@ impl Following {
     /// Changes the record of a plugin. Starts with an empty record if the last scan was too long ago.
     fn with<R>(&self, plugin: &PluginName, change: impl FnOnce(&mut Watch) -> R) -> R {
         let now = Instant::now();
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.watches.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, watch| now - watch.looked < CONTINUOUS);
-        let new = Watch { former: Hashes::new(), clear_since: None, looked: now };
+        let new = Watch { clear_since: None, looked: now };
         let watch = all.entry(plugin.clone()).or_insert(new);
         watch.looked = now;
         change(watch)
@@ -63,10 +64,7 @@ impl Kong {
         let Some(text) = text.or_else(|| armed.get("declarative_config_string").map(str::to_owned)) else {
             return Ok(None);
         };
-        let declared = Declared::parse(&text, "declarative_config_string".into());
-        declared.map(Some).map_err(|e| {
-            Failure::new("DECLARATIVE_CONFIG_INVALID", format!("declarative_config_string: {e}"))
-        })
+        Declared::parse(text, "declarative_config_string".into()).map(Some)
     }
 
     pub(super) async fn check_detach(
@@ -82,12 +80,7 @@ impl Kong {
                 Err(self.is_declared(&armed, plugin, found))
             };
         }
-        match self.admin(&armed) {
-            Some(api) if armed.role() == "control_plane" => {
-                self.have_followed(&api, plugin, found, armed.push_time()).await
-            }
-            _ => Ok(Vec::new()),
-        }
+        self.have_followed(plugin, found, armed.push_time()).await
     }
 
     fn is_declared(&self, armed: &KongEnv, plugin: &PluginName, found: &[Entity]) -> Failure {
@@ -104,12 +97,11 @@ impl Kong {
     /// The data planes that may still run a configuration with the plugin. None of them may drop it before that.
     async fn have_followed(
         &self,
-        api: &AdminApi,
         plugin: &PluginName,
         found: &[Entity],
         push: Duration,
     ) -> Result<Vec<LatePlane>, Failure> {
-        let planes = api.data_planes().await?;
+        let planes = self.data_planes().await?;
         if planes.is_empty() {
             return Ok(Vec::new());
         }
@@ -121,28 +113,21 @@ impl Kong {
             Err(Failure::new(BEHIND, message))
         };
         if !found.is_empty() {
-            let mut given = Vec::new();
-            for entity in found {
-                if api.is_exported(entity).await? {
-                    given.push(entity);
-                }
-            }
             // Without this, the hashes could be from before the plugin was configured. The deletion would bring the same
             // hashes back, and every data plane would seem to be late.
-            if given.iter().any(|entity| age(entity).is_some_and(|age| age < push)) {
+            if found.iter().any(|entity| age(entity).is_some_and(|age| age < push)) {
                 return wait(&format!("of {plugin} that was just written"));
             }
-            let former = if given.is_empty() { Hashes::new() } else { hashes(&planes) };
-            self.following.with(plugin, |watch| (watch.former, watch.clear_since) = (former, None));
+            self.record_planes().await?;
+            self.following.with(plugin, |watch| watch.clear_since = None);
             return Ok(Vec::new());
         }
-        let (former, clear) = self.following.with(plugin, |watch| {
-            (watch.former.clone(), watch.clear_since.get_or_insert_with(Instant::now).elapsed())
-        });
-        if clear < push && planes.iter().any(|plane| plane.connected) {
+        let clear =
+            self.following.with(plugin, |watch| watch.clear_since.get_or_insert_with(Instant::now).elapsed());
+        if clear < push && planes.iter().any(DataPlane::is_connected) {
             return wait(&format!("without {plugin}"));
         }
-        Ok(late(planes, &former))
+        self.planes_behind().await
     }
 }
 

@@ -52,6 +52,7 @@ impl Kong {
         effective::check_nginx(&conf, &armed, &self.own_nginx(&conf, wanted)).map_err(refused)?;
         let names = self.names(&edited).map_err(refused)?;
         self.nothing_in_the_way(&armed, &tree, &names).await.map_err(waiting)?;
+        self.reload_keeps_entities(&armed, &wanted.unlisted).await.map_err(refused)?;
         let cli = self.cli(Some(&armed), Some(&tree)).map_err(refused)?;
         let environment =
             self.environment(&cli, &edited, &armed, wanted, Some(tree.master)).await.map_err(refused)?;

@@ -23,6 +23,7 @@ impl Kong {
         let conf = self.conf()?;
         let armed = self.armed()?;
         let names = conf.conf.plugins()?;
+        self.reload_keeps_entities(&armed, &Default::default()).await?;
         match self.nothing_in_the_way(&armed, &tree, &names).await {
             // The reload may be what repairs an Admin API that does not answer.
             Err(failure) if !failure.code.starts_with("ADMIN_API_") => return Err(failure),

@@ -82,6 +82,7 @@ impl Kong {
         }
         seen.limits.extend(seen.conf_plugins.as_deref().and_then(|names| self.hidden_variables(names)));
         seen.limits.extend(self.unfinished(tree.is_some()));
+        self.observe_planes(&mut seen).await;
         seen
     }
 

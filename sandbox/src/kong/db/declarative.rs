@@ -5,6 +5,7 @@ mod flattened;
 mod ids;
 mod tree;
 
+use serde::Deserialize as _;
 use serde_json::{Map, Value, json};
 
 use super::{Data, KINDS, lua_text};
@@ -80,7 +81,7 @@ const OTHER_KINDS: [&str; 10] = [
 
 /// Reads a configuration; `complete` applies the schemas.
 pub fn parse(text: &str, complete: &mut Complete<'_>) -> Result<Data, Box<ParseError>> {
-    let root: Value = serde_norway::from_str(text)
+    let root = first_document(text)
         .map_err(|error| ParseError::plain(format!("failed parsing declarative configuration: {error}")))?;
     if root.is_array() {
         return Err(ParseError::thrown("attempt to concatenate local 'item' (a nil value)".to_owned()));
@@ -111,6 +112,15 @@ pub fn parse(text: &str, complete: &mut Complete<'_>) -> Result<Data, Box<ParseE
     Ok(data)
 }
 
+/// Kong accepts a byte order mark and merge keys, and ignores further documents.
+fn first_document(text: &str) -> Result<Value, serde_norway::Error> {
+    let mut documents = serde_norway::Deserializer::from_str(text.trim_start_matches('\u{feff}'));
+    let first = documents.next().map(Value::deserialize).transpose()?;
+    let mut merged = serde_norway::to_value(first)?;
+    merged.apply_merge()?;
+    serde_norway::from_value(merged)
+}
+
 fn root_errors(root: &Value) -> Map<String, Value> {
     let mut errors = Map::new();
     let version = match &root["_format_version"] {
@@ -122,7 +132,7 @@ fn root_errors(root: &Value) -> Map<String, Value> {
     errors.extend(version.map(|error| ("_format_version".to_owned(), json!(error))));
     for (key, value) in root.as_object().into_iter().flatten() {
         let is_list = KINDS.contains(&key.as_str()) || OTHER_KINDS.contains(&key.as_str());
-        if is_list && !value.is_array() && !value.is_null() {
+        if is_list && !value.is_array() && !value.is_null() && *value != json!({}) {
             errors.insert(key.clone(), json!("expected an array"));
         } else if !is_list
             && !["_format_version", "_transform", "_comment", "_ignore"].contains(&key.as_str())

@@ -8,9 +8,8 @@ use super::live::Row;
 use super::matching::Match;
 use super::{Action, Change, Input};
 use crate::canonical::writable;
-use crate::entry::Scope;
 use crate::problem::{Code, Problem};
-use crate::scope::{Index, Part};
+use crate::scope::Index;
 use crate::secret::Secrets;
 
 pub(super) struct Maker<'a, 'b> {
@@ -63,7 +62,7 @@ impl<'a, 'b> Maker<'a, 'b> {
             entry: Some(claim.index),
             id: found.id.clone(),
             plugin: entry.name.clone(),
-            names: self.names(&claim.scope),
+            names: self.objects.portable(&claim.scope),
             scope: claim.scope.clone(),
             instance_name: entry.instance_name.clone(),
             old_instance_name,
@@ -79,21 +78,13 @@ impl<'a, 'b> Maker<'a, 'b> {
             entry: None,
             id: live.id.clone(),
             plugin: live.plugin.clone(),
-            names: self.names(&live.scope),
+            names: self.objects.portable(&live.scope),
             scope: live.scope.clone(),
             instance_name: live.instance_name.clone(),
             old_instance_name: live.instance_name.clone(),
             fields: diff(&form(&live.fields.unpack(), schema), &blank(schema), self.secrets(&live.plugin)),
             body: None,
         }
-    }
-
-    fn names(&self, scope: &Scope) -> Scope {
-        let mut names = Scope::default();
-        for part in Part::ALL {
-            names.set(part, scope.get(part).map(|id| self.objects.name(part, id)));
-        }
-        names
     }
 
     fn secrets(&self, plugin: &str) -> &Secrets {

@@ -12,6 +12,10 @@ use crate::scope::Part;
 /// The tag of all entities that kctl manages.
 pub const TAG: &str = "kctl";
 
+pub fn has_tag(entity: &Map<String, Value>) -> bool {
+    names(entity, "tags").is_some_and(|tags| tags.contains(TAG))
+}
+
 /// Fields of an entity that an [`Entry`](crate::Entry) decides, and those that Kong sets itself.
 const KNOWN: [&str; 16] = [
     "id",

@@ -7,6 +7,11 @@ use crate::entry::Scope;
 /// The namespace from which Kong derives ids when a declarative configuration has none.
 const ENTITIES: Uuid = Uuid::from_u128(0xfd02801f_0957_4a15_a55a_c8d9606f30b5);
 
+/// The id that a Kong without a database gives to a service, route or consumer with this name. `kind` is in the plural.
+pub fn named(kind: &str, name: &str) -> String {
+    Uuid::new_v5(&Uuid::new_v5(&ENTITIES, kind.as_bytes()), name.as_bytes()).to_string()
+}
+
 /// The id that a Kong without a database gives to a plugin with this scope (ids of the objects). So an entity has the
 /// same id in every Kong, with and without a database. `is_taken`: ids that other entities have.
 pub fn derived(plugin: &str, scope: &Scope, is_taken: impl Fn(&str) -> bool) -> String {

@@ -9,9 +9,17 @@ const MAX_VALUES: usize = 5_000_000;
 /// A few lines can ask for billions.
 const MAX_COPIES: usize = 1_000_000;
 
+/// Text of this length takes as much memory as a value.
+const BYTES_PER_VALUE: usize = 64;
+
+/// As how many values a copy of so many bytes of text counts.
+pub(crate) fn weight(bytes: usize) -> usize {
+    bytes / BYTES_PER_VALUE
+}
+
 /// How many values may still be read and copied.
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(crate) struct Budget {
     values: usize,
     copies: usize,
 }
@@ -36,7 +44,7 @@ impl Budget {
             Some(left) => self.copies = left,
             None => {
                 self.copies = 0;
-                let message = "anchors and shared configurations make more than a million copies of values";
+                let message = "anchors and shared configurations make more than a million copies of values, or 64 MB of text";
                 return stop(message, "share smaller parts, or split the files");
             }
         }

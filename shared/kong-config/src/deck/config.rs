@@ -16,6 +16,7 @@ pub(super) fn add_shared(own: &mut Vec<(Key, Node)>, shared: &[(Key, Node)]) {
     for (key, value) in shared {
         match (known.get(&key.text).map(|index| &mut own[*index].1.kind), &value.kind) {
             (Some(Kind::Map(own)), Kind::Map(shared)) => add_shared(own, shared),
+            (Some(own), Kind::Map(_)) if *own == Kind::List(Vec::new()) => own.clone_from(&value.kind),
             (Some(_), _) => {}
             (None, _) => own.push((key.clone(), value.clone())),
         }

@@ -1,6 +1,6 @@
 //! The fields at the top of the files, which concern all plugins.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::Wanted;
 use super::field::{self, expected};
@@ -9,6 +9,7 @@ use super::node::Node;
 use super::problem::{
     At, FIELD_INVALID, FIELD_UNKNOWN, FILE_INVALID, FILES_CONFLICT, Problems, TAG_INVALID, UNSUPPORTED,
 };
+use super::selection::Selection;
 
 const VERSIONS: [&str; 3] = ["1.1", "2.1", "3.0"];
 
@@ -16,7 +17,7 @@ const VERSIONS: [&str; 3] = ["1.1", "2.1", "3.0"];
 pub(super) struct Header<'a> {
     version: bool,
     pub workspace: Option<(String, At)>,
-    pub select_tags: BTreeSet<String>,
+    pub selection: Selection,
     /// `_plugin_configs` with the number of their values.
     pub configs: BTreeMap<&'a str, (&'a Node, usize)>,
     pub plugins: Vec<Wanted>,
@@ -65,12 +66,13 @@ impl<'a> Header<'a> {
     fn info(&mut self, node: &Node, problems: &mut Problems) {
         for (path, name, value) in fields(node, "_info", &INFO, problems) {
             if name == "select_tags" {
-                self.select_tags.extend(field::texts(value, &path, problems));
+                let tags = field::texts(value, &path, problems);
                 // Kong would take such a tag for two, and a prune would reach the entities of others.
-                if self.select_tags.iter().any(|tag| tag.contains([',', '/'])) {
+                if tags.iter().any(|tag| tag.contains([',', '/'])) {
                     let message = "a tag contains a comma or a slash";
                     problems.add(TAG_INVALID, value.at, &path, message, "use another character");
                 }
+                self.selection.add(tags, value.at);
             }
         }
     }

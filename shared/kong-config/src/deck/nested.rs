@@ -6,15 +6,15 @@ use super::field::expected;
 use super::known::{self, ENTITIES, PARENTS, TOP};
 use super::node::Node;
 use super::problem::{FIELD_INVALID, FIELD_UNKNOWN, Problems};
-use crate::scope::Part;
+use crate::scope::{Part, by_custom_id};
 
 /// A plugin in the file.
 #[derive(Debug)]
 pub(super) struct Found<'a> {
     pub node: &'a Node,
     pub path: String,
-    /// The entity around the plugin, by name or id.
-    pub parent: Option<(Part, &'a str)>,
+    /// The entity around the plugin.
+    pub parent: Option<Parent<'a>>,
 }
 
 /// The entities of all files.
@@ -57,7 +57,7 @@ impl<'a> Entities<'a> {
         kind: &'a str,
         list: &'a Node,
         path: &str,
-        parent: Option<(Part, &'a str)>,
+        parent: Option<Parent<'a>>,
         problems: &mut Problems,
     ) {
         if !list.is_list() && !list.is_null() {
@@ -81,7 +81,7 @@ impl<'a> Entities<'a> {
             let path = || format!("{path}.{}", key.text);
             match key.text.as_str() {
                 "plugins" => {
-                    let parent = reference(kind, entity);
+                    let parent = Parent::new(kind, entity);
                     if parent.is_none() && !value.elements().is_empty() {
                         let message =
                             "plugins need a service, route, consumer or group with a name or id around them";
@@ -107,9 +107,32 @@ impl<'a> Entities<'a> {
     }
 }
 
-/// How a plugin refers to the entity around it.
-fn reference<'a>(kind: &str, entity: &'a Node) -> Option<(Part, &'a str)> {
-    let (_, part, name) = PARENTS.iter().find(|(parent, ..)| *parent == kind)?;
-    let written = |key: &str| entity.get(key).and_then(Node::written).filter(|text| !text.is_empty());
-    Some((*part, written(name).or_else(|| written("id"))?))
+/// A service, route, consumer or consumer group with plugins in it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Parent<'a> {
+    pub part: Part,
+    name: Option<&'a str>,
+    id: Option<&'a str>,
+    custom_id: Option<&'a str>,
+}
+
+impl<'a> Parent<'a> {
+    /// `None` if nothing identifies it.
+    fn new(kind: &str, entity: &'a Node) -> Option<Self> {
+        let (_, part, name) = PARENTS.iter().find(|(parent, ..)| *parent == kind)?;
+        let written = |key: &str| entity.get(key).and_then(Node::written).filter(|text| !text.is_empty());
+        let [name, id, custom_id] = [*name, "id", "custom_id"].map(written);
+        name.or(id).or(custom_id).map(|_| Self { part: *part, name, id, custom_id })
+    }
+
+    /// How its plugins refer to it.
+    pub fn reference(self) -> String {
+        self.name.or(self.id).map_or_else(|| by_custom_id(self.custom_id.unwrap_or_default()), str::to_owned)
+    }
+
+    pub fn is_meant_by(self, text: &str) -> bool {
+        self.name == Some(text)
+            || self.id.is_some_and(|id| id.eq_ignore_ascii_case(text))
+            || self.custom_id.is_some_and(|id| id == text || by_custom_id(id) == text)
+    }
 }

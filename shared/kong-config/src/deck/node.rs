@@ -1,5 +1,6 @@
 //! The contents of a file, with the line of every value.
 
+use super::budget::weight;
 use super::problem::At;
 use super::scalar::{Meaning, meaning};
 
@@ -60,12 +61,14 @@ impl Node {
         matches!(&self.kind, Kind::Plain(text) if text.is_empty())
     }
 
+    /// An empty list counts too, because Lua has one type for both.
     pub fn is_map(&self) -> bool {
-        matches!(self.kind, Kind::Map(_))
+        matches!(self.kind, Kind::Map(_)) || self.kind == Kind::List(Vec::new())
     }
 
+    /// An empty map counts too.
     pub fn is_list(&self) -> bool {
-        matches!(self.kind, Kind::List(_))
+        matches!(self.kind, Kind::List(_)) || self.kind == Kind::Map(Vec::new())
     }
 
     /// What this is, for messages.
@@ -84,15 +87,16 @@ impl Node {
         }
     }
 
-    /// The number of values in here, and how deep they are nested.
+    /// The number of values in here, with long text counted as several, and how deep they are nested.
     pub fn size(&self) -> (usize, usize) {
         let children: Box<dyn Iterator<Item = &Node>> = match &self.kind {
-            Kind::Plain(_) | Kind::Text(_) => return (1, 1),
+            Kind::Plain(text) | Kind::Text(text) => return (1 + weight(text.len()), 1),
             Kind::List(elements) => Box::new(elements.iter()),
             Kind::Map(entries) => Box::new(entries.iter().map(|(_, value)| value)),
         };
+        let keys: usize = self.entries().iter().map(|(key, _)| weight(key.text.len())).sum();
         children
             .map(Node::size)
-            .fold((1, 1), |(values, depth), (more, below)| (values + more, depth.max(below + 1)))
+            .fold((1 + keys, 1), |(values, depth), (more, below)| (values + more, depth.max(below + 1)))
     }
 }

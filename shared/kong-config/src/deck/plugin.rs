@@ -12,7 +12,7 @@ use super::nested::Found;
 use super::node::{Key, Kind, Node};
 use super::problem::{self, At, FIELD_INVALID, FIELD_UNKNOWN, FILE_INVALID, Problems};
 use super::scalar::{Meaning, meaning};
-use crate::scope::Part;
+use crate::scope::{Part, by_custom_id};
 use crate::{Entry, Scope};
 
 /// Reads a plugin, with the line of each of its fields. After a problem the entry may lack the field.
@@ -30,7 +30,7 @@ pub(super) fn read(
         config: Map::new().into(),
         enabled: true,
         protocols: None,
-        tags: header.select_tags.clone(),
+        tags: header.selection.of(found.node.at.file).cloned().collect(),
         ordering: None,
     };
     let mut lines = Lines { key: None, at: found.node.at, below: Vec::new() };
@@ -48,6 +48,7 @@ pub(super) fn read(
             "protocols" if node.is_null() => {}
             "protocols" => entry.protocols = Some(field::texts(node, &path, problems)),
             "tags" => entry.tags.extend(field::texts(node, &path, problems)),
+            "ordering" if node.is_map() && node.entries().is_empty() => {}
             "ordering" if node.is_map() => {
                 let (value, lines) = Converter { path, problems }.value(node);
                 (entry.ordering, below) = (Some(value), lines);
@@ -64,8 +65,8 @@ pub(super) fn read(
     if found.node.get("name").is_none_or(|name| name.is_null() && !name.is_missing()) {
         problems.add(FIELD_INVALID, found.node.at, &found.path, "a plugin has no name", "add name: NAME");
     }
-    if let Some((part, parent)) = found.parent {
-        entry.scope.set(part, Some(parent.to_owned()));
+    if let Some(parent) = found.parent {
+        entry.scope.set(parent.part, Some(parent.reference()));
     }
     let all = config(own.unwrap_or_default(), shared, header, budget, problems);
     let mut converter = Converter { path: format!("{}.config", found.path), problems };
@@ -119,13 +120,17 @@ fn reference(part: Part, found: &Found, node: &Node, path: &str, problems: &mut 
         field::text(node, path, problems)?
     } else if let Some(value) = node.get(name).or_else(|| node.get("id")) {
         field::text(value, path, problems)?
+    } else if let Some(value) = node.get("custom_id") {
+        by_custom_id(&field::text(value, path, problems)?)
     } else {
         let hint = format!("write {}: NAME", part.as_str());
         problems.add(FIELD_INVALID, node.at, path, format!("a reference needs {name} or id"), hint);
         return None;
     };
     // Naming the entity around the plugin once more does no harm, another one does.
-    if let Some((_, parent)) = found.parent.filter(|(kind, parent)| *kind == part && *parent != reference) {
+    if let Some(parent) = found.parent.filter(|parent| parent.part == part && !parent.is_meant_by(&reference))
+    {
+        let parent = parent.reference();
         let message =
             format!("the plugin is nested in the {} {parent}, but names {reference}", part.readable());
         problems.add(

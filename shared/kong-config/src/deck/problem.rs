@@ -64,9 +64,9 @@ pub(super) struct At {
 }
 
 /// What ends the reading of a file: a message and a hint.
-pub(super) type Stop = (String, &'static str);
+pub(crate) type Stop = (String, &'static str);
 
-pub(super) fn stop<T>(message: &str, hint: &'static str) -> Result<T, Stop> {
+pub(crate) fn stop<T>(message: &str, hint: &'static str) -> Result<T, Stop> {
     Err((message.to_owned(), hint))
 }
 

@@ -10,13 +10,13 @@ const ONLY_DECK: [&str; 4] = ["y", "Y", "n", "N"];
 const TOO_LONG: Meaning = Meaning::Ambiguous("the number has more digits than Kong can store");
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Meaning {
+pub(crate) enum Meaning {
     Plain(Value),
     /// Why the value needs quotes or another spelling.
     Ambiguous(&'static str),
 }
 
-pub(super) fn meaning(text: &str) -> Meaning {
+pub(crate) fn meaning(text: &str) -> Meaning {
     let value = match text {
         "" | "~" | "null" | "Null" | "NULL" => Value::Null,
         "true" | "True" | "TRUE" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Value::Bool(true),

@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 use serde_json::{Map, Value, json};
 
-use self::quote::{block, quoted};
+use self::quote::{block, needs_escape, quoted};
 use crate::Entry;
 
 /// Longer keys need YAML's explicit form `? key`.
@@ -30,10 +30,16 @@ pub fn write(entries: &[Entry], select_tags: &BTreeSet<String>) -> String {
 }
 
 /// Elements of a list whose dashes have this indentation.
-pub(super) fn entries_at(indent: usize, elements: &[Value]) -> String {
+pub(crate) fn entries_at(indent: usize, elements: &[Value]) -> String {
     let mut out = " ".repeat(indent);
     list(&mut out, indent, elements);
     out
+}
+
+/// A value in one line that is both JSON and YAML.
+pub(crate) fn in_brackets(value: &Value) -> String {
+    let escaped = |c: char| if needs_escape(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
+    value.to_string().chars().map(escaped).collect()
 }
 
 /// An entry as decK and Kong's declarative configurations write it.

@@ -1,11 +1,11 @@
 //! From text to values: reads YAML, and with it JSON, within limits.
 
 mod map;
-mod reason;
+pub(crate) mod reason;
 
 use std::collections::BTreeMap;
 
-use granit_parser::{Event, Parser, ScalarStyle, Tag, options};
+use granit_parser::{Event, Parser, ScalarStyle, StrInput, Tag, options};
 
 use self::map::Map;
 use super::budget::Budget;
@@ -14,15 +14,9 @@ use super::problem::{At, FILE_INVALID, Problems, Stop, stop};
 use super::template::Rendered;
 
 /// Deeper values are rejected, because servers that receive them as JSON stop at 128 levels.
-const MAX_DEPTH: usize = 100;
+pub(crate) const MAX_DEPTH: usize = 100;
 
-/// Reads the first document of a file; further ones are an error. `None` after a problem that leaves nothing to read.
-pub(super) fn parse(
-    file: u32,
-    text: &Rendered,
-    budget: &mut Budget,
-    problems: &mut Problems,
-) -> Option<Node> {
+pub(crate) fn parser(text: &str) -> Parser<'_, StrInput<'_>> {
     let options = options! {
         emit_comments: false,
         flow_nesting_limit: MAX_DEPTH,
@@ -31,8 +25,18 @@ pub(super) fn parse(
         block_scalar_indent_at_least_one: true,
         block_scalar_eof_without_line_feed: true,
     };
+    Parser::new_from_str_with_options(text, options)
+}
+
+/// Reads the first document of a file; further ones are an error. `None` after a problem that leaves nothing to read.
+pub(super) fn parse(
+    file: u32,
+    text: &Rendered,
+    budget: &mut Budget,
+    problems: &mut Problems,
+) -> Option<Node> {
     let mut loader = Loader { open: Vec::new(), anchors: BTreeMap::new(), root: None, budget };
-    for event in Parser::new_from_str_with_options(&text.text, options) {
+    for event in parser(&text.text) {
         let (at, result) = match event {
             Ok((event, span)) => {
                 let at = At { file, line: text.line(span.start.line()) };

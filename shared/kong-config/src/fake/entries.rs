@@ -14,7 +14,8 @@ const OBJECTS: [&str; 3] = ["a", "b", "c"];
 
 /// Services, routes and consumers `a` to `c`. The id of `a` is `a-id`.
 pub(crate) fn objects() -> Objects {
-    let object = |name: &str| Object { id: format!("{name}-id"), name: Some(name.to_owned()) };
+    let object =
+        |name: &str| Object { id: format!("{name}-id"), name: Some(name.to_owned()), custom_id: None };
     let route = |name: &str| Route {
         id: format!("{name}-id"),
         name: Some(name.to_owned()),

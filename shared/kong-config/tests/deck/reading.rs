@@ -139,7 +139,7 @@ fn several_files_are_one_configuration() {
     ];
     let file = read_all(&files).unwrap();
     assert_eq!(file.entries[1].entry.config.unpack()["x"], 1);
-    assert_eq!(file.entries[1].entry.tags, BTreeSet::from(["a".to_owned(), "b".to_owned()]));
+    assert_eq!(file.entries[1].entry.tags, BTreeSet::from(["b".to_owned()]));
     assert_eq!(file.entries[1].place_of("config.x").file, "a.yml");
 }
 

@@ -4,7 +4,7 @@ use granit_parser::ErrorKind;
 
 use crate::deck::problem::Stop;
 
-pub(super) fn of(kind: &ErrorKind) -> Stop {
+pub(crate) fn of(kind: &ErrorKind) -> Stop {
     use ErrorKind as E;
     let (message, hint) = match kind {
         E::TabNotAllowed

@@ -1,0 +1,40 @@
+//! The declarative configuration of a Kong without a database. The file belongs to its owner; kctl changes only its own
+//! entries in it.
+//!
+//! ```text
+//! text ─▶ document ─▶ entities ─┬─▶ edit ─▶ splice ─▶ text, read again and compared
+//!                               └─▶ running: the differences from what Kong has loaded
+//! ```
+//!
+//! Unlike [`crate::deck`], this module accepts whatever Kong accepts.
+
+mod document;
+mod edit;
+mod entities;
+mod running;
+mod shorthand;
+mod splice;
+
+use serde_json::Value;
+
+pub use edit::Edit;
+pub use entities::{Entities, Entity};
+pub use running::{Difference, How, Schemas, differences};
+
+/// Why a file cannot be read or edited. It never quotes a value.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: {message}; {hint}")]
+pub struct Refusal {
+    /// Counted from 1.
+    pub line: usize,
+    pub message: String,
+    pub hint: &'static str,
+}
+
+/// The values of a file in YAML or JSON, as Kong reads them.
+///
+/// # Errors
+/// The text is neither, or too large.
+pub fn read(text: &str) -> Result<Value, Refusal> {
+    Ok(document::Document::parse(text)?.value)
+}

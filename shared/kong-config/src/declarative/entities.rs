@@ -1,0 +1,151 @@
+//! The entities of a declarative configuration in one list, however they are nested and however they refer to each other.
+
+use std::collections::{BTreeMap, HashMap};
+
+use serde_json::{Map, Value};
+
+use super::document::Path;
+use crate::compare::{derived_id, named_id};
+use crate::entry::Scope;
+use crate::scope::{Part, by_custom_id};
+
+/// Fields that name an entity, the best first. None of them is secret.
+const NAMES: [&str; 6] = ["prefix", "name", "username", "custom_id", "group", "kid"];
+/// Lists of maps that are values of an entity, not entities.
+const VALUES: [&str; 4] = ["sources", "destinations", "filters", "partials"];
+
+#[derive(Debug)]
+pub struct Entity<'a> {
+    /// The name of its list, such as `routes`.
+    pub kind: &'a str,
+    pub fields: &'a Map<String, Value>,
+    /// The id in the file, or the one that Kong derives. `None`: it may be another one after each load.
+    pub id: Option<String>,
+    pub(super) path: Path,
+    /// The position of the entity that it is nested in.
+    pub(super) around: Option<usize>,
+    /// By field, such as `service`: the positions of the entities that it is nested in or refers to.
+    pub(super) parents: BTreeMap<&'a str, usize>,
+}
+
+#[derive(Debug, Default)]
+pub struct Entities<'a> {
+    pub(super) all: Vec<Entity<'a>>,
+    /// Positions, by the field that refers to such an entity and by each of its names and its id.
+    index: HashMap<(&'a str, String), usize>,
+    /// The format is older than 3.0.
+    pub(super) old_format: bool,
+}
+
+impl<'a> Entity<'a> {
+    pub(super) fn text(&self, field: &str) -> Option<&'a str> {
+        self.fields.get(field)?.as_str()
+    }
+
+    pub fn name(&self) -> Option<&'a str> {
+        NAMES.into_iter().find_map(|field| self.text(field))
+    }
+
+    /// The name that Kong accepts in a reference.
+    pub(super) fn key(&self) -> Option<&'a str> {
+        self.text("name").or_else(|| self.text("username"))
+    }
+}
+
+impl<'a> Entities<'a> {
+    pub fn new(root: &'a Value) -> Self {
+        let old_format = matches!(root["_format_version"].as_str(), Some("1.1" | "2.1"));
+        let mut entities = Self { old_format, ..Self::default() };
+        if let Some(root) = root.as_object() {
+            entities.collect(root, &[], None);
+        }
+
+        for position in 0..entities.all.len() {
+            for (field, value) in entities.all[position].fields {
+                if let Some(parent) = reference(value).and_then(|text| entities.find(field, text)) {
+                    entities.all[position].parents.entry(field).or_insert(parent);
+                }
+            }
+        }
+        entities
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Entity<'a>> {
+        self.all.iter()
+    }
+
+    pub fn plugins(&self) -> impl Iterator<Item = &Entity<'a>> {
+        self.iter().filter(|entity| entity.kind == "plugins")
+    }
+
+    /// What a plugin is limited to, for people.
+    pub fn scope(&self, plugin: &Entity) -> Scope {
+        Scope::from_fn(|part| match plugin.parents.get(part.as_str()).map(|parent| &self.all[*parent]) {
+            Some(parent) => Some(parent.name().or(parent.id.as_deref()).unwrap_or_default().to_owned()),
+            None => reference(plugin.fields.get(part.as_str())?).map(str::to_owned),
+        })
+    }
+
+    /// The position of the entity that `field: text` refers to.
+    pub(super) fn find(&self, field: &str, text: &str) -> Option<usize> {
+        let get = |text: String| self.index.get(&(field, text)).copied();
+        get(text.to_owned()).or_else(|| get(text.to_ascii_lowercase()))
+    }
+
+    /// The recursion ends with the depth of the file.
+    fn collect(&mut self, map: &'a Map<String, Value>, path: &[(String, usize)], around: Option<usize>) {
+        for (kind, list) in map.iter().filter(|(key, value)| holds_entities(key, value)) {
+            let rows = list.as_array().into_iter().flatten().filter_map(Value::as_object);
+            for (number, fields) in rows.enumerate() {
+                let path = [path, &[(kind.clone(), number)]].concat();
+                let parents = around.map(|at| (singular(self.all[at].kind), at)).into_iter().collect();
+                let mut entity = Entity { kind, fields, id: None, path: path.clone(), around, parents };
+                entity.id = self.id_of(&entity);
+
+                let position = self.all.len();
+                let names = [entity.key().map(str::to_owned), entity.text("custom_id").map(by_custom_id)];
+                for name in names.into_iter().flatten().chain(entity.id.clone()) {
+                    self.index.insert((singular(kind), name), position);
+                }
+                self.all.push(entity);
+                self.collect(fields, &path, Some(position));
+            }
+        }
+    }
+
+    fn id_of(&self, entity: &Entity) -> Option<String> {
+        if let Some(id) = entity.text("id") {
+            return Some(id.to_ascii_lowercase());
+        }
+        if entity.kind != "plugins" {
+            return Some(named_id(entity.kind, entity.key()?));
+        }
+
+        // Kong derives the id from the references as they are spelt.
+        let mut spelt = Scope::default();
+        for part in Part::ALL {
+            let text = match (entity.fields.get(part.as_str()), entity.parents.get(part.as_str())) {
+                (Some(value), _) => value.as_str()?,
+                (None, Some(around)) => self.all[*around].id.as_deref()?,
+                (None, None) => continue,
+            };
+            spelt.set(part, Some(text.to_owned()));
+        }
+        Some(derived_id(entity.key()?, &spelt, |_| false))
+    }
+}
+
+pub(super) fn holds_entities(key: &str, value: &Value) -> bool {
+    let is_list_of_maps = value.as_array().is_some_and(|list| list.iter().any(Value::is_object));
+    is_list_of_maps && !key.starts_with('_') && !VALUES.contains(&key)
+}
+
+/// The field by which others refer to an entity of this kind.
+pub(super) fn singular(kind: &str) -> &str {
+    if kind == "key_sets" { "set" } else { kind.strip_suffix('s').unwrap_or(kind) }
+}
+
+/// `r1` or `{id: …}`.
+fn reference(value: &Value) -> Option<&str> {
+    ["id", "name", "username"].into_iter().find_map(|key| value.get(key)).unwrap_or(value).as_str()
+}

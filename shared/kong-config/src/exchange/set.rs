@@ -1,0 +1,117 @@
+//! The configurations that kctl manages in a group, and which entities in Kong are therefore its own.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use serde::{Deserialize, Serialize};
+
+use super::Kong;
+use crate::compare::has_tag;
+use crate::declarative::Edit;
+use crate::entry::{Entry, Scope};
+use crate::scope::{Index, Part};
+
+/// By the id of a configuration: the ids of the objects that it is limited to.
+pub type Parents = BTreeMap<String, Scope>;
+
+/// Every entry has an id.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Set {
+    pub entries: Vec<Entry>,
+    /// Ids that kctl manages in Kong: those of the entries, and those of entities to delete.
+    pub owned: BTreeSet<String>,
+    /// Ids of the entities that differ from the last revision that Kong had. An agent writes only these, unless it restores
+    /// what others changed.
+    #[serde(default)]
+    pub changed: BTreeSet<String>,
+    /// Ids that kctl still has to create, for scopes that were free when it planned that.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub created: BTreeSet<String>,
+    /// The entities that Kong had before kctl managed them, by id, as they were then. An undo restores them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub adopted: BTreeMap<String, Entry>,
+    /// What the names in the entries meant when they were stored.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub parents: Parents,
+}
+
+impl Set {
+    /// Drops entries. Their entities in Kong stay as they are.
+    pub fn forget(&mut self, is_gone: impl Fn(&Entry) -> bool) {
+        for id in self.entries.extract_if(.., |entry| is_gone(entry)).filter_map(|entry| entry.id) {
+            self.owned.remove(&id);
+            self.changed.remove(&id);
+            self.created.remove(&id);
+            self.adopted.remove(&id);
+            self.parents.remove(&id);
+        }
+    }
+
+    /// Call it once Kong has the revision. Deleted ids then stop belonging to kctl, because others can use them again.
+    pub fn settle(&mut self, was_refused: impl Fn(&str) -> bool) {
+        self.owned = self.ids();
+        self.changed.clear();
+        self.created.retain(|id| was_refused(id));
+        self.parents.retain(|id, _| self.owned.contains(id));
+    }
+
+    /// The set as it applies to this Kong now. Every comparison starts with it, so that no write reaches an entity of others.
+    pub fn located(&self, kong: &Kong) -> Self {
+        let (mut set, index) = (self.clone(), Index::new(&kong.objects));
+        follow_renames(&mut set.entries, &self.parents, kong, &index);
+
+        // Ids are derived from the scope, so an entity that others created since the plan can have the planned id.
+        for row in
+            kong.rows.iter().filter(|row| self.created.contains(&row.id) && !has_tag(&row.fields.unpack()))
+        {
+            set.owned.remove(&row.id);
+        }
+
+        // Without a database, what the plan adopts can have another id on each node.
+        let is_adopted =
+            |id: &String| kong.declarative && self.adopted.contains_key(id) && !self.created.contains(id);
+        let adopted = set.entries.iter().filter(|entry| entry.id.as_ref().is_some_and(is_adopted));
+        let scopes: BTreeSet<_> = adopted.map(|entry| (&entry.name, index.resolved(&entry.scope))).collect();
+        let twins = kong.rows.iter().filter(|row| scopes.contains(&(&row.plugin, row.scope.clone())));
+        set.owned.extend(twins.map(|row| row.id.clone()));
+        set
+    }
+
+    /// The edit that gives a declarative file this set, without the plugins in `except`. Entries whose id is not usable stay as
+    /// the file has them.
+    pub fn edit(&self, kong: &Kong, except: &BTreeSet<String>, is_usable: impl Fn(&str) -> bool) -> Edit {
+        let index = Index::new(&kong.objects);
+        let mut edit =
+            Edit { created: self.created.clone(), delete: &self.owned - &self.ids(), ..Edit::default() };
+        for entry in &self.entries {
+            let Some(id) = &entry.id else { continue };
+            if except.contains(&entry.name) {
+                edit.withdraw.insert(id.clone(), entry.name.clone());
+            } else if is_usable(id) {
+                edit.put.push(Entry { scope: index.portable(&entry.scope), ..entry.clone() });
+            }
+        }
+        edit
+    }
+
+    fn ids(&self) -> BTreeSet<String> {
+        self.entries.iter().filter_map(|entry| entry.id.clone()).collect()
+    }
+}
+
+/// Gives entries the present names of their objects.
+pub(super) fn follow_renames(entries: &mut [Entry], parents: &Parents, kong: &Kong, index: &Index) {
+    let rows: HashMap<_, _> = kong.rows.iter().map(|row| (&row.id, row)).collect();
+    for entry in entries {
+        let Some(id) = &entry.id else { continue };
+        for part in Part::ALL {
+            let Some(named) = entry.scope.get(part).map(|text| index.find(part, text).ok()) else { continue };
+            let stored = parents.get(id).and_then(|scope| index.find(part, scope.get(part)?).ok());
+            // Without a database, a renamed object can have a new id too.
+            let live =
+                rows.get(id).filter(|row| row.plugin == entry.name).and_then(|row| row.scope.get(part));
+            if let Some(meant) = stored.or(named).or(live).filter(|meant| Some(*meant) != named) {
+                entry.scope.set(part, Some(index.reference(part, meant)));
+            }
+        }
+    }
+}

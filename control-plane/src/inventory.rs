@@ -241,12 +241,20 @@ impl Inventory {
     /// A person approved the rejected node. Its agent connects again by itself.
     pub fn admit(&self, node: &NodeId) {
         self.lock().fleet.refused.remove(node);
+        self.lock().fleet.clones.remove(node);
         self.bump();
     }
 
     /// Records that the node's agent was rejected.
     pub fn refuse(&self, node: &NodeId, refused: Refused) {
-        let before = self.lock().fleet.refused.insert(node.clone(), refused);
+        let mut inner = self.lock();
+        // The connected copy of a cloned agent has stopped. Its last report says nothing about the one that remains.
+        if inner.fleet.is_cloned(node, refused.since) {
+            inner.fleet.clones.insert(node.clone(), refused.since);
+        }
+        let before = inner.fleet.refused.insert(node.clone(), refused);
+        drop(inner);
+
         if before.is_none() {
             self.bump();
         }

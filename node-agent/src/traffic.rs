@@ -124,7 +124,9 @@ impl Monitor {
             let is_its = |plugin: &PluginName| plugin.as_str() == error.plugin;
             let release = self.running.iter().find(|(plugin, _)| is_its(plugin)).map(|(_, r)| r.digest);
             self.errors.record(error, release, (!sample.is_backlog).then_some(now));
-            if let Some((_, watching)) = self.watches.iter_mut().find(|(plugin, _)| is_its(plugin)) {
+            for (_, watching) in
+                self.watches.iter_mut().filter(|(plugin, _)| is_its(plugin) || error.plugin.is_empty())
+            {
                 watching.errors.record(error, release, None);
             }
         }

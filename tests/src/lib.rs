@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 pub mod bench;
+pub mod clients;
 pub mod cluster;
 pub mod dice;
 pub mod history;

@@ -34,7 +34,12 @@ pub fn write(root: &Path, dir: &str, name: &str, handler: Option<&str>, schema: 
 
 /// A working plugin that sets a response header to its version.
 pub fn good(root: &Path, name: &str, version: &str) -> PathBuf {
-    write(root, &format!("{name}-{version}"), name, Some(&handler(version, "")), Some(SCHEMA))
+    with_code(root, name, version, "")
+}
+
+/// Like [`good`], with `code` from line 2 of the handler on.
+pub fn with_code(root: &Path, name: &str, version: &str, code: &str) -> PathBuf {
+    write(root, &format!("{name}-{version}"), name, Some(&handler(version, code)), Some(SCHEMA))
 }
 
 /// The files of a plugin that [`write`] wrote below `base`, as they must be on a node.
@@ -73,7 +78,7 @@ pub fn with_tables(root: &Path, name: &str, version: &str, migrations: &[(&str, 
 
 /// A plugin that loads, but answers every request with 500.
 pub fn failing_access(root: &Path, name: &str, version: &str) -> PathBuf {
-    let more = "function Handler:access(conf)\n  error(\"access went wrong\")\nend\n";
+    let more = "function Handler:access(conf)\n  return kong.response.exit(500)\nend\n";
     write(root, &format!("{name}-{version}-access"), name, Some(&handler(version, more)), Some(SCHEMA))
 }
 

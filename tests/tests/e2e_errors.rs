@@ -1,48 +1,14 @@
-//! A wave is rolled back if its Kongs answer more requests with 5xx than before; otherwise the rollout continues.
+//! A wave is rolled back if its plugin throws errors, or if its Kongs answer more requests with 5xx than before.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, JoinHandle};
-use std::time::Duration;
+#[path = "e2e_errors/uncaught.rs"]
+mod uncaught;
 
+use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, get, request};
 use kctl_tests::{plugins, until};
 use serde_json::{Value, json};
-
-/// Sends about thirty requests a second to each node's proxy, until it is dropped.
-struct Clients {
-    over: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<()>>,
-}
-
-impl Clients {
-    fn of(cluster: &Cluster) -> Self {
-        let over = Arc::new(AtomicBool::new(false));
-        let ask = |node: Value| {
-            let (url, over) = (format!("{}/r", node["proxy"].as_str().unwrap()), Arc::clone(&over));
-            thread::spawn(move || {
-                while !over.load(Ordering::Relaxed) {
-                    // The status does not matter, because the node counts it.
-                    let _answer = get(&url);
-                    thread::sleep(Duration::from_millis(30));
-                }
-            })
-        };
-        let threads = cluster.nodes().into_iter().map(ask).collect();
-        Self { over, threads }
-    }
-}
-
-impl Drop for Clients {
-    fn drop(&mut self) {
-        self.over.store(true, Ordering::Relaxed);
-        for thread in self.threads.drain(..) {
-            let _ended = thread.join();
-        }
-    }
-}
 
 fn post(cluster: &Cluster, path: &str, body: Value) {
     let admin = cluster.nodes()[0]["admin"].as_str().unwrap().to_owned();
@@ -72,7 +38,7 @@ fn a_wave_with_more_5xx_than_before_is_rolled_back() {
     post(&cluster, "/services", json!({"name": "s", "url": format!("{upstream}/status")}));
     post(&cluster, "/services/s/routes", json!({"name": "r", "paths": ["/r"]}));
     post(&cluster, "/plugins", json!({"name": "prometheus", "config": {"status_code_metrics": true}}));
-    let _clients = Clients::of(&cluster);
+    let _clients = Clients::of(&cluster.nodes());
     until("all nodes to count what they answer", 60, || {
         let nodes = cluster.nodes();
         nodes.iter().all(|node| counted(node).is_some_and(|n| n >= 20)).then_some(())

@@ -23,6 +23,8 @@ mod policy;
 mod saga;
 #[path = "core/steps.rs"]
 mod steps;
+#[path = "core/traffic.rs"]
+mod traffic;
 #[path = "core/undo.rs"]
 mod undo;
 #[path = "core/world.rs"]

@@ -11,28 +11,31 @@ const MAX_WORDS: usize = 200;
 /// Shorter parts of a request are too likely to be ordinary words of a message.
 const SHORTEST_DATA: usize = 3;
 const PLUGINS: &str = "kong/plugins/";
+const TIMER: &str = "[lua] job.lua:";
 
-/// The line of `kong/init.lua` that logs an error of the access phase, by version.
-const ACCESS_LINES: [((u16, u16), u32); 11] = [
-    ((2, 8), 297),
-    ((3, 0), 290),
-    ((3, 1), 333),
-    ((3, 2), 354),
-    ((3, 3), 359),
-    ((3, 4), 363),
-    ((3, 5), 405),
-    ((3, 6), 405),
-    ((3, 7), 409),
-    ((3, 8), 409),
-    ((3, 9), 406),
+/// Lines of `kong/init.lua` by version: the one that logs an error of the access phase, and those that call plugins in
+/// the other phases.
+const LINES: [((u16, u16), u32, [u32; 2]); 11] = [
+    ((2, 8), 297, [316, 326]),
+    ((3, 0), 290, [322, 341]),
+    ((3, 1), 333, [292, 374]),
+    ((3, 2), 354, [313, 395]),
+    ((3, 3), 359, [318, 400]),
+    ((3, 4), 363, [322, 404]),
+    ((3, 5), 405, [340, 461]),
+    ((3, 6), 405, [340, 461]),
+    ((3, 7), 409, [344, 465]),
+    ((3, 8), 409, [344, 465]),
+    ((3, 9), 406, [341, 462]),
 ];
-/// In other builds of Kong that line is unknown, but not before this one. A plugin's own `init.lua` is rarely as long.
+/// In other builds of Kong the line for errors is unknown, but not before this one. A plugin's own `init.lua` is rarely as long.
 const EARLIEST_ACCESS_LINE: u32 = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Uncaught {
     /// The process that logged it.
     pub pid: i32,
+    /// Empty for a timer of Kong 3 that fails outside the files of any plugin: its entry has no stack.
     pub plugin: String,
     /// Empty if Lua named no file.
     pub file: String,
@@ -72,7 +75,8 @@ pub fn parse(entry: &str, kong: KongVersion, modules: &[Module]) -> Option<Uncau
 
     // Plugins call each other's modules. Kong called the outermost one.
     let owned = || frames().filter_map(|frame| Some((owner(frame.path, named, modules)?, frame.line)));
-    let plugin = named.or_else(|| owned().last().map(|((plugin, _), _)| plugin))?;
+    let outermost = || owned().last().map(|((plugin, _), _)| plugin);
+    let plugin = named.or_else(outermost).or(text.starts_with(TIMER).then_some(""))?;
     let own = owned().find(|((owner, _), _)| *owner == plugin).map(|((_, file), line)| (file, line));
     let (file, line) = own.or(raised.map(|at| (library(at.path), at.line))).unwrap_or_default();
 
@@ -95,7 +99,11 @@ fn caught_by_kong(text: &str, kong: KongVersion) -> Option<(&str, &str)> {
     let is_later_phase =
         [" while logging request", " from upstream", " to client"].iter().any(|w| error.ends_with(w));
     let looks_thrown = line >= EARLIEST_ACCESS_LINE && position(error).is_some() && !is_later_phase;
-    (ACCESS_LINES.contains(&(kong.line(), line)) || looks_thrown).then_some((plugin, error))
+    let is_thrown = match LINES.iter().find(|(version, ..)| *version == kong.line()) {
+        Some((_, logs, calls)) => line == *logs || (looks_thrown && !calls.contains(&line)),
+        None => looks_thrown,
+    };
+    is_thrown.then_some((plugin, error))
 }
 
 /// The error that ended a phase, a thread or a timer.
@@ -103,7 +111,7 @@ fn aborted(text: &str) -> Option<&str> {
     if let Some(rest) = text.strip_prefix("failed to run ") {
         return rest.split_once("_by_lua*: ").map(|(_, error)| error);
     }
-    if let Some(rest) = text.strip_prefix("[lua] job.lua:") {
+    if let Some(rest) = text.strip_prefix(TIMER) {
         let (_, timer) = rest.split_once("(): [timer-ng] failed to run timer ")?;
         return timer.split_once(": ").map(|(_, error)| error);
     }

@@ -17,7 +17,7 @@ pub(super) fn waiting(round: &Round<'_>, node: &NodeId) -> Option<WaitingOn> {
     round.fleet.is_cloned(node, round.now).then(|| WaitingOn {
         node: Some(node.clone()),
         reason: CODE.into(),
-        message: message(node),
+        message: if round.fleet.refused.contains_key(node) { format!("one of two copies of the agent of {node} has stopped; to go on with the other: kctl node approve {node}") } else { message(node) },
         since: round.operation.progressed_at(),
     })
 }

@@ -38,7 +38,12 @@ pub fn is_busy(fleet: &Fleet, node: &NodeId) -> bool {
 }
 
 pub(crate) fn errors(status: &NodeStatus) -> impl Iterator<Item = &LuaError> {
-    status.traffic.iter().flat_map(|traffic| &traffic.errors)
+    status.traffic.iter().flat_map(|traffic| &traffic.errors).filter(|error| names_plugin(error))
+}
+
+/// Kong 3 logs the error of a timer without a stack, so one that a library raises may belong to any plugin.
+fn names_plugin(error: &LuaError) -> bool {
+    !error.plugin.is_empty()
 }
 
 /// Whether the node reloads at once, whatever the limits: it throws, and the step takes that release away. Nodes that a
@@ -117,7 +122,7 @@ fn harmed(round: &Round<'_>, wave: &Step) -> BTreeMap<NodeId, Failure> {
     let enforces = operation.policy.traffic == TrafficCheck::Enforce;
     let harm = |(node, entry): (&NodeId, &NodeStep)| {
         let watch = watch(round, node, entry)?;
-        let new = watch.errors.iter().filter(|error| enforces && is_new(round, error));
+        let new = watch.errors.iter().filter(|error| enforces && names_plugin(error) && is_new(round, error));
         let failure = match new.max_by_key(|error| error.count) {
             Some(error) => {
                 let (plugin, version) = (&operation.plugin, &operation.version);
@@ -168,7 +173,7 @@ fn unwatched(round: &Round<'_>, wave: &Step) -> Option<WaitingOn> {
     let operation = round.operation;
     let is_promoted = operation.interventions.promoted == Some(operation.cursor);
     if !applies(round, wave)
-        || operation.policy.traffic != TrafficCheck::Enforce
+        || operation.policy.traffic == TrafficCheck::Off
         || is_promoted
         || !is_in_use(round)
     {
@@ -177,7 +182,9 @@ fn unwatched(round: &Round<'_>, wave: &Step) -> Option<WaitingOn> {
 
     let mut earlier =
         passed_waves(round).flat_map(Step::verified_nodes).filter_map(|(n, e)| watch(round, n, e));
-    let limit = if earlier.any(|watch| watch.requests != Some(0)) { LATER_WAVE_MS } else { WATCH_MS };
+    let is_brief =
+        operation.policy.traffic == TrafficCheck::Report || earlier.any(|watch| watch.requests != Some(0));
+    let limit = if is_brief { LATER_WAVE_MS } else { WATCH_MS };
     let is_open = |(node, entry): &(&NodeId, &NodeStep)| {
         let traffic = round.heard(node).and_then(|report| report.status.traffic.as_ref());
         let is_futile = round.fleet.liveness(node, round.now) == Liveness::Lost

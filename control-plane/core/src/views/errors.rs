@@ -34,7 +34,7 @@ impl Sources<'_> {
                 continue;
             }
 
-            let began = self.ongoing_since(record, status, error);
+            let began = self.ongoing_since(record, error);
             let managed = managed.map(|(name, _)| name);
             view.errors.push(v1::PluginErrorView {
                 plugin: error.plugin.clone(),
@@ -51,11 +51,12 @@ impl Sources<'_> {
     }
 
     /// When the errors began, unless they have ended: by time, or with a change of configurations.
-    fn ongoing_since(&self, group: &Group, status: &NodeStatus, error: &LuaError) -> Option<Timestamp> {
+    fn ongoing_since(&self, group: &Group, error: &LuaError) -> Option<Timestamp> {
         let (first, latest) = error.ongoing?;
         let is_cured = group.configs.newest().is_some_and(|change| {
-            let in_effect = change.at.plus_ms(status.kong.propagation_ms + MARGIN_MS);
-            first < change.at && latest < in_effect && self.now.since(latest.max(change.at)) > REPORTED_MS
+            first < change.at
+                && change.applied.is_some()
+                && self.now.since(latest.max(change.at)) > REPORTED_MS
         });
         (!is_cured).then_some(first)
     }

@@ -23,6 +23,7 @@ use kctl_shared::spec::{
     ReleaseRef, Stage,
 };
 use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::{TrafficReport, Watch};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -42,6 +43,7 @@ struct Agent {
     /// The grant of the latest reload, and the answers of its Kong before and since.
     reloaded: Option<Grant>,
     answers: Option<(Answers, Answers)>,
+    watch: Watch,
     /// The node has lost the plugin, and does not load it again until it gets another grant.
     lost: bool,
     lost_at: Option<Grant>,
@@ -547,6 +549,11 @@ impl World {
         self.agent(n).answers = Some((before, since));
     }
 
+    /// Sets what the node sees of traffic whenever it watches a release.
+    pub fn sees(&mut self, n: usize, watch: Watch) {
+        self.agent(n).watch = watch;
+    }
+
     /// Makes the node's Kong lose the plugin, as if a person had removed it by hand.
     pub fn lose(&mut self, n: usize) {
         let agent = self.agent(n);
@@ -913,6 +920,10 @@ impl Agent {
                 (None, false) => Stage::Installed,
                 (None, true) => Stage::Absent,
             };
+            let watched = self.spec.iter().flat_map(|spec| spec.watch.keys().cloned());
+            let watches =
+                watched.map(|plugin| (plugin, Watch { grant: p.grant, ..self.watch.clone() })).collect();
+            status.traffic = Some(TrafficReport { watches, ..TrafficReport::default() });
             std::sync::Arc::make_mut(&mut status.plugins).insert(
                 plugin(),
                 PluginStatus {

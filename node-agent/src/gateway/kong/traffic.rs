@@ -52,7 +52,7 @@ impl Kong {
         let requests = match &mut sampler.access_log {
             _ if !has_proxy(&armed) => Some(0),
             Some(log) => Some(count_lines(log, counting)),
-            None => self.count_by_status(&mut sampler.status, &armed).await,
+            None => self.count_by_status(&mut sampler.status, &armed, counting).await,
         };
 
         let mut sample =
@@ -104,18 +104,25 @@ impl Kong {
     }
 
     /// Requests since the last call. nginx counts those to Kong's own APIs too; the agent subtracts its own.
-    async fn count_by_status(&self, last: &mut Option<(Instant, u64, u64)>, armed: &KongEnv) -> Option<u64> {
-        if last.is_some_and(|(at, ..)| at.elapsed() < STATUS_INTERVAL) {
+    async fn count_by_status(
+        &self,
+        last: &mut Option<(Instant, u64, u64)>,
+        armed: &KongEnv,
+        counting: Counting,
+    ) -> Option<u64> {
+        let interval = if counting == Counting::Any { STATUS_INTERVAL } else { STATUS_INTERVAL / 4 };
+        if last.is_some_and(|(at, ..)| at.elapsed() < interval) {
             return Some(0);
         }
         let total = self.status_api(armed).or_else(|| self.admin(armed))?.total_requests().await?;
         let own = admin_api::requests_sent();
 
-        let Some((_, total_before, own_before)) = last.replace((Instant::now(), total, own)) else {
-            return Some(0);
-        };
+        let (_, total_before, own_before) = last.unwrap_or((Instant::now(), total, own));
         let others = total.saturating_sub(total_before).saturating_sub(own - own_before);
-        Some(if others > STATUS_NOISE { others } else { 0 })
+        // What may be noise is carried over to the next reading, so that sparse requests add up.
+        let carried = if others > STATUS_NOISE { 0 } else { others };
+        *last = Some((Instant::now(), total - carried, own));
+        Some(others - carried)
     }
 }
 

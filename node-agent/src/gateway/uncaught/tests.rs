@@ -66,7 +66,8 @@ fn logged_text_is_no_error() {
         format!("[kong] handler.lua:7 [moody] {FILE}:2: caught by the plugin{REQUEST}"),
         format!("[kong] init.lua:7 [moody] {FILE}:2: caught in its own init.lua{REQUEST}"),
         format!("[kong] init.lua:462 [moody] a tail call{REQUEST}"),
-        format!("[kong] init.lua:462 [moody] {FILE}:2: a tail call while logging request{REQUEST}"),
+        format!("[kong] init.lua:462 [moody] {FILE}:2: a tail call{REQUEST}"),
+        format!("[kong] init.lua:499 [moody] {FILE}:2: a tail call while logging request{REQUEST}"),
         format!("[lua] handler.lua:7: failed to run log_by_lua*: {FILE}:2: boom{REQUEST}"),
         format!(
             "connect() failed (111: Connection refused), client: ::1, request: \"GET /{forged} HTTP/1.1\"\n"

@@ -6,7 +6,7 @@ use kctl_shared::attention::names;
 use kctl_shared::name::NodeId;
 use kctl_shared::traffic::Watch;
 
-use super::{is_in_use, is_new, passed_waves, watch};
+use super::{is_in_use, is_new, names_plugin, passed_waves, watch};
 use crate::rollout::Round;
 use crate::rollout::fleet::Liveness;
 use crate::state::operation::{Operation, Step, StepKind, TrafficCheck};
@@ -84,6 +84,11 @@ fn traffic(round: &Round<'_>, nodes: &Nodes<'_>) -> Vec<String> {
         });
     }
 
+    let stray = || nodes.checked.iter().flat_map(|watch| &watch.errors).filter(|error| !names_plugin(error));
+    if let Some(first) = stray().next() {
+        let total = count(stray().map(|error| error.count).sum(), "timer error");
+        parts.push(format!("{total} that Kong's log assigns to no plugin, such as {}", first.message()));
+    }
     if let Some((_, why)) = nodes.unreadable.first() {
         let ids: Vec<_> = nodes.unreadable.iter().map(|(node, _)| node).collect();
         parts.push(format!("cannot read the error log on {} ({why})", names(&ids)));
@@ -93,7 +98,7 @@ fn traffic(round: &Round<'_>, nodes: &Nodes<'_>) -> Vec<String> {
 
 /// The errors that did not stop the operation.
 fn errors(round: &Round<'_>, watches: &[&Watch]) -> Option<String> {
-    let all = || watches.iter().flat_map(|watch| &watch.errors);
+    let all = || watches.iter().flat_map(|watch| &watch.errors).filter(|error| names_plugin(error));
     let total = count(all().map(|error| error.count).reduce(u64::saturating_add)?, "error");
     Some(match all().find(|error| is_new(round, error)) {
         Some(error) => format!("{total}, such as {}", error.message()),

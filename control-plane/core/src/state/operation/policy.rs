@@ -57,7 +57,7 @@ pub enum TrafficCheck {
     /// Also for removals, and for operations that an older version started.
     #[default]
     Off,
-    /// The result names them, but no wave waits or fails.
+    /// The result names them, but they fail no node.
     Report,
     /// Waves wait for traffic, and errors that the former release did not have fail their node.
     Enforce,

@@ -119,16 +119,23 @@ pub fn hostname() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
+/// Kong 3 runs timers in a library of its own, which logs no stack.
+fn timer_error(error: &str) -> String {
+    let error = error.strip_prefix("runtime error: ").unwrap_or(error);
+    if !crate::kong::version::played().to_string().starts_with("3.") {
+        return format!("lua entry thread aborted: runtime error: {error}");
+    }
+    let words = error.split("\nstack traceback:").next().unwrap_or_default();
+    format!("[lua] job.lua:290: execute(): [timer-ng] failed to run timer counter=1:meta=debug off: {words}")
+}
+
 fn start_timer(lua: Lua, delay: Duration, repeat: bool, callback: Function) {
     tokio::task::spawn_local(async move {
         loop {
             tokio::time::sleep(delay).await;
             let Ok(thread) = lua.create_thread(callback.clone()) else { return };
             if let Paused::Failed(error) = drive(&thread, false).await {
-                log::write(
-                    "error",
-                    &format!("lua entry thread aborted: runtime error: {error}, context: ngx.timer"),
-                );
+                log::write("error", &format!("*7 {}, context: ngx.timer", timer_error(&error)));
             }
             if !repeat {
                 return;

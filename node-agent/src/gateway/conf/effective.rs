@@ -25,6 +25,9 @@ use crate::gateway::process::ProcessId;
 use crate::gateway::scratch::Scratch;
 use crate::gateway::start_environment::Variables;
 
+/// Settings that `kong start` of older versions, such as 2.8 and 3.4, overwrites with its `--db-timeout`.
+const SET_BY_START: [&str; 3] = ["pg_timeout", "cassandra_timeout", "cassandra_schema_consensus_timeout"];
+
 /// Environment of Kong's commands beyond PATH and HOME.
 pub type Environment = BTreeMap<String, String>;
 
@@ -58,7 +61,7 @@ impl Inferred {
     pub fn compare(&self, started: &Variables) {
         let mut known = self.lock();
         let seen = known.keys.iter().any(|key| started.contains_key(&format!("KONG_{}", key.to_uppercase())));
-        known.hidden = !known.keys.is_empty() && !seen;
+        known.hidden = !seen && known.keys.iter().any(|key| !SET_BY_START.contains(&key.as_str()));
     }
 
     /// Whether Kong is started with variables that the agent cannot see. KONG_PLUGINS may be one of them.
@@ -273,4 +276,19 @@ pub fn check_nginx(conf: &ConfFile, armed: &KongEnv, ours: &BTreeSet<NginxSettin
         ("ENV_OVERRIDES_CONF", format!("{variable} is set in Kong's start environment; unset it there"))
     };
     Err(Failure::new(code, format!("the running Kong has `{setting}`, which is not in kong.conf: {why}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_that_kong_start_sets_is_no_hidden_variable() {
+        let inferred = Inferred::default();
+        for (key, is_hidden) in [("pg_timeout", false), ("pg_host", true)] {
+            inferred.lock().keys.insert(key.into());
+            inferred.compare(&Variables::default());
+            assert_eq!(inferred.is_hidden(), is_hidden, "{key}");
+        }
+    }
 }

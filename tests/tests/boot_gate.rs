@@ -142,8 +142,8 @@ fn a_rejected_agent_names_the_rejection() {
     let (_, config) = new_node(&cluster, "kong-9");
     let (_, stranger) = new_node(&cluster, "kong-8");
     assert_eq!(sync(&config, &[]).code, 0);
-    let ran = cluster.kctl(&["node", "decommission", "kong-9", "--yes", "-m", "sold"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let decommission = ["node", "decommission", "kong-9", "--attest", "--yes", "-m", "sold"];
+    until("the gate's session to end", 30, || (cluster.kctl(&decommission).code == 0).then_some(()));
 
     let ran = sync(&config, &["--wait", "3s"]);
     assert!(ran.code == 0 && ran.out.contains("because the control plane rejects this agent"), "{ran:?}");

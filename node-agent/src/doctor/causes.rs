@@ -51,6 +51,7 @@ const LAYERS: &[&[&str]] = &[
     &["STALE_PID_FILE", "NOT_PREPARED"],
     &["RELOAD_NOT_TAKEN"],
     &["STALE_ITERATOR"],
+    &["PLUGIN_THROWS"],
     &["KONG_DOWN"],
     &[
         "ADMIN_API_UNREACHABLE",

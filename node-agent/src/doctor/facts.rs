@@ -9,6 +9,7 @@ use super::lines::Line;
 use crate::gateway::admin_api::{Readiness, Root};
 use crate::gateway::conf::kong_conf::KongConf;
 use crate::gateway::dialect::{Dialect, Takes};
+use crate::gateway::uncaught::Uncaught;
 
 /// `None` in an `Option<Result<…>>`: not checked, because something before it failed.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +32,8 @@ pub struct Facts {
     pub processes: Processes,
     pub api: Api,
     pub log: Words,
+    /// By plugin.
+    pub thrown: BTreeMap<String, Thrown>,
     /// The files of every plugin that is listed or in use and not bundled with Kong.
     pub plugins: BTreeMap<String, Files>,
     /// Plugin servers whose command cannot run.
@@ -123,6 +126,13 @@ pub struct Api {
     pub status_failure: Option<Failure>,
     /// For each plugin, what its configurations are attached to.
     pub uses: BTreeMap<String, Vec<String>>,
+}
+
+/// The uncaught Lua errors of one plugin in the last minute.
+#[derive(Clone, Debug)]
+pub struct Thrown {
+    pub latest: Uncaught,
+    pub count: usize,
 }
 
 /// Kong's messages in its error log since it last loaded a configuration.

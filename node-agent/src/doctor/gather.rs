@@ -8,6 +8,7 @@ mod near;
 mod plugins;
 mod servers;
 mod subject;
+mod thrown;
 mod trials;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,6 +109,9 @@ pub async fn gather(place: &Place, progress: &(dyn Fn(&str) + Sync)) -> Facts {
         .as_ref()
         .map_or_else(|_| vec![facts.prefix.join("logs/error.log")], |e| e.error_logs(&facts.prefix));
     facts.log = log::read(&logs);
+    if let (Ok(env), Some(tree)) = (&env, &tree) {
+        facts.thrown = thrown::read(&logs, env, tree);
+    }
     facts.database.used = file.as_ref().ok().map_or_else(
         || env.as_ref().is_ok_and(|env| env.database() != "off"),
         |file| file.conf.get("database").is_none_or(|database| database != "off"),

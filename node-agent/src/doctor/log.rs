@@ -25,7 +25,7 @@ pub fn read(paths: &[PathBuf]) -> Words {
 }
 
 /// Reads only regular files, because opening a pipe could block forever.
-fn tail(path: &Path) -> String {
+pub fn tail(path: &Path) -> String {
     let open = || {
         let mut file = std::fs::metadata(path).ok()?.is_file().then(|| File::open(path).ok())??;
         let length = file.metadata().ok()?.len();

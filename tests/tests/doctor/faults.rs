@@ -266,6 +266,28 @@ fn guarded(token: &'static str, body: String) -> u16 {
 }
 
 #[test]
+fn a_plugin_that_throws_is_reported_until_its_workers_are_replaced() {
+    let node = with_plugins("plugins = bundled,foo", &[]);
+    place(&node, "foo", "function H:rewrite(conf) return conf.absent.field end");
+    node.start();
+    use_it(&node, "foo");
+    let proxy = format!("http://127.0.0.1:{}/", node.ports[0]);
+    until("a request to fail", 20, || (crate::node::get(&proxy).ok()?.0 == 500).then_some(()));
+
+    let finding = first(&node, "PLUGIN_THROWS").to_string();
+    assert!(
+        finding.contains("foo threw 1 Lua error") && finding.contains("handler.lua:2: attempt to index"),
+        "{finding}"
+    );
+
+    place(&node, "foo", "");
+    load(&node);
+    until("the finding to end", 20, || {
+        (!codes(&doctor(&node, &[]).1).contains(&"PLUGIN_THROWS")).then_some(())
+    });
+}
+
+#[test]
 fn the_admin_token_is_sent_to_the_admin_api() {
     let node = with_plugins("plugins = bundled", &[]);
     node.start();

@@ -1,8 +1,10 @@
 //! Checks what the running Kong reports in its APIs and its log.
 
+use crate::doctor::facts::Thrown;
 use crate::doctor::{Facts, Finding, Repair};
 use crate::gateway::admin_api::Readiness;
 use crate::gateway::kong_messages;
+use crate::gateway::uncaught::Uncaught;
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -12,6 +14,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     found.extend(reload(facts));
     found.extend(workers(facts));
     found.extend(stale(facts));
+    found.extend(facts.thrown.values().map(|thrown| throws(facts, thrown)));
     found.extend(admin(facts));
     found.extend(ready(facts));
     found
@@ -104,6 +107,19 @@ fn stale(facts: &Facts) -> Option<Finding> {
         [one] => finding.about(*one),
         _ => finding,
     })
+}
+
+fn throws(facts: &Facts, Thrown { latest, count }: &Thrown) -> Finding {
+    let Uncaught { plugin, file, line, words, .. } = latest;
+    let errors = if *count == 1 { "error" } else { "errors" };
+    let place = if file.is_empty() { String::new() } else { format!("{file}:{line}: ") };
+    Finding::error("PLUGIN_THROWS", format!("{plugin} threw {count} Lua {errors} in the last minute"))
+        .about(plugin)
+        .says(format!("{place}{words}"))
+        .fix(format!(
+            "if kctl manages {plugin}, undo its last change (kctl status names it); otherwise fix its code or configuration, then: {}",
+            facts.load_command()
+        ))
 }
 
 fn admin(facts: &Facts) -> Option<Finding> {

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use kctl_shared::http;
 use kctl_shared::spec::Failure;
-use reqwest::Client;
 use reqwest::redirect::Policy;
+use reqwest::{Client, Url};
 
 pub use tls::ClientCertificate;
 
@@ -70,7 +70,7 @@ impl Listener {
         match list.split(',').filter_map(parse).min_by_key(|(protocol, _)| *protocol) {
             Some((protocol, address)) => {
                 let certificates = (protocol == Protocol::Tls).then(|| server.certificates(setting));
-                Self::Open(Endpoint { address, certificates })
+                Self::Open(Endpoint { address, certificates, server_name: None })
             }
             None => Self::Unusable,
         }
@@ -121,21 +121,33 @@ pub struct Endpoint {
     address: SocketAddr,
     /// Files of the certificates that it may show; `None` without TLS.
     certificates: Option<Vec<PathBuf>>,
+    server_name: Option<String>,
 }
 
 impl Endpoint {
     pub fn plain(address: SocketAddr) -> Self {
-        Self { address, certificates: None }
+        Self { address, certificates: None, server_name: None }
     }
 
     pub fn is_encrypted(&self) -> bool {
         self.certificates.is_some()
     }
 
-    /// Scheme and address, without a trailing slash.
+    /// Sends the name in the Host header `host` as the TLS server name (SNI), still to the same address. Kong then
+    /// chooses among its certificate entities, which the agent does not know, so the client accepts any certificate.
+    #[must_use]
+    pub fn for_host(self, host: &str) -> Self {
+        let url = Url::parse(&format!("https://{host}")).ok().filter(|_| self.is_encrypted());
+        Self { server_name: url.as_ref().and_then(Url::domain).map(str::to_owned), ..self }
+    }
+
+    /// Scheme, host and port, without a trailing slash. Only for [`Self::client`].
     pub fn url(&self) -> String {
         let scheme = if self.is_encrypted() { "https" } else { "http" };
-        format!("{scheme}://{}", self.address)
+        match &self.server_name {
+            Some(name) => format!("{scheme}://{name}:{}", self.address.port()),
+            None => format!("{scheme}://{}", self.address),
+        }
     }
 
     /// A client that uses no proxy and follows no redirect. Every request has its own connection, because an old
@@ -145,7 +157,11 @@ impl Endpoint {
     /// `CERTIFICATE_INVALID` if `own` cannot be used.
     pub fn client(&self, limit: Duration, own: Option<&ClientCertificate>) -> Result<Client, Failure> {
         let mut builder = http::direct().pool_max_idle_per_host(0).timeout(limit).redirect(Policy::none());
-        if let Some(files) = &self.certificates {
+        if let Some(name) = &self.server_name {
+            builder = builder.resolve(name, self.address);
+        }
+        if self.is_encrypted() {
+            let files = self.certificates.as_deref().filter(|_| self.server_name.is_none());
             builder = builder.tls_backend_preconfigured(tls::config(self.address, files, own)?);
         }
         builder.build().map_err(|e| Failure::new("INTERNAL", http::reason(&e)))
@@ -179,6 +195,15 @@ mod tests {
         }
         assert_eq!(admin("unix:/x/admin.sock"), Listener::Unusable);
         assert_eq!((admin("off"), listener(Server::Status, &[])), (Listener::Off, Listener::Off));
+    }
+
+    #[test]
+    fn a_host_changes_neither_address_nor_port() {
+        let proxy = listener(Server::Proxy, &[("proxy_listen", "0.0.0.0:8443 ssl")]).endpoint().unwrap();
+        assert_eq!(proxy.clone().for_host("API.example:99").url(), "https://api.example:8443");
+        for host in ["", "192.0.2.1", "0xc0000201", "[2001:db8::1]:99"] {
+            assert_eq!(proxy.clone().for_host(host), proxy, "{host}");
+        }
     }
 
     #[test]

@@ -81,7 +81,9 @@ fn certificates_may_be_given_as_content_also_for_probes() {
     let install = ["plugin", "install", plugin.to_str().unwrap(), "--all-nodes", "--probe", "GET /none"];
     let ran = cluster.kctl(&install);
     assert!(ran.code != 0 && format!("{}{}", ran.out, ran.err).contains("404"), "{ran:?}");
-    succeeds(cluster.kctl(&[&install[..], &["--probe-status", "404"]].concat()));
+    succeeds(
+        cluster.kctl(&[&install[..], &["--probe-status", "404", "--probe-host", "api.localhost"]].concat()),
+    );
 }
 
 #[test]

@@ -12,8 +12,10 @@ impl Kong {
     pub(super) async fn probed(&self, probe: &Probe) -> Option<Result<(), String>> {
         let answered = match self.armed().ok()?.listener(Server::Proxy) {
             Listener::Off => return None,
-            Listener::Unusable => Err("the agent cannot use any listener of proxy_listen".into()),
-            Listener::Open(proxy) => self.status_of(probe, &proxy).await,
+            Listener::Unusable => {
+                Err("proxy_listen has no IP address without proxy_protocol; add one on 127.0.0.1".into())
+            }
+            Listener::Open(proxy) => self.status_of(probe, proxy).await,
         };
         Some(
             answered
@@ -22,7 +24,10 @@ impl Kong {
         )
     }
 
-    async fn status_of(&self, probe: &Probe, proxy: &Endpoint) -> Result<u16, String> {
+    async fn status_of(&self, probe: &Probe, proxy: Endpoint) -> Result<u16, String> {
+        let host = probe.headers.iter().find(|(name, _)| name == "host");
+        let proxy = proxy.for_host(host.map_or("", |(_, host)| host));
+
         let client = proxy.client(self.limits.http, None).map_err(|failure| failure.message)?;
         let method = probe.method.parse::<Method>().map_err(|error| error.to_string())?;
         let request = client.request(method, format!("{}{}", proxy.url(), probe.path));

@@ -50,16 +50,20 @@ impl ClientCertificate {
     }
 }
 
-/// Settings for connections to the listener at `address`, which shows one of the certificates in `files`.
+/// Settings for connections to the listener at `address`, which shows one of the certificates in `files`, or any
+/// certificate if that is `None`.
 pub fn config(
     address: SocketAddr,
-    files: &[PathBuf],
+    files: Option<&[PathBuf]>,
     own: Option<&ClientCertificate>,
 ) -> Result<ClientConfig, Failure> {
     let provider = kctl_shared::tls::provider();
     let own = own.map(|own| own.load(&provider)).transpose()?;
-    let pins =
-        Pins { address, files: files.to_vec(), algorithms: provider.signature_verification_algorithms };
+    let pins = Pins {
+        address,
+        files: files.map(<[_]>::to_vec),
+        algorithms: provider.signature_verification_algorithms,
+    };
 
     let builder = ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
@@ -113,7 +117,7 @@ fn invalid(file: &Path, why: impl Display) -> Failure {
 #[derive(Debug)]
 struct Pins {
     address: SocketAddr,
-    files: Vec<PathBuf>,
+    files: Option<Vec<PathBuf>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -126,8 +130,9 @@ impl ServerCertVerifier for Pins {
         _ocsp: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        let Some(files) = &self.files else { return Ok(ServerCertVerified::assertion()) };
         let shown = public_key(certificate)?.raw;
-        let mut chains = self.files.iter().filter_map(|file| read_chain(file).ok());
+        let mut chains = files.iter().filter_map(|file| read_chain(file).ok());
         let is_named = chains.any(|chain| public_key(&chain[0]).is_ok_and(|key| key.raw == shown));
 
         let pin = (self.address, shown.to_vec());

@@ -15,7 +15,8 @@ fn parse(text: &str) -> BTreeMap<String, f64> {
             family = rest.split(' ').next().unwrap();
             assert!(helped.insert(family), "{family} is there twice");
         } else if let Some(rest) = line.strip_prefix("# TYPE ") {
-            assert_eq!(rest, format!("{family} gauge"));
+            let kind = if family.ends_with("_total") { "counter" } else { "gauge" };
+            assert_eq!(rest, format!("{family} {kind}"));
             typed.insert(family);
         } else {
             let (sample, value) = line.rsplit_once(' ').unwrap();

@@ -45,6 +45,10 @@ impl Kong {
         let is_backlog = sampler.error_logs.is_empty();
         if workers != sampler.workers || is_backlog {
             self.set_up(&mut sampler, &armed, tree.master.pid);
+            if let Some((_, total, _)) = &mut sampler.status {
+                // Each new worker connects to Kong's event broker with a request, often twice.
+                *total += 2 * workers.len() as u64;
+            }
             sampler.workers = workers;
         }
 

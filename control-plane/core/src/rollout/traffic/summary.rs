@@ -71,7 +71,11 @@ fn traffic(round: &Round<'_>, nodes: &Nodes<'_>) -> Vec<String> {
         let requests: u64 = nodes.checked.iter().filter_map(|watch| watch.requests).sum();
         let is_counted = nodes.checked.iter().all(|watch| watch.requests.is_some());
         let errors = errors(round, &nodes.checked);
+        let attaches = round.operation.steps.iter().any(|step| step.kind == StepKind::Attach);
         let requests = match requests {
+            _ if attaches => {
+                Err("no traffic seen (the configurations came back last; check with kctl status)")
+            }
             _ if !is_in_use(round) => Err("no traffic seen (the plugin has no configurations)"),
             0 if is_counted => Err("no traffic seen"),
             0 => Ok("requests not counted (no access log or Status API)".into()),

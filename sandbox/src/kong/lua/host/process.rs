@@ -122,7 +122,7 @@ pub fn hostname() -> String {
 /// Kong 3 runs timers in a library of its own, which logs no stack.
 fn timer_error(error: &str) -> String {
     let error = error.strip_prefix("runtime error: ").unwrap_or(error);
-    if !crate::kong::version::played().to_string().starts_with("3.") {
+    if !crate::kong::version::since(3, 0, 0) {
         return format!("lua entry thread aborted: runtime error: {error}");
     }
     let words = error.split("\nstack traceback:").next().unwrap_or_default();

@@ -270,7 +270,9 @@ fn a_plugin_that_throws_is_reported_until_its_workers_are_replaced() {
     let node = with_plugins("plugins = bundled,foo", &[]);
     place(&node, "foo", "function H:rewrite(conf) return conf.absent.field end");
     node.start();
-    use_it(&node, "foo");
+    let service = json!({"url": node.url("/"), "routes": [{"paths": ["/"]}]});
+    let config = json!({"_format_version": "3.0", "services": [service], "plugins": [{"name": "foo"}]});
+    assert_eq!(node.send("POST", "/config", config).0, 201);
     let proxy = format!("http://127.0.0.1:{}/", node.ports[0]);
     until("a request to fail", 20, || (crate::node::get(&proxy).ok()?.0 == 500).then_some(()));
 

@@ -166,11 +166,6 @@ fn a_plugin_that_waits_for_a_stopped_kong_is_loaded_when_kong_starts() {
         cluster.kctl(&["plugin", "install", path.to_str().unwrap(), "--all-nodes", "--detach", "-o", "json"]);
     assert_eq!(started.code, 0, "{started:?}");
     let id = cluster.newest_operation()["id"].as_str().unwrap().to_owned();
-    until("the operation to wait for kong-2", 60, || {
-        let operation = cluster.operation(&id);
-        let waits = operation["waiting_on"].as_array()?.clone();
-        waits.iter().any(|w| w["node"] == "kong-2" && w["reason"] == "KONG_DOWN").then_some(())
-    });
     // While the agent retries, it does not report the node's own conditions.
     until("doctor to report that Kong is down", 30, || {
         let told = cluster.kctl(&["doctor", "-o", "json"]);
@@ -179,7 +174,7 @@ fn a_plugin_that_waits_for_a_stopped_kong_is_loaded_when_kong_starts() {
             report["findings"].as_array().unwrap().iter().any(|f| f["code"] == code && f["node"] == node)
         };
         assert!(!found("KONG_DOWN", "kong-1"), "{report:#}");
-        let all = found("KONG_DOWN", "kong-2") && found("OPERATION_WAITING", "kong-2");
+        let all = found("KONG_DOWN", "kong-2") && found("AWAITS_START", "kong-2");
         (all && told.code == 1).then_some(())
     });
     assert_eq!(cluster.kctl(&["doctor", "--node", "absent"]).code, 5);
@@ -189,14 +184,8 @@ fn a_plugin_that_waits_for_a_stopped_kong_is_loaded_when_kong_starts() {
     });
     let ran = sync(&agent_config(&node), &[]);
     assert_eq!(ran.code, 0, "{ran:?}");
-    if ran.out.contains("probe 1.0.0") {
-        start(&cluster, &node);
-        assert_eq!(cluster.loaded(&node, "probe").as_deref(), Some("1.0.0"), "before any agent");
-    } else {
-        // The node's wave had not begun, so the plugin is not listed yet.
-        assert!(!cluster.directive(&node).contains("probe"));
-        start(&cluster, &node);
-    }
+    start(&cluster, &node);
+    assert_eq!(cluster.loaded(&node, "probe").as_deref(), Some("1.0.0"), "before any agent");
     let _agent = Agent::start(&agent_config(&node));
     assert_eq!(cluster.wait_ended(&id, 60)["phase"], "Succeeded");
     until("doctor to find no problem", 30, || (cluster.kctl(&["doctor"]).code == 0).then_some(()));

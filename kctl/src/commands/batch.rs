@@ -45,6 +45,7 @@ pub async fn finish(
     }
     let ended =
         progress::follow_all(&verb.client, &begun, flow.progress, flow.timeout, progress::is_done).await?;
+    super::change::warn_of_next_start(verb, &ended).await;
     let satisfied = plugins.iter().zip(&views).filter(|(_, view)| view.is_none());
     let name: Vec<String> = plugins.iter().map(|p| format!("plugin/{p}")).collect();
     verb.printer.one(&json!({"batch": accepted.batch, "operations": ended}), &name.join("\n"), || {

@@ -1,15 +1,17 @@
 //! What all commands that change plugins have in common: read the target and the policy, send the request, follow the
 //! operation and print its result.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kctl_shared::attention::names;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
     InstallRequest, OperationAccepted, OperationView, Probe, RolloutPolicy, Target,
 };
 
 use super::Verb;
+use super::read::all_nodes;
 use crate::cli::{FlowArgs, RolloutArgs, TargetArgs};
 use crate::client;
 use crate::fail::{Fail, Outcome};
@@ -106,8 +108,33 @@ pub async fn finish(
     if view.phase != "Succeeded" && verb.printer.is_table() {
         return progress::verdict(&view);
     }
+    warn_of_next_start(verb, std::slice::from_ref(&view)).await;
     verb.printer.one(&view, name, || text(Some(&view)))?;
     progress::verdict(&view)
+}
+
+/// Prints what may keep the next start of a changed node's Kong from loading the plugins.
+pub async fn warn_of_next_start(verb: &Verb, ended: &[OperationView]) {
+    const CODES: [&str; 4] =
+        ["START_UNSEEN", "START_ENVIRONMENT_HIDDEN", "NODE_ALREADY_BROKEN", "MIGRATIONS_NOT_OURS"];
+    let steps = ended.iter().filter(|view| view.phase == "Succeeded").flat_map(|view| &view.steps);
+    let changed: BTreeSet<_> =
+        steps.filter(|s| s.name == "enable").flat_map(|s| &s.nodes).map(|n| &n.node).collect();
+    if changed.is_empty() {
+        return;
+    }
+
+    // An error here must not hide that the install succeeded.
+    let nodes = all_nodes(verb).await.unwrap_or_default();
+    let mut warnings: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
+    for node in nodes.iter().filter(|node| changed.contains(&node.id)) {
+        for condition in node.conditions.iter().filter(|c| CODES.contains(&c.code.as_str())) {
+            warnings.entry(&condition.message).or_default().push(&node.id);
+        }
+    }
+    for (message, nodes) in warnings {
+        eprintln!("▲ {}: {message}", names(&nodes));
+    }
 }
 
 /// Prints what will hold the operation up.

@@ -1,7 +1,5 @@
 //! `kctl plugin install`: pack the plugins, upload them, start the operation and watch it.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
@@ -13,7 +11,7 @@ use super::change::{ask, finish, is_loaded, policy, request_id, target};
 use super::config::{Files, after_install, check_ahead};
 use super::read::{all_nodes, all_plugins};
 use super::{Verb, batch, sign, source};
-use crate::cli::{FilesArgs, FlowArgs, InstallArgs, InstallMethod, MethodArgs, SourceArgs};
+use crate::cli::{FilesArgs, InstallArgs, InstallMethod, MethodArgs, SourceArgs};
 use crate::client;
 use crate::fail::{Fail, Outcome};
 use crate::lint::{Others, Target as Kong, clashes};
@@ -95,43 +93,15 @@ async fn install(verb: &Verb, args: InstallArgs) -> Outcome {
             let batch = batch.clone();
             async move { Ok(client::plugins(channel).install_batch(batch).await?.into_inner()) }
         });
-        let ended = batch::finish(verb, accepted.await?, &args.flow, &names, is_loaded).await;
-        tell_variables(verb, &args.flow, &names, &ended).await;
-        return ended;
+        return batch::finish(verb, accepted.await?, &args.flow, &names, is_loaded).await;
     };
     let accepted = ask(verb, request.clone()).await?;
     let name = format!("{} {}", request.plugin, request.version);
     let note = accepted.note.clone();
-    let ended = finish(verb, accepted, &args.flow, &format!("plugin/{}", request.plugin), |view| {
+    finish(verb, accepted, &args.flow, &format!("plugin/{}", request.plugin), |view| {
         is_loaded(&name, view, &note)
     })
-    .await;
-    tell_variables(verb, &args.flow, &names, &ended).await;
-    ended
-}
-
-/// Warns about nodes where a `KONG_PLUGINS` variable, which the agent cannot see, would override kong.conf at Kong's next
-/// start.
-async fn tell_variables(verb: &Verb, flow: &FlowArgs, plugins: &[String], ended: &Outcome) {
-    // A partial install has changed nodes too.
-    if flow.dry_run || flow.detach || !matches!(ended, Ok(()) | Err(Fail::Operation)) {
-        return;
-    }
-    let mut told: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    // An error here must not hide that the install succeeded.
-    for node in all_nodes(verb).await.unwrap_or_default() {
-        let hidden = node
-            .conditions
-            .into_iter()
-            .find(|c| matches!(c.code.as_str(), "START_ENVIRONMENT_HIDDEN" | "START_UNSEEN"));
-        let has_one = node.plugins.iter().any(|p| plugins.contains(&p.name) && p.stage != "Absent");
-        if let Some(condition) = hidden.filter(|_| has_one) {
-            told.entry(condition.message).or_default().push(node.id);
-        }
-    }
-    for (message, nodes) in told {
-        eprintln!("▲ {}: {message}", nodes.join(", "));
-    }
+    .await
 }
 
 /// Reads one plugin and prints its contents on standard error.

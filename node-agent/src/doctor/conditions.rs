@@ -51,7 +51,8 @@ pub fn of(kong: &KongObserved) -> Vec<Failure> {
     }
     if let (Some(written), Some(armed)) = (&written, &armed) {
         let names: BTreeSet<&String> = written.symmetric_difference(armed).collect();
-        if !names.is_empty() {
+        // A start reads kong.conf anew.
+        if !names.is_empty() && kong.facts.state != KongState::Down {
             let names = names.into_iter().map(String::as_str).collect::<Vec<_>>().join(", ");
             say(
                 "CONF_NOT_IN_EFFECT",

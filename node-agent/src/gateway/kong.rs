@@ -115,6 +115,7 @@ pub struct Kong {
     directory: working_directory::Remembered,
     sampler: Mutex<traffic::Sampler>,
     migrating: migrate::Migrating,
+    obstacle: down::Obstacle,
     /// The last change was the first on this node, and Kong's start command was not visible.
     start_unseen: AtomicBool,
     /// One change at a time.
@@ -147,6 +148,7 @@ impl Kong {
             directory: working_directory::Remembered::default(),
             sampler: Mutex::default(),
             migrating: migrate::Migrating::default(),
+            obstacle: down::Obstacle::default(),
             start_unseen: AtomicBool::default(),
             changing: Mutex::default(),
         }

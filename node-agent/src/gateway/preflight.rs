@@ -34,7 +34,7 @@ const POLL: Duration = Duration::from_millis(10);
 const BOOT_TRIES: usize = 3;
 pub const ALREADY_BROKEN: &str = "NODE_ALREADY_BROKEN";
 const STREAM_LISTEN: &str = "KONG_STREAM_LISTEN";
-const DECLARED_INVALID: &str = "DECLARATIVE_CONFIG_INVALID";
+pub const DECLARED_INVALID: &str = "DECLARATIVE_CONFIG_INVALID";
 
 /// What to load, and how.
 #[derive(Debug)]

@@ -53,7 +53,7 @@ fn starts_with(cluster: &Cluster, node: &Value, version: &str) {
 
 #[test]
 fn all_nodes_get_the_fixes_of_two_plugins_by_install_and_undo() {
-    let cluster = Cluster::start_with(1, 3, &["--no-restart"]);
+    let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     install(&cluster, &plugins::good(cluster.temp(), "beta", "0.9.0"));
     install(&cluster, &outdated(&cluster, "beta", "1.0.0"));
     install(&cluster, &outdated(&cluster, "alpha", "1.0.0"));
@@ -64,8 +64,10 @@ fn all_nodes_get_the_fixes_of_two_plugins_by_install_and_undo() {
 
     let fixed = cluster.install(&plugins::good(cluster.temp(), "alpha", "2.0.0"));
     let undone = cluster.kctl(&["plugin", "undo", "beta", "--all-nodes", "--yes"]);
+    assert!(fixed.err.contains("still keeps Kong from starting") && fixed.err.contains("beta"), "{fixed:?}");
+    assert!(!undone.err.contains("still keeps"), "{undone:?}");
     for ran in [fixed, undone] {
-        assert!(!ran.out.contains('✔') && ran.err.contains("▲ kong-3: Kong is down"), "{ran:?}");
+        assert!(!ran.out.contains('✔') && ran.err.contains("▲ kong-2: Kong is down"), "{ran:?}");
     }
     cluster.nodes().iter().for_each(|node| starts_with(&cluster, node, "2.0.0"));
     until("doctor to find no problem", 30, || (cluster.kctl(&["doctor"]).code == 0).then_some(()));

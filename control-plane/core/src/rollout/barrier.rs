@@ -15,7 +15,7 @@ use super::node_lookup::Place;
 use super::{Round, WaitingOn, clones, limits, next_start, unstage};
 use crate::state::fence;
 use crate::state::model::Target;
-use crate::state::operation::{NodeStep, Operation, RETRY_MS, Step, StepKind, Verdict};
+use crate::state::operation::{NodeStep, Operation, OperationKind, RETRY_MS, Step, StepKind, Verdict};
 
 pub(crate) enum Judgement {
     Over(Verdict),
@@ -139,6 +139,8 @@ fn reason(
     if let Some(failure) = hook {
         return waiting(failure.code.clone().into(), failure.message.clone(), since);
     }
+    // An install works without a running Kong, so that is the reason only if it takes long.
+    let needs_kong = round.operation.kind == OperationKind::Remove || round.now.since(since) > GRACE_MS;
     match answer {
         Some(PluginStatus { waiting: Some(w), .. }) if w.code == "AWAITS_START" => {
             waiting("KONG_DOWN".into(), w.message.clone(), since)
@@ -146,7 +148,7 @@ fn reason(
         Some(PluginStatus { waiting: Some(w), .. }) => {
             waiting(w.code.clone().into(), w.message.clone(), since)
         }
-        _ if kong == KongState::Down => {
+        _ if kong == KongState::Down && needs_kong => {
             waiting("KONG_DOWN".into(), format!("Kong is not running on {node}"), since)
         }
         _ if kong == KongState::Stopped => {

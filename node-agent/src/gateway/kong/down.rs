@@ -1,5 +1,7 @@
 //! Changes a plugin for the next start of a Kong that is down, perhaps because of that plugin.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
@@ -7,11 +9,21 @@ use super::{Kong, change_for};
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::dialect::Trials;
 use crate::gateway::error_log::ErrorLog;
-use crate::gateway::preflight::{ALREADY_BROKEN, Trial};
+use crate::gateway::preflight::{ALREADY_BROKEN, DECLARED_INVALID, Trial};
 use crate::gateway::{Preflight, Wanted, migrations, start_environment};
 
+/// What still keeps Kong from starting after the last fix.
+#[derive(Debug, Default)]
+pub(super) struct Obstacle(Mutex<Option<Failure>>);
+
+impl Obstacle {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Option<Failure>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl Kong {
-    /// Tests `plugin` with the list of `wanted`. Returns the environment in which it loads.
+    /// Tests `plugin` with the list of `wanted`. Returns the environment in which it loads, and the error of any other plugin.
     ///
     /// An upgrade of Kong may break several plugins at once, and their fixes arrive one by one. So if the present list
     /// fails too, it is enough that the plugin loads beside Kong's own.
@@ -20,14 +32,14 @@ impl Kong {
         wanted: &Wanted,
         plugin: &PluginName,
         how: Preflight,
-    ) -> Result<Environment, Failure> {
+    ) -> Result<(Environment, Option<Failure>), Failure> {
         let dialect = self.ask_version().await?;
         let started = start_environment::of_next_start(self.prefix());
         start_environment::check(&started, wanted)?;
         let conf = self.conf()?;
         let edited = self.edit(&conf, &change_for(wanted))?;
         if dialect.trials == Trials::None {
-            return Ok(Environment::new());
+            return Ok((Environment::new(), None));
         }
 
         let armed = self.armed().ok();
@@ -37,28 +49,31 @@ impl Kong {
         let directory = self.running_in();
         let trial = self.trial(&cli, &environment, &directory, how);
         let trial = Trial { declared: declared.as_deref(), must_start: true, ..trial };
-        let mut verdict = trial.judge(&edited, &conf.text).await;
-
-        if verdict.as_ref().is_err_and(|failure| failure.code == ALREADY_BROKEN) {
-            environment.insert("KONG_PLUGINS".into(), format!("bundled,{plugin}"));
-            let alone = Trial { must_start: true, ..self.trial(&cli, &environment, &directory, how) };
-            verdict = alone.load(&edited).await;
+        let Err(failure) = trial.load(&edited).await else { return Ok((environment, None)) };
+        let rejects_file = failure.code == DECLARED_INVALID && !failure.message.contains("not enabled");
+        if rejects_file || trial.load(&conf.text).await.is_ok() {
+            return Err(failure);
         }
-        verdict.map(|()| environment)
+
+        environment.insert("KONG_PLUGINS".into(), format!("bundled,{plugin}"));
+        Trial { must_start: true, ..self.trial(&cli, &environment, &directory, how) }.load(&edited).await?;
+        let message = format!("another plugin still keeps Kong from starting: {}", failure.message);
+        Ok((environment, Some(Failure::new(ALREADY_BROKEN, message))))
     }
 
     /// Tests and migrates `plugin`, then writes kong.conf.
     pub(super) async fn arrange_plugin(&self, wanted: &Wanted, plugin: &PluginName) -> Result<(), Failure> {
         let armed = self.armed().ok();
         if wanted.listed.contains_key(plugin) {
-            let environment = self.tried_for_start(wanted, plugin, Preflight::Parse).await?;
+            let (environment, other) = self.tried_for_start(wanted, plugin, Preflight::Parse).await?;
             let cli = self.cli(armed.as_ref(), None)?;
             let edited = self.edit(&self.conf()?, &change_for(wanted))?;
-            match self.migrate_up(&[plugin], &edited, &cli, &environment).await {
+            let obstacle = match self.migrate_up(&[plugin], &edited, &cli, &environment).await {
                 // The owner has to migrate before Kong starts, and Kong's command may need this release for that.
-                Err(failure) if failure.code == migrations::NOT_OURS => self.migrating.hindered(failure),
-                migrated => migrated?,
-            }
+                Err(failure) if failure.code == migrations::NOT_OURS => Some(failure),
+                migrated => migrated.map(|()| other)?,
+            };
+            *self.obstacle.lock() = obstacle;
         }
 
         let logs = armed.map(|armed| armed.error_logs(self.prefix())).unwrap_or_default();

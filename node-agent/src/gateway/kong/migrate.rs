@@ -38,10 +38,6 @@ impl Migrating {
     fn lock(&self) -> MutexGuard<'_, Known> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-
-    pub(super) fn hindered(&self, why: Failure) {
-        self.lock().hindrance = Some((Instant::now(), why));
-    }
 }
 
 impl Kong {
@@ -111,11 +107,8 @@ impl Kong {
     }
 
     /// The condition of a node whose migrations are not done.
-    pub(super) fn unfinished(&self, is_running: bool) -> Option<Failure> {
+    pub(super) fn unfinished(&self) -> Option<Failure> {
         let hindrance = self.migrating.lock().hindrance.clone().map(|(_, why)| why);
-        if !is_running {
-            return hindrance.filter(|why| why.code.starts_with("MIGRATIONS_"));
-        }
         let why = hindrance.map_or_else(
             || "kctl finishes them once every node of the group is proven to run the new release".to_owned(),
             |why| why.message,

@@ -81,7 +81,11 @@ impl Kong {
             Err(failure) => drop(seen.trouble.get_or_insert(failure)),
         }
         seen.limits.extend(seen.conf_plugins.as_deref().and_then(|names| self.hidden_variables(names)));
-        seen.limits.extend(self.unfinished(tree.is_some()));
+        if tree.is_some() {
+            *self.obstacle.lock() = None;
+            seen.limits.extend(self.unfinished());
+        }
+        seen.limits.extend(self.obstacle.lock().clone());
         self.observe_planes(&mut seen).await;
         seen
     }

@@ -17,7 +17,7 @@ pub struct Followers(BTreeMap<String, Baseline>);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Baseline {
     config_hash: String,
-    /// Digest of the entities; `None` if the data plane was already behind.
+    /// Digest of the entities; `None` if the data plane did not get them because it is incompatible.
     entities: Option<String>,
 }
 
@@ -28,7 +28,8 @@ impl Followers {
 
     /// Whether [`Self::before_write`] would learn nothing about the data plane.
     pub fn is_unmoved(&self, plane: &DataPlane) -> bool {
-        self.baseline(plane).is_some_and(|baseline| baseline.entities.is_some() || !follows(plane))
+        self.baseline(plane)
+            .is_some_and(|baseline| baseline.entities.is_some() || plane.incompatible.is_some())
     }
 
     /// `entities`: the digest of the control plane's entities.
@@ -37,7 +38,7 @@ impl Followers {
             Some(known) if self.is_unmoved(plane) => known.clone(),
             _ => Baseline {
                 config_hash: plane.config_hash.clone(),
-                entities: follows(plane).then(|| entities.clone()),
+                entities: plane.incompatible.is_none().then(|| entities.clone()),
             },
         };
         Self(planes.iter().map(|plane| (plane.id.clone(), baseline(plane))).collect())
@@ -92,11 +93,12 @@ mod tests {
     fn without_a_record_the_status_decides() {
         let refusing = DataPlane { incompatible: Some("plugin_set_incompatible".into()), ..plane("1") };
         let cut_off = DataPlane { silent_for: Duration::from_secs(75), ..plane("1") };
-        for behind in [refusing, cut_off, plane("000")] {
-            assert!(is_late(&Followers::default(), behind.clone(), "new"));
-            let known = Followers::default().before_write(std::slice::from_ref(&behind), "new".into());
-            assert!(is_late(&known, behind, "old"));
-            assert!(!is_late(&known, plane("1"), "old"));
+        for behind in [refusing.clone(), cut_off, plane("000")] {
+            assert!(is_late(&Followers::default(), behind, "new"));
         }
+
+        let known = Followers::default().before_write(std::slice::from_ref(&refusing), "new".into());
+        assert!(is_late(&known, refusing, "old"));
+        assert!(!is_late(&known, plane("1"), "old"));
     }
 }

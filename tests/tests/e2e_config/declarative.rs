@@ -130,3 +130,17 @@ fn a_configuration_that_only_one_file_has_is_not_overwritten() {
     assert!(ran.code == 1 && ran.out.contains("kong-2") && ran.out.contains("CONFIG_NOT_OURS"), "{ran:?}");
     assert_eq!(content(&cluster.nodes()[0]), SHOP);
 }
+
+#[test]
+fn a_removal_and_its_undo_leave_the_rest_of_the_file() {
+    let owners = format!("{SHOP}plugins:\n- {{name: correlation-id, tags: [kctl]}} # copied\n...\n");
+    let cluster = cluster(&[&owners]);
+    let node = cluster.node("kong-1");
+    ok(&cluster, "config set golden --route cart -y --timeout 30s");
+    let configured = content(&node);
+
+    ok(&cluster, "plugin remove golden --all-nodes --yes --timeout 60s");
+    assert_eq!(content(&node), owners);
+    ok(&cluster, "plugin undo golden --all-nodes --yes --timeout 60s");
+    until("the configuration to return", 30, || (content(&node) == configured).then_some(()));
+}

@@ -65,12 +65,15 @@ impl Kong {
         differs: bool,
     ) -> Result<Option<(DeclaredFile, String)>, Failure> {
         let file = DeclaredFile::open(self.declarative_file()?)?;
-        let text = edit.apply(&file.text).map_err(|why| invalid(file.place(), why))?;
-        if text == file.text && !differs {
+        let edited = edit.apply(&file.text);
+        if edited.as_ref() == Ok(&file.text) && !differs {
             return Ok(None);
         }
 
-        posted::load_changes_only(edit, &self.entities_api()?, &file.place(), &file.text, &text).await?;
+        // This error comes first, because an edit also fails for a route that was only posted.
+        let text = edited.as_ref().unwrap_or(&file.text);
+        posted::load_changes_only(edit, &self.entities_api()?, &file.place(), &file.text, text).await?;
+        let text = edited.map_err(|why| invalid(file.place(), why))?;
         Ok(Some((file, text)))
     }
 

@@ -48,10 +48,9 @@ pub(super) fn read(
             "protocols" if node.is_null() => {}
             "protocols" => entry.protocols = Some(field::texts(node, &path, problems)),
             "tags" => entry.tags.extend(field::texts(node, &path, problems)),
-            "ordering" if node.is_map() && node.entries().is_empty() => {}
             "ordering" if node.is_map() => {
-                let (value, lines) = Converter { path, problems }.value(node);
-                (entry.ordering, below) = (Some(value), lines);
+                let (value, lines) = Converter { path, problems }.map(node.entries());
+                (entry.ordering, below) = (Some(value.into()), lines);
             }
             "config" | "ordering" if !node.is_null() => expected("a map", node, &path, problems),
             "config" | "ordering" => {}

@@ -84,7 +84,12 @@ pub fn differences(file: &Entities, running: &Entities, schemas: &Schemas) -> Ve
             found.push(Difference { how, subject: subject.clone(), id: entity.id.clone(), plugin });
         };
         for written in written {
-            add(written, loaded.pop().and_then(|loaded| compare(written, loaded)).unwrap_or(How::OnlyInFile));
+            match loaded.pop().and_then(|loaded| compare(written, loaded)) {
+                Some(how) => add(written, how),
+                // Kong hides credentials that have expired.
+                None if written.fields.get("ttl").is_some_and(Value::is_number) => {}
+                None => add(written, How::OnlyInFile),
+            }
         }
         loaded.into_iter().for_each(|loaded| add(loaded, How::OnlyRunning));
     }

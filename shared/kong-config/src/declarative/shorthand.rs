@@ -13,7 +13,7 @@ pub(super) fn expand(kind: &str, written: &mut Fields, loaded: &Fields, old_form
             (host, None) => json!({ "target": format!("{host}:8000") }),
             _ => Value::Null,
         }),
-        "upstreams" => algorithm(written),
+        "upstreams" => Some(algorithm(written)),
         "basicauth_credentials" => password(written, loaded),
         // The salt is random, so the secret cannot be compared.
         "oauth2_credentials" if written.get("hash_secret") == Some(&Value::Bool(true)) => {
@@ -64,10 +64,13 @@ fn route(written: &Fields, old_format: bool) -> Value {
     stored
 }
 
-fn algorithm(written: &Fields) -> Option<Value> {
-    let hashes = text(written, "hash_on").is_some_and(|on| on != "none");
-    let follows_hash_on = matches!(text(written, "algorithm")?, "round-robin" | "consistent-hashing");
-    follows_hash_on.then(|| json!({ "algorithm": if hashes { "consistent-hashing" } else { "round-robin" } }))
+/// `algorithm` and `hash_on` overwrite each other.
+fn algorithm(written: &Fields) -> Value {
+    match (text(written, "algorithm"), text(written, "hash_on")) {
+        (Some("least-connections" | "latency"), _) => json!({"hash_on": "none"}),
+        (_, None | Some("none")) => json!({"algorithm": "round-robin"}),
+        (_, Some(_)) => json!({"algorithm": "consistent-hashing"}),
+    }
 }
 
 /// Kong stores a hash, salted with the id of the consumer.

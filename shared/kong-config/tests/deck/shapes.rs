@@ -1,5 +1,7 @@
 //! Files of several teams, and other spellings of the same thing.
 
+use kctl_kong_config::declarative::{self, Entities, Schemas, differences};
+
 use super::{read_all, read_one, read_plugins, told};
 
 fn tags(files: &[&str]) -> (Vec<String>, bool) {
@@ -29,7 +31,7 @@ fn empty_lists_and_maps_stand_for_each_other() {
         routes: {}\nservices: [{name: s, plugins: {}, routes: {}}]\n";
     assert_eq!(
         read_plugins(odd).unwrap().entries[0].entry,
-        read_plugins("- name: acl").unwrap().entries[0].entry
+        read_plugins("- {name: acl, ordering: {}}").unwrap().entries[0].entry
     );
 }
 
@@ -54,6 +56,37 @@ fn copies_of_long_text_are_limited() {
     ] {
         let text = format!("_format_version: '3.0'\n{start}{}", repeated.repeat(700));
         assert!(told(read_one(&text))[0].contains("64 MB"), "{repeated}");
-        assert_eq!(kctl_kong_config::declarative::read(&text).is_err(), repeated.contains('*'));
+        assert_eq!(declarative::read(&text).is_err(), repeated.contains('*'));
     }
+}
+
+#[test]
+fn what_kong_makes_of_a_file_is_no_difference_from_it() {
+    let file = "_format_version: '2.1'
+services: [{url: 'https://up/v1', tags: ['1e5'], routes: [{paths: [/a, /b$]}, {protocols: [grpc]}]}]
+upstreams: [{name: up, algorithm: round-robin, hash_on: ip, targets: [{target: a}, {target: 'b:1'}]}]
+certificates: [{key: '{vault://env/key}', snis: [{name: a.test}]}]
+consumers:
+- {username: ana, basicauth_credentials: [{password: pw}], keyauth_credentials: [{ttl: 1}]}";
+    let running = "
+services: [{id: s, protocol: https, host: up, port: 443, path: /v1, tags: [1e5]}]
+routes: [{service: s, protocols: [grpc], strip_path: false}, {service: s, paths: [/a, ~/b$]}]
+upstreams: [{id: u, name: up, algorithm: consistent-hashing, hash_on: ip}]
+targets: [{upstream: u, target: 'b:1'}, {upstream: u, target: 'a:8000'}]
+certificates: [{id: x, key: resolved}]
+snis: [{certificate: x, name: a.test}]
+consumers: [{id: c, username: ana}]
+basicauth_credentials: [{consumer: c, password: c3a0759193588607186ad63edccccbc67b102711}]";
+    let found = |file: &str| {
+        let [file, running] = [file, running].map(|text| declarative::read(text).unwrap());
+        let found = differences(&Entities::new(&file), &Entities::new(&running), &Schemas::default());
+        found.iter().map(ToString::to_string).collect::<String>()
+    };
+
+    assert_eq!(found(file), "");
+    assert!(found(&file.replace("pw", "other")).ends_with("of consumer ana differs in password"));
+    assert_eq!(
+        found(&file.replace("{target: a}, ", "")),
+        "one of the targets of upstream up is only in Kong"
+    );
 }

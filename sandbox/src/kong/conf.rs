@@ -81,7 +81,11 @@ impl Conf {
 
     fn complete(mut values: BTreeMap<String, String>) -> Result<Self, Vec<String>> {
         let mut errors = Vec::new();
-        values.retain(|key, value| !(value.is_empty() && kind(key) != Some(Kind::List)));
+        // An empty list stays only where it overrides a default.
+        let usual = defaults();
+        values.retain(|key, value| {
+            !value.is_empty() || (kind(key) == Some(Kind::List) && usual.contains_key(key))
+        });
         for (key, value) in &mut values {
             match kind(key) {
                 Some(Kind::Bool) => match value.to_ascii_lowercase().as_str() {

@@ -3,6 +3,8 @@
 //! A [`NodeSpec`] is always complete, so a lost, repeated or delayed one is harmless. A [`NodeStatus`] contains only
 //! what was observed or proven, never what was merely requested.
 
+mod step_word;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -19,6 +21,7 @@ use crate::nginx::NginxSetting;
 use crate::probe::Probe;
 use crate::served::Served;
 use crate::traffic::TrafficReport;
+pub use step_word::StepWord;
 
 /// Log position of the entry that authorised an action: unique, ordered, never reused. Several commands may share one
 /// log entry, hence the offset.
@@ -463,59 +466,4 @@ pub struct Entity {
     /// Name of the workspace it is in; empty where Kong has none.
     #[serde(default)]
     pub workspace: String,
-}
-
-macro_rules! words {
-    ($($variant:ident = $word:literal),+ $(,)?) => {
-        /// The word for what a node's step is doing, the same in CLI, API, dashboard and metrics.
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-        pub enum StepWord { #[default] $($variant),+ }
-
-        impl StepWord {
-            pub const ALL: &[Self] = &[$(Self::$variant),+];
-            pub fn as_str(self) -> &'static str {
-                match self { $(Self::$variant => $word),+ }
-            }
-        }
-    };
-}
-
-words! {
-    Pending = "pending",
-    Fetching = "fetching",
-    Verifying = "verifying",
-    Staged = "staged",
-    Preflight = "preflight",
-    Linking = "linking",
-    Configuring = "configuring",
-    Reloading = "reloading",
-    Proving = "proving",
-    Baking = "baking",
-    Healthy = "healthy",
-    Detaching = "detaching",
-    Disabling = "disabling",
-    Purging = "purging",
-    Absent = "absent",
-    Failed = "failed",
-    RollingBack = "rolling-back",
-    RolledBack = "rolled-back",
-    Drifted = "drifted",
-    Held = "held",
-    Draining = "draining",
-    Unreachable = "unreachable",
-    Excused = "excused",
-    Quarantined = "quarantined",
-}
-
-impl StepWord {
-    /// The word, or `pending` for one this version does not know.
-    pub fn parse(s: &str) -> Self {
-        Self::ALL.iter().copied().find(|w| w.as_str() == s).unwrap_or_default()
-    }
-}
-
-impl fmt::Display for StepWord {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
 }

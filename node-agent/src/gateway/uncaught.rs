@@ -75,7 +75,7 @@ pub fn parse(entry: &str, kong: KongVersion, modules: &[Module]) -> Option<Uncau
 
     // Plugins call each other's modules. Kong called the outermost one.
     let owned = || frames().filter_map(|frame| Some((owner(frame.path, named, modules)?, frame.line)));
-    let outermost = || owned().last().map(|((plugin, _), _)| plugin);
+    let outermost = || owned().next_back().map(|((plugin, _), _)| plugin);
     let plugin = named.or_else(outermost).or(text.starts_with(TIMER).then_some(""))?;
     let own = owned().find(|((owner, _), _)| *owner == plugin).map(|((_, file), line)| (file, line));
     let (file, line) = own.or(raised.map(|at| (library(at.path), at.line))).unwrap_or_default();

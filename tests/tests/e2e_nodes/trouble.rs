@@ -72,7 +72,11 @@ fn a_plugin_that_the_boot_gate_placed_is_not_installed_by_hand() {
 
     // Its Kong never starts, so the agent proves nothing before it goes silent.
     let agent = Agent::start(&config);
-    until("its report", 60, || (shown(&cluster, "late")["plugins"][0]["name"] == "golden").then_some(()));
+    until("the agent to come to rest", 60, || {
+        let node = shown(&cluster, "late");
+        assert!(node["found"][0].is_null(), "{node:#}");
+        (node["plugins"][0]["code"] == "AWAITS_START").then_some(())
+    });
     drop(agent);
 
     assert!(!cluster.kctl(&["status"]).out.contains("BY HAND"));

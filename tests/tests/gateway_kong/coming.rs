@@ -75,6 +75,11 @@ async fn a_declarative_file_stays_in_force() {
     assert_eq!(settings(&node), before);
     std::fs::write(&file, "_format_version: \"3.0\"\nservices:\n- name: s2\n  url: http://127.0.0.1:9\n")
         .unwrap();
+    let refused = enact(&kong, &without, &wanted).await.unwrap_err();
+    assert!(format!("{refused:?}").contains("service s1 is only in Kong"), "{refused:?}");
+
+    let both = std::fs::read_to_string(&file).unwrap() + "- name: s1\n  url: http://127.0.0.1:9\n";
+    std::fs::write(&file, both).unwrap();
     enact(&kong, &without, &wanted).await.unwrap();
     assert_eq!(settings(&node), before);
     kctl_tests::until("the new file's service", 10, || {

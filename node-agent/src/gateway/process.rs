@@ -66,6 +66,12 @@ impl Tree {
         Some(tree)
     }
 
+    /// Sends SIGHUP to the master; returns whether it was delivered.
+    pub fn hang_up(&self) -> bool {
+        let master = rustix::process::Pid::from_raw(self.master.pid);
+        master.is_some_and(|pid| rustix::process::kill_process(pid, rustix::process::Signal::HUP).is_ok())
+    }
+
     pub fn serving(&self) -> impl Iterator<Item = ProcessId> {
         self.workers.iter().filter(|w| !w.draining).map(|w| w.id)
     }

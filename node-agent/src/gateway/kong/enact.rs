@@ -281,6 +281,7 @@ impl Kong {
         let tree = self.running().map_err(Unproven::NotSent)?;
         let log = ErrorLog::from_now(&armed.error_logs(self.prefix()));
         let earlier: Option<PathBuf> = self.record.memory().proof.and_then(|proof| proof.wanted.generation);
+        let is_urgent = self.signal_suffices(&armed) && self.ends_errors(wanted).await;
         self.record
             .sending(&tree, earlier, wanted.generation.clone(), log.marks(), cli.template_path())
             .map_err(Unproven::NotSent)?;
@@ -300,6 +301,13 @@ impl Kong {
             progress(StepWord::Proving);
             return self.prove(wanted, &mut before).await.map_err(Unproven::Sent);
         }
+
+        // While requests fail, seconds count: `kong reload` would render everything a second time.
+        if is_urgent && before.tree.hang_up() {
+            progress(StepWord::Proving);
+            return self.prove(wanted, &mut before).await.map_err(Unproven::Sent);
+        }
+
         let prefix = self.prefix().to_string_lossy();
         let mut environment = environment.clone();
         if let Some(file) = armed.get("declarative_config") {
@@ -329,6 +337,15 @@ impl Kong {
         passed("kong.reload", "done").map_err(Unproven::Sent)?;
         progress(StepWord::Proving);
         self.prove(wanted, &mut before).await.map_err(Unproven::Sent)
+    }
+
+    /// Whether a HUP after `kong prepare` does all that `kong reload` does. That command also tests the database, which
+    /// the agent can do only through an API, and before Kong 3 it carries a declarative configuration over.
+    fn signal_suffices(&self, armed: &KongEnv) -> bool {
+        match armed.database() {
+            "off" => armed.dialect.version.line() >= (3, 0),
+            _ => self.admin(armed).or_else(|| self.status_api(armed)).is_some(),
+        }
     }
 
     /// Restores the files after a failure without a HUP, so that any later reload loads the configuration that runs.

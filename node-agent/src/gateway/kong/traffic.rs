@@ -14,7 +14,7 @@ use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::log_file::LogFile;
 use crate::gateway::process::{ProcessId, Tree};
 use crate::gateway::uncaught::{self, Module};
-use crate::gateway::{Counting, TrafficSample, admin_api, error_log, resolve};
+use crate::gateway::{Counting, TrafficSample, Wanted, admin_api, error_log, resolve};
 
 /// Bytes of a log that are in memory at once. An agent that starts reads as many of the past.
 const CHUNK: u64 = 256 << 10;
@@ -33,6 +33,8 @@ pub(super) struct Sampler {
     error_logs: Vec<LogFile>,
     access_log: Option<LogFile>,
     modules: Vec<Module>,
+    /// Plugins that have thrown errors in these workers.
+    throwing: BTreeSet<String>,
     /// When `/status` was read, its `total_requests`, and the number of the agent's own requests.
     status: Option<(Instant, u64, u64)>,
 }
@@ -50,6 +52,7 @@ impl Kong {
                 *total += 2 * workers.len() as u64;
             }
             sampler.workers = workers;
+            sampler.throwing.clear();
         }
 
         // The only await comes before anything is read, so a cancelled sample loses nothing.
@@ -61,7 +64,7 @@ impl Kong {
 
         let mut sample =
             TrafficSample { requests, is_backlog, restarts: self.restarts(), ..TrafficSample::default() };
-        let Sampler { error_logs, modules, workers, .. } = &mut *sampler;
+        let Sampler { error_logs, modules, workers, throwing, .. } = &mut *sampler;
         let mut skipped = 0;
         for log in error_logs.iter_mut() {
             skipped += read_chunks(log, |text| {
@@ -73,10 +76,20 @@ impl Kong {
                     .extend(found.filter(|error| workers.iter().any(|worker| worker.pid == error.pid)));
             });
         }
+        throwing.extend(sample.errors.iter().map(|error| error.plugin.clone()));
 
         let too_fast = (skipped > 0).then(|| "it grows too fast to read all of it".to_owned());
         sample.unreadable = unreadable(&armed, error_logs.first(), tree.master.pid).or(too_fast);
         Some(sample)
+    }
+
+    /// Whether `wanted` takes away a release that throws errors.
+    pub(super) async fn ends_errors(&self, wanted: &Wanted) -> bool {
+        let running = self.record.memory().proof.map(|proof| proof.wanted.listed).unwrap_or_default();
+        let throwing = &self.sampler.lock().await.throwing;
+        running.iter().any(|(plugin, release)| {
+            throwing.contains(plugin.as_str()) && wanted.listed.get(plugin) != Some(release)
+        })
     }
 
     /// Opens the logs of a new set of workers. Logs that stay the same keep their position.

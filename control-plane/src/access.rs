@@ -12,7 +12,7 @@ pub mod identity;
 pub mod table;
 mod visitors;
 
-pub use caller::{Caller, Right, caller, may_read_artifact, may_touch, require, speaks_for};
+pub use caller::{Caller, Right, caller, may_read_artifact, may_touch, may_use, require, speaks_for};
 pub use door::{Door, Peer, Served};
 pub use gate::{Gate, Permit};
 pub use guarded::Guarded;

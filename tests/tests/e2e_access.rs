@@ -4,6 +4,8 @@
 
 #[path = "e2e_access/flood.rs"]
 mod flood;
+#[path = "e2e_access/groups.rs"]
+mod groups;
 #[path = "e2e_access/machines.rs"]
 mod machines;
 #[path = "e2e_access/people.rs"]

@@ -26,7 +26,7 @@ pub enum Right {
     All,
     Person {
         role: Role,
-        /// Changes are limited to this group.
+        /// Changes and plugin configurations are limited to this group.
         group: Option<GroupName>,
         /// Id and hash of the token.
         token: (String, Digest),
@@ -107,7 +107,7 @@ fn revokes(command: &Command, token: &str) -> bool {
 }
 
 pub(super) fn outside(name: &str, group: &GroupName) -> Fault {
-    Fault::new("GROUP_NOT_ALLOWED", format!("{name} may change only group {group}"))
+    Fault::new("GROUP_NOT_ALLOWED", format!("{name} is limited to group {group}"))
         .hint("ask an administrator for a token for the other group, or for all groups")
 }
 
@@ -121,6 +121,20 @@ pub fn may_touch(state: &ClusterState, command: &Command) -> Result<(), Fault> {
             if !is_within(state, command, &group) && !revokes(command, &own) =>
         {
             Err(outside(&name, &group))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Rejects a caller that belongs to another group than a resource. It applies to reads as to writes, because even a
+/// comparison tells something about a secret.
+///
+/// # Errors
+/// `GROUP_NOT_ALLOWED`.
+pub fn may_use(group: &GroupName) -> Result<(), Fault> {
+    match caller() {
+        Caller { name, right: Right::Person { group: Some(own), .. } } if own != *group => {
+            Err(outside(&name, &own))
         }
         _ => Ok(()),
     }

@@ -166,12 +166,12 @@ impl Api {
             Some(grant) => {
                 let grant = Grant { index: grant.index, offset: grant.offset };
                 let task = self.hub.consensus.with_state(|s| {
-                    let (group, record) = s.groups.iter().find(|(_, g)| {
-                        let applier = g.configs.applier.as_ref();
-                        let works = |node: &NodeId| node.as_str() == work.node || g.configs.in_files;
-                        applier.is_some_and(|(node, now)| works(node) && *now == grant)
-                    })?;
-                    Some((group.clone(), record.configs.newest()?.set))
+                    let node = NodeId::parse(&work.node).ok()?;
+                    let group = &s.nodes.get(&node)?.group;
+                    let configs = &s.groups.get(group)?.configs;
+                    let (applier, present) = configs.applier.as_ref()?;
+                    let works = (*applier == node || configs.in_files) && *present == grant;
+                    works.then_some((group.clone(), configs.newest()?.set))
                 });
                 match task {
                     None => None,

@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 
 use super::comparisons::about;
 use super::{Api, request};
-use crate::access::require;
+use crate::access::{may_use, require};
 use crate::admission;
 use crate::plugin_config;
 use crate::rollout::configs::{report, waiting};
@@ -239,7 +239,7 @@ impl ConfigService for Api {
     ) -> Result<Response<v1::ConfigComparison>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();
-        let read = || Ok((read(&r)?, request::group(&r.group)?));
+        let read = || Ok((read(&r)?, own_group(&r.group)?));
         let (request, group) = read().map_err(|f| self.fail(&f))?;
         let considered = self.consider(group, request, None).await.map_err(|f| self.fail(&f))?;
         Ok(Response::new(considered.view()))
@@ -259,7 +259,7 @@ impl ConfigService for Api {
                 key: RequestKey { id: request::request_id(&r.request_id)?, body },
                 reason: request::reason(&r.reason)?,
                 undo_to: None,
-                group: request::group(&configs.group)?,
+                group: own_group(&configs.group)?,
                 dry_run: r.dry_run,
                 fingerprint: r.fingerprint.clone(),
             })
@@ -285,7 +285,7 @@ impl ConfigService for Api {
             consumer_group: text(scope.consumer_group),
         });
         let listing = Some(Listing { with_secrets: r.with_secrets, request });
-        let group = request::group(&r.group).map_err(|f| self.fail(&f))?;
+        let group = own_group(&r.group).map_err(|f| self.fail(&f))?;
         let considered = self.consider(group, exchange::Request::default(), listing).await;
         let considered = considered.map_err(|f| self.fail(&f))?;
         let suspended = self.suspended(&considered.group, &considered.stored);
@@ -300,7 +300,7 @@ impl ConfigService for Api {
         r: Request<v1::ConfigHistoryRequest>,
     ) -> Result<Response<v1::ConfigHistoryResponse>, Status> {
         self.as_leader().await?;
-        let group = request::group(&r.into_inner().group).map_err(|f| self.fail(&f))?;
+        let group = own_group(&r.into_inner().group).map_err(|f| self.fail(&f))?;
         let history = self.hub.view(|s| {
             let Some(record) = s.state.groups.get(&group) else {
                 let message = format!("there is no group {group}");
@@ -337,7 +337,7 @@ impl ConfigService for Api {
 impl Api {
     async fn undone(&self, r: &v1::UndoConfigsRequest) -> Result<Wish, Fault> {
         let key = RequestKey { id: request::request_id(&r.request_id)?, body: request::body_hash(r) };
-        let (group, reason) = (request::group(&r.group)?, request::reason(&r.reason)?);
+        let (group, reason) = (own_group(&r.group)?, request::reason(&r.reason)?);
         let found = self.hub.consensus.with_state(|s| {
             let revisions = s.groups.get(&group).map(|g| g.configs.revisions.as_slice()).unwrap_or_default();
             let newest = revisions.last()?;
@@ -383,6 +383,13 @@ impl Api {
         let (undo_to, dry_run) = (Some(number), r.dry_run);
         Ok(Wish { group, request, key, reason, undo_to, dry_run, fingerprint: String::new() })
     }
+}
+
+/// The group that a request names, if the caller may see its configurations.
+fn own_group(name: &str) -> Result<GroupName, Fault> {
+    let group = request::group(name)?;
+    may_use(&group)?;
+    Ok(group)
 }
 
 fn read(r: &v1::ConfigsRequest) -> Result<exchange::Request, Fault> {

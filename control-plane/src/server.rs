@@ -1,7 +1,10 @@
 //! The composition root: creates all parts of a member and connects them.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +40,19 @@ const FROM_STRANGERS: usize = 64 << 10;
 /// Most streams on one connection, which carries all watches and calls of a client.
 const MAX_STREAMS: u32 = 1_024;
 
+/// Creates the data directory, and closes it to other users: it holds the key that opens all secrets.
+fn make_private(dir: &Path) -> Result<(), Fault> {
+    fs::create_dir_all(dir).map_err(|error| {
+        Fault::new("STORE_UNREADABLE", format!("{}: {error}", dir.display())).hint("check the data directory")
+    })?;
+
+    // The root of a mounted volume may belong to another user, and a member that ran there must still start.
+    if let Err(error) = fs::set_permissions(dir, fs::Permissions::from_mode(0o700)) {
+        tracing::warn!(dir = %dir.display(), %error, "cannot close data_dir to other users; make this user its owner");
+    }
+    Ok(())
+}
+
 /// Runs a member until `shutdown`.
 ///
 /// # Errors
@@ -45,6 +61,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let grpc = bind(&*ports.network, config.listen.grpc).await?;
     let web = bind(&*ports.network, config.listen.http).await?;
     let raft = bind(&*ports.network, config.listen.raft).await?;
+    make_private(&config.data_dir)?;
     let config = Arc::new(config);
     let keys = Keys::new(identity::stored(&config)?)?;
     tokio::select! {

@@ -143,6 +143,32 @@ pub fn name(global: &Global) -> Result<String, Fault> {
     Ok(global.context.clone().or(file()?.current).unwrap_or_else(|| UNNAMED.into()))
 }
 
+/// The context in which a login at `url` stores `token`. It never replaces the token of another cluster, unless the user
+/// names that context.
+///
+/// # Errors
+/// `CONFIG_INVALID`.
+pub fn name_for_login(global: &Global, url: &str, token: &Token) -> Result<String, Fault> {
+    let (current, contexts) = (name(global)?, file()?.contexts);
+    // A forwarded port may lead to another cluster each time, so the authority has to be the same too.
+    let is_same = |known: &Context| {
+        let stored = known.token.as_deref().and_then(|stored| stored.parse::<Token>().ok());
+        known.endpoints.iter().any(|endpoint| endpoint == url)
+            && stored.is_none_or(|stored| stored.pin() == token.pin())
+    };
+    if global.context.is_some() || contexts.get(&current).is_none_or(is_same) {
+        return Ok(current);
+    }
+    if let Some((name, _)) = contexts.iter().find(|(_, known)| is_same(known)) {
+        return Ok(name.clone());
+    }
+
+    let address = url.split('/').nth(2).unwrap_or(url);
+    let mut names =
+        std::iter::once(address.to_owned()).chain((2..).map(|number| format!("{address}-{number}")));
+    Ok(names.find(|name| !contexts.contains_key(name)).unwrap_or(current))
+}
+
 /// Changes the configuration file, and keeps everything else in it, comments included. Only its owner can read it afterwards.
 ///
 /// # Errors

@@ -30,6 +30,8 @@ const ANONYMOUS_AT_ONCE: usize = 4;
 /// rejected agent is listed for `kctl node approve`.
 const TELL_THE_REVOKED: [&str; 2] =
     ["kctl.raft.v1.PeerService/Holdings", "kctl.agent.v1.AgentService/Session"];
+/// The methods that accept a token for one login. Such a token is printed, so it may be in a journal.
+const LOGIN: [&str; 2] = ["kctl.v1.AuthService/Login", "kctl.v1.AuthService/WhoAmI"];
 /// How often an open stream checks whether its token still counts.
 const CHECK: Duration = Duration::from_secs(1);
 
@@ -79,7 +81,7 @@ impl Gate {
             scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
         });
         let known = match (bearer.or(token), certificate) {
-            (Some(token), _) => self.person(token).and_then(|caller| check(row, caller)),
+            (Some(token), _) => self.person(row, token).and_then(|caller| check(row, caller)),
             (None, Some(certificate)) => {
                 certificate.and_then(|shown| self.machine(row, shown)).and_then(|caller| check(row, caller))
             }
@@ -104,12 +106,16 @@ impl Gate {
         Ok((caller, Some(permit)))
     }
 
-    fn person(&self, token: &str) -> Result<Caller, Fault> {
+    fn person(&self, row: &Row, token: &str) -> Result<Caller, Fault> {
         let token: Token = token.parse()?;
         let (id, hash) = (token.id(), token.hash());
         self.consensus.with_state(|s| {
             let found = s.access.find(&id, &hash, Timestamp::now())?;
             match &found.purpose {
+                Purpose::Requests { once: true, .. } if !LOGIN.contains(&row.what) => {
+                    Err(Fault::new("TOKEN_WRONG_PURPOSE", format!("the token {id} is only for one login"))
+                        .hint("kctl auth login URL --token TOKEN; then make others: kctl auth token create"))
+                }
                 Purpose::Requests { role, group, .. } => Ok(Caller {
                     name: format!("{} ({id})", found.name),
                     right: Right::Person { role: *role, group: group.clone(), token: (id, hash) },

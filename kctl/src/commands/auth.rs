@@ -61,6 +61,7 @@ fn given(token: Option<String>) -> Outcome<String> {
 async fn login(global: &Global, args: LoginArgs) -> Outcome {
     let name = context::name(global)?;
     let known = context::file()?.contexts.remove(&name);
+    let names_cluster = args.url.is_some() || !global.server.is_empty();
     let endpoints = match (args.url, global.server.is_empty()) {
         (Some(url), _) => vec![url],
         (None, false) => global.server.clone(),
@@ -75,7 +76,8 @@ async fn login(global: &Global, args: LoginArgs) -> Outcome {
     }
     let token = given(args.token)?;
     // Tells a mistyped token without asking the control plane.
-    token.parse::<kctl_shared::tls::Token>()?;
+    let parsed = token.parse()?;
+    let name = if names_cluster { context::name_for_login(global, &endpoints[0], &parsed)? } else { name };
     let ca = args.ca_file.map(std::fs::read_to_string).transpose()?;
     let mut context = Context { endpoints, insecure: global.insecure, ca, token: Some(token) };
     let client = Client::new(context.clone())?;

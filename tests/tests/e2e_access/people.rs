@@ -1,9 +1,10 @@
 //! The tokens of administrators, and where no token may appear.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
-use kctl_tests::cluster::Cluster;
+use kctl_tests::cluster::{Cluster, Ran, signal};
 use kctl_tests::newcomer::{Agent, new_node};
 use kctl_tests::until;
 
@@ -20,6 +21,10 @@ fn an_empty_file_gets_a_token_for_exactly_one_login() {
         let asked = cluster.command(&["auth", "whoami"]).env("KCTL_TOKEN", &token).output().unwrap();
         asked.status.success().then_some(token)
     });
+    let mut create = cluster.command(&["auth", "token", "create", "--role", "admin"]);
+    let created = Ran::from(create.env("KCTL_TOKEN", &token).output().unwrap());
+    assert!(created.err.contains("TOKEN_WRONG_PURPOSE"), "{created:?}");
+
     let logins = ["a", "b", "c", "d"].map(|name| {
         let mut login = cluster.command(&["auth", "login", &grpc(&cluster), "--token", &token]);
         login.env("KCTL_CONFIG", cluster.temp().join(name)).stderr(Stdio::null()).spawn().unwrap()
@@ -47,4 +52,31 @@ fn no_token_is_in_a_log_a_store_or_a_backup() {
     let found =
         Command::new("grep").args(["-rlF", "-e", &person, "-e", join]).arg(&cluster.dir).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&found.stdout).trim(), config.to_str().unwrap());
+}
+
+#[test]
+fn a_login_to_a_second_cluster_adds_a_context() {
+    let (first, second) = (Cluster::start(1, 1), Cluster::start(1, 1));
+    let contexts = || fs::read_to_string(first.dir.join("kctl.toml")).unwrap();
+    let kept = fs::read_to_string(first.dir.join("admin-token")).unwrap();
+
+    for name in ["earlier", "later"] {
+        let token = token(&second, &["--role", "viewer", "--name", name]);
+        assert_eq!(first.kctl(&["auth", "login", &grpc(&second), "--token", &token]).code, 0);
+        assert!(first.kctl(&["auth", "whoami"]).out.contains(name));
+        assert!(contexts().contains(&kept));
+        assert_eq!(contexts().matches("[contexts.").count(), 2);
+    }
+}
+
+#[test]
+fn a_member_closes_its_data_directory_to_other_users() {
+    let cluster = Cluster::start(1, 1);
+    let dir = cluster.dir.join("members/1/data");
+    let mode = || fs::metadata(&dir).unwrap().permissions().mode() & 0o777;
+    assert_eq!(mode(), 0o700);
+
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).unwrap();
+    signal(&cluster.members()[0]["pid"], "KILL");
+    until("the next start to close it", 30, || (mode() == 0o700).then_some(()));
 }

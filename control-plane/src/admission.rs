@@ -15,12 +15,13 @@ pub(crate) mod request;
 mod undo;
 
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::proto::v1;
 
 use crate::state::installed::Installed;
 use crate::state::model::{ClusterState, RequestRecord, Target};
-use crate::state::operation::{Operation, OperationKind, Phase, Policy, Step, StepKind};
+use crate::state::operation::{Operation, OperationKind, Phase, Policy, Step, StepKind, TrafficCheck};
 use crate::views::Sources;
 
 pub(crate) use install::install;
@@ -85,7 +86,9 @@ impl Wish {
     ) -> Result<Decision, Fault> {
         let nodes = request::resolve(s.state, &self.group, &self.target)?;
         let policy = policy::policy(self.kind, self.policy, nodes.len())?;
-        let policy = Policy { stop_after: self.stop_after, ..policy };
+        // Older members would drop the check from the operation. Its result then says that there was none.
+        let traffic = if s.state.feature_level < Level::THREE { TrafficCheck::Off } else { policy.traffic };
+        let policy = Policy { stop_after: self.stop_after, traffic, ..policy };
         let steps = plan(&nodes, &policy.waves)?;
         let version_of = |i: Installed<'_>| s.state.releases.get(&i.release).map(|r| r.version.clone());
         Ok(Decision::Start(Box::new(Operation {

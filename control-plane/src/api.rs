@@ -34,6 +34,7 @@ use crate::access::{caller, may_touch};
 use crate::admission::request;
 use crate::artifacts::Artifacts;
 use crate::hub::Hub;
+use crate::membership::levels::Levels;
 use crate::raft::ProposeError;
 use crate::state::command::{Command, Event};
 use crate::state::members::MemberAddress;
@@ -50,6 +51,7 @@ pub struct Api {
     pub hub: Hub,
     pub artifacts: Artifacts,
     pub vault: Vault,
+    pub levels: Levels,
     pub identity: Identity,
     pub views: watch::Receiver<Arc<StatusView>>,
     /// Questions about plugin configurations that agents are answering.
@@ -104,14 +106,16 @@ impl Api {
     }
 
     /// Applies `commands` to a copy of the state and reads the result. A dry run is rejected exactly when the change would be.
-    fn try_out<R>(
+    async fn try_out<R>(
         &self,
-        commands: impl IntoIterator<Item = Command>,
+        commands: Vec<Command>,
         read: impl FnOnce(Sources<'_>) -> R,
     ) -> Result<R, Status> {
+        for command in &commands {
+            self.may_propose(command).await?;
+        }
+
         let mut state = self.hub.consensus.with_state(Clone::clone);
-        let commands: Vec<Command> = commands.into_iter().collect();
-        commands.iter().try_for_each(|command| may_touch(&state, command)).map_err(|f| self.fail(&f))?;
         let at = LogStamp { index: state.generation + 1, offset: 0, proposed_at: Timestamp::now() };
         for command in commands {
             apply(&mut state, at, command).map_err(|f| self.fail(&f))?;
@@ -119,8 +123,15 @@ impl Api {
         Ok(self.hub.view(|s| read(Sources { state: &state, ..s })))
     }
 
+    /// Checks that the caller may make the change, and that all members understand it.
+    async fn may_propose(&self, command: &Command) -> Result<(), Status> {
+        self.hub.consensus.with_state(|s| may_touch(s, command)).map_err(|f| self.fail(&f))?;
+        // Boxed, because it is rarely needed and every session has room for this future.
+        Box::pin(self.levels.require(command.level())).await.map_err(|f| self.fail(&f))
+    }
+
     async fn propose(&self, command: Command) -> Result<Vec<Event>, Status> {
-        self.hub.consensus.with_state(|s| may_touch(s, &command)).map_err(|f| self.fail(&f))?;
+        self.may_propose(&command).await?;
         match self.hub.consensus.propose_by(vec![command], caller().name).await {
             Ok(mut outcomes) => match outcomes.pop() {
                 Some(Ok(events)) => Ok(events),

@@ -8,22 +8,25 @@ mod read_cache;
 pub(crate) mod sealed;
 mod store;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::network::Dialer;
 use kctl_shared::proto::raft::peer_service_server::PeerServiceServer;
 use kctl_shared::proto::raft::{HoldingsRequest, HoldingsResponse};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::membership::Holdings;
+use crate::membership::{Holdings, levels};
 use crate::raft::{Consensus, MemberInfo};
 pub use peer::PeerRpc;
 use read_cache::Lent;
@@ -57,7 +60,11 @@ impl Artifacts {
     }
 
     pub fn peer_service(&self) -> PeerServiceServer<PeerRpc> {
-        PeerServiceServer::new(PeerRpc::new(self.store.clone(), self.consensus.clone()))
+        PeerServiceServer::new(self.peer_rpc())
+    }
+
+    fn peer_rpc(&self) -> PeerRpc {
+        PeerRpc::new(self.store.clone(), self.consensus.clone())
     }
 
     /// Stores the artifact durably on this member, after checking that the bytes match `digest`.
@@ -97,15 +104,28 @@ impl Artifacts {
         self.consensus.members().into_iter().filter(|(id, _)| *id != me).collect()
     }
 
-    /// Asks every other member what it has stored; leaves out those that do not answer.
-    pub fn ask_all(
-        &self,
-    ) -> impl Iterator<Item = impl Future<Output = Option<(u64, Holdings)>> + use<>> + use<> {
-        self.asked(true).map(|asked| async move {
-            let (id, answer) = asked.await?;
-            let applied_index = answer.applied_index;
-            Some((id, Holdings { applied_index, artifacts_missing: answer.artifacts_missing }))
-        })
+    /// Asks all members what they have stored, this one included. Leaves out those that do not answer.
+    pub async fn holdings(&self) -> BTreeMap<u64, Holdings> {
+        let members = &self.consensus.members();
+        let complete = |id: u64, answer: HoldingsResponse| async move {
+            let (version, level) = match Level::reported(answer.feature_level) {
+                Some(level) => (answer.version, level),
+                None => {
+                    let probed = levels::probe(&self.dialer, &members.get(&id)?.address.grpc);
+                    (levels::UNREPORTED.to_owned(), tokio::time::timeout(ASK_TIMEOUT, probed).await.ok()??)
+                }
+            };
+            let HoldingsResponse { applied_index, artifacts_missing, .. } = answer;
+            Some((id, Holdings { applied_index, artifacts_missing, version, level }))
+        };
+
+        let mut answers: Vec<_> = join_all(self.asked(true)).await.into_iter().flatten().collect();
+        answers.push((self.consensus.id(), self.peer_rpc().report(true)));
+        join_all(answers.into_iter().map(|(id, answer)| complete(id, answer)))
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// Asks every other member whether this one was removed from the cluster.
@@ -130,11 +150,6 @@ impl Artifacts {
                 Some((id, answer.ok()?))
             }
         })
-    }
-
-    /// Number of artifacts that the state names and this member lacks.
-    pub fn missing(&self) -> u32 {
-        self.store.missing(&self.consensus)
     }
 
     /// Copies an artifact to the other voters. Returns the number of copies as soon as a majority of the voters,

@@ -97,6 +97,8 @@ impl Hub {
                 http: m.address.http,
                 raft: m.address.raft,
                 artifacts_missing: holdings.get(&id).map(|h| h.artifacts_missing),
+                version: holdings.get(&id).map(|h| h.version.clone()).unwrap_or_default(),
+                feature_level: holdings.get(&id).map_or(0, |h| h.level.0),
             }
         });
         ClusterView {
@@ -104,6 +106,7 @@ impl Hub {
             term: leadership.term,
             members: members.chain(coming).collect(),
             epoch: self.consensus.epoch(),
+            feature_level: self.consensus.with_state(|s| s.level().0),
         }
     }
 

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::rollout::clones;
 use crate::rollout::detach::LEASE_MS;
-use crate::rollout::fleet::{Alike, Fleet, Refused};
+use crate::rollout::fleet::{Alike, Build, Fleet, Refused};
 
 /// Requests queued for one agent.
 const ASKS: usize = 4;
@@ -30,7 +30,6 @@ pub struct Inventory {
 struct Inner {
     fleet: Fleet,
     sessions: BTreeMap<NodeId, Session>,
-    versions: BTreeMap<NodeId, Arc<str>>,
     /// The authority of the certificate that each agent showed last.
     certified: BTreeMap<NodeId, Digest>,
     /// What agents were asked to upload.
@@ -129,10 +128,6 @@ impl Inventory {
         read(&self.lock().fleet)
     }
 
-    pub fn agent_version(&self, node: &NodeId) -> String {
-        self.lock().versions.get(node).map(|v| v.to_string()).unwrap_or_default()
-    }
-
     /// Checks that an agent is no second copy of the connected one. A restart has a higher `boot`, and a new connection
     /// of the same process has the same `instance`. A copy that started later is found when the one that it displaced
     /// connects again.
@@ -162,7 +157,7 @@ impl Inventory {
         node: NodeId,
         boot: u64,
         instance: u64,
-        version: String,
+        build: Build,
         now: Timestamp,
     ) -> Result<(Ticket, mpsc::Receiver<Ask>), Fault> {
         let mut inner = self.lock();
@@ -180,9 +175,9 @@ impl Inventory {
         let id = inner.next;
         let (replaced, (asks, asked)) = (CancellationToken::new(), mpsc::channel(ASKS));
         inner.sessions.insert(node.clone(), Session { id, boot, instance, ended: replaced.clone(), asks });
-        let version = inner.known.version(&version);
-        inner.versions.insert(node.clone(), version);
-        inner.fleet.reports.entry(node.clone()).or_default().last_seen = now;
+        let build = Build { version: inner.known.version(&build.version), ..build };
+        let report = inner.fleet.reports.entry(node.clone()).or_default();
+        (report.last_seen, report.build) = (now, build);
         inner.fleet.refused.remove(&node);
         drop(inner);
         self.bump();
@@ -319,7 +314,7 @@ mod tests {
     fn reports_on_a_replaced_stream_are_ignored() {
         let (inventory, node) = (Inventory::default(), NodeId::parse("n1").unwrap());
         let status = |generation| NodeStatus { observed_generation: generation, ..NodeStatus::default() };
-        let open = |boot| inventory.open(node.clone(), boot, 0, String::new(), Timestamp(1)).unwrap().0;
+        let open = |boot| inventory.open(node.clone(), boot, 0, Build::default(), Timestamp(1)).unwrap().0;
         let (old, new) = (open(1), open(2));
         inventory.ingest(&new, status(7), Timestamp(2));
         inventory.ingest(&old, status(6), Timestamp(3));

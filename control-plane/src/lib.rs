@@ -21,6 +21,7 @@ pub mod api;
 pub mod artifacts;
 pub mod backup;
 pub mod config;
+mod data_dir;
 pub mod entry;
 pub mod http;
 pub mod hub;

@@ -7,23 +7,29 @@
 pub mod departure;
 pub mod join;
 pub mod keeper;
+pub mod levels;
 
 use std::collections::BTreeMap;
 
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 
 use crate::raft::MemberInfo;
+use crate::state::ClusterState;
 use crate::state::members::{Member, MemberAddress, Standing};
 
 /// A learner that is at most this many entries behind the leader counts as caught up.
 pub const CAUGHT_UP: u64 = 100;
 
 /// What a member has stored, by its last report to the leader.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holdings {
     pub applied_index: u64,
     /// Number of the catalogue's artifacts that the member lacks.
     pub artifacts_missing: u32,
+    /// The version of kctl, and the highest feature level that it supports.
+    pub version: String,
+    pub level: Level,
 }
 
 /// The inputs of every decision here.
@@ -32,6 +38,8 @@ pub struct View<'a> {
     pub me: u64,
     /// The leader's applied index.
     pub applied_index: u64,
+    /// The cluster's feature level.
+    pub level: Level,
     pub wanted: &'a BTreeMap<u64, Member>,
     pub actual: &'a BTreeMap<u64, MemberInfo>,
     pub holdings: &'a BTreeMap<u64, Holdings>,
@@ -62,11 +70,41 @@ pub fn next(view: View<'_>) -> Option<Change> {
     joining().find(|(id, _)| is_ready(view, **id)).map(|(id, _)| Change::Promote(*id))
 }
 
-/// Whether a learner has the log and every artifact in the catalogue.
+/// Whether a learner has the log and every artifact in the catalogue, and can follow the log from here on.
 fn is_ready(view: View<'_>, id: u64) -> bool {
     let near = |index: u64| index + CAUGHT_UP >= view.applied_index;
     let log = view.actual.get(&id).and_then(|m| m.matched).is_some_and(near);
-    log && view.holdings.get(&id).is_some_and(|h| near(h.applied_index) && h.artifacts_missing == 0)
+    let is_complete =
+        |h: &Holdings| near(h.applied_index) && h.artifacts_missing == 0 && h.level >= view.level;
+    log && view.holdings.get(&id).is_some_and(is_complete)
+}
+
+/// Checks that every member supports the level `needed`. A member that does not answer may be of any version. Only in a new
+/// cluster is it left out: a majority must be enough to start one, and that member has no data yet.
+///
+/// # Errors
+/// `FEATURE_LEVEL`, for the first member that is in the way.
+pub fn supports(
+    state: &ClusterState,
+    holdings: &BTreeMap<u64, Holdings>,
+    needed: Level,
+) -> Result<(), Fault> {
+    let members = state.members.iter().filter(|(_, member)| member.standing != Standing::Removed);
+    for (id, _) in members {
+        let (why, hint) = match holdings.get(id) {
+            Some(Holdings { version, level, .. }) if *level < needed => {
+                (format!("runs kctl {version} with level {level}"), format!("upgrade member {id}"))
+            }
+            None if !state.is_new() => (
+                "does not answer, so its version is unknown".to_owned(),
+                format!("upgrade and start member {id}, or remove it: kctl cluster remove {id}"),
+            ),
+            _ => continue,
+        };
+        let message = format!("this needs feature level {needed} on all members, but member {id} {why}");
+        return Err(Fault::new("FEATURE_LEVEL", message).hint(hint));
+    }
+    Ok(())
 }
 
 /// The reachable voter with the longest log that is not leaving.

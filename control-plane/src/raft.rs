@@ -137,7 +137,7 @@ impl Consensus {
     /// member's raft address.
     ///
     /// # Errors
-    /// `STORE_CORRUPT`, `STORE_IN_USE`, `MEMBER_ID_MISMATCH`, `MEMBER_REMOVED`.
+    /// `STORE_CORRUPT`, `STORE_IN_USE`, `MEMBER_ID_MISMATCH`, `MEMBER_REMOVED`, `FEATURE_LEVEL`.
     pub async fn open(
         config: ConsensusConfig,
         disks: &dyn Disks,
@@ -147,8 +147,9 @@ impl Consensus {
         let state_dir = disk::directory(&config.data_dir, "state");
         let (log_disk, state_disk) = (disks.open_log(&log_dir)?, disks.open(&state_dir)?);
         claim(&*state_disk, &state_dir, config.id)?;
-        let log = LogStore::open(&log_dir, log_disk)?;
+        // The snapshot comes first: it may have a higher level, with which the log only looks damaged.
         let machine = StateMachine::open(&state_dir, state_disk)?;
+        let log = LogStore::open(&log_dir, log_disk)?;
         let internal = |what: &str, e: &dyn std::fmt::Display| Fault::new("INTERNAL", format!("{what}: {e}"));
         let raft_config = Config {
             cluster_name: "kctl".into(),

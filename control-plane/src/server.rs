@@ -1,10 +1,7 @@
 //! The composition root: creates all parts of a member and connects them.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,10 +25,11 @@ use crate::config::Config;
 use crate::http;
 use crate::hub::Hub;
 use crate::inventory::Inventory;
+use crate::membership::levels::Levels;
 use crate::ports::Ports;
 use crate::raft::{Consensus, ConsensusConfig, Leadership};
 use crate::vault::Vault;
-use crate::{membership, metrics, orchestrator};
+use crate::{data_dir, membership, metrics, orchestrator};
 
 /// Interval and timeout of HTTP/2 pings, which detect a peer that vanished.
 const KEEPALIVE: Duration = Duration::from_secs(5);
@@ -39,19 +37,6 @@ const KEEPALIVE: Duration = Duration::from_secs(5);
 const FROM_STRANGERS: usize = 64 << 10;
 /// Most streams on one connection, which carries all watches and calls of a client.
 const MAX_STREAMS: u32 = 1_024;
-
-/// Creates the data directory, and closes it to other users: it holds the key that opens all secrets.
-fn make_private(dir: &Path) -> Result<(), Fault> {
-    fs::create_dir_all(dir).map_err(|error| {
-        Fault::new("STORE_UNREADABLE", format!("{}: {error}", dir.display())).hint("check the data directory")
-    })?;
-
-    // The root of a mounted volume may belong to another user, and a member that ran there must still start.
-    if let Err(error) = fs::set_permissions(dir, fs::Permissions::from_mode(0o700)) {
-        tracing::warn!(dir = %dir.display(), %error, "cannot close data_dir to other users; make this user its owner");
-    }
-    Ok(())
-}
 
 /// Runs a member until `shutdown`.
 ///
@@ -61,7 +46,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let grpc = bind(&*ports.network, config.listen.grpc).await?;
     let web = bind(&*ports.network, config.listen.http).await?;
     let raft = bind(&*ports.network, config.listen.raft).await?;
-    make_private(&config.data_dir)?;
+    data_dir::prepare(&config.data_dir)?;
     let config = Arc::new(config);
     let keys = Keys::new(identity::stored(&config)?)?;
     tokio::select! {
@@ -74,7 +59,9 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let (consensus, raft_service) = Consensus::open(consensus_config, &*ports.disks, dialer.clone()).await?;
     let artifacts = Artifacts::open(&config.data_dir, consensus.clone(), dialer.clone())?;
     let vault = Vault::new(config.sealing_key()?, artifacts.clone(), consensus.clone());
+    let levels = Levels { consensus: consensus.clone(), artifacts: artifacts.clone() };
     let identity = Identity {
+        levels: levels.clone(),
         config: config.clone(),
         consensus: consensus.clone(),
         vault: vault.clone(),
@@ -106,6 +93,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         hub: hub.clone(),
         artifacts: artifacts.clone(),
         vault,
+        levels,
         identity: identity.clone(),
         views: viewed.clone(),
         comparisons: Arc::default(),
@@ -119,6 +107,8 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         identity.keep(token).await;
         Ok(())
     });
+    let (dir, marked, token) = (config.data_dir.clone(), consensus.clone(), shutdown.clone());
+    tasks.spawn(async move { data_dir::keep_marked(&dir, &marked, &token).await });
     let (keeper, store, token) = (consensus.clone(), artifacts.clone(), shutdown.clone());
     tasks.spawn(async move {
         membership::keeper::run(keeper, store, holdings, token).await;

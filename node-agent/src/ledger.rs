@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::mutant;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{NodeSpec, ReleaseRef};
@@ -98,7 +99,9 @@ impl Record {
         if (new.0, new.1 + slack) < old {
             return Err(Fault::new("STALE_SPEC", format!("generation {new:?} is older than {old:?}")));
         }
-        if new == old && spec.hash() != present.hash() {
+        // Before its upgrade, this agent may have got the same spec without the newer parts.
+        let completes = || spec.clone().at_level(Level::ONE).hash() == present.hash();
+        if new == old && spec.hash() != present.hash() && !completes() {
             return Err(Fault::new(
                 "SPEC_CONFLICT",
                 format!("generation {new:?} was received before with other content"),
@@ -281,6 +284,13 @@ mod tests {
 
     fn node() -> NodeId {
         NodeId::parse("n1").unwrap()
+    }
+
+    #[test]
+    fn an_upgraded_agent_accepts_the_whole_form_of_its_spec() {
+        let whole = NodeSpec { secrets: [("a".into(), ["config.key".into()].into())].into(), ..spec(7) };
+        let record = Record { spec: Some(whole.clone().at_level(Level::ONE)), ..Record::default() };
+        assert_eq!(record.admits(&whole), Ok(true));
     }
 
     fn spec(generation: u64) -> NodeSpec {

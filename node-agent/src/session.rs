@@ -6,6 +6,7 @@ pub mod members;
 use std::time::Duration;
 
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::network::{Dialer, MAX_MESSAGE, Patience};
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::control_message::Body as Down;
@@ -167,6 +168,7 @@ impl Session {
                 epoch: fence.0,
                 generation: fence.1,
                 instance,
+                feature_level: Level::SUPPORTED.0,
             })),
         }
     }

@@ -11,7 +11,7 @@
 //! - [`fault`], [`endpoint`], [`time`]: errors with stable codes, addresses that may be bound or dialled, timestamps.
 //! - [`signature`]: signatures of releases.
 //! - [`tls`]: certificates, encrypted connections, and the tokens of people and machines.
-//! - [`version`]: compares two versions.
+//! - [`version`]: compares two versions; [`level`]: what each build of kctl understands.
 //! - [`audit`]: records of changes, chained by hashes.
 //! - [`bodies`]: encoding of whole plugin entities between agent and control plane.
 //! - [`codes`]: every stable code and what it means; [`attention`]: problems of a cluster and how to fix them.
@@ -30,6 +30,7 @@ pub mod digest;
 pub mod endpoint;
 pub mod fault;
 pub mod http;
+pub mod level;
 pub mod method;
 pub mod mutant;
 pub mod name;

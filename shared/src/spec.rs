@@ -15,6 +15,7 @@ use sha2::{Digest as _, Sha256};
 use crate::configs::{ConfigReport, ConfigTask, SecretFields};
 use crate::digest::Digest;
 use crate::fault::Fault;
+use crate::level::Level;
 use crate::method::Method;
 use crate::name::{NodeId, PluginName};
 use crate::nginx::NginxSetting;
@@ -182,6 +183,16 @@ pub struct HoldSpec {
 }
 
 impl NodeSpec {
+    /// The spec without the parts that an agent of `level` does not know. It would compute another hash and reject the spec.
+    #[must_use]
+    pub fn at_level(mut self, level: Level) -> Self {
+        if level < Level::TWO {
+            (self.configs, self.secrets, self.signed) = Default::default();
+            self.plugins.values_mut().for_each(|plugin| plugin.force_config = false);
+        }
+        self
+    }
+
     /// Hash over everything but the generation, hex: equal hash, equal spec.
     pub fn hash(&self) -> String {
         let mut hasher = Sha256::new();

@@ -31,6 +31,7 @@ fn errors_come_before_warnings_and_work_in_progress_is_not_listed() {
             members: vec![member(1, "follower"), member(2, "unreachable")],
             term: 1,
             epoch: 1,
+            ..ClusterView::default()
         }),
         nodes: vec![node("a", "Live", &[("IN_USE_NOT_ENABLED", "m")]), old],
         operations: vec![OperationView {

@@ -24,6 +24,21 @@ pub struct Ran {
     pub err: String,
 }
 
+impl Ran {
+    /// Checks that the command succeeded, and returns what it printed.
+    #[track_caller]
+    pub fn ok(self) -> String {
+        assert_eq!(self.code, 0, "{self:?}");
+        self.out
+    }
+
+    /// Checks that the command failed with an error that contains `words`.
+    #[track_caller]
+    pub fn fails_with(self, words: &str) {
+        assert!(self.code != 0 && self.err.contains(words), "{words}: {self:?}");
+    }
+}
+
 impl From<Output> for Ran {
     fn from(o: Output) -> Self {
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
@@ -52,6 +67,11 @@ impl Cluster {
 
     /// Like [`Self::start`], with more flags for `kctl dev`.
     pub fn start_with(members: usize, nodes: usize, more: &[&str]) -> Self {
+        Self::start_of(&kctl_binary(), members, nodes, more)
+    }
+
+    /// Like [`Self::start_with`], with the processes of another executable.
+    pub fn start_of(kctl: &Path, members: usize, nodes: usize, more: &[&str]) -> Self {
         let temp = tempfile::Builder::new().prefix("kctl-e2e-").tempdir().unwrap();
         // The workers of a real Kong run as another user.
         std::fs::set_permissions(temp.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
@@ -64,8 +84,7 @@ impl Cluster {
         if let [Some(kong), Some(postgres)] = &real {
             args.extend(["--kong", kong, "--pg", postgres]);
         }
-        let ran = cluster.kctl(&args);
-        assert_eq!(ran.code, 0, "{ran:?}");
+        Ran::from(cluster.command_of(kctl, &args).output().unwrap()).ok();
         cluster
     }
 
@@ -85,7 +104,12 @@ impl Cluster {
     }
 
     pub fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(kctl_binary());
+        self.command_of(&kctl_binary(), args)
+    }
+
+    /// Like [`Self::command`], with another executable.
+    pub fn command_of(&self, kctl: &Path, args: &[&str]) -> Command {
+        let mut command = Command::new(kctl);
         command.args(args).env("KCTL_CONFIG", self.dir.join("kctl.toml")).env("NO_COLOR", "1");
         command
     }

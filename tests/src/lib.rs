@@ -6,6 +6,7 @@
 pub mod bench;
 pub mod clients;
 pub mod cluster;
+pub mod daemon;
 pub mod dice;
 pub mod history;
 pub mod hosts;

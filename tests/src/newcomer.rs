@@ -2,12 +2,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
 
 use kctl_sandbox::dev::ports;
 use serde_json::Value;
 
-use crate::cluster::{Cluster, kctl_binary};
+use crate::cluster::Cluster;
 
 fn text<'a>(node: &'a Value, key: &str) -> &'a str {
     node[key].as_str().unwrap()
@@ -52,30 +51,4 @@ pub fn new_node_in(cluster: &Cluster, id: &str, group: &str) -> (PathBuf, PathBu
     let token = created.out.split_whitespace().last().unwrap_or_default();
     fs::write(&config, format!("join_token = \"{token}\"\n{agent}")).unwrap();
     (home, config)
-}
-
-/// An agent that is killed when this is dropped.
-#[derive(Debug)]
-pub struct Agent(Child);
-
-impl Agent {
-    pub fn start(config: &Path) -> Self {
-        let mut command = Command::new(kctl_binary());
-        command
-            .args(["node-agent", "--config", config.to_str().unwrap()])
-            .stderr(std::process::Stdio::null());
-        Self(command.spawn().unwrap())
-    }
-
-    /// Its exit code, if it has ended.
-    pub fn ended(&mut self) -> Option<Option<i32>> {
-        self.0.try_wait().unwrap().map(|status| status.code())
-    }
-}
-
-impl Drop for Agent {
-    fn drop(&mut self) {
-        let _gone = self.0.kill();
-        let _ended = self.0.wait();
-    }
 }

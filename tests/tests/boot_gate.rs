@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, Ran, hold, kctl_binary, signal};
-use kctl_tests::newcomer::{Agent, agent_config, new_node};
+use kctl_tests::daemon::Daemon;
+use kctl_tests::newcomer::{agent_config, new_node};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -76,7 +77,7 @@ fn a_new_node_starts_with_its_groups_plugins_and_needs_no_reload() {
     let node =
         serde_json::json!({ "conf": home.join("kong.conf"), "prefix": home.join("prefix"), "id": "kong-9" });
     start(&cluster, &node);
-    let agent = Agent::start(&config);
+    let agent = Daemon::agent(&config);
     healthy(&cluster, "kong-9", "probe");
     assert_eq!(cluster.hups(&node), 0, "the agent must verify the plugin without a reload");
     // sync leaves a running Kong to its agent.
@@ -186,7 +187,7 @@ fn a_plugin_that_waits_for_a_stopped_kong_is_loaded_when_kong_starts() {
     assert_eq!(ran.code, 0, "{ran:?}");
     start(&cluster, &node);
     assert_eq!(cluster.loaded(&node, "probe").as_deref(), Some("1.0.0"), "before any agent");
-    let _agent = Agent::start(&agent_config(&node));
+    let _agent = Daemon::agent(&agent_config(&node));
     assert_eq!(cluster.wait_ended(&id, 60)["phase"], "Succeeded");
     until("doctor to find no problem", 30, || (cluster.kctl(&["doctor"]).code == 0).then_some(()));
 }

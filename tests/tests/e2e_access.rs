@@ -21,8 +21,9 @@ use kctl_shared::fault::Fault;
 use kctl_shared::network::{Dialer, Patience, Tcp, dialer};
 use kctl_shared::tls::{Authority, Keys, LIFETIME, Material, Subject, Token, new_key};
 use kctl_tests::cluster::{Cluster, signal};
+use kctl_tests::daemon::Daemon;
 use kctl_tests::net::{MEMBERS, NODES, Net};
-use kctl_tests::newcomer::{Agent, new_node};
+use kctl_tests::newcomer::new_node;
 use kctl_tests::web::{follow, status};
 use kctl_tests::{plugins, until};
 use tonic::codegen::{Service as _, http};
@@ -255,7 +256,7 @@ fn a_token_lets_as_many_nodes_join_as_it_says_and_a_new_authority_loses_none() {
         let text = std::fs::read_to_string(config).unwrap();
         let text = text.lines().filter(|line| !line.starts_with("join_token")).collect::<Vec<_>>().join("\n");
         std::fs::write(config, format!("join_token = \"{token}\"\n{text}")).unwrap();
-        Agent::start(config)
+        Daemon::agent(config)
     };
     let created = cluster.json(&["node", "token", "create", "--uses", "1"]);
     let token = created["token"].as_str().unwrap();
@@ -265,7 +266,7 @@ fn a_token_lets_as_many_nodes_join_as_it_says_and_a_new_authority_loses_none() {
         let nodes = cluster.json(&["node", "list"]);
         nodes.as_array().unwrap().iter().filter(|n| n["state"] == "Live").count()
     };
-    let ended = until("one of the agents to be refused", 30, || agents.iter_mut().find_map(Agent::ended));
+    let ended = until("one of the agents to be refused", 30, || agents.iter_mut().find_map(Daemon::ended));
     assert_eq!(ended, Some(1));
     until("the other one to join", 30, || (joined() == 2).then_some(()));
 

@@ -5,7 +5,8 @@
 use std::fs;
 
 use kctl_tests::cluster::{Cluster, get, signal};
-use kctl_tests::newcomer::{Agent, new_node_in};
+use kctl_tests::daemon::Daemon;
+use kctl_tests::newcomer::new_node_in;
 use kctl_tests::relay::Relay;
 use kctl_tests::shapes::{comes, goes, kong, reshape, text, until_served, use_on_route};
 use kctl_tests::{plugins, until};
@@ -118,7 +119,7 @@ fn a_hybrid_cluster_of_two_groups_removes_from_the_control_plane_first() {
             "id": id, "kong": control["kong"], "conf": conf, "prefix": home.join("prefix"), "proxy": format!("http://{proxy}"),
         });
         make_data(&node, &control, &pair, &[]);
-        (node, Agent::start(&config))
+        (node, Daemon::agent(&config))
     });
     let edge = started.each_ref().map(|(node, _)| node.clone());
     until_known(&control, 2);
@@ -179,7 +180,7 @@ fn a_revision_that_a_data_plane_lacks_survives_the_agent_and_can_be_undone() {
     relay.cut();
     assert_eq!(set("key-auth", "3s").code, 8);
     signal(&control["agent_pid"], "KILL");
-    let _agent = Agent::start(&std::path::Path::new(text(&control, "conf")).with_file_name("agent.toml"));
+    let _agent = Daemon::agent(&std::path::Path::new(text(&control, "conf")).with_file_name("agent.toml"));
     // Data planes never get a disabled plugin, so this waits only for the revision before.
     let waits = until("the new agent", 30, || {
         let ran =

@@ -7,7 +7,8 @@ use std::path::Path;
 use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, hold, signal};
-use kctl_tests::newcomer::{Agent, new_node};
+use kctl_tests::daemon::Daemon;
+use kctl_tests::newcomer::new_node;
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -74,7 +75,7 @@ fn nodes_that_join_during_a_purge_do_not_bring_the_plugin_back() {
     let _stop = [Stop(&cluster, bare.join("prefix")), Stop(&cluster, handmade.join("prefix"))];
     kong(&cluster, &bare.join("kong.conf"));
     kong(&cluster, &conf);
-    let _agents = [Agent::start(&bare_agent), Agent::start(&handmade_agent)];
+    let _agents = [Daemon::agent(&bare_agent), Daemon::agent(&handmade_agent)];
     until("both to be part of the deletion", 60, || {
         let view = cluster.operation(&id);
         assert!(view["finished_at"].is_null(), "{view:#}");

@@ -2,61 +2,13 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
 
-use kctl_tests::cluster::{Cluster, kctl_binary, signal};
-use kctl_tests::members::Members;
+use kctl_tests::cluster::{Cluster, signal};
+use kctl_tests::daemon::{Daemon, MemberFile};
 use kctl_tests::plugins;
 use kctl_tests::until;
 use serde_json::Value;
-
-/// A member that the test started itself.
-struct Member {
-    child: Child,
-    log: PathBuf,
-}
-
-impl Member {
-    fn start(config: &Path) -> Self {
-        let log = config.with_extension("log");
-        let mut command = Command::new(kctl_binary());
-        command.arg("control-plane").arg("--config").arg(config).stdin(Stdio::null());
-        let child = command.stderr(File::create(&log).unwrap()).spawn().unwrap();
-        Self { child, log }
-    }
-
-    fn said(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("--- {}\n{}", self.log.display(), self.said());
-        }
-        let _gone = self.child.kill();
-        let _gone = self.child.wait();
-    }
-}
-
-/// Writes the configuration of a member that waits to join. Returns its path and the member's gRPC URL.
-fn waiting(cluster: &Cluster, id: u64, asks: &str) -> (PathBuf, String) {
-    let root = cluster.temp();
-    let token = cluster.json(&["cluster", "token", "create"])["token"].clone();
-    let addresses = Members::free_addresses(3);
-    let [grpc, http, raft] = [0, 1, 2].map(|n: usize| &addresses[n]);
-    let config = root.join(format!("member-{id}.toml"));
-    let data = root.join(format!("data-{id}"));
-    let text = format!(
-        "id = {id}\ndata_dir = {data:?}\njoin = [{asks}]\njoin_token = {token}\nlisten = {{ grpc = \"{grpc}\", http = \"{http}\", raft = \"{raft}\" }}\n\
-         [members.{id}]\ngrpc = \"https://{grpc}\"\nhttp = \"https://{http}\"\nraft = \"https://{raft}\"\n"
-    );
-    std::fs::write(&config, text).unwrap();
-    (config, format!("https://{grpc}"))
-}
 
 fn member(cluster: &Cluster, id: u64) -> Option<Value> {
     let members = cluster.json(&["cluster", "members"]);
@@ -84,8 +36,8 @@ fn a_member_is_replaced_while_a_plugin_is_installed() {
     assert_eq!(ran.code, 0, "{ran:?}");
     let operation = ran.out.trim().to_owned();
 
-    let (config, url) = waiting(&cluster, 4, "");
-    let _fourth = Member::start(&config);
+    let MemberFile { path: config, grpc: url, .. } = cluster.waiting_member(4, "");
+    let _fourth = Daemon::member(&config);
     let ran = until("the fourth member to join", 60, || {
         let ran = cluster.kctl(&["cluster", "join", &url, "-m", "a new machine"]);
         // The member may not listen yet.
@@ -122,13 +74,14 @@ fn a_member_is_replaced_while_a_plugin_is_installed() {
     let log = std::fs::read_to_string(cluster.dir.join(format!("log/member-{id}.log"))).unwrap();
     assert!(log.contains("MEMBER_REMOVED") && log.contains("a new id"), "{log}");
     let old = cluster.dir.join(format!("members/{id}/member.toml"));
-    let mut again = Member::start(&old);
-    assert!(!again.child.wait().unwrap().success());
+    let mut again = Daemon::member(&old);
+    assert_eq!(until("the member to end", 60, || again.ended()), Some(1));
     assert!(again.said().contains("MEMBER_REMOVED"), "{}", again.said());
 
     // A member id cannot be reused, not even by a new member.
-    let (config, url) = waiting(&cluster, leader["id"].as_u64().unwrap(), "");
-    let _impostor = Member::start(&config);
+    let MemberFile { path: config, grpc: url, .. } =
+        cluster.waiting_member(leader["id"].as_u64().unwrap(), "");
+    let _impostor = Daemon::member(&config);
     let ran = until("the impostor to listen", 60, || {
         let ran = cluster.kctl(&["cluster", "join", &url]);
         (!ran.err.contains("MEMBER_UNREACHABLE")).then_some(ran)
@@ -164,8 +117,9 @@ fn a_member_is_replaced_while_a_plugin_is_installed() {
     });
     let ran = cluster.kctl(&["cluster", "remove", &third.to_string(), "--yes"]);
     assert!(ran.code == 6 && ran.err.contains("MEMBER_QUORUM"), "{ran:?}");
-    let (config, _) = waiting(&cluster, 5, &format!("{:?}", fourth["address"].as_str().unwrap()));
-    let _fifth = Member::start(&config);
+    let MemberFile { path: config, .. } =
+        cluster.waiting_member(5, &format!("{:?}", fourth["address"].as_str().unwrap()));
+    let _fifth = Daemon::member(&config);
     until("the fifth member, which joins without a command, to vote", 60, || {
         (member(&cluster, 5)?["role"] == "voter").then_some(())
     });
@@ -221,7 +175,7 @@ fn restoring_an_older_backup_does_not_change_the_nodes() {
     let ran = cluster.kctl(&restore);
     assert!(ran.code == 6 && ran.err.contains("RESTORE_NOT_EMPTY"), "{ran:?}");
 
-    let _restored = Member::start(&config);
+    let _restored = Daemon::member(&config);
     let state = |id: &str| {
         let ran = cluster.kctl(&["node", "get", id, "-o", "json"]);
         serde_json::from_str::<Value>(&ran.out).ok()

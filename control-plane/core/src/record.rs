@@ -5,7 +5,7 @@ use std::io;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Format version of every record. Raise it on an incompatible change.
+/// Format version of every record. The encoded state has its feature level in this place.
 pub const FORMAT: u8 = 1;
 
 /// Version byte, then MessagePack with field names.

@@ -25,6 +25,7 @@ pub mod installed;
 mod interning;
 mod intervene;
 pub(crate) mod leftovers;
+mod level;
 mod lifecycle;
 mod pin;
 pub(crate) mod progress;
@@ -121,6 +122,7 @@ pub fn apply_by(
             maintenance::change_group(state, at, &group, change, reason)
         }
         Command::ChangeAccess { change, reason: _ } => access::change(state, at, *change),
+        Command::RaiseFeatureLevel { level } => level::raise(state, level),
     }?;
     state.clock = at.proposed_at;
     members::record_founding(state, at);

@@ -137,7 +137,9 @@ impl Sources<'_> {
         if self.fleet.is_cloned(id, self.now) {
             view.conditions.push(v1::Condition { code: clones::CODE.into(), message: clones::message(id) });
         }
-        let Some(status) = self.fleet.status(id) else { return view };
+        let Some(report) = self.fleet.reports.get(id) else { return view };
+        let status = &report.status;
+        view.agent_version = report.build.version.to_string();
         view.kong_version = status.kong.version.clone();
         view.kong_state = status.kong.state.as_str().into();
         view.ready = status.kong.ready;

@@ -16,6 +16,7 @@ use std::time::Duration;
 use kctl_shared::digest::Digest;
 use kctl_shared::endpoint::host_of;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::network::Network;
 use kctl_shared::time::Timestamp;
 use kctl_shared::tls::{
@@ -25,6 +26,7 @@ use kctl_shared::tls::{
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{Config, TlsFiles};
+use crate::membership::levels::Levels;
 use crate::raft::Consensus;
 use crate::state::Command;
 use crate::state::access::{AccessChange, Purpose, Role, SealedAuthority, Token as Record};
@@ -51,6 +53,7 @@ pub struct Identity {
     pub consensus: Consensus,
     pub vault: Vault,
     pub keys: Keys,
+    pub levels: Levels,
 }
 
 /// The certificates that the member can use at once.
@@ -273,6 +276,7 @@ impl Identity {
 
     /// Creates a token for the first administrator. In a new cluster, also makes credentials necessary.
     async fn appoint(&self, is_secured: bool) -> Result<(), Fault> {
+        self.levels.require(Level::TWO).await?;
         let founding = if is_secured || self.config.tls.cert_file.is_some() {
             None
         } else {

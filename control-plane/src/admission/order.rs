@@ -1,6 +1,7 @@
 //! Chooses which nodes get a release first, by what their agents report.
 
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::KongState;
@@ -32,7 +33,7 @@ pub(super) fn throwing_first(
 ) -> Result<(), Fault> {
     let (throwing, others): (Vec<_>, Vec<_>) =
         operation.nodes().into_iter().partition(|node| traffic::throws(s.fleet, node, &operation.plugin));
-    if throwing.is_empty() {
+    if throwing.is_empty() || s.state.feature_level < Level::THREE {
         return Ok(());
     }
 

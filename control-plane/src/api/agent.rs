@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::proto::agent::control_message::Body as Down;
 use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up, agent_service_server::AgentService};
@@ -26,7 +27,7 @@ use crate::access::{Caller, caller, speaks_for};
 use crate::desired::node_spec;
 use crate::inventory::{Ask, Ticket};
 use crate::rollout::detach::LEASE_MS;
-use crate::rollout::fleet::{Fleet, Refused, Why};
+use crate::rollout::fleet::{Build, Fleet, Refused, Why};
 use crate::rollout::migrations::may_finish;
 use crate::state::access::check_agent;
 use crate::state::{ClusterState, presented};
@@ -188,13 +189,10 @@ impl Session {
         let known = |s: &ClusterState| s.nodes.get_key_value(&node).map(|(known, _)| known.clone());
         let node = self.api.hub.consensus.with_state(known).unwrap_or(node);
         let now = Timestamp::now();
-        let (ticket, asks) = self.api.hub.inventory.open(
-            node,
-            hello.boot_counter,
-            hello.instance,
-            hello.agent_version,
-            now,
-        )?;
+        let level = Level::reported(hello.feature_level).or(shown.map(|_| Level::TWO));
+        let build = Build { version: hello.agent_version.into(), level };
+        let (ticket, asks) =
+            self.api.hub.inventory.open(node, hello.boot_counter, hello.instance, build, now)?;
         self.api.hub.inventory.certify(&ticket.node, shown.map(|shown| shown.authority));
         self.api.hub.inventory.ingest(&ticket, status, now);
         Ok(Peer { identity, ticket, asks, questions: Questions::default() })
@@ -240,7 +238,14 @@ impl Session {
         let mut sent = String::new();
         let mut named: Arc<[String]> = Arc::new([]);
         let mut trusted: Arc<str> = "".into();
+        let mut level = None;
         loop {
+            if level.is_none() {
+                level = hub.inventory.with(|fleet| fleet.level(&node));
+                if level.is_some() {
+                    decided.mark_changed();
+                }
+            }
             // All arms are cancel-safe: watches keep their value, and tonic's `message()` keeps a partly read frame.
             tokio::select! {
                 () = self.api.shutdown.cancelled() => break,
@@ -254,13 +259,14 @@ impl Session {
                         break;
                     }
                     let now = decided.borrow_and_update().clone();
-                    if now.trusted != trusted {
+                    // An agent of level 1 ends the session at a message that it does not know.
+                    if now.trusted != trusted && level >= Some(Level::TWO) {
                         trusted.clone_from(&now.trusted);
                         if self.send(Down::Trust(pb::Trust { trusted: trusted.to_string() })).await.is_err() {
                             break;
                         }
                     }
-                    if self.tell(&node, now.members, &mut named, &mut sent).await.is_err() {
+                    if self.tell(&node, level, now.members, &mut named, &mut sent).await.is_err() {
                         break;
                     }
                 }
@@ -296,6 +302,7 @@ impl Session {
     async fn tell(
         &self,
         node: &NodeId,
+        level: Option<Level>,
         urls: Arc<[String]>,
         named: &mut Arc<[String]>,
         sent: &mut String,
@@ -312,10 +319,17 @@ impl Session {
             return Err(());
         };
         let hash = spec.hash();
-        if hash != *sent {
-            self.send(Down::Spec((&spec).into())).await?;
-            *sent = hash;
+        if hash == *sent {
+            return Ok(());
         }
+
+        // While it is unknown which build of 0.1.0 this is, it gets both forms. Each keeps the first one that it can read.
+        let older =
+            level.is_none().then(|| spec.clone().at_level(Level::ONE)).filter(|older| older.hash() != hash);
+        for spec in std::iter::once(spec.at_level(level.unwrap_or(Level::TWO))).chain(older) {
+            self.send(Down::Spec((&spec).into())).await?;
+        }
+        *sent = hash;
         Ok(())
     }
 

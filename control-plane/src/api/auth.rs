@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::proto::v1::{self, auth_service_server::AuthService};
 use kctl_shared::time::Timestamp;
@@ -70,12 +70,7 @@ impl Api {
     /// Returns once the reachable members have applied what this one has.
     async fn applied_everywhere(&self) {
         let index = self.hub.consensus.applied_index();
-        while join_all(self.artifacts.ask_all())
-            .await
-            .iter()
-            .flatten()
-            .any(|(_, has)| has.applied_index < index)
-        {
+        while self.artifacts.holdings().await.values().any(|has| has.applied_index < index) {
             tokio::time::sleep(SPREAD / 50).await;
         }
     }
@@ -316,6 +311,8 @@ impl AuthService for Api {
             self.hub.consensus.with_state(|s| (s.access.is_secured(), s.access.required));
         let mut token = String::new();
         if !is_secured {
+            self.levels.require(Level::TWO).await.map_err(|f| self.fail(&f))?;
+            self.agents_can_encrypt().map_err(|f| self.fail(&f))?;
             let authority = Authority::new(None).map_err(|f| self.fail(&f))?;
             let pin = fingerprint(&authority.certificate).map_err(|f| self.fail(&f))?;
             let first = Token::new(rand::random(), Some(pin), Vec::new());

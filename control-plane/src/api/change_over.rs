@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kctl_shared::attention::names;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::time::Timestamp;
 use kctl_shared::tls::{Keys, Material, Subject, fingerprint};
@@ -19,6 +20,20 @@ const CHANGE_OVER: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(500);
 
 impl Api {
+    /// Rejects encryption while agents run a build without TLS, because nothing takes it back.
+    pub(super) fn agents_can_encrypt(&self) -> Result<(), Fault> {
+        let old: Vec<String> = self.hub.view(|s| {
+            let nodes = s.state.nodes.keys().filter(|node| s.fleet.level(node) == Some(Level::ONE));
+            nodes.map(ToString::to_string).collect()
+        });
+        if old.is_empty() {
+            return Ok(());
+        }
+        let message =
+            format!("encryption needs feature level 2, but the agents of {} have level 1", names(&old));
+        Err(Fault::new("FEATURE_LEVEL", message).hint("upgrade these agents first"))
+    }
+
     /// Members and nodes that have not shown a certificate of the newest authority. `force` leaves out nodes that are away. It
     /// leaves out no member: a token cannot bring one back.
     pub(super) async fn behind(&self, force: bool) -> Result<Vec<String>, Fault> {

@@ -3,6 +3,7 @@
 use std::pin::Pin;
 
 use futures_util::{Stream, StreamExt as _};
+use kctl_shared::level::Level;
 use kctl_shared::package::pieces;
 use kctl_shared::proto::v1::{self, cluster_service_server::ClusterService};
 use tokio_stream::wrappers::WatchStream;
@@ -18,8 +19,9 @@ impl ClusterService for Api {
         // Only the leader asks members what they have stored. The other members take it from the leader's view.
         let shown = self.views.borrow().cluster.clone().filter(|_| view.leader.is_some()).unwrap_or_default();
         for member in view.members.iter_mut().filter(|m| m.artifacts_missing.is_none()) {
-            let same = shown.members.iter().find(|m| m.id == member.id);
-            member.artifacts_missing = same.and_then(|m| m.artifacts_missing);
+            let Some(same) = shown.members.iter().find(|m| m.id == member.id) else { continue };
+            (member.artifacts_missing, member.feature_level) = (same.artifacts_missing, same.feature_level);
+            member.version.clone_from(&same.version);
         }
         Ok(Response::new(view))
     }
@@ -61,6 +63,8 @@ impl ClusterService for Api {
             address: address.grpc,
             http: address.http,
             raft: address.raft,
+            version: env!("CARGO_PKG_VERSION").into(),
+            feature_level: Level::SUPPORTED.0,
             ..v1::MemberView::default()
         };
         let waiting = consensus.is_waiting();
@@ -110,6 +114,9 @@ impl ClusterService for Api {
     }
 
     async fn version(&self, _: Request<v1::VersionRequest>) -> Result<Response<v1::VersionView>, Status> {
-        Ok(Response::new(v1::VersionView { version: env!("CARGO_PKG_VERSION").into(), feature_level: 1 }))
+        Ok(Response::new(v1::VersionView {
+            version: env!("CARGO_PKG_VERSION").into(),
+            feature_level: Level::SUPPORTED.0,
+        }))
     }
 }

@@ -67,7 +67,7 @@ impl Api {
         let names = nodes.iter().map(ToString::to_string).collect();
         let command = |node| Command::ChangeNode { node, change: change.clone(), reason: reason.clone() };
         if dry_run {
-            self.try_out(nodes.into_iter().map(command), |_| ())?;
+            self.try_out(nodes.into_iter().map(command).collect(), |_| ()).await?;
         } else {
             for node in nodes {
                 self.propose(command(node)).await?;
@@ -199,7 +199,7 @@ impl GroupService for Api {
         self.check_secret_fields(&group, &r.secret_fields).await.map_err(|f| self.fail(&f))?;
         let command = |change| Command::ChangeGroup { group: group.clone(), change, reason: reason.clone() };
         if r.dry_run {
-            let view = self.try_out(changes.into_iter().map(command), |s| s.group(&group))?;
+            let view = self.try_out(changes.into_iter().map(command).collect(), |s| s.group(&group)).await?;
             return view.map(Response::new).ok_or_else(missing);
         }
         for change in changes {

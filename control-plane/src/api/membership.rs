@@ -5,17 +5,19 @@ use std::time::Duration;
 
 use kctl_shared::endpoint::is_encrypted;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_shared::proto::v1::{
-    IdentifyRequest, IdentifyResponse, JoinRequest, MemberChange, RemoveMemberRequest, TransferLeaderResponse,
+    IdentifyRequest, IdentifyResponse, JoinRequest, MemberChange, MemberView, RemoveMemberRequest,
+    TransferLeaderResponse,
 };
 use tonic::Status;
 
 use super::{Api, request};
-use crate::membership::{View, keeps_quorum, successor};
+use crate::membership::{View, keeps_quorum, levels, successor};
 use crate::raft::{MemberInfo, PATIENCE};
-use crate::state::Command;
 use crate::state::members::{Member, MemberAddress};
+use crate::state::{ClusterState, Command};
 
 /// Time limit for a member to identify itself.
 const IDENTIFY: Duration = Duration::from_secs(5);
@@ -30,6 +32,7 @@ impl Api {
         let actual: BTreeMap<u64, MemberInfo> = consensus.members();
         let holdings = self.hub.holdings.borrow().clone();
         read(View {
+            level: consensus.with_state(ClusterState::level),
             me: consensus.id(),
             applied_index: consensus.applied_index(),
             wanted: &wanted,
@@ -52,10 +55,26 @@ impl Api {
         }
     }
 
+    /// Rejects a new member that could not follow the log.
+    async fn check_level(&self, member: &MemberView, url: &str) -> Result<(), Fault> {
+        let level = match Level::reported(member.feature_level) {
+            Some(level) => level,
+            None => levels::probe(&self.hub.dialer, url).await.unwrap_or_default(),
+        };
+        let needed = self.hub.consensus.with_state(ClusterState::level);
+        if level >= needed {
+            return Ok(());
+        }
+        let message =
+            format!("member {} supports feature level {level}, but the cluster has {needed}", member.id);
+        Err(Fault::new("FEATURE_LEVEL", message).hint("upgrade it, then start it again"))
+    }
+
     pub(super) async fn let_in(&self, r: JoinRequest) -> Result<MemberChange, Status> {
         let reason = request::reason(&r.reason).map_err(|f| self.fail(&f))?;
         let who = self.identify(&r.address).await.map_err(|f| self.fail(&f))?;
         let member = who.member.unwrap_or_default();
+        self.check_level(&member, &r.address).await.map_err(|f| self.fail(&f))?;
         let address =
             MemberAddress { raft: member.raft, grpc: member.address, http: member.http, founding: false };
         if self.identity.keys.can_serve() && !is_encrypted(&address.grpc) {
@@ -100,7 +119,7 @@ impl Api {
         dry_run: bool,
     ) -> Result<MemberChange, Status> {
         if dry_run {
-            self.try_out([command], |_| ())?;
+            self.try_out(vec![command], |_| ()).await?;
         } else {
             self.propose(command).await?;
         }

@@ -18,14 +18,6 @@ use crate::state::maintenance::unknown;
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Api {
-    fn node_view(&self, id: &NodeId) -> v1::NodeView {
-        let mut view = self.hub.view(|s| s.node(id));
-        view.agent_version = self.hub.inventory.agent_version(id);
-        view
-    }
-}
-
-impl Api {
     /// The rejected nodes that the request selects, and why each was rejected.
     fn asking(&self, r: &v1::ApproveRequest) -> Result<Vec<(NodeId, Refused)>, Fault> {
         let named: Vec<NodeId> = r.nodes.iter().map(|n| request::node(n)).collect::<Result<_, _>>()?;
@@ -127,7 +119,10 @@ impl NodeService for Api {
         self.as_leader().await?;
         let group = r.into_inner().group;
         let ids = self.hub.view(|s| s.node_ids());
-        let nodes = ids.iter().map(|id| self.node_view(id)).filter(|n| group.is_empty() || n.group == group);
+        let nodes = ids
+            .iter()
+            .map(|id| self.hub.view(|s| s.node(id)))
+            .filter(|n| group.is_empty() || n.group == group);
         Ok(Response::new(v1::ListNodesResponse { nodes: nodes.collect() }))
     }
 
@@ -137,7 +132,7 @@ impl NodeService for Api {
         if !self.hub.consensus.with_state(|s| s.nodes.contains_key(&id)) {
             return Err(self.fail(&unknown(&id)));
         }
-        Ok(Response::new(self.node_view(&id)))
+        Ok(Response::new(self.hub.view(|s| s.node(&id))))
     }
 
     async fn approve(&self, r: Request<v1::ApproveRequest>) -> Result<Response<v1::ApproveResponse>, Status> {
@@ -149,7 +144,7 @@ impl NodeService for Api {
         for (node, asks) in asking {
             let command = self.admission(node.clone(), asks, reason.clone()).map_err(|f| self.fail(&f))?;
             if r.dry_run {
-                self.try_out([command], |_| ())?;
+                self.try_out(vec![command], |_| ()).await?;
             } else {
                 self.propose(command).await?;
                 self.hub.inventory.admit(&node);

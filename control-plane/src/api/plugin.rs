@@ -31,7 +31,8 @@ impl Api {
                         && is_signed(s.state, group, plugin, release, "").is_ok()
                 };
                 if self.hub.view(is_there) {
-                    self.try_out([Command::StartOperation { operation: operation.clone() }], |_| ())?;
+                    self.try_out(vec![Command::StartOperation { operation: operation.clone() }], |_| ())
+                        .await?;
                 }
                 let mut view = self.hub.view(|s| s.operation(&operation));
                 view.id.clear();
@@ -123,7 +124,7 @@ impl PluginService for Api {
         let r = r.into_inner();
         let command = self.hub.view(|s| admission::pin(s.state, &r)).map_err(|f| self.fail(&f))?;
         let view = if r.dry_run {
-            self.try_out([command], |s| plugin_view(s, &r.group, &r.name))?
+            self.try_out(vec![command], |s| plugin_view(s, &r.group, &r.name)).await?
         } else {
             self.propose(command).await?;
             self.hub.view(|s| plugin_view(s, &r.group, &r.name))

@@ -107,8 +107,9 @@ impl Api {
             });
             let command = command.map_err(|f: Fault| self.fail(&f))?;
             if asked.dry_run {
-                let view =
-                    self.try_out([command], |s| s.state.operation(&asked.id).map(|o| s.operation(o)))?;
+                let view = self
+                    .try_out(vec![command], |s| s.state.operation(&asked.id).map(|o| s.operation(o)))
+                    .await?;
                 return view.map(Response::new).map_err(|f| self.fail(&f));
             }
             match self.propose(command).await {

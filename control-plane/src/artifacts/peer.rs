@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::network::Dialer;
 use kctl_shared::package::{Limits, pieces};
 use kctl_shared::proto::raft::peer_service_client::PeerServiceClient;
@@ -73,6 +74,20 @@ impl PeerRpc {
     pub(super) fn new(store: Arc<FileStore>, consensus: Consensus) -> Self {
         Self { store, consensus }
     }
+
+    /// What this member tells the others about itself. `artifacts`: also count the missing ones.
+    pub(super) fn report(&self, artifacts: bool) -> pb::HoldingsResponse {
+        pb::HoldingsResponse {
+            // Read the index first: the count of missing artifacts may then belong to a later index, but never to an
+            // earlier one.
+            applied_index: self.consensus.applied_index(),
+            artifacts_missing: if artifacts { self.store.missing(&self.consensus) } else { 0 },
+            removed: false,
+            epoch: self.consensus.epoch(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            feature_level: Level::SUPPORTED.0,
+        }
+    }
 }
 
 fn parse(digest: &str) -> Result<Digest, Status> {
@@ -127,13 +142,7 @@ impl PeerService for PeerRpc {
     ) -> Result<Response<pb::HoldingsResponse>, Status> {
         let pb::HoldingsRequest { member: asks, artifacts } = r.into_inner();
         let removed = |m: &crate::state::members::Member| m.standing == Standing::Removed;
-        Ok(Response::new(pb::HoldingsResponse {
-            // Read the index first: the count of missing artifacts may then belong to a later index, but never to an
-            // earlier one.
-            applied_index: self.consensus.applied_index(),
-            artifacts_missing: if artifacts { self.store.missing(&self.consensus) } else { 0 },
-            removed: self.consensus.with_state(|s| s.members.get(&asks).is_some_and(removed)),
-            epoch: self.consensus.epoch(),
-        }))
+        let removed = self.consensus.with_state(|s| s.members.get(&asks).is_some_and(removed));
+        Ok(Response::new(pb::HoldingsResponse { removed, ..self.report(artifacts) }))
     }
 }

@@ -103,6 +103,7 @@ pub fn read(
                 continue;
             }
             STATE if state.is_none() => {
+                ClusterState::check_level(&bytes)?;
                 state = Some(
                     ClusterState::decoded(&bytes)
                         .map_err(|e| damaged(path, format!("cannot decode the state: {e}")))?,

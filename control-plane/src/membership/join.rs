@@ -11,12 +11,14 @@ use tokio_util::sync::CancellationToken;
 use crate::raft::{Consensus, PATIENCE};
 
 const PAUSE: Duration = Duration::from_secs(1);
+/// Rejections that a retry cannot fix.
+const FINAL: &[&str] = &["MEMBER_ID_REUSED", "MEMBER_ADDRESS_IN_USE", "FEATURE_LEVEL"];
 
 /// Runs until this member belongs to a cluster, or until `shutdown`. `me` is its own gRPC URL, `members` are those of
 /// the members to ask. Without any, it waits until a person runs `kctl cluster join`.
 ///
 /// # Errors
-/// Those that a retry cannot fix: `MEMBER_ID_REUSED`, `MEMBER_ADDRESS_IN_USE`.
+/// Those that a retry cannot fix: `MEMBER_ID_REUSED`, `MEMBER_ADDRESS_IN_USE`, `FEATURE_LEVEL`.
 pub async fn run(
     consensus: Consensus,
     me: String,
@@ -43,7 +45,7 @@ pub async fn run(
             () = shutdown.cancelled() => return Ok(()),
             asked = asked => match asked {
                 Ok(()) => tracing::info!(%url, "the cluster accepted this member"),
-                Err(fault) if matches!(fault.code.as_str(), "MEMBER_ID_REUSED" | "MEMBER_ADDRESS_IN_USE") => {
+                Err(fault) if FINAL.contains(&fault.code.as_str()) => {
                     return Err(fault);
                 }
                 Err(fault) => tracing::info!(%url, %fault, "the cluster has not accepted this member yet; retrying"),

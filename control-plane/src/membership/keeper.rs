@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{Change, Holdings, View, next};
+use super::{Change, Holdings, View, levels, next};
 use crate::artifacts::Artifacts;
 use crate::raft::Consensus;
 use crate::state::members::{Member, Standing};
@@ -46,17 +45,19 @@ pub async fn run(
 async fn keep(consensus: &Consensus, artifacts: &Artifacts, known: &watch::Sender<Known>) {
     let mut applied = consensus.watch_applied();
     loop {
-        let mut holdings: Known = join_all(artifacts.ask_all()).await.into_iter().flatten().collect();
-        let (applied_index, artifacts_missing) = (consensus.applied_index(), artifacts.missing());
-        holdings.insert(consensus.id(), Holdings { applied_index, artifacts_missing });
+        let holdings = artifacts.holdings().await;
         known.send_if_modified(|old| {
-            let changed = old.iter().map(missing).ne(holdings.iter().map(missing));
+            let changed = old.iter().map(shown).ne(holdings.iter().map(shown));
             old.clone_from(&holdings);
             changed
         });
-        let (wanted, actual) = (consensus.with_state(|s| s.members.clone()), consensus.members());
-        let me = consensus.id();
-        let view = View { me, applied_index, wanted: &wanted, actual: &actual, holdings: &holdings };
+        if let Err(fault) = levels::raise(consensus, &holdings).await {
+            tracing::warn!(%fault, "cannot raise the feature level; retrying");
+        }
+
+        let (wanted, level) = consensus.with_state(|s| (s.members.clone(), s.level()));
+        let (me, applied_index, actual) = (consensus.id(), consensus.applied_index(), consensus.members());
+        let view = View { me, applied_index, level, wanted: &wanted, actual: &actual, holdings: &holdings };
         if let Some(change) = next(view) {
             tracing::info!(?change, "changing the membership");
             let done = match change {
@@ -78,6 +79,6 @@ async fn keep(consensus: &Consensus, artifacts: &Artifacts, known: &watch::Sende
 }
 
 /// The part that users see. Indexes are left out because they change all the time.
-fn missing((id, holdings): (&u64, &Holdings)) -> (u64, u32) {
-    (*id, holdings.artifacts_missing)
+fn shown((id, holdings): (&u64, &Holdings)) -> (u64, Holdings) {
+    (*id, Holdings { applied_index: 0, ..holdings.clone() })
 }

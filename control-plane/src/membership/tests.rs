@@ -34,6 +34,7 @@ impl World {
         View {
             me: 1,
             applied_index: 1_000,
+            level: Level::TWO,
             wanted: &self.wanted,
             actual: &self.actual,
             holdings: &self.holdings,
@@ -53,9 +54,31 @@ fn a_learner_is_promoted_only_with_log_and_artifacts() {
         [(10, 10, 0, false), (999, 10, 0, false), (999, 999, 1, false), (999, 999, 0, true)]
     {
         world.actual.insert(4, info(false, matched, true));
-        world.holdings.insert(4, Holdings { applied_index, artifacts_missing });
+        world.holdings.insert(4, Holdings { applied_index, artifacts_missing, ..of_level(Level::TWO) });
         assert_eq!(next(world.view()) == Some(Change::Promote(4)), ready, "{matched} {artifacts_missing}");
     }
+    world.holdings.insert(4, Holdings { applied_index: 999, ..of_level(Level::ONE) });
+    assert_eq!(next(world.view()), None, "it could not follow the log");
+}
+
+fn of_level(level: Level) -> Holdings {
+    Holdings { level, version: "0.1.0".into(), ..Holdings::default() }
+}
+
+#[test]
+fn a_level_needs_every_member_that_is_not_removed() {
+    let mut state = ClusterState { members: World::new().wanted, ..ClusterState::default() };
+    let mut holdings = BTreeMap::from([(1, of_level(Level::THREE)), (2, of_level(Level::TWO))]);
+    let why =
+        |state: &ClusterState, holdings: &_| supports(state, holdings, Level::THREE).err().map(|f| f.message);
+    assert!(why(&state, &holdings).unwrap().contains("member 2 runs kctl 0.1.0 with level 2"));
+
+    holdings.insert(2, of_level(Level::THREE));
+    assert_eq!(why(&state, &holdings), None, "a majority starts a cluster");
+    state.audit.count = 1;
+    assert!(why(&state, &holdings).unwrap().contains("member 3 does not answer"));
+    state.members.insert(3, member(Standing::Removed));
+    assert_eq!(why(&state, &holdings), None);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::service::{RaftRpc, open};
+use super::service::{RaftRpc, open_entries};
 use super::types::{FORMAT, TypeConfig, decode, encode};
 
 const KIND: &str = "append";
@@ -67,7 +67,7 @@ pub(super) fn answers(rpc: RaftRpc, incoming: Streaming<pb::Envelope>) -> Answer
             rpc.lost.notify_one();
             return None;
         };
-        let request = rpc.same_cluster(&message).and_then(|()| open::<AppendEntriesRequest<_>>(&message));
+        let request = rpc.same_cluster(&message).and_then(|()| open_entries(&message));
         match request {
             Ok(request) => Some((request, (rpc, incoming, refused))),
             Err(status) => {

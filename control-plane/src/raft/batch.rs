@@ -5,6 +5,7 @@ use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use kctl_shared::level::Level;
 use kctl_shared::time::Timestamp;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error as _, MapAccess, Visitor};
@@ -30,6 +31,7 @@ struct Batch {
     /// MessagePack with field names.
     encoded: Vec<u8>,
     count: usize,
+    level: Level,
     decoded: Mutex<Option<Commands>>,
 }
 
@@ -42,8 +44,14 @@ impl CommandBatch {
     }
 
     fn of(encoded: Vec<u8>, commands: Commands) -> Self {
+        let level = commands.commands.iter().map(Command::level).max().unwrap_or_default();
         let (count, decoded) = (commands.commands.len(), Mutex::new(Some(commands)));
-        Self(Arc::new(Batch { encoded, count, decoded }))
+        Self(Arc::new(Batch { encoded, count, level, decoded }))
+    }
+
+    /// The highest level that one of the commands needs.
+    pub fn level(&self) -> Level {
+        self.0.level
     }
 
     /// Takes the commands to apply them.

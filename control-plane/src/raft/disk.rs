@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use kctl_shared::fault::Fault;
 use kctl_shared::mutant;
+use kctl_shared::network::cause;
 
 use super::journal::Journal;
 
@@ -90,6 +91,11 @@ pub struct SledDisk {
 pub(super) fn corrupt(path: &Path, what: impl std::fmt::Display) -> Fault {
     Fault::new("STORE_CORRUPT", format!("the store in {} is damaged: {what}", path.display()))
         .hint("replace this member with a new one that has a new id and an empty data directory; kctl does not repair a store")
+}
+
+/// Why a record cannot be decoded: a later build wrote it, or it is damaged.
+pub(super) fn unreadable(path: &Path, error: &io::Error) -> Fault {
+    cause(error).unwrap_or_else(|| corrupt(path, error))
 }
 
 impl SledDisk {

@@ -20,8 +20,8 @@ use openraft::type_config::alias;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
-use super::disk::{Change, Disk, corrupt};
-use super::types::{Entry, LogId, TypeConfig, Vote, decode, encode};
+use super::disk::{Change, Disk, unreadable};
+use super::types::{Entry, LogId, TypeConfig, Vote, check_level, decode, encode};
 
 const ENTRY: &[u8] = b"e";
 const VOTE: &[u8] = b"m/vote";
@@ -62,9 +62,9 @@ impl LogStore {
     /// Reads the log from disk and checks that it is complete.
     ///
     /// # Errors
-    /// `STORE_CORRUPT`.
+    /// `STORE_CORRUPT`, `FEATURE_LEVEL`.
     pub(super) fn open(path: &Path, disk: Arc<dyn Disk>) -> Result<Self, Fault> {
-        let memory = load(&*disk).map_err(|e| corrupt(path, e))?;
+        let memory = load(&*disk).map_err(|e| unreadable(path, &e))?;
         let (writer, queue) = unbounded_channel();
         if let Some(latency) = disk.simulated() {
             tokio::spawn(write_task(disk, queue, latency));
@@ -115,6 +115,7 @@ fn load(disk: &dyn Disk) -> io::Result<Memory> {
     let mut next = memory.purged.as_ref().map(|id| id.index + 1);
     for (key, value) in disk.scan(ENTRY)? {
         let entry: Entry = decode(&value)?;
+        check_level(&entry).map_err(io::Error::other)?;
         let index = entry.index();
         if key != self::key(index) || next.is_some_and(|n| n != index) {
             return Err(io::Error::other(format!("entries are missing in the log before entry {index}")));

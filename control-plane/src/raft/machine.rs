@@ -15,7 +15,7 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 
 use super::Captured;
-use super::disk::{Change, Disk, corrupt, join_large, put_large};
+use super::disk::{Change, Disk, corrupt, join_large, put_large, unreadable};
 use super::types::{
     LogId, Outcome, Outcomes, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, decode, encode,
 };
@@ -125,12 +125,12 @@ struct Head {
 
 impl StateMachine {
     /// # Errors
-    /// `STORE_CORRUPT`.
+    /// `STORE_CORRUPT`, `FEATURE_LEVEL`.
     pub(super) fn open(path: &Path, disk: Arc<dyn Disk>) -> Result<Self, Fault> {
         let mut machine = Machine::default();
         let newest = load(&*disk).map_err(|e| corrupt(path, e))?;
         if let Some((head, body)) = newest {
-            machine.state = ClusterState::decoded(&body).map_err(|e| corrupt(path, e))?;
+            machine.state = ClusterState::decoded(&body).map_err(|e| unreadable(path, &e))?;
             machine.applied = head.meta.last_log_id;
             machine.membership = head.meta.last_membership;
         }
@@ -321,7 +321,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
         };
         let this = self.clone();
         let built = aside(move || {
-            let body = encode(&state)?;
+            let body = state.encoded()?;
             this.save(&meta, &body)?;
             Ok(Snapshot { meta, snapshot: body })
         });

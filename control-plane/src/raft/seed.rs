@@ -11,7 +11,7 @@ use openraft::vote::leader_id_adv::LeaderId;
 use super::disk::{self, Disk, SledDisk};
 use super::log;
 use super::machine::StateMachine;
-use super::types::{LogId, MemberAddress, SnapshotMeta, StoredMembership, Vote, encode};
+use super::types::{LogId, MemberAddress, SnapshotMeta, StoredMembership, Vote};
 use crate::state::ClusterState;
 
 /// Elections start after this term. All members must be seeded with the same term, or their logs would differ.
@@ -39,7 +39,7 @@ pub fn seed(
     let (log_dir, state_dir) = (disk::directory(data_dir, "raft-log"), disk::directory(data_dir, "state"));
     let state_disk: Arc<dyn Disk> = Arc::new(SledDisk::open(&state_dir)?);
     super::claim(&*state_disk, &state_dir, id)?;
-    let body = encode(state).map_err(|e| internal(&e))?;
+    let body = state.encoded().map_err(|e| internal(&e))?;
     StateMachine::open(&state_dir, state_disk)?.save(&meta, &body).map_err(|e| internal(&e))?;
     let records = log::begin(log_id, Vote::new(TERM, first)).map_err(|e| internal(&e))?;
     SledDisk::open(&log_dir)?.write(records).map_err(|e| internal(&e))

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::raft::{self as pb, raft_service_server::RaftService};
 use openraft::Raft;
+use openraft::raft::AppendEntriesRequest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
@@ -13,7 +14,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::append::{self, Answers};
 use super::machine::{Epoch, StateMachine};
-use super::types::{FORMAT, Snapshot, SnapshotMeta, TypeConfig, Vote, decode, encode};
+use super::types::{FORMAT, Snapshot, SnapshotMeta, TypeConfig, Vote, check_level, decode, encode};
+use crate::state::ClusterState;
 
 /// Largest snapshot that a member accepts, because it is held in memory.
 const MAX_SNAPSHOT: usize = 512 * 1024 * 1024;
@@ -50,8 +52,15 @@ impl std::fmt::Debug for RaftRpc {
     }
 }
 
-pub(super) fn open<T: DeserializeOwned>(envelope: &pb::Envelope) -> Result<T, Status> {
+fn open<T: DeserializeOwned>(envelope: &pb::Envelope) -> Result<T, Status> {
     decode(&envelope.payload).map_err(|e| Status::invalid_argument(format!("{}: {e}", envelope.kind)))
+}
+
+/// Decodes entries, unless they have a feature level that this build does not support.
+pub(super) fn open_entries(envelope: &pb::Envelope) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+    let request: AppendEntriesRequest<TypeConfig> = open(envelope)?;
+    request.entries.iter().try_for_each(check_level).map_err(|fault| fault.to_status(None))?;
+    Ok(request)
 }
 
 fn seal<T: Serialize>(kind: &str, answer: &T) -> Result<Response<pb::Envelope>, Status> {
@@ -69,7 +78,7 @@ impl RaftService for RaftRpc {
         let r = r.into_inner();
         self.same_cluster(&r)?;
         match r.kind.as_str() {
-            "append" => seal(&r.kind, &self.raft.append_entries(open(&r)?).await.map_err(failed)?),
+            "append" => seal(&r.kind, &self.raft.append_entries(open_entries(&r)?).await.map_err(failed)?),
             "vote" => seal(&r.kind, &self.raft.vote(open(&r)?).await.map_err(failed)?),
             "pre-vote" => seal(&r.kind, &self.raft.pre_vote(open(&r)?).await.map_err(failed)?),
             "transfer" => seal(&r.kind, &self.raft.handle_transfer_leader(open(&r)?).await.map_err(failed)?),
@@ -98,6 +107,7 @@ impl RaftService for RaftRpc {
             }
             body.extend_from_slice(&piece.payload);
         }
+        ClusterState::check_level(&body).map_err(|fault| fault.to_status(None))?;
         let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: body }).await;
         seal("snapshot", &installed.map_err(failed)?)
     }

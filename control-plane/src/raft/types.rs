@@ -1,5 +1,7 @@
 //! Our types for the consensus library.
 
+use kctl_shared::fault::Fault;
+use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 pub(super) use kctl_core::record::{FORMAT, decode, encode};
@@ -28,3 +30,11 @@ pub(super) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
 pub(super) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(super) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 pub(super) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Vec<u8>>;
+
+/// Rejects an entry that raises the feature level above that of this build. Entries of the new level follow it.
+pub(super) fn check_level(entry: &Entry) -> Result<(), Fault> {
+    match &entry.payload {
+        EntryPayload::Normal(batch) => batch.level().check_supported("the cluster's log"),
+        EntryPayload::Blank | EntryPayload::Membership(_) => Ok(()),
+    }
+}

@@ -138,7 +138,7 @@ pub fn view() -> StatusView {
     let mut lost = node("kong-c3", "Lost", "unreachable");
     lost.conditions.push(Condition { code: "DRIFT".into(), message: "kong.conf cannot be parsed".into() });
     let view = StatusView {
-        cluster: Some(ClusterView { leader: Some(1), term: 7, members, epoch: 1 }),
+        cluster: Some(ClusterView { leader: Some(1), term: 7, members, epoch: 1, ..ClusterView::default() }),
         nodes: vec![node("kong-a1", "Live", "healthy"), node("kong-b2", "Suspect", "proving"), lost],
         plugins: vec![PluginView {
             name: "rate-guard".into(),

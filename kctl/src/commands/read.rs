@@ -106,8 +106,12 @@ pub async fn node(verb: &Verb, id: String) -> Outcome {
     })
 }
 
+fn or_dash(text: &str) -> String {
+    if text.is_empty() { "-" } else { text }.into()
+}
+
 pub fn node_table(nodes: &[NodeView]) -> Table {
-    let head = ["NODE", "GROUP", "STATE", "KONG", "READY", "PLUGINS"].map(str::to_owned).to_vec();
+    let head = ["NODE", "GROUP", "STATE", "KONG", "READY", "AGENT", "PLUGINS"].map(str::to_owned).to_vec();
     let row = |n: &NodeView| {
         let plugins: Vec<_> =
             n.plugins.iter().map(|p| format!("{} {} {}", symbol(&p.state), p.name, p.version)).collect();
@@ -122,6 +126,7 @@ pub fn node_table(nodes: &[NodeView]) -> Table {
                 (true, false) => "no",
             }
             .into(),
+            or_dash(&n.agent_version),
             plugins.join(", "),
         ]
     };
@@ -139,7 +144,8 @@ pub async fn cluster(verb: &Verb) -> Outcome {
 }
 
 pub fn member_table(view: &ClusterView) -> Table {
-    let head = ["MEMBER", "ADDRESS", "ROLE", "STATE", "APPLIED", "ARTIFACTS"].map(str::to_owned).to_vec();
+    let head =
+        ["MEMBER", "ADDRESS", "ROLE", "STATE", "APPLIED", "ARTIFACTS", "VERSION"].map(str::to_owned).to_vec();
     let row = |m: &kctl_shared::proto::v1::MemberView| {
         let state = format!("{} {}", symbol(&m.state), m.state);
         let artifacts = match m.artifacts_missing {
@@ -154,6 +160,10 @@ pub fn member_table(view: &ClusterView) -> Table {
             state,
             m.applied_index.to_string(),
             artifacts,
+            match m.feature_level {
+                0 => "-".into(),
+                level => format!("{} (level {level})", m.version),
+            },
         ]
     };
     std::iter::once(head).chain(view.members.iter().map(row)).collect()

@@ -32,7 +32,8 @@ pub fn found(view: &StatusView) -> Vec<Trouble> {
     let mut found: Vec<Trouble> = view.cluster.iter().flat_map(members).collect();
     found.extend(view.operations.iter().flat_map(waiting));
     found.extend(view.groups.iter().filter_map(configs_waiting));
-    found.extend(skew(view));
+    found.extend(kong_skew(view));
+    found.extend(kctl_skew(view));
     let cures = Cures::new(view);
     found.extend(view.nodes.iter().flat_map(|n| node(n, &cures)));
     found.sort_by_key(|t| !t.grave);
@@ -90,7 +91,7 @@ fn configs_waiting(group: &GroupView) -> Option<Trouble> {
     })
 }
 
-fn skew(view: &StatusView) -> Vec<Trouble> {
+fn kong_skew(view: &StatusView) -> Vec<Trouble> {
     let mut groups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for node in view.nodes.iter().filter(|n| !n.kong_version.is_empty()) {
         groups.entry(&node.group).or_default().insert(&node.kong_version);
@@ -103,6 +104,37 @@ fn skew(view: &StatusView) -> Vec<Trouble> {
         Trouble::new(false, "VERSION_SKEW", message, cure).about(group)
     });
     of_group.collect()
+}
+
+/// Members of different versions, and agents of another version than the leader.
+fn kctl_skew(view: &StatusView) -> Vec<Trouble> {
+    let Some(cluster) = &view.cluster else { return Vec::new() };
+    let known = || cluster.members.iter().filter(|member| !member.version.is_empty());
+    let Some(leader) = known().find(|member| Some(member.id) == cluster.leader) else { return Vec::new() };
+    let skew = |message: String| {
+        Trouble::new(
+            false,
+            "VERSION_SKEW",
+            message,
+            "finish the upgrade: members first, one at a time, then agents",
+        )
+    };
+
+    let members = known().filter(|member| member.version != leader.version).map(|member| {
+        let (id, level) = (member.id, cluster.feature_level);
+        let (own, leaders) = (&member.version, &leader.version);
+        skew(format!(
+            "member {id} runs kctl {own}, the leader {leaders}; the cluster stays at feature level {level}"
+        ))
+        .about(id)
+    });
+    let agents =
+        view.nodes.iter().filter(|n| !n.agent_version.is_empty() && n.agent_version != leader.version);
+    let agents = agents.map(|node| Trouble {
+        node: Some(node.id.clone()),
+        ..skew(format!("its agent runs kctl {}, the leader {}", node.agent_version, leader.version))
+    });
+    members.chain(agents).collect()
 }
 
 /// Problems of one node.

@@ -4,7 +4,8 @@ use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::{ConfigWork, Grant};
 use kctl_shared::tls::LIFETIME;
 use kctl_tests::cluster::{Cluster, Ran};
-use kctl_tests::newcomer::{Agent, new_node_in};
+use kctl_tests::daemon::Daemon;
+use kctl_tests::newcomer::new_node_in;
 use kctl_tests::shapes::reshape;
 use kctl_tests::until;
 use kctl_tests::web::block_on;
@@ -43,7 +44,7 @@ fn a_node_fetches_only_the_configurations_of_its_own_group() {
         (cluster.kctl(&["group", "set", "--own-config"]).code == 0).then_some(())
     });
     until("the configuration", 30, || (cluster.kctl(&SET).code == 0).then_some(()));
-    let _agent = Agent::start(&new_node_in(&cluster, "stranger", "test").1);
+    let _agent = Daemon::agent(&new_node_in(&cluster, "stranger", "test").1);
     until("the other node to join", 30, || cluster.json(&["node", "list"]).get(1).cloned());
 
     // Grants are small numbers, so they are no secret.

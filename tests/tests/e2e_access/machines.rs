@@ -9,7 +9,8 @@ use kctl_shared::proto::v1::CertifyRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 use kctl_shared::tls::{Keys, LIFETIME, Material, certify, new_key};
 use kctl_tests::cluster::{Cluster, signal};
-use kctl_tests::newcomer::{Agent, agent_config};
+use kctl_tests::daemon::Daemon;
+use kctl_tests::newcomer::agent_config;
 use kctl_tests::until;
 use kctl_tests::web::block_on;
 
@@ -23,11 +24,11 @@ pub fn join_token(cluster: &Cluster) -> String {
     cluster.json(&["node", "token", "create"])["token"].as_str().unwrap().to_owned()
 }
 
-fn start_with_token(cluster: &Cluster, node: &serde_json::Value) -> Agent {
+fn start_with_token(cluster: &Cluster, node: &serde_json::Value) -> Daemon {
     let config = agent_config(node);
     let text = std::fs::read_to_string(&config).unwrap();
     std::fs::write(&config, format!("join_token = {:?}\n{text}", join_token(cluster))).unwrap();
-    Agent::start(&config)
+    Daemon::agent(&config)
 }
 
 /// Whether the holder of the certificate is kept from both secrets and renewal.
@@ -56,7 +57,7 @@ fn a_second_installation_and_a_decommissioned_node_get_nothing() {
     signal(&node["agent_pid"], "KILL");
     until("the agent to end", 30, || (cluster.node("kong-1")["agent_pid"] == 0).then_some(()));
     std::fs::remove_file(state.join("ledger")).unwrap();
-    let agent = Agent::start(&agent_config(&node));
+    let agent = Daemon::agent(&agent_config(&node));
     until("the member to reject the agent", 30, || {
         let log = std::fs::read_to_string(cluster.dir.join("log/member-1.log")).unwrap();
         log.contains("CERTIFICATE_REVOKED").then_some(())

@@ -5,7 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
 use kctl_tests::cluster::{Cluster, Ran, signal};
-use kctl_tests::newcomer::{Agent, new_node};
+use kctl_tests::daemon::Daemon;
+use kctl_tests::newcomer::new_node;
 use kctl_tests::until;
 
 use crate::machines::grpc;
@@ -41,7 +42,7 @@ fn no_token_is_in_a_log_a_store_or_a_backup() {
     let (_, config) = new_node(&cluster, "kong-9");
     let text = fs::read_to_string(&config).unwrap();
     let join = text.split('"').nth(1).unwrap();
-    let _agent = Agent::start(&config);
+    let _agent = Daemon::agent(&config);
     until("the node to join", 30, || cluster.json(&["node", "list"]).get(1).cloned());
     let backup = cluster.dir.join("backup.tar");
     let ran =

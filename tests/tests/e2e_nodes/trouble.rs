@@ -3,7 +3,8 @@
 use std::process::Command;
 
 use kctl_tests::cluster::{Cluster, hold, kctl_binary, signal};
-use kctl_tests::newcomer::{Agent, new_node};
+use kctl_tests::daemon::Daemon;
+use kctl_tests::newcomer::new_node;
 use kctl_tests::shapes::{kong, text};
 use kctl_tests::{plugins, until};
 
@@ -47,7 +48,7 @@ fn no_barrier_passes_while_a_clone_runs() {
         kong(&original, &["start", "-c", home.join("kong.conf").to_str().unwrap()]).contains("Kong started")
     );
 
-    let twin = Agent::start(&config);
+    let twin = Daemon::agent(&config);
     until("the clone to show", 60, || cluster.kctl(&["status"]).out.contains("NODE_ID_IN_USE").then_some(()));
     let operation = begin(&cluster, &plugins::good(cluster.temp(), "golden", "1.0.0"));
     waits_for(&cluster, &operation, "NODE_ID_IN_USE");
@@ -71,7 +72,7 @@ fn a_plugin_that_the_boot_gate_placed_is_not_installed_by_hand() {
     assert!(gate.as_ref().unwrap().status.success(), "{gate:?}");
 
     // Its Kong never starts, so the agent proves nothing before it goes silent.
-    let agent = Agent::start(&config);
+    let agent = Daemon::agent(&config);
     until("the agent to come to rest", 60, || {
         let node = shown(&cluster, "late");
         assert!(node["found"][0].is_null(), "{node:#}");

@@ -5,7 +5,8 @@ use std::fs;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use kctl_tests::cluster::{Cluster, Ran, header, signal};
-use kctl_tests::newcomer::{Agent, agent_config};
+use kctl_tests::daemon::Daemon;
+use kctl_tests::newcomer::agent_config;
 use kctl_tests::shapes::{goes, reshape, text, until_served, use_on_route};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
@@ -134,7 +135,7 @@ fn an_api_that_verifies_clients_gets_the_configured_certificate() {
         let config = agent_config(&node);
         let keys = format!("[kong]\nadmin_cert_file = {cert:?}\nadmin_key_file = {key:?}\n");
         fs::write(&config, fs::read_to_string(&config).unwrap().replace("[kong]\n", &keys)).unwrap();
-        let _agent = Agent::start(&config);
+        let _agent = Daemon::agent(&config);
         cluster.wait_ended(text(&cluster.newest_operation(), "id"), 60);
         succeeds(cluster.install(&plugin));
         succeeds(cluster.remove("golden"));

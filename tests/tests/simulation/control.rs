@@ -79,7 +79,7 @@ impl Member {
     pub fn new() -> Self {
         Self {
             applied: 0,
-            state: ClusterState::default(),
+            state: ClusterState::current(),
             inventory: Inventory::default(),
             leads: false,
             deposed_at: None,
@@ -176,7 +176,7 @@ impl Member {
     pub fn take(&mut self, who: &Who, hello: bool, status: NodeStatus, now: Timestamp) -> bool {
         let at = self.clock(now);
         if hello {
-            let opened = self.inventory.open(who.node.clone(), who.boot, 0, String::new(), at);
+            let opened = self.inventory.open(who.node.clone(), who.boot, 0, Default::default(), at);
             let Ok((ticket, _)) = opened else { return false };
             let served = Served { session: who.session, ticket, sent: String::new() };
             self.sessions.insert(who.node.clone(), served);

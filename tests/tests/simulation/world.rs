@@ -87,7 +87,7 @@ impl World {
             chaos: true,
             fickle: false,
             log: Vec::new(),
-            truth: ClusterState::default(),
+            truth: ClusterState::current(),
             members: (0..3).map(|_| Member::new()).collect(),
             leader: 0,
             proposals: Vec::new(),

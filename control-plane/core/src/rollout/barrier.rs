@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 
+use kctl_shared::level::Level;
 use kctl_shared::method::Method;
 use kctl_shared::mutant;
 use kctl_shared::name::NodeId;
@@ -42,10 +43,11 @@ pub(crate) fn judge(
             return Judgement::Over(Verdict::Failed(failure.clone()));
         }
     }
-    if unstage::is_excused(round, step, place.node, dispatched) {
-        return Judgement::Over(Verdict::Excused);
-    }
-    if answer.is_some_and(|answer| next_start::is_deferred(round, step, answer, dispatched)) {
+    // Older members would not remember what such a node has left over.
+    if round.state.feature_level >= Level::THREE
+        && (unstage::is_excused(round, step, place.node, dispatched)
+            || answer.is_some_and(|answer| next_start::is_deferred(round, step, answer, dispatched)))
+    {
         return Judgement::Over(Verdict::Excused);
     }
     if let Some(held) = limits::held(place.node, place.record, &round.operation.id) {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::mutant;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::spec::{Grant, KongState, NodeStatus, PluginStatus};
@@ -140,9 +141,28 @@ pub struct Report {
     pub empty_since: Option<Timestamp>,
     /// Since when its Kong has not been running, or not been ready.
     pub troubled_since: Option<Timestamp>,
+    pub build: Build,
+}
+
+/// The version of an agent, as it introduced itself.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Build {
+    /// Shared: thousands of agents have the same.
+    pub version: Arc<str>,
+    /// `None`: one of the two builds of 0.1.0.
+    pub level: Option<Level>,
 }
 
 impl Report {
+    /// The agent's feature level. The builds of 0.1.0 differ only in their reports, so it is unknown until their loop has sent one.
+    pub fn level(&self) -> Option<Level> {
+        let has_followed = !self.status.spec_hash.is_empty();
+        self.build
+            .level
+            .or(self.status.configures.then_some(Level::TWO))
+            .or(has_followed.then_some(Level::ONE))
+    }
+
     /// Records since when the node's Kong has not been serving. Call it with each status before storing it.
     pub fn watch_health(&mut self, status: &NodeStatus, now: Timestamp) {
         let kong = &status.kong;
@@ -212,6 +232,11 @@ impl Fleet {
                 _ => Liveness::Lost,
             },
         }
+    }
+
+    /// See [`Report::level`].
+    pub fn level(&self, node: &NodeId) -> Option<Level> {
+        self.reports.get(node)?.level()
     }
 
     /// Whether two copies of the node's agent run.

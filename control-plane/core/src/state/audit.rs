@@ -309,6 +309,9 @@ fn of(command: &Command) -> Draft {
         Command::ChangeAccess { change, reason } => {
             Draft { reason: reason.clone(), ..plain(change.verb(), Subject::default(), change.detail()) }
         }
+        Command::RaiseFeatureLevel { level } => {
+            plain("cluster.feature-level", Subject::default(), level.to_string())
+        }
         Command::ApproveNode { node, epoch, reason } => Draft {
             reason: reason.clone(),
             ..plain(

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_shared::configs::Healed;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
@@ -129,6 +130,8 @@ pub enum Command {
     ChangeGroup { group: GroupName, change: GroupChange, reason: String },
     /// Changes who may use the control plane.
     ChangeAccess { change: Box<AccessChange>, reason: String },
+    /// All members support this level. It never falls again.
+    RaiseFeatureLevel { level: Level },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -160,6 +163,7 @@ pub enum Event {
     ConfigsHealed { group: GroupName, node: NodeId },
     GroupChanged { group: GroupName, verb: String },
     AccessChanged { verb: String },
+    FeatureLevelRaised { level: Level },
 }
 
 /// Why a command was rejected; clients see the same type.

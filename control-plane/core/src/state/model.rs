@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::nginx::NginxSetting;
@@ -58,6 +59,9 @@ pub struct ClusterState {
     pub gone: BTreeMap<NodeId, Gone>,
     #[serde(default)]
     pub access: Access,
+    /// The recorded level; see [`Self::level`].
+    #[serde(default, skip_serializing_if = "Level::is_first")]
+    pub feature_level: Level,
 }
 
 /// A person's decision that a node or group must not be changed.
@@ -118,6 +122,7 @@ impl Default for ClusterState {
             audit: Audit::default(),
             gone: BTreeMap::new(),
             access: Access::default(),
+            feature_level: Level::ONE,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! What a person should know before an operation changes anything.
 
 use kctl_shared::attention::names;
+use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 
 use super::Sources;
@@ -9,7 +10,7 @@ use crate::rollout::fleet::Liveness;
 use crate::state::operation::{Operation, OperationKind};
 
 impl Sources<'_> {
-    /// A sentence about the nodes that the operation will wait for, and one for each clone.
+    /// A sentence about the nodes that the operation will wait for, one for each clone, and one if traffic cannot be checked.
     pub fn warnings(&self, operation: &Operation) -> Vec<String> {
         let mut nodes = operation.nodes();
         nodes.retain(|node| {
@@ -38,6 +39,11 @@ impl Sources<'_> {
         let cloned = cloned.map(|node| {
             format!("{}. Stop one of them: kctl explain {}", clones::message(node), clones::CODE)
         });
-        lost.into_iter().chain(cloned).collect()
+        let is_unchecked = operation.kind != OperationKind::Remove && self.state.feature_level < Level::THREE;
+        let unchecked = is_unchecked.then(|| {
+            "a member runs an older kctl, so the release is not checked on traffic (FEATURE_LEVEL). Finish the upgrade: kctl status"
+                .to_owned()
+        });
+        lost.into_iter().chain(cloned).chain(unchecked).collect()
     }
 }

@@ -51,7 +51,7 @@ fn revision(number: u32) -> ConfigRevision {
 impl Group {
     fn new() -> Self {
         let mut group = Self {
-            state: ClusterState::default(),
+            state: ClusterState::current(),
             fleet: Fleet::default(),
             now: Timestamp(1_000_000),
             index: 0,

@@ -102,7 +102,7 @@ fn extra(path: &str, content: &str) -> FileEntry {
 impl World {
     pub fn new(seed: u64, nodes: usize) -> Self {
         let mut world = Self {
-            state: ClusterState::default(),
+            state: ClusterState::current(),
             fleet: Fleet::default(),
             agents: BTreeMap::new(),
             entities: BTreeSet::new(),

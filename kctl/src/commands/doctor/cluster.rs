@@ -80,7 +80,6 @@ async fn leaderless(verb: &Verb, fault: &Fault) -> Vec<Finding> {
 /// All problems that the overview shows, the worst first.
 pub fn of(view: &StatusView) -> Vec<Finding> {
     let mut found: Vec<Finding> = attention::found(view).into_iter().map(finding).collect();
-    found.extend(agents(view));
     found.sort_by_key(|f| f.severity);
     found
 }
@@ -90,18 +89,6 @@ fn finding(trouble: Trouble) -> Finding {
     let new = if grave { Finding::error } else { Finding::warning };
     let fix = cure.on(node.as_deref());
     Finding { node, subject, details, ..new(&code, message).fix(fix) }
-}
-
-/// A warning if agents have another version than this kctl.
-fn agents(view: &StatusView) -> Option<Finding> {
-    let own = env!("CARGO_PKG_VERSION");
-    let agents: BTreeSet<&str> =
-        view.nodes.iter().map(|n| n.agent_version.as_str()).filter(|v| !v.is_empty() && *v != own).collect();
-    let list = agents.into_iter().collect::<Vec<_>>().join(", ");
-    (!list.is_empty()).then(|| {
-        let message = format!("agents of other versions than this kctl ({own}): {list}");
-        Finding::warning("VERSION_SKEW", message).fix("upgrade them: kctl node list shows which")
-    })
 }
 
 /// Merges equal findings of several nodes, for people. Programs get each finding separately.

@@ -3,6 +3,7 @@
 //! The sentence is part of each wave's summary and covers the waves so far. So it is replicated with the barrier.
 
 use kctl_shared::attention::names;
+use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::traffic::Watch;
 
@@ -31,6 +32,9 @@ pub(crate) fn suffix(round: &Round<'_>, step: &Step) -> String {
     }
 
     let mut parts = match round.operation.policy.traffic {
+        TrafficCheck::Off if round.state.feature_level < Level::THREE => {
+            vec!["not checked (a member runs an older kctl)".to_owned()]
+        }
         TrafficCheck::Off => vec!["not checked (--no-traffic-check)".to_owned()],
         TrafficCheck::Report | TrafficCheck::Enforce => traffic(round, &nodes),
     };

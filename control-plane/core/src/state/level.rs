@@ -1,0 +1,117 @@
+//! The cluster's feature level, and the level that each command needs.
+//!
+//! An older member stops at a command that it cannot decode, and drops fields that it does not know. So the leader proposes a
+//! command only if all members support its level. A changed rule of `apply` holds only from its level on, which also makes old
+//! logs replay as they first did.
+
+use kctl_shared::level::Level;
+
+use super::command::{Command, Event, Rejection};
+use super::configs::Configs;
+use super::maintenance::{GroupChange, NodeChange};
+use super::model::{ClusterState, Group};
+use super::operation::Operation;
+
+impl ClusterState {
+    /// The state of a new cluster whose members all run this build.
+    pub fn current() -> Self {
+        Self { feature_level: Level::SUPPORTED, ..Self::default() }
+    }
+
+    /// The level that all members are known to support. Level 2 was never recorded, but its data proves it.
+    pub fn level(&self) -> Level {
+        if self.feature_level > Level::TWO {
+            return self.feature_level;
+        }
+        let is_used = |group: &Group| group.configs != Configs::default() || !group.signers.is_empty();
+        let has_second = self.access.is_secured()
+            || self.groups.values().any(is_used)
+            || self.releases.values().any(|release| !release.signatures.is_empty());
+        if has_second { Level::TWO } else { Level::ONE }
+    }
+
+    /// Whether no command has changed the state yet.
+    pub fn is_new(&self) -> bool {
+        self.audit.count == 0
+    }
+}
+
+impl Command {
+    /// The lowest level whose members decode the whole command. Every variant is named, so that a new one needs a decision.
+    pub fn level(&self) -> Level {
+        match self {
+            Self::RegisterRelease { release } if !release.signatures.is_empty() => Level::TWO,
+            Self::StartOperation { operation } => of_operation(operation),
+            Self::StartBatch { operations } => operations.iter().map(of_operation).max().unwrap_or_default(),
+            Self::ChangeNode { change, .. } => of_node_change(change),
+            Self::ChangeGroup { change, .. } => of_group_change(change),
+            Self::RaiseFeatureLevel { level } => *level,
+            Self::SetConfigs { .. }
+            | Self::AssignConfigApplier { .. }
+            | Self::ConcludeConfigs { .. }
+            | Self::RecordHealed { .. }
+            | Self::ChangeAccess { .. } => Level::TWO,
+            Self::RegisterNode { .. }
+            | Self::RegisterRelease { .. }
+            | Self::Dispatch { .. }
+            | Self::Settle { .. }
+            | Self::AdvanceCursor { .. }
+            | Self::Reroute { .. }
+            | Self::AssignApplier { .. }
+            | Self::RecordEntities { .. }
+            | Self::ConcludeAttach { .. }
+            | Self::Pin { .. }
+            | Self::MintSealingKey { .. }
+            | Self::FinishOperation { .. }
+            | Self::Relapse { .. }
+            | Self::Hold { .. }
+            | Self::Intervene { .. }
+            | Self::ForgetLeftover { .. }
+            | Self::AdmitMember { .. }
+            | Self::DismissMember { .. }
+            | Self::ApproveNode { .. } => Level::ONE,
+        }
+    }
+}
+
+fn of_operation(operation: &Operation) -> Level {
+    match operation {
+        Operation { policy, .. } if policy.watches() || policy.urgent => Level::THREE,
+        Operation { force_config: true, .. } => Level::TWO,
+        _ => Level::ONE,
+    }
+}
+
+fn of_node_change(change: &NodeChange) -> Level {
+    match change {
+        NodeChange::Hold { .. }
+        | NodeChange::Unhold
+        | NodeChange::Reconcile
+        | NodeChange::Decommission { .. }
+        | NodeChange::Forget { .. }
+        | NodeChange::Readmit { .. } => Level::ONE,
+    }
+}
+
+fn of_group_change(change: &GroupChange) -> Level {
+    match change {
+        GroupChange::Hold
+        | GroupChange::Unhold
+        | GroupChange::Windows(_)
+        | GroupChange::Expect(_)
+        | GroupChange::SharesDatabase(_) => Level::ONE,
+        GroupChange::HealConfigs(_)
+        | GroupChange::ConfigsInFiles(_)
+        | GroupChange::SecretFields { .. }
+        | GroupChange::Signers(_) => Level::TWO,
+    }
+}
+
+pub(super) fn raise(state: &mut ClusterState, level: Level) -> Result<Vec<Event>, Rejection> {
+    if level <= state.feature_level {
+        let message = format!("the cluster has feature level {} already", state.feature_level);
+        return Err(Rejection::new("SUPERSEDED", message));
+    }
+    state.feature_level = level;
+    Ok(vec![Event::FeatureLevelRaised { level }])
+}

@@ -1,0 +1,62 @@
+//! A member's data directory: private, and marked with the cluster's feature level.
+//!
+//! Opening a store changes its files. The mark lets an older build leave them alone.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
+use kctl_shared::tls::write_private;
+use tokio_util::sync::CancellationToken;
+
+use crate::raft::Consensus;
+
+const MARK: &str = "feature-level";
+
+fn failed(path: &Path, error: &std::io::Error) -> Fault {
+    Fault::new("STORE_UNREADABLE", format!("{}: {error}", path.display())).hint("check the data directory")
+}
+
+/// Without a readable mark, snapshot and log still tell their level.
+fn marked(dir: &Path) -> Level {
+    let text = fs::read_to_string(dir.join(MARK)).unwrap_or_default();
+    text.trim().parse().map(Level).unwrap_or_default()
+}
+
+/// Creates the directory, and closes it to other users: it holds the key that opens all secrets.
+///
+/// # Errors
+/// `FEATURE_LEVEL` if a later build used it, `STORE_UNREADABLE`.
+pub fn prepare(dir: &Path) -> Result<(), Fault> {
+    marked(dir).check_supported(format_args!("the store in {}", dir.display()))?;
+    fs::create_dir_all(dir).map_err(|error| failed(dir, &error))?;
+
+    // The root of a mounted volume may belong to another user, and a member that ran there must still start.
+    if let Err(error) = fs::set_permissions(dir, fs::Permissions::from_mode(0o700)) {
+        tracing::warn!(dir = %dir.display(), %error, "cannot close data_dir to other users; make this user its owner");
+    }
+    Ok(())
+}
+
+/// Marks the directory once the cluster has reached the level of this build. Runs until `shutdown`.
+///
+/// # Errors
+/// `STORE_UNREADABLE`.
+pub async fn keep_marked(
+    dir: &Path,
+    consensus: &Consensus,
+    shutdown: &CancellationToken,
+) -> Result<(), Fault> {
+    let mut applied = consensus.watch_applied();
+    let is_reached = |_: &u64| consensus.with_state(|s| s.feature_level == Level::SUPPORTED);
+    let reached = async { applied.wait_for(is_reached).await.is_ok() };
+
+    if shutdown.run_until_cancelled(reached).await == Some(true) && marked(dir) < Level::SUPPORTED {
+        let text = format!("{}\n", Level::SUPPORTED);
+        write_private(&dir.join(MARK), text.as_bytes()).map_err(|error| failed(dir, &error))?;
+    }
+    shutdown.cancelled().await;
+    Ok(())
+}

@@ -1,0 +1,72 @@
+//! Raises the cluster's feature level when all members support it, and holds back commands that need more.
+
+use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
+use kctl_shared::network::Dialer;
+use kctl_shared::proto::v1::WhoAmIRequest;
+use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
+use tonic::Code;
+
+use super::keeper::Known;
+use super::supports;
+use crate::artifacts::Artifacts;
+use crate::raft::{Consensus, PATIENCE};
+use crate::state::Command;
+
+/// Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Levels {
+    pub consensus: Consensus,
+    pub artifacts: Artifacts,
+}
+
+impl Levels {
+    /// Returns once the leader may propose a command of the level `needed`. A new cluster gets its level before its first command.
+    ///
+    /// # Errors
+    /// `FEATURE_LEVEL`, with the member that is in the way; `NO_QUORUM`.
+    pub async fn require(&self, needed: Level) -> Result<(), Fault> {
+        let is_allowed = || self.consensus.with_state(|s| !s.is_new() && s.level() >= needed);
+        if is_allowed() {
+            return Ok(());
+        }
+
+        let holdings = self.artifacts.holdings().await;
+        raise(&self.consensus, &holdings).await?;
+        if is_allowed() {
+            return Ok(());
+        }
+        self.consensus.with_state(|s| supports(s, &holdings, needed))
+    }
+}
+
+/// Raises the level to that of this build, if all members support it.
+///
+/// # Errors
+/// `NO_QUORUM`.
+pub(super) async fn raise(consensus: &Consensus, holdings: &Known) -> Result<(), Fault> {
+    let level = Level::SUPPORTED;
+    let is_due = || consensus.with_state(|s| s.feature_level < level && supports(s, holdings, level).is_ok());
+    // A leader that has not applied its whole log yet may take the cluster for a new one, or miss a member.
+    if !is_due() || consensus.linearizable().await.is_err() || !is_due() {
+        return Ok(());
+    }
+
+    // A rejection means that another task raised it first.
+    let proposed = consensus.propose(vec![Command::RaiseFeatureLevel { level }]).await;
+    proposed.map_err(|error| Fault::new("NO_QUORUM", error.to_string()).hint("kctl cluster status"))?;
+    tracing::info!(%level, "all members support a higher feature level");
+    Ok(())
+}
+
+/// The version of the members that report none.
+pub const UNREPORTED: &str = "0.1.0";
+
+/// The level of the member at the gRPC URL `url`, which reports none. Only the second build of 0.1.0 has `AuthService`.
+pub async fn probe(dialer: &Dialer, url: &str) -> Option<Level> {
+    let mut client = AuthServiceClient::new(dialer.channel(url, PATIENCE).ok()?);
+    match client.who_am_i(WhoAmIRequest {}).await {
+        Ok(_) => Some(Level::TWO),
+        Err(status) => (status.code() == Code::Unimplemented).then_some(Level::ONE),
+    }
+}

@@ -1,0 +1,60 @@
+//! Feature levels: what a build can store, replicate and follow.
+//!
+//! A cluster uses a level only when all its members support it. Raise [`Level::SUPPORTED`] with every release that adds a log
+//! command, a replicated field, a rule of `apply`, or a part of the spec's hash.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::fault::Fault;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Level(pub u32);
+
+impl Level {
+    /// The first build of 0.1.0.
+    pub const ONE: Self = Self(1);
+    /// The second build of 0.1.0: plugin configurations, signatures, tokens and certificates. It reports no level.
+    pub const TWO: Self = Self(2);
+    /// 0.2.0: the level is replicated and stored.
+    pub const THREE: Self = Self(3);
+    /// The highest level of this build.
+    pub const SUPPORTED: Self = Self::THREE;
+
+    /// The level in a protobuf field. Builds before level 3 leave the field out.
+    pub fn reported(number: u32) -> Option<Self> {
+        (number > 0).then_some(Self(number))
+    }
+
+    pub fn is_first(&self) -> bool {
+        *self == Self::ONE
+    }
+
+    /// Rejects data of a later build. `what`: the subject of the sentence.
+    ///
+    /// # Errors
+    /// `FEATURE_LEVEL`.
+    pub fn check_supported(self, what: impl fmt::Display) -> Result<(), Fault> {
+        if self <= Self::SUPPORTED {
+            return Ok(());
+        }
+        let (version, supported) = (env!("CARGO_PKG_VERSION"), Self::SUPPORTED);
+        let message =
+            format!("{what} has feature level {self}, but kctl {version} supports only {supported}");
+        Err(Fault::new("FEATURE_LEVEL", message).hint("install the newer kctl; the data was not changed"))
+    }
+}
+
+impl Default for Level {
+    fn default() -> Self {
+        Self::ONE
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}

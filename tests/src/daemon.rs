@@ -1,0 +1,147 @@
+//! Members and agents that a test starts itself.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::cluster::{Cluster, Ran, kctl_binary, signal};
+use crate::members::Members;
+use crate::until;
+
+/// A process that is killed when this is dropped.
+#[derive(Debug)]
+pub struct Daemon {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Daemon {
+    pub fn member(config: &Path) -> Self {
+        Self::start(Command::new(kctl_binary()), "control-plane", config)
+    }
+
+    pub fn agent(config: &Path) -> Self {
+        Self::start(Command::new(kctl_binary()), "node-agent", config)
+    }
+
+    /// Runs `kctl VERB --config CONFIG`. The log is beside the configuration.
+    pub fn start(mut kctl: Command, verb: &str, config: &Path) -> Self {
+        let log = config.with_extension("log");
+        kctl.args([verb, "--config"]).arg(config).stdin(Stdio::null()).stdout(Stdio::null());
+        Self { child: kctl.stderr(File::create(&log).unwrap()).spawn().unwrap(), log }
+    }
+
+    pub fn said(&self) -> String {
+        fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    pub fn until_said(&self, words: &str) {
+        until(&format!("{words} in {}", self.log.display()), 60, || {
+            self.said().contains(words).then_some(())
+        });
+    }
+
+    /// Its exit code, if it has ended.
+    pub fn ended(&mut self) -> Option<Option<i32>> {
+        self.child.try_wait().unwrap().map(|status| status.code())
+    }
+
+    /// Waits until it ends with an error that contains `words`.
+    pub fn fails_with(mut self, words: &str) {
+        assert_eq!(until("the process to end", 60, || self.ended()), Some(1));
+        assert!(self.said().contains(words), "{words}");
+    }
+}
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("--- {}\n{}", self.log.display(), self.said());
+        }
+        let _gone = self.child.kill();
+        let _gone = self.child.wait();
+    }
+}
+
+/// Ends a process of a development cluster, and waits until its files and ports are free.
+pub fn stop(pid: &Value) {
+    signal(pid, "TERM");
+    until(&format!("{pid} to end"), 30, || (!Path::new(&format!("/proc/{pid}")).exists()).then_some(()));
+}
+
+/// The configuration of a member that is alone in its file.
+#[derive(Debug)]
+pub struct MemberFile {
+    pub path: PathBuf,
+    pub data_dir: PathBuf,
+    pub grpc: String,
+    pub http: String,
+}
+
+impl MemberFile {
+    /// `more`: further keys, as TOML.
+    pub fn write(root: &Path, id: u64, scheme: &str, more: &str) -> Self {
+        let addresses = Members::free_addresses(3);
+        let [grpc, http, raft] = [0, 1, 2].map(|n: usize| &addresses[n]);
+        let (path, data_dir) = (root.join(format!("member-{id}.toml")), root.join(format!("data-{id}")));
+        let text = format!(
+            "{more}\nid = {id}\ndata_dir = {data_dir:?}\nlisten = {{ grpc = \"{grpc}\", http = \"{http}\", raft = \"{raft}\" }}\n\
+             [members.{id}]\ngrpc = \"{scheme}://{grpc}\"\nhttp = \"{scheme}://{http}\"\nraft = \"{scheme}://{raft}\"\n"
+        );
+        fs::write(&path, text).unwrap();
+        Self { path, data_dir, grpc: format!("{scheme}://{grpc}"), http: format!("{scheme}://{http}") }
+    }
+}
+
+/// Adds keys to the top of a TOML file.
+pub fn prepend(config: &Path, keys: &str) {
+    fs::write(config, format!("{keys}\n{}", fs::read_to_string(config).unwrap())).unwrap();
+}
+
+impl Cluster {
+    pub fn member_config(&self, id: u64) -> PathBuf {
+        self.dir.join(format!("members/{id}/member.toml"))
+    }
+
+    /// A member that waits to join. `asks`: the quoted URLs of the members that it asks by itself.
+    pub fn waiting_member(&self, id: u64, asks: &str) -> MemberFile {
+        let token = &self.json(&["cluster", "token", "create"])["token"];
+        MemberFile::write(self.temp(), id, "https", &format!("join = [{asks}]\njoin_token = {token}"))
+    }
+}
+
+/// A person's machine, with a context file of its own.
+#[derive(Debug)]
+pub struct Desk(pub TempDir);
+
+impl Default for Desk {
+    fn default() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+}
+
+impl Desk {
+    pub fn dir(&self) -> &Path {
+        self.0.path()
+    }
+
+    pub fn run(&self, mut kctl: Command, args: &[&str]) -> Ran {
+        kctl.args(args).current_dir(self.dir()).env("KCTL_CONFIG", self.dir().join("kctl.toml"));
+        kctl.output().unwrap().into()
+    }
+
+    pub fn kctl(&self, args: &[&str]) -> Ran {
+        self.run(Command::new(kctl_binary()), args)
+    }
+
+    /// Logs in to a new encrypted member with the token of its first administrator.
+    pub fn login(&self, member: &MemberFile) {
+        until("the first login", 60, || {
+            let token = fs::read_to_string(member.data_dir.join("admin-token")).ok()?;
+            (self.kctl(&["auth", "login", &member.grpc, "--token", token.trim()]).code == 0).then_some(())
+        });
+    }
+}

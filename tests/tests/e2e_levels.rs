@@ -1,0 +1,119 @@
+//! Feature levels: what a cluster shows of them, what older agents get, and data of a later build.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use kctl_control_plane::raft::{MemberAddress, seed};
+use kctl_control_plane::state::{self, ClusterState};
+use kctl_shared::level::Level;
+use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
+use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up, control_message::Body as Down};
+use kctl_shared::spec::{NodeSpec, NodeStatus};
+use kctl_tests::cluster::Ran;
+use kctl_tests::daemon::{Daemon, Desk, MemberFile, stop};
+use kctl_tests::members::Members;
+use kctl_tests::web::block_on;
+use kctl_tests::{Cluster, until};
+use tokio_stream::StreamExt as _;
+
+const LATER: Level = Level(Level::SUPPORTED.0 + 1);
+
+fn checksums(dir: &Path) -> String {
+    let mut find = Command::new("find");
+    Ran::from(find.arg(dir).args(["-type", "f", "-exec", "cksum", "{}", "+"]).output().unwrap()).ok()
+}
+
+#[test]
+fn a_cluster_shows_every_version_and_leaves_the_store_of_a_later_build_unchanged() {
+    let cluster = Cluster::start_with(3, 1, &["--no-restart"]);
+    let version = env!("CARGO_PKG_VERSION");
+    let status = until("all versions", 30, || {
+        let status = cluster.json(&["status"]);
+        let members = status["cluster"]["members"].as_array()?.clone();
+        members.iter().all(|member| member["version"] == version).then_some(status)
+    });
+    assert_eq!(status["cluster"]["feature_level"], Level::SUPPORTED.0);
+    assert_eq!(status["nodes"][0]["agent_version"], version);
+    assert_eq!(cluster.kctl(&["status"]).ok().matches(version).count(), 4);
+
+    let data = cluster.dir.join("members/1/data");
+    let mark = data.join("feature-level");
+    until("the mark", 30, || (std::fs::read_to_string(&mark).ok()?.trim() == "3").then_some(()));
+    stop(&cluster.members()[0]["pid"]);
+    std::fs::write(&mark, format!("{LATER}\n")).unwrap();
+    let before = checksums(&data);
+    Daemon::member(&cluster.member_config(1)).fails_with("FEATURE_LEVEL");
+    assert_eq!(checksums(&data), before);
+}
+
+#[test]
+fn a_snapshot_of_a_later_build_is_rejected_without_the_mark() {
+    let desk = Desk::default();
+    let member = MemberFile::write(desk.dir(), 1, "http", "");
+    let later = ClusterState { feature_level: LATER, ..ClusterState::default() };
+    seed(&member.data_dir, 1, &[(1, MemberAddress::default())].into(), 7, &later).unwrap();
+    Daemon::member(&member.path).fails_with("FEATURE_LEVEL");
+}
+
+#[tokio::test]
+async fn a_log_of_a_later_build_is_rejected_without_the_mark() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut members = Members::at(temp.path(), &Members::free_addresses(1), 1_000);
+    members.start_all().await.unwrap();
+    let raise = vec![state::Command::RaiseFeatureLevel { level: LATER }];
+    members.confirmed_leader().await.propose(raise).await.unwrap();
+
+    members.stop(1).await;
+    assert_eq!(members.start(1).await.unwrap_err().code, "FEATURE_LEVEL");
+}
+
+/// Connects like an agent of 0.1.0 that reports `status`. Returns the first `count` specs.
+fn specs_for(url: &str, status: &NodeStatus, count: usize) -> Vec<NodeSpec> {
+    let hello = pb::Hello {
+        node: "old".into(),
+        group: "default".into(),
+        install_nonce: "nonce".into(),
+        agent_version: "0.1.0".into(),
+        status: Some(status.into()),
+        ..pb::Hello::default()
+    };
+    let messages = tokio_stream::once(pb::AgentMessage { body: Some(Up::Hello(hello)) });
+    block_on(async {
+        let mut member = AgentServiceClient::connect(url.to_owned()).await.unwrap();
+        let answers = member.session(messages.chain(tokio_stream::pending())).await.unwrap().into_inner();
+        let specs = answers.filter_map(|message| match message.unwrap().body {
+            Some(Down::Spec(spec)) => Some(spec.try_into().unwrap()),
+            _ => None,
+        });
+        tokio::time::timeout(Duration::from_secs(30), specs.take(count).collect()).await.unwrap()
+    })
+}
+
+#[test]
+fn an_agent_of_the_first_release_gets_specs_that_it_can_hash_and_is_not_encrypted_out() {
+    let desk = Desk::default();
+    let member = MemberFile::write(desk.dir(), 1, "http", "");
+    let _running = Daemon::member(&member.path);
+    let kctl = |args: &[&str]| desk.kctl(&[&["--server", &member.grpc], args].concat());
+    until("a leader", 30, || (kctl(&["status"]).code == 0).then_some(()));
+    specs_for(&member.grpc, &NodeStatus::default(), 1);
+    kctl(&["group", "set", "--secret-fields", "my-auth=config.token"]).ok();
+
+    let has_secrets = |status: &NodeStatus, count| -> Vec<bool> {
+        specs_for(&member.grpc, status, count).iter().map(|spec| !spec.secrets.is_empty()).collect()
+    };
+    let first = NodeStatus { spec_hash: "any".into(), ..NodeStatus::default() };
+    assert_eq!(
+        has_secrets(&NodeStatus::default(), 2),
+        [true, false],
+        "either build, before its first report"
+    );
+    assert_eq!(has_secrets(&NodeStatus { configures: true, ..first.clone() }, 1), [true]);
+    assert_eq!(has_secrets(&first, 1), [false]);
+
+    kctl(&["cluster", "encrypt"]).fails_with("the agents of old have level 1");
+    assert!(kctl(&["status"]).ok().contains("its agent runs kctl 0.1.0"));
+}

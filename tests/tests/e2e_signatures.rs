@@ -5,6 +5,7 @@
 use std::fs;
 use std::path::Path;
 
+use kctl_shared::signature::MOST;
 use kctl_tests::cluster::{Cluster, Ran, signal};
 use kctl_tests::newcomer::agent_config;
 use kctl_tests::plugins;
@@ -78,4 +79,27 @@ fn an_agent_checks_signatures_whatever_the_control_plane_says() {
     sign(&cluster, &plugin, &secret);
     let installed = cluster.install(&plugin);
     assert_eq!(installed.code, 0, "{installed:?}");
+}
+
+#[test]
+fn no_number_of_other_signatures_displaces_or_keeps_out_an_accepted_one() {
+    let cluster = Cluster::start(1, 1);
+    let plugin = plugins::good(cluster.temp(), "golden", "1.0.0");
+    let upload = |name: &str| {
+        let [secret, public] = keys(&cluster, name);
+        sign(&cluster, &plugin, &secret);
+        cluster.install(&plugin).ok();
+        public
+    };
+    let first: Vec<String> = (0..MOST).map(|n| upload(&format!("first-{n}"))).collect();
+    (0..MOST).for_each(|n| drop(upload(&format!("other-{n}"))));
+    for public in &first {
+        cluster.kctl(&["group", "set", "--signed-by", public]).ok();
+    }
+
+    let [secret, public] = keys(&cluster, "next");
+    cluster.kctl(&["group", "set", "--signed-by", &first[0], "--signed-by", &public]).ok();
+    sign(&cluster, &plugin, &secret);
+    cluster.install(&plugin).ok();
+    cluster.kctl(&["group", "set", "--signed-by", &public]).ok();
 }

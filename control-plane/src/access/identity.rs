@@ -239,7 +239,7 @@ impl Identity {
         let (is_required, has_admin, trusted) = self.consensus.with_state(|s| {
             let is_admin = |token: &Record| {
                 let admin = matches!(token.purpose, Purpose::Requests { role: Role::Admin, group: None, .. });
-                admin && !token.revoked && token.expires_at > now
+                admin && token.is_valid(now)
             };
             (s.access.required, s.access.tokens.values().any(is_admin), s.access.trusted())
         });

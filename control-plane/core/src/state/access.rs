@@ -11,6 +11,7 @@ use std::str::FromStr;
 
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::time::Timestamp;
 use kctl_shared::tls::Subject;
@@ -21,8 +22,10 @@ pub use holders::{check_agent, check_holder};
 use super::command::{Event, LogStamp, Rejection};
 use super::model::ClusterState;
 
-/// Most tokens at once.
+/// Most valid tokens at once.
 pub const MAX_TOKENS: usize = 10_000;
+/// More tokens for an administrator's login, so that a full cluster does not lock its owners out.
+const RESERVED: usize = 100;
 /// How long ended tokens are kept. A script that still uses one gets an error that says what happened to it.
 const KEPT_MS: u64 = 7 * 86_400_000;
 
@@ -252,6 +255,11 @@ impl Token {
         Self { hash, purpose, name, created_at, expires_at, revoked: false, keys: BTreeSet::new() }
     }
 
+    /// Whether it is neither revoked nor expired.
+    pub fn is_valid(&self, now: Timestamp) -> bool {
+        !self.revoked && self.expires_at > now
+    }
+
     /// # Errors
     /// `TOKEN_WRONG_PURPOSE`, `TOKEN_USED`, `WRONG_GROUPING`.
     fn may_certify(&self, state: &ClusterState, subject: &Subject, key: &Digest) -> Result<(), Rejection> {
@@ -285,19 +293,39 @@ impl Token {
     }
 }
 
-fn create(state: &mut ClusterState, at: LogStamp, id: String, token: Token) -> Result<(), Rejection> {
+fn create(
+    state: &mut ClusterState,
+    at: LogStamp,
+    id: String,
+    token: Token,
+    limit: usize,
+) -> Result<(), Rejection> {
     let now = at.proposed_at;
-    let tokens = &state.access.tokens;
+    let tokens = &mut state.access.tokens;
     if tokens.contains_key(&id) {
         return Err(Rejection::new("REQUEST_ID_REUSED", format!("there is a token {id} already")));
     }
     let is_kept = |token: &Token| now.since(token.expires_at) < KEPT_MS;
-    if tokens.values().filter(|token| is_kept(token)).count() >= MAX_TOKENS {
-        return Err(Rejection::new("TOO_MANY_TOKENS", format!("a cluster has at most {MAX_TOKENS} tokens"))
-            .hint("give tokens a shorter life with --ttl"));
+    let is_full = match state.feature_level {
+        Level::ONE | Level::TWO => tokens.values().filter(|token| is_kept(token)).count() >= MAX_TOKENS,
+        _ => tokens.values().filter(|token| token.is_valid(now)).count() >= limit,
+    };
+    if is_full {
+        return Err(Rejection::new(
+            "TOO_MANY_TOKENS",
+            format!("a cluster has at most {MAX_TOKENS} valid tokens"),
+        )
+        .hint("revoke some, or give tokens a shorter life with --ttl"));
     }
-    state.access.tokens.retain(|_, token| is_kept(token));
-    state.access.tokens.insert(id, token);
+
+    tokens.retain(|_, token| is_kept(token));
+    // Ended tokens only explain errors, so the oldest one makes room.
+    if tokens.len() >= 2 * MAX_TOKENS {
+        let ended = tokens.iter().filter(|(_, token)| !token.is_valid(now));
+        let oldest = ended.min_by_key(|(_, token)| token.created_at).map(|(id, _)| id.clone());
+        oldest.and_then(|id| tokens.remove(&id));
+    }
+    tokens.insert(id, token);
     Ok(())
 }
 
@@ -332,12 +360,15 @@ pub(super) fn change(
             if state.access.is_secured() {
                 return Err(Rejection::new("SUPERSEDED", "the cluster uses certificates already"));
             }
-            create(state, at, id, token)?;
+            create(state, at, id, token, MAX_TOKENS)?;
             state.access.required = required;
             state.access.authorities.extend(authority);
         }
         AccessChange::Require => state.access.required = true,
-        AccessChange::CreateToken { id, token } => create(state, at, id, token)?,
+        AccessChange::CreateToken { id, token } => {
+            let is_login = matches!(token.purpose, Purpose::Requests { once: true, .. });
+            create(state, at, id, token, if is_login { MAX_TOKENS + RESERVED } else { MAX_TOKENS })?;
+        }
         AccessChange::ExchangeToken { used, id, token } => {
             if state.access.tokens.get(&used).is_none_or(|used| used.revoked) {
                 return Err(Rejection::new(
@@ -346,7 +377,7 @@ pub(super) fn change(
                 )
                 .hint("ask an administrator for: kctl auth token create"));
             }
-            create(state, at, id, token)?;
+            create(state, at, id, token, usize::MAX)?;
             state.access.tokens.entry(used).and_modify(|used| used.revoked = true);
         }
         AccessChange::RevokeToken { id } => {
@@ -372,4 +403,44 @@ pub(super) fn change(
         }
     }
     Ok(vec![event])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_valid_tokens_count_and_an_administrator_can_always_log_in() {
+        let token = |once, ttl_ms| {
+            let purpose = Purpose::Requests { role: Role::Admin, group: None, once };
+            Token::new(Digest([0; 32]), purpose, String::new(), Timestamp(0), ttl_ms)
+        };
+        let create = |state: &mut ClusterState, id: &str, once| {
+            let at = LogStamp { index: 1, offset: 0, proposed_at: Timestamp(10) };
+            let made = change(state, at, AccessChange::CreateToken { id: id.into(), token: token(once, 99) });
+            made.map(drop).map_err(|rejection| rejection.code)
+        };
+        let with = |count: usize, ttl_ms| {
+            let tokens = (0..count).map(|n| (n.to_string(), token(false, ttl_ms))).collect();
+            ClusterState {
+                access: Access { required: true, tokens, ..Access::default() },
+                ..ClusterState::current()
+            }
+        };
+
+        let mut expired = with(2 * MAX_TOKENS, 5);
+        assert_eq!(create(&mut expired, "new", false), Ok(()));
+        assert_eq!(expired.access.tokens.len(), 2 * MAX_TOKENS);
+
+        let mut full = with(MAX_TOKENS, 99);
+        assert_eq!(create(&mut full, "new", false), Err("TOO_MANY_TOKENS".into()));
+        assert_eq!(create(&mut full, "login", true), Ok(()));
+
+        let mut mixed = ClusterState { feature_level: Level::ONE, ..with(MAX_TOKENS, 5) };
+        assert_eq!(
+            create(&mut mixed, "new", false),
+            Err("TOO_MANY_TOKENS".into()),
+            "as older members decide"
+        );
+    }
 }

@@ -1,6 +1,7 @@
 //! The catalogue of releases.
 
 use kctl_shared::digest::Digest;
+use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, PluginName};
 use kctl_shared::package::FileEntry;
 use kctl_shared::signature;
@@ -107,7 +108,10 @@ pub(super) fn register_release(
         version: release.version.clone(),
         digest: release.digest.to_string(),
     };
-    let signatures = release.signatures.clone();
+    let is_guarded = state.feature_level >= Level::THREE;
+    let mut signatures = release.signatures.clone();
+    signatures.retain(|signature| !is_guarded || has_room(state, &release, signature));
+
     // The same bytes under another version keep the first version: a release is its content.
     let known = state.releases.entry(release.digest).or_insert(Release {
         registered_at: at.proposed_at,
@@ -116,13 +120,27 @@ pub(super) fn register_release(
     });
     if !signatures.is_subset(&known.signatures) {
         known.signatures.extend(signatures);
-        while known.signatures.len() > signature::MOST {
+        while !is_guarded && known.signatures.len() > signature::MOST {
             known.signatures.pop_first();
         }
         // They are part of the specs of nodes that have the release.
         state.generation = at.index;
     }
     Ok(vec![event])
+}
+
+/// Whether the release takes one more signature. Operators of every group can add some, so none replaces another, and there is
+/// always room for the first one of a key that a group accepts.
+fn has_room(state: &ClusterState, release: &Release, new: &str) -> bool {
+    let Some(known) = state.releases.get(&release.digest).map(|known| &known.signatures) else { return true };
+    let is_first_of = |key: &String| {
+        let keys = [key.clone()].into();
+        let has_signed = |signatures: Vec<&str>| {
+            signature::check(&keys, signatures, &release.plugin, &release.digest).is_ok()
+        };
+        has_signed(vec![new]) && !has_signed(known.iter().map(String::as_str).collect())
+    };
+    known.len() < signature::MOST || state.groups.values().flat_map(|group| &group.signers).any(is_first_of)
 }
 
 /// Drops releases of `plugin` that no group has, no running operation needs and no operation ever installed

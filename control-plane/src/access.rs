@@ -9,6 +9,7 @@ mod door;
 mod gate;
 mod guarded;
 pub mod identity;
+mod names;
 pub mod table;
 mod visitors;
 
@@ -16,4 +17,5 @@ pub use caller::{Caller, Right, caller, may_read_artifact, may_touch, may_use, r
 pub use door::{Door, Peer, Served};
 pub use gate::{Gate, Permit};
 pub use guarded::Guarded;
+pub use names::Names;
 pub use visitors::ANONYMOUS;

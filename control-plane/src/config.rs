@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_shared::endpoint;
 use kctl_shared::fault::Fault;
-use kctl_shared::tls::join_token;
+use kctl_shared::tls::{is_host, join_token};
 use serde::Deserialize;
 
 use crate::raft::MemberAddress;
@@ -52,6 +52,8 @@ pub struct TlsFiles {
     pub key_file: Option<PathBuf>,
     /// The token of the first administrator of a new cluster, in place of one that the first member prints.
     pub admin_token_file: Option<PathBuf>,
+    /// More host names and IP addresses under which clients reach this member, such as those of a load balancer.
+    pub names: Vec<String>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -99,6 +101,9 @@ impl Config {
         }
         if self.tls.cert_file.is_some() != self.tls.key_file.is_some() {
             return Err(invalid("[tls] needs both cert_file and key_file, or none of them"));
+        }
+        if let Some(name) = self.tls.names.iter().find(|name| !is_host(name)) {
+            return Err(invalid(format!("[tls] names: {name:?} is neither a host name nor an IP address")));
         }
         if !members.contains_key(&self.id) {
             return Err(invalid(format!("`members` has no entry for this member's id, {}", self.id)));

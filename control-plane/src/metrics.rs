@@ -10,7 +10,7 @@ use kctl_shared::tls::Bearer;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::access::{Gate, may_read_artifact};
+use crate::access::{Gate, Names, may_read_artifact};
 use crate::artifacts::Artifacts;
 use crate::config::Config;
 use crate::http::{Gauges, HttpState, StepIn, hosts_for};
@@ -69,7 +69,10 @@ pub fn http_state(
             })
         }),
         audit: Arc::new(move |asked| audited.view(|s| s.audit(asked))),
-        allowed_hosts: hosts_for(config.listen.http),
+        allowed_hosts: hosts_for(
+            config.listen.http,
+            Names::of(config).into_iter().flat_map(|n| n.configured),
+        ),
         shutdown,
     }
 }

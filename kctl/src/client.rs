@@ -7,7 +7,9 @@ use std::time::Duration;
 use kctl_shared::audit::CLIENT;
 use kctl_shared::endpoint::is_encrypted;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::network::{Dialer, MAX_MESSAGE, Patience, Tcp, dialer};
+use kctl_shared::proto::v1::StatusRequest;
 use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
@@ -108,6 +110,32 @@ impl Client {
             Fault::new("UNREACHABLE", format!("no member answers at {url}: {cause}"))
                 .hint("check --server, and that the member runs")
         })
+    }
+
+    /// Checks the cluster's level before a request with new fields, which an older leader would ignore. The level never falls.
+    ///
+    /// # Errors
+    /// `FEATURE_LEVEL`, and those of the call.
+    pub async fn require_level(&self, needed: Level, what: &str) -> Result<(), Fault> {
+        let call = |channel| async move { Ok(cluster(channel).status(StatusRequest {}).await?.into_inner()) };
+        let view = self.call(call).await?.cluster.unwrap_or_default();
+        if view.feature_level >= needed.0 {
+            return Ok(());
+        }
+
+        // An older leader reports no member's level, so it is the one to name.
+        let mut old =
+            view.members.iter().filter(|member| member.feature_level < needed.0).map(|member| member.id);
+        let old = view.leader.filter(|_| view.feature_level == 0).or_else(|| old.next());
+        let why = old.map_or_else(
+            || "the cluster is only now raising it".to_owned(),
+            |id| format!("member {id} runs an older kctl or does not answer"),
+        );
+        Err(Fault::new(
+            "FEATURE_LEVEL",
+            format!("{what} needs feature level {needed} on all members, but {why}"),
+        )
+        .hint("finish the upgrade; kctl status shows each version"))
     }
 
     /// Makes a call to the leader. The call must be safe to repeat: a read, or a write with a request id.

@@ -180,13 +180,16 @@ impl Certificates {
         if trusted.is_empty() || !matches!(self.source, Source::Cluster(_)) {
             return Ok(false);
         }
-        let former = self.keys.material();
+        // First, because the member may show a certificate of the new authority already.
+        let mut former = self.keys.material();
+        if former.trusted != trusted {
+            trusted.clone_into(&mut former.trusted);
+            self.adopt(former.clone())?;
+        }
+
         let changes_authority = self.keys.issuer() != Some(fingerprint(trusted)?);
         let is_old = self.keys.are_old() && lock(&self.renewed).is_none_or(|at| at.elapsed() > RENEW_EVERY);
         if !changes_authority && !is_old {
-            if former.trusted != trusted {
-                self.adopt(Material { trusted: trusted.to_owned(), ..former })?;
-            }
             return Ok(false);
         }
         let (key, request) = new_key()?;

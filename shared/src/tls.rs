@@ -7,33 +7,39 @@
 mod authority;
 mod join;
 mod refusal;
+mod signer;
 mod subject;
 mod token;
+mod validity;
 mod verify;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::version::TLS13;
+use rustls::version::{TLS12, TLS13};
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 use serde::{Deserialize, Serialize};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
 
-pub use authority::{Authority, LIFETIME, new_key};
+pub use authority::{Authority, LIFETIME, MEMBER, new_key};
 pub use join::{JOIN_TOKEN, certify, give_join_token, join_token};
 use refusal::{complaint, explained, refusal};
 pub use subject::{Holder, Subject};
 pub use token::Token;
+pub use validity::{DAY_MS, Validity};
 
 use crate::digest::Digest;
 use crate::fault::Fault;
@@ -109,6 +115,22 @@ impl Material {
         Ok(Self { chain: text(chain)?, key: text(key)?, trusted: text(trusted)?, ..Self::default() })
     }
 
+    /// The names and addresses in the own certificate, in lower case.
+    pub fn hosts(&self) -> BTreeSet<String> {
+        let chain = certificates(&self.chain).unwrap_or_default();
+        let Some(Ok(own)) = chain.first().map(parse) else { return BTreeSet::new() };
+        let host = |name: &GeneralName<'_>| match *name {
+            GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+            GeneralName::IPAddress(bytes) => {
+                let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+                Some(v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string())
+            }
+            _ => None,
+        };
+        let names = own.subject_alternative_name().ok().flatten();
+        names.iter().flat_map(|names| &names.value.general_names).filter_map(host).collect()
+    }
+
     /// Writes a file that only its owner can read. It has the key and the certificate, so that they always fit together.
     ///
     /// # Errors
@@ -117,6 +139,11 @@ impl Material {
         let text = serde_json::to_vec(self).unwrap_or_default();
         write_private(path, &text).map_err(|e| invalid(format!("cannot write {}: {e}", path.display())))
     }
+}
+
+/// Whether a certificate can name this host: a DNS name or an IP address, without scheme or port.
+pub fn is_host(text: &str) -> bool {
+    ServerName::try_from(text).is_ok()
 }
 
 /// Reads a file that `[tls]` in a configuration names.
@@ -203,8 +230,8 @@ struct Held {
     server: Option<Arc<ServerConfig>>,
     /// Absent without trusted authorities.
     clients: Option<Arc<dyn ClientCertVerifier>>,
-    /// When the own certificate becomes valid, and when it expires.
-    valid: Option<(SystemTime, SystemTime)>,
+    /// Of the own certificate.
+    valid: Option<Validity>,
 }
 
 impl fmt::Debug for Held {
@@ -252,8 +279,9 @@ impl Held {
         let key = || PrivateKeyDer::from_pem_slice(material.key.as_bytes()).map_err(invalid);
         let client = client.with_client_auth_cert(chain.clone(), key()?).map_err(invalid)?;
         let check = verify::KeyCheck { hints: roots.subjects(), algorithms };
+        // Some proxies and health checks speak only TLS 1.2.
         let mut server = ServerConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(&[&TLS13])
+            .with_protocol_versions(&[&TLS13, &TLS12])
             .map_err(invalid)?
             .with_client_cert_verifier(Arc::new(check))
             .with_single_cert(chain.clone(), key()?)
@@ -261,20 +289,17 @@ impl Held {
         // Agents open several connections. With a ticket, the later ones take half of the work, and the member stores nothing.
         server.ticketer = rustls::crypto::ring::Ticketer::new().map_err(invalid)?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider).build().ok();
-        let valid = chain.first().map(validity).transpose()?;
+        let valid = chain.first().map(parse).transpose()?.as_ref().map(Validity::of);
         Ok(Self { material, client: Arc::new(client), server: Some(Arc::new(server)), clients, valid })
     }
 }
 
-fn validity(certificate: &CertificateDer<'_>) -> Result<(SystemTime, SystemTime), Fault> {
-    let (_, read) = x509_parser::parse_x509_certificate(certificate).map_err(invalid)?;
-    let at = |seconds: i64| UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
-    let validity = read.validity();
-    Ok((at(validity.not_before.timestamp()), at(validity.not_after.timestamp())))
+fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Fault> {
+    Ok(x509_parser::parse_x509_certificate(certificate).map_err(invalid)?.1)
 }
 
 fn holder(certificate: &CertificateDer<'_>) -> Result<Holder, Fault> {
-    let (_, read) = x509_parser::parse_x509_certificate(certificate).map_err(invalid)?;
+    let read = parse(certificate)?;
     let name = read.subject().iter_common_name().next().and_then(|n| n.as_str().ok()).unwrap_or_default();
     let unit = read.subject().iter_organizational_unit().next().and_then(|unit| unit.as_str().ok());
     let installation = unit.and_then(|unit| hex::decode(unit).ok()?.try_into().ok()).map(Digest);
@@ -312,8 +337,7 @@ impl Keys {
 
     /// When the own certificate expired; `None` while it has not.
     pub fn expired_at(&self) -> Option<Timestamp> {
-        let (_, to) = self.held().valid.filter(|(_, to)| SystemTime::now() > *to)?;
-        Some(Timestamp(to.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() * 1_000))
+        self.held().valid.map(|valid| valid.until).filter(|until| Timestamp::now() > *until)
     }
 
     /// Whom the own certificate identifies.
@@ -337,9 +361,8 @@ impl Keys {
 
     /// Whether the own certificate should be renewed: half of its time is over, or it is from the future.
     pub fn are_old(&self) -> bool {
-        let Some((from, to)) = self.held().valid else { return false };
-        let half = to.duration_since(from).unwrap_or_default() / 2;
-        !(from..from + half).contains(&SystemTime::now())
+        let Some(valid) = self.held().valid else { return false };
+        !(valid.from..valid.from.plus_ms(valid.length_ms() / 2)).contains(&Timestamp::now())
     }
 
     /// Encrypts a connection to the member at `host`.

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+#[path = "e2e_access/authorities.rs"]
+mod authorities;
 #[path = "e2e_access/flood.rs"]
 mod flood;
 #[path = "e2e_access/groups.rs"]

@@ -91,14 +91,14 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
     let mixed = up.source("mixed");
     up.cluster
         .kctl(&["plugin", "install", &mixed, "--all-nodes", "--probe", "GET /r"])
-        .fails_with("but member 2 runs kctl 0.1.0");
+        .fails_with("but member 2 runs an older kctl");
     let ran = up.cluster.kctl(&["plugin", "install", &mixed, "--all-nodes"]);
     assert!(ran.code == 0 && ran.out.contains("not checked (a member runs an older kctl)"), "{ran:?}");
     let has_configs = up.old("config --help").code == 0;
     let secret_fields = ["group", "set", "--secret-fields", "mixed=config.header"];
     match up.cluster.kctl(&secret_fields) {
         ran if has_configs => drop(ran.ok()),
-        ran => ran.fails_with("FEATURE_LEVEL"),
+        ran => ran.fails_with("but member 2 runs kctl 0.1.0 with level 1"),
     }
     up.replace_agent("kong-1");
 

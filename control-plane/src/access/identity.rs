@@ -14,17 +14,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_shared::digest::Digest;
-use kctl_shared::endpoint::host_of;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::network::Network;
 use kctl_shared::time::Timestamp;
 use kctl_shared::tls::{
-    self, Authority, Keys, LIFETIME, Material, Subject, Token, fingerprint, join_token, new_key, read,
-    write_private,
+    self, Authority, Keys, Material, Subject, Token, fingerprint, join_token, read, write_private,
 };
 use tokio_util::sync::CancellationToken;
 
+use super::Names;
 use crate::config::{Config, TlsFiles};
 use crate::membership::levels::Levels;
 use crate::raft::Consensus;
@@ -72,21 +71,6 @@ fn configured(config: &Config) -> Result<Material, Fault> {
     Material::from_files(cert_file.as_deref(), key_file.as_deref(), ca_file.as_deref())
 }
 
-/// Names and addresses under which clients may reach this member.
-fn hosts(config: &Config) -> Result<Vec<String>, Fault> {
-    let address = config.address()?;
-    let mut hosts: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
-    for url in [&address.grpc, &address.http, &address.raft] {
-        hosts.push(host_of(url)?.to_owned());
-    }
-    let listen = &config.listen;
-    let bound = [listen.grpc, listen.http, listen.raft].map(|address| address.ip());
-    hosts.extend(bound.iter().filter(|ip| !ip.is_unspecified()).map(ToString::to_string));
-    hosts.sort();
-    hosts.dedup();
-    Ok(hosts)
-}
-
 /// A certificate for a new key of this member, issued by itself.
 fn certify_itself(
     config: &Config,
@@ -94,9 +78,7 @@ fn certify_itself(
     trusted: String,
     always: bool,
 ) -> Result<Material, Fault> {
-    let (key, request) = new_key()?;
-    let chain = authority.issue(&Subject::Member(config.id).into(), &request, &hosts(config)?, LIFETIME)?;
-    Ok(Material { chain, key, trusted, always, ..Material::default() })
+    Ok(Material { trusted, always, ..Names::of(config)?.certify(config.id, authority)? })
 }
 
 /// Gets the first certificate of a new member of an encrypted cluster.
@@ -119,7 +101,11 @@ pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> R
             )
             .hint("on a machine with kctl: kctl cluster token create; then set KCTL_JOIN_TOKEN here"));
         };
-        tls::certify(network, &token, &Subject::Member(config.id), hosts(config)?, String::new()).await?
+        let names = Names::of(config)?;
+        let material =
+            tls::certify(network, &token, &Subject::Member(config.id), names.all(), String::new()).await?;
+        names.check(&material)?;
+        material
     };
     keys.replace(material.clone())?;
     material.save(&config.data_dir.join(CERTIFICATES))
@@ -129,11 +115,7 @@ pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> R
 fn founding(config: &Config) -> Result<Authority, Fault> {
     let files = &config.tls;
     if let (Some(certificate), Some(key)) = (&files.ca_file, &files.ca_key_file) {
-        let (certificate, key) = (read(certificate)?, read(key)?);
-        let certificate = format!("{}\n", certificate.replace('\r', "").trim());
-        let authority = Authority { certificate, cross: String::new(), key };
-        authority.check()?;
-        return Ok(authority);
+        return Authority::given(&read(certificate)?, read(key)?);
     }
     let path = config.data_dir.join(FOUNDING);
     if let Some(authority) = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok()) {
@@ -172,13 +154,15 @@ impl Identity {
         self.config.is_encrypted() || self.consensus.with_state(|s| s.access.required)
     }
 
-    /// Issues this member's certificate, if it has none that counts but knows the cluster's authority: after a restore, or if the
-    /// member was off for long.
+    /// Issues this member's certificate, if it has none that counts but knows the cluster's authority: after a restore, if the
+    /// member was off for long, or if its names have changed.
     ///
     /// # Errors
     /// `NOT_SECURED` if only the configuration asks for encryption, `SEALING_KEY_WRONG`, `CERTIFICATE_INVALID`.
     pub async fn catch_up(&self) -> Result<(), Fault> {
-        if self.keys.can_serve() && self.keys.expired_at().is_none() {
+        let has_names =
+            self.config.tls.cert_file.is_some() || Names::of(&self.config)?.fit(&self.keys.material());
+        if has_names && self.keys.can_serve() && self.keys.expired_at().is_none() {
             return Ok(());
         }
         match self.authority().await? {
@@ -259,7 +243,10 @@ impl Identity {
         if trusted.is_empty() {
             return Ok(());
         }
-        if self.keys.issuer() != self.issuer()? || self.keys.are_old() {
+        let now = self.keys.material();
+        let is_current =
+            self.consensus.with_state(|s| s.access.issuer().is_some_and(|own| now.chain.ends_with(own)));
+        if !is_current || self.keys.are_old() || !Names::of(&self.config)?.fit(&now) {
             if let Some(authority) = self.authority().await? {
                 self.certify_itself(&authority, trusted)?;
                 tracing::info!("renewed this member's certificate");
@@ -267,7 +254,6 @@ impl Identity {
             return Ok(());
         }
         let always = self.needs_tls();
-        let now = self.keys.material();
         if now.trusted != trusted || now.always != always {
             self.adopt(Material { trusted, always, ..now })?;
         }

@@ -296,7 +296,7 @@ impl AuthService for Api {
             self.changed_over(r.force).await.map_err(|f| self.fail(&f))?;
             self.change_access(AccessChange::RetireAuthorities, &r.reason).await?;
         } else {
-            let new = Authority::new(Some(&before)).map_err(|f| self.fail(&f))?;
+            let new = self.successor(&before, &r).await.map_err(|f| self.fail(&f))?;
             let authority = self.identity.seal(new).await.map_err(|f| self.fail(&f))?;
             self.change_access(AccessChange::AddAuthority { authority }, &r.reason).await?;
         }

@@ -7,10 +7,12 @@ use kctl_shared::attention::names;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
+use kctl_shared::proto::v1::RotateAuthorityRequest;
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::{Keys, Material, Subject, fingerprint};
+use kctl_shared::tls::{Authority, Keys, Material, Subject, fingerprint};
 
 use super::Api;
+use crate::access::Names;
 use crate::access::identity::CHECK;
 use crate::raft::PATIENCE;
 
@@ -20,6 +22,33 @@ const CHANGE_OVER: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(500);
 
 impl Api {
+    /// The authority that follows `before`: a new one, or that of the request.
+    pub(super) async fn successor(
+        &self,
+        before: &Authority,
+        r: &RotateAuthorityRequest,
+    ) -> Result<Authority, Fault> {
+        if r.certificate.is_empty() {
+            return Authority::new(Some(before));
+        }
+        self.levels.require(Level::THREE).await?;
+        let next = Authority::given(&r.certificate, r.key.clone())?;
+
+        // A member that cannot get a certificate, or misses the change, would be locked out for good.
+        let (members, answering) = (self.hub.consensus.members(), self.artifacts.holdings().await);
+        for (id, member) in &members {
+            Names::at(&member.address)?.certify(*id, &next)?;
+            if r.force && !answering.contains_key(id) {
+                return Err(Fault::new("AUTHORITY_IN_USE", format!("member {id} does not answer"))
+                    .hint("start it, or remove it"));
+            }
+        }
+        if !r.force {
+            before.check_successor(&next)?;
+        }
+        Ok(next)
+    }
+
     /// Rejects encryption while agents run a build without TLS, because nothing takes it back.
     pub(super) fn agents_can_encrypt(&self) -> Result<(), Fault> {
         let old: Vec<String> = self.hub.view(|s| {

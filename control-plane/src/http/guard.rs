@@ -38,14 +38,16 @@ pub(super) async fn harden(mut response: Response) -> Response {
     response
 }
 
-/// Host names that a listener accepts. On loopback: the loopback names. Otherwise all (`None`), because the member
-/// cannot know under which names a network reaches it.
-pub fn hosts_for(listen: SocketAddr) -> Option<Vec<String>> {
+/// Host names that a listener accepts. On loopback: the loopback names, and the member's `own`, which a local proxy passes on.
+/// Otherwise all (`None`), because the member cannot know under which names a network reaches it.
+pub fn hosts_for(listen: SocketAddr, own: impl IntoIterator<Item = String>) -> Option<Vec<String>> {
     listen.ip().is_loopback().then(|| {
-        let bound = if listen.is_ipv6() { format!("[{}]", listen.ip()) } else { listen.ip().to_string() };
         let mut hosts = vec!["localhost".into(), "127.0.0.1".into(), "[::1]".into()];
-        if !hosts.contains(&bound) {
-            hosts.push(bound);
+        for host in own.into_iter().chain([listen.ip().to_string()]) {
+            let host = if host.contains(':') { format!("[{host}]") } else { host };
+            if !hosts.contains(&host) {
+                hosts.push(host);
+            }
         }
         hosts
     })
@@ -85,11 +87,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loopback_listeners_accept_only_loopback_names() {
-        let hosts = hosts_for("127.0.0.2:80".parse().unwrap()).unwrap();
-        assert_eq!(hosts, ["localhost", "127.0.0.1", "[::1]", "127.0.0.2"]);
-        assert_eq!(hosts_for("[::1]:80".parse().unwrap()).unwrap().len(), 3);
-        assert!(hosts_for("0.0.0.0:80".parse().unwrap()).is_none());
+    fn loopback_listeners_accept_only_loopback_names_and_their_own() {
+        let hosts = hosts_for("127.0.0.2:80".parse().unwrap(), ["kctl.example".into()]).unwrap();
+        assert_eq!(hosts, ["localhost", "127.0.0.1", "[::1]", "kctl.example", "127.0.0.2"]);
+        assert_eq!(hosts_for("[::1]:80".parse().unwrap(), []).unwrap().len(), 3);
+        assert!(hosts_for("0.0.0.0:80".parse().unwrap(), []).is_none());
     }
 
     #[test]

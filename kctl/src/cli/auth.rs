@@ -99,12 +99,21 @@ pub enum CaCommand {
 }
 
 #[derive(Clone, Debug, Args)]
+#[command(group = clap::ArgGroup::new("forced").args(["retire", "ca_file"]))]
 pub struct RotateArgs {
     /// Do not create another one, but stop accepting certificates of former authorities.
     #[arg(long)]
     pub retire: bool,
-    /// Retire them although nodes are away; these need a join token afterwards.
-    #[arg(long, requires = "retire")]
+    /// Use your own next authority: its certificate, followed by those up to the root, as PEM.
+    #[arg(long, value_name = "FILE", requires = "ca_key_file")]
+    pub ca_file: Option<PathBuf>,
+    /// The key of that authority.
+    #[arg(long, value_name = "FILE", requires = "ca_file")]
+    pub ca_key_file: Option<PathBuf>,
+    /// Retire them although nodes are away, or accept an authority with another root.
+    ///
+    /// Nodes that are away need a join token afterwards. With another root, people also log in again with --ca-file.
+    #[arg(long, requires = "forced")]
     pub force: bool,
     #[command(flatten)]
     pub why: ReasonArgs,

@@ -1,12 +1,15 @@
 //! `kctl auth …`: credentials of people and scripts. Also the tokens with which machines join.
 
 use std::io::{IsTerminal as _, Read as _};
+use std::path::PathBuf;
 
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{
     CallerView, ClusterRequest, CreateTokenRequest, EncryptRequest, ListTokensRequest, LoginRequest,
     LogoutRequest, NewToken, RevokeTokenRequest, RotateAuthorityRequest, TokenView, WhoAmIRequest,
 };
+use kctl_shared::tls::Authority;
 use serde_json::json;
 
 use super::Verb;
@@ -202,12 +205,21 @@ pub async fn join_token(verb: &Verb, role: &str, args: JoinTokenArgs) -> Outcome
 }
 
 pub async fn ca(verb: &Verb, command: CaCommand) -> Outcome {
-    let RotateArgs { retire, force, why } = match command {
+    let RotateArgs { retire, ca_file, ca_key_file, force, why } = match command {
         CaCommand::Show => return verb.printer.text(&who_am_i(&verb.client).await?.trusted),
         CaCommand::Rotate(args) => args,
     };
+    let text =
+        |file: Option<PathBuf>| file.map(std::fs::read_to_string).transpose().map(Option::unwrap_or_default);
+    let (certificate, key) = (text(ca_file.clone())?, text(ca_key_file)?);
+    if ca_file.is_some() {
+        Authority::given(&certificate, key.clone())?;
+        verb.client.require_level(Level::THREE, "--ca-file").await?;
+    }
+
+    let request = RotateAuthorityRequest { retire, force, reason: why.reason, certificate, key };
     let call = |channel| {
-        let request = RotateAuthorityRequest { retire, force, reason: why.reason.clone() };
+        let request = request.clone();
         async move { Ok(client::auth(channel).rotate_authority(request).await?.into_inner()) }
     };
     let authorities = verb.client.call(call).await?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kctl_shared::attention::names;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{
     InstallRequest, OperationAccepted, OperationView, Probe, RolloutPolicy, Target,
 };
@@ -31,7 +32,13 @@ pub fn target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
     }
 }
 
-pub fn policy(args: &RolloutArgs) -> RolloutPolicy {
+/// # Errors
+/// `FEATURE_LEVEL` for probes that an older leader would not send.
+pub async fn policy(verb: &Verb, args: &RolloutArgs) -> Result<RolloutPolicy, Fault> {
+    if !args.probe.is_empty() {
+        verb.client.require_level(Level::THREE, "--probe").await?;
+    }
+
     let ms = |d: Option<Duration>| d.map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX));
     let probe = |request: &String| Probe {
         request: request.clone(),
@@ -39,7 +46,7 @@ pub fn policy(args: &RolloutArgs) -> RolloutPolicy {
         headers: args.probe_header.clone(),
         status: args.probe_status.unwrap_or_default(),
     };
-    RolloutPolicy {
+    Ok(RolloutPolicy {
         no_traffic_check: args.no_traffic_check,
         probes: args.probe.iter().map(probe).collect(),
         canary: args.canary.clone().unwrap_or_default(),
@@ -52,7 +59,7 @@ pub fn policy(args: &RolloutArgs) -> RolloutPolicy {
         progress_deadline_ms: ms(args.progress_deadline),
         pause_after: args.pause_after.clone(),
         on_failure: args.on_failure.map(|o| o.as_str().to_owned()).unwrap_or_default(),
-    }
+    })
 }
 
 pub fn request_id(flow: &FlowArgs) -> Outcome<String> {

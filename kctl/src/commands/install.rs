@@ -38,6 +38,7 @@ async fn install(verb: &Verb, args: InstallArgs) -> Outcome {
         one_at_a_time(&args)?;
     }
     let id = request_id(&args.flow)?;
+    let policy = policy(verb, &args.rollout).await?;
     let (mut requests, mut names) = (Vec::new(), Vec::new());
     let mut kongs = args.judge.kong.map(|kong| vec![kong]);
     let mut taken = Vec::new();
@@ -69,7 +70,7 @@ async fn install(verb: &Verb, args: InstallArgs) -> Outcome {
             version: package.version.clone(),
             group: group.clone(),
             target: Some(target.clone()),
-            policy: Some(policy(&args.rollout)),
+            policy: Some(policy.clone()),
             reason: args.flow.reason.clone(),
             allow_downgrade: args.allow_downgrade,
             force_config: args.force_config,

@@ -19,12 +19,13 @@ pub async fn run(verb: &Verb, args: RemovalArgs, step: RemoveStep) -> Outcome {
         consent::can_ask("removing")?;
     }
     let id = request_id(&args.flow)?;
+    let policy = policy(verb, &args.rollout).await?;
     let request = |name: &String| RemoveRequest {
         request_id: id.clone(),
         plugin: name.clone(),
         group: group.clone(),
         target: Some(target.clone()),
-        policy: Some(policy(&args.rollout)),
+        policy: Some(policy.clone()),
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
         step: step.as_str().into(),

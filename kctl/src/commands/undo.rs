@@ -50,7 +50,7 @@ pub async fn undo(verb: &Verb, args: UndoArgs) -> Outcome {
         group,
         to: args.to.unwrap_or_default(),
         target: Some(target),
-        policy: Some(policy(&args.rollout)),
+        policy: Some(policy(verb, &args.rollout).await?),
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
     };

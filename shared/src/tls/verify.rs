@@ -81,6 +81,25 @@ impl ServerCertVerifier for MemberCheck {
     check_signatures!();
 }
 
+/// Checks a member's chain, without its names, as a client that trusts only `anchor`.
+pub(super) fn chain(
+    chain: &[CertificateDer<'_>],
+    anchor: CertificateDer<'_>,
+    now: UnixTime,
+) -> Result<(), Error> {
+    let (own, others) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    let mut roots = RootCertStore::empty();
+    roots.add(anchor)?;
+    let algorithms = super::provider().signature_verification_algorithms.all;
+    verify_server_cert_signed_by_trust_anchor(
+        &ParsedCertificate::try_from(own)?,
+        &roots,
+        others,
+        now,
+        algorithms,
+    )
+}
+
 /// A member's check of its clients during the handshake: only that they own the key of the certificate that they show. Whom it
 /// identifies, and whether that counts, is decided afterwards, so that the client gets a proper error.
 #[derive(Debug)]

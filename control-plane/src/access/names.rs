@@ -1,0 +1,85 @@
+//! The names and addresses in a member's certificate.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use kctl_shared::endpoint::host_of;
+use kctl_shared::fault::Fault;
+use kctl_shared::tls::{Authority, LIFETIME, MEMBER, Material, Subject, new_key};
+
+use crate::config::Config;
+use crate::raft::MemberAddress;
+
+#[derive(Clone, Debug)]
+pub struct Names {
+    /// Those of its addresses and of `names` in `[tls]`. Clients use them.
+    pub configured: BTreeSet<String>,
+    /// Loopback and the addresses that it listens on. An authority with name constraints may leave them out.
+    implied: BTreeSet<String>,
+}
+
+/// A host as certificates have it.
+fn canonical(host: &str) -> String {
+    host.parse::<IpAddr>().map_or_else(|_| host.to_ascii_lowercase(), |address| address.to_string())
+}
+
+impl Names {
+    /// The hosts of these addresses alone.
+    ///
+    /// # Errors
+    /// `ADDRESS_INVALID`.
+    pub fn at(address: &MemberAddress) -> Result<Self, Fault> {
+        let hosts = [&address.grpc, &address.http, &address.raft].map(|url| host_of(url).map(canonical));
+        Ok(Self { configured: hosts.into_iter().collect::<Result<_, _>>()?, implied: BTreeSet::new() })
+    }
+
+    /// # Errors
+    /// `CONFIG_INVALID`, `ADDRESS_INVALID`.
+    pub fn of(config: &Config) -> Result<Self, Fault> {
+        let mut configured = Self::at(&config.address()?)?.configured;
+        configured.extend(config.tls.names.iter().map(|name| canonical(name)));
+
+        let listen = &config.listen;
+        let bound = [listen.grpc, listen.http, listen.raft].map(|address| address.ip());
+        let bound = bound.iter().filter(|ip| !ip.is_unspecified()).map(ToString::to_string);
+        let implied = bound.chain(["localhost", "127.0.0.1", "::1"].map(str::to_owned)).collect();
+        Ok(Self { configured, implied })
+    }
+
+    pub fn all(&self) -> Vec<String> {
+        self.configured.union(&self.implied).cloned().collect()
+    }
+
+    /// Whether the certificate has every configured name, and none that was taken out of the configuration.
+    pub fn fit(&self, material: &Material) -> bool {
+        let hosts = material.hosts();
+        let is_wanted = |host: &String| host == MEMBER || self.implied.contains(host);
+        self.configured.is_subset(&hosts) && hosts.difference(&self.configured).all(is_wanted)
+    }
+
+    /// A new key for the member `id`, with a certificate for these names.
+    ///
+    /// # Errors
+    /// As [`Self::check`].
+    pub fn certify(&self, id: u64, authority: &Authority) -> Result<Material, Fault> {
+        let (key, request) = new_key()?;
+        let chain = authority.issue(&Subject::Member(id).into(), &request, &self.all(), LIFETIME)?;
+        let material = Material { chain, key, ..Material::default() };
+        self.check(&material)?;
+        Ok(material)
+    }
+
+    /// Checks a new certificate.
+    ///
+    /// # Errors
+    /// `CERTIFICATE_INVALID` if the authority left out a configured name.
+    pub fn check(&self, material: &Material) -> Result<(), Fault> {
+        let hosts = material.hosts();
+        let Some(missing) = self.configured.difference(&hosts).next() else { return Ok(()) };
+        Err(Fault::new(
+            "CERTIFICATE_INVALID",
+            format!("the name constraints of the authority do not permit {missing}"),
+        )
+        .hint("give this member addresses and [tls] names that they permit, or use another authority"))
+    }
+}

@@ -13,6 +13,7 @@ const TIMES: &[&str] = &[
     "installed_at",
     "opens_at",
     "expires_at",
+    "certificate_expires_at",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

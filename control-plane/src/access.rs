@@ -6,6 +6,7 @@
 
 mod caller;
 mod door;
+pub mod expiry;
 mod gate;
 mod guarded;
 pub mod identity;

@@ -23,6 +23,7 @@ use kctl_shared::level::Level;
 use kctl_shared::network::Dialer;
 use kctl_shared::proto::raft::peer_service_server::PeerServiceServer;
 use kctl_shared::proto::raft::{HoldingsRequest, HoldingsResponse};
+use kctl_shared::tls::{CertificateReport, Keys};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -49,14 +50,15 @@ pub struct Artifacts {
     lent: Arc<Lent>,
     consensus: Consensus,
     dialer: Dialer,
+    keys: Keys,
 }
 
 impl Artifacts {
     /// # Errors
     /// `ARTIFACT_STORE` when the directory cannot be used.
-    pub fn open(data_dir: &Path, consensus: Consensus, dialer: Dialer) -> Result<Self, Fault> {
+    pub fn open(data_dir: &Path, consensus: Consensus, dialer: Dialer, keys: Keys) -> Result<Self, Fault> {
         let store = Arc::new(FileStore::open(&data_dir.join("artifacts"))?);
-        Ok(Self { store, lent: Arc::default(), consensus, dialer })
+        Ok(Self { store, lent: Arc::default(), consensus, dialer, keys })
     }
 
     pub fn peer_service(&self) -> PeerServiceServer<PeerRpc> {
@@ -64,7 +66,7 @@ impl Artifacts {
     }
 
     fn peer_rpc(&self) -> PeerRpc {
-        PeerRpc::new(self.store.clone(), self.consensus.clone())
+        PeerRpc::new(self.store.clone(), self.consensus.clone(), self.keys.clone())
     }
 
     /// Stores the artifact durably on this member, after checking that the bytes match `digest`.
@@ -116,7 +118,9 @@ impl Artifacts {
                 }
             };
             let HoldingsResponse { applied_index, artifacts_missing, .. } = answer;
-            Some((id, Holdings { applied_index, artifacts_missing, version, level }))
+            let certificate =
+                CertificateReport::read(answer.valid_from_ms, answer.valid_until_ms, answer.renewal_failure);
+            Some((id, Holdings { applied_index, artifacts_missing, version, level, certificate }))
         };
 
         let mut answers: Vec<_> = join_all(self.asked(true)).await.into_iter().flatten().collect();

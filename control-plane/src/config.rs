@@ -54,6 +54,8 @@ pub struct TlsFiles {
     pub admin_token_file: Option<PathBuf>,
     /// More host names and IP addresses under which clients reach this member, such as those of a load balancer.
     pub names: Vec<String>,
+    /// For how many days a registered node may still renew its expired certificate. Default: 90.
+    pub renew_expired_days: Option<u32>,
 }
 
 #[derive(Clone, Debug, Deserialize)]

@@ -9,10 +9,12 @@ use kctl_shared::network::{Dialer, MAX_MESSAGE};
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_shared::proto::v1::{ClusterView, MemberView, StatusRequest, StatusView};
 use kctl_shared::time::Timestamp;
+use kctl_shared::tls::Keys;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::access::expiry;
 use crate::inventory::Inventory;
 use crate::membership::keeper::Known;
 use crate::raft::{Consensus, PATIENCE};
@@ -35,6 +37,7 @@ pub struct Hub {
     pub report: watch::Receiver<Arc<Report>>,
     pub holdings: watch::Receiver<Known>,
     pub dialer: Dialer,
+    pub keys: Keys,
 }
 
 impl Hub {
@@ -101,13 +104,20 @@ impl Hub {
                 feature_level: holdings.get(&id).map_or(0, |h| h.level.0),
             }
         });
-        ClusterView {
+        let mut view = ClusterView {
             leader: leadership.leader,
             term: leadership.term,
             members: members.chain(coming).collect(),
             epoch: self.consensus.epoch(),
             feature_level: self.consensus.with_state(|s| s.level().0),
+            ..ClusterView::default()
+        };
+
+        if leadership.is_leader {
+            let (authority, now) = (self.keys.authority_validity(), Timestamp::now());
+            self.consensus.with_state(|s| expiry::describe(&mut view, &s.access, authority, &holdings, now));
         }
+        view
     }
 
     /// gRPC URL of the leader, if one is known.

@@ -10,6 +10,7 @@ use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::proto::agent as pb;
 use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
+use kctl_shared::tls::CertificateReport;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -190,6 +191,14 @@ impl Inventory {
             Some(authority) => self.lock().certified.insert(node.clone(), authority),
             None => self.lock().certified.remove(node),
         };
+    }
+
+    /// Records what the node's agent says about its certificate.
+    pub fn report_certificate(&self, ticket: &Ticket, certificate: Option<CertificateReport>) {
+        let mut inner = self.lock();
+        if inner.present(ticket).is_some() {
+            inner.fleet.reports.entry(ticket.node.clone()).or_default().certificate = certificate;
+        }
     }
 
     pub fn certified(&self) -> BTreeMap<NodeId, Digest> {

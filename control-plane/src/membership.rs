@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
+use kctl_shared::tls::CertificateReport;
 
 use crate::raft::MemberInfo;
 use crate::state::ClusterState;
@@ -30,6 +31,7 @@ pub struct Holdings {
     /// The version of kctl, and the highest feature level that it supports.
     pub version: String,
     pub level: Level,
+    pub certificate: Option<CertificateReport>,
 }
 
 /// The inputs of every decision here.

@@ -57,7 +57,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let founders = if config.join.is_some() { BTreeMap::new() } else { config.members()? };
     let consensus_config = ConsensusConfig::new(config.id, config.data_dir.clone(), founders);
     let (consensus, raft_service) = Consensus::open(consensus_config, &*ports.disks, dialer.clone()).await?;
-    let artifacts = Artifacts::open(&config.data_dir, consensus.clone(), dialer.clone())?;
+    let artifacts = Artifacts::open(&config.data_dir, consensus.clone(), dialer.clone(), keys.clone())?;
     let vault = Vault::new(config.sealing_key()?, artifacts.clone(), consensus.clone());
     let levels = Levels { consensus: consensus.clone(), artifacts: artifacts.clone() };
     let identity = Identity {
@@ -68,7 +68,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         keys: keys.clone(),
     };
     identity.catch_up().await?;
-    let gate = Gate::new(consensus.clone(), config.is_encrypted());
+    let gate = Gate::new(consensus.clone(), &config);
     if !gate.is_closed() {
         tracing::warn!(
             "connections are not encrypted and need no credentials; to change that: kctl cluster encrypt"
@@ -88,6 +88,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         report: reported,
         holdings: held,
         dialer: dialer.clone(),
+        keys: keys.clone(),
     };
     let api = Api {
         hub: hub.clone(),

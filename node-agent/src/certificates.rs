@@ -10,7 +10,6 @@ use kctl_shared::name::NodeId;
 use kctl_shared::network::{Dialer, Network};
 use kctl_shared::proto::v1::RenewRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
-use kctl_shared::time::Timestamp;
 use kctl_shared::tls::{Keys, Material, Subject, Token, certify, fingerprint, join_token, new_key};
 use tokio::time::Instant;
 
@@ -67,7 +66,7 @@ impl Certificates {
     /// needs none. `nonce`: that of the ledger.
     ///
     /// # Errors
-    /// `JOIN_TOKEN_REQUIRED`, `CERTIFICATE_EXPIRED`, why the control plane refuses the token, `CERTIFICATE_INVALID`.
+    /// `JOIN_TOKEN_REQUIRED`, why the control plane refuses the token, `CERTIFICATE_INVALID`.
     pub async fn open(config: &Config, nonce: &str, network: Arc<dyn Network>) -> Result<Self, Fault> {
         let node = config.node.clone();
         if config.tls.cert_file.is_some() {
@@ -105,25 +104,21 @@ impl Certificates {
         }
     }
 
-    /// Checks that the stored certificate can be used.
+    /// Checks that the stored certificate is this installation's. An expired one may still be good for a renewal.
     fn check(&self, config: &Config, nonce: &str) -> Result<(), Fault> {
-        let (code, why) = match (self.keys.holder(), self.keys.expired_at()) {
-            (None, _) => ("JOIN_TOKEN_REQUIRED", "it has no certificate".to_owned()),
-            (Some(holder), _) if !holder.fits(nonce) => {
-                ("JOIN_TOKEN_REQUIRED", "its certificate belongs to a former installation".to_owned())
-            }
-            (_, Some(at)) => (
-                "CERTIFICATE_EXPIRED",
-                format!("its certificate expired at {at}; the clock here says {}", Timestamp::now()),
-            ),
-            _ => return Ok(()),
+        let why = match self.keys.holder() {
+            None => "it has no certificate",
+            Some(holder) if !holder.fits(nonce) => "its certificate belongs to a former installation",
+            Some(_) => return Ok(()),
         };
-        Err(Fault::new(code, format!("node {} needs a token to join the cluster: {why}", self.node)).hint(
-            format!(
-                "on a machine with kctl: kctl node token create --group {}; then set KCTL_JOIN_TOKEN here",
-                config.group
-            ),
-        ))
+        Err(Fault::new(
+            "JOIN_TOKEN_REQUIRED",
+            format!("node {} needs a token to join the cluster: {why}", self.node),
+        )
+        .hint(format!(
+            "on a machine with kctl: kctl node token create --group {}; then set KCTL_JOIN_TOKEN here",
+            config.group
+        )))
     }
 
     /// Certificates that the agent does not renew; for a node without any, an empty `material`.
@@ -165,7 +160,9 @@ impl Certificates {
     /// Reads the operator's files again. While they do not fit together, the former certificate stays in use.
     pub fn reread(&self) {
         let Source::Operator(files) = &self.source else { return };
-        if let Err(fault) = read(files).and_then(|now| self.keys.replace(now)) {
+        let replaced = read(files).and_then(|now| self.keys.replace(now));
+        self.keys.record_renewal(&replaced);
+        if let Err(fault) = replaced {
             tracing::warn!(%fault, "cannot use the files in [tls]; keeping the present certificate");
         }
     }
@@ -180,18 +177,39 @@ impl Certificates {
         if trusted.is_empty() || !matches!(self.source, Source::Cluster(_)) {
             return Ok(false);
         }
+        let renewed = self.follow(trusted, dialer, member).await;
+        self.keys.record_renewal(&renewed);
+        renewed
+    }
+
+    async fn follow(&self, trusted: &str, dialer: &Dialer, member: &str) -> Result<bool, Fault> {
         // First, because the member may show a certificate of the new authority already.
-        let mut former = self.keys.material();
+        let former = self.keys.material();
         if former.trusted != trusted {
-            trusted.clone_into(&mut former.trusted);
-            self.adopt(former.clone())?;
+            self.adopt(Material { trusted: trusted.to_owned(), ..former })?;
         }
 
         let changes_authority = self.keys.issuer() != Some(fingerprint(trusted)?);
         let is_old = self.keys.are_old() && lock(&self.renewed).is_none_or(|at| at.elapsed() > RENEW_EVERY);
-        if !changes_authority && !is_old {
-            return Ok(false);
+        if changes_authority || is_old {
+            self.request(dialer, member).await?;
         }
+        Ok(changes_authority)
+    }
+
+    /// Renews a certificate that expired while the agent or the cluster was off. No session begins with it.
+    ///
+    /// # Errors
+    /// Those of the request: `CERTIFICATE_EXPIRED` if it is too late, `CERTIFICATE_REVOKED`.
+    pub async fn renew_expired(&self, dialer: &Dialer, member: &str) -> Result<(), Fault> {
+        if self.keys.expired_at().is_some() && matches!(self.source, Source::Cluster(_)) {
+            self.request(dialer, member).await?;
+        }
+        Ok(())
+    }
+
+    async fn request(&self, dialer: &Dialer, member: &str) -> Result<(), Fault> {
+        let former = self.keys.material();
         let (key, request) = new_key()?;
         let mut client = AuthServiceClient::new(dialer.connect(member, PATIENCE).await?);
         let asked = client.renew(RenewRequest { request, node: self.node.to_string() }).await;
@@ -200,6 +218,6 @@ impl Certificates {
         self.adopt(Material { chain: answer.chain, key, trusted: answer.trusted, always: true, ..former })?;
         *lock(&self.renewed) = Some(Instant::now());
         tracing::info!("renewed this node's certificate");
-        Ok(changes_authority)
+        Ok(())
     }
 }

@@ -14,6 +14,7 @@ use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up};
 use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
 use kctl_shared::simulated::aside;
 use kctl_shared::spec::{FoundPlugin, NodeSpec, NodeStatus};
+use kctl_shared::tls::CertificateReport;
 use kctl_shared::upload::messages;
 use rand::RngExt as _;
 use tokio::sync::{mpsc, watch};
@@ -175,6 +176,13 @@ impl Session {
 
     async fn connect(&self, url: &str, instance: u64) -> Ended {
         self.certificates.reread();
+        match Box::pin(self.certificates.renew_expired(&self.dialer, url)).await {
+            Ok(()) => {}
+            // It never registered, so only a token helps.
+            Err(fault) if fault.code == "NODE_NOT_FOUND" => return Ended::Rejected(fault),
+            Err(fault) => return fault.into(),
+        }
+
         let channel = match self.dialer.connect(url, PATIENCE).await {
             Ok(channel) => channel,
             Err(fault) => return fault.into(),
@@ -227,6 +235,7 @@ impl Session {
         let mut told = Instant::now();
         let (mut seq, mut acked) = (0_u64, 0_u64);
         let mut trusted = String::new();
+        let mut reported = None;
         // When the heartbeats that are not acknowledged yet were sent, oldest first.
         let mut sent: std::collections::VecDeque<(u64, Instant)> = std::collections::VecDeque::new();
         let send = |body: Up| out.send(pb::AgentMessage { body: Some(body) });
@@ -242,7 +251,8 @@ impl Session {
                     }
                     seq += 1;
                     sent.push_back((seq, Instant::now()));
-                    if send(Up::Heartbeat(pb::Heartbeat { seq })).await.is_err() {
+                    let certificate = self.certificate_news(&mut reported);
+                    if send(Up::Heartbeat(pb::Heartbeat { seq, certificate })).await.is_err() {
                         return Ended::Served;
                     }
                 }
@@ -324,6 +334,17 @@ impl Session {
                 false
             }
         }
+    }
+
+    /// The state of the node's certificate, if it differs from the `reported` one.
+    fn certificate_news(&self, reported: &mut Option<CertificateReport>) -> Option<pb::CertificateReport> {
+        let now = self.certificates.keys().report().filter(|now| Some(now) != reported.as_ref())?;
+        let CertificateReport { validity, failure } = reported.insert(now).clone();
+        Some(pb::CertificateReport {
+            valid_from_ms: validity.from.0,
+            valid_until_ms: validity.until.0,
+            renewal_failure: failure,
+        })
     }
 
     /// Uploads a plugin that was found on the node, in a task of its own, so that the stream continues. There is no

@@ -6,6 +6,7 @@
 
 mod authority;
 mod join;
+mod presented;
 mod refusal;
 mod signer;
 mod subject;
@@ -22,11 +23,11 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::version::{TLS12, TLS13};
-use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use serde::{Deserialize, Serialize};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
@@ -36,10 +37,11 @@ use x509_parser::extensions::GeneralName;
 
 pub use authority::{Authority, LIFETIME, MEMBER, new_key};
 pub use join::{JOIN_TOKEN, certify, give_join_token, join_token};
+pub use presented::{Presented, Shown};
 use refusal::{complaint, explained, refusal};
 pub use subject::{Holder, Subject};
 pub use token::Token;
-pub use validity::{DAY_MS, Validity};
+pub use validity::{CertificateReport, DAY_MS, Validity};
 
 use crate::digest::Digest;
 use crate::fault::Fault;
@@ -211,17 +213,13 @@ impl Interceptor for Bearer {
     }
 }
 
-/// A valid certificate of a client.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shown {
-    pub holder: Holder,
-    /// The [`fingerprint`] of its chain. The client chooses the chain, so this shows the progress of a rotation and grants nothing.
-    pub authority: Digest,
-}
-
 /// The certificates that a process shows and trusts. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Keys(Arc<RwLock<Arc<Held>>>);
+pub struct Keys {
+    held: Arc<RwLock<Arc<Held>>>,
+    /// Why the latest renewal failed.
+    failure: Arc<RwLock<Option<String>>>,
+}
 
 struct Held {
     material: Material,
@@ -232,6 +230,8 @@ struct Held {
     clients: Option<Arc<dyn ClientCertVerifier>>,
     /// Of the own certificate.
     valid: Option<Validity>,
+    /// Of the first authority to expire between the own certificate and its root.
+    authority: Option<Validity>,
 }
 
 impl fmt::Debug for Held {
@@ -273,7 +273,7 @@ impl Held {
             .with_custom_certificate_verifier(Arc::new(check));
         if material.chain.is_empty() {
             let client = Arc::new(client.with_no_client_auth());
-            return Ok(Self { material, client, server: None, clients: None, valid: None });
+            return Ok(Self { material, client, server: None, clients: None, valid: None, authority: None });
         }
         let chain = certificates(&material.chain)?;
         let key = || PrivateKeyDer::from_pem_slice(material.key.as_bytes()).map_err(invalid);
@@ -290,7 +290,15 @@ impl Held {
         server.ticketer = rustls::crypto::ring::Ticketer::new().map_err(invalid)?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider).build().ok();
         let valid = chain.first().map(parse).transpose()?.as_ref().map(Validity::of);
-        Ok(Self { material, client: Arc::new(client), server: Some(Arc::new(server)), clients, valid })
+        let authority = validity::of_authorities(&chain, &certificates(&material.trusted)?);
+        Ok(Self {
+            material,
+            client: Arc::new(client),
+            server: Some(Arc::new(server)),
+            clients,
+            valid,
+            authority,
+        })
     }
 }
 
@@ -310,11 +318,11 @@ impl Keys {
     /// # Errors
     /// `CERTIFICATE_INVALID`.
     pub fn new(material: Material) -> Result<Self, Fault> {
-        Ok(Self(Arc::new(RwLock::new(Arc::new(Held::new(material)?)))))
+        Ok(Self { held: Arc::new(RwLock::new(Arc::new(Held::new(material)?))), failure: Arc::default() })
     }
 
     fn held(&self) -> Arc<Held> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.held.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// New connections use `material` from now on. If it is the present one, session tickets stay valid.
@@ -326,7 +334,7 @@ impl Keys {
             return Ok(());
         }
         let held = Arc::new(Held::new(material)?);
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = held;
+        *self.held.write().unwrap_or_else(PoisonError::into_inner) = held;
         Ok(())
     }
 
@@ -338,6 +346,23 @@ impl Keys {
     /// When the own certificate expired; `None` while it has not.
     pub fn expired_at(&self) -> Option<Timestamp> {
         self.held().valid.map(|valid| valid.until).filter(|until| Timestamp::now() > *until)
+    }
+
+    /// Remembers how an attempt to renew the own certificate ended, for [`Self::report`].
+    pub fn record_renewal<T>(&self, outcome: &Result<T, Fault>) {
+        *self.failure.write().unwrap_or_else(PoisonError::into_inner) =
+            outcome.as_ref().err().map(Fault::to_string);
+    }
+
+    /// The state of the own certificate; `None` without one.
+    pub fn report(&self) -> Option<CertificateReport> {
+        let failure = self.failure.read().unwrap_or_else(PoisonError::into_inner).clone();
+        Some(CertificateReport { validity: self.held().valid?, failure })
+    }
+
+    /// Of the first authority to expire between the own certificate and its root.
+    pub fn authority_validity(&self) -> Option<Validity> {
+        self.held().authority
     }
 
     /// Whom the own certificate identifies.
@@ -382,34 +407,20 @@ impl Keys {
         ))
     }
 
-    /// Encrypts a connection that a client opened. The second value is whom the client's certificate identifies, if it shows one,
-    /// or why the certificate does not count.
+    /// Encrypts a connection that a client opened. The second value is the client's certificate, if it shows one.
     ///
     /// # Errors
     /// Those of the handshake. The source is a [`Fault`] if the client rejected this member's certificate.
-    pub async fn accept(&self, io: Io, inside: Inside) -> io::Result<(Io, Option<Result<Shown, Fault>>)> {
+    pub async fn accept(&self, io: Io, inside: Inside) -> io::Result<(Io, Option<Presented>)> {
         let held = self.held();
         let server = held.server.as_ref().ok_or_else(|| io::Error::other("there is no certificate yet"))?;
         let mut config = (**server).clone();
         config.alpn_protocols = inside.names();
         let stream = tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(io).await;
         let stream = stream.map_err(|e| explained(e, complaint))?;
-        let shown = stream.get_ref().1.peer_certificates().map(|chain| held.identify(chain));
+        let identify =
+            |chain| Presented::of(chain, held.clients.as_deref()).unwrap_or_else(Presented::Rejected);
+        let shown = stream.get_ref().1.peer_certificates().map(identify);
         Ok((Box::new(stream), shown))
-    }
-}
-
-impl Held {
-    fn identify(&self, chain: &[CertificateDer<'_>]) -> Result<Shown, Fault> {
-        let (own, others) =
-            chain.split_first().ok_or_else(|| invalid("the list of certificates is empty"))?;
-        let holder = holder(own)?;
-        let subject = &holder.subject;
-        if let Some(clients) = &self.clients {
-            let checked = clients.verify_client_cert(own, others, UnixTime::now());
-            checked.map_err(|e| refusal(&e, &subject.to_string()))?;
-            return Ok(Shown { holder, authority: Digest::of(others.last().unwrap_or(own)) });
-        }
-        Err(refusal(&Error::InvalidCertificate(CertificateError::UnknownIssuer), &subject.to_string()))
     }
 }

@@ -140,6 +140,10 @@ impl Sources<'_> {
         let Some(report) = self.fleet.reports.get(id) else { return view };
         let status = &report.status;
         view.agent_version = report.build.version.to_string();
+        if let Some(certificate) = &report.certificate {
+            view.certificate_expires_at = Some(certificate.validity.until.to_proto());
+            view.conditions.extend(certificate.condition("its certificate", self.now));
+        }
         view.kong_version = status.kong.version.clone();
         view.kong_state = status.kong.state.as_str().into();
         view.ready = status.kong.ready;

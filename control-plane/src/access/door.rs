@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use kctl_shared::fault::Fault;
 use kctl_shared::network::{Io, Listener, cause};
-use kctl_shared::tls::{Inside, Keys, Shown};
+use kctl_shared::tls::{Inside, Keys, Presented};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -35,8 +35,7 @@ const PLAIN_REFUSED: &[u8] =
 #[derive(Clone, Debug)]
 pub struct Peer {
     pub(super) visit: Arc<Visit>,
-    /// Whom its certificate identifies, or why that does not count. Absent without a certificate.
-    pub certificate: Option<Result<Shown, Fault>>,
+    pub certificate: Option<Presented>,
 }
 
 /// Accepts plain connections, and encrypted ones once this member has a certificate.
@@ -119,7 +118,7 @@ impl Door {
     /// Logs why either side rejected the other.
     fn review(&mut self, address: IpAddr, greeted: io::Result<Served>) -> Option<Served> {
         let fault = match &greeted {
-            Ok(served) => served.peer.certificate.clone().and_then(Result::err),
+            Ok(served) => served.peer.certificate.clone().and_then(|presented| presented.valid().err()),
             Err(error) => {
                 tracing::debug!(%address, %error, "a connection failed before its first request");
                 cause(error)
@@ -158,7 +157,7 @@ async fn greet(mut io: Socket, keys: Keys, inside: Inside, takes_plain: bool) ->
     let visit = io.visit.clone();
     let io: Io = Box::new(Socket { first: Some(first), ..io });
     let (io, certificate) = if is_plain { (io, None) } else { keys.accept(io, inside).await? };
-    if matches!(certificate, Some(Ok(_))) {
+    if matches!(certificate, Some(Presented::Valid(_))) {
         visit.recognise();
     }
     Ok(Served { io, peer: Peer { visit, certificate } })

@@ -9,11 +9,12 @@ use http::header::AUTHORIZATION;
 use kctl_shared::audit::CLIENT;
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::{Shown, Token};
+use kctl_shared::tls::{DAY_MS, Presented, Subject, Token};
 
 use super::caller::{Caller, Right, outside, too_low};
 use super::door::Peer;
 use super::table::Row;
+use crate::config::Config;
 use crate::raft::Consensus;
 use crate::state::access::{Purpose, Role, check_holder};
 use crate::state::{CONTROL_PLANE, ClusterState};
@@ -32,6 +33,9 @@ const TELL_THE_REVOKED: [&str; 2] =
     ["kctl.raft.v1.PeerService/Holdings", "kctl.agent.v1.AgentService/Session"];
 /// The methods that accept a token for one login. Such a token is printed, so it may be in a journal.
 const LOGIN: [&str; 2] = ["kctl.v1.AuthService/Login", "kctl.v1.AuthService/WhoAmI"];
+/// The method that accepts the expired certificate of a node.
+const RENEW: &str = "kctl.v1.AuthService/Renew";
+const RENEW_EXPIRED_DAYS: u32 = 90;
 /// How often an open stream checks whether its token still counts.
 const CHECK: Duration = Duration::from_secs(1);
 
@@ -41,12 +45,16 @@ pub struct Gate {
     consensus: Consensus,
     /// The configuration asks for encryption, even if the replicated state does not say so yet.
     encrypted: bool,
+    /// For how long after its end a node's certificate is good for a renewal.
+    renew_expired_ms: u64,
     callers: Callers,
 }
 
 impl Gate {
-    pub fn new(consensus: Consensus, encrypted: bool) -> Self {
-        Self { consensus, encrypted, callers: Callers::default() }
+    pub fn new(consensus: Consensus, config: &Config) -> Self {
+        let renew_expired_ms =
+            u64::from(config.tls.renew_expired_days.unwrap_or(RENEW_EXPIRED_DAYS)) * DAY_MS;
+        Self { consensus, encrypted: config.is_encrypted(), renew_expired_ms, callers: Callers::default() }
     }
 
     /// Whether requests need credentials.
@@ -70,7 +78,7 @@ impl Gate {
         if !self.is_closed() {
             recognise();
             let right = match certificate {
-                Some(Ok(shown)) => Right::Machine(shown),
+                Some(Presented::Valid(shown)) => Right::Machine(shown),
                 _ => Right::All,
             };
             return Ok((Caller { name: claimed(headers), right }, None));
@@ -82,9 +90,7 @@ impl Gate {
         });
         let known = match (bearer.or(token), certificate) {
             (Some(token), _) => self.person(row, token).and_then(|caller| check(row, caller)),
-            (None, Some(certificate)) => {
-                certificate.and_then(|shown| self.machine(row, shown)).and_then(|caller| check(row, caller))
-            }
+            (None, Some(certificate)) => self.machine(row, certificate).and_then(|caller| check(row, caller)),
             (None, None) => {
                 Err(Fault::new("CREDENTIALS_REQUIRED", "this cluster answers only with credentials")
                     .hint("kctl auth login URL, or set KCTL_TOKEN"))
@@ -129,7 +135,17 @@ impl Gate {
         })
     }
 
-    fn machine(&self, row: &Row, shown: Shown) -> Result<Caller, Fault> {
+    fn machine(&self, row: &Row, certificate: Presented) -> Result<Caller, Fault> {
+        let shown = match certificate {
+            Presented::Expired { shown, at, .. }
+                if row.what == RENEW
+                    && matches!(shown.holder.subject, Subject::Node(_))
+                    && Timestamp::now().since(at) < self.renew_expired_ms =>
+            {
+                shown
+            }
+            other => other.valid()?,
+        };
         if !TELL_THE_REVOKED.contains(&row.what) {
             self.consensus.with_state(|s| check_holder(s, &shown.holder))?;
         }

@@ -203,8 +203,13 @@ impl Identity {
     /// Renews what is old, until `shutdown`.
     pub async fn keep(self, shutdown: CancellationToken) {
         loop {
-            if let Err(fault) = self.tend().await {
-                tracing::warn!(%fault, "cannot renew credentials; retrying");
+            if let Err(fault) = self.keep_administrator().await {
+                tracing::warn!(%fault, "cannot make a token for the administrator; retrying");
+            }
+            let renewed = self.renew().await;
+            self.keys.record_renewal(&renewed);
+            if let Err(fault) = renewed {
+                tracing::warn!(%fault, "cannot renew this member's certificate; retrying");
             }
             tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -218,14 +223,14 @@ impl Identity {
         self.consensus.with_state(|s| s.access.issuer().map(fingerprint).transpose())
     }
 
-    async fn tend(&self) -> Result<(), Fault> {
+    async fn keep_administrator(&self) -> Result<(), Fault> {
         let now = Timestamp::now();
-        let (is_required, has_admin, trusted) = self.consensus.with_state(|s| {
+        let (is_required, has_admin) = self.consensus.with_state(|s| {
             let is_admin = |token: &Record| {
                 let admin = matches!(token.purpose, Purpose::Requests { role: Role::Admin, group: None, .. });
                 admin && token.is_valid(now)
             };
-            (s.access.required, s.access.tokens.values().any(is_admin), s.access.trusted())
+            (s.access.required, s.access.tokens.values().any(is_admin))
         });
         let is_secured = self.consensus.with_state(|s| s.access.is_secured());
         let is_asked = is_secured && self.file(ADMIN_TOKEN).metadata().is_ok_and(|file| file.len() == 0);
@@ -237,12 +242,18 @@ impl Identity {
         if is_required {
             self.tidy();
         }
+        Ok(())
+    }
+
+    async fn renew(&self) -> Result<(), Fault> {
         if self.config.tls.cert_file.is_some() {
             return self.keys.replace(configured(&self.config)?);
         }
+        let trusted = self.consensus.with_state(|s| s.access.trusted());
         if trusted.is_empty() {
             return Ok(());
         }
+
         let now = self.keys.material();
         let is_current =
             self.consensus.with_state(|s| s.access.issuer().is_some_and(|own| now.chain.ends_with(own)));

@@ -15,6 +15,7 @@ use kctl_shared::proto::agent::control_message::Body as Down;
 use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up, agent_service_server::AgentService};
 use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
+use kctl_shared::tls::CertificateReport;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -358,6 +359,14 @@ impl Session {
         match body {
             Up::Heartbeat(beat) => {
                 self.api.hub.inventory.heard(&peer.ticket, now);
+                if let Some(told) = beat.certificate {
+                    let report = CertificateReport::read(
+                        told.valid_from_ms,
+                        told.valid_until_ms,
+                        told.renewal_failure,
+                    );
+                    self.api.hub.inventory.report_certificate(&peer.ticket, report);
+                }
                 self.send(Down::Ack(pb::Ack { seq: beat.seq })).await?;
                 if self.can_finish(peer) {
                     self.send(Down::FinishMigrations(pb::FinishMigrations {})).await?;

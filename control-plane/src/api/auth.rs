@@ -16,8 +16,8 @@ use crate::access::{Caller, Right, caller};
 use crate::state::access::{AccessChange, Purpose, Role, Token as Record, not_secured};
 use crate::state::{ClusterState, Command};
 
-/// How long the token of a login counts.
-const LOGIN_MS: u64 = 30 * 86_400_000;
+/// How long the token of a login counts: as long as nodes may be off, so that its owner still gets in when they return.
+const LOGIN_MS: u64 = 90 * 86_400_000;
 /// How long a token counts if its creator does not say, and at most.
 const TTL_MS: (u64, u64) = (3_600_000, 5 * 365 * 86_400_000);
 /// Most machines that may join with one token.

@@ -23,6 +23,9 @@ impl ClusterService for Api {
             (member.artifacts_missing, member.feature_level) = (same.artifacts_missing, same.feature_level);
             member.version.clone_from(&same.version);
         }
+        if !self.hub.leads() {
+            (view.conditions, view.expiries) = (shown.conditions, shown.expiries);
+        }
         Ok(Response::new(view))
     }
 

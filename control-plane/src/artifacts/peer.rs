@@ -12,6 +12,7 @@ use kctl_shared::network::Dialer;
 use kctl_shared::package::{Limits, pieces};
 use kctl_shared::proto::raft::peer_service_client::PeerServiceClient;
 use kctl_shared::proto::raft::{self as pb, peer_service_server::PeerService};
+use kctl_shared::tls::Keys;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::store::{self, FileStore};
@@ -68,15 +69,18 @@ pub(super) async fn holdings(
 pub struct PeerRpc {
     store: Arc<FileStore>,
     consensus: Consensus,
+    keys: Keys,
 }
 
 impl PeerRpc {
-    pub(super) fn new(store: Arc<FileStore>, consensus: Consensus) -> Self {
-        Self { store, consensus }
+    pub(super) fn new(store: Arc<FileStore>, consensus: Consensus, keys: Keys) -> Self {
+        Self { store, consensus, keys }
     }
 
     /// What this member tells the others about itself. `artifacts`: also count the missing ones.
     pub(super) fn report(&self, artifacts: bool) -> pb::HoldingsResponse {
+        let (validity, renewal_failure) =
+            self.keys.report().map(|r| (r.validity, r.failure)).unwrap_or_default();
         pb::HoldingsResponse {
             // Read the index first: the count of missing artifacts may then belong to a later index, but never to an
             // earlier one.
@@ -86,6 +90,9 @@ impl PeerRpc {
             epoch: self.consensus.epoch(),
             version: env!("CARGO_PKG_VERSION").into(),
             feature_level: Level::SUPPORTED.0,
+            valid_from_ms: validity.from.0,
+            valid_until_ms: validity.until.0,
+            renewal_failure,
         }
     }
 }

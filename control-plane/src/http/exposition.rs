@@ -26,6 +26,7 @@ pub(super) async fn show(State(shared): Context) -> Response {
     let open = (events::MAX_STREAMS - shared.streams.available_permits()) as u64;
     text.gauge("kctl_http_event_streams", "Open event streams on this member.", [(vec![], open)]);
     fleet(&mut text, &view);
+    expiries(&mut text, &view);
     plugins(&mut text, &view);
     errors(&mut text, &view);
     operations(&mut text, &view);
@@ -60,6 +61,27 @@ fn fleet(text: &mut Exposition, view: &StatusView) {
     let conditions = view.nodes.iter().flat_map(|n| n.conditions.iter().map(move |c| (n, c)));
     let conditions = conditions.map(|(n, c)| (vec![("node", n.id.as_str()), ("code", &c.code)], 1));
     text.gauge("kctl_node_condition", "1 for each code that the node's agent reports.", conditions);
+}
+
+fn expiries(text: &mut Exposition, view: &StatusView) {
+    let of_cluster =
+        view.cluster.iter().flat_map(|c| &c.expiries).map(|e| (e.kind.as_str(), &e.subject, e.expires_at));
+    let of_nodes = view.nodes.iter().map(|n| ("node", &n.id, n.certificate_expires_at));
+    let times = of_cluster.chain(of_nodes).filter_map(|(kind, subject, at)| {
+        Some((vec![("kind", kind), ("subject", subject.as_str())], u64::try_from(at?.seconds).ok()?))
+    });
+    text.gauge(
+        "kctl_expiry_timestamp_seconds",
+        "When a certificate, the authority or a token expires.",
+        times,
+    );
+
+    let codes = view.cluster.iter().flat_map(|c| &c.conditions).map(|c| c.code.as_str());
+    text.gauge(
+        "kctl_cluster_conditions",
+        "Warnings about members, the authority and tokens.",
+        counted("code", &[], codes),
+    );
 }
 
 fn plugins(text: &mut Exposition, view: &StatusView) {

@@ -68,7 +68,7 @@ impl<'a> Cures<'a> {
         match code {
             "IN_USE_NOT_ENABLED" | "STALE_ITERATOR" => self.in_use(node, message),
             "KONG_DOWN" => "on the node: systemctl start kong; if it does not start: kctl doctor --local --conf KONG.CONF".into(),
-            "ERROR_LOG_UNREADABLE" => todo(code).into(),
+            "ERROR_LOG_UNREADABLE" | "RENEWAL_FAILED" | "CERTIFICATE_EXPIRING" => todo(code).into(),
             // With two running copies of an agent there is nothing to approve.
             "NODE_ID_IN_USE" if node.state != "Refused" => todo(code).into(),
             "EPOCH_CHANGED" | "NODE_ID_IN_USE" | "NODE_DECOMMISSIONED" | "AGENT_ROLLED_BACK" => {

@@ -53,6 +53,10 @@ pub fn members(cluster: &ClusterView) -> Vec<Trouble> {
         let cure = "on its machine: systemctl start kctl-control-plane";
         found.push(Trouble::new(false, "MEMBER_UNREACHABLE", message, cure).about(member.id));
     }
+    let conditions = cluster.conditions.iter();
+    found.extend(
+        conditions.map(|c| Trouble::new(!is_mild(&c.code), &c.code, &c.message, cure::todo(&c.code))),
+    );
     found
 }
 
@@ -186,8 +190,9 @@ fn throws(error: &PluginErrorView) -> Trouble {
     Trouble { details, ..Trouble::new(true, "PLUGIN_THROWS", message, cure).about(&error.plugin) }
 }
 
-fn condition_of(code: &str, message: &str, cure: Cure) -> Trouble {
-    let mild = matches!(
+/// Whether everything still works with this condition, also after a restart.
+fn is_mild(code: &str) -> bool {
+    matches!(
         code,
         "CONF_NOT_IN_EFFECT"
             | "PUT_BACK_DUE"
@@ -200,7 +205,12 @@ fn condition_of(code: &str, message: &str, cure: Cure) -> Trouble {
             | "NO_PREFLIGHT"
             | "LEFT_OVER"
             | "ERROR_LOG_UNREADABLE"
-    ) || code.starts_with("CONFIG_");
+            | "RENEWAL_FAILED"
+    ) || code.starts_with("CONFIG_")
+        || code.ends_with("_EXPIRING")
+}
+
+fn condition_of(code: &str, message: &str, cure: Cure) -> Trouble {
     let todo = codes::find(code).map(|entry| entry.todo.to_owned());
-    Trouble { details: todo.into_iter().collect(), ..Trouble::new(!mild, code, message, cure) }
+    Trouble { details: todo.into_iter().collect(), ..Trouble::new(!is_mild(code), code, message, cure) }
 }

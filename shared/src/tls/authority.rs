@@ -17,8 +17,7 @@ use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::time::Timestamp;
 
-/// How long the certificate of a member or an agent is valid. It is renewed after half of that time, so a machine may be off
-/// for some days.
+/// How long the certificate of a member or an agent is valid. It is renewed after half of that time.
 pub const LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 /// How long an authority is valid.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);

@@ -41,7 +41,7 @@ pub(super) fn refusal(error: &Error, whose: &str) -> Fault {
             "CERTIFICATE_EXPIRED",
             format!("the certificate of {whose} expired at {}; the clock here says {}", at(not_after), at(time)),
         )
-        .hint("compare the clocks of both machines; a node needs a new join token: kctl node token create"),
+        .hint("compare the clocks of both machines; a node that cannot renew it needs a token: kctl node token create"),
         Error::InvalidCertificate(CertificateError::NotValidYetContext { time, not_before }) => Fault::new(
             "CERTIFICATE_NOT_YET_VALID",
             format!(

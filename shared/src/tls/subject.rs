@@ -3,19 +3,21 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
 use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::name::NodeId;
 
 /// The text form is the common name in the certificate: `member/1` or `node/kong-1`.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Subject {
     Member(u64),
     Node(NodeId),
 }
 
 /// What a certificate says about the machine that shows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
     pub subject: Subject,
     /// Hash of the nonce of the agent that the certificate was issued to. It tells two machines with one node id apart. Members and

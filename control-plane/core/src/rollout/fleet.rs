@@ -9,6 +9,7 @@ use kctl_shared::mutant;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::spec::{Grant, KongState, NodeStatus, PluginStatus};
 use kctl_shared::time::Timestamp;
+use kctl_shared::tls::CertificateReport;
 
 use crate::state::ClusterState;
 use crate::state::command::Command;
@@ -142,6 +143,7 @@ pub struct Report {
     /// Since when its Kong has not been running, or not been ready.
     pub troubled_since: Option<Timestamp>,
     pub build: Build,
+    pub certificate: Option<CertificateReport>,
 }
 
 /// The version of an agent, as it introduced itself.

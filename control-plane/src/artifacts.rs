@@ -23,13 +23,13 @@ use kctl_shared::level::Level;
 use kctl_shared::network::Dialer;
 use kctl_shared::proto::raft::peer_service_server::PeerServiceServer;
 use kctl_shared::proto::raft::{HoldingsRequest, HoldingsResponse};
-use kctl_shared::tls::{CertificateReport, Keys};
+use kctl_shared::tls::CertificateReport;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::membership::{Holdings, levels};
 use crate::raft::{Consensus, MemberInfo};
-pub use peer::PeerRpc;
+pub use peer::{Credentials, PeerRpc};
 use read_cache::Lent;
 pub use read_cache::Loan;
 use store::FileStore;
@@ -50,15 +50,20 @@ pub struct Artifacts {
     lent: Arc<Lent>,
     consensus: Consensus,
     dialer: Dialer,
-    keys: Keys,
+    own: Credentials,
 }
 
 impl Artifacts {
     /// # Errors
     /// `ARTIFACT_STORE` when the directory cannot be used.
-    pub fn open(data_dir: &Path, consensus: Consensus, dialer: Dialer, keys: Keys) -> Result<Self, Fault> {
+    pub fn open(
+        data_dir: &Path,
+        consensus: Consensus,
+        dialer: Dialer,
+        own: Credentials,
+    ) -> Result<Self, Fault> {
         let store = Arc::new(FileStore::open(&data_dir.join("artifacts"))?);
-        Ok(Self { store, lent: Arc::default(), consensus, dialer, keys })
+        Ok(Self { store, lent: Arc::default(), consensus, dialer, own })
     }
 
     pub fn peer_service(&self) -> PeerServiceServer<PeerRpc> {
@@ -66,7 +71,7 @@ impl Artifacts {
     }
 
     fn peer_rpc(&self) -> PeerRpc {
-        PeerRpc::new(self.store.clone(), self.consensus.clone(), self.keys.clone())
+        PeerRpc::new(self.store.clone(), self.consensus.clone(), self.own.clone())
     }
 
     /// Stores the artifact durably on this member, after checking that the bytes match `digest`.
@@ -117,10 +122,13 @@ impl Artifacts {
                     (levels::UNREPORTED.to_owned(), tokio::time::timeout(ASK_TIMEOUT, probed).await.ok()??)
                 }
             };
-            let HoldingsResponse { applied_index, artifacts_missing, .. } = answer;
+            let HoldingsResponse { applied_index, artifacts_missing, sealing_keys, .. } = answer;
             let certificate =
                 CertificateReport::read(answer.valid_from_ms, answer.valid_until_ms, answer.renewal_failure);
-            Some((id, Holdings { applied_index, artifacts_missing, version, level, certificate }))
+            Some((
+                id,
+                Holdings { applied_index, artifacts_missing, version, level, certificate, sealing_keys },
+            ))
         };
 
         let mut answers: Vec<_> = join_all(self.asked(true)).await.into_iter().flatten().collect();

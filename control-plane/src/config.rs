@@ -25,8 +25,8 @@ pub struct Config {
     pub listen: Listen,
     /// The members that a new cluster starts with, including this one: 1, 3 or 5. With `join`: only this one.
     pub members: BTreeMap<String, MemberAddress>,
-    /// File with the key, 64 hex digits, that seals plugin configurations deleted from Kong. It must be the same on
-    /// every member. Without it, the cluster creates a key and keeps it in its replicated state.
+    /// File with the key, 64 hex digits, that seals the cluster's secrets; while it is changed, with the former key on a second
+    /// line. It must be the same on every member. Without it, the cluster creates a key and keeps it in its replicated state.
     pub sealing_key_file: Option<PathBuf>,
     /// With an empty store, this member joins a running cluster instead of starting one. It asks the members with these
     /// gRPC URLs to accept it. Empty list: it waits until a person runs `kctl cluster join`.
@@ -132,23 +132,23 @@ impl Config {
         self.members.values().any(|member| endpoint::is_encrypted(&member.grpc))
     }
 
-    /// The sealing key from `sealing_key_file`, if one is configured.
+    /// The keys in `sealing_key_file`; none without such a file.
     ///
     /// # Errors
     /// `CONFIG_INVALID` if other users can read the file, or if it contains no key.
-    pub fn sealing_key(&self) -> Result<Option<SealingKey>, Fault> {
-        let Some(path) = &self.sealing_key_file else { return Ok(None) };
+    pub fn sealing_keys(&self) -> Result<Vec<SealingKey>, Fault> {
+        let Some(path) = &self.sealing_key_file else { return Ok(Vec::new()) };
         let failed = |why: String| invalid(format!("sealing_key_file {}: {why}", path.display()));
         let mode = std::fs::metadata(path).map_err(|e| failed(e.to_string()))?.permissions().mode();
         if mode & 0o077 != 0 {
             return Err(failed("users other than its owner can read it; run chmod 600".into()));
         }
         let text = std::fs::read_to_string(path).map_err(|e| failed(e.to_string()))?;
-        let mut key = [0; 32];
-        hex::decode_to_slice(text.trim(), &mut key).map_err(|_| {
-            failed("it must contain 64 hex digits; create them with: openssl rand -hex 32".into())
-        })?;
-        Ok(Some(SealingKey(key)))
+        let read = |line: &str| hex::decode(line).ok()?.try_into().ok().map(SealingKey);
+        let keys: Option<Vec<_>> = text.trim_start_matches('\u{feff}').split_whitespace().map(read).collect();
+        keys.filter(|keys| !keys.is_empty()).ok_or_else(|| {
+            failed("each line must have 64 hex digits; create them with: openssl rand -hex 32".into())
+        })
     }
 
     /// Addresses of this member.

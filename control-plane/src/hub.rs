@@ -21,6 +21,7 @@ use crate::raft::{Consensus, PATIENCE};
 use crate::rollout::Report;
 use crate::rollout::fleet::Fleet;
 use crate::state::members::MemberAddress;
+use crate::vault;
 use crate::views::Sources;
 
 /// Changes closer together than this are combined.
@@ -116,6 +117,7 @@ impl Hub {
         if leadership.is_leader {
             let (authority, now) = (self.keys.authority_validity(), Timestamp::now());
             self.consensus.with_state(|s| expiry::describe(&mut view, &s.access, authority, &holdings, now));
+            view.conditions.extend(self.consensus.with_state(|s| vault::keys::conditions(s, &holdings)));
         }
         view
     }

@@ -32,6 +32,8 @@ pub struct Holdings {
     pub version: String,
     pub level: Level,
     pub certificate: Option<CertificateReport>,
+    /// Public ids of the keys in its `sealing_key_file`.
+    pub sealing_keys: Vec<String>,
 }
 
 /// The inputs of every decision here.

@@ -20,7 +20,7 @@ use tonic_health::server::HealthReporter;
 use crate::access::identity::{self, Identity};
 use crate::access::{Door, Gate, Guarded};
 use crate::api::{AgentApi, Api};
-use crate::artifacts::Artifacts;
+use crate::artifacts::{Artifacts, Credentials};
 use crate::config::Config;
 use crate::http;
 use crate::hub::Hub;
@@ -28,7 +28,7 @@ use crate::inventory::Inventory;
 use crate::membership::levels::Levels;
 use crate::ports::Ports;
 use crate::raft::{Consensus, ConsensusConfig, Leadership};
-use crate::vault::Vault;
+use crate::vault::{self, Vault};
 use crate::{data_dir, membership, metrics, orchestrator};
 
 /// Interval and timeout of HTTP/2 pings, which detect a peer that vanished.
@@ -46,6 +46,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let grpc = bind(&*ports.network, config.listen.grpc).await?;
     let web = bind(&*ports.network, config.listen.http).await?;
     let raft = bind(&*ports.network, config.listen.raft).await?;
+    let sealing_keys = config.sealing_keys()?;
     data_dir::prepare(&config.data_dir)?;
     let config = Arc::new(config);
     let keys = Keys::new(identity::stored(&config)?)?;
@@ -57,8 +58,10 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let founders = if config.join.is_some() { BTreeMap::new() } else { config.members()? };
     let consensus_config = ConsensusConfig::new(config.id, config.data_dir.clone(), founders);
     let (consensus, raft_service) = Consensus::open(consensus_config, &*ports.disks, dialer.clone()).await?;
-    let artifacts = Artifacts::open(&config.data_dir, consensus.clone(), dialer.clone(), keys.clone())?;
-    let vault = Vault::new(config.sealing_key()?, artifacts.clone(), consensus.clone());
+    let own = Credentials { keys: keys.clone(), sealing_keys: vault::ids(&sealing_keys) };
+    let artifacts = Artifacts::open(&config.data_dir, consensus.clone(), dialer.clone(), own)?;
+    let vault = Vault::new(sealing_keys, artifacts.clone(), consensus.clone());
+    vault.check().await?;
     let levels = Levels { consensus: consensus.clone(), artifacts: artifacts.clone() };
     let identity = Identity {
         levels: levels.clone(),
@@ -67,7 +70,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         vault: vault.clone(),
         keys: keys.clone(),
     };
-    identity.catch_up().await?;
+    identity.catch_up()?;
     let gate = Gate::new(consensus.clone(), &config);
     if !gate.is_closed() {
         tracing::warn!(
@@ -93,7 +96,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let api = Api {
         hub: hub.clone(),
         artifacts: artifacts.clone(),
-        vault,
+        vault: vault.clone(),
         levels,
         identity: identity.clone(),
         views: viewed.clone(),
@@ -108,11 +111,14 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         identity.keep(token).await;
         Ok(())
     });
+    let (sealer, token) = (vault.clone(), shutdown.clone());
+    tasks.spawn(async move { sealer.keep_stored(&token).await });
     let (dir, marked, token) = (config.data_dir.clone(), consensus.clone(), shutdown.clone());
     tasks.spawn(async move { data_dir::keep_marked(&dir, &marked, &token).await });
-    let (keeper, store, token) = (consensus.clone(), artifacts.clone(), shutdown.clone());
+    let (keeper, store, sealer, token) =
+        (consensus.clone(), artifacts.clone(), vault.clone(), shutdown.clone());
     tasks.spawn(async move {
-        membership::keeper::run(keeper, store, holdings, token).await;
+        membership::keeper::run(keeper, store, sealer, holdings, token).await;
         Ok(())
     });
     tasks.spawn(membership::departure::watch(consensus.clone(), artifacts.clone(), shutdown.clone()));

@@ -12,6 +12,8 @@ mod groups;
 mod machines;
 #[path = "e2e_access/people.rs"]
 mod people;
+#[path = "e2e_access/sealing.rs"]
+mod sealing;
 #[path = "e2e_access/time.rs"]
 mod time;
 

@@ -14,6 +14,7 @@ pub mod maintenance;
 pub mod members;
 pub mod model;
 pub mod operation;
+pub mod sealing;
 pub mod window;
 
 mod catalogue;
@@ -123,6 +124,9 @@ pub fn apply_by(
         }
         Command::ChangeAccess { change, reason: _ } => access::change(state, at, *change),
         Command::RaiseFeatureLevel { level } => level::raise(state, level),
+        Command::ChangeSealingKey { sealing, replaces, minted } => {
+            sealing::change(state, sealing, replaces.as_deref(), minted)
+        }
     }?;
     state.clock = at.proposed_at;
     members::record_founding(state, at);

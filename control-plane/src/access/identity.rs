@@ -159,13 +159,13 @@ impl Identity {
     ///
     /// # Errors
     /// `NOT_SECURED` if only the configuration asks for encryption, `SEALING_KEY_WRONG`, `CERTIFICATE_INVALID`.
-    pub async fn catch_up(&self) -> Result<(), Fault> {
+    pub fn catch_up(&self) -> Result<(), Fault> {
         let has_names =
             self.config.tls.cert_file.is_some() || Names::of(&self.config)?.fit(&self.keys.material());
         if has_names && self.keys.can_serve() && self.keys.expired_at().is_none() {
             return Ok(());
         }
-        match self.authority().await? {
+        match self.authority()? {
             Some(authority) => {
                 self.certify_itself(&authority, self.consensus.with_state(|s| s.access.trusted()))
             }
@@ -183,11 +183,11 @@ impl Identity {
     ///
     /// # Errors
     /// `SEALING_KEY_WRONG`.
-    pub async fn authority(&self) -> Result<Option<Authority>, Fault> {
+    pub fn authority(&self) -> Result<Option<Authority>, Fault> {
         let Some(sealed) = self.consensus.with_state(|s| s.access.authorities.last().cloned()) else {
             return Ok(None);
         };
-        let key = self.vault.unseal(ABOUT, &sealed.key).await?;
+        let key = self.vault.unseal(ABOUT, &sealed.key)?;
         let key = String::from_utf8(key).unwrap_or_default();
         Ok(Some(Authority { certificate: sealed.certificate, cross: sealed.cross, key }))
     }
@@ -206,7 +206,7 @@ impl Identity {
             if let Err(fault) = self.keep_administrator().await {
                 tracing::warn!(%fault, "cannot make a token for the administrator; retrying");
             }
-            let renewed = self.renew().await;
+            let renewed = self.renew();
             self.keys.record_renewal(&renewed);
             if let Err(fault) = renewed {
                 tracing::warn!(%fault, "cannot renew this member's certificate; retrying");
@@ -245,7 +245,7 @@ impl Identity {
         Ok(())
     }
 
-    async fn renew(&self) -> Result<(), Fault> {
+    fn renew(&self) -> Result<(), Fault> {
         if self.config.tls.cert_file.is_some() {
             return self.keys.replace(configured(&self.config)?);
         }
@@ -258,7 +258,7 @@ impl Identity {
         let is_current =
             self.consensus.with_state(|s| s.access.issuer().is_some_and(|own| now.chain.ends_with(own)));
         if !is_current || self.keys.are_old() || !Names::of(&self.config)?.fit(&now) {
-            if let Some(authority) = self.authority().await? {
+            if let Some(authority) = self.authority()? {
                 self.certify_itself(&authority, trusted)?;
                 tracing::info!("renewed this member's certificate");
             }

@@ -45,7 +45,7 @@ impl Api {
         let members = match purpose {
             Purpose::Requests { .. } => Vec::new(),
             Purpose::Nodes { .. } | Purpose::Members { .. } => {
-                self.authority().await?;
+                self.authority()?;
                 let members = self.hub.consensus.members();
                 // The leader first: it answers at once.
                 let (this, others): (Vec<_>, Vec<_>) =
@@ -76,8 +76,8 @@ impl Api {
     }
 
     /// The authority that issues certificates.
-    async fn authority(&self) -> Result<Authority, Status> {
-        let authority = self.identity.authority().await.map_err(|f| self.fail(&f))?;
+    fn authority(&self) -> Result<Authority, Status> {
+        let authority = self.identity.authority().map_err(|f| self.fail(&f))?;
         authority.ok_or_else(|| {
             if !self.hub.consensus.with_state(|s| s.access.is_secured()) {
                 return self.fail(&not_secured());
@@ -87,13 +87,13 @@ impl Api {
         })
     }
 
-    async fn issue(
+    fn issue(
         &self,
         holder: &Holder,
         request: &[u8],
         hosts: &[String],
     ) -> Result<Response<v1::Certificate>, Status> {
-        let chain = self.authority().await?.issue(holder, request, hosts, LIFETIME);
+        let chain = self.authority()?.issue(holder, request, hosts, LIFETIME);
         let chain = chain.map_err(|f| self.fail(&f))?;
         let trusted = self.hub.consensus.with_state(|s| s.access.trusted());
         Ok(Response::new(v1::Certificate { chain, trusted }))
@@ -255,7 +255,7 @@ impl AuthService for Api {
             member @ Subject::Member(_) => member.into(),
         };
         // Issued first, so that a request that cannot be served costs no use.
-        let certificate = self.issue(&holder, &r.request, &r.hosts).await?;
+        let certificate = self.issue(&holder, &r.request, &r.hosts)?;
         let key = Digest::of(format!("{} {} {}", Digest::of(&r.request), r.subject, r.nonce).as_bytes());
         let change =
             AccessChange::Redeem { id, hash, subject: r.subject, installation: holder.installation, key };
@@ -282,7 +282,7 @@ impl AuthService for Api {
                     .hint("kctl node list"),
             )
         })?;
-        self.issue(&holder, &r.request, &[]).await
+        self.issue(&holder, &r.request, &[])
     }
 
     async fn rotate_authority(
@@ -291,7 +291,7 @@ impl AuthService for Api {
     ) -> Result<Response<v1::AuthorityView>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();
-        let before = self.authority().await?;
+        let before = self.authority()?;
         if r.retire {
             self.changed_over(r.force).await.map_err(|f| self.fail(&f))?;
             self.change_access(AccessChange::RetireAuthorities, &r.reason).await?;

@@ -70,8 +70,9 @@ impl ClusterService for Api {
             feature_level: Level::SUPPORTED.0,
             ..v1::MemberView::default()
         };
-        let waiting = consensus.is_waiting();
-        Ok(Response::new(v1::IdentifyResponse { member: Some(member), waiting, epoch: consensus.epoch() }))
+        let (waiting, epoch, sealing_keys) =
+            (consensus.is_waiting(), consensus.epoch(), self.vault.own_ids());
+        Ok(Response::new(v1::IdentifyResponse { member: Some(member), waiting, epoch, sealing_keys }))
     }
 
     async fn join(&self, r: Request<v1::JoinRequest>) -> Result<Response<v1::MemberChange>, Status> {

@@ -75,6 +75,11 @@ impl Api {
         let who = self.identify(&r.address).await.map_err(|f| self.fail(&f))?;
         let member = who.member.unwrap_or_default();
         self.check_level(&member, &r.address).await.map_err(|f| self.fail(&f))?;
+        // Older members do not say which keys they have.
+        if Level::reported(member.feature_level).is_some() {
+            self.vault.check_joiner(member.id, &who.sealing_keys).map_err(|f| self.fail(&f))?;
+        }
+
         let address =
             MemberAddress { raft: member.raft, grpc: member.address, http: member.http, founding: false };
         if self.identity.keys.can_serve() && !is_encrypted(&address.grpc) {

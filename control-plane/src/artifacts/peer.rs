@@ -65,22 +65,30 @@ pub(super) async fn holdings(
     answer.map(Response::into_inner).map_err(|s| Fault::from_status(&s).0)
 }
 
+/// The keys that a member reports on to the leader.
+#[derive(Clone, Debug)]
+pub struct Credentials {
+    pub keys: Keys,
+    /// Public ids.
+    pub sealing_keys: Vec<String>,
+}
+
 #[derive(Clone, Debug)]
 pub struct PeerRpc {
     store: Arc<FileStore>,
     consensus: Consensus,
-    keys: Keys,
+    own: Credentials,
 }
 
 impl PeerRpc {
-    pub(super) fn new(store: Arc<FileStore>, consensus: Consensus, keys: Keys) -> Self {
-        Self { store, consensus, keys }
+    pub(super) fn new(store: Arc<FileStore>, consensus: Consensus, own: Credentials) -> Self {
+        Self { store, consensus, own }
     }
 
     /// What this member tells the others about itself. `artifacts`: also count the missing ones.
     pub(super) fn report(&self, artifacts: bool) -> pb::HoldingsResponse {
         let (validity, renewal_failure) =
-            self.keys.report().map(|r| (r.validity, r.failure)).unwrap_or_default();
+            self.own.keys.report().map(|r| (r.validity, r.failure)).unwrap_or_default();
         pb::HoldingsResponse {
             // Read the index first: the count of missing artifacts may then belong to a later index, but never to an
             // earlier one.
@@ -93,6 +101,7 @@ impl PeerRpc {
             valid_from_ms: validity.from.0,
             valid_until_ms: validity.until.0,
             renewal_failure,
+            sealing_keys: self.own.sealing_keys.clone(),
         }
     }
 }

@@ -22,6 +22,16 @@ fn key_id(key: &SealingKey) -> [u8; KEY_ID] {
     std::array::from_fn(|n| hash[n])
 }
 
+/// The public id of a key.
+pub(crate) fn id_of(key: &SealingKey) -> String {
+    hex::encode(key_id(key))
+}
+
+/// The id of the key that sealed `bytes`.
+pub(crate) fn sealed_with(bytes: &[u8]) -> Option<String> {
+    Some(hex::encode(bytes.strip_prefix(MAGIC)?.get(..KEY_ID)?))
+}
+
 /// Seals `plain`. [`open`] needs the same `about`, so data of one plugin cannot pass for that of another.
 pub(crate) fn seal(key: &SealingKey, about: &str, plain: &[u8]) -> Result<Vec<u8>, Fault> {
     let nonce: [u8; NONCE] = rand::random();
@@ -43,13 +53,19 @@ pub(crate) fn open(key: &SealingKey, about: &str, bytes: &[u8]) -> Result<Vec<u8
     }
     let (head, sealed) = bytes.split_at(HEAD);
     if head[MAGIC.len()..MAGIC.len() + KEY_ID] != key_id(key) {
-        let message = "the saved configurations are sealed with a key that this member does not have";
-        return Err(Fault::new("SEALING_KEY_WRONG", message)
-            .hint("give the members the sealing_key_file they had when the configurations were saved"));
+        return Err(lacks_key("this member", &sealed_with(bytes).unwrap_or_default()));
     }
     let nonce = XNonce::from_slice(&head[MAGIC.len() + KEY_ID..]);
     let payload = Payload { msg: sealed, aad: about.as_bytes() };
     XChaCha20Poly1305::new((&key.0).into()).decrypt(nonce, payload).map_err(|_| damaged())
+}
+
+pub(crate) fn lacks_key(who: &str, id: &str) -> Fault {
+    Fault::new(
+        "SEALING_KEY_WRONG",
+        format!("{who} does not have the key {id}, which seals the cluster's secrets"),
+    )
+    .hint("put that key into its sealing_key_file; to change keys, keep it on the line below the new one")
 }
 
 #[cfg(test)]

@@ -12,13 +12,13 @@ use crate::raft::{Consensus, PATIENCE};
 
 const PAUSE: Duration = Duration::from_secs(1);
 /// Rejections that a retry cannot fix.
-const FINAL: &[&str] = &["MEMBER_ID_REUSED", "MEMBER_ADDRESS_IN_USE", "FEATURE_LEVEL"];
+const FINAL: &[&str] = &["MEMBER_ID_REUSED", "MEMBER_ADDRESS_IN_USE", "FEATURE_LEVEL", "SEALING_KEY_WRONG"];
 
 /// Runs until this member belongs to a cluster, or until `shutdown`. `me` is its own gRPC URL, `members` are those of
 /// the members to ask. Without any, it waits until a person runs `kctl cluster join`.
 ///
 /// # Errors
-/// Those that a retry cannot fix: `MEMBER_ID_REUSED`, `MEMBER_ADDRESS_IN_USE`, `FEATURE_LEVEL`.
+/// Those that a retry cannot fix: `MEMBER_ID_REUSED`, `MEMBER_ADDRESS_IN_USE`, `FEATURE_LEVEL`, `SEALING_KEY_WRONG`.
 pub async fn run(
     consensus: Consensus,
     me: String,

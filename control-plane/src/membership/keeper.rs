@@ -1,5 +1,5 @@
 //! Runs on the leader: asks the members what they have stored, and changes the consensus configuration to the decided
-//! one.
+//! one. It also makes the changes that wait for all members: of the feature level and of the sealing key.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use super::{Change, Holdings, View, levels, next};
 use crate::artifacts::Artifacts;
 use crate::raft::Consensus;
 use crate::state::members::{Member, Standing};
+use crate::vault::Vault;
 
 /// How often members are asked: while one is joining or leaving, and otherwise.
 const SOON: Duration = Duration::from_millis(500);
@@ -23,6 +24,7 @@ pub type Known = BTreeMap<u64, Holdings>;
 pub async fn run(
     consensus: Consensus,
     artifacts: Artifacts,
+    vault: Vault,
     known: watch::Sender<Known>,
     shutdown: CancellationToken,
 ) {
@@ -36,13 +38,13 @@ pub async fn run(
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = consensus.deposed() => {}
-            () = keep(&consensus, &artifacts, &known) => {}
+            () = keep(&consensus, &artifacts, &vault, &known) => {}
         }
         known.send_replace(Known::new());
     }
 }
 
-async fn keep(consensus: &Consensus, artifacts: &Artifacts, known: &watch::Sender<Known>) {
+async fn keep(consensus: &Consensus, artifacts: &Artifacts, vault: &Vault, known: &watch::Sender<Known>) {
     let mut applied = consensus.watch_applied();
     loop {
         let holdings = artifacts.holdings().await;
@@ -53,6 +55,9 @@ async fn keep(consensus: &Consensus, artifacts: &Artifacts, known: &watch::Sende
         });
         if let Err(fault) = levels::raise(consensus, &holdings).await {
             tracing::warn!(%fault, "cannot raise the feature level; retrying");
+        }
+        if let Err(fault) = vault.follow(&holdings).await {
+            tracing::warn!(%fault, "cannot change the sealing key; retrying");
         }
 
         let (wanted, level) = consensus.with_state(|s| (s.members.clone(), s.level()));

@@ -206,6 +206,7 @@ fn is_mild(code: &str) -> bool {
             | "LEFT_OVER"
             | "ERROR_LOG_UNREADABLE"
             | "RENEWAL_FAILED"
+            | "SEALING_KEY_PENDING"
     ) || code.starts_with("CONFIG_")
         || code.ends_with("_EXPIRING")
 }

@@ -236,6 +236,9 @@ fn of(command: &Command) -> Draft {
             version.clone().unwrap_or_default(),
         ),
         Command::MintSealingKey { .. } => plain("cluster.sealing-key", Subject::default(), String::new()),
+        Command::ChangeSealingKey { sealing, .. } => {
+            plain("cluster.sealing-key", Subject::default(), sealing.key.clone())
+        }
         Command::FinishOperation { operation, phase } => {
             plain("operation.finish", on(operation), phase.as_str().into())
         }

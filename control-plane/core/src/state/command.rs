@@ -17,6 +17,7 @@ use super::maintenance::{GroupChange, NodeChange};
 use super::members::MemberAddress;
 use super::model::{NodeFacts, Release, SealingKey};
 use super::operation::{Cause, Intervention, Operation, OperationId, Phase, RequestKey, Step, Verdict};
+use super::sealing::Sealing;
 
 /// The position of a command in the log, and the time at which it was proposed. `apply` never lets that time go back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,6 +133,9 @@ pub enum Command {
     ChangeAccess { change: Box<AccessChange>, reason: String },
     /// All members support this level. It never falls again.
     RaiseFeatureLevel { level: Level },
+    /// All members have a new key in their `sealing_key_file`. It replaces the recorded key `replaces`, and with `minted` the
+    /// one of [`Self::MintSealingKey`].
+    ChangeSealingKey { sealing: Sealing, replaces: Option<String>, minted: bool },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,6 +151,7 @@ pub enum Event {
     EntitiesRecorded { operation: OperationId, count: usize },
     EntitiesAttached { operation: OperationId, refused: usize },
     SealingKeyMinted,
+    SealingKeyChanged,
     Pinned { plugin: String, version: Option<String> },
     OperationFinished { operation: OperationId, phase: Phase },
     Relapsed { operation: OperationId, step: usize, nodes: Vec<NodeId> },

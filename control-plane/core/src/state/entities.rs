@@ -135,7 +135,7 @@ pub(super) fn conclude_attach(
 }
 
 pub(super) fn mint_key(state: &mut ClusterState, key: SealingKey) -> Result<Vec<Event>, Rejection> {
-    if state.sealing_key.is_some() {
+    if state.sealing_key.is_some() || state.sealing.is_some() {
         return Err(Rejection::new("SUPERSEDED", "the cluster already has a key for saved entities"));
     }
     state.sealing_key = Some(key);

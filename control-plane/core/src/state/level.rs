@@ -46,6 +46,7 @@ impl Command {
             Self::ChangeNode { change, .. } => of_node_change(change),
             Self::ChangeGroup { change, .. } => of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
+            Self::ChangeSealingKey { .. } => Level::THREE,
             Self::SetConfigs { .. }
             | Self::AssignConfigApplier { .. }
             | Self::ConcludeConfigs { .. }

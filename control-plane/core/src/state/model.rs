@@ -19,6 +19,7 @@ use super::configs::Configs;
 use super::history::Revision;
 use super::members::Member;
 use super::operation::{Operation, OperationId, Step};
+use super::sealing::Sealing;
 use super::window::Window;
 
 /// Ended operations that are kept for `operation list`; the oldest go first, and their request ids with them.
@@ -62,6 +63,9 @@ pub struct ClusterState {
     /// The recorded level; see [`Self::level`].
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub feature_level: Level,
+    /// Set once all members have the same key in a file. `sealing_key` is empty then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealing: Option<Sealing>,
 }
 
 /// A person's decision that a node or group must not be changed.
@@ -123,6 +127,7 @@ impl Default for ClusterState {
             gone: BTreeMap::new(),
             access: Access::default(),
             feature_level: Level::ONE,
+            sealing: None,
         }
     }
 }
@@ -338,8 +343,13 @@ impl ClusterState {
     /// All artifacts that a member must store: releases in the catalogue, and saved entities and sets of
     /// configurations.
     pub fn artifacts(&self) -> BTreeSet<Digest> {
+        self.releases.keys().copied().chain(self.sealed_artifacts()).collect()
+    }
+
+    /// The artifacts with saved entities or sets of configurations.
+    pub fn sealed_artifacts(&self) -> BTreeSet<Digest> {
         let sets = self.groups.values().flat_map(|g| g.configs.revisions.iter().map(|r| r.set));
-        self.releases.keys().copied().chain(self.saved_entities()).chain(sets).collect()
+        self.saved_entities().into_iter().chain(sets).collect()
     }
 
     /// Whether aborting the operation has to re-create entities. Without a datastore, kctl cannot have deleted any:

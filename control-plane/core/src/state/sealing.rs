@@ -1,0 +1,32 @@
+//! The key that seals the cluster's secrets, when the members have it in a file.
+//!
+//! A new key seals the former ones, so stored data stays as it is and the former files are no longer needed.
+
+use serde::{Deserialize, Serialize};
+
+use super::command::{Event, Rejection};
+use super::model::ClusterState;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sealing {
+    /// The public id of the key.
+    pub key: String,
+    /// The former keys, each sealed with that one.
+    pub former: Vec<Vec<u8>>,
+}
+
+/// `replaces` and `minted` say which keys the proposer saw. Data of any other key would be lost.
+pub(super) fn change(
+    state: &mut ClusterState,
+    sealing: Sealing,
+    replaces: Option<&str>,
+    minted: bool,
+) -> Result<Vec<Event>, Rejection> {
+    let recorded = state.sealing.as_ref().map(|sealing| sealing.key.as_str());
+    if (recorded, state.sealing_key.is_some()) != (replaces, minted) {
+        return Err(Rejection::new("SUPERSEDED", "the cluster's sealing key has changed in the meantime"));
+    }
+
+    (state.sealing, state.sealing_key) = (Some(sealing), None);
+    Ok(vec![Event::SealingKeyChanged])
+}

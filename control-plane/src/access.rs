@@ -2,11 +2,13 @@
 //!
 //! Each connection enters through a [`Door`], which encrypts it and reads the client's certificate. Each request passes the
 //! [`Gate`], which finds out who calls and looks up in the [`table`] whether the caller may. [`Guarded`] does that for gRPC, the
-//! HTTP side for its routes. [`identity`] gets and renews the certificates of this member.
+//! HTTP side for its routes. On a follower, the [`Forwarder`] then passes it to the leader. [`identity`] gets and renews the
+//! certificates of this member.
 
 mod caller;
 mod door;
 pub mod expiry;
+mod forward;
 mod gate;
 mod guarded;
 pub mod identity;
@@ -16,6 +18,7 @@ mod visitors;
 
 pub use caller::{Caller, Right, caller, may_read_artifact, may_touch, may_use, require, speaks_for};
 pub use door::{Door, Peer, Served};
+pub use forward::{FORWARDED, Forwarder};
 pub use gate::{Gate, Permit};
 pub use guarded::Guarded;
 pub use names::Names;

@@ -18,7 +18,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use crate::access::identity::{self, Identity};
-use crate::access::{Door, Gate, Guarded};
+use crate::access::{Door, Forwarder, Gate, Guarded};
 use crate::api::{AgentApi, Api};
 use crate::artifacts::{Artifacts, Credentials};
 use crate::config::Config;
@@ -143,7 +143,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         Ok(())
     });
 
-    let guarded = Guard(gate.clone());
+    let guarded = Guard(gate.clone(), Forwarder { hub: hub.clone(), shutdown: shutdown.clone() });
     let peers =
         server().add_service(guarded.of(raft_service)).add_service(guarded.of(artifacts.peer_service()));
     tasks.spawn(serve(peers, door(raft, Inside::Grpc), shutdown.clone()));
@@ -232,11 +232,11 @@ async fn report_health(
 }
 
 /// Wraps services so that their callers pass the gate.
-struct Guard(Gate);
+struct Guard(Gate, Forwarder);
 
 impl Guard {
     fn of<S>(&self, service: S) -> Guarded<S> {
-        Guarded { service, gate: self.0.clone() }
+        Guarded { service, gate: self.0.clone(), forwarder: self.1.clone() }
     }
 }
 

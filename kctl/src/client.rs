@@ -183,8 +183,10 @@ impl Search<'_> {
     async fn connect(&mut self) -> Result<Connection, Fault> {
         loop {
             let endpoints = &self.client.context.endpoints;
-            self.url = self.leader.take().unwrap_or_else(|| endpoints[self.turn % endpoints.len()].clone());
-            self.turn += 1;
+            self.url = self.leader.take().unwrap_or_else(|| {
+                self.turn += 1;
+                endpoints[(self.turn - 1) % endpoints.len()].clone()
+            });
             match self.client.connect(&self.url).await {
                 Ok(channel) => return Ok(InterceptedService::new(channel, self.client.claim.clone())),
                 Err(fault) => self.go_on(fault).await?,
@@ -211,7 +213,7 @@ impl Search<'_> {
         self.rejections += usize::from(is_local);
         let again = again || is_local && self.rejections < self.client.context.endpoints.len();
         // If the only endpoint refuses connections, a few tries are enough.
-        let only = self.client.context.endpoints.len() == 1;
+        let only = self.client.context.endpoints == [self.url.as_str()];
         let hopeless = fault.code == "UNREACHABLE" && only && self.turn > 3;
         if !again || hopeless || Instant::now() > self.deadline {
             return Err(self.said.take().filter(|_| fault.code == "UNREACHABLE").unwrap_or(fault));

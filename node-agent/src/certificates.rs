@@ -74,7 +74,13 @@ impl Certificates {
         }
         let file = config.state_dir.join(FILE);
         let own = Self::new(node, Material::load(&file)?.unwrap_or_default(), Source::Cluster(file))?;
-        let joining = |token| Joining { token, nonce: nonce.to_owned(), network };
+        let joining = |mut token: Token| {
+            // The configured addresses may be the only ones in reach. The token must not travel in the clear.
+            let configured = config.control_plane.iter().map(|url| url.replacen("http://", "https://", 1));
+            let others: Vec<_> = configured.filter(|url| !token.members.contains(url)).collect();
+            token.members.splice(0..0, others);
+            Joining { token, nonce: nonce.to_owned(), network }
+        };
         let is_plain = !own.keys.can_serve() && !config.control_plane.iter().any(|url| is_encrypted(url));
         match (own.check(config, nonce), join_token(config.join_token.as_deref())) {
             (Ok(()), token) => *lock(&own.spare) = token.ok().flatten().map(joining),

@@ -2,12 +2,13 @@
 
 mod downloads;
 pub mod members;
+mod search;
 
 use std::time::Duration;
 
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::network::{Dialer, MAX_MESSAGE, Patience};
+use kctl_shared::network::{Dialer, MAX_MESSAGE, Patience, REDIRECT_UNLESS};
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::control_message::Body as Down;
 use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up};
@@ -28,6 +29,7 @@ use crate::packages::Packages;
 use crate::references::References;
 pub use downloads::Downloads;
 use members::Members;
+use search::Search;
 
 pub(crate) const PATIENCE: Patience =
     Patience { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
@@ -94,19 +96,16 @@ pub struct Session {
 impl Session {
     /// Runs until `shutdown`. While no control plane answers, the node keeps its present state.
     pub async fn run(self, shutdown: CancellationToken) {
-        let mut hint: Option<String> = None;
-        let mut turn = rand::rng().random_range(0..FIRST_TURNS);
+        let turn = rand::rng().random_range(0..FIRST_TURNS);
+        let mut search = Search::new(turn, self.members.configured(turn));
         let instance = rand::rng().random();
         let mut failures: u32 = 0;
         let mut said = String::new();
         loop {
-            let url = hint.take().unwrap_or_else(|| {
-                turn += 1;
-                self.members.at(turn)
-            });
+            let url = search.next(|turn| self.members.at(turn));
             let ended = tokio::select! {
                 () = shutdown.cancelled() => return,
-                ended = self.connect(&url, instance) => ended,
+                ended = self.connect(&url, instance, search.unreachable.as_deref()) => ended,
             };
             if let Ended::Rejected(fault) | Ended::Refused(fault) = &ended {
                 self.rejection.send_replace(Some(fault.clone()));
@@ -114,9 +113,12 @@ impl Session {
             match ended {
                 Ended::Redirected(leader) => {
                     failures = failures.saturating_add(1);
-                    hint = Some(leader).filter(|l| !l.is_empty() && *l != url);
+                    search.redirected(&url, leader);
                 }
-                Ended::Served => (failures, said) = (0, String::new()),
+                Ended::Served => {
+                    search.served(&url);
+                    (failures, said) = (0, String::new());
+                }
                 Ended::Rejected(fault) => {
                     // Once for each code: the message has the time.
                     if fault.code != said {
@@ -134,6 +136,7 @@ impl Session {
                     failures = failures.saturating_add(1);
                 }
                 Ended::Failed(why) => {
+                    search.failed(&url);
                     // Once for each cause, because the agent retries for as long as it lives.
                     if why == said {
                         tracing::debug!(%url, %why, "no session");
@@ -144,7 +147,7 @@ impl Session {
                     failures = failures.saturating_add(1);
                 }
             }
-            if hint.is_none() || failures > 4 {
+            if !search.is_redirected() || failures > 4 {
                 let most = (100_u64 << failures.min(6)).min(MAX_PAUSE_MS);
                 let pause = Duration::from_millis(rand::rng().random_range(20..=most));
                 tokio::select! {
@@ -174,7 +177,8 @@ impl Session {
         }
     }
 
-    async fn connect(&self, url: &str, instance: u64) -> Ended {
+    /// `unreachable`: a leader to which a follower should forward the session.
+    async fn connect(&self, url: &str, instance: u64, unreachable: Option<&str>) -> Ended {
         self.certificates.reread();
         match Box::pin(self.certificates.renew_expired(&self.dialer, url)).await {
             Ok(()) => {}
@@ -194,7 +198,11 @@ impl Session {
             return Ended::Failed("closed".into());
         }
         let mut member = AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
-        let mut incoming = match member.session(ReceiverStream::new(messages)).await {
+        let mut request = tonic::Request::new(ReceiverStream::new(messages));
+        if let Ok(unreachable) = unreachable.unwrap_or("-").parse() {
+            request.metadata_mut().insert(REDIRECT_UNLESS, unreachable);
+        }
+        let mut incoming = match member.session(request).await {
             Ok(response) => response.into_inner(),
             Err(status) => match Fault::from_status(&status).0 {
                 fault if fault.code == "UNREACHABLE" && !self.certificates.keys().can_serve() => {

@@ -28,6 +28,10 @@ use crate::tls::{Inside, Keys};
 /// some 100 MiB.
 pub const MAX_MESSAGE: usize = 256 << 20;
 
+/// With this header, a follower names the leader instead of forwarding the request. Its value is a leader that the caller cannot
+/// reach, or `-`.
+pub const REDIRECT_UNLESS: &str = "kctl-redirect-unless";
+
 /// Bytes in both directions.
 pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 

@@ -236,6 +236,12 @@ impl Cluster {
         })
     }
 
+    /// A follower's entry in `dev.json`.
+    pub fn follower(&self) -> Value {
+        let leader = self.leader_id();
+        self.members().into_iter().find(|m| m["id"] != leader).unwrap()
+    }
+
     /// The leader's entry in `dev.json`.
     pub fn leader(&self) -> Value {
         let leader = self.leader_id();

@@ -6,6 +6,8 @@
 mod authorities;
 #[path = "e2e_access/flood.rs"]
 mod flood;
+#[path = "e2e_access/forwarded.rs"]
+mod forwarded;
 #[path = "e2e_access/groups.rs"]
 mod groups;
 #[path = "e2e_access/machines.rs"]
@@ -105,7 +107,7 @@ fn expected(row: &Row, caller: &Caller) -> bool {
 
 #[test]
 fn every_method_and_route_answers_only_those_that_the_table_names() {
-    let cluster = Cluster::start(1, 1);
+    let cluster = Cluster::start(3, 1);
     let own = authority(&cluster);
     let expired = token(&cluster, &["--role", "admin", "--ttl", "1s"]);
     let [viewer, operator, admin] =
@@ -138,7 +140,8 @@ fn every_method_and_route_answers_only_those_that_the_table_names() {
         machine("member", "member/7", |row| row.members),
         person("admin", admin, |row| row.role.is_some()),
     ];
-    let member = cluster.members().remove(0);
+    // A follower decides first, and then the leader about the same caller.
+    let member = cluster.follower();
     let url = |port: &str| member[port].as_str().unwrap().to_owned();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let mut wrong = Vec::new();

@@ -13,6 +13,7 @@ use kctl_shared::tls::{DAY_MS, Presented, Subject, Token};
 
 use super::caller::{Caller, Right, outside, too_low};
 use super::door::Peer;
+use super::forward::{self, FORWARDED};
 use super::table::Row;
 use crate::config::Config;
 use crate::raft::Consensus;
@@ -73,7 +74,7 @@ impl Gate {
         headers: &HeaderMap,
         token: Option<&str>,
     ) -> Result<(Caller, Option<Permit>), Fault> {
-        let certificate = peer.and_then(|peer| peer.certificate.clone());
+        let certificate = self.certificate(peer, headers)?;
         let recognise = || peer.iter().for_each(|peer| peer.visit.recognise());
         if !self.is_closed() {
             recognise();
@@ -110,6 +111,19 @@ impl Gate {
             }
         };
         Ok((caller, Some(permit)))
+    }
+
+    /// The caller's certificate: that of the connection, or the one that a member forwards.
+    fn certificate(&self, peer: Option<&Peer>, headers: &HeaderMap) -> Result<Option<Presented>, Fault> {
+        let own = peer.and_then(|peer| peer.certificate.clone());
+        let Some(forwarded) = headers.get(FORWARDED) else { return Ok(own) };
+        if self.is_closed() {
+            let holder = own.and_then(|own| own.valid().ok()).map(|shown| shown.holder);
+            let member = holder.filter(|holder| matches!(holder.subject, Subject::Member(_)));
+            let member = member.ok_or_else(|| Fault::new("NOT_ALLOWED", "only members forward requests"))?;
+            self.consensus.with_state(|s| check_holder(s, &member))?;
+        }
+        forward::presented(forwarded)
     }
 
     fn person(&self, row: &Row, token: &str) -> Result<Caller, Fault> {

@@ -13,7 +13,9 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::server::NamedService;
 
+use super::Caller;
 use super::door::Peer;
+use super::forward::{self, Forwarder};
 use super::gate::{Gate, Permit};
 use super::table;
 
@@ -22,6 +24,7 @@ use super::table;
 pub struct Guarded<S> {
     pub service: S,
     pub gate: Gate,
+    pub forwarder: Forwarder,
 }
 
 impl<S: NamedService> NamedService for Guarded<S> {
@@ -32,7 +35,7 @@ type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + 
 
 impl<S> Service<Request<Body>> for Guarded<S>
 where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
     S::Future: Send + 'static,
 {
     type Response = S::Response;
@@ -47,30 +50,66 @@ where
         let unlisted = || Fault::new("NOT_ALLOWED", "the control plane offers no such method");
         let row = table::find(request.uri().path().trim_start_matches('/')).ok_or_else(unlisted);
         let peer = request.extensions().get::<Peer>();
-        let admitted = row.and_then(|row| self.gate.admit(row, peer, request.headers(), None));
-        let (caller, permit) = match admitted {
+        let admitted = row.and_then(|row| Ok((row, self.gate.admit(row, peer, request.headers(), None)?)));
+        let (row, (caller, permit)) = match admitted {
             Ok(admitted) => admitted,
             Err(fault) => return Box::pin(async move { Ok(fault.to_status(None).into_http()) }),
         };
-        let Some(permit) = permit else {
+
+        if let Some(leader) = self.forwarder.target(row, &caller, request.headers()) {
+            return Box::pin(self.clone().forward(leader, request, caller, permit));
+        }
+        if permit.is_none() {
             return Box::pin(caller.scope(self.service.call(request)));
-        };
+        }
         let (gate, calls) = (self.gate.clone(), caller.clone());
-        let revoked = Box::pin(async move { gate.revoked(&calls).await });
         let answer = caller.scope(self.service.call(request));
-        Box::pin(async move {
-            let answer = answer.await?;
-            Ok(answer.map(|body| Body::new(Supervised { body, revoked: Some(revoked), _permit: permit })))
-        })
+        Box::pin(
+            async move { Ok(supervised(answer.await?, async move { gate.revoked(&calls).await }, permit)) },
+        )
     }
 }
 
-/// The body of an answer. It ends early if the caller's token is revoked.
+impl<S> Guarded<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+{
+    /// Without a connection to the leader, this member answers: it names the leader, or serves an artifact itself.
+    async fn forward(
+        mut self,
+        leader: String,
+        request: Request<Body>,
+        caller: Caller,
+        permit: Option<Permit>,
+    ) -> Result<Response<Body>, Infallible> {
+        let answer = match self.forwarder.connect(&leader).await {
+            Some(channel) => forward::pass(channel, request).await,
+            None => caller.clone().scope(self.service.call(request)).await?,
+        };
+
+        let Self { gate, forwarder, .. } = self;
+        let ended = async move {
+            let revoked = forwarder.shutdown.run_until_cancelled(gate.revoked(&caller)).await;
+            revoked.unwrap_or_else(|| Fault::new("SHUTTING_DOWN", "this member is shutting down"))
+        };
+        Ok(supervised(answer, ended, permit))
+    }
+}
+
+fn supervised(
+    answer: Response<Body>,
+    ended: impl Future<Output = Fault> + Send + 'static,
+    permit: Option<Permit>,
+) -> Response<Body> {
+    answer.map(|body| Body::new(Supervised { body, revoked: Some(Box::pin(ended)), _permit: permit }))
+}
+
+/// The body of an answer. It ends early if the caller's token is revoked, or the member that forwards it shuts down.
 struct Supervised {
     body: Body,
     /// Absent after the end.
     revoked: Option<Pin<Box<dyn Future<Output = Fault> + Send>>>,
-    _permit: Permit,
+    _permit: Option<Permit>,
 }
 
 impl hyper::body::Body for Supervised {

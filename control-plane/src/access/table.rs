@@ -17,9 +17,11 @@ pub struct Row {
     pub nodes: bool,
     /// Other members.
     pub members: bool,
+    /// A follower answers this gRPC method itself instead of forwarding it.
+    pub local: bool,
 }
 
-const NOBODY: Row = Row { what: "", open: false, role: None, nodes: false, members: false };
+const NOBODY: Row = Row { what: "", open: false, role: None, nodes: false, members: false, local: false };
 
 const fn open(what: &'static str) -> Row {
     Row { what, open: true, ..NOBODY }
@@ -42,7 +44,7 @@ const fn nodes(what: &'static str) -> Row {
 }
 
 const fn members(what: &'static str) -> Row {
-    Row { what, members: true, ..NOBODY }
+    Row { what, members: true, local: true, ..NOBODY }
 }
 
 impl Row {
@@ -52,6 +54,10 @@ impl Row {
 
     const fn and_members(self) -> Self {
         Self { members: true, ..self }
+    }
+
+    const fn local(self) -> Self {
+        Self { local: true, ..self }
     }
 }
 
@@ -85,11 +91,11 @@ pub const TABLE: &[Row] = &[
     viewer("kctl.v1.GroupService/List"),
     // Only an administrator changes who may sign plugins.
     operator("kctl.v1.GroupService/Set"),
-    viewer("kctl.v1.ClusterService/Cluster").and_members(),
+    viewer("kctl.v1.ClusterService/Cluster").and_members().local(),
     viewer("kctl.v1.ClusterService/Status").and_members(),
     viewer("kctl.v1.ClusterService/WatchStatus").and_members(),
-    open("kctl.v1.ClusterService/Version"),
-    open("kctl.v1.ClusterService/Identify"),
+    open("kctl.v1.ClusterService/Version").local(),
+    open("kctl.v1.ClusterService/Identify").local(),
     admin("kctl.v1.ClusterService/Join").and_members(),
     admin("kctl.v1.ClusterService/RemoveMember"),
     admin("kctl.v1.ClusterService/TransferLeader"),
@@ -106,7 +112,7 @@ pub const TABLE: &[Row] = &[
     operator("kctl.v1.ConfigService/Undo"),
     viewer("kctl.v1.AuthService/Login"),
     viewer("kctl.v1.AuthService/Logout"),
-    viewer("kctl.v1.AuthService/WhoAmI").and_nodes().and_members(),
+    viewer("kctl.v1.AuthService/WhoAmI").and_nodes().and_members().local(),
     admin("kctl.v1.AuthService/CreateToken"),
     admin("kctl.v1.AuthService/ListTokens"),
     admin("kctl.v1.AuthService/RevokeToken"),
@@ -127,11 +133,11 @@ pub const TABLE: &[Row] = &[
     members("kctl.raft.v1.PeerService/FetchArtifact"),
     members("kctl.raft.v1.PeerService/HasArtifact"),
     members("kctl.raft.v1.PeerService/Holdings"),
-    open("grpc.health.v1.Health/Check"),
-    open("grpc.health.v1.Health/Watch"),
-    open("grpc.health.v1.Health/List"),
-    viewer("grpc.reflection.v1.ServerReflection/ServerReflectionInfo"),
-    viewer("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"),
+    open("grpc.health.v1.Health/Check").local(),
+    open("grpc.health.v1.Health/Watch").local(),
+    open("grpc.health.v1.Health/List").local(),
+    viewer("grpc.reflection.v1.ServerReflection/ServerReflectionInfo").local(),
+    viewer("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo").local(),
     viewer("GET /"),
     viewer("GET /events"),
     viewer("GET /metrics"),

@@ -24,7 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::Api;
 use super::entities::Chunks;
 use super::references::Questions;
-use crate::access::{Caller, caller, speaks_for};
+use crate::access::{Caller, FORWARDED, caller, speaks_for};
 use crate::desired::node_spec;
 use crate::inventory::{Ask, Ticket};
 use crate::rollout::detach::LEASE_MS;
@@ -90,7 +90,12 @@ impl AgentService for AgentApi {
         r: Request<Streaming<pb::AgentMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let (out, stream) = mpsc::channel(QUEUE);
-        let session = Session { api: self.0.clone(), caller: caller(), out };
+        let session = Session {
+            api: self.0.clone(),
+            caller: caller(),
+            out,
+            is_forwarded: r.metadata().contains_key(FORWARDED),
+        };
         tokio::spawn(session.run(r.into_inner()));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream).map(|message| Ok(*message)))))
     }
@@ -100,6 +105,8 @@ struct Session {
     api: Api,
     caller: Caller,
     out: Outgoing,
+    /// The agent cannot reach this member, so it fetches artifacts through the follower too.
+    is_forwarded: bool,
 }
 
 impl Session {
@@ -229,7 +236,7 @@ impl Session {
             member: hub.consensus.id(),
             heartbeat_ms: heartbeat_ms(hub.inventory.sessions()),
             lease_ms: LEASE_MS as u32,
-            http: self.api.own_address().http,
+            http: if self.is_forwarded { String::new() } else { self.api.own_address().http },
         };
         if self.send(Down::Welcome(welcome.clone())).await.is_err() {
             return;

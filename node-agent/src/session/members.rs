@@ -37,6 +37,11 @@ impl Members {
         all[turn % all.len()].clone()
     }
 
+    /// One of the configured members.
+    pub fn configured(&self, turn: usize) -> String {
+        self.configured[turn % self.configured.len()].clone()
+    }
+
     /// Stores the members that the control plane named.
     pub fn learn(&self, urls: Vec<String>) {
         let dialled = urls.iter().all(|url| self.dialer.check(url).is_ok());

@@ -5,6 +5,7 @@
 
 mod artifacts;
 mod assets;
+mod cookie;
 mod events;
 mod exposition;
 mod guard;
@@ -34,6 +35,7 @@ pub use session::StepIn;
 
 use crate::access::{Caller, Gate};
 use crate::artifacts::Loan;
+use crate::vault::Vault;
 
 /// Largest body of a request: a form with a token and a reason.
 const MAX_FORM: usize = 16 << 10;
@@ -85,6 +87,8 @@ pub struct HttpState {
     pub step_in: Arc<TakeStep>,
     /// Absent: requests need no credentials.
     pub gate: Option<Gate>,
+    /// Seals the cookies of the dashboard. Absent: there are no sessions.
+    pub vault: Option<Vault>,
     /// Host names (without port) that requests may use; `None` accepts all. See [`hosts_for`].
     pub allowed_hosts: Option<Vec<String>>,
     /// Ends the event streams, which would otherwise block a graceful shutdown.
@@ -101,6 +105,7 @@ impl fmt::Debug for HttpState {
 struct Shared {
     state: HttpState,
     assets: assets::Assets,
+    sessions: Option<cookie::Sessions>,
     /// One permit for each event stream that may still be opened.
     streams: Arc<Semaphore>,
 }
@@ -110,6 +115,7 @@ type Context = State<Arc<Shared>>;
 /// All routes of a member.
 pub fn router(state: HttpState) -> Router {
     let shared = Arc::new(Shared {
+        sessions: state.vault.clone().map(cookie::Sessions::new),
         state,
         assets: assets::Assets::new(),
         streams: Arc::new(Semaphore::new(events::MAX_STREAMS)),

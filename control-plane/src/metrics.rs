@@ -16,6 +16,7 @@ use crate::config::Config;
 use crate::http::{Gauges, HttpState, StepIn, hosts_for};
 use crate::hub::Hub;
 use crate::raft::PATIENCE;
+use crate::vault::Vault;
 
 pub fn http_state(
     hub: &Hub,
@@ -23,6 +24,7 @@ pub fn http_state(
     config: &Config,
     artifacts: Artifacts,
     gate: Gate,
+    vault: Vault,
     shutdown: CancellationToken,
 ) -> HttpState {
     let (ready, gauges, ended, operation) = (hub.clone(), hub.clone(), hub.clone(), hub.clone());
@@ -60,6 +62,7 @@ pub fn http_state(
         }),
         step_in: Arc::new(move |wish| Box::pin(step_in(acted.clone(), wish))),
         gate: Some(gate),
+        vault: Some(vault),
         history: Arc::new(move |group, plugin| {
             let Ok(plugin) = PluginName::parse(plugin) else { return Vec::new() };
             history.view(|s| {

@@ -183,7 +183,8 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         .add_service(guarded.of(reflection().build_v1alpha().map_err(unreflected)?));
     tasks.spawn(serve(public, door(grpc, Inside::Grpc), shutdown.clone()));
 
-    let router = http::router(metrics::http_state(&hub, viewed, &config, artifacts, gate, shutdown.clone()));
+    let router =
+        http::router(metrics::http_state(&hub, viewed, &config, artifacts, gate, vault, shutdown.clone()));
     let serving = http::serve(router, door(web, Inside::Http), shutdown.clone());
     tasks.spawn(async move {
         serving.await;

@@ -34,6 +34,24 @@ pub async fn status(dialer: &Dialer, token: Option<&str>, method: &str, url: &st
     open(dialer, token, method, url).await.map_or(0, |(status, _)| status)
 }
 
+/// The whole answer to a request with these `headers`, each with its line end. A `form` makes it a POST.
+pub fn exchange(dialer: &Dialer, url: &str, headers: &str, form: &str) -> String {
+    let (host, path) = url.strip_prefix("https://").unwrap().split_once('/').unwrap();
+    let (method, length) = (if form.is_empty() { "GET" } else { "POST" }, form.len());
+    let request = format!(
+        "{method} /{path} HTTP/1.0\r\nHost: {host}\r\n{headers}Content-Type: application/x-www-form-urlencoded\r\n\
+         Content-Length: {length}\r\n\r\n{form}"
+    );
+    block_on(async {
+        let mut io = dialer.open(&format!("https://{host}"), PATIENCE).await.unwrap();
+        io.write_all(request.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        // A connection that is closed without a TLS farewell is complete too.
+        let _cut = io.read_to_string(&mut answer).await;
+        answer
+    })
+}
+
 /// Runs asynchronous work from a test that has no runtime.
 pub fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)

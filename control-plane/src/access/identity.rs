@@ -242,6 +242,10 @@ impl Identity {
         if is_required {
             self.tidy();
         }
+        // Followers seal the dashboard's sessions, but cannot create the key.
+        if is_required && self.consensus.watch_leadership().borrow().is_leader {
+            self.vault.prepare().await?;
+        }
         Ok(())
     }
 

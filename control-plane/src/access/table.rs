@@ -17,11 +17,14 @@ pub struct Row {
     pub nodes: bool,
     /// Other members.
     pub members: bool,
+    /// The dashboard's cookie counts in place of a token: for the page, its buttons and the data that it links to.
+    pub browsers: bool,
     /// A follower answers this gRPC method itself instead of forwarding it.
     pub local: bool,
 }
 
-const NOBODY: Row = Row { what: "", open: false, role: None, nodes: false, members: false, local: false };
+const NOBODY: Row =
+    Row { what: "", open: false, role: None, nodes: false, members: false, browsers: false, local: false };
 
 const fn open(what: &'static str) -> Row {
     Row { what, open: true, ..NOBODY }
@@ -54,6 +57,10 @@ impl Row {
 
     const fn and_members(self) -> Self {
         Self { members: true, ..self }
+    }
+
+    const fn and_browsers(self) -> Self {
+        Self { browsers: true, ..self }
     }
 
     const fn local(self) -> Self {
@@ -138,18 +145,18 @@ pub const TABLE: &[Row] = &[
     open("grpc.health.v1.Health/List").local(),
     viewer("grpc.reflection.v1.ServerReflection/ServerReflectionInfo").local(),
     viewer("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo").local(),
-    viewer("GET /"),
-    viewer("GET /events"),
-    viewer("GET /metrics"),
+    viewer("GET /").and_browsers(),
+    viewer("GET /events").and_browsers(),
+    viewer("GET /metrics").and_browsers(),
     viewer("GET /artifacts/{digest}").and_nodes(),
-    viewer("GET /api/v1/status"),
+    viewer("GET /api/v1/status").and_browsers(),
     viewer("GET /api/v1/cluster"),
     viewer("GET /api/v1/nodes"),
     viewer("GET /api/v1/nodes/{id}"),
     viewer("GET /api/v1/plugins"),
     viewer("GET /api/v1/plugins/{name}"),
     viewer("GET /api/v1/plugins/{name}/history"),
-    viewer("GET /api/v1/operations"),
+    viewer("GET /api/v1/operations").and_browsers(),
     viewer("GET /api/v1/operations/{id}"),
     viewer("GET /api/v1/audit"),
     open("GET /healthz"),
@@ -158,7 +165,7 @@ pub const TABLE: &[Row] = &[
     open("GET /login"),
     open("POST /login"),
     open("POST /logout"),
-    operator("POST /operations/{id}/{verb}"),
+    operator("POST /operations/{id}/{verb}").and_browsers(),
 ];
 
 /// The row of a method or route.

@@ -1,7 +1,7 @@
 //! Lets HTTP requests through the gate, and gives browsers a session.
 //!
-//! Scripts send `Authorization: Bearer TOKEN`. A browser sends the same token in a cookie that scripts of the page cannot read and
-//! that other sites cannot make it send. Every form carries a value derived from that cookie.
+//! Scripts send `Authorization: Bearer TOKEN`. A browser sends a cookie, which counts only for the dashboard's routes. Scripts of
+//! the page cannot read it, and other sites cannot make the browser send it. Every form carries a value derived from it.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use super::{Context, Shared, refuse};
 use crate::access::{Caller, Peer, Right, table};
 use crate::state::access::Role;
 
-/// Holds the token of a person who logged in.
+/// Holds the session of a person who logged in.
 const SESSION: &str = "kctl_session";
 /// Holds a random value for the login form, before there is a session.
 const VISIT: &str = "kctl_visit";
@@ -45,6 +45,11 @@ fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let all = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut pairs = all.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
     pairs.find(|(key, _)| *key == name).map(|(_, value)| value)
+}
+
+/// The token behind the browser's session.
+fn token(shared: &Shared, headers: &HeaderMap) -> Option<String> {
+    shared.sessions.as_ref()?.token(cookie(headers, SESSION)?)
 }
 
 /// The value for forms of a browser that has this cookie.
@@ -76,8 +81,9 @@ pub(super) async fn admit(State(shared): State<Arc<Shared>>, mut request: Reques
     };
     let peer = request.extensions().get::<Peer>().cloned();
     let session = cookie(request.headers(), SESSION).map(str::to_owned);
+    let token = token(&shared, request.headers()).filter(|_| row.browsers);
     let has_header = request.headers().contains_key(header::AUTHORIZATION);
-    match gate.admit(row, peer.as_ref(), request.headers(), session.as_deref()) {
+    match gate.admit(row, peer.as_ref(), request.headers(), token.as_deref()) {
         Ok((caller, permit)) => {
             let operates = matches!(caller.right, Right::Person { role, .. } if role >= Role::Operator);
             let session =
@@ -105,7 +111,11 @@ pub(super) async fn admit(State(shared): State<Arc<Shared>>, mut request: Reques
         Err(fault) => {
             let is_page = row.what == "GET /" && !has_header;
             if is_page && fault.class() == Code::Unauthenticated {
-                let why = if session.is_some() { fault.message } else { String::new() };
+                let why = match (token, session) {
+                    (Some(_), _) => fault.message,
+                    (None, Some(_)) => "your session has ended".into(),
+                    (None, None) => String::new(),
+                };
                 return login_page(&shared.assets, request.headers(), &why, StatusCode::UNAUTHORIZED);
             }
             refuse(status_of(&fault), &fault)
@@ -157,15 +167,22 @@ pub(super) struct Login {
 }
 
 pub(super) async fn login(State(shared): Context, headers: HeaderMap, Form(given): Form<Login>) -> Response {
-    let Some(gate) = &shared.state.gate else { return Redirect::to("/").into_response() };
+    let gate = shared.state.gate.as_ref().filter(|gate| gate.is_closed());
+    let (Some(gate), Some(sessions)) = (gate, &shared.sessions) else {
+        return Redirect::to("/").into_response();
+    };
     let token = given.token.trim();
     let checked = check_form(&headers, VISIT, &given.form).and_then(|()| {
         let row = table::find("GET /").ok_or_else(|| Fault::new("INTERNAL", "the page has no row"))?;
         gate.admit(row, None, &HeaderMap::new(), Some(token)).map(drop)
     });
-    match checked {
-        Ok(()) => {
-            let session = [(header::SET_COOKIE, set(SESSION, token, ""))];
+    let begun = async {
+        checked?;
+        sessions.begin(token).await
+    };
+    match begun.await {
+        Ok(session) => {
+            let session = [(header::SET_COOKIE, set(SESSION, &session, ""))];
             (session, Redirect::to("/")).into_response()
         }
         Err(fault) => login_page(&shared.assets, &headers, &fault.message, status_of(&fault)),
@@ -179,9 +196,16 @@ pub(super) struct Action {
     reason: String,
 }
 
-pub(super) async fn logout(headers: HeaderMap, Form(given): Form<Action>) -> Response {
+pub(super) async fn logout(
+    State(shared): Context,
+    headers: HeaderMap,
+    Form(given): Form<Action>,
+) -> Response {
     match check_form(&headers, SESSION, &given.form) {
         Ok(()) => {
+            if let (Some(sessions), Some(session)) = (&shared.sessions, cookie(&headers, SESSION)) {
+                sessions.end(session);
+            }
             let ended = [(header::SET_COOKIE, set(SESSION, "", "; Max-Age=0"))];
             (ended, Redirect::to("/")).into_response()
         }
@@ -199,7 +223,7 @@ pub(super) async fn step_in(
 ) -> Response {
     let done = async {
         check_form(&headers, SESSION, &given.form)?;
-        let token = cookie(&headers, SESSION).unwrap_or_default().to_owned();
+        let token = token(&shared, &headers).unwrap_or_default();
         let name = caller.map(|caller| caller.0.name).unwrap_or_default();
         tracing::info!(%operation, %verb, %name, "asked for on the dashboard");
         (shared.state.step_in)(StepIn { token, operation, verb, reason: given.reason }).await

@@ -4,13 +4,15 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
+use kctl_shared::tls::LIFETIME;
 use kctl_tests::cluster::{Cluster, Ran, signal};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::newcomer::new_node;
 use kctl_tests::until;
+use kctl_tests::web::exchange;
 
 use crate::machines::grpc;
-use crate::token;
+use crate::{authority, connections, token};
 
 #[test]
 fn an_empty_file_gets_a_token_for_exactly_one_login() {
@@ -80,4 +82,44 @@ fn a_member_closes_its_data_directory_to_other_users() {
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).unwrap();
     signal(&cluster.members()[0]["pid"], "KILL");
     until("the next start to close it", 30, || (mode() == 0o700).then_some(()));
+}
+
+#[test]
+fn the_cookie_of_the_dashboard_is_no_token() {
+    let cluster = Cluster::start(3, 1);
+    let token = token(&cluster, &["--role", "admin"]);
+    let dialer = connections(&cluster, &authority(&cluster), None, LIFETIME);
+    let (follower, leader) = (cluster.follower(), cluster.leader());
+    let ask = |member: &serde_json::Value, path: &str, header: &str, form: &str| {
+        exchange(
+            &dialer,
+            &format!("{}{path}", member["http"].as_str().unwrap()),
+            &format!("{header}\r\n"),
+            form,
+        )
+    };
+    let after = |text: &str, start: &str| {
+        text.split(start).nth(1).unwrap().split([';', '"']).next().unwrap().to_owned()
+    };
+    let form = |page: &str| after(page, "name=\"form\" value=\"");
+
+    let page = ask(&follower, "/login", "Accept: */*", "");
+    let visit = format!("Cookie: kctl_visit={}", after(&page, "kctl_visit="));
+    let session = after(
+        &ask(&follower, "/login", &visit, &format!("token={token}&form={}", form(&page))),
+        "kctl_session=",
+    );
+    let cookie = format!("Cookie: kctl_session={session}");
+    let status = |path: &str, header: &str| ask(&leader, path, header, "")[9..12].to_owned();
+    assert!(!session.contains(&token));
+    assert_eq!(status("/", &cookie), "200", "every member knows the session");
+    assert_eq!(status("/api/v1/audit", &cookie), "401");
+    assert_eq!(status("/", &format!("Authorization: Bearer {session}")), "401");
+    assert_eq!(status("/", &format!("Cookie: kctl_session={token}")), "401");
+
+    let form = format!("form={}", form(&ask(&leader, "/", &cookie, "")));
+    let pressed = ask(&follower, "/operations/none/pause", &cookie, &form);
+    assert!(pressed.contains("OPERATION_NOT_FOUND"), "a button still acts for the person: {pressed}");
+    ask(&leader, "/logout", &cookie, &form);
+    assert_eq!(status("/", &cookie), "401");
 }

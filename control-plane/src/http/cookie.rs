@@ -1,0 +1,65 @@
+//! The value of the dashboard's cookie: a person's token, sealed with the cluster's key.
+//!
+//! Browsers send a cookie to every port of a host, so it must not be the token itself. Any member can open it, so a session
+//! survives restarts and load balancers.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::vault::Vault;
+
+const ABOUT: &str = "dashboard session";
+const LIFETIME_MS: u64 = 12 * 3_600_000;
+/// Most ended sessions that a member remembers.
+const MAX_ENDED: usize = 10_000;
+
+#[derive(Debug)]
+pub(super) struct Sessions {
+    vault: Vault,
+    /// Sessions whose owners logged out on this member, until they would have expired.
+    ended: Mutex<BTreeMap<Digest, Timestamp>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Session {
+    token: String,
+    until: Timestamp,
+}
+
+impl Sessions {
+    pub(super) fn new(vault: Vault) -> Self {
+        Self { vault, ended: Mutex::default() }
+    }
+
+    /// The cookie for a token.
+    pub(super) async fn begin(&self, token: &str) -> Result<String, Fault> {
+        let session = Session { token: token.to_owned(), until: Timestamp::now().plus_ms(LIFETIME_MS) };
+        Ok(hex::encode(self.vault.seal(ABOUT, &serde_json::to_vec(&session).unwrap_or_default()).await?))
+    }
+
+    fn open(&self, cookie: &str) -> Option<(Digest, Session)> {
+        let sealed = hex::decode(cookie).ok()?;
+        Some((Digest::of(&sealed), serde_json::from_slice(&self.vault.unseal(ABOUT, &sealed).ok()?).ok()?))
+    }
+
+    /// The token of a session that has not ended.
+    pub(super) fn token(&self, cookie: &str) -> Option<String> {
+        let (id, Session { token, until }) = self.open(cookie)?;
+        let has_ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&id);
+        (!has_ended && Timestamp::now() < until).then_some(token)
+    }
+
+    pub(super) fn end(&self, cookie: &str) {
+        let Some((id, session)) = self.open(cookie) else { return };
+        let (mut ended, now) = (self.ended.lock().unwrap_or_else(PoisonError::into_inner), Timestamp::now());
+        ended.retain(|_, until| now < *until);
+        if ended.len() < MAX_ENDED {
+            ended.insert(id, session.until);
+        }
+    }
+}

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_shared::fault::Fault;
+use kctl_shared::name::NodeId;
 use kctl_shared::proto::v1::StatusView;
 use kctl_shared::time::Timestamp;
 use tokio::sync::watch;
@@ -30,13 +31,15 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::access::identity::Identity;
-use crate::access::{caller, may_touch};
+use crate::access::{caller, may_touch, may_use};
 use crate::admission::request;
 use crate::artifacts::Artifacts;
 use crate::hub::Hub;
+use crate::inventory::Ask;
 use crate::membership::levels::Levels;
 use crate::raft::ProposeError;
 use crate::state::command::{Command, Event};
+use crate::state::maintenance::unknown;
 use crate::state::members::MemberAddress;
 use crate::state::{LogStamp, apply};
 use crate::vault::Vault;
@@ -121,6 +124,13 @@ impl Api {
             apply(&mut state, at, command).map_err(|f| self.fail(&f))?;
         }
         Ok(self.hub.view(|s| read(Sources { state: &state, ..s })))
+    }
+
+    /// Sends a request to an agent for the caller. What an agent knows belongs to its group.
+    fn ask_agent(&self, node: &NodeId, ask: Ask) -> Result<(), Fault> {
+        let group = self.hub.consensus.with_state(|s| s.nodes.get(node).map(|node| node.group.clone()));
+        may_use(&group.ok_or_else(|| unknown(node))?)?;
+        self.hub.inventory.ask(node, ask)
     }
 
     /// Checks that the caller may make the change, and that all members understand it.

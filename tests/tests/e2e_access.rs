@@ -72,28 +72,34 @@ fn token(cluster: &Cluster, args: &[&str]) -> String {
 
 /// Calls a gRPC method with an empty message. Returns the code of the fault, or an empty one.
 async fn call(caller: &Caller, url: &str, method: &str) -> String {
-    let mut channel = match caller.dialer.connect(url, PATIENCE).await {
-        Ok(channel) => channel,
-        Err(fault) => return fault.code,
-    };
+    match send(caller, url, method, EMPTY).await {
+        Ok(answer) => {
+            let code = answer.and_then(|answer| answer.headers().get("kctl-code").cloned());
+            code.map(|code| code.to_str().unwrap().to_owned()).unwrap_or_default()
+        }
+        Err(fault) => fault.code,
+    }
+}
+
+/// Returns the beginning of the answer. Streams that wait for another message have none.
+async fn send(
+    caller: &Caller,
+    url: &str,
+    method: &str,
+    message: &str,
+) -> Result<Option<http::Response<tonic::body::Body>>, Fault> {
+    let mut channel = caller.dialer.connect(url, PATIENCE).await?;
     let mut request = http::Request::post(format!("{url}/{method}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
-        .body(tonic::body::Body::new(EMPTY.to_owned()))
+        .body(tonic::body::Body::new(message.to_owned()))
         .unwrap();
     if let Some(token) = &caller.token {
         request.headers_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
     }
     std::future::poll_fn(|cx| channel.poll_ready(cx)).await.unwrap();
-    let answer = tokio::time::timeout(Duration::from_secs(1), channel.call(request)).await;
-    // Streams that wait for a message answer nothing.
-    let Ok(answer) = answer else { return String::new() };
-    answer
-        .unwrap()
-        .headers()
-        .get("kctl-code")
-        .map(|code| code.to_str().unwrap().to_owned())
-        .unwrap_or_default()
+    let answer = tokio::time::timeout(Duration::from_secs(3), channel.call(request)).await;
+    Ok(answer.ok().map(Result::unwrap))
 }
 
 /// An empty message: no compression, length 0.

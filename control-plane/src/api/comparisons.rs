@@ -10,6 +10,7 @@ use kctl_kong_config::exchange::{Answer, Question, Set};
 use kctl_kong_config::problem::Code;
 use kctl_shared::configs::is_about_file;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::network::MAX_MESSAGE;
 use kctl_shared::package::pieces;
@@ -22,7 +23,7 @@ use tonic::{Response, Status, Streaming};
 
 use super::Api;
 use super::entities::Chunks;
-use crate::access::{caller, speaks_for};
+use crate::access::{caller, may_use, speaks_for};
 use crate::inventory::Ask;
 
 /// A little longer than an agent takes at most.
@@ -96,12 +97,20 @@ impl Api {
         question: &Question,
     ) -> Result<Answer, Fault> {
         let now = Timestamp::now();
-        let able: Vec<NodeId> = self.hub.view(|s| {
+        let mut able: Vec<NodeId> = self.hub.view(|s| {
             let nodes = s.state.staying_in(group).map(|(node, _)| node);
             nodes.filter(|node| s.fleet.configures(node, now)).cloned().collect()
         });
         let message = format!("no node of group {group} with a running Admin API can be reached");
         let mut why = Fault::new("ADMIN_API_UNREACHABLE", message).hint("kctl node list");
+        // An older agent would compare the secrets.
+        if let Some(first) = able.first().filter(|_| question.blind) {
+            let message = format!(
+                "comparing with the role viewer needs feature level 3, but the agent of {first} is older"
+            );
+            why = Fault::new("FEATURE_LEVEL", message).hint(format!("upgrade an agent of group {group}"));
+            self.hub.inventory.with(|fleet| able.retain(|node| fleet.level(node) >= Some(Level::THREE)));
+        }
         let bytes = Bytes::from(serde_json::to_vec(question).map_err(internal)?);
 
         for (position, node) in able.iter().enumerate().take(ASKED) {
@@ -148,7 +157,7 @@ impl Api {
     async fn ask_node(&self, node: NodeId, question: Bytes) -> Result<Answer, Fault> {
         let (answer, answered) = oneshot::channel();
         let question = self.comparisons.put(Asked { node: node.clone(), question, answer });
-        self.hub.inventory.ask(&node, Ask::Configs { question })?;
+        self.ask_agent(&node, Ask::Configs { question })?;
 
         let Ok(Ok(answer)) = tokio::time::timeout(ANSWER, answered).await else {
             let message = format!("the agent of node {node} did not answer");
@@ -227,6 +236,7 @@ impl Api {
         group: &GroupName,
         set: Option<kctl_shared::digest::Digest>,
     ) -> Result<Set, Fault> {
+        may_use(group)?;
         let Some(set) = set else { return Ok(Set::default()) };
         let bytes = self.vault.open(&about(group), &set).await?;
         serde_json::from_slice(&bytes).map_err(internal)

@@ -34,9 +34,19 @@ struct Considered {
 }
 
 impl Considered {
+    /// Covers secret values too, so it would let its reader check guesses.
     fn fingerprint(&self) -> String {
         let Answer { comparison, digest, .. } = &self.answer;
-        let body = serde_json::to_vec(&(self.group.as_str(), self.base, comparison, digest));
+        self.hash(&(comparison, digest))
+    }
+
+    /// Covers only the changes as a viewer sees them.
+    fn masked_fingerprint(&self) -> String {
+        self.hash(&self.answer.comparison.changes.iter().map(change).collect::<Vec<_>>())
+    }
+
+    fn hash(&self, content: &impl serde::Serialize) -> String {
+        let body = serde_json::to_vec(&(self.group.as_str(), self.base, content));
         hex::encode(Sha256::digest(body.unwrap_or_default()))
     }
 
@@ -46,7 +56,7 @@ impl Considered {
             changes: changes.iter().map(change).collect(),
             problems: problems.iter().map(problem).collect(),
             unchanged: u32::try_from(*unchanged).unwrap_or(u32::MAX),
-            fingerprint: self.fingerprint(),
+            fingerprint: if reads_secrets() { self.fingerprint() } else { self.masked_fingerprint() },
         }
     }
 }
@@ -106,7 +116,8 @@ impl Api {
         let aside: Vec<Entry> = aside;
         let ids: BTreeSet<String> = aside.iter().filter_map(|e| e.id.clone()).collect();
         stored.owned.retain(|id| !ids.contains(id));
-        let mut question = Question { stored, request, list, secrets, only_shown, in_files };
+        let blind = !reads_secrets() && !request.entries.is_empty();
+        let mut question = Question { stored, request, list, secrets, only_shown, in_files, blind };
         let mut answer = self.ask_about_configs(&group, &question).await?;
         for set in [&mut answer.set, &mut question.stored] {
             set.entries.extend(aside.iter().cloned());
@@ -152,7 +163,9 @@ impl Api {
                 }
             }
         }
-        if !wish.fingerprint.is_empty() && wish.fingerprint != comparison.fingerprint {
+        if !["", &comparison.fingerprint, &considered.masked_fingerprint()]
+            .contains(&wish.fingerprint.as_str())
+        {
             let message = "Kong or its configurations changed since the plan was made";
             return Err(fail(
                 Fault::new("CONFIG_PLAN_OUTDATED", message).hint("make a new plan: kctl config diff"),
@@ -383,6 +396,11 @@ impl Api {
         let (undo_to, dry_run) = (Some(number), r.dry_run);
         Ok(Wish { group, request, key, reason, undo_to, dry_run, fingerprint: String::new() })
     }
+}
+
+/// Whether the caller may see the secret values of its group.
+fn reads_secrets() -> bool {
+    require(Role::Operator, "").is_ok()
 }
 
 /// The group that a request names, if the caller may see its configurations.

@@ -77,7 +77,7 @@ impl Api {
         }
         let known = || self.hub.consensus.with_state(|s| s.releases.get(&digest).map(|r| r.version.clone()));
         if known().is_none() {
-            self.hub.inventory.ask(&node, Ask::Collect { plugin: plugin.clone(), digest })?;
+            self.ask_agent(&node, Ask::Collect { plugin: plugin.clone(), digest })?;
         }
         let mut applied = self.hub.consensus.watch_applied();
         let arrived = async {

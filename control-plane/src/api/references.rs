@@ -124,7 +124,7 @@ impl Api {
 
     async fn ask(&self, node: &NodeId, operation: &Operation) -> Result<pb::References, Fault> {
         let (answer, answered) = oneshot::channel();
-        self.hub.inventory.ask(node, Ask::References { plugin: operation.plugin.clone(), answer })?;
+        self.ask_agent(node, Ask::References { plugin: operation.plugin.clone(), answer })?;
         let Ok(Ok(found)) = tokio::time::timeout(ANSWER, answered).await else {
             let message = format!("the agent of node {node} did not answer");
             return Err(Fault::new("AGENT_UNREACHABLE", message));

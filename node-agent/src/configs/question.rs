@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use kctl_kong_config::Entry;
 use kctl_kong_config::compare::Comparison;
 use kctl_kong_config::exchange::Answer;
 use kctl_kong_config::problem::{Code, Problem};
 use kctl_kong_config::schema::Schema;
-use kctl_kong_config::secret::Secrets;
+use kctl_kong_config::secret::{MASK, Secrets, contains_mask};
 use kctl_shared::spec::Failure;
 use tokio::sync::Semaphore;
 
@@ -59,7 +60,19 @@ impl Questions {
         let question = self.exchange.question(id).await?;
         let mut kong = self.gateway.configuration(&question.needs()).await?;
         kong.mark_secret(&question.secrets);
-        let edits_file = question.in_files && question.list.is_none();
+        if let Some(entry) = question.guess(&kong) {
+            let subject = entry.scope.subject(&entry.name);
+            let message = format!(
+                "{subject} has a secret value, and comparing one needs the role operator; write {MASK} instead"
+            );
+            return Err(Failure::new("ROLE_TOO_LOW", message));
+        }
+
+        // Kong's verdict on a body can depend on the secrets that replace its masks.
+        let is_masked = |entry: &Entry| contains_mask(&entry.config.to_value());
+        let unchecked: Vec<bool> =
+            question.request.entries.iter().map(|e| question.blind && is_masked(e)).collect();
+        let edits_file = question.in_files && question.list.is_none() && !unchecked.contains(&true);
         let mut answer = question.answer(&kong);
         // On nodes without a database, the digest also covers what differs between nodes.
         answer.digest = if kong.declarative { 0 } else { kong.digest };
@@ -68,19 +81,21 @@ impl Questions {
             self.gateway.can_declare(&edit).await?;
         }
         if answer.comparison.problems.is_empty() {
-            answer.comparison.problems = self.verdicts(&answer.comparison, &kong.schemas).await?;
+            answer.comparison.problems = self.verdicts(&answer.comparison, &kong.schemas, &unchecked).await?;
         }
         Ok(answer)
     }
 
-    /// What Kong's own validator says about the changes.
+    /// What Kong's own validator says about the changes, except those of the `unchecked` entries.
     async fn verdicts(
         &self,
         comparison: &Comparison,
         schemas: &BTreeMap<String, Schema>,
+        unchecked: &[bool],
     ) -> Result<Vec<Problem>, Failure> {
         let mut bodies = Vec::new();
-        for change in &comparison.changes {
+        let is_checked = |entry: usize| unchecked.get(entry) != Some(&true);
+        for change in comparison.changes.iter().filter(|change| change.entry.is_none_or(is_checked)) {
             bodies.extend(change.body.clone().map(|body| (change.entry.unwrap_or_default(), body)));
         }
         let verdicts = bodies.into_iter().map(|(entry, body)| {

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use kctl_kong_config::secret::Secrets;
 use kctl_shared::http;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Entity, Failure};
@@ -248,12 +249,15 @@ impl AdminApi {
     /// Creates or replaces the entity with its id and body, in its workspace.
     ///
     /// # Errors
-    /// `ENTITY_REFUSED` with Kong's message when Kong rejects the entity for good: an entity that it refers to is gone,
-    /// another entity is in its place, or it no longer fits the schema. Otherwise as [`Self::delete`].
+    /// `ENTITY_REFUSED` with Kong's message, values masked, when Kong rejects the entity for good: an entity that it refers to is
+    /// gone, another entity is in its place, or it no longer fits the schema. Otherwise as [`Self::delete`].
     pub async fn put(&self, entity: &Entity) -> Result<(), Failure> {
         check_id(&entity.id)?;
         let path = format!("{}/plugins/{}", prefix(&entity.workspace), entity.id);
         let (status, body) = self.send(Method::PUT, &path, Some(&entity.body)).await?;
+        // Kong's validators quote values, and viewers read these messages. That comes before the message is cut short.
+        let sent = serde_json::from_str(&entity.body).unwrap_or_default();
+        let body = Secrets::all().scrub(&sent, &message(&body)).into_bytes();
         match status {
             StatusCode::OK | StatusCode::CREATED => Ok(()),
             // "not enabled" is temporary: the worker that answered has not loaded the plugin yet.
@@ -402,9 +406,13 @@ fn refusal(path: &str, status: StatusCode, body: &[u8]) -> Failure {
 
 /// The message of Kong's error object, or the beginning of a body without one.
 fn shown(body: &[u8]) -> String {
+    plain(&message(body))
+}
+
+fn message(body: &[u8]) -> String {
     let message = serde_json::from_slice::<Value>(body).ok();
     let message = message.as_ref().and_then(|v| v.get("message")).and_then(Value::as_str).map(str::to_owned);
-    plain(&message.unwrap_or_else(|| String::from_utf8_lossy(body).into_owned()))
+    message.unwrap_or_else(|| String::from_utf8_lossy(body).into_owned())
 }
 
 /// One line of bounded length, without control characters that could affect a terminal.

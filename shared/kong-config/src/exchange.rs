@@ -123,6 +123,9 @@ pub struct Question {
     /// kctl writes the configurations into declarative files.
     #[serde(default)]
     pub in_files: bool,
+    /// The caller may not read secrets, so the answer must not depend on their values. Needs an agent of feature level 3.
+    #[serde(default)]
+    pub blind: bool,
 }
 
 /// Asks for all configurations in Kong.
@@ -217,6 +220,16 @@ impl Question {
         let scopes = self.list.iter().flat_map(|listing| &listing.request).chain(earlier);
         needs.consumers.extend(scopes.filter_map(|scope| scope.consumer.clone()));
         needs
+    }
+
+    /// The first requested entry with a secret value, if the caller may not compare one: that would confirm a guess.
+    pub fn guess(&self, kong: &Kong) -> Option<&Entry> {
+        self.request.entries.iter().filter(|_| self.blind).find(|entry| {
+            let body = serde_json::json!({ "config": entry.config.to_value() });
+            kong.schemas
+                .get(&entry.name)
+                .is_some_and(|schema| Secrets::new(Some(schema)).is_revealed_in(&body))
+        })
     }
 
     pub fn answer(mut self, kong: &Kong) -> Answer {

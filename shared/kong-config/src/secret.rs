@@ -11,6 +11,8 @@ use crate::schema::{Field, Kind, Now, Record, Schema};
 
 /// Stands for a secret value. In a configuration that a user writes it means: keep the value that Kong has.
 pub const MASK: &str = "****";
+/// Bytes below which a secret is short.
+const SHORT: usize = 6;
 
 /// The secret fields of one plugin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -106,7 +108,14 @@ impl Secrets {
         self.collect_texts(&mut Vec::new(), body, &mut found);
         // Longer ones first, because one secret can contain another.
         found.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
-        found.into_iter().fold(text.to_owned(), |text, secret| text.replace(&secret, MASK))
+        found.into_iter().fold(text.to_owned(), |text, secret| without(&text, &secret))
+    }
+
+    /// Whether the body of a plugin entity has a secret value that is not masked.
+    pub fn is_revealed_in(&self, body: &Value) -> bool {
+        let mut masked = body.clone();
+        self.mask(&mut masked);
+        masked != *body
     }
 
     fn collect_texts(&self, path: &mut Vec<String>, value: &Value, found: &mut Vec<String>) {
@@ -158,6 +167,20 @@ impl Secrets {
             path.pop();
         }
     }
+}
+
+/// Masks `secret` in `text`. A short one counts only as a word of its own, because it may be part of any other.
+fn without(text: &str, secret: &str) -> String {
+    let is_inside = |at: usize| {
+        let around = [text[..at].chars().next_back(), text[at + secret.len()..].chars().next()];
+        secret.len() < SHORT && around.into_iter().flatten().any(char::is_alphanumeric)
+    };
+    let (mut out, mut done) = (String::new(), 0);
+    for (at, _) in text.match_indices(secret).filter(|(at, _)| !is_inside(*at)) {
+        out.extend([&text[done..at], MASK]);
+        done = at + secret.len();
+    }
+    out + &text[done..]
 }
 
 /// Replaces every single value in `value` by the mask, except null and references to vaults.

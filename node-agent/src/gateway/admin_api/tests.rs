@@ -266,3 +266,20 @@ async fn a_comparison_needs_neither_all_consumers_nor_consumer_groups() {
     let found = api.await.configuration(&needs).await.unwrap().objects.consumers;
     assert_eq!(found.iter().map(|consumer| &consumer.id).collect::<Vec<_>>(), ["c1", "c2", "c3"]);
 }
+
+#[tokio::test]
+async fn a_refusal_quotes_no_value_not_even_its_beginning() {
+    let secret = "opensesame".repeat(30);
+    let said =
+        format!(r#"{{"message":"schema violation (config.key: invalid value: {secret}; pin: 42; 3429)"}}"#);
+    let api = api(move |_| answer("400 Bad Request", &said)).await;
+    let entity = Entity {
+        id: "11111111-1111-4111-8111-111111111111".into(),
+        scope: "global".into(),
+        target: String::new(),
+        body: format!(r#"{{"name":"hello","config":{{"key":"{secret}","pin":42}}}}"#),
+        workspace: String::new(),
+    };
+    let refusal = api.put(&entity).await.unwrap_err().message;
+    assert_eq!(refusal, "schema violation (config.key: invalid value: ****; pin: ****; 3429)");
+}

@@ -131,9 +131,8 @@ async fn dispatch(cli: Cli) -> Outcome {
             }
             PluginCommand::Keygen(args) => sign::keygen(&printer, &args),
             PluginCommand::Sign(mut args) => {
-                let reference = args.source.reference.clone();
                 let _fetched = download::localize(&mut args.source).await?;
-                sign::sign(&printer, &args, &reference)
+                sign::sign(&printer, &args)
             }
             PluginCommand::Install(mut args) => {
                 let _fetched = download::localize(&mut args.source).await?;

@@ -42,6 +42,7 @@ pub async fn localize(source: &mut SourceArgs) -> Outcome<Option<TempDir>> {
         std::fs::create_dir(&place)?;
         eprintln!("… fetching   {}", shown(&url));
         *reference = fetch(&url, &place).await?;
+        source.downloaded.push(reference.clone());
     }
     if let Some(wanted) = source.sha256 {
         check(&source.reference, wanted)?;

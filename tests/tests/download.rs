@@ -9,7 +9,7 @@ use std::process::Command;
 
 use kctl_shared::digest::Digest;
 use kctl_shared::package::Limits;
-use kctl_tests::cluster::{Ran, kctl_binary};
+use kctl_tests::cluster::{Cluster, Ran, kctl_binary};
 use kctl_tests::plugins;
 
 fn kctl(dir: &Path, args: &[&str]) -> Ran {
@@ -115,4 +115,19 @@ fn proxy_variables_follow_the_rules_of_curl() {
         let ran: Ran = lint.envs(variables.iter().copied()).output().unwrap().into();
         assert!(ran.err.contains(expected) && !ran.err.contains("secret"), "{variables:?}: {ran:?}");
     }
+}
+
+#[test]
+fn an_install_finds_the_signature_that_was_made_for_its_url() {
+    let cluster = Cluster::start(1, 1);
+    let dir = cluster.temp();
+    let packed =
+        kctl(dir, &["plugin", "pack", plugins::good(dir, "probe", "2.1.0").to_str().unwrap(), "-o", "name"]);
+    let url = serve(std::fs::read(dir.join(packed.out.trim())).unwrap()) + "/latest";
+    kctl(dir, &["plugin", "keygen", "--file", "ours"]).ok();
+    cluster.kctl(&["group", "set", "--signed-by", dir.join("ours.pub").to_str().unwrap()]).ok();
+
+    kctl(dir, &["plugin", "sign", &url, "--key", "ours.key"]).ok();
+    let mut install = command(dir, &["plugin", "install", &url, "--all-nodes"]);
+    Ran::from(install.env("KCTL_CONFIG", cluster.dir.join("kctl.toml")).output().unwrap()).ok();
 }

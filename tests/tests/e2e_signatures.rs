@@ -103,3 +103,33 @@ fn no_number_of_other_signatures_displaces_or_keeps_out_an_accepted_one() {
     cluster.install(&plugin).ok();
     cluster.kctl(&["group", "set", "--signed-by", &public]).ok();
 }
+
+#[test]
+fn kctl_and_minisign_use_each_others_keys_and_signatures() {
+    let cluster = Cluster::start(1, 1);
+    let minisign = |words: &str| {
+        let mut minisign = std::process::Command::new("minisign");
+        Ran::from(minisign.args(words.split_whitespace()).current_dir(cluster.temp()).output().unwrap()).ok()
+    };
+    let path = |name: &str| cluster.temp().join(name).display().to_string();
+    minisign("-G -W -p theirs.pub -s theirs.key");
+    keys(&cluster, "ours");
+    cluster
+        .kctl(&["group", "set", "--signed-by", &path("theirs.pub"), "--signed-by", &path("ours.pub")])
+        .ok();
+
+    for name in ["theirs", "ours"] {
+        let plugin = plugins::good(cluster.temp(), name, "1.0.0");
+        let signed = cluster.json(&[
+            "plugin",
+            "sign",
+            plugin.to_str().unwrap(),
+            "--key",
+            &path(&format!("{name}.key")),
+        ]);
+        fs::write(path("statement"), format!("{name} {}\n", signed["digest"].as_str().unwrap())).unwrap();
+        minisign(&format!("-V -m statement -p {name}.pub -x {name}-1.0.0.minisig"));
+        minisign(&format!("-S -m statement -s {name}.key -x {name}-1.0.0.minisig"));
+        cluster.install(&plugin).ok();
+    }
+}

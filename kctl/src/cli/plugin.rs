@@ -165,6 +165,9 @@ pub struct SourceArgs {
     /// It becomes part of the release, like the settings in a `kctl.toml` beside the plugin's handler.lua.
     #[arg(long, value_name = "KEY=VALUE", value_parser = nginx)]
     pub nginx: Vec<NginxSetting>,
+    /// The references that were URLs before kctl downloaded them.
+    #[arg(skip)]
+    pub downloaded: Vec<PathBuf>,
 }
 
 /// How the linter checks a plugin before kctl uses it.

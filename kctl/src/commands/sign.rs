@@ -5,6 +5,8 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use kctl_shared::fault::Fault;
 use kctl_shared::package::Package;
 use kctl_shared::signature;
@@ -74,13 +76,13 @@ pub fn keygen(printer: &Printer, args: &KeygenArgs) -> Outcome {
     })
 }
 
-pub fn sign(printer: &Printer, args: &SignArgs, reference: &Path) -> Outcome {
+pub fn sign(printer: &Printer, args: &SignArgs) -> Outcome {
     let package = source::take(&args.source)?.package;
     let key = secret_key(&args.key)?;
     let statement = signature::statement(&package.plugin, &package.digest());
     let made = minisign::sign(None, &key, statement.as_bytes(), Some(statement.trim()), None);
     let made = made.map_err(|e| failed("cannot sign", e))?;
-    let file = args.file.clone().unwrap_or_else(|| beside(reference, &package));
+    let file = args.file.clone().unwrap_or_else(|| beside(&args.source, &package));
     fs::write(&file, made.into_string()).map_err(|e| failed(&file.display().to_string(), e))?;
     let signed = Signed {
         plugin: package.plugin.to_string(),
@@ -98,6 +100,10 @@ pub fn sign(printer: &Printer, args: &SignArgs, reference: &Path) -> Outcome {
 fn secret_key(path: &Path) -> Result<SecretKey, Fault> {
     let shown = path.display().to_string();
     let text = fs::read_to_string(path).map_err(|e| failed(&shown, e))?;
+    if let Some(key) = without_checksum(&text) {
+        return Ok(key);
+    }
+
     let read = || SecretKeyBox::from_string(&text);
     let plain = read().and_then(SecretKeyBox::into_unencrypted_secret_key);
     plain.or_else(|_| read()?.into_secret_key(std::env::var(PASSWORD).ok())).map_err(|e| {
@@ -105,9 +111,17 @@ fn secret_key(path: &Path) -> Result<SecretKey, Fault> {
     })
 }
 
-/// Where the signature of a source belongs: `rate-guard.minisig` beside `rate-guard`.
-fn beside(reference: &Path, package: &Package) -> PathBuf {
-    if reference.to_string_lossy().contains("://") {
+/// Reads a key of `minisign -G -W`. It has neither a key derivation nor a checksum, and the library insists on the checksum.
+fn without_checksum(text: &str) -> Option<SecretKey> {
+    let bytes = BASE64.decode(text.lines().nth(1)?.trim()).ok()?;
+    let is_such = bytes.starts_with(b"Ed\0\0") && bytes.ends_with(&[0; 32]);
+    SecretKey::from_bytes(&bytes).ok().filter(|_| is_such)
+}
+
+/// Where the signature of a source belongs: `rate-guard.minisig` beside `rate-guard`. That of a download is in the working
+/// directory.
+fn beside(SourceArgs { reference, downloaded, .. }: &SourceArgs, package: &Package) -> PathBuf {
+    if downloaded.contains(reference) {
         return format!("{}-{}.minisig", package.plugin, package.version).into();
     }
     let clean: PathBuf = reference.components().collect();
@@ -128,7 +142,7 @@ fn with(path: &Path, ending: &str) -> PathBuf {
 /// # Errors
 /// `SIGNATURE_INVALID` if it was made for other files.
 pub fn find(given: Option<&Path>, source: &SourceArgs, package: &Package) -> Result<String, Fault> {
-    let usual = beside(&source.reference, package);
+    let usual = beside(source, package);
     let path = given.unwrap_or(&usual);
     let text = match fs::read_to_string(path) {
         Ok(text) => text,

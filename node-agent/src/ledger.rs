@@ -306,6 +306,7 @@ mod tests {
             secrets: BTreeMap::new(),
             signed: Default::default(),
             watch: Default::default(),
+            released: false,
         }
     }
 

@@ -27,13 +27,16 @@ use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::gateway::kong::{Kong, Limits};
 use crate::gateway::{Gateway as _, Wanted, start_environment};
-use crate::ledger::Ledger;
+use crate::ledger::{Ledger, Record};
 use crate::packages::{Links, Packages};
 use crate::session::members::Members;
 use crate::session::{Downloads, Home, Identity, Session};
 
 /// Longest time for one artifact from one member.
 const FETCH: Duration = Duration::from_secs(60);
+/// How long a node that has left its cluster waits for a spec.
+const GLANCE: Duration = Duration::from_secs(1);
+const RELEASED: &str = "this node was decommissioned with its plugins; nothing was changed";
 
 /// The gate's command line.
 pub fn command(daemon: Daemon) -> Command {
@@ -117,9 +120,11 @@ pub async fn gate(config: &Config, options: &Options) -> Result<String, Fault> {
     if seen.facts.master_pid != 0 {
         return Ok("Kong is already running; nothing was changed".into());
     }
+    // A decommissioned node gets no answer, so it only looks whether the decommission was cancelled.
+    let wait = if is_released(ledger.record()) { options.wait.min(GLANCE) } else { options.wait };
     let status = NodeStatus { kong: seen.facts.clone(), ..NodeStatus::default() };
     let opening = Certificates::open(config, &ledger.record().nonce, Arc::new(Tcp));
-    let opened = tokio::time::timeout(options.wait, opening).await;
+    let opened = tokio::time::timeout(wait, opening).await;
     let (certificates, unjoined) = match opened {
         Ok(Ok(certificates)) => (certificates, None),
         // Kong must be able to start without the control plane.
@@ -129,10 +134,13 @@ pub async fn gate(config: &Config, options: &Options) -> Result<String, Fault> {
         ),
     };
 
-    let learned = learn(config, certificates.clone(), options.wait, &mut ledger, status).await;
+    let learned = learn(config, certificates.clone(), wait, &mut ledger, status).await;
     // A missing certificate is the cause of whatever happened without it.
     let missed = learned.err().map(|missed| unjoined.map_or(missed, Missed::CannotAsk));
     let record = ledger.record();
+    if is_released(record) {
+        return Ok(RELEASED.into());
+    }
     if let Some(missed) = &missed
         && record.spec.is_some()
     {
@@ -183,6 +191,10 @@ pub async fn gate(config: &Config, options: &Options) -> Result<String, Fault> {
         Err(failure) if failure.code == "KONG_RUNNING" => Ok(failure.message),
         Err(failure) => Err(fault(failure)),
     }
+}
+
+fn is_released(record: &Record) -> bool {
+    record.spec.as_ref().is_some_and(|spec| spec.released)
 }
 
 fn fault(failure: Failure) -> Fault {
@@ -305,6 +317,9 @@ async fn ensure(
 /// Runs while an agent holds the state directory: changes nothing, and lets Kong start if everything is in place.
 fn beside_agent(config: &Config) -> Result<String, Fault> {
     let record = Ledger::peek(&config.state_dir)?;
+    if is_released(&record) {
+        return Ok(RELEASED.into());
+    }
     let running = |why: String| {
         Err(Fault::new(
             "AGENT_RUNNING",

@@ -79,6 +79,7 @@ impl Node {
             secrets: BTreeMap::new(),
             signed: Default::default(),
             watch: Default::default(),
+            released: false,
         };
         let rng = StdRng::seed_from_u64(seed);
         Self { rng, now: Timestamp(0), grants: 0, spec, seen, attempts: Attempts::default(), reloads: 0 }

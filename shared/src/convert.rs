@@ -132,6 +132,7 @@ impl From<&NodeSpec> for pb::NodeSpec {
                 })
                 .collect(),
             watch: s.watch.iter().map(traffic::write_task).collect(),
+            released: s.released,
             signers: s.signed.keys.iter().cloned().collect(),
             signed: s
                 .signed
@@ -203,6 +204,7 @@ impl TryFrom<pb::NodeSpec> for NodeSpec {
             secrets,
             signed,
             watch,
+            released: s.released,
         };
         if spec.hash() != s.hash {
             return Err(bad("spec", "the hash does not fit the content"));

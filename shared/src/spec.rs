@@ -149,6 +149,9 @@ pub struct NodeSpec {
     /// agents that cannot watch accept the spec.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub watch: BTreeMap<PluginName, Vec<Probe>>,
+    /// The node leaves the cluster with its plugins: the boot gate changes nothing any more. The hash leaves it out too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub released: bool,
 }
 
 /// Who may sign releases, and the signatures of those that the spec names.

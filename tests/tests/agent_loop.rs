@@ -50,6 +50,7 @@ impl World {
             secrets: std::collections::BTreeMap::new(),
             signed: Default::default(),
             watch: Default::default(),
+            released: false,
         };
         Self { node, job, spec }
     }

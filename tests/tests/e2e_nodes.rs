@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+#[path = "e2e_nodes/leaving.rs"]
+mod leaving;
 #[path = "e2e_nodes/trouble.rs"]
 mod trouble;
 

@@ -27,9 +27,14 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
         secrets: BTreeMap::new(),
         signed: Default::default(),
         watch: Default::default(),
+        released: false,
     };
     let Some(record) = state.nodes.get(node) else { return spec };
     let Some(group) = state.groups.get(&record.group) else { return spec };
+    if record.keeps_plugins() {
+        // Agents of every version leave the plugins alone that a spec does not name.
+        return NodeSpec { released: true, ..spec };
+    }
     spec.hold = record.hold.as_ref().map(|h| HoldSpec { drain: h.drain });
     if let Some(grant) = record.leaves_under() {
         // A leaving node removes everything that kctl put there.

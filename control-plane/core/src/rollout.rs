@@ -13,7 +13,7 @@ pub mod detach;
 mod error_rate;
 pub mod fleet;
 mod gate;
-mod limits;
+pub(crate) mod limits;
 pub mod migrations;
 mod next_start;
 mod node_lookup;

@@ -326,8 +326,11 @@ impl Session {
             self.send(Down::Refused(refused)).await?;
             return Err(());
         };
+        // A spec without plugins has the same hash, whether the node is released or not.
         let hash = spec.hash();
-        if hash == *sent {
+        let identity =
+            if spec.released { format!("{hash} released at {}", spec.generation) } else { hash.clone() };
+        if identity == *sent {
             return Ok(());
         }
 
@@ -337,7 +340,7 @@ impl Session {
         for spec in std::iter::once(spec.at_level(level.unwrap_or(Level::TWO))).chain(older) {
             self.send(Down::Spec((&spec).into())).await?;
         }
-        *sent = hash;
+        *sent = identity;
         Ok(())
     }
 

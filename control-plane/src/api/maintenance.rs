@@ -110,7 +110,16 @@ impl Api {
                     .hint(format!("leave out --attest: kctl node decommission {}", r.node)),
             ));
         }
-        let change = NodeChange::Decommission { attested: r.attested };
+        let change = match (r.attested, r.keep_plugins, r.cancel) {
+            (attested, false, false) => NodeChange::Decommission { attested },
+            (false, true, false) => NodeChange::LeaveWithPlugins,
+            (false, false, true) => NodeChange::Stay,
+            _ => {
+                let fault =
+                    Fault::new("INVALID_REQUEST", "attested, keep_plugins and cancel exclude each other");
+                return Err(self.fail(&fault.hint("kctl node decommission --help")));
+            }
+        };
         self.change_nodes(nodes, change, &r.reason, r.dry_run).await
     }
 

@@ -40,7 +40,8 @@ pub enum NodeCommand {
     Reconcile(NodesArgs),
     /// Remove a node from the cluster permanently.
     ///
-    /// kctl waits until Kong on the node has stopped or loads no plugins of kctl any more.
+    /// kctl waits until Kong on the node has stopped or loads no plugins of kctl any more. With --keep-plugins, it
+    /// waits only until the agent has stopped managing them.
     Decommission(DecommissionArgs),
 }
 
@@ -79,6 +80,12 @@ pub struct DecommissionArgs {
     /// An error while the node's agent is connected.
     #[arg(long)]
     pub attest: bool,
+    /// Leave the plugins on the node; its Kong keeps running and restarts without kctl.
+    #[arg(long, conflicts_with = "attest")]
+    pub keep_plugins: bool,
+    /// Cancel a decommission that is still waiting; the node gets its group's plugins again.
+    #[arg(long, conflicts_with_all = ["attest", "keep_plugins"])]
+    pub cancel: bool,
     #[command(flatten)]
     pub why: WhyArgs,
     /// Return at once; do not wait for the node.

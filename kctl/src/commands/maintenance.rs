@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{
     DecommissionRequest, GetNodeRequest, HoldNodesRequest, NodeView, NodesResponse, ReconcileRequest,
 };
@@ -16,6 +17,8 @@ use crate::fail::{Fail, Outcome};
 const LOOK: Duration = Duration::from_millis(500);
 /// How long to wait for the result of a drain command.
 const DRAINING: Duration = Duration::from_secs(30);
+const KEPT: &str = "is decommissioned and keeps its plugins; stop its agent, but keep its lua_dir, from which Kong loads them\n  \
+                    if it shares a database with other nodes, it needs every plugin that they configure from now on";
 
 fn told(verb: &Verb, done: &NodesResponse, dry_run: bool, says: &str) -> Outcome {
     let would = if dry_run { "would be: " } else { "" };
@@ -96,37 +99,55 @@ pub async fn reconcile(verb: &Verb, args: NodesArgs) -> Outcome {
 }
 
 pub async fn decommission(verb: &Verb, args: DecommissionArgs) -> Outcome {
-    let request = DecommissionRequest {
-        node: args.node.clone(),
-        attested: args.attest,
-        reason: args.why.reason.clone(),
-        dry_run: args.why.dry_run,
-    };
-    if !args.yes && !args.why.dry_run {
+    let dry_run = args.why.dry_run;
+    if !args.yes && !dry_run && !args.cancel {
         consent::can_ask("decommissioning a node")?;
-        let what = if args.attest {
-            "will be forgotten at once"
-        } else {
-            "will lose every plugin that kctl installed"
+        let what = match (args.attest, args.keep_plugins) {
+            (true, _) => "will be forgotten at once",
+            (_, true) => "will keep its plugins, but kctl will no longer manage them",
+            _ => "will lose every plugin that kctl installed",
         };
         eprintln!("{} {what}. Its agent will be rejected until you approve it.", args.node);
         consent::typed("the node's name", &args.node)?;
     }
+    if args.keep_plugins || args.cancel {
+        verb.client
+            .require_level(Level::THREE, if args.cancel { "--cancel" } else { "--keep-plugins" })
+            .await?;
+    }
+
+    let request = DecommissionRequest {
+        node: args.node.clone(),
+        attested: args.attest,
+        reason: args.why.reason.clone(),
+        dry_run,
+        keep_plugins: args.keep_plugins,
+        cancel: args.cancel,
+    };
     let done = verb.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::nodes(channel).decommission(request).await?.into_inner()) }
     });
     let done = done.await?;
-    if args.why.dry_run || args.detach || args.attest {
-        let says = match (args.attest, args.why.dry_run) {
-            (true, _) => "decommissioned; its agent is rejected from now on",
-            (false, true) => "decommissioned once it runs no plugin of kctl",
-            (false, false) => "is being decommissioned; kctl node get shows what it waits for",
-        };
-        return told(verb, &done, args.why.dry_run, says);
-    }
-    gone(verb, &args).await?;
-    told(verb, &done, false, "is decommissioned and runs no plugin of kctl; stop its agent")
+
+    let says = match args {
+        DecommissionArgs { attest: true, .. } => "decommissioned; its agent is rejected from now on",
+        DecommissionArgs { cancel: true, .. } => "kept in the cluster; it gets its group's plugins again",
+        DecommissionArgs { keep_plugins: true, .. } if dry_run => "decommissioned, and keep its plugins",
+        _ if dry_run => "decommissioned once it runs no plugin of kctl",
+        DecommissionArgs { detach: true, .. } => {
+            "is being decommissioned; kctl node get shows what it waits for"
+        }
+        _ => {
+            gone(verb, &args).await?;
+            if args.keep_plugins {
+                KEPT
+            } else {
+                "is decommissioned and runs no plugin of kctl; stop its agent"
+            }
+        }
+    };
+    told(verb, &done, dry_run, says)
 }
 
 /// Waits until the node is decommissioned, and prints what it waits for.
@@ -142,6 +163,10 @@ async fn gone(verb: &Verb, args: &DecommissionArgs) -> Outcome {
         // Its agent registered again and was rejected.
         if view.leaving.is_none() && view.conditions.iter().any(|c| c.code == "NODE_DECOMMISSIONED") {
             return Ok(());
+        }
+        if view.leaving.is_none() && view.state == "Live" && !view.group.is_empty() {
+            let message = format!("the decommission of node {} was cancelled", args.node);
+            return Err(Fault::new("SUPERSEDED", message).hint("kctl audit").into());
         }
         let waits = view.conditions.iter().find(|c| c.code == "LEAVING").map(|c| c.message.clone());
         let waits = waits.filter(|w| *w != said);

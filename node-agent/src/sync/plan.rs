@@ -87,6 +87,7 @@ mod tests {
             secrets: Default::default(),
             signed: Default::default(),
             watch: Default::default(),
+            released: false,
         };
         let mut record = Record::default();
         record.managed.extend([name("gone"), name("broken")]);

@@ -192,6 +192,7 @@ impl Driven {
             secrets: BTreeMap::new(),
             signed: Default::default(),
             watch: Default::default(),
+            released: false,
         }
     }
 

@@ -133,6 +133,7 @@ impl Machine {
             secrets: std::collections::BTreeMap::new(),
             signed: Default::default(),
             watch: Default::default(),
+            released: false,
         };
         fs::write(self.job.path("spec.json"), serde_json::to_vec(&spec).unwrap()).unwrap();
     }

@@ -9,7 +9,7 @@ use super::requests::{PLUGINS, digest, plugin};
 use super::world::{Node, World};
 
 /// Faults that must happen in a large number of schedules; otherwise the test proves nothing.
-pub const WANTED: [&str; 52] = [
+pub const WANTED: [&str; 53] = [
     "stream cut",
     "spec duplicated",
     "spec reordered",
@@ -41,6 +41,7 @@ pub const WANTED: [&str; 52] = [
     "window opened",
     "tried again",
     "decommissioned",
+    "asked to stay",
     "emptied and forgotten",
     "machine lost",
     "attested",

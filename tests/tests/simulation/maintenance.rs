@@ -34,6 +34,9 @@ impl World {
                 };
                 self.say_of_group(member, what, change);
             }
+            5..8 if self.truth.nodes.get(&id).is_some_and(|n| n.leaving.is_some()) => {
+                self.say_of(member, &id, "asked to stay", NodeChange::Stay);
+            }
             5 => self.say_of(member, &id, "tried again", NodeChange::Reconcile),
             6 | 7 if self.may_go(&id) => {
                 self.say_of(member, &id, "decommissioned", NodeChange::Decommission { attested: false });

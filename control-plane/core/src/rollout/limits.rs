@@ -1,7 +1,7 @@
 //! Limits that people set on changing nodes: holds on nodes and groups, maintenance windows, decommissioning.
 
 use kctl_shared::name::NodeId;
-use kctl_shared::spec::{Grant, KongState, NodeStatus, Stage};
+use kctl_shared::spec::{Failure, Grant, KongState, NodeStatus, Stage};
 
 use super::fleet::Fleet;
 use super::node_lookup::present;
@@ -52,18 +52,39 @@ pub(crate) fn held(node: &NodeId, record: Option<&Node>, operation: &str) -> Opt
     Some(WaitingOn { node: Some(node.clone()), reason: "NODE_HELD".into(), message, since: hold.since })
 }
 
-/// Forgets leaving nodes that have nothing of kctl's left, or no running Kong.
+/// Forgets leaving nodes that have nothing of kctl's left or no running Kong, and those that run on with their plugins.
 pub(crate) fn forget_left(state: &ClusterState, fleet: &Fleet) -> Vec<Command> {
     let done = |(node, record): (&NodeId, &Node)| {
         let leaving = record.leaving.as_ref()?;
         let report = present(Some(record), fleet.reports.get(node))?;
         let (grant, status) = (record.leaves_under()?, &report.status);
         // The report must answer the current spec, which may name more plugins than an earlier one.
-        let proof = proof(grant, status).filter(|_| status.spec_hash == node_spec(state, node).hash())?;
+        let proof =
+            if leaving.keeps_plugins { proof_of_release(grant, status) } else { proof(grant, status) };
+        let proof = proof.filter(|_| status.spec_hash == node_spec(state, node).hash())?;
         let change = NodeChange::Forget { proof, answer: Some((record.boot, grant)) };
         Some(Command::ChangeNode { node: node.clone(), change, reason: leaving.reason.clone() })
     };
     state.nodes.iter().filter_map(done).collect()
+}
+
+/// What would keep the node's Kong from serving or restarting with its plugins once its agent is gone.
+pub(crate) fn needs_agent(status: &NodeStatus) -> Option<Failure> {
+    const CODES: [&str; 4] = ["PUT_BACK_DUE", "DRIFT_CONF", "DRIFT_FILES", "IN_USE_NOT_ENABLED"];
+    let drained =
+        || status.drained.then(|| Failure::new("DRAINING", "the node is not back in its load balancer yet"));
+    status
+        .conditions
+        .iter()
+        .find(|condition| CODES.contains(&condition.code.as_str()))
+        .cloned()
+        .or_else(drained)
+}
+
+/// The proof that a node which keeps its plugins may be forgotten.
+fn proof_of_release(grant: Grant, status: &NodeStatus) -> Option<String> {
+    let is_free = status.observed_generation >= grant.index && needs_agent(status).is_none();
+    is_free.then(|| "it keeps its plugins, and its agent no longer manages them".into())
 }
 
 /// The proof that the node may be forgotten, if its agent's answer to the grant to leave contains one.

@@ -91,6 +91,7 @@ fn of_node_change(change: &NodeChange) -> Level {
         | NodeChange::Decommission { .. }
         | NodeChange::Forget { .. }
         | NodeChange::Readmit { .. } => Level::ONE,
+        NodeChange::LeaveWithPlugins | NodeChange::Stay => Level::THREE,
     }
 }
 

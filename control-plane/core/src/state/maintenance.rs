@@ -33,6 +33,10 @@ pub enum NodeChange {
     Decommission {
         attested: bool,
     },
+    /// Removes the node permanently but leaves its plugins, once its agent has stopped managing them.
+    LeaveWithPlugins,
+    /// Cancels a decommission that is not finished. The node gets the group's plugins again.
+    Stay,
     /// Forgets a node that has finished leaving; `proof` says how that is known.
     Forget {
         proof: String,
@@ -81,7 +85,8 @@ impl NodeChange {
             Self::Hold { drain: true } => "node.drain",
             Self::Unhold => "node.unhold",
             Self::Reconcile => "node.reconcile",
-            Self::Decommission { .. } => "node.decommission",
+            Self::Decommission { .. } | Self::LeaveWithPlugins => "node.decommission",
+            Self::Stay => "node.cancel-decommission",
             Self::Forget { .. } => "node.forget",
             Self::Readmit { .. } => "node.readmit",
         }
@@ -89,7 +94,8 @@ impl NodeChange {
 
     pub fn detail(&self) -> String {
         match self {
-            Self::Hold { .. } | Self::Unhold | Self::Reconcile => String::new(),
+            Self::Hold { .. } | Self::Unhold | Self::Reconcile | Self::Stay => String::new(),
+            Self::LeaveWithPlugins => "keeps its plugins".into(),
             Self::Decommission { attested } => {
                 if *attested { "attested to be gone" } else { "once it is empty" }.into()
             }
@@ -139,7 +145,11 @@ pub(super) fn is_so(state: &ClusterState, node: &NodeId, change: &NodeChange) ->
     match change {
         NodeChange::Hold { drain } => record.hold.as_ref().is_some_and(|h| h.drain == *drain),
         NodeChange::Unhold => record.hold.is_none(),
-        NodeChange::Decommission { attested } => record.leaving.is_some() && !attested,
+        NodeChange::Decommission { attested } => {
+            record.leaving.is_some() && !record.keeps_plugins() && !attested
+        }
+        NodeChange::LeaveWithPlugins => record.keeps_plugins(),
+        NodeChange::Stay => record.leaving.is_none(),
         // These have an effect every time.
         NodeChange::Forget { .. } | NodeChange::Reconcile | NodeChange::Readmit { .. } => false,
     }
@@ -183,6 +193,19 @@ pub(super) fn change_node(
             state.nodes.get_mut(&node).ok_or_else(|| unknown(&node))?.anew = Some(at.grant());
         }
         NodeChange::Decommission { attested } => decommission(state, at, &node, attested, reason)?,
+        NodeChange::LeaveWithPlugins => {
+            // In the middle of an operation, the node might keep a release that is rolled back, or half a removal.
+            let involves =
+                |o: &Operation| o.nodes().contains(&node) && !o.interventions.excused.contains_key(&node);
+            no_operation(state, &node, involves)?;
+            leave(state, at, &node, reason, true);
+        }
+        NodeChange::Stay => {
+            // Running operations have passed their barriers without this node.
+            no_operation(state, &node, |_| true)?;
+            let record = state.nodes.get_mut(&node).ok_or_else(|| unknown(&node))?;
+            (record.leaving, record.anew) = (None, Some(at.grant()));
+        }
         NodeChange::Forget { answer, .. } => {
             let record = state.nodes.get(&node);
             let asked = record
@@ -238,13 +261,33 @@ fn decommission(
         remove(state, at, node);
         return Ok(());
     }
+    leave(state, at, node, reason, false);
+    Ok(())
+}
+
+fn leave(state: &mut ClusterState, at: LogStamp, node: &NodeId, reason: String, keeps_plugins: bool) {
     if let Some(record) = state.nodes.get_mut(node) {
-        // A held node could not remove its plugins.
+        // A held node could neither remove its plugins nor return to its load balancer.
         record.hold = None;
-        record.leaving = Some(Leaving { grant: at.grant(), since: at.proposed_at, reason });
+        record.leaving = Some(Leaving { grant: at.grant(), since: at.proposed_at, reason, keeps_plugins });
     }
     release_from_operations(state, at, node);
-    Ok(())
+}
+
+/// Rejects a change of the node while an operation of its group runs that `matters`.
+fn no_operation(
+    state: &ClusterState,
+    node: &NodeId,
+    matters: impl Fn(&Operation) -> bool,
+) -> Result<(), Rejection> {
+    let group = &state.nodes.get(node).ok_or_else(|| unknown(node))?.group;
+    let Some(operation) = state.live_operations().find(|o| o.group == *group && matters(o)) else {
+        return Ok(());
+    };
+    let message =
+        format!("operation {} is changing {} in the group of node {node}", operation.id, operation.plugin);
+    Err(Rejection::new("PLUGIN_BUSY", message)
+        .hint(format!("repeat this when it has ended: kctl operation status {} -w", operation.id)))
 }
 
 /// Removes a leaving or removed node from all steps that are not over, so that no barrier waits for it. Steps that are

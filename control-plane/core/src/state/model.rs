@@ -85,6 +85,9 @@ pub struct Leaving {
     pub grant: Grant,
     pub since: Timestamp,
     pub reason: String,
+    /// Its agent removes nothing, and only stops managing the plugins.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_plugins: bool,
 }
 
 /// A node that was decommissioned.
@@ -240,6 +243,11 @@ impl Node {
             since: Grant::default(),
             succeeds: false,
         }
+    }
+
+    /// Whether the node is leaving with its plugins.
+    pub fn keeps_plugins(&self) -> bool {
+        self.leaving.as_ref().is_some_and(|leaving| leaving.keeps_plugins)
     }
 
     /// The grant under which a leaving node removes everything. It is newer than [`Leaving::grant`] if a person made

@@ -5,8 +5,8 @@ use kctl_shared::proto::v1;
 use kctl_shared::time::Timestamp;
 
 use super::Sources;
-use crate::rollout::configs;
 use crate::rollout::fleet::{Fleet, Liveness, Refused, Why};
+use crate::rollout::{configs, limits};
 use crate::state::model::{ClusterState, Hold, Node};
 use crate::state::{leftovers, window};
 
@@ -42,13 +42,21 @@ pub(super) fn of(id: &NodeId, node: &Node, fleet: &Fleet, liveness: Liveness, vi
         view.conditions.push(v1::Condition { code: code.into(), message });
     };
     if let Some(leaving) = &node.leaving {
-        let waits = fleet
-            .status(id)
-            .and_then(|s| s.plugins.values().find_map(|p| p.failure.as_ref().or(p.waiting.as_ref())));
-        let waits = waits.map(|w| format!("; {} {}", w.code, w.message)).unwrap_or_default();
-        let message = format!(
-            "being decommissioned; kctl forgets the node once nothing of kctl's runs there, or once its Kong is stopped{waits}"
-        );
+        let waits = fleet.status(id).and_then(|status| match leaving.keeps_plugins {
+            true => limits::needs_agent(status),
+            false => status.plugins.values().find_map(|p| p.failure.clone().or_else(|| p.waiting.clone())),
+        });
+        let command = format!("kctl node decommission {id}");
+        let (when, instead) = match leaving.keeps_plugins {
+            true => ("its agent has left the plugins in working order", format!("{command} --cancel")),
+            false => (
+                "nothing of kctl's runs there, or once its Kong is stopped",
+                format!("{command} --keep-plugins, or --cancel"),
+            ),
+        };
+        let waits = waits.map(|w| format!("; {} {}; instead of waiting: {instead}", w.code, w.message));
+        let message =
+            format!("being decommissioned; kctl forgets the node once {when}{}", waits.unwrap_or_default());
         say("Leaving", "LEAVING", message);
         let (reason, since) = (leaving.reason.clone(), Some(leaving.since.to_proto()));
         view.leaving = Some(v1::HoldView { reason, since, drain: false });

@@ -618,3 +618,20 @@ fn operations_end_after_random_changes_of_nodes() {
     }
     assert!(crate::seeds().len() < 100 || said.iter().all(|n| *n > 20), "{said:?}");
 }
+
+#[test]
+fn a_node_leaves_with_its_plugins_or_stays_only_between_operations() {
+    let mut world = installed(3);
+    world.change_node(&node(2), NodeChange::Decommission { attested: false }).unwrap();
+    world.install("2.0.0");
+    for (n, change) in [(1, NodeChange::LeaveWithPlugins), (2, NodeChange::Stay)] {
+        assert!(world.change_node(&node(n), change).unwrap_err().contains("PLUGIN_BUSY"));
+    }
+    world.heal();
+
+    world.change_node(&node(1), NodeChange::LeaveWithPlugins).unwrap();
+    let spec = node_spec(&world.state, &node(1));
+    assert!(spec.released && spec.plugins.is_empty());
+    world.run(50);
+    assert!(world.state.gone.contains_key(&node(1)));
+}

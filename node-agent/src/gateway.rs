@@ -20,7 +20,7 @@ mod log_file;
 pub(crate) mod migrations;
 pub(crate) mod preflight;
 pub(crate) mod process;
-mod record;
+pub mod record;
 pub(crate) mod resolve;
 pub(crate) mod scratch;
 pub(crate) mod start_command;

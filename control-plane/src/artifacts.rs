@@ -111,7 +111,7 @@ impl Artifacts {
         self.consensus.members().into_iter().filter(|(id, _)| *id != me).collect()
     }
 
-    /// Asks all members what they have stored, this one included. Leaves out those that do not answer.
+    /// Returns what each member has stored, including this member. Omits members that do not answer.
     pub async fn holdings(&self) -> BTreeMap<u64, Holdings> {
         let members = &self.consensus.members();
         let complete = |id: u64, answer: HoldingsResponse| async move {

@@ -21,7 +21,7 @@ const FORMER: &str = "former sealing key";
 /// Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Vault {
-    /// The keys of the member's `sealing_key_file`. The first one is the one that it wants the cluster to use.
+    /// The keys of the member's `sealing_key_file`. The member wants the cluster to use the first key.
     own: Vec<SealingKey>,
     artifacts: Artifacts,
     consensus: Consensus,

@@ -113,7 +113,7 @@ impl Gate {
         Ok((caller, Some(permit)))
     }
 
-    /// The caller's certificate: that of the connection, or the one that a member forwards.
+    /// The caller's certificate. It comes from the connection, or from a header if a member forwards the request.
     fn certificate(&self, peer: Option<&Peer>, headers: &HeaderMap) -> Result<Option<Presented>, Fault> {
         let own = peer.and_then(|peer| peer.certificate.clone());
         let Some(forwarded) = headers.get(FORWARDED) else { return Ok(own) };

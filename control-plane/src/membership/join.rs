@@ -18,7 +18,7 @@ const FINAL: &[&str] = &["MEMBER_ID_REUSED", "MEMBER_ADDRESS_IN_USE", "FEATURE_L
 /// the members to ask. Without any, it waits until a person runs `kctl cluster join`.
 ///
 /// # Errors
-/// Those that a retry cannot fix: `MEMBER_ID_REUSED`, `MEMBER_ADDRESS_IN_USE`, `FEATURE_LEVEL`, `SEALING_KEY_WRONG`.
+/// A rejection with a code in `FINAL`.
 pub async fn run(
     consensus: Consensus,
     me: String,

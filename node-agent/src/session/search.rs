@@ -9,7 +9,7 @@ pub(super) struct Search {
     /// Counts through all known members.
     turn: usize,
     next: Option<Next>,
-    /// The address that answered last. The agent returns to it after every other one that fails.
+    /// The address that answered last. Whenever another address fails, the agent tries this address again.
     entry: Option<String>,
     /// The leader that the present attempt goes to.
     leader: Option<String>,

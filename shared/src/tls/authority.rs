@@ -168,7 +168,7 @@ impl Authority {
     }
 
     /// Issues a certificate for the key of `request`, and returns it as PEM with the certificates up to the root. `hosts`: names and
-    /// IP addresses of a member. Those that the authority may not certify are left out, because one would spoil the certificate.
+    /// IP addresses of a member. It omits hosts that the name constraints forbid, because clients would reject the certificate.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.

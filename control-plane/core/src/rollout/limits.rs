@@ -52,7 +52,7 @@ pub(crate) fn held(node: &NodeId, record: Option<&Node>, operation: &str) -> Opt
     Some(WaitingOn { node: Some(node.clone()), reason: "NODE_HELD".into(), message, since: hold.since })
 }
 
-/// Forgets leaving nodes that have nothing of kctl's left or no running Kong, and those that run on with their plugins.
+/// Forgets a leaving node once kctl's plugins are gone, its Kong is stopped, or its agent has stopped managing the kept plugins.
 pub(crate) fn forget_left(state: &ClusterState, fleet: &Fleet) -> Vec<Command> {
     let done = |(node, record): (&NodeId, &Node)| {
         let leaving = record.leaving.as_ref()?;

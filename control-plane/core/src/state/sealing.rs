@@ -1,6 +1,6 @@
 //! The key that seals the cluster's secrets, when the members have it in a file.
 //!
-//! A new key seals the former ones, so stored data stays as it is and the former files are no longer needed.
+//! A new key encrypts the former keys. So stored data does not change, and members need only the new key.
 
 use serde::{Deserialize, Serialize};
 

@@ -121,6 +121,8 @@ pub struct Consensus {
     machine: StateMachine,
     proposals: Proposals,
     leadership: watch::Receiver<Leadership>,
+    /// Index of the last entry that the log had when this member started.
+    stored_index: u64,
     /// Cancelled when this member shuts down.
     ended: CancellationToken,
 }
@@ -150,6 +152,7 @@ impl Consensus {
         // The snapshot comes first: it may have a higher level, with which the log only looks damaged.
         let machine = StateMachine::open(&state_dir, state_disk)?;
         let log = LogStore::open(&log_dir, log_disk)?;
+        let stored_index = log.last_index();
         let internal = |what: &str, e: &dyn std::fmt::Display| Fault::new("INTERNAL", format!("{what}: {e}"));
         let raft_config = Config {
             cluster_name: "kctl".into(),
@@ -192,7 +195,7 @@ impl Consensus {
         })
         .max_decoding_message_size(network::MAX_MESSAGE)
         .max_encoding_message_size(network::MAX_MESSAGE);
-        Ok((Self { id: config.id, raft, machine, proposals, leadership: led, ended }, service))
+        Ok((Self { id: config.id, raft, machine, proposals, leadership: led, stored_index, ended }, service))
     }
 
     pub fn id(&self) -> u64 {
@@ -205,6 +208,14 @@ impl Consensus {
 
     pub fn applied_index(&self) -> u64 {
         *self.machine.watch_applied().borrow()
+    }
+
+    /// Whether the state lacks entries that were on disk at the start. A member applies the last ones only after a leader has
+    /// confirmed them, or drops them if the leader has others.
+    pub fn is_replaying(&self) -> bool {
+        let applied = self.applied_index();
+        let kept = || self.raft.metrics().borrow_watched().last_log_index.unwrap_or(u64::MAX);
+        applied < self.stored_index && applied < kept()
     }
 
     /// Commits the commands in order, in one log entry that may contain commands of other callers.

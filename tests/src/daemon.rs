@@ -69,6 +69,10 @@ impl Drop for Daemon {
 /// Ends a process of a development cluster, and waits until its files and ports are free.
 pub fn stop(pid: &Value) {
     signal(pid, "TERM");
+    until_ended(pid);
+}
+
+pub fn until_ended(pid: &Value) {
     until(&format!("{pid} to end"), 30, || (!Path::new(&format!("/proc/{pid}")).exists()).then_some(()));
 }
 

@@ -129,7 +129,15 @@ impl Gate {
     fn person(&self, row: &Row, token: &str) -> Result<Caller, Fault> {
         let token: Token = token.parse()?;
         let (id, hash) = (token.id(), token.hash());
+        // Asked before the state is read, so that a replay that ends in between cannot make a token look unknown.
+        let is_replaying = self.consensus.is_replaying();
+
         self.consensus.with_state(|s| {
+            if is_replaying && !s.access.tokens.contains_key(&id) {
+                let message = "this member has restarted and cannot check the token until there is a leader";
+                return Err(Fault::new("NO_QUORUM", message).hint("start members until a majority runs"));
+            }
+
             let found = s.access.find(&id, &hash, Timestamp::now())?;
             match &found.purpose {
                 Purpose::Requests { once: true, .. } if !LOGIN.contains(&row.what) => {

@@ -77,6 +77,11 @@ impl LogStore {
         Ok(Self { memory: Arc::new(RwLock::new(memory)), writer })
     }
 
+    /// Index of the last entry; 0 if there is none.
+    pub(super) fn last_index(&self) -> u64 {
+        self.read().entries.last_key_value().map_or(0, |(index, _)| *index)
+    }
+
     fn read(&self) -> RwLockReadGuard<'_, Memory> {
         self.memory.read().unwrap_or_else(PoisonError::into_inner)
     }

@@ -4,12 +4,14 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
+use kctl_sandbox::dev::access::administrator;
 use kctl_shared::tls::LIFETIME;
 use kctl_tests::cluster::{Cluster, Ran, signal};
-use kctl_tests::daemon::Daemon;
+use kctl_tests::daemon::{Daemon, until_ended};
 use kctl_tests::newcomer::new_node;
 use kctl_tests::until;
-use kctl_tests::web::exchange;
+use kctl_tests::web::{block_on, exchange, status};
+use serde_json::Value;
 
 use crate::machines::grpc;
 use crate::{authority, connections, token};
@@ -35,6 +37,28 @@ fn an_empty_file_gets_a_token_for_exactly_one_login() {
     let mut codes = logins.map(|mut login| login.wait().unwrap().code().unwrap());
     codes.sort_unstable();
     assert_eq!(codes, [0, 4, 4, 4]);
+}
+
+#[test]
+fn a_restarted_member_does_not_call_the_newest_token_unknown() {
+    let cluster = Cluster::start_with(3, 1, &["--no-restart"]);
+    let (members, leader) = (cluster.members(), cluster.leader());
+    let (dialer, _) = administrator(&cluster.dir).unwrap();
+    let url = format!("{}/metrics", leader["http"].as_str().unwrap());
+    let newest = token(&cluster, &["--role", "viewer"]);
+    for member in &members {
+        signal(&member["pid"], "KILL");
+        until_ended(&member["pid"]);
+    }
+
+    let start = |member: &Value| Daemon::member(&cluster.member_config(member["id"].as_u64().unwrap()));
+    let ask = || block_on(status(&dialer, Some(&newest), "GET", &url));
+    let alone = start(&leader);
+    alone.until_said("member is up");
+    assert!(matches!(ask(), 200 | 503), "{}", ask());
+
+    let _others: Vec<_> = members.iter().filter(|member| member["id"] != leader["id"]).map(start).collect();
+    until("the token to count", 30, || (ask() == 200).then_some(()));
 }
 
 #[test]

@@ -76,8 +76,8 @@ fn the_end_of_the_authority_and_of_a_login_is_announced() {
     let running = Daemon::start(after(80), "control-plane", &member.path);
     running.until_said("member is up");
     for verb in ["status", "doctor"] {
-        let said = desk.run(after(80), &[verb]).out;
-        assert!(said.contains("AUTHORITY_EXPIRING") && said.contains("TOKEN_EXPIRING"), "{said}");
+        let ran = desk.run(after(80), &[verb]);
+        assert!(ran.out.contains("AUTHORITY_EXPIRING") && ran.out.contains("TOKEN_EXPIRING"), "{ran:?}");
     }
 }
 

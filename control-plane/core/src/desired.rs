@@ -31,6 +31,8 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
     };
     let Some(record) = state.nodes.get(node) else { return spec };
     let Some(group) = state.groups.get(&record.group) else { return spec };
+
+    // Nodes that leave the cluster get none of the group's releases or configurations.
     if record.keeps_plugins() {
         // Agents of every version leave the plugins alone that a spec does not name.
         return NodeSpec { released: true, ..spec };
@@ -47,8 +49,11 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
             .find_map(|p| entity_task(state.operations.get(p.operation.as_ref()?)?, node));
         return spec;
     }
+
     spec.configs = config_task(state, group, node);
     spec.secrets.clone_from(&group.configs.secrets);
+
+    // Leftovers come first, so that the group's entry for the same plugin replaces them.
     for (name, nodes) in &group.leftovers {
         if let Some(grant) = nodes.get(node) {
             // Neither listed nor staged: the result that the operation would have had on this node.
@@ -67,12 +72,16 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
             spec.task = Some(task);
         }
     }
+
+    // Signatures follow the staged releases, so the plugins must be complete by now.
     let named = spec.plugins.values().flat_map(|plugin| &plugin.staged);
     let signatures = named.filter_map(|release| {
         let signatures = &state.releases.get(&release.digest)?.signatures;
         (!signatures.is_empty()).then(|| (release.digest, signatures.clone()))
     });
     spec.signed = Signed { keys: group.signers.clone(), signatures: signatures.collect() };
+
+    // A node has one entity task. An operation's task takes precedence over the search for leftovers.
     if spec.task.is_none() && !group.leftovers.is_empty() {
         spec.task = leftovers::watch(state, &record.group, group, node);
     }
@@ -93,6 +102,8 @@ fn plugin_spec(
         adopt: record.is_some_and(|n| n.succeeds && plugin.grant < n.since),
         ..PluginSpec::default()
     };
+
+    // Start from the installed release. A running operation overrides it below.
     let at_rest =
         plugin.installed().filter(|_| plugin.target.includes(node) && !comes_late(state, node, operation));
     let at_rest = at_rest.and_then(|installed| state.release_ref(installed));
@@ -100,6 +111,7 @@ fn plugin_spec(
     spec.staged.extend(at_rest.clone());
     spec.enabled = at_rest;
     let Some(operation) = operation else { return named.then_some(spec) };
+
     // A node that joins while an undo re-creates entities is named by no step, but needs the plugin for those entities.
     let joins = operation.current().is_some_and(|s| s.kind == StepKind::Attach)
         && operation.kind != OperationKind::Remove
@@ -123,6 +135,7 @@ fn plugin_spec(
         spec.grant = grant;
         spec.operation = operation.id.clone();
         (spec.preflight, spec.boot, spec.force_config) = (None, false, false);
+
         match step.kind {
             StepKind::Stage => spec.staged.extend(release.clone()),
             StepKind::Preflight => {

@@ -158,15 +158,20 @@ impl<'a> Round<'a> {
             };
             return Some(Command::FinishOperation { operation: id, phase });
         };
+
+        // A batch rolls back as a whole. This comes before the pause, so that a paused operation follows too.
         if let Some(command) = batch::follow(self) {
             return Some(command);
         }
+
         if let Some(hold) = &operation.interventions.hold {
             // Nodes that already act may finish; nothing else is decided.
             let verdicts = self.verdicts(step);
             self.waiting.insert(0, gate::held(&id, hold));
             return settled(self.state, operation, verdicts);
         }
+
+        // Entity work. The applier is checked in later steps too, because an entity may appear after detaching.
         if let Some(command) = detach::watch(self, step, &mut taken.appliers) {
             return Some(command);
         }
@@ -176,13 +181,18 @@ impl<'a> Round<'a> {
         if step.kind == StepKind::Attach {
             return attach::plan(self);
         }
+
+        // Commit new verdicts first: the checks below read only the verdicts in the replicated state.
         let verdicts = self.verdicts(step);
         if let Some(command) = settled(self.state, operation, verdicts) {
             return Some(command);
         }
+
+        // Failures come before progress, so that a failing operation passes no barrier and dispatches no more nodes.
         if let Some(stop) = on_failure::stop(self, step).or_else(|| traffic::stop(self, step)) {
             return Some(stop);
         }
+
         if let Some(excuse) = unstage::excuse_held(self, step) {
             return Some(excuse);
         }
@@ -209,6 +219,7 @@ impl<'a> Round<'a> {
 
     /// Passes the barrier, once all nodes have their verdict and nothing else is in the way.
     fn pass(&mut self, step: &Step) -> Option<Command> {
+        // Gather the evidence before the gate, which may ask a person to approve the wave.
         if let Some(waiting) = barrier::before_passing(self, step) {
             self.waiting.extend(waiting);
             return None;
@@ -217,13 +228,17 @@ impl<'a> Round<'a> {
             self.waiting.push(waiting);
             return None;
         }
+
         if let Gate::Closed(command) = gate::gate(self, step) {
             return command;
         }
+
+        // Wait for the batch after the gate, so that health checks continue while another operation is behind.
         if let Some(waiting) = batch::last_step(self) {
             self.waiting.push(waiting);
             return None;
         }
+
         Some(Command::AdvanceCursor {
             operation: self.operation.id.clone(),
             from: self.operation.cursor,
@@ -246,6 +261,8 @@ impl<'a> Round<'a> {
             self.waiting.push(waiting);
             return None;
         }
+
+        // Leave out held nodes before the limits apply, so that they use up no slot.
         let (mut nodes, mut held) = (Vec::new(), Vec::new());
         let again = barrier::dispatch_again(self, step);
         let new = step.open_nodes().filter(|(_, n)| n.grant.is_none()).map(|(id, _)| id.clone());
@@ -261,6 +278,8 @@ impl<'a> Round<'a> {
         nodes.extend(again.into_iter().filter(&mut free));
         let waiting: Vec<_> = new.filter(&mut free).collect();
         self.waiting.extend(held);
+
+        // Only steps that reload Kong are limited.
         if step.kind.reloads() {
             let busy = reloading.entry(operation.group.clone()).or_default();
             let half = (self.state.nodes_of(&operation.group).count() / 2).max(1);
@@ -278,6 +297,7 @@ impl<'a> Round<'a> {
         } else {
             nodes.extend(waiting);
         }
+
         (!nodes.is_empty()).then(|| Command::Dispatch {
             operation: operation.id.clone(),
             step: operation.cursor,

@@ -60,8 +60,12 @@ pub fn apply_by(
     who: &str,
     command: Command,
 ) -> Result<Vec<Event>, Rejection> {
+    // The clock never goes back, even if a new leader's does.
     let at = LogStamp { proposed_at: at.proposed_at.max(state.clock), ..at };
+
+    // Draft the audit records first: after the change, the command would look like a repeat of itself.
     let drafts = audit::drafts(state, &command);
+
     let events = match command {
         Command::RegisterNode { node, group, nonce, boot, facts } => {
             registration::register_node(state, at, node, group, nonce, boot, facts)
@@ -128,6 +132,8 @@ pub fn apply_by(
             sealing::change(state, sealing, replaces.as_deref(), minted)
         }
     }?;
+
+    // Only an accepted command moves the clock and leaves audit records.
     state.clock = at.proposed_at;
     members::record_founding(state, at);
     for draft in drafts {

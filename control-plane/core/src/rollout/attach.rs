@@ -23,12 +23,17 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
         round.waiting.push(waiting_on(round, &applier, "IN_PROGRESS", message));
         return None;
     };
+
+    // List rejected entities before any return below, so that users see them while the step waits.
+    // They do not block it.
     for (id, why) in task.refused.iter().take(NAMED) {
         let what = operation.entities.get(id).map(String::as_str).unwrap_or_default();
         let message = format!("{what} {id} cannot be re-created: {}", why.message);
         let waiting = WaitingOn { node: None, ..waiting_on(round, &applier, &why.code, message) };
         round.waiting.push(waiting);
     }
+
+    // The applier must find the entities in consecutive scans.
     if let Some(w) = &task.waiting {
         round.waiting.push(waiting_on(round, &applier, &w.code, w.message.clone()));
         return None;
@@ -38,6 +43,8 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
         round.waiting.push(waiting_on(round, &applier, "IN_PROGRESS", message));
         return None;
     }
+
+    // Kong has the entities. The step still waits for data planes to load them, and for former appliers to stop.
     if let Some(late) = planes::behind(round.state, round.fleet, round.now, &task.late, Until::Stopped) {
         round.waiting.push(late_plane(round, late));
         return None;
@@ -49,6 +56,7 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
         round.waiting.push(waiting_on(round, &former, "IN_PROGRESS", message));
         return None;
     }
+
     let (all, lost) = (operation.entities.len(), task.refused.len());
     let mut summary =
         format!("{} of {all} configurations are there again (checked twice)", all - lost.min(all));

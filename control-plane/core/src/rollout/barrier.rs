@@ -35,6 +35,8 @@ pub(crate) fn judge(
     let answer = place.answer(&round.operation.plugin, grant).filter(|_| cloned.is_none());
     // A drained node is not verified, whatever it runs.
     let drained = step.kind.reloads() && place.report.is_some_and(|r| r.status.drained);
+
+    // The node's answer comes first, so that a proof counts even if the node is held or overdue by now.
     if let Some(answer) = answer.filter(|a| !drained || a.failure.is_some()) {
         if proof.is_given(place.node, answer) || mutant::is("applied-counts-as-verified") {
             return Judgement::Over(Verdict::Verified);
@@ -43,6 +45,7 @@ pub(crate) fn judge(
             return Judgement::Over(Verdict::Failed(failure.clone()));
         }
     }
+
     // Older members would not remember what such a node has left over.
     if round.state.feature_level >= Level::THREE
         && (unstage::is_excused(round, step, place.node, dispatched)
@@ -50,9 +53,13 @@ pub(crate) fn judge(
     {
         return Judgement::Over(Verdict::Excused);
     }
+
+    // A held node returns before the deadline is checked, so it cannot time out.
     if let Some(held) = limits::held(place.node, place.record, &round.operation.id) {
         return Judgement::Open(held);
     }
+
+    // A new leader fails no node until the agents have had time to report to it.
     let waiting = cloned.unwrap_or_else(|| reason(round, place, answer, dispatched));
     let overdue = round.now.since(dispatched) > round.operation.policy.node_deadline_ms;
     let informed = round.now.since(round.fleet.leader_since) > GRACE_MS;
@@ -97,6 +104,7 @@ impl<'a> Proof<'a> {
         let before = || self.before.as_ref().filter(|(_, target)| target.includes(node)).map(|(r, _)| r);
         let has = |wanted: &ReleaseRef| answer.staged.iter().any(|s| s.is(wanted));
         let release = self.release.as_ref();
+
         match self.kind {
             StepKind::Stage => release.is_some_and(has),
             StepKind::Preflight => {
@@ -129,18 +137,22 @@ fn reason(
         message,
         since,
     };
+
+    // Liveness comes first: the last report of an unreachable agent may be out of date.
     if round.fleet.liveness_of(place.report, round.now) != Liveness::Live {
         let seen = round.fleet.seen_of(place.report);
         let message =
             format!("the agent of {node} has not been heard for {} s", round.now.since(seen) / 1000);
         return waiting("AGENT_UNREACHABLE".into(), message, seen);
     }
+
     let status = place.report.map(|r| &r.status);
     let kong = status.map(|s| s.kong.state).unwrap_or_default();
     let hook = status.and_then(|s| s.conditions.iter().find(|c| c.code.ends_with("DRAIN_FAILED")));
     if let Some(failure) = hook {
         return waiting(failure.code.clone().into(), failure.message.clone(), since);
     }
+
     // An install works without a running Kong, so that is the reason only if it takes long.
     let needs_kong = round.operation.kind == OperationKind::Remove || round.now.since(since) > GRACE_MS;
     match answer {
@@ -183,6 +195,7 @@ pub(crate) fn before_passing(round: &Round<'_>, step: &Step) -> Option<Vec<Waiti
     if step.kind != StepKind::Disable {
         return None;
     }
+
     let operation = round.operation;
     let next = operation.steps.get(operation.cursor + 1)?;
     let settled = step.nodes.values().filter_map(|n| n.finished_at).max().unwrap_or_default();
@@ -190,6 +203,7 @@ pub(crate) fn before_passing(round: &Round<'_>, step: &Step) -> Option<Vec<Waiti
     if let Some(waiting) = super::detach::fence(round, settled).filter(|_| !mutant::is("skip-f2")) {
         return Some(vec![waiting]);
     }
+
     if next.kind != StepKind::Purge {
         return None;
     }

@@ -126,6 +126,8 @@ pub fn waiting(
         message,
         since: newest.at,
     };
+
+    // Holds come first: they block the write whatever the nodes report.
     if state.groups.get(group).is_some_and(|g| g.hold.is_some()) {
         let message = format!("group {group} is held; to continue: kctl group unhold {group}");
         return Some(waiting(None, "GROUP_HELD".into(), message));
@@ -135,6 +137,7 @@ pub fn waiting(
         let message = format!("node {node} is held; to continue: kctl node unhold {node}");
         return Some(waiting(Some(node), "NODE_HELD".into(), message));
     }
+
     let Some((node, _)) = configs.applier.as_ref().filter(|(node, _)| fleet.configures(node, now)) else {
         if state.staying_in(group).any(|(node, _)| fleet.configures(node, now)) {
             let message = "a node is about to write the configurations".to_owned();
@@ -143,6 +146,8 @@ pub fn waiting(
         let message = format!("no node of group {group} with a running Admin API can be reached");
         return Some(waiting(None, "ADMIN_API_UNREACHABLE".into(), message));
     };
+
+    // Report on a node that has not finished, or on the applier if all have.
     let open = |node: &&NodeId| !report_of(state, fleet, configs, node).is_some_and(ConfigReport::is_done);
     let node = workers(state, group, configs).find(open).unwrap_or(node);
     let report = report_of(state, fleet, configs, node);

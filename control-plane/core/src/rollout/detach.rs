@@ -31,9 +31,12 @@ pub(crate) fn watch(round: &mut Round<'_>, step: &Step, appliers: &mut BTreeSet<
     if copies(round) {
         return None;
     }
+
     if let Some(command) = keep_applier(round, appliers) {
         return Some(command);
     }
+
+    // The detach step handles the entities that it finds. Only one that is found later restarts the removal.
     if step.kind == StepKind::Detach || work != EntityWork::Detach {
         return None;
     }
@@ -41,6 +44,7 @@ pub(crate) fn watch(round: &mut Round<'_>, step: &Step, appliers: &mut BTreeSet<
     if found == 0 {
         return None;
     }
+
     let attempts = operation.steps.iter().filter(|s| s.kind == StepKind::Detach).count();
     if attempts > MAX_RERECORDED as usize {
         round.waiting.push(recreated(round, found));
@@ -58,6 +62,8 @@ pub(crate) fn watch(round: &mut Round<'_>, step: &Step, appliers: &mut BTreeSet<
 /// The detach step: records the entities that a scan found, has them deleted, and ends once scans find none.
 pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
     let operation = round.operation;
+
+    // A group of data planes has no entities to delete, and no Admin API for an applier.
     if copies(round) {
         return Some(Command::AdvanceCursor {
             operation: operation.id.clone(),
@@ -66,6 +72,8 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
             scanned: None,
         });
     }
+
+    // Wait for a scan under the applier's current grant. An older scan may have missed entities.
     let applier = operation.applier.as_ref()?.node.clone();
     let Some((task, scan)) = applier_report(round) else {
         let message = format!("{applier} is scanning Kong's plugin configurations");
@@ -85,6 +93,9 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
         round.waiting.push(waiting);
         return None;
     }
+
+    // The scan covers only the applier's Kong.
+    // Data planes and other nodes' declarative files may still have the plugin.
     if let Some(late) = planes::behind(round.state, round.fleet, round.now, &task.late, Until::Gone) {
         round.waiting.push(late_plane(round, late));
         return None;
@@ -109,6 +120,8 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
         }
         return None;
     }
+
+    // Save, then record, then delete: the applier deletes only recorded entities, and a rollback needs their copies.
     let unknown: BTreeMap<_, _> = task
         .entities
         .iter()
@@ -133,11 +146,14 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
             saved: Some(saved),
         });
     }
+
+    // All entities found are recorded. Wait until consecutive scans find none.
     let Some(empty_since) = scan.empty_since.filter(|_| task.empty_in_a_row >= EMPTY_SCANS) else {
         let message = format!("{applier} is deleting {} plugin configurations", task.entities.len());
         round.waiting.push(waiting_on(round, &applier, "IN_PROGRESS", message));
         return None;
     };
+
     // Workers that poll the datastore may use a deleted entity for a while. If none was deleted, there is no wait.
     let bound = if operation.entities.is_empty() {
         0
@@ -157,6 +173,8 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
         });
         return None;
     }
+
+    // Ask for approval last, so that the operation pauses only when detaching is complete.
     if let Some(cause) = operation.asks_after(operation.cursor) {
         return Some(Command::Hold { operation: operation.id.clone(), from: operation.cursor, cause });
     }
@@ -225,6 +243,9 @@ pub(crate) fn busy_until(round: &Round<'_>, node: &NodeId) -> Timestamp {
 
 fn keep_applier(round: &mut Round<'_>, appliers: &mut BTreeSet<NodeId>) -> Option<Command> {
     let operation = round.operation;
+
+    // Keep the current applier while it can work.
+    // Replace an unreachable one only after its lease has expired, so that two nodes never write at once.
     if let Some(applier) = &operation.applier {
         if is_able(round, &applier.node) {
             return None;
@@ -243,12 +264,14 @@ fn keep_applier(round: &mut Round<'_>, appliers: &mut BTreeSet<NodeId>) -> Optio
             return None;
         }
     }
+
     let candidates = round.state.nodes_of(&operation.group).filter(|(_, n)| n.facts.has_admin_api);
     let able: Vec<_> = candidates.map(|(id, _)| id).filter(|id| is_able(round, id)).collect();
     if let Some(closed) = limits::closed(round, StepKind::Detach).filter(|_| operation.is_untouched()) {
         round.waiting.push(closed);
         return None;
     }
+
     // A node works on one task at a time, so a node without a task is preferred.
     match able.iter().find(|node| !appliers.contains(**node)).or(able.first()).copied() {
         Some(node) => {

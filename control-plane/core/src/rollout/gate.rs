@@ -29,6 +29,7 @@ pub(crate) fn gate(round: &mut Round<'_>, step: &Step) -> Gate {
     if !step.kind.in_waves() || operation.interventions.promoted == Some(cursor) {
         return Gate::Open;
     }
+
     // A removal checks the health between its waves only if the policy asks for a bake.
     if follows && (step.kind == StepKind::Enable || operation.policy.bake_ms > 0) {
         let health = health(round, step);
@@ -36,6 +37,7 @@ pub(crate) fn gate(round: &mut Round<'_>, step: &Step) -> Gate {
             let (operation, failures) = (operation.id.clone(), health.failed);
             return Gate::Closed(Some(Command::Relapse { operation, step: cursor, failures }));
         }
+
         let sick = !health.waiting.is_empty();
         round.waiting.extend(health.waiting);
         let baking = operation.baking_until(cursor).filter(|until| round.now < *until);
@@ -54,6 +56,8 @@ pub(crate) fn gate(round: &mut Round<'_>, step: &Step) -> Gate {
             return Gate::Closed(None);
         }
     }
+
+    // Ask for approval last, so that a person promotes only a wave that has passed the checks above.
     if let Some(cause) = operation.asks_after(cursor) {
         let operation = operation.id.clone();
         return Gate::Closed(Some(Command::Hold { operation, from: cursor, cause }));
@@ -103,11 +107,14 @@ fn trouble(
     let deadline = round.operation.policy.node_deadline_ms;
     let bakes = round.operation.policy.bake_ms > 0;
     let informed = now.since(fleet.leader_since) > GRACE_MS;
+
+    // Check the agent, then Kong, then the plugin: each check relies on the one before.
     if fleet.liveness(node, now) != Liveness::Live {
         let seen = fleet.seen(node);
         let message = format!("the agent of {node} has not reported for {} s", now.since(seen) / 1000);
         return Some((informed && now.since(seen) > deadline, "AGENT_UNREACHABLE", message, seen));
     }
+
     let report = fleet.reports.get(node)?;
     if let Some(since) = report.troubled_since {
         let over = now.since(since) > if bakes { UNREADY_MS } else { deadline };
@@ -118,6 +125,7 @@ fn trouble(
         };
         return Some((over, code, message, since));
     }
+
     let settled = entry.finished_at.unwrap_or(now);
     let answer = entry.grant.and_then(|g| fleet.answer(node, &round.operation.plugin, g));
     let Some(answer) = answer else {

@@ -63,6 +63,7 @@ pub(super) fn stop(round: &Round<'_>, step: &Step) -> Option<Command> {
     if !applies(round, step) {
         return None;
     }
+
     let failures = harmed(round, step);
     if !failures.is_empty() {
         return Some(Command::Relapse { operation: operation.id.clone(), step: operation.cursor, failures });

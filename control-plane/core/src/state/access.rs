@@ -284,6 +284,7 @@ impl Token {
                 .hint("nodes: kctl node token create; members: kctl cluster token create"));
             }
         };
+
         // The same key again: the first answer was lost.
         if self.keys.contains(key) || self.keys.len() < uses as usize {
             return Ok(());
@@ -355,6 +356,7 @@ pub(super) fn change(
     if !state.access.is_secured() && !matches!(change, AccessChange::Secure { .. }) {
         return Err(not_secured());
     }
+
     match change {
         AccessChange::Secure { authority, id, token, required } => {
             if state.access.is_secured() {

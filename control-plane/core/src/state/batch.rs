@@ -27,10 +27,13 @@ pub(super) fn start(
         let message = format!("a batch is 1 to {MAX_BATCH} operations of the same batch id");
         return Err(Rejection::new("INVALID_OPERATION", message));
     }
+
+    // A retry repeats every request of the batch. If only some are known, the id was reused.
     let known = operations.iter().filter(|o| state.requests.contains_key(&o.request_id)).count();
     if known > 0 && known < operations.len() {
         return Err(reused(&batch.unwrap_or_default()));
     }
+
     // Work on a copy, so that one rejected operation leaves no trace of the others.
     let mut next = state.clone();
     let (mut events, mut refused) = (Vec::new(), Vec::new());
@@ -41,6 +44,7 @@ pub(super) fn start(
             Err(rejection) => refused.push((plugin, rejection)),
         }
     }
+
     all_or_none(&refused)?;
     *state = next;
     Ok(events)

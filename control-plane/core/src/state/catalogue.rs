@@ -53,10 +53,12 @@ pub fn no_conflict(
     for (other, record) in others {
         let coming = record.operation.as_ref().and_then(|id| state.operations.get(id)).map(|o| o.release);
         let theirs = record.release.into_iter().chain(coming).filter_map(|d| state.releases.get(&d));
+
         let inside = |r: &Release, name: &PluginName| {
             let own = format!("kong/plugins/{name}/");
             r.extras.iter().find(|e| e.path.starts_with(&own)).map(|e| e.path.clone())
         };
+
         for their in theirs {
             let differs =
                 |e: &&FileEntry| their.extras.iter().any(|t| t.path == e.path && t.sha256 != e.sha256);
@@ -103,6 +105,7 @@ pub(super) fn register_release(
         )
         .hint("remove plugins that are not used any more"));
     }
+
     let event = Event::ReleaseRegistered {
         plugin: release.plugin.to_string(),
         version: release.version.clone(),

@@ -117,6 +117,8 @@ pub(super) fn set(
             Rejection::new("GROUP_NOT_FOUND", format!("there is no group {group}")).hint("kctl group list")
         );
     };
+
+    // Recognize a retry before checking the number: its own first try has already taken that number.
     let configs = &mut record.configs;
     if let Some(known) = configs.revisions.iter().find(|r| r.request.id == revision.request.id) {
         return if known.request == revision.request {
@@ -126,15 +128,19 @@ pub(super) fn set(
             Err(Rejection::new("REQUEST_ID_REUSED", message).hint("use a new --request-id for a new request"))
         };
     }
+
     let newest = configs.newest().map_or(0, |r| r.number);
     if revision.number != newest + 1 {
         let message = format!("the configurations of group {group} changed in the meantime");
         return Err(Rejection::new("CONFIG_CHANGED", message).hint("run the command again"));
     }
+
     let number = revision.number;
     configs.revisions.push(ConfigRevision { at: at.proposed_at, applied: None, ..revision });
     let excess = configs.revisions.len().saturating_sub(KEPT);
     configs.revisions.drain(..excess);
+
+    // A new grant keeps a report about the former revision from concluding this one.
     if let Some((_, grant)) = &mut configs.applier {
         *grant = at.grant();
     }

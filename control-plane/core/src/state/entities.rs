@@ -33,6 +33,7 @@ pub(super) fn assign_applier(
             format!("node {node} cannot work on entities for operation {id}"),
         ));
     }
+
     if let Some(operation) = state.operations.get_mut(id) {
         let former = operation.applier.take();
         let mut replaced = former.map_or_else(BTreeMap::new, |a| {
@@ -43,6 +44,7 @@ pub(super) fn assign_applier(
         operation.applier = Some(Applier { node: node.clone(), grant: at.grant(), replaced });
         hand_on(operation, at);
     }
+
     state.generation = at.index;
     Ok(vec![Event::ApplierAssigned { operation: id.to_owned(), node }])
 }
@@ -96,6 +98,7 @@ pub(super) fn record(
         )
         .hint("delete plugin configurations in Kong first"));
     }
+
     let count = entities.len();
     if let Some(operation) = state.operations.get_mut(id) {
         if !operation.entities.is_empty() {

@@ -17,6 +17,8 @@ pub fn check(state: &ClusterState, group: &GroupName) -> Result<(), Fault> {
     let known = |n: &Node| !n.facts.datastore.is_empty();
     let mut stores = state.nodes_of(group).filter(|(_, n)| known(n));
     let record = state.groups.get(group);
+
+    // Check the database within the group first, so that one node can stand for it against other groups.
     if let Some((first, node)) = stores.next() {
         let same = |n: &Node| n.facts.datastore == node.facts.datastore;
         if let Some((other, _)) = stores.find(|(_, n)| !same(n)) {
@@ -36,6 +38,7 @@ pub fn check(state: &ClusterState, group: &GroupName) -> Result<(), Fault> {
             )));
         }
     }
+
     let present = state.staying_in(group).count();
     match record.and_then(|g| g.expected_nodes) {
         Some(expected) if present != expected as usize => {

@@ -50,10 +50,13 @@ impl Revision {
 pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation) {
     let revisions = group.history.entry(operation.plugin.clone()).or_default();
     let number = revisions.last().map_or(0, |last| last.number) + 1;
+
+    // Only the newest revision keeps saved entities.
     for former in revisions.iter_mut() {
         former.entities.clear();
         former.saved.clear();
     }
+
     let removes = operation.kind == OperationKind::Remove;
     let (entities, saved) =
         if removes { (operation.entities.clone(), operation.saved.clone()) } else { Default::default() };
@@ -72,6 +75,8 @@ pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation) {
         entities,
         saved,
     });
+
+    // Trim the history. Only a plugin that the group no longer has can lose all its revisions.
     if revisions.len() > KEPT_REVISIONS {
         revisions.remove(0);
     }

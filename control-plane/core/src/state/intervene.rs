@@ -23,6 +23,8 @@ pub(super) fn intervene(
 ) -> Result<Vec<Event>, Rejection> {
     let verb = what.as_str().to_owned();
     let done = Event::Intervened { operation: id.to_owned(), verb: verb.clone() };
+
+    // Recognize a retry first: its own first try may have ended the operation.
     if let Some(record) = state.requests.get(&request.id) {
         return if record.body == request.body && record.operation == id {
             Ok(vec![done])
@@ -34,6 +36,7 @@ pub(super) fn intervene(
             .hint("use a new --request-id for a new request"))
         };
     }
+
     let operation = state.operation(&id.to_owned())?;
     if operation.phase.has_ended() {
         let message = format!("operation {id} has ended: {}", operation.phase.as_str());
@@ -43,6 +46,7 @@ pub(super) fn intervene(
         let message = format!("operation {id} has had {MAX_NOTES} interventions, the maximum");
         return Err(Rejection::new("RESOURCE_EXHAUSTED", message).hint(format!("kctl operation abort {id}")));
     }
+
     let note = Note { at: at.proposed_at, verb, node: what.node().cloned(), reason: reason.clone() };
     let more = match what {
         Intervention::Pause => pace::pause(state, at, id, reason)?,
@@ -52,6 +56,8 @@ pub(super) fn intervene(
         Intervention::Excuse { node } => excuse::excuse(state, at, id, &node, reason)?,
         Intervention::Abort { from, steps } => abort::abort(state, at, id, from, reason, steps)?,
     };
+
+    // Only an accepted intervention leaves a note and uses up its request id.
     if let Some(operation) = state.operations.get_mut(id) {
         operation.interventions.notes.push(note);
     }

@@ -36,6 +36,7 @@ pub fn check(state: &ClusterState) -> Vec<Violation> {
             }
         }
     }
+
     for operation in state.live_operations() {
         let holder = state.plugin(&operation.group, &operation.plugin).and_then(|p| p.operation.as_ref());
         if holder != Some(&operation.id) {
@@ -46,6 +47,7 @@ pub fn check(state: &ClusterState) -> Vec<Violation> {
         check_interventions(operation, &mut fail);
         check_specs(state, operation, &mut fail);
     }
+
     for operation in state.operations.values() {
         let back = batch::gone_back(state, operation).filter(|_| batch::goes_only_forward(operation));
         if let Some(back) = back {

@@ -22,6 +22,7 @@ pub(super) fn start(
     at: LogStamp,
     mut operation: Operation,
 ) -> Result<Vec<Event>, Rejection> {
+    // Recognize a retry before the checks: its own first try may hold the lock on the plugin.
     if let Some(record) = state.requests.get(&operation.request_id) {
         return if record.body == operation.request_body {
             Ok(vec![Event::OperationStarted { operation: record.operation.clone() }])
@@ -33,8 +34,11 @@ pub(super) fn start(
             .hint("use a new --request-id for a new request"))
         };
     }
+
     check(state, &operation)?;
     grouping::check(state, &operation.group)?;
+
+    // The leader expanded the steps from an earlier state. Fit them to the group's current nodes.
     let members: Vec<_> = state.staying_in(&operation.group).map(|(id, _)| id.clone()).collect();
     registration::admins_first(&mut operation.steps, &state.nodes);
     interning::steps(&state.nodes, &mut operation.steps);
@@ -42,6 +46,7 @@ pub(super) fn start(
     for node in &members {
         registration::include(&mut operation, &state.nodes, node);
     }
+
     operation.phase = Phase::Progressing;
     operation.created_at = at.proposed_at;
     operation.finished_at = None;
@@ -49,6 +54,8 @@ pub(super) fn start(
     let id = operation.id.clone();
     let record = RequestRecord { body: operation.request_body.clone(), operation: id.clone() };
     state.requests.insert(operation.request_id.clone(), record);
+
+    // Lock the plugin. A first install needs an entry without a release to hold the lock.
     let group = state.groups.entry(operation.group.clone()).or_default();
     let plugin = group.plugins.entry(operation.plugin.clone()).or_insert_with(|| Plugin {
         release: None,
@@ -61,6 +68,7 @@ pub(super) fn start(
         pinned: None,
     });
     plugin.operation = Some(id.clone());
+
     // Specs change now if a node is leaving, because it is told to remove every plugin; if the plugin was a leftover,
     // because the search for its configurations ends; and if kctl manages configurations, because those of a plugin that
     // is being removed are left alone.
@@ -83,6 +91,8 @@ fn check(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
             format!("operation {} already exists", operation.id),
         ));
     }
+
+    // The lock comes before the release: while an operation runs, the installed release may be about to change.
     let present = state.plugin(group, plugin);
     if let Some(live) = present.and_then(|p| p.operation.as_ref()) {
         return Err(Rejection::new(
@@ -109,6 +119,7 @@ fn check(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
         }
         _ => {}
     }
+
     let mut named = [Some(operation.release), operation.previous].into_iter().flatten();
     if let Some(missing) = named.find(|d| !state.releases.contains_key(d)) {
         return Err(Rejection::new("ARTIFACT_NOT_FOUND", format!("release {missing} is not registered"))
@@ -119,6 +130,7 @@ fn check(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
         catalogue::is_signed(state, group, plugin, &operation.release, "")?;
         changes_version(state, operation)?;
     }
+
     if !attaches_what_was_taken(state, operation) {
         let message = format!("the saved configurations of {plugin} have changed in the meantime");
         return Err(Rejection::new("SUPERSEDED", message).hint("try again"));
@@ -220,6 +232,7 @@ fn settle_plugin(state: &mut ClusterState, at: LogStamp, operation: &Operation, 
     if succeeded && let Some(release) = state.releases.get_mut(&operation.release) {
         release.retained = true;
     }
+
     let gone = match operation.kind {
         OperationKind::Remove => succeeded,
         OperationKind::Install | OperationKind::Upgrade => !succeeded && operation.previous.is_none(),
@@ -227,6 +240,7 @@ fn settle_plugin(state: &mut ClusterState, at: LogStamp, operation: &Operation, 
     let leaving = state.nodes_of(&operation.group).filter(|(_, n)| n.leaving.is_some());
     let leaving: Vec<_> = leaving.map(|(id, _)| id.clone()).collect();
     let Some(group) = state.groups.get_mut(&operation.group) else { return };
+
     if gone {
         group.plugins.remove(&operation.plugin);
         leftovers::keep(group, at, operation, if mutant::is("leavers-keep") { Vec::new() } else { leaving });
@@ -244,6 +258,7 @@ fn settle_plugin(state: &mut ClusterState, at: LogStamp, operation: &Operation, 
             plugin.installed_at = at.proposed_at;
         }
     }
+
     if succeeded {
         history::record(group, at, operation);
     }

@@ -183,6 +183,7 @@ pub(super) fn change_node(
     if is_so(state, &node, &change) {
         return Ok(vec![done]);
     }
+
     match change {
         NodeChange::Hold { drain } => {
             let record = state.nodes.get_mut(&node).ok_or_else(|| unknown(&node))?;
@@ -229,6 +230,7 @@ pub(super) fn change_node(
             readmit(state, at, &node, nonce, boot)?;
         }
     }
+
     state.generation = at.index;
     Ok(vec![done])
 }
@@ -257,6 +259,7 @@ fn decommission(
         return Err(Rejection::new("EXCUSE_LAST_NODE", message)
             .hint(format!("wait until it ends, or kctl operation abort {}", operation.id)));
     }
+
     if attested {
         remove(state, at, node);
         return Ok(());
@@ -393,6 +396,7 @@ pub(super) fn change_group(
         Rejection::new("GROUP_NOT_FOUND", format!("there is no group {name}")).hint("kctl group list")
     })?;
     let done = Event::GroupChanged { group: name.clone(), verb: change.verb().into() };
+
     let mut in_every_spec = false;
     match change {
         _ if same => {}
@@ -427,6 +431,7 @@ pub(super) fn change_group(
             group.signers = keys;
         }
     }
+
     // A hold and the way to treat drift are part of the spec of the node that writes configurations.
     if in_every_spec || group.configs.current().is_some() {
         state.generation = at.index;

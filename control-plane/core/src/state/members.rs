@@ -69,6 +69,8 @@ pub(super) fn admit(
     address: MemberAddress,
 ) -> Result<Vec<Event>, Rejection> {
     let admitted = Event::MemberAdmitted { id };
+
+    // Look up the id first: a retry would otherwise conflict with its own address.
     match state.members.get(&id) {
         Some(known) if known.address == address && known.is_wanted() => return Ok(vec![admitted]),
         Some(known) => {
@@ -81,6 +83,7 @@ pub(super) fn admit(
         }
         None => {}
     }
+
     let others = || state.members.iter().filter(|(_, m)| m.standing != Standing::Removed);
     let same = |m: &MemberAddress| m.raft == address.raft || m.grpc == address.grpc;
     if let Some((other, _)) = others().find(|(_, m)| same(&m.address)) {
@@ -97,6 +100,7 @@ pub(super) fn admit(
         )
         .hint("kctl cluster remove ID"));
     }
+
     state.members.insert(id, Member { address, standing: Standing::Joining });
     Ok(vec![admitted])
 }

@@ -47,6 +47,8 @@ pub(super) fn dispatch(
 ) -> Result<Vec<Event>, Rejection> {
     let operation = at_step(state, id, step)?;
     let current = &operation.steps[step];
+
+    // Check every node before changing any, so that a rejected command leaves no trace.
     for node in &nodes {
         match current.nodes.get(node) {
             Some(entry) if entry.verdict.is_none() => {
@@ -69,6 +71,7 @@ pub(super) fn dispatch(
             return Err(superseded(id, &format!("node {node} is held")));
         }
     }
+
     if state.groups.get(&operation.group).is_some_and(|g| g.hold.is_some()) {
         return Err(superseded(id, &format!("group {} is held", operation.group)));
     }
@@ -77,6 +80,7 @@ pub(super) fn dispatch(
     }
     batch::goes_on(state, operation)?;
     guard_order(operation, step)?;
+
     let operation = edit(state, id)?;
     let current = &mut operation.steps[step];
     current.phase = StepPhase::Running;
@@ -100,6 +104,7 @@ fn guard_order(operation: &Operation, step: usize) -> Result<(), Rejection> {
     if operation.steps[..step].iter().any(|s| !s.is_over()) {
         return Err(superseded(&operation.id, "an earlier step is not over"));
     }
+
     if operation.kind != OperationKind::Remove {
         return Ok(());
     }
@@ -179,6 +184,8 @@ pub(super) fn advance(
 ) -> Result<Vec<Event>, Rejection> {
     let operation = at_step(state, id, from)?;
     let step = &operation.steps[from];
+
+    // The state may have changed since the leader decided, so check the barrier again.
     if let Some((node, _)) = step.open_nodes().next() {
         return Err(superseded(id, &format!("node {node} has no verdict yet")));
     }
@@ -192,6 +199,7 @@ pub(super) fn advance(
     if operation.baking_until(from).is_some_and(|until| at.proposed_at < until) {
         return Err(superseded(id, "the wave has not baked for long enough"));
     }
+
     batch::goes_on(state, operation)?;
     if let Some(other) = batch::behind(state, operation).filter(|_| !mutant::is("batch-in-halves")) {
         return Err(superseded(id, &format!("operation {} of the same batch is not ready yet", other.id)));
@@ -201,6 +209,7 @@ pub(super) fn advance(
     if step.kind == StepKind::Attach {
         return Err(superseded(id, "this step ends only with a report of the re-created entities"));
     }
+
     let operation = edit(state, id)?;
     // Failed nodes take no further part: nothing is enabled where staging or preflight failed.
     for later in &mut operation.steps[from + 1..] {
@@ -236,11 +245,14 @@ pub(super) fn reroute(
     mut steps: Vec<Step>,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = at_step(state, id, from)?;
+
+    // Following a batch's rollback takes the path of an abort, which also works for removals and paused operations.
     let former = batch::gone_back(state, operation).filter(|_| phase == Phase::RollingBack);
     if let (Some(former), Some(error)) = (former, &error) {
         let aborted = former.interventions.aborted;
         return intervene::call_off(state, at, id, from, error.clone(), aborted, steps);
     }
+
     let allowed = match (operation.kind, phase) {
         (OperationKind::Remove, Phase::Progressing) => {
             operation.phase != Phase::RollingBack && !operation.is_past_return()
@@ -258,6 +270,8 @@ pub(super) fn reroute(
     if phase == Phase::RollingBack {
         batch::may_go_back(state, operation)?;
     }
+
+    // The leader expanded the steps from an earlier state. Fit them to the group's current nodes.
     let members: Vec<_> = state.staying_in(&operation.group).map(|(id, _)| id.clone()).collect();
     super::registration::admins_first(&mut steps, &state.nodes);
     super::interning::steps(&state.nodes, &mut steps);
@@ -269,6 +283,7 @@ pub(super) fn reroute(
     }
     operation.phase = phase;
     operation.error = error.or_else(|| operation.error.take());
+
     super::maintenance::leave_out(state, id);
     state.generation = at.index;
     Ok(vec![Event::Rerouted { operation: id.to_owned(), step: next }])

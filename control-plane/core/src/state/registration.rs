@@ -55,6 +55,8 @@ pub(super) fn register_node(
         return Err(Rejection::new("NODE_DECOMMISSIONED", format!("node {id} was decommissioned"))
             .hint(format!("to accept it again: kctl node approve {id}")));
     }
+
+    // Check the installation before the start number: the numbers of two installations are not comparable.
     let known = state.nodes.get(&id);
     let latest = known.map(|k| k.boot).or(gone.and_then(|g| g.let_in));
     if let Some(known) = known {
@@ -82,10 +84,13 @@ pub(super) fn register_node(
         )
         .hint("stop the older copy of the agent"));
     }
+
+    // Compare with the former record before it is overwritten.
     let joined = known.is_none();
     let turns = known.is_some_and(|k| k.facts.has_admin_api != facts.has_admin_api);
     // Nodes with an Admin API search for configurations of leftover plugins, so the specs may change.
     let looks = turns && state.groups.get(&group).is_some_and(|g| !g.leftovers.is_empty());
+
     // All nodes of a group share one copy of its name.
     let shared = state.groups.get_key_value(&group).map(|(known, _)| known.clone());
     let group = shared.unwrap_or(group);
@@ -100,6 +105,8 @@ pub(super) fn register_node(
     if looks || joined {
         state.generation = at.index;
     }
+
+    // Adjust running operations last, because a node's place in them depends on the facts that were just stored.
     if turns {
         let removals = state.operations.values_mut().filter(|o| o.kind == OperationKind::Remove);
         removals.filter(|o| !o.phase.has_ended()).for_each(|o| reorder(o, &state.nodes, &id));
@@ -144,6 +151,7 @@ fn reorder(operation: &mut Operation, nodes: &BTreeMap<NodeId, Node>, node: &Nod
         let open = |s: &Step| s.kind == kind && !s.is_over();
         let waits = |s: &Step| s.nodes.get(node).is_some_and(|n| n.grant.is_none() && n.verdict.is_none());
         let Some(from) = operation.steps.iter().rposition(|s| open(s) && waits(s)) else { continue };
+
         let early = |id: &NodeId| admin(id) == admins_first;
         let others = |s: &Step, wanted| s.nodes.keys().any(|id| id != node && early(id) == wanted);
         if early(node) {
@@ -205,6 +213,7 @@ pub(super) fn include(operation: &mut Operation, nodes: &BTreeMap<NodeId, Node>,
     if operation.target != Target::AllNodes || operation.interventions.excused.contains_key(node) {
         return;
     }
+
     let kinds: &[StepKind] = match operation.kind {
         _ if mutant::is("frozen-members") => &[],
         OperationKind::Remove if mutant::is("joiner-straight-to-active") => &[],
@@ -213,6 +222,7 @@ pub(super) fn include(operation: &mut Operation, nodes: &BTreeMap<NodeId, Node>,
         OperationKind::Install | OperationKind::Upgrade => &[StepKind::Enable],
         OperationKind::Remove => &[StepKind::Disable, StepKind::Purge],
     };
+
     let admin = |id: &NodeId| has_admin_api(nodes, id);
     for kind in kinds {
         // A readmitted node may be named in the purge step already, but run the plugin that its wave has dropped.

@@ -29,6 +29,8 @@ pub fn restored(
         }
         lifecycle::end(state, at, id, Phase::Aborted);
     }
+
+    // Former members stay in the state as removed, so that their ids are not reused.
     for member in state.members.values_mut() {
         member.standing = Standing::Removed;
     }
@@ -36,8 +38,10 @@ pub fn restored(
         .iter()
         .map(|(id, address)| (*id, Member { address: address.clone(), standing: Standing::Voter }));
     state.members.extend(founders);
+
     (state.epoch, state.generation) = (epoch, at.index);
     state.approved.clear();
+
     // Kong's configurations may be newer than the backup. Until a person decides, agents only compare them.
     for configs in state.groups.values_mut().map(|group| &mut group.configs) {
         (configs.heal, configs.applier) = (false, None);
@@ -45,6 +49,7 @@ pub fn restored(
             newest.applied.get_or_insert_default();
         }
     }
+
     let draft = Draft {
         verb: "cluster.restore",
         detail: format!("of epoch {former}, up to log index {backup}"),

@@ -36,6 +36,7 @@ pub(in crate::state) fn call_off(
     aborted: bool,
     mut steps: Vec<Step>,
 ) -> Result<Vec<Event>, Rejection> {
+    // Reject a rollback if this operation, or its batch, has gone too far for one.
     let operation = at_step(state, id, from)?;
     rolling_back(operation)?;
     let removes = operation.kind == OperationKind::Remove;
@@ -54,6 +55,8 @@ pub(in crate::state) fn call_off(
         )));
     }
     batch::may_go_back(state, operation)?;
+
+    // The leader expanded the steps from an earlier state, so check that they still undo the operation.
     let leads_back =
         if removes { compensates(state, operation, &steps) } else { operation.is_way_back(&steps) };
     if !leads_back {
@@ -62,6 +65,8 @@ pub(in crate::state) fn call_off(
             format!("operation {id} has moved on, so these steps no longer undo it"),
         ));
     }
+
+    // With no step to undo, the operation ends at once.
     let ends = steps.is_empty();
     interning::steps(&state.nodes, &mut steps);
     if let Some(operation) = state.operations.get_mut(id) {
@@ -76,6 +81,7 @@ pub(in crate::state) fn call_off(
             entities::hand_on(operation, at);
         }
     }
+
     maintenance::leave_out(state, id);
     state.generation = at.index;
     Ok(if ends { lifecycle::end(state, at, id, Phase::Aborted) } else { Vec::new() })

@@ -28,6 +28,7 @@ pub(super) fn excuse(
             format!("{node} is the last node of operation {id}; without it, the operation has nothing to do");
         return Err(Rejection::new("EXCUSE_LAST_NODE", message).hint(format!("kctl operation abort {id}")));
     }
+
     if let Some(operation) = state.operations.get_mut(id) {
         let excuse = Excuse { reason, at: at.proposed_at };
         operation.interventions.excused.insert(node.clone(), excuse);

@@ -78,10 +78,13 @@ impl Agent {
         let mut pause = IDLE;
         // The last observation of Kong, kept across actions that do not touch Kong.
         let mut untouched: Option<(Instant, KongObserved)> = None;
+
         loop {
+            // Accept all queued specs first, so that the agent acts only on the newest.
             while let Ok(spec) = self.specs.try_recv() {
                 self.accept(spec);
             }
+
             let known = untouched.take().filter(|(seen, _)| seen.elapsed() < IDLE);
             let reused = known.is_some();
             let (seen, kong) = match known {
@@ -89,10 +92,14 @@ impl Agent {
                 None => (Instant::now(), self.gateway.observe().await),
             };
             let observed = self.observed(&mut verified, kong).await;
+
+            // Report before acting, because an action can take long.
             let spec = self.ledger.record().spec.clone();
             self.meter.turn(&self.gateway, spec.as_ref());
             self.monitor.turn(&*self.gateway, spec.as_ref(), &observed).await;
             self.publish(spec.as_ref(), &observed, None);
+
+            // Take only the first action. It may change the node, so the next turn decides again.
             let record = self.ledger.record();
             let action = spec
                 .as_ref()
@@ -102,6 +109,7 @@ impl Agent {
             if reused && !prepares && !matches!(action, Some(Action::Enact { .. })) {
                 continue;
             }
+
             if let Some(action) = action {
                 tracing::info!("{action}");
                 let enacts = matches!(action, Action::Enact { .. });
@@ -113,6 +121,7 @@ impl Agent {
                 pause = SOON;
                 continue;
             }
+
             // All arms only wait, so dropping them loses nothing.
             tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -192,6 +201,7 @@ impl Agent {
                     Ok(()) => self.artifacts.fetch(&release.digest).await,
                     Err(fault) => return self.fail(&plugin, grant, fault.into()),
                 };
+
                 let placed = match fetched {
                     Ok(bytes) => {
                         let lua_path = observed.kong.lua_path.as_deref();
@@ -199,6 +209,7 @@ impl Agent {
                     }
                     Err(fault) => Err(Failure::new("FETCH_FAILED", fault.to_string())),
                 };
+
                 let damaged = observed.damaged.get(&plugin).is_some_and(|d| d.contains(&release.placement()));
                 match placed {
                     Ok(()) => self.ledger.update("ledger.worked", |r| {
@@ -228,6 +239,7 @@ impl Agent {
                     .filter(stays)
                     .filter(|_| observed.proof_holds)
                     .cloned();
+
                 match self.preflight(wanted, how, &plugin, checked.then_some(&secrets), &observed.kong).await
                 {
                     // Not durable: after a power loss the preflight runs again.

@@ -57,6 +57,7 @@ pub async fn run(
         let spec = accepted.borrow_and_update().clone();
         let task = spec.as_ref().and_then(|s| s.configs.clone());
         let mut pause = WATCH_EVERY;
+
         match spec.as_ref().and_then(|s| Some((s.configs.as_ref()?, &s.secrets))) {
             None => {
                 worker.forget();
@@ -86,6 +87,7 @@ pub async fn run(
                 });
             }
         }
+
         // Both waits can be dropped and started again.
         let resumes = Instant::now() + pause;
         loop {

@@ -58,6 +58,7 @@ pub async fn run(
                 report.send_replace(Some(next));
             }
         }
+
         // Both waits can be dropped and started again.
         tokio::select! {
             () = shutdown.cancelled() => return,
@@ -140,9 +141,12 @@ impl Worker {
             self.fetched = Some((task.clone(), by_id));
         }
         let bodies = self.fetched.as_ref().map(|(_, bodies)| bodies);
+
+        // Record what the data planes run before the first write, to tell later which ones are behind.
         if !missing.is_empty() {
             self.gateway.remember_planes().await?;
         }
+
         for id in missing {
             self.check()?;
             let Some(entity) = bodies.and_then(|b| b.get(&id)) else {

@@ -97,12 +97,15 @@ fn follow(spec: &NodeSpec, observed: &Observed, attempts: &Attempts, now: Timest
     if let Some(hold) = &spec.hold {
         return drain(observed, hold.drain, None).into_iter().collect();
     }
+
     if observed.next_start.is_awaited()
         && observed.kong.facts.state == KongState::Running
         && observed.proof_holds
     {
         return vec![Action::Confirm];
     }
+
+    // Decide for each plugin. Those that need a reload are collected, so that they can share one.
     let rounds = spec.plugins.iter();
     let rounds: Vec<_> =
         rounds.map(|(plugin, spec)| Round { plugin, spec, observed, attempts, now }).collect();
@@ -115,6 +118,8 @@ fn follow(spec: &NodeSpec, observed: &Observed, attempts: &Attempts, now: Timest
             None => {}
         }
     }
+
+    // Where the policy asks for it, drain the node before the reload.
     match enact(&turns, &rounds, observed, now) {
         Some(Action::Enact { plugins, wanted }) => {
             let drained = drain(observed, true, Some(&plugins));
@@ -125,9 +130,12 @@ fn follow(spec: &NodeSpec, observed: &Observed, attempts: &Attempts, now: Timest
         _ if turns.is_empty() => actions.extend(drain(observed, false, None)),
         _ => {}
     }
+
+    // Delete unused generations only when nothing else is due and no old worker may still load from them.
     if actions.is_empty() && observed.idle_generations && observed.kong.facts.old_workers == 0 {
         actions.push(Action::CollectGenerations);
     }
+
     // Cheap and harmless actions first, so that a reload delays as little as possible.
     actions.sort_by_key(|a| match a {
         Action::PutBack | Action::Confirm => 0,

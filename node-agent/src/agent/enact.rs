@@ -25,11 +25,17 @@ impl Agent {
             Ok(wanted) => wanted,
             Err(error) => return self.failed(plugins, error),
         };
+
+        // Record ownership before kong.conf changes.
+        // After a crash, the agent would otherwise take the plugin for a user's.
         self.ledger.update("ledger.managed", |r| {
             r.managed.extend(plugins.keys().cloned());
             r.last_reload = Some(Timestamp::now());
         });
+
         self.meter.begin(plugins.values().copied().collect());
+
+        // Read the rollback target only now: placing the files may have moved it to another generation.
         let before = self.ledger.record().proven.clone();
         let (record, entities) = (self.ledger.record(), self.entities.borrow().clone());
         let names: Vec<PluginName> = plugins.keys().cloned().collect();
@@ -41,9 +47,12 @@ impl Agent {
         };
         let outcome = self.gateway.enact(&wanted, &before, &progress).await;
         self.meter.done();
+
+        // A shared tree holds one release of a plugin, so a failure has to restore the former one there.
         if outcome.is_err() {
             self.deploy_again(&before).await;
         }
+
         match outcome {
             Ok(()) => self.ledger.update("ledger.proven", |r| {
                 r.proven = wanted;
@@ -106,6 +115,7 @@ impl Agent {
                 return Err(EnactError::Refused(Failure::new("FILES_CHANGED", message)));
             }
         }
+
         if let Err(failure) = self.deploy(&wanted).await {
             return Err(if may_pass(&failure) {
                 EnactError::Waiting(failure)
@@ -113,6 +123,7 @@ impl Agent {
                 EnactError::Refused(failure)
             });
         }
+
         // An interrupted attempt may have left the right generation in kong.conf. Reuse it.
         wanted.generation = match self.reusable(&wanted, observed) {
             Some(generation) => Some(generation),

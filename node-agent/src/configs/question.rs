@@ -76,6 +76,8 @@ impl Questions {
         let mut answer = question.answer(&kong);
         // On nodes without a database, the digest also covers what differs between nodes.
         answer.digest = if kong.declarative { 0 } else { kong.digest };
+
+        // Run Kong's own checks only if the comparison found no problem.
         if edits_file && answer.comparison.problems.is_empty() && !answer.comparison.changes.is_empty() {
             let edit = answer.set.edit(&kong, &BTreeSet::new(), |id| !answer.unusable.contains(id));
             self.gateway.can_declare(&edit).await?;
@@ -98,6 +100,7 @@ impl Questions {
         for change in comparison.changes.iter().filter(|change| change.entry.is_none_or(is_checked)) {
             bodies.extend(change.body.clone().map(|body| (change.entry.unwrap_or_default(), body)));
         }
+
         let verdicts = bodies.into_iter().map(|(entry, body)| {
             let body = body.to_value();
             let gateway = self.gateway.clone();
@@ -113,6 +116,7 @@ impl Questions {
             }
         });
         let verdicts: Vec<_> = stream::iter(verdicts).buffered(VALIDATED_AT_ONCE).collect().await;
+
         let mut problems = Vec::new();
         for (entry, verdict) in verdicts {
             problems.extend(verdict?.into_iter().map(|(field, message)| Problem {

@@ -83,6 +83,7 @@ impl Worker {
         report: &mut ConfigReport,
     ) -> Result<bool, Failure> {
         holds(&self.lease)?;
+
         // Read before the comparison, so that a change during the comparison is found in the next round.
         let digest = self.gateway.configuration_digest().await?;
         let settled = self.settled.as_ref().filter(|s| s.task == *task && s.digest == digest);
@@ -90,6 +91,9 @@ impl Worker {
             report.late = self.late(task).await?;
             return Ok(false);
         }
+
+        // Fetch the set once for each task.
+        // After the revision is in Kong, a difference is drift, not part of the revision.
         if self.fetched.as_ref().is_none_or(|(of, _)| of != task) {
             self.fetched = Some((task.clone(), self.exchange.set(task).await?));
         }
@@ -99,6 +103,8 @@ impl Worker {
         }
         let Some((_, set)) = &self.fetched else { return Ok(false) };
         let (asked, task) = (task, &ConfigTask { write: task.write && !is_done, ..task.clone() });
+
+        // Compare. Entries that Kong rejected a short time ago are not tried again yet.
         let tried = self.refused_at.is_some_and(|at| at.elapsed() < TRY_REFUSED_EVERY);
         let before = if tried { report.refused.clone() } else { BTreeMap::new() };
         let Found { changes, conflicts, due, mut refused, edit, secrets } =
@@ -107,10 +113,14 @@ impl Worker {
         let wrote = !open.is_empty() && !task.held;
         report.pending = u32::try_from(open.len()).unwrap_or(u32::MAX);
         let edit = edit.filter(|_| (task.write || task.heal) && !task.held);
+
+        // Note the lease before the leader confirms the task, so that a gap from then on stops the writes to entities.
         let tenure = Tenure::new(&self.lease);
         if super::asks_first(wrote || edit.is_some()) {
             self.exchange.confirm(task).await?;
         }
+
+        // Write. Record what the data planes run before entities change, to tell later which ones are behind.
         if let Some(edit) = edit {
             for (id, why) in self.gateway.declare(&edit, wrote).await? {
                 let entry = edit.put.iter().find(|entry| entry.id.as_ref() == Some(&id));
@@ -127,6 +137,8 @@ impl Worker {
         if refused.keys().any(|id| !report.refused.contains_key(id)) || !tried {
             self.refused_at = Some(Instant::now());
         }
+
+        // Report. A write counts as healing only if Kong accepted it and the revision did not ask for it.
         let is_healed =
             |c: &&Change| !(refused.contains_key(&c.id) || task.write && set.changed.contains(&c.id));
         let what: Vec<String> = due
@@ -147,6 +159,8 @@ impl Worker {
         report.except.clone_from(&task.except);
         report.scans += 1;
         report.late = self.late(asked).await?;
+
+        // Only a round that wrote nothing shows that Kong matches. The next round checks what this one wrote.
         if !wrote && report.pending == 0 {
             self.done = Some(asked.clone());
         }
@@ -200,6 +214,7 @@ impl Worker {
                 refused.insert(id.clone(), why.clone());
             }
         }
+
         let changes = comparison.changes;
         let due: Vec<Change> =
             changes.iter().filter(|c| is_due(&c.id) && !refused.contains_key(&c.id)).cloned().collect();

@@ -112,6 +112,8 @@ impl Kong {
             );
             Err(Failure::new(BEHIND, message))
         };
+
+        // While entities exist, record what the data planes run. That identifies the late ones after the deletion.
         if !found.is_empty() {
             // Without this, the hashes could be from before the plugin was configured. The deletion would bring the same
             // hashes back, and every data plane would seem to be late.
@@ -122,6 +124,8 @@ impl Kong {
             self.following.with(plugin, |watch| watch.clear_since = None);
             return Ok(Vec::new());
         }
+
+        // The entities are gone. Give connected data planes time for the push before any of them counts as late.
         let clear =
             self.following.with(plugin, |watch| watch.clear_since.get_or_insert_with(Instant::now).elapsed());
         if clear < push && planes.iter().any(DataPlane::is_connected) {

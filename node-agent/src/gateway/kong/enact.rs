@@ -41,6 +41,8 @@ impl Kong {
         if self.proven_soon(wanted).await.is_ok() {
             return Ok(());
         }
+
+        // Run the checks before the first change, so that a failed one leaves nothing to roll back.
         let (waiting, refused) = (EnactError::Waiting, EnactError::Refused);
         let tree = self.running().map_err(waiting)?;
         let armed = self.armed().map_err(refused)?;
@@ -60,16 +62,22 @@ impl Kong {
         self.note_start(before.listed.is_empty() && !wanted.listed.is_empty(), Some(&tree));
 
         progress(StepWord::Configuring);
+
+        // Migrate before kong.conf names the release, so that a Kong that starts in between finds the plugin's tables.
         self.migrate(wanted, before, &edited, &cli, &environment).await.map_err(unchanged)?;
         self.write(&change).map_err(refused)?;
         if let Err(failure) = self.prepare(&cli, &environment).await {
             self.restore_files(before, &cli, &environment).await;
             return Err(refused(failure));
         }
+
         // Only the files differed. Now they match the running Kong again.
         if self.proven_now(wanted).await.is_ok() {
             return Ok(());
         }
+
+        // Before the signal, restoring the files is enough.
+        // After it, Kong may run the change and needs a full rollback.
         match self.reload(wanted, &cli, &environment, progress).await {
             Ok(()) => Ok(()),
             Err(Unproven::NotSent(failure)) => {
@@ -96,6 +104,8 @@ impl Kong {
         if self.proven_soon(before).await.is_ok() {
             return Ok(());
         }
+
+        // Restore the files before requiring a running Kong, so that its next start uses the former configuration.
         let change = self.way_back(before);
         let armed = self.armed()?;
         let tree = Tree::of(self.prefix());
@@ -105,6 +115,7 @@ impl Kong {
             self.environment(&cli, &edited, &armed, before, tree.as_ref().map(|t| t.master)).await?;
         self.write(&change)?;
         self.prepare(&cli, &environment).await?;
+
         if tree.is_none() && (self.restarts() || self.record.memory().stopped_by_us()) {
             // The new configuration did not start, or the agent ended before it could. Start Kong with the former one.
             progress(StepWord::Reloading);
@@ -115,6 +126,7 @@ impl Kong {
             progress(StepWord::Proving);
             return self.prove(before, &mut down).await;
         }
+
         let tree = self.running()?;
         // Check first: a HUP that Kong rejects would do harm once more.
         let names = self.names(&edited)?;
@@ -174,6 +186,7 @@ impl Kong {
             ));
         }
         in_use?;
+
         let expected = armed.worker_processes().unwrap_or_else(|| tree.serving().count()).max(1);
         let old = tree.draining().count().div_ceil(expected);
         if old >= self.limits.old_generations {
@@ -198,6 +211,7 @@ impl Kong {
             let missing = &declared.names() - &armed.dialect.expanded(names);
             return if missing.is_empty() { Ok(()) } else { Err(in_use(&missing, &declared.place)) };
         }
+
         let Some(api) = self.admin(armed) else { return Ok(()) };
         let root = match api.root().await {
             Ok(root) => root,
@@ -207,6 +221,7 @@ impl Kong {
             }
             Err(failure) => return Err(failure),
         };
+
         let listed: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         let bundled = listed.contains("bundled");
         let came = |name: &str| (bundled && armed.dialect.has(name)) || root.has_untold(name, bundled);
@@ -227,6 +242,8 @@ impl Kong {
             if edited == conf.text && !conf.is_new {
                 return Ok(());
             }
+
+            // Record the edit and the backup before replacing the file, so that both survive a crash in between.
             let names = |text: &[u8]| Ok::<BTreeSet<_>, Failure>(self.names(text)?.into_iter().collect());
             let (old, new) = (names(&conf.text)?, names(&edited)?);
             let pending = Pending {
@@ -237,6 +254,7 @@ impl Kong {
             let copy = conf.backup(&backups).map_err(|error| conf.not_written(&error))?;
             let armed = (self.dialect().takes != Takes::Restart).then(|| self.armed_path());
             self.record.intend(pending, copy.as_deref().map(|p| (p, &*conf.text)), armed.as_deref())?;
+
             match conf.replace(&edited) {
                 Ok(()) => return Ok(()),
                 Err(error) if error.code == "CONF_CHANGED" && attempt < EDIT_TRIES => {}
@@ -279,6 +297,9 @@ impl Kong {
     ) -> Result<(), Unproven> {
         let armed = self.armed().map_err(Unproven::NotSent)?;
         let tree = self.running().map_err(Unproven::NotSent)?;
+
+        // Mark the log and record the reload before the signal.
+        // The proof, even after a crash, reads only newer log lines.
         let log = ErrorLog::from_now(&armed.error_logs(self.prefix()));
         let earlier: Option<PathBuf> = self.record.memory().proof.and_then(|proof| proof.wanted.generation);
         let is_urgent = self.signal_suffices(&armed) && self.ends_errors(wanted).await;
@@ -292,6 +313,7 @@ impl Kong {
             log,
             restarts: false,
         };
+
         progress(StepWord::Reloading);
         if self.restarts() {
             before.restarts = true;
@@ -314,6 +336,7 @@ impl Kong {
             // A reload without this variable would make Kong forget the file for good.
             environment.insert("KONG_DECLARATIVE_CONFIG".into(), file.to_owned());
         }
+
         passed("kong.reload", "before").map_err(Unproven::NotSent)?;
         match cli.run(&["reload", "-p", &prefix], &environment, self.limits.command).await {
             Ok(ended) if ended.succeeded() => {}
@@ -334,6 +357,8 @@ impl Kong {
             }
             Err(failure) => return Err(Unproven::NotSent(failure)),
         }
+
+        // The exit code is 0 even if Kong rejects the configuration, so only the proof decides.
         passed("kong.reload", "done").map_err(Unproven::Sent)?;
         progress(StepWord::Proving);
         self.prove(wanted, &mut before).await.map_err(Unproven::Sent)

@@ -53,6 +53,8 @@ impl Before {
 impl Kong {
     /// Proves that everything is already as wanted, without a HUP.
     pub(super) async fn proven_now(&self, wanted: &Wanted) -> Result<(), Failure> {
+        // Follow the configuration on its way into Kong, so that the error names the first place that differs:
+        // kong.conf, the prepared configuration, the workers.
         let conf = self.conf()?;
         self.says(
             wanted,
@@ -68,6 +70,7 @@ impl Kong {
             let message = format!("kong.conf differs from what is wanted in `{setting}`");
             return Err(Failure::new("NOT_CONFIGURED", message));
         }
+
         let armed = self.armed()?;
         if let Some(setting) = nginx.difference(&armed.nginx()).next() {
             return Err(Failure::new("NOT_ARMED", format!("the prepared configuration lacks `{setting}`")));
@@ -79,6 +82,7 @@ impl Kong {
             "NOT_ARMED",
             "the prepared configuration",
         )?;
+
         let tree = running(self.prefix())?;
         let memory = self.record.memory();
         let remembered = memory.covers(wanted, &tree);
@@ -90,6 +94,7 @@ impl Kong {
                 return Err(failure);
             }
         }
+
         self.answers(wanted, &armed, &tree).await?;
         self.files(wanted, &armed, &tree)?;
         if let Some(Readiness::NotReady(reason)) = self.readiness(&armed).await
@@ -187,6 +192,7 @@ impl Kong {
         let expected_if_auto = before.tree.serving().count().max(1);
         let mut broken_since: Option<Instant> = None;
         let mut runtime_words = None;
+
         loop {
             let findings = before.log.poll();
             if let Some(failure) = crippled(&findings) {
@@ -203,6 +209,8 @@ impl Kong {
                 }
                 Err(stage) => stage,
             };
+
+            // Give up at once on an error that waiting cannot fix. Prefer the log's words, which name the cause.
             let broken = why.code == "ADMIN_API_BROKEN" && new_workers;
             broken_since = broken.then(|| broken_since.unwrap_or_else(Instant::now));
             let last =
@@ -221,6 +229,7 @@ impl Kong {
                     (None, _) => why,
                 });
             }
+
             // Requests to the Admin API cost more than checks of processes.
             tokio::time::sleep(if new_workers { POLL * 2 } else { POLL }).await;
         }
@@ -244,14 +253,18 @@ impl Kong {
             let message = "the master process ended during the reload, and another one runs now";
             return Err(early(Failure::new("KONG_RESTARTED", message)));
         }
+
         let armed = self.armed().map_err(early)?;
         let expected = armed.worker_processes().unwrap_or(expected_if_auto);
         let is_new = |worker: ProcessId| !old.contains(&worker) && worker.started + 1 >= before.at;
         whole(&tree, expected, is_new).map_err(early)?;
+
+        // Ask Kong only when all workers are new. Until then, an old worker could answer.
         let late = |failure| (failure, true);
         let (answers, readiness) = tokio::join!(self.answers(wanted, &armed, &tree), self.readiness(&armed));
         answers.map_err(late)?;
         self.files(wanted, &armed, &tree).map_err(late)?;
+
         match readiness {
             Some(Readiness::NotReady(reason)) => {
                 let as_before =
@@ -288,6 +301,7 @@ impl Kong {
             }
             answer => answer?,
         };
+
         // The version that a handler names may be computed, so it proves nothing about the release. Its files do.
         if let Some(plugin) =
             wanted.listed.keys().find(|plugin| !root.available.contains_key(plugin.as_str()))

@@ -17,13 +17,13 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use kctl_net::network::Dialer;
+use kctl_shared::certificate::CertificateReport;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::network::Dialer;
 use kctl_shared::proto::raft::peer_service_server::PeerServiceServer;
 use kctl_shared::proto::raft::{HoldingsRequest, HoldingsResponse};
-use kctl_shared::tls::CertificateReport;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use kctl_shared::endpoint;
+use kctl_net::endpoint;
+use kctl_net::tls::{is_host, join_token};
 use kctl_shared::fault::Fault;
-use kctl_shared::tls::{is_host, join_token};
 use serde::Deserialize;
 
 use crate::raft::MemberAddress;

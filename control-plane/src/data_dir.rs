@@ -6,9 +6,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use kctl_net::tls::write_private;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::tls::write_private;
 use tokio_util::sync::CancellationToken;
 
 use crate::raft::Consensus;

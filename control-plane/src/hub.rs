@@ -5,11 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_shared::network::{Dialer, MAX_MESSAGE};
+use kctl_net::network::{Dialer, MAX_MESSAGE};
+use kctl_net::tls::Keys;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_shared::proto::v1::{ClusterView, MemberView, StatusRequest, StatusView};
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::Keys;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

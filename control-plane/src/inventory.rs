@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use kctl_shared::certificate::CertificateReport;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::mutant;
@@ -10,7 +11,6 @@ use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::proto::agent as pb;
 use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::CertificateReport;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 

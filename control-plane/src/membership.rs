@@ -11,9 +11,9 @@ pub mod levels;
 
 use std::collections::BTreeMap;
 
+use kctl_shared::certificate::CertificateReport;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::tls::CertificateReport;
 
 use crate::raft::MemberInfo;
 use crate::state::ClusterState;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use kctl_net::tls::Bearer;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
 use kctl_shared::proto::v1::{StatusView, StepInRequest};
-use kctl_shared::tls::Bearer;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

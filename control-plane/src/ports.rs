@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kctl_shared::network::{Network, Tcp};
+use kctl_net::network::{Network, Tcp};
 
 use crate::raft::{Disks, Sled};
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream;
+use kctl_net::network::{Listener, MAX_MESSAGE, Network, dialer};
+use kctl_net::tls::{Inside, Keys};
 use kctl_shared::fault::Fault;
-use kctl_shared::network::{Listener, MAX_MESSAGE, Network, dialer};
 use kctl_shared::proto::{self, agent, v1};
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::{Inside, Keys};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

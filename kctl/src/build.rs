@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use kctl_shared::package::{LoadOptions, Loaded, PackageError, load_all_about, sources_of};
+use kctl_package::{LoadOptions, Loaded, PackageError, load_all_about, sources_of};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::lint::Sandboxed;

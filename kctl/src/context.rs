@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kctl_shared::endpoint;
+use kctl_net::endpoint;
+use kctl_net::tls::{Keys, Material, Token, write_private};
 use kctl_shared::fault::Fault;
-use kctl_shared::tls::{Keys, Material, Token, write_private};
 use serde::{Deserialize, Serialize};
 use toml_edit::{DocumentMut, Item, Table, value};
 

@@ -6,10 +6,10 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kctl_net::http;
+use kctl_package::Limits;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::http;
-use kctl_shared::package::Limits;
 use reqwest::redirect::Policy;
 use reqwest::{Client, ClientBuilder, Url};
 use tempfile::TempDir;

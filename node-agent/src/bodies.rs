@@ -2,12 +2,12 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use kctl_net::network::{Dialer, MAX_MESSAGE};
 use kctl_shared::bodies::{check_size, decode, encode};
+use kctl_shared::codec::pieces;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
-use kctl_shared::network::{Dialer, MAX_MESSAGE};
-use kctl_shared::package::pieces;
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::save_entities_message::Part;
 use kctl_shared::proto::agent::{EntityWork, SaveEntitiesHeader, SaveEntitiesMessage};

@@ -4,13 +4,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kctl_shared::endpoint::is_encrypted;
+use kctl_net::endpoint::is_encrypted;
+use kctl_net::network::{Dialer, Network};
+use kctl_net::tls::{Keys, Material, Token, certify, fingerprint, join_token, new_key};
+use kctl_shared::certificate::Subject;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
-use kctl_shared::network::{Dialer, Network};
 use kctl_shared::proto::v1::RenewRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
-use kctl_shared::tls::{Keys, Material, Subject, Token, certify, fingerprint, join_token, new_key};
 use tokio::time::Instant;
 
 use crate::config::{Config, TlsFiles};

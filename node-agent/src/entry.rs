@@ -4,9 +4,9 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use kctl_shared::daemon::Daemon;
+use kctl_net::daemon::Daemon;
+use kctl_net::network::{Network, Tcp, dialer};
 use kctl_shared::fault::Fault;
-use kctl_shared::network::{Network, Tcp, dialer};
 use kctl_shared::spec::NodeStatus;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;

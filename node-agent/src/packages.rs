@@ -28,10 +28,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use kctl_package::hash_release;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
-use kctl_shared::package::hash_release;
 use kctl_shared::simulated::aside;
 use kctl_shared::spec::{Failure, Placement};
 use tempfile::TempDir;

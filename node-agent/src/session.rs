@@ -6,17 +6,17 @@ mod search;
 
 use std::time::Duration;
 
+use kctl_net::network::{Dialer, MAX_MESSAGE, Patience, REDIRECT_UNLESS};
+use kctl_package::upload::messages;
+use kctl_shared::certificate::CertificateReport;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::network::{Dialer, MAX_MESSAGE, Patience, REDIRECT_UNLESS};
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::control_message::Body as Down;
 use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up};
 use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
 use kctl_shared::simulated::aside;
 use kctl_shared::spec::{FoundPlugin, NodeSpec, NodeStatus};
-use kctl_shared::tls::CertificateReport;
-use kctl_shared::upload::messages;
 use rand::RngExt as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval};

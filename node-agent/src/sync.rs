@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use kctl_shared::daemon::Daemon;
+use kctl_net::daemon::Daemon;
+use kctl_net::network::{Tcp, dialer};
+use kctl_net::tls::Material;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::network::{Tcp, dialer};
 use kctl_shared::spec::{Failure, NodeSpec, NodeStatus, ReleaseRef};
-use kctl_shared::tls::Material;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 

@@ -11,9 +11,9 @@ use std::process::Command;
 use bytes::Bytes;
 use kctl_node_agent::gateway::Wanted;
 use kctl_node_agent::packages::{Links, Packages};
+use kctl_package::{Limits, Package};
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
-use kctl_shared::package::{Limits, Package};
 use kctl_shared::spec::ReleaseRef;
 use tempfile::TempDir;
 

@@ -1,10 +1,11 @@
-//! The gRPC codec of tonic, with smaller initial buffers.
+//! The gRPC codec of tonic with smaller initial buffers, and the pieces in which streams carry large data.
 //!
 //! tonic allocates 8 KiB for each direction at each end of a call. Thousands of agents keep a stream open that is
 //! mostly idle. Buffers grow when larger messages are sent.
 
 use std::marker::PhantomData;
 
+use bytes::Bytes;
 use prost::Message;
 use tonic::codec::{BufferSettings, Codec};
 use tonic_prost::ProstCodec;
@@ -44,4 +45,12 @@ where
     fn decoder(&mut self) -> Self::Decoder {
         ProstCodec::<T, U>::raw_decoder(settings())
     }
+}
+
+/// How many bytes one message carries.
+const PIECE: usize = 256 * 1024;
+
+/// Splits an artifact or other large data into the pieces that messages carry, in order.
+pub fn pieces(data: &Bytes) -> impl Iterator<Item = Bytes> {
+    (0..data.len()).step_by(PIECE).map(|at| data.slice(at..data.len().min(at + PIECE)))
 }

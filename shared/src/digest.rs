@@ -87,3 +87,13 @@ impl<'de> Deserialize<'de> for Digest {
         String::deserialize(d)?.parse().map_err(serde::de::Error::custom)
     }
 }
+
+/// One file of a release.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FileEntry {
+    /// Relative to `kong/plugins/NAME`, e.g. `handler.lua`.
+    pub path: String,
+    pub sha256: Digest,
+    /// Bytes.
+    pub size: u64,
+}

@@ -1,42 +1,33 @@
-//! The types and modules that two or more crates of kctl share. Only this crate translates the agent protocol to
-//! protobuf.
+//! The vocabulary and the protocol that all parts of kctl share. Nothing here opens a file or a connection.
 //!
-//! - [`name`], [`digest`], [`package`]: what a plugin, a release and an artifact are.
+//! - [`name`], [`digest`], [`version`], [`signature`]: what identifies a plugin and a release.
 //! - [`spec`]: the desired state of a node ([`spec::NodeSpec`]) and the state that its agent last proved
-//!   ([`spec::NodeStatus`]).
-//! - [`convert`]: the agent protocol, from domain to protobuf and back.
-//! - [`proto`]: the generated messages. The `kctl.v1` views double as the JSON that users see.
-//! - [`served`]: how a node's Kong answered requests before and after a reload.
-//! - [`method`]: how a release gets onto a node; [`nginx`]: the nginx settings that it needs.
-//! - [`fault`], [`endpoint`], [`time`]: errors with stable codes, addresses that may be bound or dialled, timestamps.
-//! - [`signature`]: signatures of releases.
-//! - [`tls`]: certificates, encrypted connections, and the tokens of people and machines.
-//! - [`version`]: compares two versions; [`level`]: what each build of kctl understands.
+//!   ([`spec::NodeStatus`]). Their parts are in [`method`], [`nginx`], [`configs`], [`probe`], [`served`] and [`traffic`].
+//! - [`proto`], [`codec`]: the generated messages. The `kctl.v1` views double as the JSON that users see.
+//! - [`convert`], [`bodies`]: the agent protocol, from domain to protobuf and back.
+//! - [`fault`], [`codes`]: errors, and the catalogue of their stable codes.
+//! - [`attention`], [`word`]: problems of a cluster with their fixes, and how a state is shown.
 //! - [`audit`]: records of changes, chained by hashes.
-//! - [`bodies`]: encoding of whole plugin entities between agent and control plane.
-//! - [`codes`]: every stable code and what it means; [`attention`]: problems of a cluster and how to fix them.
-//! - [`network`], [`simulated`]: the ports to connections, and to clock and threads.
-//! - [`daemon`], [`word`]: how a daemon starts and ends, how a state is shown.
+//! - [`certificate`]: whom a certificate identifies, and until when.
+//! - [`level`]: what each build of kctl understands.
+//! - [`time`], [`simulated`]: timestamps, and the port to the clock and to threads.
+//! - [`mutant`]: bugs that tests plant.
 
 pub mod attention;
 pub mod audit;
 pub mod bodies;
+pub mod certificate;
 pub mod codec;
 pub mod codes;
 pub mod configs;
 pub mod convert;
-pub mod daemon;
 pub mod digest;
-pub mod endpoint;
 pub mod fault;
-pub mod http;
 pub mod level;
 pub mod method;
 pub mod mutant;
 pub mod name;
-pub mod network;
 pub mod nginx;
-pub mod package;
 pub mod probe;
 pub mod proto;
 pub mod served;
@@ -44,8 +35,6 @@ pub mod signature;
 pub mod simulated;
 pub mod spec;
 pub mod time;
-pub mod tls;
 pub mod traffic;
-pub mod upload;
 pub mod version;
 pub mod word;

@@ -331,7 +331,7 @@ fn answer(
 ) -> Result<(u16, HeaderMap, String), reqwest::Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let client = kctl_shared::http::direct().timeout(std::time::Duration::from_secs(10)).build()?;
+        let client = kctl_net::http::direct().timeout(std::time::Duration::from_secs(10)).build()?;
         let mut request = client.request(method, url).header("connection", "close");
         if let Some(body) = body {
             request = request.json(&body);

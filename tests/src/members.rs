@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_control_plane::raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
+use kctl_net::network::{Tcp, dialer};
 use kctl_sandbox::dev::ports;
 use kctl_shared::fault::Fault;
-use kctl_shared::network::{Tcp, dialer};
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::CancellationToken;

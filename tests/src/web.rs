@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kctl_net::network::{Dialer, Io, Patience};
 use kctl_sandbox::dev::access::administrator;
-use kctl_shared::network::{Dialer, Io, Patience};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 

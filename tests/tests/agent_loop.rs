@@ -18,8 +18,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use kctl_node_agent::reconcile::Policy;
+use kctl_package::{LoadOptions, Unread, load};
 use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::package::{LoadOptions, Unread, load};
 use kctl_shared::spec::{Grant, NodeSpec, PluginSpec, ReleaseRef};
 use kctl_tests::plugins;
 

@@ -1,4 +1,4 @@
-//! Checks the licences and sources of all dependencies, as Cargo lists them.
+//! Checks the licences and sources of all dependencies, as Cargo lists them, and the layers of our own crates.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -28,6 +28,17 @@ const CRATES_IO: &str = "registry+https://github.com/rust-lang/crates.io-index";
 const BANNED: [&str; 2] = ["openssl-sys", "native-tls"];
 /// Platforms that executables are built for.
 const TARGETS: [&str; 2] = ["x86_64-unknown-linux-gnu", "aarch64-unknown-linux-gnu"];
+/// Each crate of the product with the others that it may depend on, as in ARCHITECTURE.md.
+const LAYERS: [(&str, &[&str]); 8] = [
+    ("shared", &[]),
+    ("kong-config", &["shared"]),
+    ("package", &["shared"]),
+    ("net", &["shared"]),
+    ("core", &["shared"]),
+    ("control-plane", &["shared", "kong-config", "package", "net", "core"]),
+    ("node-agent", &["shared", "kong-config", "package", "net"]),
+    ("sandbox", &["shared", "net"]),
+];
 
 fn packages() -> Vec<Value> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
@@ -72,6 +83,26 @@ fn every_dependency_may_be_shipped() {
     let objections: Vec<String> = packages.iter().filter_map(objection).collect();
     assert!(packages.len() > 100, "Cargo lists only {} packages", packages.len());
     assert!(objections.is_empty(), "{objections:#?}");
+}
+
+#[test]
+fn crates_depend_only_on_their_lower_layers() {
+    let packages = packages();
+    let dependencies = |name: &str| -> Vec<&str> {
+        let package = packages.iter().find(|package| package["name"] == format!("kctl-{name}")).unwrap();
+        let all = package["dependencies"].as_array().unwrap().iter();
+        all.filter(|dependency| dependency["kind"].is_null()).filter_map(|d| d["name"].as_str()).collect()
+    };
+
+    for (name, allowed) in LAYERS {
+        for own in dependencies(name).into_iter().filter_map(|other| other.strip_prefix("kctl-")) {
+            assert!(allowed.contains(&own), "kctl-{name} depends on kctl-{own}");
+        }
+    }
+    for heavy in ["rustls", "reqwest", "clap", "zip", "tar"] {
+        let is_used = ["shared", "core"].into_iter().any(|name| dependencies(name).contains(&heavy));
+        assert!(!is_used, "the state machine depends on {heavy}");
+    }
 }
 
 #[test]

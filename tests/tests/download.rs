@@ -7,8 +7,8 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
+use kctl_package::Limits;
 use kctl_shared::digest::Digest;
-use kctl_shared::package::Limits;
 use kctl_tests::cluster::{Cluster, Ran, kctl_binary};
 use kctl_tests::plugins;
 

@@ -25,9 +25,10 @@ use std::time::{Duration, Instant};
 
 use kctl_control_plane::access::table::{Row, TABLE};
 use kctl_control_plane::state::access::Role;
+use kctl_net::network::{Dialer, Patience, Tcp, dialer};
+use kctl_net::tls::{Authority, Keys, LIFETIME, Material, Token, new_key};
+use kctl_shared::certificate::Subject;
 use kctl_shared::fault::Fault;
-use kctl_shared::network::{Dialer, Patience, Tcp, dialer};
-use kctl_shared::tls::{Authority, Keys, LIFETIME, Material, Subject, Token, new_key};
 use kctl_tests::cluster::{Cluster, signal};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::net::{MEMBERS, NODES, Net};

@@ -82,8 +82,17 @@ const NOT_CODES: &[&str] = &[
     "GCP_SERVICE_ACCOUNT",
 ];
 
-const CRATES: [&str; 7] =
-    ["shared", "shared/kong-config", "control-plane/core", "control-plane", "node-agent", "sandbox", "kctl"];
+const CRATES: [&str; 9] = [
+    "shared",
+    "shared/net",
+    "shared/package",
+    "shared/kong-config",
+    "control-plane/core",
+    "control-plane",
+    "node-agent",
+    "sandbox",
+    "kctl",
+];
 
 /// A literal after one of these is a code, even if it has only one word.
 const MAKERS: [&str; 10] = [

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
+use kctl_net::network::Patience;
+use kctl_net::tls::Bearer;
 use kctl_sandbox::dev::access::administrator;
-use kctl_shared::network::Patience;
-use kctl_shared::tls::Bearer;
 use kctl_tests::cluster::Cluster;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kctl_shared::package::{LoadOptions, Unread, load};
+use kctl_package::{LoadOptions, Unread, load};
 use kctl_tests::cluster::{Cluster, Ran, kctl_binary};
 use kctl_tests::plugins;
 

@@ -10,8 +10,8 @@ mod planes;
 mod warnings;
 
 use kctl_shared::attention;
+use kctl_shared::digest::FileEntry;
 use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::package::FileEntry;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::{FoundPlugin, PluginStatus, Stage, StepWord};
 use kctl_shared::time::Timestamp;

@@ -1,9 +1,10 @@
 //! The caller of the current request, for the handlers whose decision depends on more than the method.
 
+use kctl_net::tls::Shown;
+use kctl_shared::certificate::Subject;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::tls::{Shown, Subject};
 
 use crate::desired::node_spec;
 use crate::state::access::{AccessChange, Role};

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use kctl_net::network::{Io, Listener, cause};
+use kctl_net::tls::{Inside, Keys, Presented};
 use kctl_shared::fault::Fault;
-use kctl_shared::network::{Io, Listener, cause};
-use kctl_shared::tls::{Inside, Keys, Presented};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::task::JoinSet;
 use tokio::time::Instant;

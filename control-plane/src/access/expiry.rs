@@ -1,9 +1,9 @@
 //! When the authority, the members' certificates and tokens expire, and the warnings before that.
 #![deny(clippy::disallowed_methods)]
 
+use kctl_shared::certificate::{DAY_MS, Validity};
 use kctl_shared::proto::v1::{ClusterView, Condition, ExpiryView};
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::{DAY_MS, Validity};
 
 use crate::membership::keeper::Known;
 use crate::state::access::{Access, Purpose, Token};

@@ -6,10 +6,10 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use http::{HeaderMap, HeaderValue, Request, Response};
+use kctl_net::network::{Patience, REDIRECT_UNLESS};
+use kctl_net::tls::Presented;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::network::{Patience, REDIRECT_UNLESS};
-use kctl_shared::tls::Presented;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::Service as _;

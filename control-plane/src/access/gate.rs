@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
+use kctl_net::tls::{Presented, Token};
 use kctl_shared::audit::CLIENT;
+use kctl_shared::certificate::{DAY_MS, Subject};
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::{DAY_MS, Presented, Subject, Token};
 
 use super::caller::{Caller, Right, outside, too_low};
 use super::door::Peer;

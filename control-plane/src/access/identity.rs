@@ -13,14 +13,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_net::network::Network;
+use kctl_net::tls::{self, Authority, Keys, Material, Token, fingerprint, join_token, read, write_private};
+use kctl_shared::certificate::Subject;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::network::Network;
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::{
-    self, Authority, Keys, Material, Subject, Token, fingerprint, join_token, read, write_private,
-};
 use tokio_util::sync::CancellationToken;
 
 use super::Names;

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use kctl_shared::endpoint::host_of;
+use kctl_net::endpoint::host_of;
+use kctl_net::tls::{Authority, LIFETIME, MEMBER, Material, new_key};
+use kctl_shared::certificate::Subject;
 use kctl_shared::fault::Fault;
-use kctl_shared::tls::{Authority, LIFETIME, MEMBER, Material, Subject, new_key};
 
 use crate::config::Config;
 use crate::raft::MemberAddress;

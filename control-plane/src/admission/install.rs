@@ -2,10 +2,10 @@
 
 use std::cmp::Ordering;
 
+use kctl_package::refuse_shadows;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
-use kctl_shared::package::refuse_shadows;
 use kctl_shared::proto::v1;
 use kctl_shared::version;
 

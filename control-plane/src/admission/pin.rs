@@ -1,7 +1,7 @@
 //! Pins: the one version that a plugin may have.
 
+use kctl_package::{MAX_VERSION, is_version};
 use kctl_shared::fault::Fault;
-use kctl_shared::package::{MAX_VERSION, is_version};
 use kctl_shared::proto::v1;
 
 use super::request;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::Stream;
+use kctl_shared::certificate::CertificateReport;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
@@ -15,7 +16,6 @@ use kctl_shared::proto::agent::control_message::Body as Down;
 use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up, agent_service_server::AgentService};
 use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::CertificateReport;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use kctl_net::tls::{Authority, LIFETIME, Token, fingerprint};
+use kctl_shared::certificate::{Holder, Subject};
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::proto::v1::{self, auth_service_server::AuthService};
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::{Authority, Holder, LIFETIME, Subject, Token, fingerprint};
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};

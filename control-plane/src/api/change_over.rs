@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kctl_net::tls::{Authority, Keys, Material, fingerprint};
 use kctl_shared::attention::names;
+use kctl_shared::certificate::Subject;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::v1::RotateAuthorityRequest;
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::{Authority, Keys, Material, Subject, fingerprint};
 
 use super::Api;
 use crate::access::Names;

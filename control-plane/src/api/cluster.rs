@@ -3,8 +3,8 @@
 use std::pin::Pin;
 
 use futures_util::{Stream, StreamExt as _};
+use kctl_shared::codec::pieces;
 use kctl_shared::level::Level;
-use kctl_shared::package::pieces;
 use kctl_shared::proto::v1::{self, cluster_service_server::ClusterService};
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kctl_shared::endpoint::is_encrypted;
+use kctl_net::endpoint::is_encrypted;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;

@@ -1,7 +1,7 @@
 //! Finds the tables that a plugin's migrations create in Kong's database. Neither Kong nor a removal drops them.
 
+use kctl_package::{Limits, Package};
 use kctl_shared::digest::Digest;
-use kctl_shared::package::{Limits, Package};
 
 use super::Api;
 use crate::state::operation::{Operation, OperationKind};

@@ -4,10 +4,10 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
-use kctl_shared::digest::Digest;
+use kctl_package::{Limits, MAX_VERSION, Package, is_version};
+use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::package::{FileEntry, Limits, MAX_VERSION, Package, is_version};
 use kctl_shared::proto::v1::{self, artifact_service_server::ArtifactService, upload_message::Part};
 use kctl_shared::signature;
 use kctl_shared::time::Timestamp;

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::Stream;
+use kctl_net::network::Dialer;
+use kctl_net::tls::Keys;
+use kctl_package::Limits;
+use kctl_shared::codec::pieces;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::network::Dialer;
-use kctl_shared::package::{Limits, pieces};
 use kctl_shared::proto::raft::peer_service_client::PeerServiceClient;
 use kctl_shared::proto::raft::{self as pb, peer_service_server::PeerService};
-use kctl_shared::tls::Keys;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::store::{self, FileStore};

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use bytes::Bytes;
+use kctl_shared::codec::pieces;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::package::pieces;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
 /// Most transfers at once. More would not be faster, and each needs a few buffers.

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kctl_package::{Limits, Package};
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::package::{Limits, Package};
 use kctl_shared::simulated::aside;
 
 use super::sealed::is_sealed;

@@ -5,9 +5,9 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
 
+use kctl_package::Limits;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::package::Limits;
 
 use super::{ARTIFACTS, FORMAT, MANIFEST, MARK, Manifest, Mark, Part, SEAL, STATE};
 use crate::artifacts::{check, file_name};

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kctl_shared::package::{Limits, Package};
+use kctl_package::{Limits, Package};
 
 use super::read::inspect;
 use super::restore::{Wish, restore};

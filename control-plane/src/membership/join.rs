@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use kctl_net::network::Dialer;
 use kctl_shared::fault::Fault;
-use kctl_shared::network::Dialer;
 use kctl_shared::proto::v1::JoinRequest;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use tokio_util::sync::CancellationToken;

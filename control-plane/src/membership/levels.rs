@@ -1,8 +1,8 @@
 //! Raises the cluster's feature level when all members support it, and holds back commands that need more.
 
+use kctl_net::network::Dialer;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::network::Dialer;
 use kctl_shared::proto::v1::WhoAmIRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 use tonic::Code;

@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use kctl_net::network::cause;
 use kctl_shared::fault::Fault;
 use kctl_shared::mutant;
-use kctl_shared::network::cause;
 
 use super::journal::Journal;
 

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _};
-use kctl_shared::network::{Dialer, Patience};
+use kctl_net::network::{Dialer, Patience};
 use kctl_shared::proto::raft as pb;
 use kctl_shared::proto::raft::raft_service_client::RaftServiceClient;
 use openraft::base::{BoxFuture, BoxStream};

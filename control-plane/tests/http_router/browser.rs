@@ -61,7 +61,7 @@ async fn assets_are_named_after_their_content_and_cached() {
         assert!(answer.headers()["content-type"].to_str().unwrap().starts_with(media));
         assert!(answer.headers()[CACHE_CONTROL].to_str().unwrap().contains("immutable"));
         let etag = answer.headers()[ETAG].clone();
-        let again = kctl_shared::http::direct()
+        let again = kctl_net::http::direct()
             .build()
             .unwrap()
             .get(format!("{}{path}", server.url))
@@ -74,7 +74,7 @@ async fn assets_are_named_after_their_content_and_cached() {
 #[tokio::test]
 async fn unknown_host_names_are_rejected_on_loopback() {
     let server = Server::start(view()).await;
-    let client = kctl_shared::http::direct().build().unwrap();
+    let client = kctl_net::http::direct().build().unwrap();
     for (host, status) in [
         ("localhost", 200),
         ("LOCALHOST:7000", 200),

@@ -64,7 +64,7 @@ impl Server {
     }
 
     pub async fn get(&self, path: &str) -> reqwest::Response {
-        kctl_shared::http::direct().build().unwrap().get(format!("{}{path}", self.url)).send().await.unwrap()
+        kctl_net::http::direct().build().unwrap().get(format!("{}{path}", self.url)).send().await.unwrap()
     }
 
     pub async fn text(&self, path: &str) -> String {

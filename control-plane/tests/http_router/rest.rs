@@ -71,7 +71,7 @@ async fn a_member_without_a_leader_is_alive_but_not_ready() {
 #[tokio::test]
 async fn only_get_and_head_are_allowed() {
     let server = Server::start(view()).await;
-    let client = kctl_shared::http::direct().build().unwrap();
+    let client = kctl_net::http::direct().build().unwrap();
     for path in ["/", "/api/v1/status", "/healthz"] {
         let url = format!("{}{path}", server.url);
         let head = client.head(&url).send().await.unwrap();

@@ -3,13 +3,13 @@
 use std::io::{IsTerminal as _, Read as _};
 use std::path::PathBuf;
 
+use kctl_net::tls::Authority;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{
     CallerView, ClusterRequest, CreateTokenRequest, EncryptRequest, ListTokensRequest, LoginRequest,
     LogoutRequest, NewToken, RevokeTokenRequest, RotateAuthorityRequest, TokenView, WhoAmIRequest,
 };
-use kctl_shared::tls::Authority;
 use serde_json::json;
 
 use super::Verb;

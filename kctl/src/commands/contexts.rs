@@ -1,6 +1,6 @@
 //! `kctl context …`: the control planes in the configuration file.
 
-use kctl_shared::endpoint;
+use kctl_net::endpoint;
 use kctl_shared::fault::Fault;
 use serde_json::json;
 use toml_edit::value;

@@ -1,11 +1,11 @@
 //! `kctl plugin install`: pack the plugins, upload them, start the operation and watch it.
 
 use bytes::Bytes;
+use kctl_package::upload::messages;
+use kctl_package::{Loaded, Package};
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
-use kctl_shared::package::{Loaded, Package};
 use kctl_shared::proto::v1::{InstallBatchRequest, InstallRequest, PluginView};
-use kctl_shared::upload::messages;
 
 use super::change::{ask, finish, is_loaded, policy, request_id, target};
 use super::config::{Files, after_install, check_ahead};

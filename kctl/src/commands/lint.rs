@@ -1,8 +1,8 @@
 //! `kctl plugin lint`.
 
+use kctl_package::{LoadOptions, Loaded, Package, PackageError};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::package::{LoadOptions, Loaded, Package, PackageError};
 
 use super::read::all_plugins;
 use super::source::{options, read, with_more};

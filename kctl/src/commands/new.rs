@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::PathBuf;
 
+use kctl_package::{Limits, Package, rock};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::package::{Limits, Package, rock};
 use serde::Serialize;
 
 use crate::cli::NewArgs;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use kctl_package::{Package, rock};
 use kctl_shared::fault::Fault;
-use kctl_shared::package::{Package, rock};
 use serde::Serialize;
 
 use super::source;

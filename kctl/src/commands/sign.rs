@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use kctl_package::Package;
 use kctl_shared::fault::Fault;
-use kctl_shared::package::Package;
 use kctl_shared::signature;
 use minisign::{KeyPair, SecretKey, SecretKeyBox};
 use serde::Serialize;

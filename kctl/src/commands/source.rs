@@ -1,8 +1,8 @@
 //! Reads the plugin that a command names and lints it, before the command packs or installs it.
 
+use kctl_package::{LoadOptions, Loaded, PackageError, gather, load_all_about};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::package::{LoadOptions, Loaded, PackageError, gather, load_all_about};
 
 use crate::build;
 use crate::cli::{JudgeArgs, SourceArgs};

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use kctl_shared::package::Package;
+use kctl_package::Package;
 use kctl_shared::proto::v1::PluginView;
 
 /// A release to compare a plugin with: from the catalogue, or from the same command.
@@ -18,8 +18,7 @@ pub struct Others {
 
 impl From<&Package> for Others {
     fn from(package: &Package) -> Self {
-        let module =
-            |f: &kctl_shared::package::PackagedFile| (f.entry.path.clone(), f.entry.sha256.to_string());
+        let module = |f: &kctl_package::PackagedFile| (f.entry.path.clone(), f.entry.sha256.to_string());
         Self {
             plugin: package.plugin.to_string(),
             version: package.version.clone(),
@@ -89,8 +88,8 @@ pub fn clashes(package: &Package, others: &[Others]) -> Vec<Clash> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kctl_package::Limits;
     use kctl_shared::name::PluginName;
-    use kctl_shared::package::Limits;
 
     fn package(name: &str, extras: &[(&str, &str)]) -> Package {
         let handler = vec![("handler.lua".to_owned(), b"return {}".to_vec())];

@@ -1,6 +1,6 @@
 //! The protocol between kctl and the process that runs foreign Lua: one job in, lines out.
 
-use kctl_shared::package::Evaluated;
+use kctl_package::Evaluated;
 use serde::{Deserialize, Serialize};
 
 use super::target::Target;

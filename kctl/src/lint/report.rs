@@ -1,6 +1,6 @@
 //! Checks one plugin and collects the findings, with the severities that the policies set.
 
-use kctl_shared::package::{Loaded, PackageError};
+use kctl_package::{Loaded, PackageError};
 use serde::Serialize;
 
 use super::child;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use kctl_shared::package::{Evaluated, Evaluator, PackageError};
+use kctl_package::{Evaluated, Evaluator, PackageError};
 
 use super::child;
 use super::job::{Job, Line};

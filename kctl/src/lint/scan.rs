@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::package::Scan;
+use kctl_package::Scan;
 
 use super::job::{PluginJob, Raw};
 use super::{dicts, modules};

@@ -1,7 +1,7 @@
 //! The version of Kong that a plugin is checked for.
 
+use kctl_package::PackageError;
 use kctl_shared::name::{PluginName, comes_with};
-use kctl_shared::package::PackageError;
 use serde::{Deserialize, Serialize};
 
 /// The newest known version of each line, for `3.x` and the like.

@@ -2,9 +2,9 @@
 
 use async_trait::async_trait;
 use kctl_kong_config::exchange::{Answer, Question, Set};
+use kctl_shared::codec::pieces;
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::fault::Fault;
-use kctl_shared::package::pieces;
 use kctl_shared::proto::agent::config_answer_message::Part;
 use kctl_shared::proto::agent::{ConfigAnswerHeader, ConfigAnswerMessage, ConfigWork, EntityChunk};
 use kctl_shared::spec::Failure;

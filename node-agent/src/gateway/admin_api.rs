@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use kctl_kong_config::secret::Secrets;
-use kctl_shared::http;
+use kctl_net::http;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Entity, Failure};
 use page::Page;

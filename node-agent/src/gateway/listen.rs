@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kctl_shared::http;
+use kctl_net::http;
 use kctl_shared::spec::Failure;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Url};

@@ -6,8 +6,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use kctl_package::hash_release;
 use kctl_shared::name::PluginName;
-use kctl_shared::package::hash_release;
 use kctl_shared::spec::{Failure, ReleaseRef};
 
 use super::conf::effective::Environment;
@@ -198,8 +198,8 @@ pub(crate) fn permits(metadata: &fs::Metadata, needed: u32, (user, groups): &Rea
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kctl_package::hash_tree;
     use kctl_shared::digest::Digest;
-    use kctl_shared::package::hash_tree;
 
     fn world() -> (tempfile::TempDir, PluginName, ReleaseRef, PathBuf) {
         let dir = tempfile::tempdir().unwrap();

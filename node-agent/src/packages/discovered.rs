@@ -6,9 +6,9 @@ use std::hash::{DefaultHasher, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 
+use kctl_package::{Limits, Package, hash_tree};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::package::{Limits, Package, hash_tree};
 use kctl_shared::spec::{Failure, FoundPlugin};
 
 use super::intact::stamp;

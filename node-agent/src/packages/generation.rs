@@ -5,9 +5,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kctl_package::hash_tree;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::package::hash_tree;
 use kctl_shared::spec::{Failure, Placement};
 
 use super::Packages;

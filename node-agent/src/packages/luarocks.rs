@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use kctl_shared::package::{Package, rock};
+use kctl_package::{Package, rock};
 use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal};
 use tokio::process::Command;

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use kctl_package::{Package, hash_release, hash_tree};
+use kctl_shared::digest::FileEntry;
 use kctl_shared::name::PluginName;
-use kctl_shared::package::{FileEntry, Package, hash_release, hash_tree};
 use kctl_shared::spec::Failure;
 
 /// Default entries that LuaJIT appends to `lua_package_path`. LuaRocks installs modules there by default.

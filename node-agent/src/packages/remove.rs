@@ -4,9 +4,9 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use kctl_package::hash_release;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
-use kctl_shared::package::hash_release;
 use kctl_shared::spec::{Failure, Placement};
 
 use super::Packages;

@@ -4,9 +4,10 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use kctl_package::{Limits, Package, hash_release};
+use kctl_shared::digest::FileEntry;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
-use kctl_shared::package::{FileEntry, Limits, Package, hash_release};
 use kctl_shared::spec::{Failure, ReleaseRef};
 
 use super::disk::{failed, make_dirs, sync_all, sync_dir, sync_dirs, write_all_new};

@@ -12,9 +12,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kctl_shared::digest::Digest;
+use kctl_package::{Package, hash_release, hash_tree};
+use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::name::PluginName;
-use kctl_shared::package::{FileEntry, Package, hash_release, hash_tree};
 use kctl_shared::spec::Failure;
 use serde::{Deserialize, Serialize};
 

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use kctl_shared::network::Dialer;
+use kctl_net::network::Dialer;
 
 use crate::durable;
 
@@ -66,7 +66,7 @@ impl Members {
 mod tests {
     use std::sync::Arc;
 
-    use kctl_shared::network::{Tcp, dialer};
+    use kctl_net::network::{Tcp, dialer};
 
     use super::*;
 

@@ -4,9 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kctl_net::network::{Dialer, Tcp, dialer};
+use kctl_net::tls::{Authority, Bearer, Keys, Material, Token, fingerprint, new_key};
+use kctl_shared::certificate::Subject;
 use kctl_shared::fault::Fault;
-use kctl_shared::network::{Dialer, Tcp, dialer};
-use kctl_shared::tls::{Authority, Bearer, Keys, Material, Subject, Token, fingerprint, new_key};
 
 use super::plan::private;
 

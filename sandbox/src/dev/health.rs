@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use kctl_net::network::{Dialer, MAX_MESSAGE, Patience};
+use kctl_net::tls::Bearer;
 use kctl_shared::fault::Fault;
-use kctl_shared::network::{Dialer, MAX_MESSAGE, Patience};
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_shared::proto::v1::{StatusRequest, StatusView};
-use kctl_shared::tls::Bearer;
 use serde_json::Value;
 use tokio::time::Instant;
 use tonic::Response;
@@ -22,7 +22,7 @@ const REQUEST: Duration = Duration::from_secs(5);
 /// # Errors
 /// `INTERNAL`.
 pub fn http() -> Result<reqwest::Client, Fault> {
-    let client = kctl_shared::http::direct().timeout(REQUEST).pool_max_idle_per_host(0).build();
+    let client = kctl_net::http::direct().timeout(REQUEST).pool_max_idle_per_host(0).build();
     client.map_err(|e| Fault::new("INTERNAL", format!("http client: {e}")))
 }
 

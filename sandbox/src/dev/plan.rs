@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use kctl_net::tls::write_private;
 use kctl_shared::fault::Fault;
-use kctl_shared::tls::write_private;
 use serde::{Deserialize, Serialize};
 
 use super::access::Access;

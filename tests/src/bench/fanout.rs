@@ -7,7 +7,7 @@ pub mod members;
 
 use std::time::{Duration, Instant};
 
-use kctl_shared::package::{LoadOptions, Package, Unread, load};
+use kctl_package::{LoadOptions, Package, Unread, load};
 
 use super::figures::{median, spread, verdict};
 use super::plugin;

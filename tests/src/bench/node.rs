@@ -47,7 +47,7 @@ impl Node {
             temp.path().join("p").display()
         );
         fs::write(temp.path().join("kong.conf"), text).unwrap();
-        let client = kctl_shared::http::direct()
+        let client = kctl_net::http::direct()
             .pool_max_idle_per_host(0)
             .timeout(Duration::from_secs(5))
             .build()

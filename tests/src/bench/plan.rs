@@ -10,7 +10,7 @@ use kctl_control_plane::desired::node_spec;
 use kctl_control_plane::raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
 use kctl_control_plane::rollout;
 use kctl_control_plane::state::operation::StepKind;
-use kctl_shared::network::{Tcp, dialer};
+use kctl_net::network::{Tcp, dialer};
 use kctl_shared::time::Timestamp;
 
 use super::figures::{median, millis, quantile, verdict};

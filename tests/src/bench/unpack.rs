@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kctl_node_agent::packages::Packages;
-use kctl_shared::package::{LoadOptions, Package, Unread, load, rock};
+use kctl_package::{LoadOptions, Package, Unread, load, rock};
 use kctl_shared::spec::ReleaseRef;
 
 use super::figures::{median, millis, verdict};

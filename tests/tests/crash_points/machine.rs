@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kctl_package::{LoadOptions, Unread, hash_tree, load};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::package::{LoadOptions, Unread, hash_tree, load};
 use kctl_shared::spec::{Grant, NodeSpec, PluginSpec, ReleaseRef};
 use kctl_tests::plugins;
 

@@ -1,9 +1,9 @@
 //! One address of a follower is enough, and the leader still knows who calls.
 
+use kctl_net::tls::{LIFETIME, Token};
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::StatusRequest;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
-use kctl_shared::tls::{LIFETIME, Token};
 use kctl_tests::cluster::Cluster;
 use kctl_tests::daemon::{Daemon, Desk};
 use kctl_tests::net::{DESK, MEMBERS, NODES, Net};

@@ -4,9 +4,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use kctl_control_plane::access::table::TABLE;
+use kctl_net::tls::LIFETIME;
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::{ConfigWork, Grant};
-use kctl_shared::tls::LIFETIME;
 use kctl_tests::cluster::{Cluster, Ran, request};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::newcomer::new_node_in;

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kctl_net::network::{Tcp, dialer};
+use kctl_net::tls::{Keys, LIFETIME, Material, certify, new_key};
 use kctl_shared::fault::Fault;
-use kctl_shared::network::{Tcp, dialer};
 use kctl_shared::proto::v1::CertifyRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
-use kctl_shared::tls::{Keys, LIFETIME, Material, certify, new_key};
 use kctl_tests::cluster::{Cluster, signal};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::newcomer::agent_config;

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
+use kctl_net::tls::LIFETIME;
 use kctl_sandbox::dev::access::administrator;
-use kctl_shared::tls::LIFETIME;
 use kctl_tests::cluster::{Cluster, Ran, signal};
 use kctl_tests::daemon::{Daemon, until_ended};
 use kctl_tests::newcomer::new_node;

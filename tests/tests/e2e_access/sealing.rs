@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use kctl_shared::tls::write_private;
+use kctl_net::tls::write_private;
 use kctl_tests::cluster::Cluster;
 use kctl_tests::daemon::{Daemon, Desk, MemberFile, prepend, stop};
 use kctl_tests::until;

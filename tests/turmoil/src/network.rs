@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use kctl_shared::network::{Io, Listener, Network, Promise};
+use kctl_net::network::{Io, Listener, Network, Promise};
 use tonic::transport::Uri;
 use turmoil::net::{TcpListener, TcpStream};
 

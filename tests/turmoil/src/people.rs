@@ -7,9 +7,9 @@ mod verify;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use kctl_net::network::{Dialer, dialer};
+use kctl_package::{Limits, Package};
 use kctl_shared::name::PluginName;
-use kctl_shared::network::{Dialer, dialer};
-use kctl_shared::package::{Limits, Package};
 use kctl_shared::proto::v1::node_service_client::NodeServiceClient;
 use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
 use kctl_shared::proto::v1::{GetOperationRequest, ListNodesRequest, OperationView, RolloutPolicy};

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
+use kctl_shared::certificate::CertificateReport;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::mutant;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::spec::{Grant, KongState, NodeStatus, PluginStatus};
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::CertificateReport;
 
 use crate::state::ClusterState;
 use crate::state::command::Command;

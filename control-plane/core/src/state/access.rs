@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
+use kctl_shared::certificate::Subject;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::time::Timestamp;
-use kctl_shared::tls::Subject;
 use serde::{Deserialize, Serialize};
 
 pub use holders::{check_agent, check_holder};
@@ -46,7 +46,7 @@ pub struct Access {
 pub struct Admission {
     /// The group that the token was for.
     pub group: GroupName,
-    /// See [`kctl_shared::tls::Holder::installation`].
+    /// See [`kctl_shared::certificate::Holder::installation`].
     pub installation: Option<Digest>,
 }
 
@@ -55,7 +55,7 @@ pub struct Admission {
 pub struct SealedAuthority {
     /// PEM.
     pub certificate: String,
-    /// PEM: see [`kctl_shared::tls::Authority::cross`].
+    /// PEM: see `kctl_net::tls::Authority::cross`.
     pub cross: String,
     pub key: Vec<u8>,
     pub since: Timestamp,

@@ -1,9 +1,8 @@
 //! The catalogue of releases.
 
-use kctl_shared::digest::Digest;
+use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, PluginName};
-use kctl_shared::package::FileEntry;
 use kctl_shared::signature;
 
 use super::command::{Event, LogStamp, Rejection};

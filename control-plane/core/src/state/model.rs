@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::digest::Digest;
+use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::nginx::NginxSetting;
-use kctl_shared::package::FileEntry;
 use kctl_shared::spec::Grant;
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};

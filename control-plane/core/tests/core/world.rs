@@ -13,10 +13,9 @@ use kctl_core::state::operation::{Operation, OperationKind, Phase, Policy, Step,
 use kctl_core::state::{ClusterState, Command, LogStamp, apply, invariants, no_conflict};
 use kctl_core::views::Sources;
 use kctl_shared::audit::verify;
-use kctl_shared::digest::Digest;
+use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::package::FileEntry;
 use kctl_shared::served::{Answers, Served};
 use kctl_shared::spec::{
     Entity, EntityReport, Failure, Grant, KongFacts, KongState, NodeSpec, NodeStatus, PluginStatus,

@@ -1,6 +1,6 @@
 //! Runs a rockspec as LuaRocks does: in an empty environment that only has the rockspec's own assignments.
 
-use kctl_shared::package::{Evaluated, Key, Value};
+use kctl_package::{Evaluated, Key, Value};
 use mlua::{Lua, StdLib, Table, Value as LuaValue};
 
 use super::vm;

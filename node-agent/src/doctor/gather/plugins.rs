@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use kctl_package::hash_tree;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::package::hash_tree;
 
 use super::near;
 use crate::doctor::facts::{Facts, Files};

@@ -1,6 +1,6 @@
 //! Sends a probe through the node's own proxy.
 
-use kctl_shared::http;
+use kctl_net::http;
 use kctl_shared::probe::Probe;
 use reqwest::Method;
 

@@ -57,7 +57,7 @@ pub fn config(
     files: Option<&[PathBuf]>,
     own: Option<&ClientCertificate>,
 ) -> Result<ClientConfig, Failure> {
-    let provider = kctl_shared::tls::provider();
+    let provider = kctl_net::tls::provider();
     let own = own.map(|own| own.load(&provider)).transpose()?;
     let pins = Pins {
         address,

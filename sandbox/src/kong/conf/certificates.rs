@@ -6,7 +6,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use kctl_shared::tls::write_private;
+use kctl_net::tls::write_private;
 
 use super::{Conf, grammar};
 

@@ -20,7 +20,7 @@ pub fn follow(node: &Rc<Node>) {
     spawn_local(async move {
         let control = node.engine.host().conf.text("cluster_control_plane").to_owned();
         let url = format!("http://{control}{OUTLET}");
-        let client = kctl_shared::http::direct().timeout(Duration::from_secs(5)).build();
+        let client = kctl_net::http::direct().timeout(Duration::from_secs(5)).build();
         let client = client.unwrap_or_default();
         let mut refused = String::new();
         while !node.engine.host().exiting.get() {

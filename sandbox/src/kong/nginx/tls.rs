@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io;
 use std::sync::Arc;
 
-use kctl_shared::network::Io;
+use kctl_net::network::Io;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -38,7 +38,7 @@ impl Tls {
             let blocks = [server, "http"].map(|block| conf.get(&format!("nginx_{block}_{name}")));
             blocks.into_iter().flatten().next().unwrap_or_default()
         };
-        let provider = Arc::new(kctl_shared::tls::provider());
+        let provider = Arc::new(kctl_net::tls::provider());
 
         let verifies_clients = directive("ssl_verify_client") == "on";
         let clients = if verifies_clients {

@@ -63,10 +63,7 @@ thread_local! {
 fn client() -> reqwest::Client {
     CLIENT.with(|cell| {
         let build = || {
-            kctl_shared::http::direct()
-                .redirect(reqwest::redirect::Policy::none())
-                .build()
-                .unwrap_or_default()
+            kctl_net::http::direct().redirect(reqwest::redirect::Policy::none()).build().unwrap_or_default()
         };
         cell.get_or_init(build).clone()
     })

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use kctl_net::network::{Dialer, Tcp, dialer};
 use kctl_node_agent::agent::ArtifactSource as _;
 use kctl_node_agent::certificates::Certificates;
 use kctl_node_agent::packages::Packages;
@@ -12,7 +13,6 @@ use kctl_node_agent::session::members::Members;
 use kctl_node_agent::session::{Downloads, Home, Identity, Session};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::network::{Dialer, Tcp, dialer};
 use kctl_shared::spec::{NodeSpec, NodeStatus, PluginStatus, Stage};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kctl_shared::package::Package;
+use kctl_package::Package;
+use kctl_package::upload::messages;
 use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
 use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
 use kctl_shared::proto::v1::plugin_service_client::PluginServiceClient;
 use kctl_shared::proto::v1::{GetOperationRequest, InstallRequest, RolloutPolicy, Target};
-use kctl_shared::upload::messages;
 
 use super::members::Connection;
 

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use kctl_net::network::Patience;
+use kctl_net::tls::Bearer;
 use kctl_sandbox::dev::access::{Access, administrator};
-use kctl_shared::network::Patience;
 use kctl_shared::proto::v1::ClusterRequest;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
-use kctl_shared::tls::Bearer;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 

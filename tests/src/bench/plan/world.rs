@@ -9,10 +9,9 @@ use kctl_control_plane::rollout::runbook;
 use kctl_control_plane::state::model::{NodeFacts, Release, Target};
 use kctl_control_plane::state::operation::{Operation, OperationKind, Phase, Policy, StepKind, Verdict};
 use kctl_control_plane::state::{ClusterState, Command, LogStamp, apply};
-use kctl_shared::digest::Digest;
+use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
-use kctl_shared::package::FileEntry;
 use kctl_shared::spec::{KongFacts, KongState, NodeStatus};
 use kctl_shared::time::Timestamp;
 

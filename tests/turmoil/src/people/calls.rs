@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kctl_net::network::Patience;
+use kctl_package::Package;
+use kctl_package::upload::messages;
 use kctl_shared::fault::Fault;
-use kctl_shared::network::Patience;
-use kctl_shared::package::Package;
 use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
 use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
 use kctl_shared::proto::v1::plugin_service_client::PluginServiceClient;
 use kctl_shared::proto::v1::{InstallRequest, RemoveRequest, RetryRequest, StepInRequest, Target};
-use kctl_shared::upload::messages;
 use rand::RngExt as _;
 use tonic::transport::Channel;
 

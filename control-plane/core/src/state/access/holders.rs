@@ -1,9 +1,9 @@
 //! Decides whether the holder of a valid certificate still belongs to the cluster. The records of members and nodes take the place
 //! of a revocation list.
 
+use kctl_shared::certificate::{Holder, Subject};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::tls::{Holder, Subject};
 
 use crate::state::members::Standing;
 use crate::state::model::ClusterState;

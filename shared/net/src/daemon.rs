@@ -1,0 +1,124 @@
+//! What all daemons share: the command line, one TOML file as configuration, a log on stderr, and shutdown by signal.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use kctl_shared::fault::Fault;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use crate::tls;
+
+/// One daemon.
+#[derive(Clone, Copy, Debug)]
+pub struct Daemon {
+    /// Name of its executable.
+    pub name: &'static str,
+    /// One line for `--help`.
+    pub about: &'static str,
+    /// Environment variable that may name its configuration.
+    pub config_env: &'static str,
+    /// Default log filter; `KCTL_LOG` overrides it.
+    pub log: &'static str,
+    /// Worker threads of its runtime; 0: a single-threaded runtime.
+    pub threads: usize,
+}
+
+impl Daemon {
+    /// Runs until `life` ends or a signal cancels its token; the exit code is 0 after a signal, 1 after an error, 64
+    /// for wrong usage.
+    pub fn main<F>(
+        self,
+        args: impl IntoIterator<Item = OsString>,
+        life: impl FnOnce(PathBuf, CancellationToken) -> F,
+    ) -> ExitCode
+    where
+        F: Future<Output = Result<(), Fault>>,
+    {
+        self.main_of(self.command(), args, |_, config, shutdown| life(config, shutdown))
+    }
+
+    /// Like [`Self::main`], for a task of the daemon with its own command line, built from [`Self::command`].
+    pub fn main_of<F>(
+        self,
+        command: Command,
+        args: impl IntoIterator<Item = OsString>,
+        life: impl FnOnce(&ArgMatches, PathBuf, CancellationToken) -> F,
+    ) -> ExitCode
+    where
+        F: Future<Output = Result<(), Fault>>,
+    {
+        let args = match command.try_get_matches_from(args) {
+            Ok(args) => args,
+            Err(e) => {
+                let _closed = e.print();
+                return ExitCode::from(if e.use_stderr() { 64 } else { 0 });
+            }
+        };
+        self.log_to_stderr(args.get_flag("log-json"));
+        if let Some(token) = args.get_one::<String>("join-token") {
+            tls::give_join_token(token);
+        }
+        let config = args.get_one::<PathBuf>("config").map(PathBuf::as_path).unwrap_or(Path::new(""));
+        match self.run(|config, shutdown| life(&args, config, shutdown), config) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(fault) => {
+                eprintln!("{}: {fault}\n  {}", self.name, fault.hint);
+                ExitCode::FAILURE
+            }
+        }
+    }
+
+    /// Its command line: `--config`, `--join-token` and `--log-json`.
+    pub fn command(self) -> Command {
+        let config = Arg::new("config").long("config").env(self.config_env).required(true);
+        let json = Arg::new("log-json").long("log-json").action(ArgAction::SetTrue);
+        let token = Arg::new("join-token").long("join-token").value_name("TOKEN");
+        let token = token.help("Lets this machine join an encrypted cluster; needed only once");
+        Command::new(self.name)
+            .about(self.about)
+            .version(env!("CARGO_PKG_VERSION"))
+            .arg(config.value_parser(value_parser!(PathBuf)).help("Its configuration, a TOML file"))
+            .arg(token.env(tls::JOIN_TOKEN).hide_env_values(true))
+            .arg(json.help("Log lines as JSON"))
+    }
+
+    fn log_to_stderr(self, json: bool) {
+        let filter = tracing_subscriber::EnvFilter::try_from_env("KCTL_LOG")
+            .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new(self.log));
+        let log =
+            tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false);
+        if json { log.json().init() } else { log.init() }
+    }
+
+    fn run<F>(self, life: impl FnOnce(PathBuf, CancellationToken) -> F, config: &Path) -> Result<(), Fault>
+    where
+        F: Future<Output = Result<(), Fault>>,
+    {
+        let internal = |what: &str, e: std::io::Error| Fault::new("INTERNAL", format!("{what}: {e}"));
+        let mut runtime = match self.threads {
+            0 => tokio::runtime::Builder::new_current_thread(),
+            _ => tokio::runtime::Builder::new_multi_thread(),
+        };
+        if self.threads > 0 {
+            runtime.worker_threads(self.threads);
+        }
+        let runtime = runtime.enable_all().build().map_err(|e| internal("cannot start the runtime", e))?;
+        runtime.block_on(async {
+            let shutdown = CancellationToken::new();
+            let mut term = signal(SignalKind::terminate())
+                .map_err(|e| internal("cannot install a signal handler", e))?;
+            let mut int = signal(SignalKind::interrupt())
+                .map_err(|e| internal("cannot install a signal handler", e))?;
+            let token = shutdown.clone();
+            tokio::spawn(async move {
+                // The first signal ends the daemon; the other one is not needed.
+                tokio::select! { _ = term.recv() => {}, _ = int.recv() => {} }
+                token.cancel();
+            });
+            life(config.to_owned(), shutdown).await
+        })
+    }
+}

@@ -1,0 +1,107 @@
+//! Checks the addresses that kctl listens on or connects to.
+//!
+//! An agent runs the code that a control plane sends, so an open port would be a way to run code on every gateway. Connections
+//! without encryption are allowed only on loopback, unless the operator explicitly permits others.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use kctl_shared::fault::Fault;
+use tonic::transport::Endpoint;
+
+const ENCRYPTED: &str = "https://";
+
+fn refuse(what: &str, address: &str) -> Fault {
+    Fault::new(
+        "INSECURE_ADDRESS",
+        format!("{what} {address} is not on loopback and the connection is not encrypted"),
+    )
+    .hint("use https:// addresses; for a trusted network without encryption, add --insecure")
+}
+
+/// Whether `url` is the address of an encrypted endpoint.
+pub fn is_encrypted(url: &str) -> bool {
+    url.starts_with(ENCRYPTED)
+}
+
+/// Whether `address` may be listened on; `safe`: connections are encrypted, or the operator permits plain ones.
+///
+/// # Errors
+/// `INSECURE_ADDRESS` for other addresses than those on loopback.
+pub fn check_bind(address: SocketAddr, safe: bool) -> Result<(), Fault> {
+    if safe || address.ip().is_loopback() {
+        Ok(())
+    } else {
+        Err(refuse("listening on", &address.to_string()))
+    }
+}
+
+/// Whether `url` (`https://host:port` or `http://host:port`) may be dialled. Names other than `localhost` count as remote.
+///
+/// # Errors
+/// `INSECURE_ADDRESS` as above, `ADDRESS_INVALID` when it is no such URL.
+pub fn check_dial(url: &str, insecure: bool) -> Result<(), Fault> {
+    let host = host_of(url)?;
+    let loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    if insecure || loopback || is_encrypted(url) { Ok(()) } else { Err(refuse("dialling", url)) }
+}
+
+/// Prepares a connection to the member at `url`. A dead peer is detected within two `keepalive` intervals.
+///
+/// # Errors
+/// As [`check_dial`].
+pub fn dial(url: &str, insecure: bool, keepalive: Duration) -> Result<Endpoint, Fault> {
+    check_dial(url, insecure)?;
+    let endpoint = Endpoint::from_shared(url.to_owned())
+        .map_err(|e| Fault::new("ADDRESS_INVALID", format!("{url}: {e}")))?;
+    Ok(endpoint
+        .tcp_nodelay(true)
+        .http2_keep_alive_interval(keepalive)
+        .keep_alive_timeout(keepalive)
+        .keep_alive_while_idle(true))
+}
+
+/// The host in `url`: an address without brackets, or a name.
+///
+/// # Errors
+/// `ADDRESS_INVALID`.
+pub fn host_of(url: &str) -> Result<&str, Fault> {
+    let invalid = || {
+        Fault::new("ADDRESS_INVALID", format!("{url:?} is not an address of the form https://host:port"))
+            .hint("give the scheme, the host and the port")
+    };
+    let rest = url.strip_prefix(ENCRYPTED).or_else(|| url.strip_prefix("http://")).ok_or_else(invalid)?;
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or("");
+    let (host, port) = authority.rsplit_once(':').ok_or_else(invalid)?;
+    if host.is_empty() || host.contains('@') || port.parse::<u16>().is_err() {
+        return Err(invalid());
+    }
+    Ok(host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_loopback_without_insecure() {
+        for (url, ok) in [
+            ("http://127.0.0.1:1", true),
+            ("http://[::1]:1", true),
+            ("http://localhost:1", true),
+            ("http://127.0.0.1.example:1", false),
+            ("http://10.0.0.1:1", false),
+            ("https://10.0.0.1:1", true),
+            ("https://kong.example:1", true),
+            ("https://10.0.0.1", false),
+            ("http://127.0.0.1@evil:1", false),
+            ("127.0.0.1:1", false),
+            ("http://:1", false),
+        ] {
+            assert_eq!(check_dial(url, false).is_ok(), ok, "{url}");
+        }
+        assert!(check_dial("http://10.0.0.1:1", true).is_ok());
+        assert!(check_bind("0.0.0.0:0".parse().unwrap(), false).is_err());
+        assert!(check_bind("[::1]:0".parse().unwrap(), false).is_ok());
+    }
+}

@@ -1,0 +1,13 @@
+//! Connections between members, agents and clients, and the start of the daemons that make them.
+//!
+//! - [`network`]: the port to the network, which simulations replace.
+//! - [`tls`]: certificates, encrypted connections, and the tokens of people and machines.
+//! - [`endpoint`]: which addresses may be bound or dialled.
+//! - [`http`]: HTTP clients, for Kong's Admin API and for downloads.
+//! - [`daemon`]: command line, log and signals of a member or an agent.
+
+pub mod daemon;
+pub mod endpoint;
+pub mod http;
+pub mod network;
+pub mod tls;

@@ -1,0 +1,265 @@
+//! The port to the network: opens and accepts connections.
+//!
+//! The daemons use [`Tcp`]. Simulations put their own network behind the same port and run the same code.
+
+use std::error::Error;
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
+use kctl_shared::fault::Fault;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::time::timeout;
+use tonic::codegen::Service;
+use tonic::transport::server::Connected;
+use tonic::transport::{Channel, Endpoint, Uri};
+
+use crate::endpoint;
+use crate::tls::{Inside, Keys};
+
+/// Largest message that a member, an agent or a person's client takes: the view of 10,000 nodes with 50 plugins each has
+/// some 100 MiB.
+pub const MAX_MESSAGE: usize = 256 << 20;
+
+/// With this header, a follower names the leader instead of forwarding the request. Its value is a leader that the caller cannot
+/// reach, or `-`.
+pub const REDIRECT_UNLESS: &str = "kctl-redirect-unless";
+
+/// Bytes in both directions.
+pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Connection for T {}
+
+pub type Io = Box<dyn Connection>;
+
+/// Nothing here depends on the peer's address.
+impl Connected for Io {
+    type ConnectInfo = ();
+
+    fn connect_info(&self) {}
+}
+
+/// The future that a port returns.
+pub type Promise<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
+
+pub trait Network: fmt::Debug + Send + Sync + 'static {
+    /// Connects to the host and port of `uri`; the caller sets the timeout.
+    fn connect(&self, uri: Uri) -> Promise<'static, Io>;
+
+    fn listen(&self, address: SocketAddr) -> Promise<'static, Box<dyn Listener>>;
+}
+
+pub trait Listener: Send + 'static {
+    /// Cancel-safe.
+    fn accept(&mut self) -> Promise<'_, (Io, SocketAddr)>;
+}
+
+/// The real network.
+#[derive(Clone, Copy, Debug)]
+pub struct Tcp;
+
+/// How many connections may wait to be accepted, limited by the kernel (`net.core.somaxconn`). Thousands of agents
+/// connect at once, and an agent that finds the queue full retries only after a second.
+const BACKLOG: u32 = 65_535;
+
+impl Network for Tcp {
+    fn connect(&self, uri: Uri) -> Promise<'static, Io> {
+        let mut connector = HttpConnector::new();
+        connector.enforce_http(false);
+        connector.set_nodelay(true);
+        Box::pin(async move {
+            let connected = connector.call(uri).await.map_err(io::Error::other)?;
+            Ok(Box::new(connected.into_inner()) as Io)
+        })
+    }
+
+    fn listen(&self, address: SocketAddr) -> Promise<'static, Box<dyn Listener>> {
+        Box::pin(async move {
+            let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+            socket.set_reuseaddr(true)?;
+            socket.bind(address)?;
+            Ok(Box::new(socket.listen(BACKLOG)?) as Box<dyn Listener>)
+        })
+    }
+}
+
+impl Listener for TcpListener {
+    fn accept(&mut self) -> Promise<'_, (Io, SocketAddr)> {
+        Box::pin(async {
+            let (stream, peer) = Self::accept(self).await?;
+            // Peers exchange small messages and wait for each answer, so nothing may be delayed. This fails only if the
+            // connection is closed already.
+            let _closed = stream.set_nodelay(true);
+            Ok((Box::new(stream) as Io, peer))
+        })
+    }
+}
+
+/// Timeouts for connections to members.
+#[derive(Clone, Copy, Debug)]
+pub struct Patience {
+    /// How long connecting may take, without the TLS handshake.
+    pub connect: Duration,
+    /// Keepalive interval. A dead peer is detected within two of them. The handshake may take one: it waits in the member's queue
+    /// when thousands of agents connect.
+    pub keepalive: Duration,
+}
+
+/// Dials members. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Dialer {
+    line: Line,
+    insecure: bool,
+}
+
+/// Makes connections, encrypted ones where the address or the keys ask for it.
+#[derive(Clone, Debug)]
+struct Line {
+    network: Arc<dyn Network>,
+    keys: Option<Keys>,
+}
+
+impl Line {
+    fn connect(&self, uri: Uri, inside: Inside, patience: Patience) -> Promise<'static, Io> {
+        let keys = self.keys.clone().filter(|keys| uri.scheme_str() == Some("https") || keys.always());
+        let host = uri.host().unwrap_or_default().to_owned();
+        let connecting = self.network.connect(uri);
+        Box::pin(async move {
+            let late = |what: &str| io::Error::new(io::ErrorKind::TimedOut, format!("no {what} in time"));
+            let io = timeout(patience.connect, connecting).await.map_err(|_| late("connection"))??;
+            match keys {
+                Some(keys) => timeout(patience.keepalive, keys.connect(&host, io, inside))
+                    .await
+                    .map_err(|_| late("TLS handshake"))?,
+                None => Ok(io),
+            }
+        })
+    }
+}
+
+/// `insecure` permits addresses off loopback without encryption, see [`endpoint`].
+pub fn dialer(network: Arc<dyn Network>, insecure: bool) -> Dialer {
+    Dialer { line: Line { network, keys: None }, insecure }
+}
+
+impl Dialer {
+    /// Encrypts connections with these keys.
+    #[must_use]
+    pub fn with_keys(mut self, keys: Keys) -> Self {
+        self.line.keys = Some(keys);
+        self
+    }
+
+    fn is_insecure(&self) -> bool {
+        self.insecure || self.line.keys.as_ref().is_some_and(Keys::always)
+    }
+
+    /// Whether `url` may be dialled.
+    ///
+    /// # Errors
+    /// As [`endpoint::check_dial`]; `CERTIFICATE_INVALID` for an encrypted address if this process has no keys.
+    pub fn check(&self, url: &str) -> Result<(), Fault> {
+        endpoint::check_dial(url, self.is_insecure())?;
+        if endpoint::is_encrypted(url) && self.line.keys.is_none() {
+            let message = format!("{url} needs TLS, but this process was started without certificates");
+            return Err(Fault::new("CERTIFICATE_INVALID", message)
+                .hint("write all addresses with https://, or all with http://"));
+        }
+        Ok(())
+    }
+
+    /// Opens a plain connection, for protocols other than gRPC.
+    ///
+    /// # Errors
+    /// `UNREACHABLE`, and those of [`endpoint::check_dial`].
+    pub async fn open(&self, url: &str, patience: Patience) -> Result<Io, Fault> {
+        self.check(url)?;
+        let failed = |why: &dyn fmt::Display| Fault::new("UNREACHABLE", format!("{url}: {why}"));
+        let uri: Uri = url.parse().map_err(|e| failed(&e))?;
+        let connected = self.line.connect(uri, Inside::Http, patience).await;
+        connected.map_err(|e| cause(&e).unwrap_or_else(|| failed(&e)))
+    }
+
+    /// Whether the machine at `url` refuses connections: no process listens on that port.
+    pub async fn is_refused(&self, url: &str, patience: Patience) -> bool {
+        let Some(uri) = self.check(url).ok().and_then(|()| url.parse().ok()) else { return false };
+        let connected = timeout(patience.connect, self.line.network.connect(uri)).await;
+        matches!(connected, Ok(Err(error)) if is_refusal(&error))
+    }
+
+    /// A channel that connects on first use and reconnects after the connection broke.
+    ///
+    /// # Errors
+    /// As [`endpoint::check_dial`].
+    pub fn channel(&self, url: &str, patience: Patience) -> Result<Channel, Fault> {
+        Ok(self.endpoint(url, patience)?.connect_with_connector_lazy(Connector(self.line.clone(), patience)))
+    }
+
+    /// Like [`Self::channel`], but connects at once.
+    ///
+    /// # Errors
+    /// `UNREACHABLE`, those of [`Self::check`], and those of certificates, see [`Keys::connect`].
+    pub async fn connect(&self, url: &str, patience: Patience) -> Result<Channel, Fault> {
+        let connected = self
+            .endpoint(url, patience)?
+            .connect_with_connector(Connector(self.line.clone(), patience))
+            .await;
+        connected.map_err(|e| {
+            // The error itself only says that the transport failed.
+            let why = causes(&e).last().map(ToString::to_string).unwrap_or_default();
+            cause(&e).unwrap_or_else(|| Fault::new("UNREACHABLE", format!("{url}: {why}")))
+        })
+    }
+
+    fn endpoint(&self, url: &str, patience: Patience) -> Result<Endpoint, Fault> {
+        self.check(url)?;
+        endpoint::dial(url, self.is_insecure(), patience.keepalive)
+    }
+}
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    let mut next = Some(error);
+    std::iter::from_fn(move || {
+        let cause = next?;
+        next = cause.source();
+        Some(cause)
+    })
+}
+
+fn is_refusal(error: &io::Error) -> bool {
+    causes(error).any(|cause| {
+        cause.downcast_ref::<io::Error>().is_some_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
+    })
+}
+
+/// The fault that is the cause of an error.
+pub fn cause(error: &(dyn Error + 'static)) -> Option<Fault> {
+    causes(error).find_map(|cause| {
+        let inside = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        cause.downcast_ref::<Fault>().or_else(|| inside?.downcast_ref::<Fault>()).cloned()
+    })
+}
+
+struct Connector(Line, Patience);
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<Io>;
+    type Error = io::Error;
+    type Future = Promise<'static, TokioIo<Io>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let connecting = self.0.connect(uri, Inside::Grpc, self.1);
+        Box::pin(async move { Ok(TokioIo::new(connecting.await?)) })
+    }
+}

@@ -1,0 +1,235 @@
+//! The digest of a release, from its list of files or from a tree on disk.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use kctl_shared::digest::Digest;
+use kctl_shared::name::PluginName;
+use sha2::{Digest as _, Sha256};
+
+use super::FileEntry;
+use super::links::{Target, Way};
+
+/// Identifies the encoding below. Another encoding needs another value.
+const DOMAIN: &[u8] = b"kctl release 1\n";
+const DOMAIN_WITH_EXTRAS: &[u8] = b"kctl release 2\n";
+/// No placed tree is deeper: paths have at most 255 bytes.
+const MAX_DEPTH: usize = 128;
+
+/// The digest of a release: SHA-256 over
+///
+/// ```text
+/// "kctl release 1\n"
+/// u64 length of the plugin's name, name
+/// u64 number of files
+/// for each file, sorted by path (bytewise):  u64 length of the path, path, 32 bytes SHA-256 of the content, u64 size
+/// ```
+///
+/// All numbers are big-endian. Each length precedes its data, so no two lists share an encoding. The plugin's name is
+/// part of it because the same files under another name are another release: the artifact's paths differ, and Kong
+/// accepts a schema that gives itself another name, so such twins do exist. The version is not part of it.
+pub fn digest_of<'a>(plugin: &PluginName, files: impl IntoIterator<Item = &'a FileEntry>) -> Digest {
+    digest_with(plugin, files, [])
+}
+
+/// Like [`digest_of`], for a release with extra modules. If there are any, the first line is `kctl release 2\n`, and a
+/// second list of the same form follows: the extra modules by their paths relative to a Lua root.
+pub fn digest_with<'a>(
+    plugin: &PluginName,
+    files: impl IntoIterator<Item = &'a FileEntry>,
+    extras: impl IntoIterator<Item = &'a FileEntry>,
+) -> Digest {
+    let sorted = |mut files: Vec<&'a FileEntry>| {
+        files.sort_by(|a, b| a.path.cmp(&b.path));
+        files
+    };
+    let (files, extras) = (sorted(files.into_iter().collect()), sorted(extras.into_iter().collect()));
+    let mut hasher = Sha256::new();
+    let mut put = |bytes: &[u8]| hasher.update(bytes);
+    put(if extras.is_empty() { DOMAIN } else { DOMAIN_WITH_EXTRAS });
+    put(&(plugin.as_str().len() as u64).to_be_bytes());
+    put(plugin.as_str().as_bytes());
+    for list in [Some(files), Some(extras).filter(|e| !e.is_empty())].into_iter().flatten() {
+        put(&(list.len() as u64).to_be_bytes());
+        for file in list {
+            put(&(file.path.len() as u64).to_be_bytes());
+            put(file.path.as_bytes());
+            put(&file.sha256.0);
+            put(&file.size.to_be_bytes());
+        }
+    }
+    Digest(hasher.finalize().into())
+}
+
+/// Reads a placed release again from disk: `dir` is the plugin's own directory (see [`hash_tree`]), `extras` are the
+/// paths of the extra modules, relative to `root`. Also returns the files of both, with paths as in a release.
+///
+/// # Errors
+/// As [`hash_tree`]; a module may itself be a link to a plain file.
+pub fn hash_release(
+    dir: &Path,
+    plugin: &PluginName,
+    root: &Path,
+    extras: &[String],
+) -> io::Result<(Digest, Vec<FileEntry>, Vec<FileEntry>)> {
+    let (_, files) = hash_tree(dir, plugin)?;
+    let extra = |path: &String| {
+        let (sha256, size) = hash_file(&root.join(path))?;
+        Ok(FileEntry { path: path.clone(), sha256, size })
+    };
+    let extras = extras.iter().map(extra).collect::<io::Result<Vec<_>>>()?;
+    Ok((digest_with(plugin, &files, &extras), files, extras))
+}
+
+/// Reads a placed `kong/plugins/NAME` again from disk. `dir` itself may be a link to the tree. Every file counts,
+/// including dotfiles: one more or less changes the digest. Links that stay in the tree count as their targets. Names
+/// that begin with `..` are ignored, because a mounted ConfigMap has its real files there, and so are empty
+/// directories.
+///
+/// # Errors
+/// Errors of the file system; `InvalidData` for a link that leaves the tree, a special file or a name that is not
+/// UTF-8.
+pub fn hash_tree(dir: &Path, plugin: &PluginName) -> io::Result<(Digest, Vec<FileEntry>)> {
+    let mut files = Vec::new();
+    walk(&Way::from(dir)?, dir, "", &mut files)?;
+    files.sort();
+    Ok((digest_of(plugin, &files), files))
+}
+
+fn walk(way: &Way, dir: &Path, prefix: &str, files: &mut Vec<FileEntry>) -> io::Result<()> {
+    let invalid = |what: &str, path: &Path| {
+        Err(io::Error::new(io::ErrorKind::InvalidData, format!("{} {what}", path.display())))
+    };
+    if way.depth() > MAX_DEPTH {
+        return invalid("is too deep", dir);
+    }
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let path = entry.path();
+        let Ok(name) = entry.file_name().into_string() else {
+            return invalid("has a name that is not UTF-8", &path);
+        };
+        if name.starts_with("..") {
+            continue;
+        }
+        let relative = if prefix.is_empty() { name } else { format!("{prefix}/{name}") };
+        // This type is that of the link itself.
+        let (mut kind, mut real) = (entry.file_type()?, path.clone());
+        if kind.is_symlink() {
+            real = match way.follow(&path)? {
+                Target::Inside(real) => real,
+                Target::Outside(to) => {
+                    return invalid(&format!("is a link out of the tree, to {}", to.display()), &path);
+                }
+                Target::Nowhere(to) => {
+                    return invalid(&format!("is a broken link, to {}", to.display()), &path);
+                }
+            };
+            kind = fs::metadata(&real)?.file_type();
+        }
+        if kind.is_dir() {
+            walk(&way.down(real.clone()), &real, &relative, files)?;
+        } else if kind.is_file() {
+            let (sha256, size) = hash_file(&real)?;
+            files.push(FileEntry { path: relative, sha256, size });
+        } else {
+            return invalid("is neither a plain file nor a directory", &path);
+        }
+    }
+    Ok(())
+}
+
+fn hash_file(path: &Path) -> io::Result<(Digest, u64)> {
+    let mut file = File::open(path)?;
+    let mut hasher = Sha256::new();
+    let mut buffer = [0; 16 * 1024];
+    let mut size = 0;
+    loop {
+        match file.read(&mut buffer)? {
+            0 => return Ok((Digest(hasher.finalize().into()), size)),
+            n => {
+                hasher.update(&buffer[..n]);
+                size += n as u64;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    fn entry(path: &str, content: &[u8]) -> FileEntry {
+        FileEntry { path: path.into(), sha256: Digest::of(content), size: content.len() as u64 }
+    }
+
+    /// Digests are stored in logs, stores and on nodes, so this value must never change.
+    #[test]
+    fn the_encoding_is_pinned() {
+        let plugin = PluginName::parse("rate-guard").unwrap();
+        let files = [entry("schema.lua", b"return {}"), entry("handler.lua", b"return {}\n")];
+        assert_eq!(
+            digest_of(&plugin, &files).to_string(),
+            "sha256:8a19cc581e73803ae0979a4da32d1ae14a3adbe1baa31528610fe4f34cc67700"
+        );
+    }
+
+    #[test]
+    fn the_digest_ignores_only_the_order_of_files() {
+        let (a, b) = (PluginName::parse("a").unwrap(), PluginName::parse("b").unwrap());
+        let (x, y) = (entry("x", b"1"), entry("y", b"2"));
+        let digest = digest_of(&a, [&x, &y]);
+        assert_eq!(digest, digest_of(&a, [&y, &x]));
+        for other in [
+            digest_of(&b, [&x, &y]),
+            digest_of(&a, [&x]),
+            digest_of(&a, [&entry("x", b"2"), &y]),
+            digest_of(&a, [&entry("z", b"1"), &y]),
+        ] {
+            assert_ne!(digest, other);
+        }
+    }
+
+    #[test]
+    fn a_tree_hashes_like_its_list_and_links_that_leave_it_are_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("sub")).unwrap();
+        fs::write(dir.path().join("sub/x.lua"), "x").unwrap();
+        fs::write(dir.path().join("sub.lua"), "y").unwrap();
+        let plugin = PluginName::parse("a").unwrap();
+        let (digest, files) = hash_tree(dir.path(), &plugin).unwrap();
+        assert_eq!(files, [entry("sub.lua", b"y"), entry("sub/x.lua", b"x")]);
+        assert_eq!(digest, digest_of(&plugin, &files));
+
+        for target in ["/etc/hostname", "../..", "gone.lua", "."] {
+            let link = dir.path().join("link.lua");
+            symlink(target, &link).unwrap();
+            assert_eq!(
+                hash_tree(dir.path(), &plugin).unwrap_err().kind(),
+                io::ErrorKind::InvalidData,
+                "{target}"
+            );
+            fs::remove_file(link).unwrap();
+        }
+    }
+
+    /// As Kubernetes mounts it, with a directory among its items.
+    #[test]
+    fn a_mounted_config_map_hashes_like_its_files() {
+        let plugin = PluginName::parse("a").unwrap();
+        let (plain, mounted) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let data = mounted.path().join("..2026_01_02_03_04_05.678");
+        for root in [plain.path(), &data] {
+            fs::create_dir_all(root.join("sub")).unwrap();
+            fs::write(root.join("handler.lua"), "h").unwrap();
+            fs::write(root.join("sub/x.lua"), "x").unwrap();
+        }
+        symlink("..2026_01_02_03_04_05.678", mounted.path().join("..data")).unwrap();
+        symlink("..data/handler.lua", mounted.path().join("handler.lua")).unwrap();
+        symlink("..data/sub", mounted.path().join("sub")).unwrap();
+        assert_eq!(hash_tree(mounted.path(), &plugin).unwrap(), hash_tree(plain.path(), &plugin).unwrap());
+    }
+}

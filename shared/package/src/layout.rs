@@ -1,0 +1,304 @@
+//! Decides which files of a tree are the plugin's, and takes them out of the tree.
+
+mod beside;
+mod candidates;
+mod choose;
+mod detect;
+mod search;
+
+use kctl_shared::name::PluginName;
+
+use super::error::{PackageError, shown};
+use super::naming::{self, Clues};
+use super::rockspec::{Evaluator, Found, Rockspec};
+use super::tree::{Body, Node, Tree, link_inside};
+use super::{archive, artifact, path};
+use beside::Own;
+use choose::{Layout, Sources};
+pub(super) use search::Search;
+
+/// A directory with one of these is a plugin's. Kong needs both parts and reports a missing one itself.
+pub(super) const MARKS: [&str; 4] = ["handler.lua", "handler/init.lua", "schema.lua", "schema/init.lua"];
+const ELF: &[u8] = b"\x7fELF";
+/// How many left-out files are listed, at most.
+const MAX_LEFT_OUT: usize = 100;
+
+type Files = Vec<(String, Vec<u8>)>;
+/// (path below `kong/plugins/NAME` or a Lua root, path in the tree)
+pub(super) type Listing = Vec<(String, String)>;
+
+#[derive(Debug)]
+pub(super) struct Query<'a> {
+    pub wanted: Option<&'a PluginName>,
+    pub allow_native: bool,
+    /// The name of the given file or directory, without an archive's extension.
+    pub stem: &'a str,
+    pub archive: bool,
+    /// The only rockspec to use, if the user gave one.
+    pub rockspec: Option<Found>,
+    pub ignore_rockspec: bool,
+    pub allow_shadow: bool,
+    /// Rockspecs of the archive around this one.
+    pub outer: Vec<Found>,
+}
+
+#[derive(Debug)]
+pub(super) struct Chosen {
+    pub plugin: PluginName,
+    pub files: Files,
+    /// Extra modules; paths below a Lua root.
+    pub beside: Files,
+    /// (path below a Lua root, path in the tree), of both.
+    pub origins: Listing,
+    pub left_out: Vec<String>,
+    /// The plugin's rockspec.
+    pub rockspec: Option<Rockspec>,
+    /// Only its files show that it is a plugin, so its name is a guess.
+    pub is_bare: bool,
+    /// The version in a rockspec, and whether that one lists the plugin.
+    pub version: Option<(String, bool)>,
+}
+
+#[derive(Debug)]
+pub(super) enum Outcome {
+    Plugin(Box<Chosen>),
+    /// No plugin, but one archive that may hold it.
+    Inner {
+        stem: String,
+        bytes: Vec<u8>,
+        rockspecs: Vec<Found>,
+    },
+}
+
+/// Finds the wanted plugin in the tree, or else an inner archive that may contain it.
+pub(super) fn find(
+    mut tree: Tree<'_>,
+    mut query: Query<'_>,
+    lua: &dyn Evaluator,
+) -> Result<Outcome, PackageError> {
+    let search = Search::new(&tree, query.archive);
+    if !query.allow_native
+        && let Some(file) = tree.nodes.keys().find(|p| search.usable(p) && path::native(p))
+    {
+        return Err(native(file));
+    }
+    let named = query.rockspec.is_some();
+    let mut rockspecs = match query.rockspec.take() {
+        Some(one) => vec![one],
+        None if query.ignore_rockspec => Vec::new(),
+        None => search.rockspecs(&tree, lua),
+    };
+    query.outer.retain(|outer| rockspecs.iter().all(|r| r.stem != outer.stem));
+    rockspecs.append(&mut query.outer);
+    rockspecs
+        .iter_mut()
+        .filter_map(|f| f.read.as_mut().ok())
+        .for_each(|r| detect::modules(&tree, &search, r));
+    let found = match rockspecs.as_slice() {
+        [one] if named => candidates::of_rockspec(&tree, &search, one, query.wanted)?,
+        all => {
+            let read: Vec<&Rockspec> = all.iter().filter_map(|f| f.read.as_ref().ok()).collect();
+            candidates::all(&tree, &search, &read, query.wanted)
+        }
+    };
+    let Some(chosen) = candidates::pick(&tree, &found, query.wanted)? else {
+        return match choose::hidden(&rockspecs) {
+            Some(error) => Err(error),
+            None if query.archive => inner(tree, rockspecs, &search),
+            None => Err(nothing(&tree)),
+        };
+    };
+    let others =
+        found.iter().map(|c| c.place.folder()).filter(|f| !f.is_empty() && *f != chosen.place.folder());
+    let others: Vec<&str> = others.collect();
+    let Sources { name, list, rockspec, above, layout } =
+        choose::sources(&tree, &search, &rockspecs, chosen)?;
+    if let Some(refusal) = rockspec.as_ref().and_then(|r| r.refusal.clone()) {
+        return Err(refusal);
+    }
+    let files = take_listed(&mut tree, &list)?;
+    let plugin = match name {
+        Some(name) => PluginName::parse(&name)?,
+        None => {
+            let own = above.rsplit('/').next().unwrap_or_default();
+            let mut around = vec![own, search.wrapping.as_str(), query.stem];
+            around.retain(|n| !n.is_empty());
+            let read = rockspecs
+                .iter()
+                .filter(|f| search::over(&f.dir, &above))
+                .filter_map(|f| f.read.as_ref().ok());
+            let rockspecs: Vec<&Rockspec> = read.collect();
+            naming::plugin_name(&Clues {
+                wanted: query.wanted,
+                around,
+                rockspecs: &rockspecs,
+                files: &files,
+            })?
+        }
+    };
+    let elf = files.iter().find(|(_, bytes)| bytes.starts_with(ELF));
+    if let (false, Some((file, _))) = (query.allow_native, elf) {
+        return Err(native(file));
+    }
+    let root = if above.is_empty() { String::new() } else { format!("{above}/") };
+    let root = (layout == Layout::Placed).then_some(root.as_str());
+    let own = Own { plugin: &plugin, list: &list, files: &files, root };
+    let beside = beside::find(&tree, &search, &own, rockspec.as_ref(), query.allow_shadow);
+    let taken = |path: &str| beside.listing.iter().any(|(_, from)| from == path);
+    let bare = (layout == Layout::Bare).then_some(above.as_str());
+    let told = tree
+        .nodes
+        .iter()
+        .filter(|(p, n)| matches!(n, Node::File(_)) && search.usable(p) && worth_telling(p, bare))
+        // Files of another plugin were not meant to be part of this one.
+        .filter(|(p, _)| !others.iter().any(|folder| search::over(folder, p)));
+    let mut left_out: Vec<String> = told.map(|(p, _)| p.clone()).filter(|p| !taken(p)).collect();
+    left_out.extend(beside.unfit.into_iter().filter(|p| !taken(p)));
+    left_out.sort_unstable();
+    left_out.dedup();
+    left_out.truncate(MAX_LEFT_OUT);
+    let mut origins = beside.listing;
+    origins.extend(list.into_iter().map(|(rest, from)| (artifact::full_path(&plugin, &rest), from)));
+    let beside = beside.files;
+    let version = choose::version(&rockspecs, rockspec.as_ref(), plugin.as_str(), &above);
+    Ok(Outcome::Plugin(Box::new(Chosen {
+        plugin,
+        files,
+        beside,
+        origins,
+        left_out,
+        rockspec,
+        is_bare: layout == Layout::Bare,
+        version,
+    })))
+}
+
+/// For artifacts: the files of one `kong/plugins/NAME` at the root, and modules beside it.
+pub(super) fn only_plugin(tree: Tree<'_>) -> Result<(PluginName, Files, Files), PackageError> {
+    let marked = |path: &str| {
+        let place = path::canonical(path).filter(|c| c.above.is_empty() && MARKS.contains(&c.rest))?;
+        Some(place.name.to_owned())
+    };
+    let mut names: Vec<String> = tree.nodes.keys().filter_map(|p| marked(p)).collect();
+    names.dedup();
+    let plugin = match names.as_slice() {
+        [] => return Err(none("it contains neither a handler.lua nor a schema.lua of a plugin")),
+        [one] => PluginName::parse(one)?,
+        _ => return Err(artifact::not_canonical("it contains two plugins")),
+    };
+    let own = format!("kong/plugins/{plugin}/");
+    let (mut files, mut extras) = (Files::new(), Files::new());
+    for (file, node) in tree.nodes {
+        let bytes = match node {
+            Node::Directory => continue,
+            Node::Link => return Err(link_inside(&file)),
+            Node::File(Body::Kept(bytes)) => bytes,
+            Node::File(Body::Dropped(size)) => return Err(over(&file, size)),
+            Node::File(Body::Foreign) => {
+                return Err(artifact::not_canonical("it contains files that are not the plugin's"));
+            }
+        };
+        match file.strip_prefix(&own) {
+            Some(rest) => files.push((rest.to_owned(), bytes)),
+            None if file.ends_with(".lua") => extras.push((file, bytes)),
+            None => return Err(artifact::not_canonical("it contains files that are not the plugin's")),
+        }
+    }
+    Ok((plugin, files, extras))
+}
+
+/// All files below `root` except dotfiles; in a bare directory only Lua and libraries, without tests.
+fn below(tree: &Tree<'_>, root: &str, bare: bool) -> Listing {
+    let below = search::below(&tree.nodes, root).filter(|(_, rest, node)| {
+        let skipped = path::hidden(rest) || bare && path::aside(rest);
+        let lua = rest.ends_with(".lua") || path::native(rest) || *rest == super::DECLARATION;
+        !skipped && !matches!(node, Node::Directory) && (!bare || lua || matches!(node, Node::Link))
+    });
+    below.map(|(path, rest, _)| (rest.to_owned(), path.to_owned())).collect()
+}
+
+/// Takes the listed files out of the tree. One file may be listed as two modules.
+fn take_listed(tree: &mut Tree<'_>, list: &Listing) -> Result<Files, PackageError> {
+    let mut files: Files = Vec::new();
+    let mut taken = std::collections::BTreeMap::new();
+    for (rest, path) in list {
+        let bytes = match taken.get(path) {
+            Some(at) => files.get(*at).map(|(_, b): &(String, Vec<u8>)| b.clone()).unwrap_or_default(),
+            None => take(tree, path)?,
+        };
+        taken.entry(path).or_insert(files.len());
+        files.push((rest.clone(), bytes));
+    }
+    Ok(files)
+}
+
+fn take(tree: &mut Tree<'_>, path: &str) -> Result<Vec<u8>, PackageError> {
+    match tree.nodes.remove(path) {
+        Some(Node::File(Body::Kept(bytes))) => Ok(bytes),
+        Some(Node::File(Body::Dropped(size))) => Err(over(path, size)),
+        Some(Node::Link) => Err(link_inside(path)),
+        Some(Node::Directory | Node::File(Body::Foreign)) | None => {
+            Err(archive::corrupt(format!("{} is not a file of the plugin", shown(path))))
+        }
+    }
+}
+
+/// The only archive inside this one, which may contain the plugin.
+fn inner(mut tree: Tree<'_>, rockspecs: Vec<Found>, search: &Search) -> Result<Outcome, PackageError> {
+    let files = tree.nodes.iter().filter(|(_, n)| matches!(n, Node::File(Body::Kept(_) | Body::Dropped(_))));
+    let mut archives = files.map(|(p, _)| p).filter(|p| search.usable(p) && path::archive(p));
+    let (Some(path), None) = (archives.next().cloned(), archives.next()) else { return Err(nothing(&tree)) };
+    let stem = naming::stem(path.rsplit('/').next().unwrap_or(&path)).to_owned();
+    Ok(Outcome::Inner { stem, bytes: take(&mut tree, &path)?, rockspecs })
+}
+
+/// Whether a file beside the plugin may have been meant to be part of it.
+fn worth_telling(path: &str, bare: Option<&str>) -> bool {
+    if path::canonical(path).is_some() {
+        return false;
+    }
+    let code = path.ends_with(".lua") || path::native(path) || path::declaration(path);
+    code || bare.is_some_and(|root| {
+        let name = path.rsplit('/').next().unwrap_or(path);
+        let document = [".md", ".rockspec", ".rock"].iter().any(|e| name.ends_with(e)) || !name.contains('.');
+        !document && (root.is_empty() || path.strip_prefix(root).is_some_and(|p| p.starts_with('/')))
+    })
+}
+
+/// The error for a tree without a plugin. It names what the tree seems to contain instead.
+fn nothing(tree: &Tree<'_>) -> PackageError {
+    let has = |end: &str| tree.nodes.keys().any(|p| p.ends_with(end) && !path::aside(p));
+    let server = [
+        ("go.mod", "Go"),
+        (".go", "Go"),
+        ("package.json", "JavaScript"),
+        (".py", "Python"),
+        (".wasm", "a Wasm filter"),
+        (".js", "JavaScript"),
+        (".ts", "JavaScript"),
+    ];
+    match server.iter().find(|(end, _)| has(end)) {
+        Some((_, "a Wasm filter")) => none("it contains no Lua plugin, only a Wasm filter")
+            .hint("Kong loads filters through `wasm_filters_path`, not through `plugins`"),
+        Some((_, language)) => none(&format!(
+            "it contains no Lua plugin; it seems to be a plugin for a plugin server, in {language}"
+        ))
+        .hint("kctl installs only Lua plugins; Kong runs others through `pluginserver_names`"),
+        None => none("it contains neither a handler.lua nor a schema.lua of a plugin"),
+    }
+}
+
+fn none(why: &str) -> PackageError {
+    PackageError::new("NO_PLUGIN_FOUND", why)
+}
+
+fn native(path: &str) -> PackageError {
+    PackageError::new("NATIVE_NOT_ALLOWED", format!("{} is a native library", shown(path)))
+}
+
+fn over(path: &str, size: u64) -> PackageError {
+    PackageError::new(
+        "ARCHIVE_TOO_LARGE",
+        format!("{} ({size} bytes) is too large for a release", shown(path)),
+    )
+}

@@ -1,0 +1,276 @@
+//! Finds every plugin in a tree: those that rockspecs list, each `kong/plugins/NAME`, and *bare* folders, which have a
+//! handler.lua outside any `kong/plugins`. A tree may mix these layouts. Where a rockspec lists a handler, it decides
+//! the plugin's name and which of several copies counts, as it does for LuaRocks.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::name::PluginName;
+
+use super::search::{Search, below, depth, over, parent, present, same};
+use super::{MARKS, choose};
+use crate::error::{PackageError, shown};
+use crate::rockspec::{Found, Rockspec, version_key};
+use crate::tree::{Body, Node, Tree};
+use crate::{naming, path};
+
+/// How deep a bare plugin may lie: an archive's wrapping directory, and `src` or the like.
+const MAX_BARE_DEPTH: usize = 4;
+
+/// Where a plugin's files are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    /// `…/kong/plugins/NAME`, with everything below it.
+    Whole(String),
+    /// The files that its rockspec lists, and the Lua beside them; this is the folder of its handler.
+    Listed(String),
+    /// A folder outside any `kong/plugins`.
+    Bare(String),
+}
+
+impl Place {
+    pub fn folder(&self) -> &str {
+        let (Self::Whole(folder) | Self::Listed(folder) | Self::Bare(folder)) = self;
+        folder
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Candidate {
+    /// The name that Kong will look for. For a bare folder: a name that distinguishes it from others.
+    pub name: String,
+    pub place: Place,
+    /// Where its sources start.
+    home: String,
+    /// The rockspec that lists its handler or schema. Its paths are relative to its `dir`, wherever the rockspec itself
+    /// is.
+    pub rockspec: Option<Rockspec>,
+}
+
+/// All plugins. `wanted` may also be a directory's name that a rockspec replaces with another one.
+pub(super) fn all(
+    tree: &Tree<'_>,
+    search: &Search,
+    rockspecs: &[&Rockspec],
+    wanted: Option<&PluginName>,
+) -> Vec<Candidate> {
+    let mut found = listed(tree, search, rockspecs);
+    let canonical = canonical(tree, search, &found, wanted);
+    found.extend(canonical);
+    let bare = bare(tree, search, &found);
+    found.extend(bare);
+    found
+}
+
+/// The plugins of a given rockspec. One that lists no modules stands for its whole directory.
+///
+/// # Errors
+/// Why the rockspec cannot be read; `ROCKSPEC_MODULE_MISSING` or `NO_PLUGIN_FOUND` if none of its plugins is in the
+/// tree.
+pub(super) fn of_rockspec(
+    tree: &Tree<'_>,
+    search: &Search,
+    rockspec: &Found,
+    wanted: Option<&PluginName>,
+) -> Result<Vec<Candidate>, PackageError> {
+    let rockspec = rockspec.read.as_ref().map_err(Clone::clone)?;
+    if rockspec.is_silent() {
+        return Ok(all(tree, search, &[rockspec], wanted));
+    }
+    match listed(tree, search, &[rockspec]) {
+        found if found.is_empty() => Err(choose::nothing_listed(rockspec)),
+        found => Ok(found),
+    }
+}
+
+/// Plugins that rockspecs list and whose files are in the tree.
+fn listed(tree: &Tree<'_>, search: &Search, rockspecs: &[&Rockspec]) -> Vec<Candidate> {
+    // In a built rock the files are already where the rockspec placed them.
+    if tree.nodes.contains_key("rock_manifest") {
+        return Vec::new();
+    }
+    let mut rockspecs = rockspecs.to_vec();
+    rockspecs.sort_by_cached_key(|r| (depth(&r.dir), Reverse(version_key(&r.version))));
+    let mut found: Vec<(usize, Candidate)> = Vec::new();
+    for (number, rockspec) in rockspecs.iter().enumerate() {
+        for name in rockspec.plugins().collect::<BTreeSet<_>>() {
+            let Some(candidate) = locate(tree, search, rockspec, name) else { continue };
+            // Rockspecs of old versions often stay beside the current one.
+            let is_old = found.iter().any(|(by, other)| {
+                let package = |number: usize| rockspecs[number].package.to_lowercase();
+                *by != number
+                    && other.home == candidate.home
+                    && (other.name == name || package(*by) == package(number))
+            });
+            if !is_old {
+                found.push((number, candidate));
+            }
+        }
+    }
+    found.into_iter().map(|(_, candidate)| candidate).collect()
+}
+
+fn locate(tree: &Tree<'_>, search: &Search, rockspec: &Rockspec, name: &str) -> Option<Candidate> {
+    let files: Vec<(String, &str)> = rockspec.files(name).collect();
+    let near = search.bases(tree, rockspec);
+    let far =
+        std::iter::successors(Some(parent(&rockspec.dir)), |dir| (!dir.is_empty()).then(|| parent(dir)));
+    let far: Vec<String> = far.map(str::to_owned).collect();
+    let at = |base: &str, file: &str| present(tree, rockspec, base, file);
+    let mark = |base: &str| {
+        let listed = MARKS.iter().filter_map(|mark| files.iter().find(|(rest, _)| rest == mark));
+        listed.into_iter().find_map(|(rest, file)| Some((rest.as_str(), at(base, file)?)))
+    };
+    let complete =
+        near.iter().chain(&far).find(|base| files.iter().all(|(_, file)| at(base, file).is_some()));
+    let base = complete.or_else(|| near.iter().find(|base| mark(base).is_some()))?;
+    let (rest, file) = mark(base)?;
+    let folder = match file.strip_suffix(rest) {
+        Some(folder) if folder.is_empty() || folder.ends_with('/') => folder.trim_end_matches('/'),
+        _ => parent(&file),
+    };
+    // All modules are where Kong would look for them, except perhaps for the plugin's name.
+    let in_place = |(rest, listed): &(String, &str)| {
+        at(base, listed)
+            .is_none_or(|path| path.strip_prefix(folder).is_none_or(|p| p.strip_prefix('/') == Some(rest)))
+    };
+    let whole = path::canonical(&file).is_some_and(|c| c.rest == rest) && files.iter().all(in_place);
+    let folder = folder.to_owned();
+    Some(Candidate {
+        name: name.to_owned(),
+        place: if whole { Place::Whole(folder) } else { Place::Listed(folder) },
+        home: base.clone(),
+        rockspec: Some(Rockspec { dir: base.clone(), ..rockspec.clone() }),
+    })
+}
+
+/// Each `kong/plugins/NAME`, unless a rockspec lists that plugin from elsewhere, or that directory under another name.
+fn canonical(
+    tree: &Tree<'_>,
+    search: &Search,
+    listed: &[Candidate],
+    wanted: Option<&PluginName>,
+) -> Vec<Candidate> {
+    let mut found: BTreeMap<&str, Candidate> = BTreeMap::new();
+    for file in search.files(tree) {
+        let Some(place) = path::canonical(file).filter(|c| MARKS.contains(&c.rest)) else { continue };
+        let folder = &file[..file.len() - place.rest.len() - 1];
+        let named = |c: &&Candidate| c.name == place.name;
+        let is_settled = match listed.iter().find(named) {
+            Some(_) => listed.iter().filter(named).any(|c| over(&c.home, place.above)),
+            None if wanted.is_some_and(|w| w.as_str() == place.name) => false,
+            None => listed.iter().any(|c| c.place.folder() == folder),
+        };
+        if !is_settled {
+            found.entry(folder).or_insert_with(|| Candidate {
+                name: place.name.to_owned(),
+                place: Place::Whole(folder.to_owned()),
+                home: place.above.to_owned(),
+                rockspec: None,
+            });
+        }
+    }
+    found.into_values().collect()
+}
+
+/// Folders with a handler.lua or schema.lua outside any `kong/plugins`. If there are other plugins, a folder needs both
+/// files and must not be a part, a copy or an example of those.
+fn bare(tree: &Tree<'_>, search: &Search, others: &[Candidate]) -> Vec<Candidate> {
+    let mut scores: BTreeMap<&str, u8> = BTreeMap::new();
+    for file in search.files(tree).filter(|f| path::canonical(f).is_none()) {
+        for mark in MARKS {
+            let folder = file.strip_suffix(mark).filter(|d| d.is_empty() || d.ends_with('/'));
+            let folder = folder.map(|d| d.trim_end_matches('/'));
+            if let Some(folder) = folder.filter(|d| depth(d) <= MAX_BARE_DEPTH) {
+                *scores.entry(folder).or_default() |= if mark.starts_with("handler") { 2 } else { 1 };
+            }
+        }
+    }
+    // A schema.lua alone is no plugin if there is a handler elsewhere.
+    let least = if others.is_empty() { scores.values().copied().max().unwrap_or(0) } else { 3 };
+    scores.retain(|_, score| *score >= least);
+    let is_inner = |folder: &str| scores.keys().any(|outer| *outer != folder && over(outer, folder));
+    let outermost: Vec<&str> = scores.keys().copied().filter(|folder| !is_inner(folder)).collect();
+    let is_linked = |folder: &str| tree.linked.iter().any(|link| over(link, folder));
+    // Whether a link gives the same files another name.
+    let is_copy = |folder: &str| {
+        let mut known = others.iter().map(|c| c.place.folder()).filter(|o| is_linked(folder) || is_linked(o));
+        let mut real = outermost.iter().filter(|other| is_linked(folder) && !is_linked(other));
+        known.any(|other| same(tree, folder, other)) || real.any(|other| same(tree, folder, other))
+    };
+    let apart = |folder: &str| {
+        let touches = |c: &Candidate| over(c.place.folder(), folder) || over(folder, c.place.folder());
+        !others.iter().any(touches)
+    };
+    let is_new = |folder: &str, name: &str| {
+        let known = |name: &str| others.iter().any(|c| c.name == name);
+        let schema = naming::is_plain_folder(folder).then(|| schema_name(tree, folder)).flatten();
+        !path::is_example(folder) && !name.is_empty() && !known(name) && !schema.is_some_and(|s| known(&s))
+    };
+    let named = outermost.iter().filter(|folder| !is_copy(folder)).map(|f| (*f, naming::folder_name(f)));
+    let taken = named.filter(|(folder, name)| others.is_empty() || apart(folder) && is_new(folder, name));
+    let candidate = |(folder, name): (&str, &str)| Candidate {
+        name: name.to_owned(),
+        place: Place::Bare(folder.to_owned()),
+        home: folder.to_owned(),
+        rockspec: None,
+    };
+    taken.map(candidate).collect()
+}
+
+/// The plugin's name in the schema of a folder.
+fn schema_name(tree: &Tree<'_>, folder: &str) -> Option<String> {
+    let files = below(&tree.nodes, folder).filter_map(|(_, rest, node)| match node {
+        Node::File(Body::Kept(bytes)) if rest.starts_with("schema") => Some((rest.to_owned(), bytes.clone())),
+        _ => None,
+    });
+    naming::schema_name(&files.collect::<Vec<_>>())
+}
+
+/// Chooses the wanted plugin, or the only one.
+///
+/// # Errors
+/// `MULTIPLE_PLUGINS`, `NAME_MISMATCH`; `PLUGIN_TWICE` for copies that differ and are equally deep in the tree.
+pub(super) fn pick(
+    tree: &Tree<'_>,
+    all: &[Candidate],
+    wanted: Option<&PluginName>,
+) -> Result<Option<Candidate>, PackageError> {
+    // A bare plugin can have any name.
+    if let [only @ Candidate { place: Place::Bare(_), .. }] = all {
+        return Ok(Some(only.clone()));
+    }
+    let names: BTreeSet<&str> = all.iter().map(|c| c.name.as_str()).collect();
+    let list = || names.iter().take(20).map(|n| shown(n)).collect::<Vec<_>>().join(", ");
+    let is_meant = |c: &&Candidate| match (wanted, &c.place) {
+        (None, _) => true,
+        (Some(wanted), Place::Bare(folder)) if folder.rsplit('/').next() == Some(wanted.as_str()) => true,
+        (Some(wanted), _) => c.name == wanted.as_str(),
+    };
+    if let (2.., None) = (names.len(), wanted) {
+        let message = format!("it contains {} plugins: {}", names.len(), list());
+        let mut error = PackageError::new("MULTIPLE_PLUGINS", message).hint("choose one with --name");
+        error.plugins = names.iter().map(|n| (*n).to_owned()).collect();
+        return Err(error);
+    }
+    let mut meant: Vec<&Candidate> = all.iter().filter(is_meant).collect();
+    if let (Some(wanted), [], false) = (wanted, meant.as_slice(), all.is_empty()) {
+        let message = format!("it does not contain {wanted}, only {}", list());
+        return Err(PackageError::new("NAME_MISMATCH", message).hint("give one of these names, or none"));
+    }
+    // Copies in examples and test setups are deeper in the tree. Different copies at the same depth are ambiguous.
+    let least = meant.iter().map(|c| depth(&c.home)).min().unwrap_or(0);
+    meant.retain(|c| depth(&c.home) == least);
+    let [first, others @ ..] = meant.as_slice() else { return Ok(None) };
+    match others.iter().find(|o| !same(tree, first.place.folder(), o.place.folder())) {
+        None => Ok(Some((*first).clone())),
+        Some(other) => {
+            let message = format!(
+                "it contains two different copies, {} and {}",
+                shown(first.place.folder()),
+                shown(other.place.folder())
+            );
+            Err(PackageError::new("PLUGIN_TWICE", message).hint("give the directory of one of them"))
+        }
+    }
+}

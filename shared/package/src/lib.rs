@@ -1,0 +1,117 @@
+//! Packs a plugin from a directory, rock or archive, and converts packages to artifacts and back.
+//!
+//! ```text
+//! directory ─┐                       ┌─ layout: which files are the plugin's
+//! rock, zip ─┼─▶ tree (checked names,┤                                       ─▶ Package ─▶ artifact (canonical tar)
+//! tar.gz    ─┘    no links, bounded) └─ naming: plugin name and version               ◀─ strict reader
+//! ```
+//!
+//! All input counts as hostile until it is a [`Package`]: readers stream, stop at the first error and never hold more
+//! than [`Limits`] allows. This crate writes nothing to disk and runs no Lua. The caller's [`Evaluator`] runs
+//! rockspecs, and Kong and the linter judge the code.
+
+mod archive;
+mod around;
+mod artifact;
+mod check;
+mod declared;
+mod directory;
+mod error;
+mod extras;
+mod hash;
+mod layout;
+mod limits;
+mod links;
+mod lua;
+mod naming;
+mod path;
+pub mod rock;
+mod rockspec;
+mod source;
+mod tar;
+mod tree;
+pub mod upload;
+mod zip;
+
+use kctl_shared::digest::{Digest, FileEntry};
+use kctl_shared::name::PluginName;
+
+pub use around::sources_of;
+pub use declared::DECLARATION;
+pub use error::PackageError;
+pub use extras::{gather, refuse_shadows, shadows};
+pub use hash::{digest_of, digest_with, hash_release, hash_tree};
+pub use limits::Limits;
+pub use lua::{Mention, Require, Scan, SharedDict};
+pub use naming::{MAX_VERSION, is_version};
+pub use rockspec::{Evaluated, Evaluator, Key, Unread, Value};
+pub use source::{LoadOptions, Loaded, load, load_all_about};
+
+/// One file of a release with its content.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PackagedFile {
+    pub entry: FileEntry,
+    pub bytes: Vec<u8>,
+}
+
+/// A plugin's files, checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Package {
+    pub plugin: PluginName,
+    /// For people and for the catalogue; not part of the digest. [`load`] takes it from its options, the code or the
+    /// rock. An artifact carries no version, so a package read from one has the version in the code.
+    pub version: String,
+    /// Sorted by path, bytewise.
+    pub files: Vec<PackagedFile>,
+    /// Modules outside the plugin's own directory that are installed with it; paths relative to a Lua root, sorted
+    /// likewise.
+    pub extras: Vec<PackagedFile>,
+    /// Files beside the plugin that are not part of the release but may have been meant to be (at most 100): Lua
+    /// outside `kong/plugins/NAME`, and files other than Lua around a handler.lua that is in no `kong/plugins`.
+    pub left_out: Vec<String>,
+}
+
+impl Package {
+    /// Checks the files and puts them in order. The version is the code's own, or `0.0.0-<digest>`.
+    ///
+    /// # Errors
+    /// `NO_PLUGIN_FOUND`, `ARCHIVE_TOO_LARGE`, `PATH_TOO_LONG`, `PATH_ESCAPE`, `PATH_INVALID`, `DUPLICATE_PATH`,
+    /// `CASE_COLLISION`, `BYTECODE_NOT_ALLOWED`.
+    pub fn new(
+        plugin: PluginName,
+        files: Vec<(String, Vec<u8>)>,
+        limits: &Limits,
+    ) -> Result<Self, PackageError> {
+        check::files(&plugin, &files, limits)?;
+        let mut files: Vec<PackagedFile> = files
+            .into_iter()
+            .map(|(path, bytes)| PackagedFile {
+                entry: FileEntry { path, sha256: Digest::of(&bytes), size: bytes.len() as u64 },
+                bytes,
+            })
+            .collect();
+        files.sort_by(|a, b| a.entry.path.cmp(&b.entry.path));
+        let mut package =
+            Self { plugin, version: String::new(), files, extras: Vec::new(), left_out: Vec::new() };
+        package.version = naming::version_of_code(&package)
+            .unwrap_or_else(|| format!("0.0.0-{}", package.digest().short()));
+        Ok(package)
+    }
+
+    /// Identity of the release: plugin, files and modules beside it, see [`digest_of`] and [`digest_with`].
+    pub fn digest(&self) -> Digest {
+        digest_with(&self.plugin, self.files.iter().map(|f| &f.entry), self.extras.iter().map(|f| &f.entry))
+    }
+
+    /// All files with their paths relative to a Lua root, in the order of the artifact.
+    pub fn placed(&self) -> impl Iterator<Item = (String, &[u8])> {
+        let own =
+            self.files.iter().map(|f| (artifact::full_path(&self.plugin, &f.entry.path), f.bytes.as_slice()));
+        own.chain(self.extras.iter().map(|f| (f.entry.path.clone(), f.bytes.as_slice())))
+    }
+
+    /// The content of one file, by its path below `kong/plugins/NAME`.
+    pub fn file(&self, path: &str) -> Option<&[u8]> {
+        self.files.iter().find(|f| f.entry.path == path).map(|f| f.bytes.as_slice())
+    }
+}

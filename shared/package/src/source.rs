@@ -1,0 +1,217 @@
+//! Loads a package from a path on disk.
+
+use std::cmp::Ordering;
+use std::fs::{self, File};
+use std::io::Cursor;
+use std::path::Path;
+
+use kctl_shared::name::PluginName;
+use kctl_shared::version::compare;
+
+use super::around::Above;
+use super::error::PackageError;
+use super::layout::{self, Chosen, Outcome, Query};
+use super::limits::Limits;
+use super::rockspec::Evaluator;
+use super::tree::Tree;
+use super::{Package, archive, around, artifact, directory, naming};
+
+/// How to load a package.
+#[derive(Clone, Debug, Default)]
+pub struct LoadOptions {
+    /// Chooses among several plugins; names a plugin that has no name of its own.
+    pub name: Option<PluginName>,
+    /// Overrides what the code and the rock say.
+    pub version: Option<String>,
+    /// Take shared libraries too.
+    pub allow_native: bool,
+    /// Ignore rockspecs and take the files that are there.
+    pub ignore_rockspec: bool,
+    /// Also take modules beside the plugin that replace Kong's own.
+    pub allow_shadow: bool,
+    pub limits: Limits,
+}
+
+/// A package, with information about its sources.
+#[derive(Clone, Debug)]
+pub struct Loaded {
+    pub package: Package,
+    /// (path below a Lua root, path within the directory or archive)
+    pub origins: Vec<(String, String)>,
+    /// Dependencies in the plugin's rockspec, as LuaRocks writes them, e.g. `lua-resty-http ~> 0.11`.
+    pub dependencies: Vec<String>,
+    /// Harmless mistakes in the rockspec: (rule, sentence).
+    pub oddities: Vec<(&'static str, String)>,
+}
+
+/// Like [`load_all_about`], but returns only the package.
+///
+/// # Errors
+/// Those of [`load_all_about`].
+pub fn load(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Package, PackageError> {
+    load_all_about(path, options, lua).map(|loaded| loaded.package)
+}
+
+/// Packs a directory, a rock, a zip or a tar, compressed or not. The content decides which it is, not the name. A path
+/// to a rockspec stands for the plugin that it lists.
+///
+/// Where a rockspec lists a plugin's handler, it decides the plugin's name and files. The version is that of
+/// [`LoadOptions`], else that of a rockspec given as `path`, else the newer one of handler and rockspec. Without any it
+/// is `0.0.0-<digest>`. Modules beside the plugin are included if its rock or rockspec has them or its code requires
+/// them. Files that a release cannot hold are left out.
+///
+/// Writes nothing, blocks, and needs less than 64 MiB for any input. `lua` runs the rockspecs.
+///
+/// # Errors
+/// About the source: `SOURCE_UNREADABLE`, `FILE_CHANGED`, `NOT_AN_ARCHIVE`, `ARCHIVE_TRUNCATED`, `ARCHIVE_CORRUPT`,
+/// `ARCHIVE_TOO_LARGE`, `ARCHIVE_NESTED`, `ARCHIVE_ENCRYPTED`, `TOO_MANY_ENTRIES`. About what is in it: `PATH_ESCAPE`,
+/// `PATH_TOO_LONG`, `PATH_INVALID`, `NAME_NOT_UTF8`, `DUPLICATE_PATH`, `CASE_COLLISION`, `LINK_NOT_ALLOWED`,
+/// `SPECIAL_FILE_NOT_ALLOWED`, `MODE_NOT_ALLOWED`, `NATIVE_NOT_ALLOWED`, `BYTECODE_NOT_ALLOWED`. About the plugin:
+/// `NO_PLUGIN_FOUND`, `MULTIPLE_PLUGINS`, `PLUGIN_TWICE`, `NAME_MISMATCH`, `NAME_UNKNOWN`, `NAME_INVALID`,
+/// `NAME_RESERVED`, `PLUGIN_BUNDLED`, `VERSION_INVALID`. About its rockspec: `ROCKSPEC_INVALID`, `ROCKSPEC_ENDLESS`,
+/// `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_HOOKS`, `ROCKSPEC_NAME_MISMATCH`, `ROCKSPEC_MODULE_MISSING`. About its declaration:
+/// `DECLARATION_INVALID`.
+pub fn load_all_about(
+    path: &Path,
+    options: &LoadOptions,
+    lua: &dyn Evaluator,
+) -> Result<Loaded, PackageError> {
+    if let Some(version) = options.version.as_ref().filter(|v| !naming::is_version(v)) {
+        return Err(PackageError::new("VERSION_INVALID", format!("{version:?} is not a valid version")));
+    }
+    let limits = &options.limits;
+    let shown = path.to_string_lossy();
+    let found = fs::metadata(path).map_err(|e| archive::unreadable(&e, &shown))?;
+    let real = fs::canonicalize(path).map_err(|e| archive::unreadable(&e, &shown))?;
+    let file_name = real.file_name().unwrap_or_default().to_string_lossy();
+    let mut tree = Tree::new(limits);
+    let query = |stem, archive, outer| Query {
+        wanted: options.name.as_ref(),
+        allow_native: options.allow_native,
+        ignore_rockspec: options.ignore_rockspec,
+        allow_shadow: options.allow_shadow,
+        rockspec: None,
+        stem,
+        archive,
+        outer,
+    };
+    if found.is_file() && file_name.ends_with(".rockspec") {
+        let (sources, mut rockspec) = around::named(&real, limits, lua)?;
+        let stem = sources.file_name().unwrap_or_default().to_string_lossy();
+        rockspec.dir = directory::read(&sources, &mut tree)?;
+        let mut query = query(&stem, false, Vec::new());
+        query.rockspec = Some(rockspec).filter(|_| !options.ignore_rockspec);
+        return package(layout::find(tree, query, lua)?, Said::Rockspec, options);
+    }
+    if found.is_dir() {
+        let prefix = directory::read(path, &mut tree)?;
+        let found = layout::find(tree, query(&file_name, false, Vec::new()), lua)?;
+        let above = match &found {
+            Outcome::Plugin(chosen) if !options.ignore_rockspec => above(&real, &prefix, chosen, lua),
+            _ => None,
+        };
+        if let (Outcome::Plugin(chosen), Some(above), None) = (&found, &above, &options.name)
+            && chosen.is_bare
+            && chosen.plugin.as_str() != above.plugin
+        {
+            let named = LoadOptions { name: Some(PluginName::parse(&above.plugin)?), ..options.clone() };
+            return load_all_about(path, &named, lua);
+        }
+        return package(found, Said::Above(above.and_then(|a| a.version)), options);
+    }
+    if !found.is_file() {
+        return Err(PackageError::new(
+            "NOT_AN_ARCHIVE",
+            format!("{shown} is neither a file nor a directory"),
+        ));
+    }
+    if found.len() > limits.max_compressed {
+        let message =
+            format!("the file has {} bytes, but at most {} are allowed", found.len(), limits.max_compressed);
+        return Err(PackageError::new("ARCHIVE_TOO_LARGE", message));
+    }
+    let mut unpacked = limits.max_unpacked;
+    let file = File::open(path).map_err(|e| archive::unreadable(&e, &shown))?;
+    archive::read(file, &mut tree, &mut unpacked)?;
+    let stem = naming::stem(&file_name);
+    let rock = naming::version_of_rock(stem).filter(|_| file_name.ends_with(".rock"));
+    match layout::find(tree, query(stem, true, Vec::new()), lua)? {
+        Outcome::Inner { stem, bytes, rockspecs } => {
+            let mut tree = Tree::new(limits);
+            archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
+            package(layout::find(tree, query(&stem, true, rockspecs), lua)?, Said::Name(rock), options)
+        }
+        plugin => package(plugin, Said::Name(rock), options),
+    }
+}
+
+/// What is known about the version from outside the tree.
+enum Said {
+    /// The user gave a rockspec. Its version counts, whatever the handler says.
+    Rockspec,
+    /// The version in a rockspec above the given directory.
+    Above(Option<String>),
+    /// The version in the rock's file name.
+    Name(Option<String>),
+}
+
+/// The contents of a rockspec above the directory, unless one inside it lists the plugin.
+fn above(dir: &Path, prefix: &str, chosen: &Chosen, lua: &dyn Evaluator) -> Option<Above> {
+    if chosen.version.as_ref().is_some_and(|(_, lists)| *lists) {
+        return None;
+    }
+    let handler = |mark: &&str| {
+        let placed = artifact::full_path(&chosen.plugin, mark);
+        chosen.origins.iter().find(|(to, _)| *to == placed)
+    };
+    let (placed, from) = layout::MARKS.iter().find_map(handler)?;
+    let file = fs::canonicalize(dir.join(from.strip_prefix(prefix)?.trim_start_matches('/'))).ok()?;
+    around::listed_above(dir, &file, placed, lua)
+}
+
+/// Chooses the version. If rockspec and handler differ, one of them was not updated, so the newer one counts.
+fn version(code: Option<String>, rockspec: Option<(String, bool)>, said: Said) -> Option<String> {
+    let (is_named, rockspec, rock) = match said {
+        Said::Rockspec => (true, rockspec, None),
+        Said::Above(above) => (false, above.map(|version| (version, true)).or(rockspec), None),
+        Said::Name(rock) => (false, rockspec, rock),
+    };
+    match (code, rockspec) {
+        (_, Some((rockspec, _))) if is_named => Some(rockspec),
+        (Some(code), Some((rockspec, true))) => match compare(&code, &rockspec) {
+            Some(Ordering::Greater | Ordering::Equal) => Some(code),
+            _ => Some(rockspec),
+        },
+        (code, rockspec) => code.or(rockspec.map(|(version, _)| version)).or(rock),
+    }
+}
+
+fn package(found: Outcome, said: Said, options: &LoadOptions) -> Result<Loaded, PackageError> {
+    let chosen = match found {
+        Outcome::Plugin(chosen) => *chosen,
+        Outcome::Inner { stem, .. } => {
+            return Err(PackageError::new(
+                "ARCHIVE_NESTED",
+                format!("{stem:?} is an archive in an archive in an archive"),
+            ));
+        }
+    };
+    let mut package = Package::new(chosen.plugin, chosen.files, &options.limits)?;
+    package.nginx()?;
+    if !chosen.beside.is_empty() {
+        package = package.with_extras(chosen.beside, &options.limits)?;
+    }
+    package.left_out = chosen.left_out;
+    let code = naming::version_of_code(&package);
+    let found = version(code, chosen.version, said);
+    if let Some(version) = options.version.clone().or(found) {
+        package.version = version;
+    }
+    let rockspec = chosen.rockspec;
+    Ok(Loaded {
+        dependencies: rockspec.iter().flat_map(|r| r.dependencies.clone()).collect(),
+        oddities: rockspec.iter().flat_map(|r| r.oddities.clone()).collect(),
+        origins: chosen.origins,
+        package,
+    })
+}

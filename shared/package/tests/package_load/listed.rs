@@ -1,0 +1,241 @@
+//! A rockspec that lists a plugin's handler decides the plugin's name, files and version, whichever path is given.
+
+use std::os::unix::fs::symlink;
+use std::path::Path;
+
+use kctl_package::{LoadOptions, Package, PackageError, load};
+
+use crate::forge::{Lua, write_tree};
+
+/// A plugin's handler with this VERSION, or without one.
+fn handler(version: &str) -> String {
+    let version = if version.is_empty() { String::new() } else { format!(", VERSION = '{version}'") };
+    format!("return {{ PRIORITY = 7{version} }}\n")
+}
+
+/// A rockspec of `NAME-VERSION-1` with this `build`, in Lua.
+fn spec(stem: &str, build: &str) -> (String, String) {
+    let (package, version) = stem.rsplit_once('-').unwrap();
+    let head = format!("package = '{package}' version = '{version}-1' source = {{ url = 'git://x' }}");
+    (format!("{stem}-1.rockspec"), format!("{head}\nbuild = {build}\n"))
+}
+
+/// A rockspec that lists handler and schema of `plugin` in `folder`.
+fn listing(stem: &str, plugin: &str, folder: &str) -> (String, String) {
+    let module = |part: &str| format!("['kong.plugins.{plugin}.{part}'] = '{folder}/{part}.lua'");
+    spec(
+        stem,
+        &format!("{{ type = 'builtin', modules = {{ {}, {} }} }}", module("handler"), module("schema")),
+    )
+}
+
+/// Handler and schema in a folder.
+fn plugin(folder: &str, version: &str) -> [(String, String); 2] {
+    let schema = "return { name = 'any', fields = {} }".to_owned();
+    [(format!("{folder}/handler.lua"), handler(version)), (format!("{folder}/schema.lua"), schema)]
+}
+
+fn write(root: &Path, files: impl IntoIterator<Item = (String, String)>) {
+    write_tree(root, &files.into_iter().map(|(path, text)| (path, text.into_bytes())).collect::<Vec<_>>());
+}
+
+fn under(folder: &str, (name, text): (String, String)) -> (String, String) {
+    (format!("{folder}/{name}"), text)
+}
+
+fn read(path: &Path) -> Result<Package, PackageError> {
+    load(path, &LoadOptions::default(), &Lua)
+}
+
+/// `NAME VERSION`, or the code of the error.
+fn said(path: &Path) -> String {
+    read(path).map_or_else(|e| e.code.to_owned(), |p| format!("{} {}", p.plugin, p.version))
+}
+
+#[test]
+fn a_rockspec_decides_the_files() {
+    for build in [
+        "{ modules = { ['kong.plugins.mark.handler'] = 'src/handler.lua', ['kong.plugins.mark.schema'] = 'src/schema.lua' } }",
+        "{ modules = { ['kong.plugins.mark.handler'] = { 'src/handler.lua' }, ['kong.plugins.mark.schema'] = { sources = 'src/schema.lua' } } }",
+        "{ type = 'none', install = { lua = { ['kong.plugins.mark.handler'] = 'src/handler.lua', ['kong.plugins.mark.schema'] = './src/schema.lua' } } }",
+        "{ modules = { ['kong.plugins.mark.handler'] = 'src/handler.lua' } }",
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), plugin("kong/plugins/mark", "1.0.0"));
+        write(dir.path(), plugin("src", "2.0.0"));
+        let (name, text) = spec("mark-2.0.0", build);
+        write(dir.path(), [(name.clone(), text)]);
+        for source in [dir.path().to_owned(), dir.path().join(name)] {
+            assert_eq!(said(&source), "mark 2.0.0", "{build}");
+            assert_eq!(read(&source).unwrap().files.len(), 2, "{build}");
+        }
+    }
+}
+
+#[test]
+fn a_rockspec_decides_the_name() {
+    let dir = tempfile::tempdir().unwrap();
+    write(dir.path(), plugin("kong/plugins/mark", "0.3.0"));
+    write(
+        dir.path(),
+        [("kong/plugins/mark/more/data.json".into(), "{}".into()), ("acme/util.lua".into(), String::new())],
+    );
+    write(dir.path(), [("kong/plugins/mark/access.lua".into(), "require 'acme.util'".into())]);
+    write(dir.path(), [listing("acme-mark-0.3.0", "acme-mark", "kong/plugins/mark")]);
+    let package = read(dir.path()).unwrap();
+    assert_eq!((package.plugin.as_str(), package.files.len(), package.extras.len()), ("acme-mark", 4, 1));
+    // The directory's own name can still be requested.
+    let named = LoadOptions { name: Some("mark".parse().unwrap()), ..Default::default() };
+    assert_eq!(load(dir.path(), &named, &Lua).unwrap().plugin.as_str(), "mark");
+    let ignoring = LoadOptions { ignore_rockspec: true, ..Default::default() };
+    assert_eq!(load(dir.path(), &ignoring, &Lua).unwrap().plugin.as_str(), "mark");
+}
+
+#[test]
+fn a_given_rockspec_selects_its_own_plugin() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path();
+    for name in ["mark", "audit"] {
+        write(root, plugin(&format!("kong/plugins/{name}"), "0.3.0"));
+        let folder = format!("kong/plugins/{name}");
+        write(root, [listing(&format!("{name}-1.0.0"), name, &folder)]);
+        write(root, [under("packaging/rockspecs", listing(&format!("{name}-0.9.0"), name, &folder))]);
+    }
+    assert_eq!(said(root), "MULTIPLE_PLUGINS");
+    assert_eq!(said(&root.join("mark-1.0.0-1.rockspec")), "mark 1.0.0");
+    assert_eq!(said(&root.join("audit-1.0.0-1.rockspec")), "audit 1.0.0");
+    assert_eq!(said(&root.join("packaging/rockspecs/mark-0.9.0-1.rockspec")), "mark 0.9.0");
+    write(root, [spec("library-1.0.0", "{ modules = { library = 'library.lua' } }")]);
+    write(root, [listing("gone-1.0.0", "gone", "src")]);
+    assert_eq!(said(&root.join("library-1.0.0-1.rockspec")), "NO_PLUGIN_FOUND");
+    assert_eq!(said(&root.join("gone-1.0.0-1.rockspec")), "ROCKSPEC_MODULE_MISSING");
+}
+
+#[test]
+fn modules_are_found_if_a_rockspec_lists_none() {
+    let dir = tempfile::tempdir().unwrap();
+    write(dir.path(), plugin("kong/plugins/mark", "1.0.0"));
+    write(dir.path(), plugin("src/kong/plugins/mark", "2.0.0"));
+    let (name, text) = spec("mark-2.0.0", "{ type = 'builtin' }");
+    let file = format!("rockspecs/{name}");
+    write(dir.path(), [(file.clone(), format!("rockspec_format = '3.0'\n{text}"))]);
+    assert_eq!(said(dir.path()), "mark 2.0.0");
+    assert_eq!(said(&dir.path().join(file)), "mark 2.0.0");
+}
+
+#[test]
+fn the_version_is_that_of_the_plugins_own_rockspec_for_every_path() {
+    let dir = tempfile::tempdir().unwrap();
+    for name in ["mark", "audit"] {
+        let folder = format!("kong/plugins/{name}");
+        write(dir.path(), plugin(&format!("{name}/{folder}"), "").map(|f| f));
+        write(dir.path(), [under(name, listing(&format!("{name}-1.4.0"), name, &folder))]);
+        write(dir.path(), [under(name, listing(&format!("{name}-1.3.0"), name, &folder))]);
+    }
+    let named = LoadOptions { name: Some("mark".parse().unwrap()), ..Default::default() };
+    assert_eq!(load(dir.path(), &named, &Lua).unwrap().version, "1.4.0");
+    for below in ["mark", "mark/kong", "mark/kong/plugins", "mark/kong/plugins/mark"] {
+        assert_eq!(said(&dir.path().join(below)), "mark 1.4.0", "{below}");
+    }
+}
+
+#[test]
+fn a_rockspec_above_a_folder_of_sources_decides_the_name() {
+    let dir = tempfile::tempdir().unwrap();
+    write(dir.path(), plugin("src", ""));
+    write(dir.path(), [listing("acme-mark-1.4.0", "acme-mark", "src")]);
+    assert_eq!(said(&dir.path().join("src")), "acme-mark 1.4.0");
+}
+
+#[test]
+fn rockspecs_of_others_do_not_decide_the_version() {
+    let library = || spec("tally-7.2.0", "{ modules = { tally = 'lib/tally.lua' } }");
+    for (case, stranger) in [
+        ("vendored", under("vendor", library())),
+        ("at the root", library()),
+        ("another plugin's", under("other", listing("other-7.2.0", "other", "src"))),
+        ("open, but elsewhere", under("other", spec("tally-7.2.0", "{}"))),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), plugin("ours/kong/plugins/mark", ""));
+        write(dir.path(), [stranger]);
+        let version = read(dir.path()).unwrap().version;
+        assert!(version.starts_with("0.0.0-"), "{case}: {version}");
+    }
+}
+
+/// Developers often raise only one of the two versions.
+#[test]
+fn the_newer_version_of_handler_and_rockspec_counts_unless_the_rockspec_is_given() {
+    for (handler, rockspec, directory) in [
+        ("0.0.1", "1.0.2", "1.0.2"),
+        ("1.1.0", "1.0.2", "1.1.0"),
+        ("1.0.2", "1.0.2", "1.0.2"),
+        ("1.1.0", "scm", "1.1.0"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), plugin("kong/plugins/mark", handler));
+        let (name, text) = listing(&format!("mark-{rockspec}"), "mark", "kong/plugins/mark");
+        write(dir.path(), [(name.clone(), text)]);
+        assert_eq!(said(dir.path()), format!("mark {directory}"));
+        let named = if rockspec == "scm" { handler } else { rockspec };
+        assert_eq!(said(&dir.path().join(name)), format!("mark {named}"));
+    }
+}
+
+#[test]
+fn a_folder_of_plugins_may_mix_layouts() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path();
+    write(root, plugin("plugins/trace/kong/plugins/trace", "1.0.0"));
+    write(root, plugin("plugins/audit", "1.0.0"));
+    write(root, plugin("plugins/kong-plugin-quota/src", "1.0.0"));
+    write(root, plugin("plugins/mark/lua", "1.0.0"));
+    write(root, [under("plugins/mark", listing("mark-1.0.0", "acme-mark", "lua"))]);
+    let names = ["acme-mark", "audit", "quota", "trace"];
+    assert_eq!(read(root).unwrap_err().plugins, names);
+    for name in names {
+        let options = LoadOptions { name: Some(name.parse().unwrap()), ..Default::default() };
+        let package = load(root, &options, &Lua).unwrap();
+        assert_eq!((package.plugin.as_str(), package.files.len()), (name, 2));
+        assert_eq!(package.left_out, [""; 0], "{name}");
+    }
+}
+
+#[test]
+fn examples_copies_and_parts_do_not_count_as_plugins() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path();
+    write(root, plugin("kong/plugins/mark", "1.0.0"));
+    for other in ["examples/hello", "mark", "src", "kong/plugins/mark/sub"] {
+        write(root, plugin(other, "1.0.0"));
+    }
+    write(root, [("web/handler.lua".into(), String::new()), ("tables/schema.lua".into(), String::new())]);
+    symlink("kong/plugins/mark", root.join("latest")).unwrap();
+    assert_eq!(said(root), "mark 1.0.0");
+}
+
+#[test]
+fn links_that_stay_inside_are_followed() {
+    let dir = tempfile::tempdir().unwrap();
+    let mounted = dir.path().join("mark");
+    write(&mounted, plugin("..2026_01_02_03_04_05.678", "1.0.0"));
+    write(&mounted, [("..2026_01_02_03_04_05.678/sub/x.lua".into(), String::new())]);
+    symlink("..2026_01_02_03_04_05.678", mounted.join("..data")).unwrap();
+    for name in ["handler.lua", "schema.lua", "sub"] {
+        symlink(format!("..data/{name}"), mounted.join(name)).unwrap();
+    }
+    let package = read(&mounted).unwrap();
+    assert_eq!((package.plugin.as_str(), package.files.len()), ("any", 3));
+    assert_eq!(read(dir.path()).unwrap().digest(), package.digest());
+    // A link from where Kong looks to the directory where the sources are developed.
+    let repository = tempfile::tempdir().unwrap();
+    write(repository.path(), plugin("src", "1.0.0"));
+    std::fs::create_dir_all(repository.path().join("kong/plugins")).unwrap();
+    symlink("../../src", repository.path().join("kong/plugins/mark")).unwrap();
+    assert_eq!(said(repository.path()), "mark 1.0.0");
+    symlink("/etc/hostname", mounted.join("out.lua")).unwrap();
+    let error = read(&mounted).unwrap_err();
+    assert_eq!(error.code, "LINK_NOT_ALLOWED");
+    assert!(error.message.contains("out.lua") && error.message.contains("/etc/hostname"), "{error}");
+}

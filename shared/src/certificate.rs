@@ -1,0 +1,124 @@
+//! What a certificate says: whom it identifies, and until when. `kctl-net` reads and issues certificates.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::digest::Digest;
+use crate::fault::Fault;
+use crate::name::NodeId;
+use crate::proto::v1::Condition;
+use crate::time::Timestamp;
+
+/// The text form is the common name in the certificate: `member/1` or `node/kong-1`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Subject {
+    Member(u64),
+    Node(NodeId),
+}
+
+/// What a certificate says about the machine that shows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holder {
+    pub subject: Subject,
+    /// Hash of the nonce of the agent that the certificate was issued to. It tells two machines with one node id apart. Members and
+    /// certificates from an operator have none.
+    pub installation: Option<Digest>,
+}
+
+impl Holder {
+    /// The agent of `node` whose state directory has this nonce.
+    pub fn agent(node: NodeId, nonce: &str) -> Self {
+        Self { subject: Subject::Node(node), installation: Some(Digest::of(nonce.as_bytes())) }
+    }
+
+    /// Whether the agent with this nonce may use the certificate.
+    pub fn fits(&self, nonce: &str) -> bool {
+        self.installation.is_none_or(|own| own == Digest::of(nonce.as_bytes()))
+    }
+}
+
+impl From<Subject> for Holder {
+    fn from(subject: Subject) -> Self {
+        Self { subject, installation: None }
+    }
+}
+
+impl fmt::Display for Subject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Member(id) => write!(f, "member/{id}"),
+            Self::Node(id) => write!(f, "node/{id}"),
+        }
+    }
+}
+
+impl FromStr for Subject {
+    type Err = Fault;
+
+    fn from_str(text: &str) -> Result<Self, Fault> {
+        let subject = match text.split_once('/') {
+            Some(("member", id)) => id.parse().ok().map(Self::Member),
+            Some(("node", id)) => NodeId::parse(id).ok().map(Self::Node),
+            _ => None,
+        };
+        subject.ok_or_else(|| {
+            let message = format!("the certificate's common name {text:?} names neither a member nor a node");
+            Fault::new("CERTIFICATE_SUBJECT", message)
+                .hint("issue it with a common name such as member/1 or node/kong-1")
+        })
+    }
+}
+
+pub const DAY_MS: u64 = 86_400_000;
+
+/// The time in which a certificate or token counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Validity {
+    pub from: Timestamp,
+    pub until: Timestamp,
+}
+
+impl Validity {
+    pub fn length_ms(self) -> u64 {
+        self.until.since(self.from)
+    }
+
+    /// Whether to warn: less than `notice_ms` is left, and less than a third. What renews itself does so after a half.
+    pub fn is_ending(self, now: Timestamp, notice_ms: u64) -> bool {
+        self.until.since(now) < notice_ms.min(self.length_ms() / 3)
+    }
+
+    /// "expires at …" or "expired at …".
+    pub fn ending(self, now: Timestamp) -> String {
+        format!("{} at {}", if now > self.until { "expired" } else { "expires" }, self.until)
+    }
+}
+
+/// What a member or an agent tells the leader about its certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CertificateReport {
+    pub validity: Validity,
+    /// Why the latest renewal failed.
+    pub failure: Option<String>,
+}
+
+impl CertificateReport {
+    /// The report in the fields of a message; `None` if the sender has no certificate or is of an older version.
+    pub fn read(from_ms: u64, until_ms: u64, failure: Option<String>) -> Option<Self> {
+        let validity = Validity { from: Timestamp(from_ms), until: Timestamp(until_ms) };
+        (until_ms > 0).then_some(Self { validity, failure })
+    }
+
+    /// The warning, if one is due. `subject`: "its certificate", for example.
+    pub fn condition(&self, subject: &str, now: Timestamp) -> Option<Condition> {
+        let ending = || format!("{subject} {}", self.validity.ending(now));
+        let (code, message) = match &self.failure {
+            Some(why) => ("RENEWAL_FAILED", format!("{}, and its renewal fails: {why}", ending())),
+            None if self.validity.is_ending(now, 30 * DAY_MS) => ("CERTIFICATE_EXPIRING", ending()),
+            None => return None,
+        };
+        Some(Condition { code: code.into(), message })
+    }
+}

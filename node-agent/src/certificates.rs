@@ -15,7 +15,7 @@ use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 use tokio::time::Instant;
 
 use crate::config::{Config, TlsFiles};
-use crate::session::PATIENCE;
+use crate::leader::PATIENCE;
 
 /// In the state directory.
 const FILE: &str = "certificates";

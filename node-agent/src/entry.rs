@@ -13,18 +13,17 @@ use tokio_util::sync::CancellationToken;
 
 use crate::agent::{Agent, Balancer};
 use crate::answers::meter::Meter;
-use crate::bodies::Leader;
 use crate::certificates::Certificates;
 use crate::claim::Claim;
 use crate::config::Config;
-use crate::configs;
-use crate::entities;
+use crate::entities::references::References;
+use crate::entities::{applier, configs};
 use crate::gateway::{Gateway, kong};
+use crate::leader::{Home, Leader};
 use crate::ledger::Ledger;
 use crate::packages::Packages;
-use crate::references::References;
 use crate::session::members::Members;
-use crate::session::{Downloads, Home, Identity, Session};
+use crate::session::{Downloads, Identity, Session};
 use crate::sync;
 
 /// Capacity for specs between the stream and the loop. Only the newest matters.
@@ -121,7 +120,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let (spec, lease) = (current_spec.clone(), leased.clone());
     let comparing = configs::run(gateway.clone(), leader.clone(), spec, lease, compared, shutdown.clone());
     let comparing = tokio::spawn(comparing);
-    let worker = entities::run(gateway.clone(), leader, current_spec, leased, report, shutdown.clone());
+    let worker = applier::run(gateway.clone(), leader, current_spec, leased, report, shutdown.clone());
     let worker = tokio::spawn(worker);
     let artifacts = Arc::new(Downloads { current: source, dialer });
     let agent = Agent {

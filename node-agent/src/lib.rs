@@ -8,30 +8,28 @@
 //! ```
 //!
 //! Watches carry state (the newest wins), the channel carries specs. [`reconcile`], [`attempts`] and [`action`] are
-//! pure; [`gateway`] is the port to Kong, [`packages`] the one to plugin files. [`references`] answers the control
-//! plane's questions beside the loop; [`configs`] compares and writes plugin configurations. [`doctor`] finds what is wrong with a node, and [`sync`] prepares one before Kong
+//! pure; [`gateway`] is the port to Kong, [`packages`] the one to plugin files. [`entities`] reads and writes Kong's
+//! plugin entities beside the loop. [`doctor`] finds what is wrong with a node, and [`sync`] prepares one before Kong
 //! starts; both work without the loop. [`entry`] wires everything together.
 
 pub mod action;
 pub mod agent;
 pub mod answers;
 pub mod attempts;
-pub mod bodies;
 pub mod certificates;
 mod claim;
 pub mod config;
-pub mod configs;
 pub mod doctor;
 pub mod durable;
 pub mod entities;
 pub mod entry;
 pub mod gateway;
 pub mod hooks;
+pub mod leader;
 pub mod ledger;
 pub mod next_start;
 pub mod packages;
 pub mod reconcile;
-pub mod references;
 pub mod session;
 pub mod status;
 pub mod sync;

@@ -6,7 +6,7 @@ mod search;
 
 use std::time::Duration;
 
-use kctl_net::network::{Dialer, MAX_MESSAGE, Patience, REDIRECT_UNLESS};
+use kctl_net::network::{Dialer, MAX_MESSAGE, REDIRECT_UNLESS};
 use kctl_package::upload::messages;
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::fault::Fault;
@@ -24,15 +24,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::certificates::Certificates;
-use crate::configs;
+use crate::entities::configs;
+use crate::entities::references::References;
+use crate::leader::{Home, PATIENCE};
 use crate::packages::Packages;
-use crate::references::References;
 pub use downloads::Downloads;
 use members::Members;
 use search::Search;
 
-pub(crate) const PATIENCE: Patience =
-    Patience { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
 /// How many missing acknowledgements make the agent try another member.
 const MISSED: u32 = 3;
 /// Longest pause before a retry. Each pause is random, so that agents do not all reconnect at once.
@@ -47,21 +46,6 @@ const MERGE: Duration = Duration::from_millis(50);
 /// An encrypted cluster closes a plain connection without an answer in gRPC.
 const HUNG_UP: &str = "UNREACHABLE: the member closed the connection; \
                        if the cluster is encrypted now, this node needs a token: kctl node token create";
-
-/// The member of the present session, or the first one to try.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Home {
-    pub grpc: String,
-    /// The URL for artifacts over plain HTTP; empty if the member offers none.
-    pub http: String,
-}
-
-impl Home {
-    /// A member that is known only from the configuration.
-    pub fn configured(grpc: &str) -> Self {
-        Self { grpc: grpc.to_owned(), http: String::new() }
-    }
-}
 
 /// The identity of this agent.
 #[derive(Clone, Debug)]

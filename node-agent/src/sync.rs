@@ -27,10 +27,11 @@ use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::gateway::kong::{Kong, Limits};
 use crate::gateway::{Gateway as _, Wanted, start_environment};
+use crate::leader::Home;
 use crate::ledger::{Ledger, Record};
 use crate::packages::{Links, Packages};
 use crate::session::members::Members;
-use crate::session::{Downloads, Home, Identity, Session};
+use crate::session::{Downloads, Identity, Session};
 
 /// Longest time for one artifact from one member.
 const FETCH: Duration = Duration::from_secs(60);

@@ -19,8 +19,8 @@ use kctl_shared::proto::v1::DownloadRequest;
 use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
 use tokio::sync::watch;
 
-use super::{Home, PATIENCE};
 use crate::agent::ArtifactSource;
+use crate::leader::{Home, PATIENCE};
 
 /// How long a download may stall. It is long because the member may serve thousands of agents at once.
 const STALL: Duration = Duration::from_secs(30);

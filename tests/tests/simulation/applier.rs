@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_node_agent::entities::{is_due, missing, tally, tally_attached, unknown};
+use kctl_node_agent::entities::applier::{is_due, missing, tally, tally_attached, unknown};
 use kctl_shared::digest::Digest;
 use kctl_shared::spec::{Entity, EntityReport, Failure};
 

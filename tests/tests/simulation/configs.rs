@@ -10,7 +10,7 @@ use kctl_control_plane::state::configs::{ConfigRevision, Configs, is_suspended, 
 use kctl_control_plane::state::maintenance::GroupChange;
 use kctl_control_plane::state::operation::RequestKey;
 use kctl_control_plane::state::{ClusterState, Command};
-use kctl_node_agent::configs::{asks_first, is_due};
+use kctl_node_agent::entities::configs::{asks_first, is_due};
 use kctl_shared::configs::{ConfigReport, ConfigTask};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{NodeId, PluginName};

@@ -19,7 +19,8 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::exchange::Exchange;
-use crate::entities::{Lease, REFUSED, holds};
+use crate::entities::REFUSED;
+use crate::entities::lease::{Lease, holds};
 use crate::gateway::Gateway;
 
 /// Differences that a report describes.

@@ -11,7 +11,7 @@ use kctl_shared::spec::Failure;
 use serde::de::DeserializeOwned;
 use tonic::Streaming;
 
-use crate::bodies::Leader;
+use crate::leader::Leader;
 
 #[async_trait]
 pub trait Exchange: Send + Sync {

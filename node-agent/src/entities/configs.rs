@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::entities::Lease;
+use crate::entities::lease::Lease;
 use crate::gateway::Gateway;
 use exchange::Exchange;
 pub use question::Questions;

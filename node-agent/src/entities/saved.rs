@@ -2,20 +2,15 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use kctl_net::network::{Dialer, MAX_MESSAGE};
 use kctl_shared::bodies::{check_size, decode, encode};
 use kctl_shared::codec::pieces;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::NodeId;
-use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::save_entities_message::Part;
 use kctl_shared::proto::agent::{EntityWork, SaveEntitiesHeader, SaveEntitiesMessage};
 use kctl_shared::spec::{Entity, EntityTask, Failure};
-use tokio::sync::watch;
-use tonic::transport::Channel;
 
-use crate::session::{Home, PATIENCE};
+use crate::leader::Leader;
 
 #[async_trait]
 pub trait Bodies: Send + Sync {
@@ -26,14 +21,6 @@ pub trait Bodies: Send + Sync {
     async fn fetch(&self, task: &EntityTask) -> Result<Vec<Entity>, Failure>;
 }
 
-/// Saves to the control plane, through the member of the present session.
-#[derive(Clone, Debug)]
-pub struct Leader {
-    pub node: NodeId,
-    pub current: watch::Receiver<Home>,
-    pub dialer: Dialer,
-}
-
 impl Leader {
     fn work(&self, task: &EntityTask) -> EntityWork {
         EntityWork {
@@ -42,12 +29,6 @@ impl Leader {
             plugin: task.plugin.to_string(),
             grant: Some(task.grant.into()),
         }
-    }
-
-    pub(crate) async fn client(&self) -> Result<AgentServiceClient<Channel>, Fault> {
-        let url = self.current.borrow().grpc.clone();
-        let channel = self.dialer.connect(&url, PATIENCE).await?;
-        Ok(AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE))
     }
 
     async fn hand_over(&self, task: &EntityTask, entities: &[Entity]) -> Result<Digest, Fault> {

@@ -1,0 +1,196 @@
+//! Deletes or re-creates Kong's plugin entities by their recorded ids, under a lease, and then keeps scanning.
+//!
+//! An entity that the task does not name yet is first sent to the control plane as a whole. Only then the log may
+//! record its id, so every deleted entity can be restored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kctl_shared::digest::Digest;
+use kctl_shared::mutant;
+use kctl_shared::spec::{Entity, EntityReport, EntityTask, Failure, NodeSpec};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::REFUSED;
+use super::lease::{Lease, holds};
+use super::saved::Bodies;
+use crate::gateway::Gateway;
+
+const SCAN_EVERY: Duration = Duration::from_secs(1);
+const SCAN_SOON: Duration = Duration::from_millis(50);
+
+/// Runs until `shutdown`.
+pub async fn run(
+    gateway: Arc<dyn Gateway>,
+    bodies: Arc<dyn Bodies>,
+    mut accepted: watch::Receiver<Option<NodeSpec>>,
+    lease: Lease,
+    report: watch::Sender<Option<EntityReport>>,
+    shutdown: CancellationToken,
+) {
+    let mut worker = Worker { gateway, bodies, lease, saved: None, fetched: None };
+    loop {
+        let task = accepted.borrow_and_update().as_ref().and_then(|s| s.task.clone());
+        let mut pause = SCAN_EVERY;
+        match &task {
+            None => {
+                (worker.saved, worker.fetched) = (None, None);
+                report.send_if_modified(|r| r.take().is_some());
+            }
+            Some(task) => {
+                let begun = EntityReport::of(task);
+                let before = report.borrow().clone().filter(|r| r.is_of_same(&begun));
+                let mut next = before.unwrap_or(begun);
+                let since = Instant::now();
+                next.waiting = worker.round(task, &mut next).await.err();
+                if is_nearly_over(task, &next) {
+                    // Pause as long as the round took, to limit the load on the Admin API.
+                    pause = since.elapsed().clamp(SCAN_SOON, SCAN_EVERY);
+                }
+                report.send_replace(Some(next));
+            }
+        }
+
+        // Both waits can be dropped and started again.
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            changed = accepted.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(pause), if task.is_some() => {}
+        }
+    }
+}
+
+struct Worker {
+    gateway: Arc<dyn Gateway>,
+    bodies: Arc<dyn Bodies>,
+    lease: Lease,
+    /// The entities that were saved last, with their digest, so that the next scan does not send them again.
+    saved: Option<(Vec<Entity>, Digest)>,
+    /// The entities to re-create, with the task that they were fetched for.
+    fetched: Option<(EntityTask, BTreeMap<String, Entity>)>,
+}
+
+impl Worker {
+    fn check(&self) -> Result<(), Failure> {
+        holds(&self.lease)
+    }
+
+    async fn round(&mut self, task: &EntityTask, report: &mut EntityReport) -> Result<(), Failure> {
+        self.check()?;
+        let found = self.gateway.scan(&task.plugin).await?;
+        if !task.attach.is_empty() {
+            let refused = self.attach(task, &found).await?;
+            report.late = self.gateway.late_planes().await?;
+            tally_attached(report, task, found, refused);
+            return Ok(());
+        }
+        report.late = self.gateway.may_detach(&task.plugin, &found).await?;
+        let unknown: Vec<_> = unknown(task, &found).cloned().collect();
+        let saved = if unknown.is_empty() { None } else { Some(self.save(task, unknown).await?) };
+        for entity in found.iter().filter(|entity| is_due(task, entity)) {
+            self.check()?;
+            self.gateway.delete_entity(&entity.id).await?;
+            tracing::info!(plugin = %task.plugin, id = %entity.id, "plugin configuration deleted");
+        }
+        tally(report, found, saved);
+        Ok(())
+    }
+
+    async fn save(&mut self, task: &EntityTask, unknown: Vec<Entity>) -> Result<Digest, Failure> {
+        if let Some((_, digest)) = self.saved.as_ref().filter(|(same, _)| *same == unknown) {
+            return Ok(*digest);
+        }
+        let digest = self.bodies.save(task, &unknown).await?;
+        self.saved = Some((unknown, digest));
+        Ok(digest)
+    }
+
+    /// Re-creates missing entities. Returns those that Kong rejects.
+    async fn attach(
+        &mut self,
+        task: &EntityTask,
+        found: &[Entity],
+    ) -> Result<BTreeMap<String, Failure>, Failure> {
+        let mut refused = BTreeMap::new();
+        let missing = missing(task, found);
+        if !missing.is_empty() && self.fetched.as_ref().is_none_or(|(of, _)| of != task) {
+            let fetched = self.bodies.fetch(task).await?;
+            let by_id = fetched.into_iter().map(|e| (e.id.clone(), e)).collect();
+            self.fetched = Some((task.clone(), by_id));
+        }
+        let bodies = self.fetched.as_ref().map(|(_, bodies)| bodies);
+
+        // Record what the data planes run before the first write, to tell later which ones are behind.
+        if !missing.is_empty() {
+            self.gateway.remember_planes().await?;
+        }
+
+        for id in missing {
+            self.check()?;
+            let Some(entity) = bodies.and_then(|b| b.get(&id)) else {
+                let why = Failure::new(
+                    "ENTITY_NOT_SAVED",
+                    "the control plane has no copy of this plugin configuration",
+                );
+                refused.insert(id, why);
+                continue;
+            };
+            match self.gateway.put_entity(entity).await {
+                Ok(()) => {
+                    tracing::info!(plugin = %task.plugin, %id, "plugin configuration re-created");
+                }
+                Err(why) if why.code == REFUSED => {
+                    refused.insert(id, why);
+                }
+                Err(passing) => return Err(passing),
+            }
+        }
+        Ok(refused)
+    }
+}
+
+/// Whether only one or two more empty scans are needed to prove that nothing is left.
+fn is_nearly_over(task: &EntityTask, report: &EntityReport) -> bool {
+    let deletes = !task.scan_only && task.attach.is_empty();
+    deletes && report.waiting.is_none() && report.saved.is_none() && report.empty_in_a_row < 2
+}
+
+/// Whether the task permits deleting this entity. Only ids that the log recorded may be deleted.
+pub fn is_due(task: &EntityTask, entity: &Entity) -> bool {
+    task.delete.contains(&entity.id) || mutant::is("delete-by-name")
+}
+
+/// Entities that must be saved before the log can record them.
+pub fn unknown<'a>(task: &'a EntityTask, found: &'a [Entity]) -> impl Iterator<Item = &'a Entity> {
+    found.iter().filter(|e| !task.scan_only && !task.delete.contains(&e.id))
+}
+
+/// Ids to re-create. An existing entity with such an id stays unchanged.
+pub fn missing(task: &EntityTask, found: &[Entity]) -> BTreeSet<String> {
+    let there: BTreeSet<_> = found.iter().map(|e| e.id.as_str()).collect();
+    task.attach.iter().filter(|id| !there.contains(id.as_str())).cloned().collect()
+}
+
+/// Counts a complete scan. Entities deleted after it still count as found: only a scan that finds nothing is empty.
+pub fn tally(report: &mut EntityReport, found: Vec<Entity>, saved: Option<Digest>) {
+    report.scans += 1;
+    report.empty_in_a_row = if found.is_empty() { report.empty_in_a_row + 1 } else { 0 };
+    report.saved = saved;
+    report.entities = found.into_iter().map(|e| Entity { body: String::new(), ..e }).collect();
+}
+
+/// Counts a complete scan. Entities re-created after it still count as missing: only the next scan can show them.
+pub fn tally_attached(
+    report: &mut EntityReport,
+    task: &EntityTask,
+    found: Vec<Entity>,
+    refused: BTreeMap<String, Failure>,
+) {
+    let over = missing(task, &found).iter().all(|id| refused.contains_key(id));
+    tally(report, found, None);
+    report.attached_in_a_row = if over { report.attached_in_a_row + 1 } else { 0 };
+    report.refused = refused;
+}

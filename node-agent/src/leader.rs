@@ -1,0 +1,44 @@
+//! The member that this agent talks to. The session finds it; other tasks call it beside the session's stream.
+
+use std::time::Duration;
+
+use kctl_net::network::{Dialer, MAX_MESSAGE, Patience};
+use kctl_shared::fault::Fault;
+use kctl_shared::name::NodeId;
+use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
+use tokio::sync::watch;
+use tonic::transport::Channel;
+
+pub(crate) const PATIENCE: Patience =
+    Patience { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
+
+/// The member of the present session, or the first one to try.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Home {
+    pub grpc: String,
+    /// The URL for artifacts over plain HTTP; empty if the member offers none.
+    pub http: String,
+}
+
+impl Home {
+    /// A member that is known only from the configuration.
+    pub fn configured(grpc: &str) -> Self {
+        Self { grpc: grpc.to_owned(), http: String::new() }
+    }
+}
+
+/// Calls the member of the present session.
+#[derive(Clone, Debug)]
+pub struct Leader {
+    pub node: NodeId,
+    pub current: watch::Receiver<Home>,
+    pub dialer: Dialer,
+}
+
+impl Leader {
+    pub(crate) async fn client(&self) -> Result<AgentServiceClient<Channel>, Fault> {
+        let url = self.current.borrow().grpc.clone();
+        let channel = self.dialer.connect(&url, PATIENCE).await?;
+        Ok(AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE))
+    }
+}

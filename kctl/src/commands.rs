@@ -134,10 +134,8 @@ async fn dispatch(cli: Cli) -> Outcome {
                 let _fetched = download::localize(&mut args.source).await?;
                 sign::sign(&printer, &args)
             }
-            PluginCommand::Install(mut args) => {
-                let _fetched = download::localize(&mut args.source).await?;
-                install::run(&verb()?, *args).await
-            }
+            PluginCommand::Install(args) if args.config.is_empty() => install::run(&verb()?, *args).await,
+            PluginCommand::Install(args) => config::install_and_apply(&verb()?, *args).await,
             PluginCommand::Remove(args) => remove::run(&verb()?, args.removal, args.step).await,
             PluginCommand::Disable(args) => remove::run(&verb()?, args, RemoveStep::Disable).await,
             PluginCommand::Enable(args) => enable::run(&verb()?, args).await,

@@ -131,3 +131,31 @@ fn an_install_finds_the_signature_that_was_made_for_its_url() {
     let mut install = command(dir, &["plugin", "install", &url, "--all-nodes"]);
     Ran::from(install.env("KCTL_CONFIG", cluster.dir.join("kctl.toml")).output().unwrap()).ok();
 }
+
+#[test]
+fn apply_installs_the_plugins_of_a_file_together_from_a_path_and_a_url() {
+    let cluster = Cluster::start(1, 1);
+    let dir = cluster.temp();
+    let source = plugins::good(dir, "probe", "2.1.0");
+    kctl(dir, &["plugin", "pack", source.to_str().unwrap(), "--file", "served.rock"]).ok();
+    let url = serve(std::fs::read(dir.join("served.rock")).unwrap()) + "/latest";
+    let apply = |version: &str| {
+        let (local, file) = (plugins::good(dir, "local", version), dir.join("kong.yaml"));
+        let wanted = format!(
+            "[{{name: probe, source: {url:?}}}, {{name: local, version: {version}, source: {local:?}}}]"
+        );
+        std::fs::write(&file, format!("_format_version: \"3.0\"\n_kctl:\n  plugins: {wanted}\n")).unwrap();
+        let mut apply = cluster.command(&["apply", "--yes", "-f"]);
+        Ran::from(apply.arg(file).env("no_proxy", "127.0.0.1").output().unwrap()).ok();
+    };
+    let node = &cluster.nodes()[0];
+    let reloads = cluster.hups(node);
+
+    apply("1.1.0");
+    assert_eq!(cluster.loaded_on("probe"), [Some("2.1.0".into())]);
+    assert_eq!(cluster.loaded_on("local"), [Some("1.1.0".into())]);
+    assert_eq!(cluster.hups(node), reloads + 1);
+
+    apply("1.0.0");
+    assert_eq!(cluster.loaded_on("local"), [Some("1.0.0".into())]);
+}

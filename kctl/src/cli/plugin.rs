@@ -124,7 +124,7 @@ pub struct SignArgs {
 }
 
 /// Where a plugin's sources are.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Source")]
 pub struct SourceArgs {
     /// The plugin: a directory, .rock, .tar.gz, .zip or .rockspec file, or the URL of a rock or archive.
@@ -171,7 +171,7 @@ pub struct SourceArgs {
 }
 
 /// How the linter checks a plugin before kctl uses it.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Linter")]
 pub struct JudgeArgs {
     /// Version of Kong to check for, e.g. 3.9, 3.x or 2.8.

@@ -13,13 +13,12 @@ mod unfolded;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ApplyConfigsRequest, ConfigComparison, ConfigsRequest};
 
-use super::Verb;
 use super::change::parse_request_id;
-use super::consent;
-use crate::cli::{ApplyArgs, ConfigCommand, DiffArgs, FlowArgs, Format};
+use super::{Verb, consent, install};
+use crate::cli::{ApplyArgs, ConfigCommand, DiffArgs, FilesArgs, FlowArgs, Format, InstallArgs};
 use crate::client;
 use crate::fail::{Fail, Outcome};
-pub use files::Files;
+use files::Files;
 use plugins::Install;
 use report::Report;
 use unfolded::Unfolded;
@@ -68,7 +67,7 @@ async fn show_differences(verb: &Verb, args: DiffArgs) -> Outcome {
         Err(report) => return report.print(verb),
     };
     let files = Files { outcome: "", ..files };
-    let installs = plugins::missing(verb, &files).await?;
+    let (installs, _) = plugins::missing(verb, &files).await?;
     check_ahead(verb, &files.only(|plugin| is_among(&installs, plugin))).await?;
     let after_installs = files.only(|plugin| is_among(&installs, plugin)).request.configs.len();
     let files = files.only(|plugin| !is_among(&installs, plugin));
@@ -105,7 +104,7 @@ async fn apply_files(verb: &Verb, args: ApplyArgs) -> Outcome {
         Ok(files) => files,
         Err(report) => return report.print(verb),
     };
-    let installs = plugins::missing(verb, &files).await?;
+    let (installs, resolved) = plugins::missing(verb, &files).await?;
     if !installs.is_empty() {
         check_ahead(verb, &files.only(|plugin| is_among(&installs, plugin))).await?;
         let now = files.only(|plugin| !is_among(&installs, plugin));
@@ -116,7 +115,7 @@ async fn apply_files(verb: &Verb, args: ApplyArgs) -> Outcome {
             return report.print(verb);
         }
         agree(&report, &args.flow)?;
-        plugins::install(verb, &files, &report.installs, &args.flow).await?;
+        plugins::install(verb, &files, &report.installs, resolved, &args.flow).await?;
         files.outcome = report::ONLY_INSTALLED;
     }
     change(verb, files.request.clone(), Some(&files), &args.flow, None).await
@@ -127,7 +126,7 @@ fn is_among(installs: &[Install], plugin: &str) -> bool {
 }
 
 /// Checks configurations of plugins that are not installed yet, as far as that is possible without their schemas.
-pub async fn check_ahead(verb: &Verb, files: &Files) -> Outcome {
+async fn check_ahead(verb: &Verb, files: &Files) -> Outcome {
     const POSSIBLE: [&str; 5] = [
         "CONFIG_REFERENCE_UNKNOWN",
         "CONFIG_REFERENCE_AMBIGUOUS",
@@ -144,10 +143,21 @@ pub async fn check_ahead(verb: &Verb, files: &Files) -> Outcome {
     if report.problems.is_empty() { Ok(()) } else { report.print(verb) }
 }
 
-/// Applies the configurations of an install, once every node has the plugin.
-pub async fn after_install(verb: &Verb, files: Files, flow: &FlowArgs) -> Outcome {
+/// `kctl plugin install --config`: applies the files once every node has the plugin.
+pub async fn install_and_apply(verb: &Verb, args: InstallArgs) -> Outcome {
+    let files = match Files::read(&FilesArgs::only(&args.config, args.target.group.as_deref())) {
+        Ok(files) => files,
+        Err(report) => return report.print(verb),
+    };
+    check_ahead(verb, &files).await?;
+
+    let flow = FlowArgs { timeout: None, request_id: None, yes: true, ..args.flow.clone() };
+    install::run(verb, args).await?;
+    if files.request.configs.is_empty() || flow.dry_run || flow.detach {
+        return Ok(());
+    }
+
     let files = Files { outcome: report::ONLY_INSTALLED, ..files };
-    let flow = FlowArgs { timeout: None, request_id: None, yes: true, ..flow.clone() };
     change(verb, files.request.clone(), Some(&files), &flow, None).await
 }
 

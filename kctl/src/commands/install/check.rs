@@ -1,0 +1,109 @@
+//! The second step of an install: finds what Kong or the control plane would reject, before anything is uploaded.
+
+use kctl_package::Package;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::PluginView;
+
+use super::{InstallOptions, ResolvedPlugin};
+use crate::commands::read::{all_nodes, all_plugins};
+use crate::commands::{Verb, sign, source};
+use crate::fail::Outcome;
+use crate::lint::{Others, Target as Kong, clashes};
+
+pub(super) struct CheckedPlugin {
+    pub package: Package,
+    /// Empty if the plugin has none.
+    pub signature: String,
+}
+
+pub(super) async fn check(
+    verb: &Verb,
+    plugins: Vec<ResolvedPlugin>,
+    options: &InstallOptions,
+) -> Outcome<Vec<CheckedPlugin>> {
+    // What needs no cluster comes first, so that its errors do not wait for a leader.
+    let mut signed = Vec::new();
+    for ResolvedPlugin { source, loaded } in plugins {
+        print_contents(&loaded.package);
+        signed.push((sign::find(options.signature.as_deref(), &source, &loaded.package)?, loaded));
+    }
+
+    let lint = &options.lint;
+    let kongs = match lint.kong {
+        Some(kong) => vec![kong],
+        None if lint.no_lint => Vec::new(),
+        None => kongs(verb).await?,
+    };
+    for (_, loaded) in &signed {
+        source::check(loaded, lint, &kongs)?;
+    }
+
+    let group = Some(options.request.group.as_str()).filter(|group| !group.is_empty()).unwrap_or("default");
+    let mut installed = all_plugins(&verb.client).await?;
+    installed.retain(|view| view.group == group);
+    for package in signed.iter().map(|(_, loaded)| &loaded.package) {
+        if !lint.no_lint {
+            no_clash(package, &installed)?;
+        }
+        let before = installed.iter().any(|view| view.name == package.plugin.as_str() && view.set_nginx);
+        print_needs(package, options.request.set_nginx.unwrap_or(before))?;
+    }
+
+    Ok(signed
+        .into_iter()
+        .map(|(signature, loaded)| CheckedPlugin { package: loaded.package, signature })
+        .collect())
+}
+
+fn print_contents(package: &Package) {
+    let size: u64 = package.files.iter().chain(&package.extras).map(|f| f.entry.size).sum();
+    eprintln!(
+        "✔ packed     {} {}   {} files, {:.1} KiB   {}",
+        package.plugin,
+        package.version,
+        package.files.len() + package.extras.len(),
+        size as f64 / 1024.0,
+        package.digest()
+    );
+    for extra in &package.extras {
+        eprintln!("  with       {}", extra.entry.path);
+    }
+    for path in &package.left_out {
+        eprintln!("  left out   {path}");
+    }
+}
+
+/// Finds conflicts with installed plugins before the upload; the control plane would reject them after it.
+fn no_clash(package: &Package, installed: &[PluginView]) -> Result<(), Fault> {
+    let others: Vec<Others> = installed.iter().map(Others::from).collect();
+    match clashes(package, &others).first() {
+        None => Ok(()),
+        Some(clash) => Err(Fault::new("MODULE_CONFLICT", clash.to_string())
+            .hint("put the same module into both plugins, or into only one of them")),
+    }
+}
+
+/// Prints the nginx settings that the plugin needs, and who has to set them.
+fn print_needs(package: &Package, set: bool) -> Result<(), Fault> {
+    let needs = package.nginx().map_err(Fault::from)?;
+    for setting in &needs {
+        eprintln!("  needs      {setting}");
+    }
+    match (needs.is_empty(), set) {
+        (true, _) => {}
+        (false, true) => eprintln!("  nginx      the agents add missing settings to kong.conf"),
+        (false, false) => eprintln!(
+            "  nginx      add these settings to kong.conf on every node, or let kctl do it: --set-nginx"
+        ),
+    }
+    Ok(())
+}
+
+/// The versions of Kong in the cluster; the newest known version if no node reports one.
+async fn kongs(verb: &Verb) -> Outcome<Vec<Kong>> {
+    let mut found: Vec<Kong> =
+        all_nodes(verb).await?.iter().filter_map(|n| Kong::parse(&n.kong_version).ok()).collect();
+    found.sort_by_key(|k| k.number());
+    found.dedup();
+    Ok(if found.is_empty() { vec![Kong::default()] } else { found })
+}

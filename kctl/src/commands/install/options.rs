@@ -1,0 +1,116 @@
+//! What the options of an install ask for. They are checked before any source is read.
+
+use std::path::PathBuf;
+
+use kctl_shared::method::Method;
+use kctl_shared::proto::v1::{InstallRequest, RolloutPolicy, Target};
+
+use crate::cli::{FlowArgs, InstallArgs, InstallMethod, JudgeArgs, MethodArgs};
+use crate::commands::Verb;
+use crate::commands::change::{policy, request_id, target};
+use crate::fail::{Fail, Outcome};
+
+#[derive(Debug)]
+pub struct InstallOptions {
+    /// What the requests of all plugins have in common.
+    pub request: InstallRequest,
+    pub lint: JudgeArgs,
+    pub signature: Option<PathBuf>,
+    pub flow: FlowArgs,
+}
+
+impl InstallOptions {
+    pub(super) async fn of(verb: &Verb, args: &InstallArgs) -> Outcome<Self> {
+        let (target, group) = target(&args.target, "kctl plugin install … --all-nodes")?;
+        let (method, place) = method(&args.method)?;
+        if args.method.method == Some(InstallMethod::Path) && !args.source.nginx.is_empty() {
+            return Err(Fail::usage(
+                "METHOD_INVALID",
+                "--nginx adds a file to the release, but --method path uses the files that are on the nodes",
+                "write the setting into kctl.toml beside handler.lua on the nodes, see kctl explain DECLARATION_INVALID",
+            ));
+        }
+
+        let request = InstallRequest {
+            policy: Some(policy(verb, &args.rollout).await?),
+            target: Some(target),
+            allow_downgrade: args.allow_downgrade,
+            force_config: args.force_config,
+            method,
+            place,
+            make: args.method.make,
+            allow_shadow: args.source.allow_shadow,
+            adopt: args.replace,
+            set_nginx: args.set_nginx,
+            ..request(&group, &args.flow)?
+        };
+        Ok(Self {
+            request,
+            lint: args.judge.clone(),
+            signature: args.signature.clone(),
+            flow: args.flow.clone(),
+        })
+    }
+
+    /// The defaults, for all nodes of a group.
+    pub fn for_group(group: &str, flow: FlowArgs) -> Outcome<Self> {
+        Ok(Self { request: request(group, &flow)?, lint: JudgeArgs::default(), signature: None, flow })
+    }
+}
+
+fn request(group: &str, flow: &FlowArgs) -> Outcome<InstallRequest> {
+    Ok(InstallRequest {
+        request_id: request_id(flow)?,
+        group: group.to_owned(),
+        target: Some(Target { all_nodes: true, nodes: Vec::new() }),
+        policy: Some(RolloutPolicy::default()),
+        reason: flow.reason.clone(),
+        dry_run: flow.dry_run,
+        ..InstallRequest::default()
+    })
+}
+
+/// The first of the given options that fits only one plugin.
+pub(super) fn for_one_plugin(args: &InstallArgs) -> Option<&'static str> {
+    let source = &args.source;
+    let about_one = [
+        (source.name.is_some(), "--name"),
+        (source.as_version.is_some(), "--as-version"),
+        (!source.nginx.is_empty(), "--nginx"),
+        (args.method.path.is_some(), "--path"),
+        (args.signature.is_some(), "--signature"),
+    ];
+    about_one.into_iter().find_map(|(given, option)| given.then_some(option))
+}
+
+/// Name and place of the requested method.
+fn method(args: &MethodArgs) -> Outcome<(String, String)> {
+    let name = args.method.map(|m| match m {
+        InstallMethod::Store => "store",
+        InstallMethod::Luarocks => "luarocks",
+        InstallMethod::Path => "path",
+    });
+    // --tree, --make and --path imply their method.
+    let implied = match (&args.tree, &args.path, args.make) {
+        (Some(_), _, _) | (_, _, true) => Some("luarocks"),
+        (_, Some(_), _) => Some("path"),
+        _ => None,
+    };
+    if let (Some(name), Some(implied)) = (name, implied)
+        && name != implied
+    {
+        return Err(Fail::usage(
+            "METHOD_INVALID",
+            format!(
+                "--tree and --make are for --method luarocks, --path is for --method path, not for {name}"
+            ),
+            "see kctl plugin install --help",
+        ));
+    }
+    let name = name.or(implied).unwrap_or_default();
+    let place = args.tree.as_ref().or(args.path.as_ref()).cloned().unwrap_or_default();
+    match Method::parse(name, &place, args.make) {
+        Ok(_) => Ok((name.to_owned(), place)),
+        Err(fault) => Err(Fail::usage(&fault.code, fault.message, fault.hint)),
+    }
+}

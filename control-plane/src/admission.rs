@@ -14,6 +14,7 @@ mod remove;
 pub(crate) mod request;
 mod undo;
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
@@ -145,7 +146,8 @@ impl Wish {
                     self.plugin,
                     self.group
                 );
-                Err(Fault::new("PLUGIN_BUSY", message).hint(format!("kctl operation status {} -w", live.id)))
+                Err(Fault::new(Code::PLUGIN_BUSY, message)
+                    .hint(format!("kctl operation status {} -w", live.id)))
             }
         }
     }
@@ -156,6 +158,6 @@ fn repeated(record: &RequestRecord, body: &str, id: &str) -> Result<Decision, Fa
     if record.body == body {
         return Ok(Decision::Known(record.operation.clone()));
     }
-    Err(Fault::new("REQUEST_ID_REUSED", format!("request id {id} belongs to another request"))
+    Err(Fault::new(Code::REQUEST_ID_REUSED, format!("request id {id} belongs to another request"))
         .hint("use a new --request-id for a new request"))
 }

@@ -22,6 +22,7 @@ mod upload;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::v1::StatusView;
@@ -75,17 +76,17 @@ impl Api {
     }
 
     fn fail(&self, fault: &Fault) -> Status {
-        let leader = if fault.code == "NOT_LEADER" { self.hub.leader_url() } else { None };
+        let leader = if fault.code == Code::NOT_LEADER { self.hub.leader_url() } else { None };
         fault.to_status(leader.as_deref())
     }
 
     fn not_leader(&self) -> Status {
         let fault = match self.hub.leader_url() {
             Some(url) => {
-                Fault::new("NOT_LEADER", format!("this member is a follower; the leader is at {url}"))
+                Fault::new(Code::NOT_LEADER, format!("this member is a follower; the leader is at {url}"))
             }
             None => Fault::new(
-                "NO_QUORUM",
+                Code::NO_QUORUM,
                 "the cluster has no leader: a majority of the members must be reachable",
             )
             .hint("kctl cluster status"),
@@ -102,7 +103,7 @@ impl Api {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(self.not_leader()),
             Err(_) => Err(self.fail(
-                &Fault::new("NO_QUORUM", "a majority of members did not confirm this leader in time")
+                &Fault::new(Code::NO_QUORUM, "a majority of members did not confirm this leader in time")
                     .hint("kctl cluster status"),
             )),
         }
@@ -146,11 +147,11 @@ impl Api {
             Ok(mut outcomes) => match outcomes.pop() {
                 Some(Ok(events)) => Ok(events),
                 Some(Err(rejection)) => Err(self.fail(&rejection)),
-                None => Err(self.fail(&Fault::new("INTERNAL", "an entry without outcome"))),
+                None => Err(self.fail(&Fault::new(Code::INTERNAL, "an entry without outcome"))),
             },
             Err(ProposeError::NotLeader { .. }) => Err(self.not_leader()),
             Err(error) => Err(self.fail(
-                &Fault::new("NO_QUORUM", format!("{error}; the change may or may not have taken effect"))
+                &Fault::new(Code::NO_QUORUM, format!("{error}; the change may or may not have taken effect"))
                     .hint("repeat the command with the same --request-id"),
             )),
         }

@@ -19,6 +19,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use kctl_net::network::Dialer;
 use kctl_shared::certificate::CertificateReport;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -98,7 +99,7 @@ impl Artifacts {
             self.ensure(digest).await?;
             let bytes = self.get(digest).await?;
             if sealed::is_sealed(&bytes) {
-                let fault = Fault::new("ARTIFACT_NOT_FOUND", format!("{digest} is not a release"));
+                let fault = Fault::new(Code::ARTIFACT_NOT_FOUND, format!("{digest} is not a release"));
                 return Err(fault.hint("kctl plugin list"));
             }
             Ok(bytes)
@@ -186,7 +187,7 @@ impl Artifacts {
                         peer::send(&p.address.raft, &dialer, digest, bytes),
                     );
                     let sent = sent.await.unwrap_or_else(|_| {
-                        Err(Fault::new("UNREACHABLE", "the peer did not answer in time"))
+                        Err(Fault::new(Code::UNREACHABLE, "the peer did not answer in time"))
                     });
                     sent.map_err(
                         |fault| tracing::warn!(member = id, %fault, "cannot copy the artifact to a member"),
@@ -200,7 +201,7 @@ impl Artifacts {
                 Some(Err(())) => {}
                 None => {
                     return Err(Fault::new(
-                        "NO_QUORUM",
+                        Code::NO_QUORUM,
                         format!("only {copies} of {voters} members stored the artifact"),
                     )
                     .hint("kctl cluster status"));
@@ -234,7 +235,7 @@ impl Artifacts {
                 Err(_) => tracing::debug!(member = id, %digest, "the peer did not answer in time"),
             }
         }
-        Err(Fault::new("ARTIFACT_NOT_FOUND", format!("no reachable member has {digest}"))
+        Err(Fault::new(Code::ARTIFACT_NOT_FOUND, format!("no reachable member has {digest}"))
             .hint("kctl cluster status"))
     }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_net::endpoint;
 use kctl_net::tls::{is_host, join_token};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use serde::Deserialize;
 
@@ -67,7 +68,7 @@ pub struct Listen {
 }
 
 fn invalid(message: impl Into<String>) -> Fault {
-    Fault::new("CONFIG_INVALID", message).hint("see deploy/member.example.toml")
+    Fault::new(Code::CONFIG_INVALID, message).hint("see deploy/member.example.toml")
 }
 
 impl Config {

@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use kctl_net::tls::write_private;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use tokio_util::sync::CancellationToken;
@@ -16,7 +17,8 @@ use crate::raft::Consensus;
 const MARK: &str = "feature-level";
 
 fn failed(path: &Path, error: &std::io::Error) -> Fault {
-    Fault::new("STORE_UNREADABLE", format!("{}: {error}", path.display())).hint("check the data directory")
+    Fault::new(Code::STORE_UNREADABLE, format!("{}: {error}", path.display()))
+        .hint("check the data directory")
 }
 
 /// Without a readable mark, snapshot and log still tell their level.

@@ -23,6 +23,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router, middleware};
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{AuditRequest, AuditResponse, OperationView, RevisionView, StatusView};
@@ -153,12 +154,12 @@ async fn ready(State(shared): Context) -> Response {
 }
 
 async fn no_such_path() -> Response {
-    let fault = Fault::new("NOT_FOUND", "this path does not exist").hint("GET / or GET /api/v1/status");
+    let fault = Fault::new(Code::NOT_FOUND, "this path does not exist").hint("GET / or GET /api/v1/status");
     refuse(StatusCode::NOT_FOUND, &fault)
 }
 
 async fn no_such_method() -> Response {
-    let fault = Fault::new("METHOD_NOT_ALLOWED", "this API is read-only; use GET or HEAD")
+    let fault = Fault::new(Code::METHOD_NOT_ALLOWED, "this API is read-only; use GET or HEAD")
         .hint("make changes with kctl");
     refuse(StatusCode::METHOD_NOT_ALLOWED, &fault)
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kctl_shared::certificate::CertificateReport;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::mutant;
@@ -165,7 +166,7 @@ impl Inventory {
         if let Some(present) = inner.sessions.get(&node) {
             if present.boot > boot && !mutant::is("no-incarnation-check") {
                 return Err(Fault::new(
-                    "SUPERSEDED",
+                    Code::SUPERSEDED,
                     format!("a newer start of node {node}'s agent is connected"),
                 )
                 .hint("stop the older copy of the agent"));
@@ -223,7 +224,7 @@ impl Inventory {
         if sent {
             return Ok(());
         }
-        Err(Fault::new("AGENT_UNREACHABLE", format!("the agent of node {node} is not connected"))
+        Err(Fault::new(Code::AGENT_UNREACHABLE, format!("the agent of node {node} is not connected"))
             .hint(format!("kctl node get {node}")))
     }
 

@@ -12,6 +12,7 @@ pub mod levels;
 use std::collections::BTreeMap;
 
 use kctl_shared::certificate::CertificateReport;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 
@@ -106,7 +107,7 @@ pub fn supports(
             _ => continue,
         };
         let message = format!("this needs feature level {needed} on all members, but member {id} {why}");
-        return Err(Fault::new("FEATURE_LEVEL", message).hint(hint));
+        return Err(Fault::new(Code::FEATURE_LEVEL, message).hint(hint));
     }
     Ok(())
 }
@@ -137,7 +138,7 @@ pub fn keeps_quorum(view: View<'_>, without: u64) -> Result<(), Fault> {
         "without member {without}, only {reached} of {} voters would be reachable, which is not a majority",
         left.len()
     );
-    Err(Fault::new("MEMBER_QUORUM", message)
+    Err(Fault::new(Code::MEMBER_QUORUM, message)
         .hint("start the members that are down, or add a member first: kctl cluster join URL"))
 }
 

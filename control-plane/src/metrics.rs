@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kctl_net::tls::Bearer;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
@@ -36,7 +37,7 @@ pub fn http_state(
         version: env!("CARGO_PKG_VERSION"),
         ready: Arc::new(move || match ready.leader_url() {
             Some(_) => Ok(()),
-            None => Err(Fault::new("NO_QUORUM", "no leader is known").hint("kctl cluster status")),
+            None => Err(Fault::new(Code::NO_QUORUM, "no leader is known").hint("kctl cluster status")),
         }),
         gauges: Arc::new(move || Gauges {
             term: gauges.consensus.term(),
@@ -82,7 +83,7 @@ pub fn http_state(
 
 /// Asks the leader on behalf of the person who pressed the button.
 async fn step_in(hub: Hub, wish: StepIn) -> Result<(), Fault> {
-    let leader = hub.leader_url().ok_or_else(|| Fault::new("NO_QUORUM", "no leader is known"))?;
+    let leader = hub.leader_url().ok_or_else(|| Fault::new(Code::NO_QUORUM, "no leader is known"))?;
     let channel = hub.dialer.connect(&leader, PATIENCE).await?;
     let mut client = OperationServiceClient::with_interceptor(channel, Bearer::new(&wish.token)?);
     let asked = StepInRequest {
@@ -95,7 +96,7 @@ async fn step_in(hub: Hub, wish: StepIn) -> Result<(), Fault> {
         "pause" => client.pause(asked).await,
         "resume" => client.resume(asked).await,
         "abort" => client.abort(asked).await,
-        other => return Err(Fault::new("NOT_FOUND", format!("there is no action {other:?}"))),
+        other => return Err(Fault::new(Code::NOT_FOUND, format!("there is no action {other:?}"))),
     };
     answer.map(drop).map_err(|status| Fault::from_status(&status).0)
 }

@@ -1,6 +1,7 @@
 //! Plugin configurations as messages of the API, and back.
 
 use kctl_kong_config::{Entry, Scope};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginConfig;
 use serde_json::{Map, Value};
@@ -30,7 +31,7 @@ pub fn entry(config: &PluginConfig) -> Result<Entry, Fault> {
     let text = |text: &String| (!text.is_empty()).then(|| text.clone());
     let invalid = |field: &str, why: &dyn std::fmt::Display| {
         let message = format!("{field} of a configuration of {}: {why}", config.plugin);
-        Fault::new("INVALID_REQUEST", message).hint("send a JSON object")
+        Fault::new(Code::INVALID_REQUEST, message).hint("send a JSON object")
     };
     let json = |field: &str, text: &str| match text {
         "" => Ok(Value::Null),
@@ -74,6 +75,6 @@ mod tests {
         .unwrap();
         assert_eq!(super::entry(&message(&entry)).unwrap(), entry);
         let broken = PluginConfig { config: "[1]".into(), ..PluginConfig::default() };
-        assert_eq!(super::entry(&broken).unwrap_err().code, "INVALID_REQUEST");
+        assert_eq!(super::entry(&broken).unwrap_err().code, Code::INVALID_REQUEST);
     }
 }

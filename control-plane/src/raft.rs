@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_net::network::Dialer;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::raft::raft_service_server::RaftServiceServer;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -109,7 +110,7 @@ impl Captured {
     /// # Errors
     /// `INTERNAL`.
     pub fn encoded(&self) -> Result<Vec<u8>, Fault> {
-        self.state.encoded().map_err(|e| Fault::new("INTERNAL", format!("encoding the state: {e}")))
+        self.state.encoded().map_err(|e| Fault::new(Code::INTERNAL, format!("encoding the state: {e}")))
     }
 }
 
@@ -153,7 +154,8 @@ impl Consensus {
         let machine = StateMachine::open(&state_dir, state_disk)?;
         let log = LogStore::open(&log_dir, log_disk)?;
         let stored_index = log.last_index();
-        let internal = |what: &str, e: &dyn std::fmt::Display| Fault::new("INTERNAL", format!("{what}: {e}"));
+        let internal =
+            |what: &str, e: &dyn std::fmt::Display| Fault::new(Code::INTERNAL, format!("{what}: {e}"));
         let raft_config = Config {
             cluster_name: "kctl".into(),
             heartbeat_interval: config.heartbeat_ms,
@@ -245,9 +247,10 @@ impl Consensus {
     pub async fn linearizable(&self) -> Result<(), Fault> {
         match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
             Ok(_) => Ok(()),
-            Err(e) => {
-                Err(Fault::new("NOT_LEADER", format!("cannot confirm that this member is the leader: {e}")))
-            }
+            Err(e) => Err(Fault::new(
+                Code::NOT_LEADER,
+                format!("cannot confirm that this member is the leader: {e}"),
+            )),
         }
     }
 
@@ -308,7 +311,7 @@ impl Consensus {
     /// `INTERNAL` if the member is shutting down.
     pub async fn snapshot(&self) -> Result<(), Fault> {
         let internal =
-            |e: &dyn std::fmt::Display| Fault::new("INTERNAL", format!("cannot write a snapshot: {e}"));
+            |e: &dyn std::fmt::Display| Fault::new(Code::INTERNAL, format!("cannot write a snapshot: {e}"));
         let applied = self.applied_index();
         self.raft.trigger().snapshot().await.map_err(|e| internal(&e))?;
         let covers = |m: &openraft::RaftMetrics<TypeConfig>| m.snapshot.is_some_and(|id| id.index >= applied);
@@ -333,7 +336,7 @@ fn claim(disk: &dyn Disk, path: &Path, id: u64) -> Result<(), Fault> {
         }
         Some((_, owner)) if owner == id.to_be_bytes() => Ok(()),
         Some(_) => Err(Fault::new(
-            "MEMBER_ID_MISMATCH",
+            Code::MEMBER_ID_MISMATCH,
             format!("the store in {} belongs to another member", path.display()),
         )
         .hint("start the member with the id that it had when the store was created; ids are never reused")),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::stream;
 use kctl_net::network::{Listener, MAX_MESSAGE, Network, dialer};
 use kctl_net::tls::{Inside, Keys};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::{self, agent, v1};
 use kctl_shared::time::Timestamp;
@@ -154,7 +155,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
             .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    let unreflected = |e| Fault::new("INTERNAL", format!("reflection: {e}"));
+    let unreflected = |e| Fault::new(Code::INTERNAL, format!("reflection: {e}"));
     let public = server()
         .add_service(guarded.of(v1::plugin_service_server::PluginServiceServer::new(api.clone())))
         .add_service(guarded.of(v1::operation_service_server::OperationServiceServer::new(api.clone())))
@@ -194,7 +195,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
 
     let outcome = tokio::select! {
         () = shutdown.cancelled() => Ok(()),
-        Some(ended) = tasks.join_next() => ended.unwrap_or_else(|e| Err(Fault::new("INTERNAL", format!("a task failed: {e}")))),
+        Some(ended) = tasks.join_next() => ended.unwrap_or_else(|e| Err(Fault::new(Code::INTERNAL, format!("a task failed: {e}")))),
     };
     shutdown.cancel();
     // Open streams end with the token. Tasks that are still running after that are dropped with the runtime.
@@ -253,12 +254,12 @@ async fn serve(
     router
         .serve_with_incoming_shutdown(incoming, async move { shutdown.cancelled().await })
         .await
-        .map_err(|e| Fault::new("INTERNAL", format!("gRPC server: {e}")))
+        .map_err(|e| Fault::new(Code::INTERNAL, format!("gRPC server: {e}")))
 }
 
 async fn bind(network: &dyn Network, address: SocketAddr) -> Result<Box<dyn Listener>, Fault> {
     network.listen(address).await.map_err(|e| {
-        Fault::new("ADDRESS_IN_USE", format!("cannot listen on {address}: {e}"))
+        Fault::new(Code::ADDRESS_IN_USE, format!("cannot listen on {address}: {e}"))
             .hint("choose another port in [listen]")
     })
 }

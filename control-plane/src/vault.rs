@@ -4,6 +4,7 @@
 pub mod keys;
 
 use bytes::Bytes;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use tokio_util::sync::CancellationToken;
@@ -191,13 +192,13 @@ impl Vault {
             self.propose(Command::MintSealingKey { key: SealingKey(rand::random()) }).await?;
         }
         let none =
-            || Fault::new("NO_QUORUM", "the cluster has no sealing key yet").hint("kctl cluster status");
+            || Fault::new(Code::NO_QUORUM, "the cluster has no sealing key yet").hint("kctl cluster status");
         self.find(&in_use().ok_or_else(none)?)
     }
 
     /// A rejection means that another command about the key was committed first.
     async fn propose(&self, command: Command) -> Result<(), Fault> {
         let proposed = self.consensus.propose(vec![command]).await;
-        proposed.map(drop).map_err(|e| Fault::new("NO_QUORUM", e.to_string()).hint("kctl cluster status"))
+        proposed.map(drop).map_err(|e| Fault::new(Code::NO_QUORUM, e.to_string()).hint("kctl cluster status"))
     }
 }

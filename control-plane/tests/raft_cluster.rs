@@ -14,6 +14,7 @@ use kctl_control_plane::raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
 use kctl_control_plane::state::Command;
 use kctl_control_plane::state::model::NodeFacts;
 use kctl_net::network::{Tcp, dialer};
+use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -69,7 +70,7 @@ impl Cluster {
         // A stopped member releases its store only when its last task has ended.
         let (consensus, service) = until("the store to be released", || async {
             match Consensus::open(config.clone(), &Sled, dialer(Arc::new(Tcp), false)).await {
-                Err(fault) if fault.code == "STORE_IN_USE" => None,
+                Err(fault) if fault.code == Code::STORE_IN_USE => None,
                 opened => Some(opened.unwrap()),
             }
         })
@@ -285,7 +286,7 @@ async fn a_damaged_store_is_never_opened() {
             std::fs::write(copy.path().join(store).join("db"), damaged).unwrap();
             let config = ConsensusConfig::new(1, copy.path().to_owned(), cluster.members.clone());
             match Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false)).await {
-                Err(fault) => assert_eq!(fault.code, "STORE_CORRUPT", "{what} {store}: {fault}"),
+                Err(fault) => assert_eq!(fault.code, Code::STORE_CORRUPT, "{what} {store}: {fault}"),
                 // sled may have dropped a damaged tail without live data. The rest must be intact.
                 Ok((consensus, _)) => {
                     assert!(count(&consensus) <= 60, "{what} {store}");
@@ -303,7 +304,7 @@ async fn a_store_belongs_to_one_member_and_one_process() {
     let config = ConsensusConfig::new(1, cluster.path(1), cluster.members.clone());
     assert_eq!(
         Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false)).await.unwrap_err().code,
-        "STORE_IN_USE"
+        Code::STORE_IN_USE
     );
     cluster.stop(1).await;
     let refused = until("the store to be released", || async {
@@ -311,8 +312,8 @@ async fn a_store_belongs_to_one_member_and_one_process() {
         Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false))
             .await
             .err()
-            .filter(|f| f.code != "STORE_IN_USE")
+            .filter(|f| f.code != Code::STORE_IN_USE)
     })
     .await;
-    assert_eq!(refused.code, "MEMBER_ID_MISMATCH");
+    assert_eq!(refused.code, Code::MEMBER_ID_MISMATCH);
 }

@@ -16,6 +16,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use kctl_package::{LoadOptions, Loaded, PackageError, load_all_about, sources_of};
+use kctl_shared::codes::Code;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::lint::Sandboxed;
@@ -56,7 +57,7 @@ pub fn built(reference: &Path, options: &LoadOptions) -> Result<Loaded, PackageE
     let native = fs::read_dir(at("tree/lib/lua/5.1")).into_iter().flatten().flatten().next();
     if let Some(library) = native {
         let message = format!("the build produced {:?}, a native library", library.file_name());
-        return Err(PackageError::new("NATIVE_NOT_ALLOWED", message));
+        return Err(PackageError::new(Code::NATIVE_NOT_ALLOWED, message));
     }
     // Load the built files. The rockspec says how to build them, which is done.
     let built = LoadOptions { ignore_rockspec: true, ..options.clone() };
@@ -73,7 +74,7 @@ pub fn built(reference: &Path, options: &LoadOptions) -> Result<Loaded, PackageE
 /// The directory to build in, and its rockspec.
 fn sources(reference: &Path) -> Result<(PathBuf, PathBuf), PackageError> {
     let needs = |why: String| {
-        PackageError::new("BUILD_NEEDS_SOURCES", why)
+        PackageError::new(Code::BUILD_NEEDS_SOURCES, why)
             .hint("pass an unpacked directory with exactly one rockspec, or the rockspec itself")
     };
     let real = fs::canonicalize(reference).map_err(|e| failed(&e))?;
@@ -98,7 +99,7 @@ fn luarocks() -> Result<PathBuf, PackageError> {
     let found = std::env::split_paths(&path).map(|dir| dir.join("luarocks")).find(|bin| bin.is_file());
     found.ok_or_else(|| {
         PackageError::new(
-            "LUAROCKS_NOT_FOUND",
+            Code::LUAROCKS_NOT_FOUND,
             "--allow-build needs LuaRocks, which is not installed on this machine",
         )
         .hint("install LuaRocks here; or build the plugin elsewhere, run `luarocks pack` and pass that rock")
@@ -121,7 +122,7 @@ fn copy(from: &Path, to: &Path, spent: &mut Budget) -> Result<(), PackageError> 
         (spent.files, spent.bytes) = (spent.files + 1, spent.bytes + found.len());
         if spent.files > MAX_FILES || spent.bytes > MAX_BYTES {
             let message = format!("the sources have more than {MAX_FILES} files or {MAX_BYTES} bytes");
-            return Err(PackageError::new("ARCHIVE_TOO_LARGE", message));
+            return Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, message));
         }
         if found.is_symlink() {
             let linked = fs::read_link(&path).and_then(|target| std::os::unix::fs::symlink(target, &there));
@@ -157,7 +158,7 @@ fn run(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), PackageEr
     let mut child = command.spawn().map_err(|e| failed(&e))?;
     let Some(ended) = wait(&mut child).map_err(|e| failed(&e))? else {
         let message = format!("the build did not end within {LIMIT:?} and was stopped");
-        return Err(PackageError::new("BUILD_HANGS", message)
+        return Err(PackageError::new(Code::BUILD_HANGS, message)
             .hint("build the plugin elsewhere, run `luarocks pack` and pass that rock"));
     };
     if ended.success() {
@@ -168,8 +169,11 @@ fn run(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), PackageEr
     // The reason is at the end of the output.
     let skipped = words.trim().chars().count().saturating_sub(MAX_WORDS);
     let words: String = words.trim().chars().skip(skipped).collect();
-    Err(PackageError::new("BUILD_FAILED", format!("`luarocks make {}` failed: {words}", rockspec.display()))
-        .hint("run that command in the plugin's directory and fix what it reports"))
+    Err(PackageError::new(
+        Code::BUILD_FAILED,
+        format!("`luarocks make {}` failed: {words}", rockspec.display()),
+    )
+    .hint("run that command in the plugin's directory and fix what it reports"))
 }
 
 /// Waits for the build to end. `None`: it timed out and was killed with everything it started.
@@ -208,5 +212,5 @@ fn arrange(tree: &Path, rock: &Path) -> io::Result<String> {
 }
 
 fn failed(error: &io::Error) -> PackageError {
-    PackageError::new("BUILD_FAILED", format!("cannot build the plugin here: {error}"))
+    PackageError::new(Code::BUILD_FAILED, format!("cannot build the plugin here: {error}"))
 }

@@ -8,6 +8,7 @@ use kctl_net::endpoint::is_encrypted;
 use kctl_net::network::{Dialer, MAX_MESSAGE, Patience, Tcp, dialer};
 use kctl_net::tls::Bearer;
 use kctl_shared::audit::CLIENT;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::StatusRequest;
@@ -103,11 +104,11 @@ impl Client {
     async fn connect(&self, url: &str) -> Result<Channel, Fault> {
         let patience = Patience { connect: CONNECT, keepalive: KEEPALIVE };
         self.dialer.connect(url, patience).await.map_err(|fault| {
-            if fault.code != "UNREACHABLE" {
+            if fault.code != Code::UNREACHABLE {
                 return fault;
             }
             let cause = fault.message.strip_prefix(&format!("{url}: ")).unwrap_or(&fault.message).to_owned();
-            Fault::new("UNREACHABLE", format!("no member answers at {url}: {cause}"))
+            Fault::new(Code::UNREACHABLE, format!("no member answers at {url}: {cause}"))
                 .hint("check --server, and that the member runs")
         })
     }
@@ -132,7 +133,7 @@ impl Client {
             |id| format!("member {id} runs an older kctl or does not answer"),
         );
         Err(Fault::new(
-            "FEATURE_LEVEL",
+            Code::FEATURE_LEVEL,
             format!("{what} needs feature level {needed} on all members, but {why}"),
         )
         .hint("finish the upgrade; kctl status shows each version"))
@@ -196,7 +197,7 @@ impl Search<'_> {
 
     async fn refused(&mut self, status: &Status) -> Result<(), Fault> {
         let (mut fault, leader) = Fault::from_status(status);
-        if fault.code == "UNREACHABLE" && !is_encrypted(&self.url) {
+        if fault.code == Code::UNREACHABLE && !is_encrypted(&self.url) {
             fault = fault.hint("check --server; an encrypted cluster has https:// addresses");
         }
         self.leader = leader.filter(|l| *l != self.url);
@@ -206,17 +207,19 @@ impl Search<'_> {
 
     /// Pauses before the next try; returns the fault if a retry is pointless or time is up.
     async fn go_on(&mut self, fault: Fault) -> Result<(), Fault> {
-        let again =
-            matches!(fault.code.as_str(), "NOT_LEADER" | "NO_QUORUM" | "UNREACHABLE" | "SHUTTING_DOWN");
+        let again = matches!(
+            fault.code,
+            Code::NOT_LEADER | Code::NO_QUORUM | Code::UNREACHABLE | Code::SHUTTING_DOWN
+        );
         // One member may have a wrong clock or lag behind, so each of them gets a try.
-        let is_local = fault.code.starts_with("CERTIFICATE_") || fault.code == "TOKEN_UNKNOWN";
+        let is_local = fault.code.as_str().starts_with("CERTIFICATE_") || fault.code == Code::TOKEN_UNKNOWN;
         self.rejections += usize::from(is_local);
         let again = again || is_local && self.rejections < self.client.context.endpoints.len();
         // If the only endpoint refuses connections, a few tries are enough.
         let only = self.client.context.endpoints == [self.url.as_str()];
-        let hopeless = fault.code == "UNREACHABLE" && only && self.turn > 3;
+        let hopeless = fault.code == Code::UNREACHABLE && only && self.turn > 3;
         if !again || hopeless || Instant::now() > self.deadline {
-            return Err(self.said.take().filter(|_| fault.code == "UNREACHABLE").unwrap_or(fault));
+            return Err(self.said.take().filter(|_| fault.code == Code::UNREACHABLE).unwrap_or(fault));
         }
         if self.leader.is_none() {
             tokio::time::sleep(PAUSE).await;

@@ -37,6 +37,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Parser as _;
+use kctl_shared::codes::Code;
 
 use crate::cli::{Cli, Command, Format, JoinTokenCommand, NodeCommand, PluginCommand, RemoveStep};
 use crate::client::Client;
@@ -72,7 +73,11 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
 async fn dispatch(cli: Cli) -> Outcome {
     let printer = Printer::new(&cli.global);
     if printer.format == Format::Sarif && !matches!(cli.command, Command::Plugin(PluginCommand::Lint(_))) {
-        return Err(Fail::usage("FORMAT_UNKNOWN", "only `kctl plugin lint` can write SARIF", "use -o json"));
+        return Err(Fail::usage(
+            Code::FORMAT_UNKNOWN,
+            "only `kctl plugin lint` can write SARIF",
+            "use -o json",
+        ));
     }
     let verb =
         || -> Outcome<Verb> { Ok(Verb { client: Client::new(context::resolve(&cli.global)?)?, printer }) };

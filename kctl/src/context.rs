@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_net::endpoint;
 use kctl_net::tls::{Keys, Material, Token, write_private};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use serde::{Deserialize, Serialize};
 use toml_edit::{DocumentMut, Item, Table, value};
@@ -45,7 +46,7 @@ impl Context {
             None => String::new(),
             Some(pem) if pem.trim_start().starts_with("-----BEGIN") => pem.to_owned(),
             Some(path) => std::fs::read_to_string(path).map_err(|e| {
-                Fault::new("CERTIFICATE_INVALID", format!("cannot read {path}: {e}")).hint("correct `ca`")
+                Fault::new(Code::CERTIFICATE_INVALID, format!("cannot read {path}: {e}")).hint("correct `ca`")
             })?,
         };
         let token = self.token.as_deref().and_then(|token| token.parse::<Token>().ok());
@@ -65,7 +66,7 @@ fn path() -> Option<PathBuf> {
 }
 
 fn invalid(path: &Path, why: impl std::fmt::Display) -> Fault {
-    Fault::new("CONFIG_INVALID", format!("{}: {why}", path.display()))
+    Fault::new(Code::CONFIG_INVALID, format!("{}: {why}", path.display()))
         .hint("correct the file, or check KCTL_CONFIG")
 }
 
@@ -90,7 +91,7 @@ pub fn resolve(global: &Global) -> Result<Context, Fault> {
     let mut context = match stored(global) {
         // The credentials of the context also count for other members of its cluster.
         Ok(context) if !global.server.is_empty() => Context { endpoints: global.server.clone(), ..context },
-        Err(fault) if global.server.is_empty() || fault.code == "CONTEXT_NOT_FOUND" => return Err(fault),
+        Err(fault) if global.server.is_empty() || fault.code == Code::CONTEXT_NOT_FOUND => return Err(fault),
         Err(_) => Context { endpoints: global.server.clone(), ..Context::default() },
         Ok(context) => context,
     };
@@ -116,7 +117,7 @@ pub fn from_environment() -> Result<Option<String>, Fault> {
         return Ok(None);
     };
     let token = std::fs::read_to_string(&path).map_err(|e| {
-        Fault::new("CONFIG_INVALID", format!("cannot read {}: {e}", Path::new(&path).display()))
+        Fault::new(Code::CONFIG_INVALID, format!("cannot read {}: {e}", Path::new(&path).display()))
             .hint("check KCTL_TOKEN_FILE")
     });
     Ok(Some(token?.trim().to_owned()))
@@ -130,7 +131,7 @@ fn stored(global: &Global) -> Result<Context, Fault> {
     let file = file()?;
     let Some(name) = global.context.clone().or(file.current) else { return Ok(default) };
     file.contexts.get(&name).filter(|c| !c.endpoints.is_empty()).cloned().ok_or_else(|| {
-        Fault::new("CONTEXT_NOT_FOUND", format!("there is no context {name:?} with endpoints"))
+        Fault::new(Code::CONTEXT_NOT_FOUND, format!("there is no context {name:?} with endpoints"))
             .hint("kctl context list, or name another one with --context")
     })
 }
@@ -175,7 +176,7 @@ pub fn name_for_login(global: &Global, url: &str, token: &Token) -> Result<Strin
 /// `CONFIG_INVALID`.
 pub fn edit(change: impl FnOnce(&mut DocumentMut)) -> Result<PathBuf, Fault> {
     let path = path().ok_or_else(|| {
-        Fault::new("CONFIG_INVALID", "there is no home directory for the configuration file")
+        Fault::new(Code::CONFIG_INVALID, "there is no home directory for the configuration file")
             .hint("set KCTL_CONFIG")
     })?;
     let mut document: DocumentMut =

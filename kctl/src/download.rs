@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kctl_net::http;
 use kctl_package::Limits;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use reqwest::redirect::Policy;
@@ -80,7 +81,7 @@ async fn fetch(url: &Url, folder: &Path) -> Outcome<PathBuf> {
         length += chunk.len() as u64;
         if length > limit {
             let message = format!("{}: the file exceeds the limit of {limit} bytes", shown(url));
-            let fault = Fault::new("ARCHIVE_TOO_LARGE", message);
+            let fault = Fault::new(Code::ARCHIVE_TOO_LARGE, message);
             return Err(fault.hint("pass a .rock, .tar.gz or .zip of one plugin").into());
         }
         file.write_all(&chunk).map_err(unwritable)?;
@@ -121,7 +122,7 @@ fn reason(error: reqwest::Error) -> String {
 }
 
 fn failed(url: &Url, why: &str) -> Fault {
-    Fault::new("DOWNLOAD_FAILED", format!("{}: {why}", shown(url)))
+    Fault::new(Code::DOWNLOAD_FAILED, format!("{}: {why}", shown(url)))
         .hint("check the address with curl -fL; or download the file and pass its path")
 }
 
@@ -135,7 +136,7 @@ fn file_name(url: &Url) -> Option<String> {
 
 fn check(path: &Path, wanted: Digest) -> Result<(), Fault> {
     let bytes = std::fs::read(path).map_err(|e| {
-        Fault::new("SOURCE_UNREADABLE", format!("{}: {e}", path.display()))
+        Fault::new(Code::SOURCE_UNREADABLE, format!("{}: {e}", path.display()))
             .hint("--sha256 works only with one file: a rock or an archive")
     })?;
     let found = Digest::of(&bytes);
@@ -144,7 +145,7 @@ fn check(path: &Path, wanted: Digest) -> Result<(), Fault> {
     }
     let file = path.file_name().unwrap_or_default().to_string_lossy();
     let message = format!("{file} has the digest {found}, not {wanted}; nothing was changed");
-    Err(Fault::new("SHA256_MISMATCH", message)
+    Err(Fault::new(Code::SHA256_MISMATCH, message)
         .hint("compare with the publisher's checksum, and download the file again"))
 }
 

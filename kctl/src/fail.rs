@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
+use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
-use tonic::Code;
 
 #[derive(Debug)]
 pub enum Fail {
@@ -58,12 +58,12 @@ impl From<Fault> for Fail {
 
 impl From<std::io::Error> for Fail {
     fn from(e: std::io::Error) -> Self {
-        Self::Fault(Fault::new("IO", e.to_string()))
+        Self::Fault(Fault::new(Code::IO, e.to_string()))
     }
 }
 
 impl Fail {
-    pub fn usage(code: &str, message: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub fn usage(code: Code, message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::Usage(Fault::new(code, message).hint(hint))
     }
 
@@ -97,17 +97,14 @@ impl Fail {
 }
 
 fn exit_code(fault: &Fault) -> u8 {
-    match fault.code.as_str() {
-        "UNREACHABLE" | "NOT_LEADER" | "NO_QUORUM" => 7,
-        "NOT_ALLOWED" => 4,
-        "TARGET_REQUIRED" => 64,
-        _ => match fault.class() {
-            Code::NotFound => 5,
-            Code::FailedPrecondition => 6,
-            Code::PermissionDenied | Code::Unauthenticated => 4,
-            Code::Unavailable => 7,
-            _ => 1,
-        },
+    match (&fault.code, fault.code.class()) {
+        (Code::TARGET_REQUIRED, _) => 64,
+        // No member answered, so this one has no class on the wire.
+        (Code::UNREACHABLE, _) | (_, Class::Unavailable) => 7,
+        (_, Class::NotFound) => 5,
+        (_, Class::Conflict) => 6,
+        (_, Class::Denied | Class::Unauthenticated) => 4,
+        (_, Class::General | Class::Exhausted | Class::Internal) => 1,
     }
 }
 
@@ -127,9 +124,9 @@ mod tests {
             Fail::Unfinished,
             Fail::Interrupted,
             Fail::Unread,
-            Fail::usage("CONSENT_REQUIRED", "", ""),
+            Fail::usage(Code::CONSENT_REQUIRED, "", ""),
         ];
-        let faults = codes::all().map(|entry| Fail::Fault(Fault::new(entry.code, "")));
+        let faults = codes::all().map(|entry| Fail::Fault(Fault::new(entry.code.clone(), "")));
         for fail in fails.into_iter().chain(faults) {
             let code = fail.exit_code();
             assert!(EXIT_CODES.iter().any(|(known, _)| *known == code), "{fail:?} ends with {code}");

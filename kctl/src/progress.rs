@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle as BarStyle};
 use kctl_shared::attention::names;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView};
 use tokio::time::Instant;
@@ -24,7 +25,7 @@ pub fn has_ended(view: &OperationView) -> bool {
 
 /// The operation is paused after the step that `--step` named.
 pub fn has_stopped(view: &OperationView) -> bool {
-    view.phase == "Paused" && view.waiting_on.iter().any(|w| w.reason == "STEP_DONE")
+    view.phase == "Paused" && view.waiting_on.iter().any(|w| w.reason == Code::STEP_DONE)
 }
 
 /// The operation has ended, or is paused after the requested step.
@@ -215,7 +216,7 @@ fn detail(step: &StepView) -> String {
 
 /// Why the operation waits. `IN_PROGRESS` is left out, because the steps show it.
 fn waits(view: &OperationView) -> Vec<String> {
-    let telling = view.waiting_on.iter().filter(|w| w.reason != "IN_PROGRESS");
+    let telling = view.waiting_on.iter().filter(|w| w.reason != Code::IN_PROGRESS);
     let on = |node: &str| if node.is_empty() { String::new() } else { format!("{node} ") };
     telling.map(|w| format!("waiting on {}{} {}", on(&w.node), w.reason, w.message)).collect()
 }
@@ -234,7 +235,7 @@ pub fn verdict(view: &OperationView) -> Outcome {
     // The last step of a node counts.
     let nodes = view.steps.iter().filter(|step| step.name != "unstage").flat_map(|step| &step.nodes);
     let mut deferred: BTreeMap<_, _> = nodes.map(|n| (&n.node, n)).collect();
-    deferred.retain(|_, n| n.code == "AWAITS_START");
+    deferred.retain(|_, n| n.code == Code::AWAITS_START);
     for (node, step) in &deferred {
         eprintln!("▲ {node}: {}", step.message);
     }
@@ -260,7 +261,7 @@ pub fn verdict(view: &OperationView) -> Outcome {
     }
     for refused in &view.refused {
         eprintln!("✖ {} {} could not be restored", refused.what, refused.id);
-        let said = if refused.code == "ENTITY_REFUSED" { "Kong said: " } else { "" };
+        let said = if refused.code == Code::ENTITY_REFUSED { "Kong said: " } else { "" };
         eprintln!("    {said}{}", refused.message);
     }
     let restored = view.steps.iter().filter(|s| s.name == "restore");

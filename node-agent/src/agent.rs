@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigReport;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -207,7 +208,7 @@ impl Agent {
                         let lua_path = observed.kong.lua_path.as_deref();
                         self.packages.stage(&plugin, &release, bytes, lua_path).await
                     }
-                    Err(fault) => Err(Failure::new("FETCH_FAILED", fault.to_string())),
+                    Err(fault) => Err(Failure::new(Code::FETCH_FAILED, fault.to_string())),
                 };
 
                 let damaged = observed.damaged.get(&plugin).is_some_and(|d| d.contains(&release.placement()));
@@ -371,7 +372,7 @@ impl Agent {
         tried.map_err(|failure| {
             let message =
                 format!("this node's Kong cannot load without the files of {plugin}: {}", failure.message);
-            Failure::new("STILL_REQUIRED", message)
+            Failure::new(Code::STILL_REQUIRED, message)
         })
     }
 
@@ -401,7 +402,7 @@ async fn rest(gateway: &dyn Gateway, pause: Duration, old_workers: u32) {
 
 /// Whether a retry may succeed without any change.
 fn may_pass(failure: &Failure) -> bool {
-    matches!(failure.code.as_str(), "FETCH_FAILED" | "DISK_FULL" | "TREE_BUSY")
+    matches!(failure.code, Code::FETCH_FAILED | Code::DISK_FULL | Code::TREE_BUSY)
 }
 
 /// Generation directories that may still be in use.

@@ -8,6 +8,7 @@ use kctl_net::endpoint::is_encrypted;
 use kctl_net::network::{Dialer, Network};
 use kctl_net::tls::{Keys, Material, Token, certify, fingerprint, join_token, new_key};
 use kctl_shared::certificate::Subject;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::v1::RenewRequest;
@@ -105,7 +106,7 @@ impl Certificates {
     /// for many nodes is not used up by one.
     pub async fn rejoin(&self) {
         let Some(joining) = lock(&self.spare).take() else { return };
-        let late = |_| Err(Fault::new("UNREACHABLE", "no member that the token names answers"));
+        let late = |_| Err(Fault::new(Code::UNREACHABLE, "no member that the token names answers"));
         if let Err(fault) = tokio::time::timeout(TRIAL, self.join(joining)).await.unwrap_or_else(late) {
             tracing::error!(%fault, hint = fault.hint, "cannot join again with the token");
         }
@@ -119,7 +120,7 @@ impl Certificates {
             Some(_) => return Ok(()),
         };
         Err(Fault::new(
-            "JOIN_TOKEN_REQUIRED",
+            Code::JOIN_TOKEN_REQUIRED,
             format!("node {} needs a token to join the cluster: {why}", self.node),
         )
         .hint(format!(
@@ -149,7 +150,7 @@ impl Certificates {
         let members = if config.control_plane.is_empty() { &named } else { &config.control_plane };
         if members.is_empty() {
             return Err(Fault::new(
-                "CONFIG_INVALID",
+                Code::CONFIG_INVALID,
                 "control_plane lists no members, and there is no join token",
             )
             .hint("see deploy/agent.example.toml"));

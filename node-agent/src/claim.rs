@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::path::Path;
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 /// A lock that is held until dropped. It locks the directories themselves, so it leaves no lock files behind.
@@ -23,7 +24,7 @@ impl Claim {
             let Ok(file) = File::open(directory) else { continue };
             if let Err(std::fs::TryLockError::WouldBlock) = file.try_lock() {
                 return Err(Fault::new(
-                    "AGENT_RUNNING",
+                    Code::AGENT_RUNNING,
                     format!("another agent uses {}", directory.display()),
                 )
                 .hint("stop the other agent, or give each agent its own Kong and its own directories"));
@@ -44,7 +45,7 @@ mod tests {
         let (one, other) = (dir.path().join("a"), dir.path().join("b"));
         std::fs::create_dir(&one).unwrap();
         let first = Claim::on(&[&one, &other]).unwrap();
-        assert_eq!(Claim::on(&[&other, &one]).unwrap_err().code, "AGENT_RUNNING");
+        assert_eq!(Claim::on(&[&other, &one]).unwrap_err().code, Code::AGENT_RUNNING);
         drop(first);
         let _second = Claim::on(&[&one]).unwrap();
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use kctl_net::endpoint;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::signature;
@@ -133,7 +134,7 @@ impl Config {
     /// # Errors
     /// `CONFIG_INVALID`, `INSECURE_ADDRESS`, `ADDRESS_INVALID`.
     pub fn load(path: &Path) -> Result<Self, Fault> {
-        let invalid = |m: String| Fault::new("CONFIG_INVALID", m).hint("see deploy/agent.example.toml");
+        let invalid = |m: String| Fault::new(Code::CONFIG_INVALID, m).hint("see deploy/agent.example.toml");
         let text = std::fs::read_to_string(path)
             .map_err(|e| invalid(format!("cannot read {}: {e}", path.display())))?;
         let mut config: Self =

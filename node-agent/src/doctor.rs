@@ -21,6 +21,7 @@ mod spelling;
 
 use std::path::PathBuf;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use serde::Serialize;
 
@@ -43,7 +44,7 @@ pub enum Severity {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Finding {
     /// Stable; `kctl explain CODE` has the long form.
-    pub code: String,
+    pub code: Code,
     pub severity: Severity,
     /// The node of a cluster that has the problem; `None` for the local node.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -66,7 +67,7 @@ pub struct Finding {
     pub asks: bool,
     /// Code of the finding that this one follows from.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub follows: Option<String>,
+    pub follows: Option<Code>,
     #[serde(skip)]
     pub repair: Option<Repair>,
 }
@@ -105,9 +106,9 @@ impl Repair {
 }
 
 impl Finding {
-    pub fn error(code: impl Into<String>, message: impl Into<String>) -> Self {
+    pub fn error(code: Code, message: impl Into<String>) -> Self {
         Self {
-            code: code.into(),
+            code,
             severity: Severity::Error,
             node: None,
             subject: None,
@@ -122,13 +123,13 @@ impl Finding {
         }
     }
 
-    pub fn warning(code: impl Into<String>, message: impl Into<String>) -> Self {
+    pub fn warning(code: Code, message: impl Into<String>) -> Self {
         Self { severity: Severity::Warning, ..Self::error(code, message) }
     }
 
     /// An error with the code and message of `failure`.
     pub fn of(failure: &Failure) -> Self {
-        Self::error(&failure.code, &failure.message)
+        Self::error(failure.code.clone(), &failure.message)
     }
 
     #[must_use]

@@ -11,6 +11,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 pub use faults::pass;
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 /// All durable steps with the points that each of them passes, in order.
@@ -71,7 +72,7 @@ const HEADROOM: u64 = 4 << 20;
 /// sync may wrongly report success.
 pub fn sync(file: &File) {
     if let Err(error) = file.sync_all() {
-        tracing::error!(%error, "SYNC_FAILED: exiting, because the content of the disk is unknown");
+        tracing::error!(%error, "{}: exiting, because the content of the disk is unknown", Code::SYNC_FAILED);
         std::process::exit(70);
     }
 }
@@ -262,7 +263,7 @@ pub fn ensure_room(directories: &[&Path], bytes: u64) -> Result<(), Failure> {
                 "{} has only {free} bytes free, so nothing was changed; free some space",
                 directory.display()
             );
-            return Err(Failure::new("DISK_FULL", message));
+            return Err(Failure::new(Code::DISK_FULL, message));
         }
     }
     Ok(())

@@ -13,5 +13,7 @@ pub mod lease;
 pub mod references;
 pub mod saved;
 
+use kctl_shared::codes::Code;
+
 /// Kong rejected the entity; a retry would not help.
-const REFUSED: &str = "ENTITY_REFUSED";
+const REFUSED: Code = Code::ENTITY_REFUSED;

@@ -35,6 +35,7 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{Kong, Needs};
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
@@ -234,13 +235,13 @@ pub trait Gateway: Send + Sync {
     /// # Errors
     /// `CONFIG_UNSUPPORTED` on a node without a database, or as [`Self::scan`].
     async fn configuration(&self, _needs: &Needs) -> Result<Kong, Failure> {
-        Err(Failure::new("CONFIG_UNSUPPORTED", "this node cannot change plugin configurations"))
+        Err(Failure::new(Code::CONFIG_UNSUPPORTED, "this node cannot change plugin configurations"))
     }
 
     /// On a node without a database: edits its declarative file and loads it. `differs`: Kong lacks a part of the edit, so
     /// the file is loaded even if it stays the same. Returns the entries that Kong rejects, by id.
     async fn declare(&self, _edit: &Edit, _differs: bool) -> Result<BTreeMap<String, Failure>, Failure> {
-        Err(Failure::new("CONFIG_UNSUPPORTED", "this node cannot change plugin configurations"))
+        Err(Failure::new(Code::CONFIG_UNSUPPORTED, "this node cannot change plugin configurations"))
     }
 
     /// Checks that [`Self::declare`] would change nothing but what the edit names.
@@ -263,7 +264,7 @@ pub trait Gateway: Send + Sync {
 
     /// A number that changes when any plugin entity changes. Reads them page by page and keeps none.
     async fn configuration_digest(&self) -> Result<u64, Failure> {
-        Err(Failure::new("CONFIG_UNSUPPORTED", "this node cannot change plugin configurations"))
+        Err(Failure::new(Code::CONFIG_UNSUPPORTED, "this node cannot change plugin configurations"))
     }
 
     /// What Kong's validator has against the body of a plugin entity: messages by the path of the field.

@@ -4,6 +4,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::Failure;
 use serde::Deserialize;
@@ -44,10 +45,10 @@ impl Hook {
         }
     }
 
-    fn code(self) -> &'static str {
+    fn code(self) -> Code {
         match self {
-            Self::Drain => "DRAIN_FAILED",
-            Self::Undrain => "UNDRAIN_FAILED",
+            Self::Drain => Code::DRAIN_FAILED,
+            Self::Undrain => Code::UNDRAIN_FAILED,
         }
     }
 }
@@ -132,7 +133,7 @@ mod tests {
         let node = NodeId::parse("n1").unwrap();
         let said = hooks("echo \"$KCTL_HOOK of $KCTL_NODE\"; exit 3").run(Hook::Drain, Some(&node)).await;
         let failure = said.unwrap_err();
-        assert_eq!(failure.code, "DRAIN_FAILED");
+        assert_eq!(failure.code, Code::DRAIN_FAILED);
         assert!(failure.message.ends_with(": drain of n1"), "{failure}");
         assert!(hooks("true").run(Hook::Undrain, Some(&node)).await.is_ok());
     }

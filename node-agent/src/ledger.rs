@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -86,7 +87,7 @@ impl Record {
                 return Ok(true);
             }
             return Err(Fault::new(
-                "EPOCH_CHANGED",
+                Code::EPOCH_CHANGED,
                 format!(
                     "the control plane has epoch {}, but this node follows epoch {}",
                     spec.epoch, present.epoch
@@ -97,13 +98,13 @@ impl Record {
         let (new, old) = ((spec.epoch, spec.generation), (present.epoch, present.generation));
         let slack = u64::from(mutant::is("fence-off-by-one"));
         if (new.0, new.1 + slack) < old {
-            return Err(Fault::new("STALE_SPEC", format!("generation {new:?} is older than {old:?}")));
+            return Err(Fault::new(Code::STALE_SPEC, format!("generation {new:?} is older than {old:?}")));
         }
         // Before its upgrade, this agent may have got the same spec without the newer parts.
         let completes = || spec.clone().at_level(Level::ONE).hash() == present.hash();
         if new == old && spec.hash() != present.hash() && !completes() {
             return Err(Fault::new(
-                "SPEC_CONFLICT",
+                Code::SPEC_CONFLICT,
                 format!("generation {new:?} was received before with other content"),
             ));
         }
@@ -135,7 +136,7 @@ pub struct Ledger {
 }
 
 fn corrupt(path: &Path, why: impl std::fmt::Display) -> Fault {
-    Fault::new("LEDGER_CORRUPT", format!("{} is damaged: {why}", path.display()))
+    Fault::new(Code::LEDGER_CORRUPT, format!("{} is damaged: {why}", path.display()))
         .hint("move the agent's state directory away and register the node under a new id")
 }
 
@@ -160,13 +161,13 @@ impl Ledger {
     /// As [`Self::open`].
     pub fn lock(dir: &Path, node: &NodeId) -> Result<Self, Fault> {
         let failed = |e: io::Error| {
-            Fault::new("STATE_DIR", format!("{}: {e}", dir.display())).hint("check the agent's state_dir")
+            Fault::new(Code::STATE_DIR, format!("{}: {e}", dir.display())).hint("check the agent's state_dir")
         };
         fs::create_dir_all(dir).map_err(failed)?;
         restrict(dir).map_err(failed)?;
         let lock = File::create(dir.join("lock")).map_err(failed)?;
         if lock.try_lock().is_err() {
-            return Err(Fault::new("AGENT_RUNNING", format!("another agent uses {}", dir.display()))
+            return Err(Fault::new(Code::AGENT_RUNNING, format!("another agent uses {}", dir.display()))
                 .hint("stop the other agent, or give this one its own state_dir"));
         }
         let path = dir.join("ledger");
@@ -178,7 +179,7 @@ impl Ledger {
             Err(e) => return Err(failed(e)),
         };
         if record.node.as_ref().is_some_and(|n| n != node) {
-            return Err(Fault::new("STATE_DIR", format!("{} belongs to another node", dir.display()))
+            return Err(Fault::new(Code::STATE_DIR, format!("{} belongs to another node", dir.display()))
                 .hint("give each node its own state_dir"));
         }
         let generation = record.generation;
@@ -210,7 +211,8 @@ impl Ledger {
     pub fn peek(dir: &Path) -> Result<Record, Fault> {
         let path = dir.join("ledger");
         let bytes = fs::read(&path).map_err(|e| {
-            Fault::new("STATE_DIR", format!("{}: {e}", path.display())).hint("check the agent's state_dir")
+            Fault::new(Code::STATE_DIR, format!("{}: {e}", path.display()))
+                .hint("check the agent's state_dir")
         })?;
         parse(&bytes).map_err(|why| corrupt(&path, why))
     }
@@ -245,7 +247,7 @@ impl Ledger {
             return;
         }
         if let Err(error) = durable::replace(step, &self.path, &seal(&body)) {
-            tracing::error!(%error, path = %self.path.display(), "LEDGER_WRITE_FAILED: exiting, because the content of the disk is unknown");
+            tracing::error!(%error, path = %self.path.display(), "{}: exiting, because the content of the disk is unknown", Code::LEDGER_WRITE_FAILED);
             std::process::exit(70);
         }
         self.written = body;
@@ -314,7 +316,7 @@ mod tests {
     fn fences_survive_restarts() {
         let dir = tempfile::tempdir().unwrap();
         let mut ledger = Ledger::open(dir.path(), &node()).unwrap();
-        assert_eq!(Ledger::open(dir.path(), &node()).unwrap_err().code, "AGENT_RUNNING");
+        assert_eq!(Ledger::open(dir.path(), &node()).unwrap_err().code, Code::AGENT_RUNNING);
         assert!(ledger.accept(spec(5)).unwrap());
         let (nonce, boot) = (ledger.record().nonce.clone(), ledger.record().boot);
         drop(ledger);
@@ -322,7 +324,7 @@ mod tests {
         let mut ledger = Ledger::open(dir.path(), &node()).unwrap();
         assert_eq!(ledger.record().nonce, nonce);
         assert_eq!(ledger.record().boot, boot + 1);
-        assert_eq!(ledger.accept(spec(4)).unwrap_err().code, "STALE_SPEC");
+        assert_eq!(ledger.accept(spec(4)).unwrap_err().code, Code::STALE_SPEC);
         let other = NodeSpec {
             task: Some(kctl_shared::spec::EntityTask {
                 grant: Default::default(),
@@ -334,7 +336,7 @@ mod tests {
             }),
             ..spec(5)
         };
-        assert_eq!(ledger.accept(other).unwrap_err().code, "SPEC_CONFLICT");
+        assert_eq!(ledger.accept(other).unwrap_err().code, Code::SPEC_CONFLICT);
         assert!(!ledger.accept(spec(5)).unwrap());
     }
 
@@ -348,14 +350,14 @@ mod tests {
         let plugins = BTreeMap::from([("p".parse().unwrap(), asked)]);
         for (epoch, generation) in [(2, 9), (2, 1), (0, 9)] {
             let other = NodeSpec { epoch, ..spec(generation) };
-            assert_eq!(ledger.accept(other).unwrap_err().code, "EPOCH_CHANGED");
+            assert_eq!(ledger.accept(other).unwrap_err().code, Code::EPOCH_CHANGED);
             let other = NodeSpec { epoch, supersedes: Some(7), ..spec(generation) };
-            assert_eq!(ledger.accept(other).unwrap_err().code, "EPOCH_CHANGED");
+            assert_eq!(ledger.accept(other).unwrap_err().code, Code::EPOCH_CHANGED);
         }
         let other = NodeSpec { epoch: 2, supersedes: Some(1), plugins, ..spec(1) };
         assert!(ledger.accept(other.clone()).unwrap());
         assert_eq!(ledger.record().held.len(), 1);
-        assert_eq!(ledger.accept(spec(6)).unwrap_err().code, "EPOCH_CHANGED", "no way back");
+        assert_eq!(ledger.accept(spec(6)).unwrap_err().code, Code::EPOCH_CHANGED, "no way back");
         let mut later = NodeSpec { generation: 8, ..other };
         later.plugins.values_mut().for_each(|p| p.grant.index = 8);
         assert!(ledger.accept(later.clone()).unwrap());
@@ -375,6 +377,6 @@ mod tests {
         let last = bytes.len() - 2;
         bytes[last] ^= 1;
         fs::write(&path, bytes).unwrap();
-        assert_eq!(Ledger::open(dir.path(), &node()).unwrap_err().code, "LEDGER_CORRUPT");
+        assert_eq!(Ledger::open(dir.path(), &node()).unwrap_err().code, Code::LEDGER_CORRUPT);
     }
 }

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Grant, KongState, PluginSpec};
@@ -58,12 +59,15 @@ pub fn waiting(plugin: &PluginName, spec: &PluginSpec, observed: &Observed, fail
     if !release.is(enabled) {
         let is_kept = failed && next.arranged.get(plugin) == Some(&release.digest);
         let message = || format!("the node keeps {version}, because {} does not load there", enabled.version);
-        return is_kept.then(|| Failure::new("FIX_KEPT", message()));
+        return is_kept.then(|| Failure::new(Code::FIX_KEPT, message()));
     }
 
     let is_down = observed.kong.facts.state == KongState::Down;
     let is_in_place = is_down && next.awaits(plugin) && !undone(observed).any(|name| name == plugin);
     is_in_place.then(|| {
-        Failure::new("AWAITS_START", format!("Kong is not running; {version} is in place for its next start"))
+        Failure::new(
+            Code::AWAITS_START,
+            format!("Kong is not running; {version} is in place for its next start"),
+        )
     })
 }

@@ -29,6 +29,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kctl_package::hash_release;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
@@ -57,7 +58,7 @@ pub struct Packages {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    aside(work).await.unwrap_or_else(|e| Err(Failure::new("INTERNAL", e.to_string())))
+    aside(work).await.unwrap_or_else(|e| Err(Failure::new(Code::INTERNAL, e.to_string())))
 }
 
 impl Packages {
@@ -79,7 +80,7 @@ impl Packages {
             Ok(())
         };
         make().map_err(|e| {
-            Fault::new("LUA_DIR", format!("{}: {e}", root.display())).hint("check the agent's lua_dir")
+            Fault::new(Code::LUA_DIR, format!("{}: {e}", root.display())).hint("check the agent's lua_dir")
         })?;
         Ok(Self {
             root: root.to_owned(),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use kctl_net::network::{Dialer, MAX_MESSAGE, REDIRECT_UNLESS};
 use kctl_package::upload::messages;
 use kctl_shared::certificate::CertificateReport;
+use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
@@ -44,7 +45,7 @@ const FIRST_TURNS: usize = 64;
 const MERGE: Duration = Duration::from_millis(50);
 
 /// An encrypted cluster closes a plain connection without an answer in gRPC.
-const HUNG_UP: &str = "UNREACHABLE: the member closed the connection; \
+const HUNG_UP: &str = "the member closed the connection; \
                        if the cluster is encrypted now, this node needs a token: kctl node token create";
 
 /// The identity of this agent.
@@ -105,17 +106,17 @@ impl Session {
                 }
                 Ended::Rejected(fault) => {
                     // Once for each code: the message has the time.
-                    if fault.code != said {
+                    if said != fault.code {
                         tracing::error!(%url, %fault, hint = fault.hint, "no session with these credentials; retrying");
-                        said = fault.code;
+                        said = fault.code.into();
                     }
                     shutdown.run_until_cancelled(Box::pin(self.certificates.rejoin())).await;
                     failures = failures.saturating_add(1);
                 }
                 Ended::Refused(fault) => {
-                    if fault.code != said {
+                    if said != fault.code {
                         tracing::error!(%url, %fault, hint = fault.hint, "the control plane rejects this agent");
-                        said = fault.code;
+                        said = fault.code.into();
                     }
                     failures = failures.saturating_add(1);
                 }
@@ -167,7 +168,7 @@ impl Session {
         match Box::pin(self.certificates.renew_expired(&self.dialer, url)).await {
             Ok(()) => {}
             // It never registered, so only a token helps.
-            Err(fault) if fault.code == "NODE_NOT_FOUND" => return Ended::Rejected(fault),
+            Err(fault) if fault.code == Code::NODE_NOT_FOUND => return Ended::Rejected(fault),
             Err(fault) => return fault.into(),
         }
 
@@ -189,8 +190,8 @@ impl Session {
         let mut incoming = match member.session(request).await {
             Ok(response) => response.into_inner(),
             Err(status) => match Fault::from_status(&status).0 {
-                fault if fault.code == "UNREACHABLE" && !self.certificates.keys().can_serve() => {
-                    return Ended::Failed(HUNG_UP.into());
+                fault if fault.code == Code::UNREACHABLE && !self.certificates.keys().can_serve() => {
+                    return Ended::Failed(format!("{}: {HUNG_UP}", Code::UNREACHABLE));
                 }
                 fault => return fault.into(),
             },
@@ -362,8 +363,8 @@ impl Session {
 async fn upload(packages: &Packages, found: FoundPlugin, url: &str, dialer: &Dialer) -> Result<(), Fault> {
     let packages = packages.clone();
     let packed = aside(move || packages.pack(&found)).await;
-    let package = packed.map_err(|e| Fault::new("INTERNAL", e.to_string()))?;
-    let package = package.map_err(|f| Fault::new(&f.code, f.message))?;
+    let package = packed.map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
+    let package = package.map_err(|f| Fault::new(f.code, f.message))?;
     let channel = dialer.connect(url, PATIENCE).await?;
     let messages = messages(&package, &package.to_artifact().into(), "");
     let sent = ArtifactServiceClient::new(channel).upload(tokio_stream::iter(messages)).await;
@@ -393,9 +394,9 @@ enum Ended {
 
 impl From<pb::Refused> for Ended {
     fn from(pb::Refused { code, message }: pb::Refused) -> Self {
-        let fault = Fault::new(&code, message).hint(format!("kctl explain {code}"));
-        match code.as_str() {
-            "CERTIFICATE_REVOKED" | "WRONG_GROUPING" => Self::Rejected(fault),
+        let fault = Fault::new(Code::parse(&code), message).hint(format!("kctl explain {code}"));
+        match fault.code {
+            Code::CERTIFICATE_REVOKED | Code::WRONG_GROUPING => Self::Rejected(fault),
             _ => Self::Refused(fault),
         }
     }
@@ -403,8 +404,8 @@ impl From<pb::Refused> for Ended {
 
 impl From<Fault> for Ended {
     fn from(fault: Fault) -> Self {
-        match fault.class() {
-            tonic::Code::Unauthenticated => Self::Rejected(fault),
+        match fault.code.class() {
+            Class::Unauthenticated => Self::Rejected(fault),
             _ => Self::Failed(fault.to_string()),
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{
@@ -39,14 +40,14 @@ pub fn compose(
     if observed.put_back_due {
         status
             .conditions
-            .push(Failure::new("PUT_BACK_DUE", "the agent is restoring the previous configuration"));
+            .push(Failure::new(Code::PUT_BACK_DUE, "the agent is restoring the previous configuration"));
     }
     status.drained = observed.traffic != Traffic::In;
     status.conditions.extend(observed.hook_failure.clone());
     let Some(spec) = spec else { return status };
     if spec.hold.is_some_and(|h| h.drain) && !observed.policy.drains {
         let message = "this node has no commands for draining: add [hooks] to its agent's configuration";
-        status.conditions.push(Failure::new("NO_DRAIN_HOOK", message));
+        status.conditions.push(Failure::new(Code::NO_DRAIN_HOOK, message));
     }
     status.conditions.extend(missing(spec, observed));
     status.observed_generation = spec.generation;
@@ -60,13 +61,13 @@ pub fn compose(
             answer.waiting = None;
         } else if foreign.contains(plugin) {
             let message = format!("{plugin} is in this node's `plugins`, but kctl did not add it");
-            answer.failure = Some(Failure::new("PLUGIN_NOT_OURS", message));
+            answer.failure = Some(Failure::new(Code::PLUGIN_NOT_OURS, message));
             answer.word = StepWord::Failed;
         } else if wanted.operation.is_empty() && held.contains(plugin) {
             let message = format!(
                 "{plugin} on this node differs from the restored control plane; kctl changes nothing until you decide which one is right"
             );
-            answer.waiting = Some(Failure::new("HELD_AFTER_RESTORE", message));
+            answer.waiting = Some(Failure::new(Code::HELD_AFTER_RESTORE, message));
             answer.word = StepWord::Held;
         }
         Arc::make_mut(&mut status.plugins).insert(plugin.clone(), answer);
@@ -84,7 +85,7 @@ fn missing(spec: &NodeSpec, observed: &Observed) -> impl Iterator<Item = Failure
         let release = spec.preflight.as_ref().or(spec.enabled.as_ref()).filter(|r| !r.set_nginx)?;
         let lacks: Vec<String> = release.nginx.difference(nginx.as_ref()?).map(ToString::to_string).collect();
         let message = format!("{plugin} needs nginx settings that are missing: {}", lacks.join(", "));
-        (!lacks.is_empty()).then(|| Failure::new("NGINX_MISSING", message))
+        (!lacks.is_empty()).then(|| Failure::new(Code::NGINX_MISSING, message))
     })
 }
 
@@ -97,18 +98,21 @@ fn drift(observed: &Observed) -> impl Iterator<Item = Failure> {
     };
     let undone = reconcile::undone(observed).map(move |plugin| {
         let message = format!("kong.conf was edited, and the next reload would drop {plugin}; {then}");
-        Failure::new("DRIFT_CONF", message)
+        Failure::new(Code::DRIFT_CONF, message)
     });
     let damaged = observed.damaged.iter().flat_map(|(p, all)| all.iter().map(move |d| (p, d)));
     let damaged = damaged.map(move |(plugin, placement)| {
         let then =
             if let Method::Path { .. } = placement.method { "kctl does not change them" } else { then };
         let digest = placement.digest.short();
-        Failure::new("DRIFT_FILES", format!("files of {plugin} ({digest}) were changed on this node; {then}"))
+        Failure::new(
+            Code::DRIFT_FILES,
+            format!("files of {plugin} ({digest}) were changed on this node; {then}"),
+        )
     });
     let tainted = observed.tainted.iter().map(|plugin| {
         let message = format!("files of {plugin} were changed on this node and restored; a reload follows");
-        Failure::new("DRIFT_FILES", message)
+        Failure::new(Code::DRIFT_FILES, message)
     });
     undone.chain(damaged).chain(tainted)
 }
@@ -159,10 +163,10 @@ fn plugin_status(
     if !as_wanted && failure.is_none() {
         match kong.facts.state {
             KongState::Down => {
-                waiting = waiting.or_else(|| Some(Failure::new("KONG_DOWN", "Kong is not running")))
+                waiting = waiting.or_else(|| Some(Failure::new(Code::KONG_DOWN, "Kong is not running")))
             }
             KongState::Stopped => {
-                waiting = Some(Failure::new("KONG_STOPPED", "Kong's master process is stopped"))
+                waiting = Some(Failure::new(Code::KONG_STOPPED, "Kong's master process is stopped"))
             }
             KongState::Running | KongState::Unknown => {}
         }

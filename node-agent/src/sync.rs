@@ -16,6 +16,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use kctl_net::daemon::Daemon;
 use kctl_net::network::{Tcp, dialer};
 use kctl_net::tls::Material;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, NodeSpec, NodeStatus, ReleaseRef};
@@ -62,7 +63,7 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
         async move {
             let config = Config::load(&config)?;
             let ended = tokio::select! {
-                () = shutdown.cancelled() => Err(Fault::new("INTERRUPTED", "interrupted before the node was ready").hint("run it again")),
+                () = shutdown.cancelled() => Err(Fault::new(Code::INTERRUPTED, "interrupted before the node was ready").hint("run it again")),
                 ended = gate(&config, &options) => ended,
             };
             match ended {
@@ -112,7 +113,7 @@ impl Options {
 /// of a list that does not load. After an error kong.conf is unchanged.
 pub async fn gate(config: &Config, options: &Options) -> Result<String, Fault> {
     let mut ledger = match Ledger::open(&config.state_dir, &config.node) {
-        Err(fault) if fault.code == "AGENT_RUNNING" => return beside_agent(config),
+        Err(fault) if fault.code == Code::AGENT_RUNNING => return beside_agent(config),
         opened => opened?,
     };
     let located = config.kong()?;
@@ -149,7 +150,7 @@ pub async fn gate(config: &Config, options: &Options) -> Result<String, Fault> {
     }
     let spec = record.spec.clone().ok_or_else(|| {
         let missed = missed.clone().unwrap_or(Missed::Silence(options.wait));
-        Fault::new("NO_SPEC", format!("{missed}, and node {} has no earlier spec", config.node))
+        Fault::new(Code::NO_SPEC, format!("{missed}, and node {} has no earlier spec", config.node))
             .hint(format!("{}; or let Kong start without a spec: --best-effort", missed.hint()))
     })?;
 
@@ -189,7 +190,7 @@ pub async fn gate(config: &Config, options: &Options) -> Result<String, Fault> {
     ledger.update("ledger.managed", |r| r.managed.extend(listed));
     match kong.arrange(&wanted).await {
         Ok(changed) => Ok(sentence(&wanted, missed.as_ref(), spec.generation, changed)),
-        Err(failure) if failure.code == "KONG_RUNNING" => Ok(failure.message),
+        Err(failure) if failure.code == Code::KONG_RUNNING => Ok(failure.message),
         Err(failure) => Err(fault(failure)),
     }
 }
@@ -200,7 +201,7 @@ fn is_released(record: &Record) -> bool {
 
 fn fault(failure: Failure) -> Fault {
     let hint = format!("kctl explain {}", failure.code);
-    Fault::new(&failure.code, failure.message).hint(hint)
+    Fault::new(failure.code, failure.message).hint(hint)
 }
 
 /// Why the gate has no current spec.
@@ -307,9 +308,9 @@ async fn ensure(
         }
     }
     let (code, what) = if there {
-        ("FILES_CHANGED", "differ from the release")
+        (Code::FILES_CHANGED, "differ from the release")
     } else {
-        ("FETCH_FAILED", "are not on this node")
+        (Code::FETCH_FAILED, "are not on this node")
     };
     Err(Fault::new(code, format!("the files of {plugin} {version} {what}, and no member sent them ({why})"))
         .hint("start the control plane and run this again, or let Kong start anyway: --best-effort"))
@@ -323,7 +324,7 @@ fn beside_agent(config: &Config) -> Result<String, Fault> {
     }
     let running = |why: String| {
         Err(Fault::new(
-            "AGENT_RUNNING",
+            Code::AGENT_RUNNING,
             format!(
                 "Kong is not ready to start: {why}. A running agent manages this node, so nothing was changed"
             ),

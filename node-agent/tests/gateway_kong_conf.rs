@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_node_agent::gateway::conf::kong_conf::{Change, KongConf, OurPath, Style};
 use kctl_node_agent::gateway::dialect::{Dialect, Grammar};
+use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
 use proptest::prelude::*;
 
@@ -30,7 +31,7 @@ fn take(names: &[&str]) -> Change {
     Change { remove: set(names), ..Change::default() }
 }
 
-fn edit(text: &str, change: &Change) -> Result<String, &'static str> {
+fn edit(text: &str, change: &Change) -> Result<String, Code> {
     let conf = KongConf::parse(text.as_bytes()).map_err(|e| e.code)?;
     let edited = conf.edit(change, &ours()).map_err(|e| e.code)?;
     Ok(String::from_utf8(edited).unwrap())
@@ -66,8 +67,8 @@ fn values_are_read_as_kong_reads_them() {
         assert_eq!(value(text, "plugins").as_deref(), expected, "{text:?}");
     }
     assert_eq!(value("lua-package-path = x", "lua_package_path").as_deref(), Some("x"));
-    assert_eq!(KongConf::parse(b"[\nx = 1").unwrap_err().code, "CONF_UNPARSABLE");
-    assert_eq!(KongConf::parse(&vec![b'#'; (1 << 20) + 1]).unwrap_err().code, "CONF_TOO_LARGE");
+    assert_eq!(KongConf::parse(b"[\nx = 1").unwrap_err().code, Code::CONF_UNPARSABLE);
+    assert_eq!(KongConf::parse(&vec![b'#'; (1 << 20) + 1]).unwrap_err().code, Code::CONF_TOO_LARGE);
 }
 
 #[test]
@@ -85,7 +86,7 @@ fn names_are_the_ones_kong_would_load() {
     }
     for text in ["plugins = {vault://env/plugins}", "plugins = 1e3", "plugins = a_blank_b", "[plugins]"] {
         let error = KongConf::parse(text.as_bytes()).unwrap().plugins().unwrap_err();
-        assert_eq!(error.code, "UNMANAGED_VALUE", "{text:?}");
+        assert_eq!(error.code, Code::UNMANAGED_VALUE, "{text:?}");
     }
 }
 
@@ -132,23 +133,23 @@ fn names_are_removed_with_their_comma() {
 #[test]
 fn unsafe_edits_are_errors() {
     for (text, change, code) in [
-        ("plugins = off\n", add(&["x"], 1), "PLUGINS_OFF"),
-        ("plugins = x,off,a\n", take(&["x"]), "PLUGINS_OFF"),
-        ("plugins =\n", add(&["x"], 1), "PLUGINS_EMPTY"),
-        ("plugins = x\n", take(&["x"]), "PLUGINS_WOULD_BE_EMPTY"),
-        ("plugins = \"bundled\"\n", add(&["x"], 1), "PLUGINS_QUOTED"),
-        ("plugins = \"bundled,x\"\n", take(&["x"]), "PLUGINS_QUOTED"),
-        ("plugins = bundled,'x'\n", take(&["x"]), "PLUGINS_QUOTED"),
-        ("plugins = bundled x\n", take(&["x"]), "PLUGINS_MALFORMED"),
-        ("plugins = [bundled]\n", add(&["x"], 1), "PLUGINS_MALFORMED"),
-        ("plugins = bundled\n", take(&["bundled"]), "PLUGINS_WOULD_BE_EMPTY"),
-        ("database = off\n", take(&["bundled"]), "PLUGINS_WOULD_BE_EMPTY"),
-        ("plugins = {vault://env/p}\n", add(&["x"], 1), "UNMANAGED_VALUE"),
-        ("lua_package_path = {vault://env/p}\n", add(&["x"], 1), "UNMANAGED_VALUE"),
+        ("plugins = off\n", add(&["x"], 1), Code::PLUGINS_OFF),
+        ("plugins = x,off,a\n", take(&["x"]), Code::PLUGINS_OFF),
+        ("plugins =\n", add(&["x"], 1), Code::PLUGINS_EMPTY),
+        ("plugins = x\n", take(&["x"]), Code::PLUGINS_WOULD_BE_EMPTY),
+        ("plugins = \"bundled\"\n", add(&["x"], 1), Code::PLUGINS_QUOTED),
+        ("plugins = \"bundled,x\"\n", take(&["x"]), Code::PLUGINS_QUOTED),
+        ("plugins = bundled,'x'\n", take(&["x"]), Code::PLUGINS_QUOTED),
+        ("plugins = bundled x\n", take(&["x"]), Code::PLUGINS_MALFORMED),
+        ("plugins = [bundled]\n", add(&["x"], 1), Code::PLUGINS_MALFORMED),
+        ("plugins = bundled\n", take(&["bundled"]), Code::PLUGINS_WOULD_BE_EMPTY),
+        ("database = off\n", take(&["bundled"]), Code::PLUGINS_WOULD_BE_EMPTY),
+        ("plugins = {vault://env/p}\n", add(&["x"], 1), Code::UNMANAGED_VALUE),
+        ("lua_package_path = {vault://env/p}\n", add(&["x"], 1), Code::UNMANAGED_VALUE),
         (
             "plugins = bundled\n",
             Change { generation: Some("/opt/other/1".into()), ..add(&["x"], 1) },
-            "LUA_DIR_UNUSABLE",
+            Code::LUA_DIR_UNUSABLE,
         ),
     ] {
         assert_eq!(edit(text, &change), Err(code), "{text:?}");
@@ -187,7 +188,7 @@ fn style(version: &str) -> Style {
     }
 }
 
-fn edit_as(version: &str, text: &str, change: &Change) -> Result<String, &'static str> {
+fn edit_as(version: &str, text: &str, change: &Change) -> Result<String, Code> {
     let conf = KongConf::parse_as(text.as_bytes(), style(version)).map_err(|e| e.code)?;
     let edited = conf.edit(change, &ours()).map_err(|e| e.code)?;
     Ok(String::from_utf8(edited).unwrap())
@@ -241,20 +242,20 @@ fn comments_begin_where_each_version_of_kong_sees_them() {
         ("3.2.0", "plugins = a#b", is(&["a"])),
         ("3.2.0", "plugins = # c", is(&[])),
         ("3.1.1", "plugins = a # b", is(&["a"])),
-        ("3.1.1", "plugins = a#b", Err("UNMANAGED_VALUE")),
-        ("2.8.5", "plugins = # c", Err("UNMANAGED_VALUE")),
+        ("3.1.1", "plugins = a#b", Err(Code::UNMANAGED_VALUE)),
+        ("2.8.5", "plugins = # c", Err(Code::UNMANAGED_VALUE)),
         ("2.8.5", "plugins = a\\#b", is(&["a#b"])),
         ("0.10.0", "custom_plugins = a#b", is(&["bundled", "a"])),
         ("0.10.0", "custom_plugins = # c", is(&["bundled"])),
-        ("0.10.0", "custom_plugins = a\\#b", Err("UNMANAGED_VALUE")),
+        ("0.10.0", "custom_plugins = a\\#b", Err(Code::UNMANAGED_VALUE)),
         ("0.9.0", "custom_plugins = a # c", is(&["bundled", "a"])),
-        ("0.9.0", "custom_plugins = a,b # c", Err("UNMANAGED_VALUE")),
+        ("0.9.0", "custom_plugins = a,b # c", Err(Code::UNMANAGED_VALUE)),
     ] {
         assert_eq!(names(version, text), expected, "{version} {text:?}");
     }
     let add = Change { add: set(&["x"]), ..Change::default() };
-    assert_eq!(edit_as("0.9.0", "custom_plugins = a # c\n", &add), Err("CONF_EDIT_UNSAFE"));
-    assert_eq!(edit_as("0.13.1", "custom_plugins = x # c\n", &take(&["x"])), Err("CONF_EDIT_UNSAFE"));
+    assert_eq!(edit_as("0.9.0", "custom_plugins = a # c\n", &add), Err(Code::CONF_EDIT_UNSAFE));
+    assert_eq!(edit_as("0.13.1", "custom_plugins = x # c\n", &take(&["x"])), Err(Code::CONF_EDIT_UNSAFE));
 }
 
 #[test]
@@ -435,12 +436,16 @@ fn our_line_is_rewritten_after_the_user_edits_theirs() {
 #[test]
 fn conflicting_and_unreadable_nginx_settings_are_errors() {
     for (text, wanted, code) in [
-        ("nginx_http_lua_shared_dict = a 2m\n", &[A][..], "NGINX_CONFLICT"),
-        ("nginx_http_etag = off; lua_shared_dict a 2m\n", &[A], "NGINX_CONFLICT"),
-        ("nginx_http_client_body_timeout = 5s\n", &["nginx_http_client_body_timeout=9s"], "NGINX_CONFLICT"),
-        ("", &[A, "nginx_http_lua_shared_dict=a 9m"], "NGINX_CONFLICT"),
-        ("nginx_http_lua_shared_dict = {vault://env/x}\n", &[A], "UNMANAGED_VALUE"),
-        ("nginx_http_lua_shared_dict = NONE\n", &[A], "UNMANAGED_VALUE"),
+        ("nginx_http_lua_shared_dict = a 2m\n", &[A][..], Code::NGINX_CONFLICT),
+        ("nginx_http_etag = off; lua_shared_dict a 2m\n", &[A], Code::NGINX_CONFLICT),
+        (
+            "nginx_http_client_body_timeout = 5s\n",
+            &["nginx_http_client_body_timeout=9s"],
+            Code::NGINX_CONFLICT,
+        ),
+        ("", &[A, "nginx_http_lua_shared_dict=a 9m"], Code::NGINX_CONFLICT),
+        ("nginx_http_lua_shared_dict = {vault://env/x}\n", &[A], Code::UNMANAGED_VALUE),
+        ("nginx_http_lua_shared_dict = NONE\n", &[A], Code::UNMANAGED_VALUE),
     ] {
         assert_eq!(edit(text, &nginx(wanted)), Err(code), "{text}");
     }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use kctl_node_agent::gateway::conf::kong_conf::{Change, OurPath};
 use kctl_node_agent::gateway::conf::kong_yml::KongYml;
 use kctl_node_agent::gateway::dialect::YmlKey;
+use kctl_shared::codes::Code;
 use proptest::prelude::*;
 
 const CUSTOM: YmlKey = YmlKey::CustomPlugins;
@@ -21,12 +22,12 @@ fn set(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|n| (*n).to_owned()).collect()
 }
 
-fn edit(text: &str, add: &[&str], remove: &[&str]) -> Result<String, &'static str> {
+fn edit(text: &str, add: &[&str], remove: &[&str]) -> Result<String, Code> {
     let change = Change { add: set(add), remove: set(remove), generation: None, nginx: None };
     changed(text, CUSTOM, &change)
 }
 
-fn changed(text: &str, key: YmlKey, change: &Change) -> Result<String, &'static str> {
+fn changed(text: &str, key: YmlKey, change: &Change) -> Result<String, Code> {
     let yml = KongYml::parse(text.as_bytes(), key).map_err(|e| e.code)?;
     let edited = yml.edit(change, &ours()).map_err(|e| e.code)?;
     Ok(String::from_utf8(edited).unwrap())
@@ -102,34 +103,34 @@ fn names_that_yaml_may_not_read_as_text_are_quoted() {
 #[test]
 fn unsupported_notations_are_errors() {
     for (text, code) in [
-        ("custom_plugins: hello\n", "UNMANAGED_VALUE"),
-        ("custom_plugins: {a: 1}\n", "UNMANAGED_VALUE"),
-        ("custom_plugins: [1, a]\n", "UNMANAGED_VALUE"),
-        ("custom_plugins: ~\n", "CONF_YAML_UNSAFE"),
-        ("custom_plugins: [a,\n  b]\n", "CONF_YAML_UNSAFE"),
-        ("custom_plugins: [\"a b\"]\n", "CONF_YAML_UNSAFE"),
-        ("custom_plugins:\n  - a\n  -   - b\n", "UNMANAGED_VALUE"),
-        ("custom_plugins:\n  [a]\n", "CONF_YAML_UNSAFE"),
-        ("\"custom_plugins\":\n  - a\n", "CONF_YAML_UNSAFE"),
-        ("{custom_plugins: [a]}\n", "CONF_YAML_UNSAFE"),
-        ("custom_plugins: &list\n  - a\n", "CONF_YAML_UNSAFE"),
-        ("a: &list [b]\ncustom_plugins: *list\n", "CONF_YAML_UNSAFE"),
-        ("a: &b {custom_plugins: [c]}\n<<: *b\n", "CONF_YAML_UNSAFE"),
-        ("custom_plugins: !!set [a]\n", "CONF_YAML_UNSAFE"),
-        ("custom_plugins: [a]\ncustom_plugins: [b]\n", "CONF_UNPARSABLE"),
-        ("a: 1\n---\ncustom_plugins: [b]\n", "CONF_YAML_UNSAFE"),
-        ("a: 1\n...\n", "CONF_YAML_UNSAFE"),
-        ("\u{feff}a: 1\n", "CONF_YAML_UNSAFE"),
-        ("%YAML 1.1\n---\na: 1\n", "CONF_YAML_UNSAFE"),
-        ("a: [1\n", "CONF_UNPARSABLE"),
-        ("just text\n", "CONF_YAML_UNSAFE"),
-        ("- a\n", "CONF_YAML_UNSAFE"),
-        ("a: \"two\ncustom_plugins:\n - lines\"\n", "CONF_YAML_UNSAFE"),
+        ("custom_plugins: hello\n", Code::UNMANAGED_VALUE),
+        ("custom_plugins: {a: 1}\n", Code::UNMANAGED_VALUE),
+        ("custom_plugins: [1, a]\n", Code::UNMANAGED_VALUE),
+        ("custom_plugins: ~\n", Code::CONF_YAML_UNSAFE),
+        ("custom_plugins: [a,\n  b]\n", Code::CONF_YAML_UNSAFE),
+        ("custom_plugins: [\"a b\"]\n", Code::CONF_YAML_UNSAFE),
+        ("custom_plugins:\n  - a\n  -   - b\n", Code::UNMANAGED_VALUE),
+        ("custom_plugins:\n  [a]\n", Code::CONF_YAML_UNSAFE),
+        ("\"custom_plugins\":\n  - a\n", Code::CONF_YAML_UNSAFE),
+        ("{custom_plugins: [a]}\n", Code::CONF_YAML_UNSAFE),
+        ("custom_plugins: &list\n  - a\n", Code::CONF_YAML_UNSAFE),
+        ("a: &list [b]\ncustom_plugins: *list\n", Code::CONF_YAML_UNSAFE),
+        ("a: &b {custom_plugins: [c]}\n<<: *b\n", Code::CONF_YAML_UNSAFE),
+        ("custom_plugins: !!set [a]\n", Code::CONF_YAML_UNSAFE),
+        ("custom_plugins: [a]\ncustom_plugins: [b]\n", Code::CONF_UNPARSABLE),
+        ("a: 1\n---\ncustom_plugins: [b]\n", Code::CONF_YAML_UNSAFE),
+        ("a: 1\n...\n", Code::CONF_YAML_UNSAFE),
+        ("\u{feff}a: 1\n", Code::CONF_YAML_UNSAFE),
+        ("%YAML 1.1\n---\na: 1\n", Code::CONF_YAML_UNSAFE),
+        ("a: [1\n", Code::CONF_UNPARSABLE),
+        ("just text\n", Code::CONF_YAML_UNSAFE),
+        ("- a\n", Code::CONF_YAML_UNSAFE),
+        ("a: \"two\ncustom_plugins:\n - lines\"\n", Code::CONF_YAML_UNSAFE),
     ] {
         assert_eq!(edit(text, &["x"], &[]), Err(code), "{text:?}");
     }
-    assert_eq!(KongYml::parse(b"a: \xff\n", CUSTOM).unwrap_err().code, "CONF_UNPARSABLE");
-    assert_eq!(KongYml::parse(&vec![b'#'; (1 << 20) + 1], CUSTOM).unwrap_err().code, "CONF_TOO_LARGE");
+    assert_eq!(KongYml::parse(b"a: \xff\n", CUSTOM).unwrap_err().code, Code::CONF_UNPARSABLE);
+    assert_eq!(KongYml::parse(&vec![b'#'; (1 << 20) + 1], CUSTOM).unwrap_err().code, Code::CONF_TOO_LARGE);
 }
 
 #[test]
@@ -148,7 +149,7 @@ fn the_generation_is_in_the_lua_path_of_the_nginx_block() {
     let back = Change { remove: set(&["x"]), ..Change::default() };
     assert_eq!(changed(&two, CUSTOM, &back).as_deref(), Ok(text));
     for text in ["a: 1\n", "nginx: |\n  lua_package_path ';;';\n  lua_package_path ';;';\n"] {
-        assert_eq!(changed(text, CUSTOM, &change(Some(1))), Err("LUA_PATH_NOT_FOUND"), "{text:?}");
+        assert_eq!(changed(text, CUSTOM, &change(Some(1))), Err(Code::LUA_PATH_NOT_FOUND), "{text:?}");
         assert!(changed(text, CUSTOM, &change(None)).is_ok(), "{text:?}");
     }
 }

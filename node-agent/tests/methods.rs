@@ -12,6 +12,7 @@ use bytes::Bytes;
 use kctl_node_agent::gateway::Wanted;
 use kctl_node_agent::packages::{Links, Packages};
 use kctl_package::{Limits, Package};
+use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::ReleaseRef;
@@ -90,16 +91,16 @@ impl Node {
     async fn stage(&self, package: &Package, method: &Method) -> Result<(), String> {
         let artifact = Bytes::from(package.to_artifact());
         let staged = self.packages.stage(&package.plugin, &release(package, method), artifact, None).await;
-        staged.map_err(|f| f.code)
+        staged.map_err(|f| f.code.to_string())
     }
 
     async fn deploy(&self, list: &[(&Package, &Method)]) -> Result<(), String> {
-        self.packages.deploy(&wanted(list)).await.map_err(|f| f.code)
+        self.packages.deploy(&wanted(list)).await.map_err(|f| f.code.to_string())
     }
 
     async fn remove(&self, package: &Package, method: &Method) -> Result<(), String> {
         let placement = release(package, method).placement();
-        self.packages.remove(&package.plugin, &placement).await.map_err(|f| f.code)
+        self.packages.remove(&package.plugin, &placement).await.map_err(|f| f.code.to_string())
     }
 
     fn stored(&self, package: &Package) -> usize {
@@ -242,7 +243,7 @@ async fn foreign_modules_in_a_tree_are_found_before_anything_changes() {
     let artifact = Bytes::from(package.to_artifact());
     let refused =
         node.packages.stage(&package.plugin, &release(&package, &method), artifact, None).await.unwrap_err();
-    assert_eq!(refused.code, "MODULE_OWNED_BY");
+    assert_eq!(refused.code, Code::MODULE_OWNED_BY);
     assert!(refused.message.contains("extras 1.0-1"), "{refused}");
     assert_eq!(files(&root), before);
     luarocks(&root, &["remove", "extras"]);
@@ -254,7 +255,7 @@ async fn foreign_modules_in_a_tree_are_found_before_anything_changes() {
     node.remove(&package, &method).await.unwrap();
     assert_eq!(files(&place), BTreeSet::from(["by-hand.lua".to_owned()]));
     let notices = node.packages.notices();
-    assert_eq!(notices[0].code, "FILES_LEFT");
+    assert_eq!(notices[0].code, Code::FILES_LEFT);
     assert!(notices[0].message.contains("by-hand.lua"), "{notices:?}");
 }
 
@@ -514,7 +515,7 @@ async fn an_unwritable_tree_and_a_missing_luarocks_are_errors() {
         let artifact = Bytes::from(package.to_artifact());
         let refused =
             none.stage(&package.plugin, &release(&package, &method), artifact, None).await.unwrap_err();
-        assert_eq!(refused.code, "LUAROCKS_NOT_FOUND");
+        assert_eq!(refused.code, Code::LUAROCKS_NOT_FOUND);
     }
     assert_eq!(node.stored(&package), 0);
 }
@@ -557,7 +558,7 @@ async fn files_placed_by_hand_are_compared_linked_and_never_changed() {
         .stage(&package.plugin, &release(&package, &by(&root)), artifact, None)
         .await
         .unwrap_err();
-    assert_eq!(refused.code, "PATH_DIFFERS");
+    assert_eq!(refused.code, Code::PATH_DIFFERS);
     assert!(
         refused.message.contains("more.lua is not part of the release, schema.lua has different content"),
         "{refused}"
@@ -649,7 +650,7 @@ async fn plugins_may_share_a_module_only_if_its_content_is_equal() {
     assert!(node.packages.links_exactly(&generation, &wanted(&[(&one, &store), (&two, &store)])));
     let refused =
         node.packages.link(2, &wanted(&[(&one, &store), (&three, &store)]), Links::Placed).unwrap_err();
-    assert_eq!(refused.code, "MODULE_CONFLICT");
+    assert_eq!(refused.code, Code::MODULE_CONFLICT);
     assert!(!node.path("lua/gen/2").exists());
 }
 

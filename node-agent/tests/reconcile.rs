@@ -12,6 +12,7 @@ use kctl_node_agent::attempts::Attempts;
 use kctl_node_agent::gateway::Wanted;
 use kctl_node_agent::ledger::Traffic;
 use kctl_node_agent::reconcile::{Observed, Policy, reconcile};
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::method::Method;
 use kctl_shared::name::{NodeId, PluginName};
@@ -45,7 +46,7 @@ fn methods() -> [Method; 4] {
 }
 
 fn trouble() -> Failure {
-    Failure::new("MADE_UP", "for the test")
+    Failure::new(Code::parse("MADE_UP"), "for the test")
 }
 
 struct Node {

@@ -5,6 +5,7 @@ mod find;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::codes::Code;
 use crate::proto::v1::{AttentionView, NodeView, StatusView};
 
 pub use cure::group_flag;
@@ -15,7 +16,7 @@ pub use find::{found, members};
 pub struct Trouble {
     /// Something does not work, or will not after the next restart.
     pub grave: bool,
-    pub code: String,
+    pub code: Code,
     pub node: Option<String>,
     /// The plugin, operation, member or group that has the problem.
     pub subject: Option<String>,
@@ -41,18 +42,17 @@ impl Cure {
 }
 
 /// (consequence, cause): a consequence is not listed for a node whose cause is.
-const FOLLOWS: &[(&str, &str)] = &[
-    ("STALE_ITERATOR", "IN_USE_NOT_ENABLED"),
-    ("NOT_READY", "KONG_DOWN"),
-    ("NOT_READY", "KONG_STOPPED"),
-    ("NOT_READY", "IN_USE_NOT_ENABLED"),
+const FOLLOWS: &[(Code, Code)] = &[
+    (Code::STALE_ITERATOR, Code::IN_USE_NOT_ENABLED),
+    (Code::NOT_READY, Code::KONG_DOWN),
+    (Code::NOT_READY, Code::KONG_STOPPED),
+    (Code::NOT_READY, Code::IN_USE_NOT_ENABLED),
 ];
 
 /// Everything that [`found`] finds, with nodes that have the same problem grouped.
 pub fn list(view: &StatusView) -> Vec<AttentionView> {
     let all = found(view);
-    let codes: BTreeSet<(Option<&str>, &str)> =
-        all.iter().map(|t| (t.node.as_deref(), t.code.as_str())).collect();
+    let codes: BTreeSet<(Option<&str>, &Code)> = all.iter().map(|t| (t.node.as_deref(), &t.code)).collect();
     let follows = |t: &Trouble| {
         let mut causes = FOLLOWS.iter().filter(|(code, _)| *code == t.code);
         causes.any(|(_, cause)| codes.contains(&(t.node.as_deref(), cause)))
@@ -71,7 +71,7 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
     groups.sort_by_key(|(trouble, nodes)| (!trouble.grave, std::cmp::Reverse(nodes.len())));
     let view = |(trouble, nodes): (&Trouble, Vec<&str>)| AttentionView {
         severity: if trouble.grave { "error" } else { "warning" }.into(),
-        code: trouble.code.clone(),
+        code: trouble.code.to_string(),
         subject: trouble.subject.clone().unwrap_or_default(),
         message: trouble.message.clone(),
         fix: trouble.cure.on(nodes.iter().copied()),
@@ -94,7 +94,7 @@ pub fn names<T: AsRef<str>>(nodes: &[T]) -> String {
 
 /// Whether the node's Kong would come up again after a restart, as far as its agent knows.
 pub fn would_restart(node: &NodeView) -> bool {
-    node.conditions.iter().all(|c| c.code != "IN_USE_NOT_ENABLED")
+    node.conditions.iter().all(|c| c.code != Code::IN_USE_NOT_ENABLED)
 }
 
 /// A plugin that was installed on nodes without kctl.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use crate::codes::Code;
 use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::proto::v1;
@@ -135,7 +136,7 @@ impl TryFrom<v1::AuditRecord> for Record {
 
     fn try_from(r: v1::AuditRecord) -> Result<Self, Fault> {
         let bad = |e: crate::digest::DigestError| {
-            Fault::new("AUDIT_BROKEN", format!("record {}: {e}", r.seq)).hint("kctl explain AUDIT_BROKEN")
+            Fault::new(Code::AUDIT_BROKEN, format!("record {}: {e}", r.seq)).hint("kctl explain AUDIT_BROKEN")
         };
         let time = r.created_at.unwrap_or_default();
         let ms = u64::try_from(time.seconds).unwrap_or(0) * 1_000

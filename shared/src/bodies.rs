@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::codes::Code;
 use crate::fault::Fault;
 use crate::spec::Entity;
 
@@ -10,7 +11,7 @@ pub const MAX_BODIES: usize = 32 << 20;
 
 fn too_large(size: usize) -> Fault {
     Fault::new(
-        "ENTITIES_TOO_LARGE",
+        Code::ENTITIES_TOO_LARGE,
         format!("the plugin configurations have {size} bytes, but at most {MAX_BODIES} can be saved"),
     )
     .hint("delete some of the plugin's configurations in Kong first")
@@ -19,7 +20,7 @@ fn too_large(size: usize) -> Fault {
 /// # Errors
 /// `ENTITIES_TOO_LARGE`.
 pub fn encode(entities: &[Entity]) -> Result<Bytes, Fault> {
-    let bytes = serde_json::to_vec(entities).map_err(|e| Fault::new("INTERNAL", e.to_string()))?;
+    let bytes = serde_json::to_vec(entities).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
     check_size(bytes.len())?;
     Ok(bytes.into())
 }
@@ -28,7 +29,7 @@ pub fn encode(entities: &[Entity]) -> Result<Bytes, Fault> {
 /// `ENTITIES_TOO_LARGE`; `BAD_MESSAGE` for incomplete or repeated entities.
 pub fn decode(bytes: &[u8]) -> Result<Vec<Entity>, Fault> {
     check_size(bytes.len())?;
-    let bad = |why: String| Fault::new("BAD_MESSAGE", format!("saved entities: {why}"));
+    let bad = |why: String| Fault::new(Code::BAD_MESSAGE, format!("saved entities: {why}"));
     let entities: Vec<Entity> = serde_json::from_slice(bytes).map_err(|e| bad(e.to_string()))?;
     let mut ids = std::collections::BTreeSet::new();
     for entity in &entities {
@@ -73,10 +74,10 @@ mod tests {
             vec![entity("a", "{")],
             vec![entity("a", r#"{"id":"a"}"#), entity("a", r#"{"id":"a"}"#)],
         ] {
-            assert_eq!(decode(&encode(&bad).unwrap()).unwrap_err().code, "BAD_MESSAGE", "{bad:?}");
+            assert_eq!(decode(&encode(&bad).unwrap()).unwrap_err().code, Code::BAD_MESSAGE, "{bad:?}");
         }
-        assert_eq!(decode(b"[{}]").unwrap_err().code, "BAD_MESSAGE");
+        assert_eq!(decode(b"[{}]").unwrap_err().code, Code::BAD_MESSAGE);
         let large = [entity("a", &"x".repeat(MAX_BODIES))];
-        assert_eq!(encode(&large).unwrap_err().code, "ENTITIES_TOO_LARGE");
+        assert_eq!(encode(&large).unwrap_err().code, Code::ENTITIES_TOO_LARGE);
     }
 }

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codes::Code;
 use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::name::NodeId;
@@ -65,7 +66,7 @@ impl FromStr for Subject {
         };
         subject.ok_or_else(|| {
             let message = format!("the certificate's common name {text:?} names neither a member nor a node");
-            Fault::new("CERTIFICATE_SUBJECT", message)
+            Fault::new(Code::CERTIFICATE_SUBJECT, message)
                 .hint("issue it with a common name such as member/1 or node/kong-1")
         })
     }
@@ -115,8 +116,8 @@ impl CertificateReport {
     pub fn condition(&self, subject: &str, now: Timestamp) -> Option<Condition> {
         let ending = || format!("{subject} {}", self.validity.ending(now));
         let (code, message) = match &self.failure {
-            Some(why) => ("RENEWAL_FAILED", format!("{}, and its renewal fails: {why}", ending())),
-            None if self.validity.is_ending(now, 30 * DAY_MS) => ("CERTIFICATE_EXPIRING", ending()),
+            Some(why) => (Code::RENEWAL_FAILED, format!("{}, and its renewal fails: {why}", ending())),
+            None if self.validity.is_ending(now, 30 * DAY_MS) => (Code::CERTIFICATE_EXPIRING, ending()),
             None => return None,
         };
         Some(Condition { code: code.into(), message })

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::codes::Code;
 use crate::digest::Digest;
 use crate::spec::{Failure, Grant, LatePlane};
 use crate::time::Timestamp;
@@ -69,8 +70,8 @@ pub struct Healed {
 }
 
 /// Whether an error code says that a node's declarative file cannot take a change until a person sees to it.
-pub fn is_about_file(code: &str) -> bool {
-    code.starts_with("DECLARATIVE_CONFIG_")
+pub fn is_about_file(code: &Code) -> bool {
+    code.as_str().starts_with("DECLARATIVE_CONFIG_")
 }
 
 impl ConfigReport {
@@ -85,7 +86,7 @@ impl ConfigReport {
         if let Some((_, why)) = self.refused.first_key_value() {
             let message =
                 format!("Kong lacks {} of the plugin configurations: {}", self.refused.len(), why.message);
-            found.push(Failure::new(&why.code, message));
+            found.push(Failure::new(why.code.clone(), message));
         }
         // While the revision is being written, its own wait shows this.
         found.extend(self.waiting.clone().filter(|why| !task.write && is_about_file(&why.code)));
@@ -96,7 +97,7 @@ impl ConfigReport {
                 self.revision,
                 self.first.join("; ")
             );
-            found.push(Failure::new("CONFIG_DRIFT", message));
+            found.push(Failure::new(Code::CONFIG_DRIFT, message));
         }
         found
     }

@@ -4,6 +4,7 @@
 
 mod traffic;
 
+use crate::codes::Code;
 use crate::configs::{ConfigReport, ConfigTask, Healed};
 use crate::fault::Fault;
 use crate::method::Method;
@@ -18,7 +19,7 @@ use crate::spec::{
 use crate::time::Timestamp;
 
 fn bad(what: &str, why: impl std::fmt::Display) -> Fault {
-    Fault::new("BAD_MESSAGE", format!("{what}: {why}"))
+    Fault::new(Code::BAD_MESSAGE, format!("{what}: {why}"))
         .hint("check that agent and control plane are of versions that fit")
 }
 
@@ -73,12 +74,12 @@ fn releases<C: FromIterator<ReleaseRef>>(r: Vec<pb::ReleaseRef>) -> Result<C, Fa
 
 impl From<&Failure> for pb::Failure {
     fn from(f: &Failure) -> Self {
-        Self { code: f.code.clone(), message: f.message.clone() }
+        Self { code: f.code.to_string(), message: f.message.clone() }
     }
 }
 
 fn failure(f: pb::Failure) -> Failure {
-    Failure { code: f.code, message: f.message }
+    Failure { code: Code::parse(&f.code), message: f.message }
 }
 
 impl From<&NodeSpec> for pb::NodeSpec {
@@ -252,7 +253,7 @@ impl From<&NodeStatus> for pb::NodeStatus {
             conditions: s
                 .conditions
                 .iter()
-                .map(|c| pb::Condition { code: c.code.clone(), message: c.message.clone() })
+                .map(|c| pb::Condition { code: c.code.to_string(), message: c.message.clone() })
                 .collect(),
             found: s.found.iter().map(found).collect(),
             drained: s.drained,
@@ -403,7 +404,11 @@ impl TryFrom<pb::NodeStatus> for NodeStatus {
             },
             plugins: plugins.into(),
             task: s.task.map(report).transpose()?,
-            conditions: s.conditions.into_iter().map(|c| Failure::new(&c.code, c.message)).collect(),
+            conditions: s
+                .conditions
+                .into_iter()
+                .map(|c| Failure::new(Code::parse(&c.code), c.message))
+                .collect(),
             found: s.found.into_iter().map(found_plugin).collect::<Result<_, _>>()?,
             drained: s.drained,
             configures: s.configures,

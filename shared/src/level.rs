@@ -7,6 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codes::Code;
 use crate::fault::Fault;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -43,7 +44,7 @@ impl Level {
         let (version, supported) = (env!("CARGO_PKG_VERSION"), Self::SUPPORTED);
         let message =
             format!("{what} has feature level {self}, but kctl {version} supports only {supported}");
-        Err(Fault::new("FEATURE_LEVEL", message).hint("install the newer kctl; the data was not changed"))
+        Err(Fault::new(Code::FEATURE_LEVEL, message).hint("install the newer kctl; the data was not changed"))
     }
 }
 

@@ -7,6 +7,7 @@
 //! - [`convert`], [`bodies`]: the agent protocol, from domain to protobuf and back.
 //! - [`fault`], [`codes`]: errors, and the catalogue of their stable codes.
 //! - [`attention`], [`word`]: problems of a cluster with their fixes, and how a state is shown.
+//! - [`open_enum`]: enums that keep the unknown words of newer peers.
 //! - [`audit`]: records of changes, chained by hashes.
 //! - [`certificate`]: whom a certificate identifies, and until when.
 //! - [`level`]: what each build of kctl understands.
@@ -28,6 +29,7 @@ pub mod method;
 pub mod mutant;
 pub mod name;
 pub mod nginx;
+pub mod open_enum;
 pub mod probe;
 pub mod proto;
 pub mod served;

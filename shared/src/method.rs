@@ -5,6 +5,7 @@ use std::path::{Component, Path};
 
 use serde::{Deserialize, Serialize};
 
+use crate::codes::Code;
 use crate::fault::Fault;
 
 /// Longest directory that may be given, in bytes.
@@ -82,8 +83,9 @@ impl Method {
     /// # Errors
     /// `METHOD_UNKNOWN`, `METHOD_INVALID`.
     pub fn parse(name: &str, place: &str, make: bool) -> Result<Self, Fault> {
-        let invalid =
-            |message: String| Fault::new("METHOD_INVALID", message).hint("see kctl plugin install --help");
+        let invalid = |message: String| {
+            Fault::new(Code::METHOD_INVALID, message).hint("see kctl plugin install --help")
+        };
         let place = match place {
             "" => None,
             place => Some(checked(place).map_err(invalid)?),
@@ -99,7 +101,7 @@ impl Method {
             ("luarocks", tree) => Ok(Self::Luarocks { tree, make }),
             ("path", dir) => Ok(Self::Path { dir }),
             (other, _) => Err(Fault::new(
-                "METHOD_UNKNOWN",
+                Code::METHOD_UNKNOWN,
                 format!("there is no install method {other:?}, only {}", Self::NAMES.join(", ")),
             )
             .hint("see kctl plugin install --help")),
@@ -176,7 +178,11 @@ mod tests {
             ("path", "/$(id)", false, "METHOD_INVALID"),
             ("path", &long, false, "METHOD_INVALID"),
         ] {
-            assert_eq!(Method::parse(name, place, make).unwrap_err().code, code, "{name} {place}");
+            assert_eq!(
+                Method::parse(name, place, make).unwrap_err().code,
+                Code::parse(code),
+                "{name} {place}"
+            );
         }
     }
 }

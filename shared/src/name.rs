@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::codes::Code;
+
 /// Plugins that come with Kong, as its Admin API lists them (`plugins.available_on_server`), each with the first
 /// version that has it. kctl never installs or deletes them on those versions.
 pub const BUNDLED: &[(&str, (u16, u16))] = &[
@@ -74,7 +76,7 @@ pub fn comes_with(name: &str, version: (u16, u16)) -> bool {
 #[error("{message}")]
 pub struct NameError {
     /// `NAME_INVALID`, `NAME_RESERVED` or `PLUGIN_BUNDLED`.
-    pub code: &'static str,
+    pub code: Code,
     pub message: String,
 }
 
@@ -92,7 +94,7 @@ fn check(s: &str, what: &str, max: usize, extra: &[u8]) -> Result<(), NameError>
         return Ok(());
     }
     Err(NameError {
-        code: "NAME_INVALID",
+        code: Code::NAME_INVALID,
         message: format!(
             "{} is not a {what}: 1 to {max} ASCII letters, digits, `-` and `_`, beginning with a letter or digit",
             shown(s)
@@ -182,11 +184,11 @@ impl PluginName {
         check(s, "plugin name", 64, b"")?;
         if matches!(s, "bundled" | "off") {
             let message = format!("{} is a keyword of Kong's `plugins` directive", shown(s));
-            return Err(NameError { code: "NAME_RESERVED", message });
+            return Err(NameError { code: Code::NAME_RESERVED, message });
         }
         if comes_with(s, OLDEST) {
             let message = format!("{s} is a plugin that comes with Kong");
-            return Err(NameError { code: "PLUGIN_BUNDLED", message });
+            return Err(NameError { code: Code::PLUGIN_BUNDLED, message });
         }
         Ok(Self(s.into()))
     }
@@ -235,7 +237,7 @@ mod tests {
             ("off", "NAME_RESERVED"),
             ("key-auth", "PLUGIN_BUNDLED"),
         ] {
-            assert_eq!(PluginName::parse(name).unwrap_err().code, code, "{name:?}");
+            assert_eq!(PluginName::parse(name).unwrap_err().code, Code::parse(code), "{name:?}");
         }
         for name in ["orion2GeoJSON", "1claw", "a", "the_middleman", "redirect", &"a".repeat(64)] {
             assert!(PluginName::parse(name).is_ok(), "{name}");

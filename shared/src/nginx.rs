@@ -10,6 +10,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codes::Code;
 use crate::fault::Fault;
 
 /// Longest key and value, in bytes; no real line of kong.conf is longer.
@@ -156,7 +157,8 @@ pub fn settings_of(key: &str, value: &str) -> BTreeSet<NginxSetting> {
 }
 
 fn invalid(message: String) -> Fault {
-    Fault::new("NGINX_INVALID", message).hint("for example --nginx 'nginx_http_lua_shared_dict=my_cache 10m'")
+    Fault::new(Code::NGINX_INVALID, message)
+        .hint("for example --nginx 'nginx_http_lua_shared_dict=my_cache 10m'")
 }
 
 #[cfg(test)]
@@ -183,7 +185,7 @@ mod tests {
             "nginx_main_load_module=/tmp/x.so",
             "plugins=bundled",
         ] {
-            assert_eq!(NginxSetting::parse(text).unwrap_err().code, "NGINX_INVALID", "{text}");
+            assert_eq!(NginxSetting::parse(text).unwrap_err().code, Code::NGINX_INVALID, "{text}");
         }
     }
 

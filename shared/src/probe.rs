@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use tonic::codegen::http::uri::{Authority, PathAndQuery};
 use tonic::codegen::http::{HeaderName, HeaderValue};
 
+use crate::codes::Code;
 use crate::fault::Fault;
 
 /// Most bytes of path and headers; nginx accepts no longer line by default.
@@ -85,7 +86,7 @@ fn header(line: &str) -> Result<(String, String), Fault> {
 }
 
 fn invalid(message: &str) -> Fault {
-    Fault::new("INVALID_ROLLOUT", message).hint(
+    Fault::new(Code::INVALID_ROLLOUT, message).hint(
         "for example: --probe 'GET /orders' --probe-host api.example.com --probe-header 'apikey: KEY' --probe-status 200",
     )
 }
@@ -120,7 +121,7 @@ mod tests {
             ("GET /a", "", "a: b", 99),
         ] {
             let refused = Probe::parse(request, host, &[header.into()], status).unwrap_err();
-            assert_eq!(refused.code, "INVALID_ROLLOUT", "{request}");
+            assert_eq!(refused.code, Code::INVALID_ROLLOUT, "{request}");
         }
     }
 

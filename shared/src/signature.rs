@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use minisign_verify::{Error, PublicKey, Signature};
 
+use crate::codes::Code;
 use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::name::PluginName;
@@ -28,7 +29,7 @@ pub fn public_key(text: &str) -> Result<String, Fault> {
     match PublicKey::from_base64(key) {
         Ok(_) => Ok(key.to_owned()),
         Err(_) => {
-            Err(Fault::new("SIGNATURE_KEY_INVALID", format!("{key:?} is not a public key of minisign"))
+            Err(Fault::new(Code::SIGNATURE_KEY_INVALID, format!("{key:?} is not a public key of minisign"))
                 .hint("name the .pub file, or the line in it that starts with RW"))
         }
     }
@@ -36,7 +37,7 @@ pub fn public_key(text: &str) -> Result<String, Fault> {
 
 fn read(text: &str) -> Result<Signature, Fault> {
     Signature::decode(text).map_err(|_| {
-        Fault::new("SIGNATURE_INVALID", "the text is not a signature of minisign")
+        Fault::new(Code::SIGNATURE_INVALID, "the text is not a signature of minisign")
             .hint("sign the plugin again: kctl plugin sign PATH --key FILE")
     })
 }
@@ -58,7 +59,7 @@ pub fn check_subject(text: &str, plugin: &PluginName, digest: &Digest) -> Result
     let comment = signature.trusted_comment();
     if comment.contains(" sha256:") && comment != statement(plugin, digest).trim() {
         let message = format!("the signature is for {comment}, not for {plugin} {digest}");
-        return Err(Fault::new("SIGNATURE_INVALID", message)
+        return Err(Fault::new(Code::SIGNATURE_INVALID, message)
             .hint("the sources have changed: sign them again with kctl plugin sign"));
     }
     Ok(())
@@ -79,25 +80,25 @@ pub fn check<'a>(
     }
     let text = statement(plugin, digest);
     let mut why = Fault::new(
-        "SIGNATURE_MISSING",
+        Code::SIGNATURE_MISSING,
         format!("{plugin} ({digest}) is not signed, but only signed plugins may be used here"),
     );
     for signature in signatures {
         let signature = read(signature)?;
         for key in keys {
             let key = PublicKey::from_base64(key)
-                .map_err(|e| Fault::new("SIGNATURE_KEY_INVALID", e.to_string()))?;
+                .map_err(|e| Fault::new(Code::SIGNATURE_KEY_INVALID, e.to_string()))?;
             match key.verify(text.as_bytes(), &signature, false) {
                 Ok(()) => return Ok(()),
-                Err(Error::UnexpectedKeyId) if why.code != "SIGNATURE_INVALID" => {
+                Err(Error::UnexpectedKeyId) if why.code != Code::SIGNATURE_INVALID => {
                     let message = format!("{plugin} is signed with a key that is not accepted here");
-                    why = Fault::new("SIGNATURE_KEY_UNKNOWN", message);
+                    why = Fault::new(Code::SIGNATURE_KEY_UNKNOWN, message);
                 }
                 Err(Error::UnexpectedKeyId) => {}
                 Err(_) => {
                     let message =
                         format!("the signature of {plugin} was made for other files or another plugin");
-                    why = Fault::new("SIGNATURE_INVALID", message);
+                    why = Fault::new(Code::SIGNATURE_INVALID, message);
                 }
             }
         }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use crate::codes::Code;
 use crate::configs::{ConfigReport, ConfigTask, SecretFields};
 use crate::digest::Digest;
 use crate::fault::Fault;
@@ -406,19 +407,19 @@ pub struct PluginStatus {
 /// A stable code and an error message, where possible that of Kong or the system.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    pub code: String,
+    pub code: Code,
     pub message: String,
 }
 
 impl Failure {
-    pub fn new(code: &str, message: impl Into<String>) -> Self {
-        Self { code: code.into(), message: message.into() }
+    pub fn new(code: Code, message: impl Into<String>) -> Self {
+        Self { code, message: message.into() }
     }
 }
 
 impl From<Fault> for Failure {
     fn from(fault: Fault) -> Self {
-        Self::new(&fault.code, fault.message)
+        Self::new(fault.code, fault.message)
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kctl_control_plane::raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
 use kctl_net::network::{Tcp, dialer};
 use kctl_sandbox::dev::ports;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -60,7 +61,7 @@ impl Members {
         // A member that was just stopped releases its store only when its last task has ended.
         let (consensus, service) = loop {
             match Consensus::open(config.clone(), &Sled, dialer(Arc::new(Tcp), false)).await {
-                Err(fault) if fault.code == "STORE_IN_USE" => {
+                Err(fault) if fault.code == Code::STORE_IN_USE => {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
                 opened => break opened?,

@@ -28,6 +28,7 @@ use kctl_control_plane::state::access::Role;
 use kctl_net::network::{Dialer, Patience, Tcp, dialer};
 use kctl_net::tls::{Authority, Keys, LIFETIME, Material, Token, new_key};
 use kctl_shared::certificate::Subject;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_tests::cluster::{Cluster, signal};
 use kctl_tests::daemon::Daemon;
@@ -78,7 +79,7 @@ async fn call(caller: &Caller, url: &str, method: &str) -> String {
             let code = answer.and_then(|answer| answer.headers().get("kctl-code").cloned());
             code.map(|code| code.to_str().unwrap().to_owned()).unwrap_or_default()
         }
-        Err(fault) => fault.code,
+        Err(fault) => fault.code.to_string(),
     }
 }
 
@@ -205,7 +206,7 @@ fn every_certificate_and_token_that_does_not_count_is_refused_with_its_reason() 
     let trusts_another = Material { trusted: foreign.certificate, ..Material::default() };
     let dialer = dialer(Arc::new(Tcp), false).with_keys(Keys::new(trusts_another).unwrap());
     let refused = runtime.block_on(dialer.connect(&url, PATIENCE)).map(drop);
-    assert_eq!(refused.map_err(|fault: Fault| fault.code), Err("CERTIFICATE_FOREIGN".into()));
+    assert_eq!(refused.map_err(|fault: Fault| fault.code), Err(Code::CERTIFICATE_FOREIGN));
 
     let refuses = |token: &str, code: &str| {
         let ran = cluster.command(&["status"]).env("KCTL_TOKEN", token).output().unwrap();

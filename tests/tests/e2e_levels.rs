@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kctl_control_plane::raft::{MemberAddress, seed};
 use kctl_control_plane::state::{self, ClusterState};
+use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up, control_message::Body as Down};
@@ -67,7 +68,7 @@ async fn a_log_of_a_later_build_is_rejected_without_the_mark() {
     members.confirmed_leader().await.propose(raise).await.unwrap();
 
     members.stop(1).await;
-    assert_eq!(members.start(1).await.unwrap_err().code, "FEATURE_LEVEL");
+    assert_eq!(members.start(1).await.unwrap_err().code, Code::FEATURE_LEVEL);
 }
 
 /// Connects like an agent of 0.1.0 that reports `status`. Returns the first `count` specs.

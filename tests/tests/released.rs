@@ -25,6 +25,7 @@ use kctl_net::tls::{Authority, Inside, Keys, LIFETIME, Material, Token, new_key}
 use kctl_node_agent::gateway::record::Memory;
 use kctl_node_agent::ledger::Ledger;
 use kctl_shared::certificate::Subject;
+use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::AuditRequest;
 use kctl_tests::members::until;
 use serde::Serialize;
@@ -234,7 +235,7 @@ async fn sealed_data_opens_and_tokens_count() {
             let token: Token = released.json(file)["token"].as_str().unwrap().parse().unwrap();
             state.access.find(&token.id(), &token.hash(), state.clock).map(drop).map_err(|fault| fault.code)
         };
-        assert_eq!(["viewer.json", "revoked.json"].map(find), [Ok(()), Err("TOKEN_REVOKED".into())]);
+        assert_eq!(["viewer.json", "revoked.json"].map(find), [Ok(()), Err(Code::TOKEN_REVOKED)]);
     }
 }
 

@@ -44,6 +44,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use kctl_control_plane::state::operation::{Operation, OperationKind, Phase};
+use kctl_shared::codes::Code;
 use laws::Law;
 use rand::RngExt as _;
 use world::World;
@@ -107,7 +108,7 @@ fn said(told: &(dyn Any + Send)) -> String {
 
 /// The result of an operation that was part of a batch.
 fn how_together(operation: &Operation) -> Option<&'static str> {
-    let followed = operation.error.as_ref().is_some_and(|e| e.code == "BATCH_WENT_BACK");
+    let followed = operation.error.as_ref().is_some_and(|e| e.code == Code::BATCH_WENT_BACK);
     match (operation.phase, operation.kind) {
         _ if operation.batch.is_none() => None,
         (Phase::Succeeded, OperationKind::Remove) => Some("removed together"),

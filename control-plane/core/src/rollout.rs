@@ -24,9 +24,9 @@ pub mod traffic;
 mod unstage;
 pub mod waves;
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::{Grant, PluginStatus};
 use kctl_shared::time::Timestamp;
@@ -46,7 +46,7 @@ use kctl_shared::spec::Stage;
 pub struct WaitingOn {
     /// The node that the operation waits for. `None`: it waits for the control plane, or for time to pass.
     pub node: Option<NodeId>,
-    pub reason: Cow<'static, str>,
+    pub reason: Code,
     pub message: String,
     pub since: Timestamp,
 }

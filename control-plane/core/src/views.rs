@@ -10,6 +10,7 @@ mod planes;
 mod warnings;
 
 use kctl_shared::attention;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::FileEntry;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::proto::v1;
@@ -152,7 +153,7 @@ impl Sources<'_> {
         view.old_workers = status.kong.old_workers;
         view.drained = status.drained;
         let told = status.conditions.iter();
-        let told = told.map(|c| v1::Condition { code: c.code.clone(), message: c.message.clone() });
+        let told = told.map(|c| v1::Condition { code: c.code.to_string(), message: c.message.clone() });
         view.conditions.extend(told);
         view.found = self.found(id).map(found).collect();
         view.plugins = status.plugins.iter().map(|(n, p)| node_plugin(n, p, liveness)).collect();
@@ -172,7 +173,7 @@ impl Sources<'_> {
             let is_installed =
                 plugin.is_some_and(|plugin| plugin.release.is_some() && plugin.target.includes(id));
             let failure = status.and_then(|status| status.plugins.get(&found.plugin)?.failure.as_ref());
-            !is_installed || failure.is_some_and(|failure| failure.code == "PLUGIN_NOT_OURS")
+            !is_installed || failure.is_some_and(|failure| failure.code == Code::PLUGIN_NOT_OURS)
         })
     }
 
@@ -189,7 +190,7 @@ impl Sources<'_> {
             error: operation
                 .error
                 .as_ref()
-                .map(|e| v1::ErrorView { code: e.code.clone(), message: e.message.clone() }),
+                .map(|e| v1::ErrorView { code: e.code.to_string(), message: e.message.clone() }),
             waiting_on: waiting.into_iter().flatten().map(waiting_on).collect(),
             steps: operation.steps.iter().map(|s| self.step(operation, s)).collect(),
             version: operation.version.clone(),
@@ -239,7 +240,7 @@ impl Sources<'_> {
         view.status = match (&node.verdict, node.grant) {
             (Some(Verdict::Verified), _) => "verified".into(),
             (Some(Verdict::Failed(f)), _) => {
-                view.code = f.code.clone();
+                view.code = f.code.to_string();
                 view.message = f.message.clone();
                 StepWord::Failed.as_str().into()
             }
@@ -259,7 +260,7 @@ impl Sources<'_> {
                 }
                 let answer = self.fleet.answer(id, &operation.plugin, grant);
                 if let Some(f) = answer.and_then(|a| a.failure.as_ref().or(a.waiting.as_ref())) {
-                    view.code = f.code.clone();
+                    view.code = f.code.to_string();
                     view.message = f.message.clone();
                 }
                 word(step.kind, answer).as_str().into()
@@ -303,7 +304,7 @@ fn node_plugin(name: &PluginName, status: &PluginStatus, liveness: Liveness) -> 
         digest: release.map(|r| r.digest.to_string()).unwrap_or_default(),
         stage: status.stage.as_str().into(),
         state: state.as_str().into(),
-        code: trouble.map(|t| t.code.clone()).unwrap_or_default(),
+        code: trouble.map(|t| t.code.to_string()).unwrap_or_default(),
         message: trouble.map(|t| t.message.clone()).unwrap_or_default(),
         method: release.map(|r| r.method.name().to_owned()).unwrap_or_default(),
         place: release.map(|r| r.method.place().to_owned()).unwrap_or_default(),

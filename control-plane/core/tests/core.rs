@@ -31,6 +31,7 @@ mod undo;
 mod world;
 
 use kctl_core::state::operation::{OperationKind, Phase};
+use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
 use world::World;
 
@@ -103,7 +104,7 @@ fn a_removal_waits_for_an_unreachable_node_and_names_it() {
     assert_eq!(world.phase(), Phase::Progressing);
     let waiting = world.waiting();
     assert!(waiting.iter().all(|w| w.node.as_ref().map(|n| n.as_str()) == Some("n2")), "{waiting:?}");
-    assert!(waiting.iter().any(|w| w.reason == "AGENT_UNREACHABLE"), "{waiting:?}");
+    assert!(waiting.iter().any(|w| w.reason == Code::AGENT_UNREACHABLE), "{waiting:?}");
     world.assert_files_everywhere();
     world.thaw(2);
     world.heal();

@@ -2,6 +2,7 @@
 
 use kctl_net::tls::Shown;
 use kctl_shared::certificate::Subject;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
@@ -80,7 +81,7 @@ pub fn require(needed: Role, what: &str) -> Result<(), Fault> {
 }
 
 pub(super) fn too_low(name: &str, role: Role, needed: Role, what: &str) -> Fault {
-    Fault::new("ROLE_TOO_LOW", format!("{name} has the role {role}, but {what} needs the role {needed}"))
+    Fault::new(Code::ROLE_TOO_LOW, format!("{name} has the role {role}, but {what} needs the role {needed}"))
         .hint(format!("ask an administrator for: kctl auth token create --role {needed}"))
 }
 
@@ -93,7 +94,7 @@ pub fn speaks_for(caller: &Caller, node: &str) -> Result<(), Fault> {
         Some(own) if own.as_str() != node => {
             let message =
                 format!("the certificate is that of node {own}, but the request is for node {node}");
-            Err(Fault::new("NODE_MISMATCH", message).hint(
+            Err(Fault::new(Code::NODE_MISMATCH, message).hint(
                 "`node` in the agent's configuration must stay the same; for a new name, let it join again",
             ))
         }
@@ -108,7 +109,7 @@ fn revokes(command: &Command, token: &str) -> bool {
 }
 
 pub(super) fn outside(name: &str, group: &GroupName) -> Fault {
-    Fault::new("GROUP_NOT_ALLOWED", format!("{name} is limited to group {group}"))
+    Fault::new(Code::GROUP_NOT_ALLOWED, format!("{name} is limited to group {group}"))
         .hint("ask an administrator for a token for the other group, or for all groups")
 }
 
@@ -156,6 +157,6 @@ pub fn may_read_artifact(caller: &Caller, state: &ClusterState, digest: &Digest)
     if state.nodes.contains_key(node) && wants() {
         return Ok(());
     }
-    Err(Fault::new("ARTIFACT_NOT_FOUND", format!("node {node} does not need {digest}"))
+    Err(Fault::new(Code::ARTIFACT_NOT_FOUND, format!("node {node} does not need {digest}"))
         .hint("kctl plugin list"))
 }

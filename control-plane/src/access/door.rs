@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kctl_net::network::{Io, Listener, cause};
 use kctl_net::tls::{Inside, Keys, Presented};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::task::JoinSet;
@@ -150,7 +151,7 @@ async fn greet(mut io: Socket, keys: Keys, inside: Inside, takes_plain: bool) ->
     if is_plain && !takes_plain {
         io.write_all(PLAIN_REFUSED).await?;
         io.shutdown().await?;
-        let fault = Fault::new("NOT_ENCRYPTED", "a client did not use TLS")
+        let fault = Fault::new(Code::NOT_ENCRYPTED, "a client did not use TLS")
             .hint("use https://; a node without a certificate needs a token: kctl node token create");
         return Err(io::Error::other(fault));
     }

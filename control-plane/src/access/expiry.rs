@@ -2,6 +2,7 @@
 #![deny(clippy::disallowed_methods)]
 
 use kctl_shared::certificate::{DAY_MS, Validity};
+use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{ClusterView, Condition, ExpiryView};
 use kctl_shared::time::Timestamp;
 
@@ -32,14 +33,15 @@ pub fn describe(
         });
         view.conditions.extend(warning);
     };
-    let warn = |code: &str, what: &str, validity: Validity, notice_ms| {
+    let warn = |code: Code, what: &str, validity: Validity, notice_ms| {
         let condition =
             || Condition { code: code.into(), message: format!("{what} {}", validity.ending(now)) };
         validity.is_ending(now, notice_ms).then(condition)
     };
 
     if let Some(validity) = authority {
-        let warning = warn("AUTHORITY_EXPIRING", "the certificate authority", validity, AUTHORITY_NOTICE_MS);
+        let warning =
+            warn(Code::AUTHORITY_EXPIRING, "the certificate authority", validity, AUTHORITY_NOTICE_MS);
         add("authority", String::new(), validity, warning);
     }
     for (id, report) in members.iter().filter_map(|(id, member)| Some((id, member.certificate.as_ref()?))) {
@@ -52,7 +54,7 @@ pub fn describe(
     }
     for (id, token) in next_tokens(access, now) {
         let (what, validity) = (format!("the token {id} ({})", token.name), validity(token));
-        add("token", id.clone(), validity, warn("TOKEN_EXPIRING", &what, validity, TOKEN_NOTICE_MS));
+        add("token", id.clone(), validity, warn(Code::TOKEN_EXPIRING, &what, validity, TOKEN_NOTICE_MS));
     }
 }
 

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use kctl_net::network::{Patience, REDIRECT_UNLESS};
 use kctl_net::tls::Presented;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use tokio_util::sync::CancellationToken;
@@ -75,7 +76,7 @@ pub(super) async fn pass(mut leader: Channel, mut request: Request<Body>) -> Res
         let message = format!(
             "the connection to the leader broke ({error}); the change may or may not have taken effect"
         );
-        Fault::new("NO_QUORUM", message)
+        Fault::new(Code::NO_QUORUM, message)
             .hint("repeat the command with the same --request-id")
             .to_status(None)
             .into_http()
@@ -85,5 +86,5 @@ pub(super) async fn pass(mut leader: Channel, mut request: Request<Body>) -> Res
 /// The certificate that the original caller presented.
 pub(super) fn presented(header: &HeaderValue) -> Result<Option<Presented>, Fault> {
     let read = BASE64.decode(header).ok().and_then(|json| serde_json::from_slice(&json).ok());
-    read.ok_or_else(|| Fault::new("NOT_ALLOWED", format!("the header {FORWARDED} is not valid")))
+    read.ok_or_else(|| Fault::new(Code::NOT_ALLOWED, format!("the header {FORWARDED} is not valid")))
 }

@@ -9,6 +9,7 @@ use http::header::AUTHORIZATION;
 use kctl_net::tls::{Presented, Token};
 use kctl_shared::audit::CLIENT;
 use kctl_shared::certificate::{DAY_MS, Subject};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
 
@@ -94,7 +95,7 @@ impl Gate {
             (Some(token), _) => self.person(row, token).and_then(|caller| check(row, caller)),
             (None, Some(certificate)) => self.machine(row, certificate).and_then(|caller| check(row, caller)),
             (None, None) => {
-                Err(Fault::new("CREDENTIALS_REQUIRED", "this cluster answers only with credentials")
+                Err(Fault::new(Code::CREDENTIALS_REQUIRED, "this cluster answers only with credentials")
                     .hint("kctl auth login URL, or set KCTL_TOKEN"))
             }
         };
@@ -121,7 +122,8 @@ impl Gate {
         if self.is_closed() {
             let holder = own.and_then(|own| own.valid().ok()).map(|shown| shown.holder);
             let member = holder.filter(|holder| matches!(holder.subject, Subject::Member(_)));
-            let member = member.ok_or_else(|| Fault::new("NOT_ALLOWED", "only members forward requests"))?;
+            let member =
+                member.ok_or_else(|| Fault::new(Code::NOT_ALLOWED, "only members forward requests"))?;
             self.consensus.with_state(|s| check_holder(s, &member))?;
         }
         forward::presented(forwarded)
@@ -136,21 +138,22 @@ impl Gate {
         self.consensus.with_state(|s| {
             if is_replaying && !s.access.tokens.contains_key(&id) {
                 let message = "this member has restarted and cannot check the token until there is a leader";
-                return Err(Fault::new("NO_QUORUM", message).hint("start members until a majority runs"));
+                return Err(Fault::new(Code::NO_QUORUM, message).hint("start members until a majority runs"));
             }
 
             let found = s.access.find(&id, &hash, Timestamp::now())?;
             match &found.purpose {
-                Purpose::Requests { once: true, .. } if !LOGIN.contains(&row.what) => {
-                    Err(Fault::new("TOKEN_WRONG_PURPOSE", format!("the token {id} is only for one login"))
-                        .hint("kctl auth login URL --token TOKEN; then make others: kctl auth token create"))
-                }
+                Purpose::Requests { once: true, .. } if !LOGIN.contains(&row.what) => Err(Fault::new(
+                    Code::TOKEN_WRONG_PURPOSE,
+                    format!("the token {id} is only for one login"),
+                )
+                .hint("kctl auth login URL --token TOKEN; then make others: kctl auth token create")),
                 Purpose::Requests { role, group, .. } => Ok(Caller {
                     name: format!("{} ({id})", found.name),
                     right: Right::Person { role: *role, group: group.clone(), token: (id, hash) },
                 }),
                 Purpose::Nodes { .. } | Purpose::Members { .. } => Err(Fault::new(
-                    "TOKEN_WRONG_PURPOSE",
+                    Code::TOKEN_WRONG_PURPOSE,
                     format!("the token {id} only lets a machine join, and answers no requests"),
                 )
                 .hint("ask an administrator for: kctl auth token create")),
@@ -216,7 +219,7 @@ fn check(row: &Row, caller: Caller) -> Result<Caller, Fault> {
     if is_allowed || row.open {
         return Ok(caller);
     }
-    Err(Fault::new("NOT_ALLOWED", format!("{} may not call {what}", caller.name))
+    Err(Fault::new(Code::NOT_ALLOWED, format!("{} may not call {what}", caller.name))
         .hint(format!("people need a token with the role {}", row.role.unwrap_or(Role::Admin))))
 }
 
@@ -237,7 +240,7 @@ impl Callers {
         let count = counts.entry(who.clone()).or_default();
         if *count >= limit {
             let message = format!("{who} already has {limit} requests at the same time, the limit");
-            return Err(Fault::new("TOO_MANY_REQUESTS", message).hint("wait for the others to end"));
+            return Err(Fault::new(Code::TOO_MANY_REQUESTS, message).hint("wait for the others to end"));
         }
         *count += 1;
         Ok(Permit { who, callers: self.clone() })

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use http::{Request, Response};
 use hyper::body::Frame;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use tonic::Status;
 use tonic::body::Body;
@@ -47,7 +48,7 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Answer {
-        let unlisted = || Fault::new("NOT_ALLOWED", "the control plane offers no such method");
+        let unlisted = || Fault::new(Code::NOT_ALLOWED, "the control plane offers no such method");
         let row = table::find(request.uri().path().trim_start_matches('/')).ok_or_else(unlisted);
         let peer = request.extensions().get::<Peer>();
         let admitted = row.and_then(|row| Ok((row, self.gate.admit(row, peer, request.headers(), None)?)));
@@ -90,7 +91,7 @@ where
         let Self { gate, forwarder, .. } = self;
         let ended = async move {
             let revoked = forwarder.shutdown.run_until_cancelled(gate.revoked(&caller)).await;
-            revoked.unwrap_or_else(|| Fault::new("SHUTTING_DOWN", "this member is shutting down"))
+            revoked.unwrap_or_else(|| Fault::new(Code::SHUTTING_DOWN, "this member is shutting down"))
         };
         Ok(supervised(answer, ended, permit))
     }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use kctl_net::network::Network;
 use kctl_net::tls::{self, Authority, Keys, Material, Token, fingerprint, join_token, read, write_private};
 use kctl_shared::certificate::Subject;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -95,7 +96,7 @@ pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> R
     } else {
         let Some(token) = join_token(config.join_token.as_deref())? else {
             return Err(Fault::new(
-                "JOIN_TOKEN_REQUIRED",
+                Code::JOIN_TOKEN_REQUIRED,
                 "this member needs a token to join an encrypted cluster",
             )
             .hint("on a machine with kctl: kctl cluster token create; then set KCTL_JOIN_TOKEN here"));
@@ -122,15 +123,16 @@ fn founding(config: &Config) -> Result<Authority, Fault> {
     }
     if config.members()?.len() > 1 {
         return Err(Fault::new(
-            "CONFIG_INVALID",
+            Code::CONFIG_INVALID,
             "members that start a cluster together need a common authority",
         )
         .hint("start one member and let the others join it, or set ca_file and ca_key_file in [tls]"));
     }
     let authority = Authority::new(None)?;
     let text = serde_json::to_vec(&authority).unwrap_or_default();
-    write_private(&path, &text)
-        .map_err(|e| Fault::new("CERTIFICATE_INVALID", format!("cannot write {}: {e}", path.display())))?;
+    write_private(&path, &text).map_err(|e| {
+        Fault::new(Code::CERTIFICATE_INVALID, format!("cannot write {}: {e}", path.display()))
+    })?;
     Ok(authority)
 }
 
@@ -171,7 +173,7 @@ impl Identity {
             None if self.config.is_encrypted() && !self.keys.can_serve() => {
                 let message =
                     "the configuration has https:// addresses, but this member's cluster is not encrypted";
-                Err(Fault::new("NOT_SECURED", message)
+                Err(Fault::new(Code::NOT_SECURED, message)
                     .hint("keep the http:// addresses, start all members, then: kctl cluster encrypt"))
             }
             None => Ok(()),
@@ -309,12 +311,12 @@ impl Identity {
             // First, so that a crash cannot lose it.
             let written = write_private(&self.file(ADMIN_TOKEN), format!("{token}\n").as_bytes());
             written.map_err(|e| {
-                Fault::new("IO", format!("cannot write the first administrator's token: {e}"))
+                Fault::new(Code::IO, format!("cannot write the first administrator's token: {e}"))
             })?;
         }
         let command = Command::ChangeAccess { change: Box::new(change), reason: String::new() };
         let outcome = self.consensus.propose(vec![command]).await;
-        let outcome = outcome.map_err(|e| Fault::new("NO_QUORUM", e.to_string()))?;
+        let outcome = outcome.map_err(|e| Fault::new(Code::NO_QUORUM, e.to_string()))?;
         outcome.into_iter().next().unwrap_or_else(|| Ok(Vec::new()))?;
         drop(std::fs::remove_file(self.file(FOUNDING)));
         if chosen.is_none() {

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use kctl_net::endpoint::host_of;
 use kctl_net::tls::{Authority, LIFETIME, MEMBER, Material, new_key};
 use kctl_shared::certificate::Subject;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use crate::config::Config;
@@ -78,7 +79,7 @@ impl Names {
         let hosts = material.hosts();
         let Some(missing) = self.configured.difference(&hosts).next() else { return Ok(()) };
         Err(Fault::new(
-            "CERTIFICATE_INVALID",
+            Code::CERTIFICATE_INVALID,
             format!("the name constraints of the authority do not permit {missing}"),
         )
         .hint("give this member addresses and [tls] names that they permit, or use another authority"))

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::attention::group_flag;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use kctl_shared::spec::Stage;
@@ -18,7 +19,7 @@ use crate::views::Sources;
 pub(crate) fn check(s: Sources<'_>, group: &GroupName, plugins: &BTreeSet<String>) -> Result<(), Fault> {
     let Some(record) = s.state.groups.get(group) else {
         let message = format!("there is no group {group}");
-        return Err(Fault::new("GROUP_NOT_FOUND", message).hint("kctl group list"));
+        return Err(Fault::new(Code::GROUP_NOT_FOUND, message).hint("kctl group list"));
     };
     for (plugin, _) in record.plugins.iter().filter(|(name, _)| plugins.contains(name.as_str())) {
         let lacks = |node: &kctl_shared::name::NodeId| {
@@ -31,7 +32,7 @@ pub(crate) fn check(s: Sources<'_>, group: &GroupName, plugins: &BTreeSet<String
             let nodes = if lacking.is_empty() { "its nodes".to_owned() } else { lacking.join(", ") };
             let message =
                 format!("{plugin} is not loaded on {nodes}, so it cannot be configured in group {group}");
-            return Err(Fault::new("CONFIG_PLUGIN_NOT_EVERYWHERE", message)
+            return Err(Fault::new(Code::CONFIG_PLUGIN_NOT_EVERYWHERE, message)
                 .hint(format!("kctl plugin enable {plugin} --all-nodes{}", group_flag(group.as_str()))));
         }
     }
@@ -51,7 +52,7 @@ pub(crate) fn can_write(s: Sources<'_>, group: &GroupName) -> Result<(), Fault> 
     }
     let message =
         format!("the nodes of group {group} have no database, and their declarative files belong to you");
-    Err(Fault::new("CONFIG_UNSUPPORTED", message)
+    Err(Fault::new(Code::CONFIG_UNSUPPORTED, message)
         .hint(format!("to let kctl write its configurations into them: kctl group set {group} --own-config")))
 }
 
@@ -71,7 +72,7 @@ pub(crate) fn not_busy<'a>(
         if let Some(operation) = plugin.and_then(|(_, plugin)| plugin.operation.as_ref()) {
             let message = format!("operation {operation} changes {name}, so its configurations have to wait");
             return Err(
-                Fault::new("PLUGIN_BUSY", message).hint(format!("kctl operation status {operation} -w"))
+                Fault::new(Code::PLUGIN_BUSY, message).hint(format!("kctl operation status {operation} -w"))
             );
         }
     }

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use kctl_package::refuse_shadows;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
@@ -23,7 +24,7 @@ pub(crate) fn install(s: Sources<'_>, r: &v1::InstallRequest) -> Result<Decision
     if let Some(known) = wish.known(state)? {
         return Ok(known);
     }
-    let digest: Digest = r.digest.parse().map_err(|e| Fault::new("INVALID_DIGEST", format!("{e}")))?;
+    let digest: Digest = r.digest.parse().map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))?;
     let version = version_of(state, &wish, &digest, r)?;
     wish.busy(state)?;
     no_conflict(state, &wish.group, &wish.plugin, &digest)?;
@@ -73,7 +74,8 @@ fn version_of(
         }
         None => {
             let message = format!("no release {digest} of {} is registered", wish.plugin);
-            Err(Fault::new("ARTIFACT_NOT_FOUND", message).hint("upload it again: kctl plugin install PATH"))
+            Err(Fault::new(Code::ARTIFACT_NOT_FOUND, message)
+                .hint("upload it again: kctl plugin install PATH"))
         }
     }
 }
@@ -103,7 +105,7 @@ fn check_upgrade(
     if !wish.allow_downgrade && version::compare(version, installed) == Some(Ordering::Less) {
         let message =
             format!("{version} is lower than {installed}, the installed version of {}", wish.plugin);
-        return Err(Fault::new("DOWNGRADE", message).hint("to install it anyway, add --allow-downgrade"));
+        return Err(Fault::new(Code::DOWNGRADE, message).hint("to install it anyway, add --allow-downgrade"));
     }
     let Target::Nodes(named) = &wish.target else { return Ok(()) };
     let mut having = state.staying_in(&wish.group).filter(|(id, _)| present.target.includes(id));
@@ -111,7 +113,7 @@ fn check_upgrade(
         None => Ok(()),
         Some((node, _)) => {
             let message = format!("node {node} also has {} and would keep the old release", wish.plugin);
-            Err(Fault::new("PARTIAL_UPGRADE", message)
+            Err(Fault::new(Code::PARTIAL_UPGRADE, message)
                 .hint("name all nodes that have the plugin, or use --all-nodes"))
         }
     }

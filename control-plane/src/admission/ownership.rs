@@ -1,6 +1,7 @@
 //! Files that kctl did not install are not replaced by accident, and plugins that come with Kong never.
 
 use kctl_shared::attention::group_flag;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{NodeId, comes_with};
 
@@ -18,14 +19,14 @@ pub(super) fn check(s: Sources<'_>, operation: &Operation) -> Result<(), Fault> 
     });
     if let Some((node, kong)) = bundled {
         let message = format!("{plugin} comes with Kong {kong}, which runs on node {node}");
-        return Err(Fault::new("PLUGIN_BUNDLED", message).hint("give the plugin another name"));
+        return Err(Fault::new(Code::PLUGIN_BUNDLED, message).hint("give the plugin another name"));
     }
     let is_foreign = |node: &&NodeId| s.found(node).any(|f| f.plugin == *plugin && f.placed.is_none());
     match nodes.iter().find(is_foreign).filter(|_| !operation.adopt) {
         None => Ok(()),
         Some(node) => {
             let message = format!("node {node} has a copy of {plugin} that kctl did not install");
-            Err(Fault::new("PLUGIN_NOT_OURS", message).hint(format!(
+            Err(Fault::new(Code::PLUGIN_NOT_OURS, message).hint(format!(
                 "keep the copy: kctl node adopt {node} {plugin}; or install this release instead: \
                  kctl plugin install {plugin} --replace --all-nodes{}",
                 group_flag(operation.group.as_str())

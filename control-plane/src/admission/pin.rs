@@ -1,6 +1,7 @@
 //! Pins: the one version that a plugin may have.
 
 use kctl_package::{MAX_VERSION, is_version};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
 
@@ -18,7 +19,7 @@ pub(crate) fn pin(state: &ClusterState, r: &v1::PinRequest) -> Result<Command, F
         (false, "") => Some(installed().unwrap_or_default()),
         (false, version) if is_version(version) => Some(version.to_owned()),
         (false, version) => {
-            return Err(Fault::new("VERSION_INVALID", format!("{version:?} is not a version"))
+            return Err(Fault::new(Code::VERSION_INVALID, format!("{version:?} is not a version"))
                 .hint(format!("use 1 to {MAX_VERSION} letters, digits, `.`, `_`, `+` or `-`")));
         }
     };

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::probe::Probe;
 use kctl_shared::proto::v1;
@@ -16,7 +17,7 @@ const MAX_WAVES: usize = 100;
 const MAX_PROBES: usize = 16;
 
 fn invalid(message: impl Into<String>, hint: &str) -> Fault {
-    Fault::new("INVALID_ROLLOUT", message).hint(hint)
+    Fault::new(Code::INVALID_ROLLOUT, message).hint(hint)
 }
 
 /// Rejects a policy that fits no operation, even if the request would change nothing.
@@ -168,7 +169,7 @@ mod tests {
                 8,
             ),
         ] {
-            assert_eq!(refused.unwrap_err().code, "INVALID_ROLLOUT");
+            assert_eq!(refused.unwrap_err().code, Code::INVALID_ROLLOUT);
         }
     }
 }

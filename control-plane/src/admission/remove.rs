@@ -1,5 +1,6 @@
 //! Removals.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
 
@@ -17,7 +18,7 @@ pub(crate) fn remove(s: Sources<'_>, r: &v1::RemoveRequest) -> Result<Decision, 
     wish.busy(state)?;
     let missing = || {
         let message = format!("{} is not installed in group {}", wish.plugin, wish.group);
-        Fault::new("PLUGIN_NOT_INSTALLED", message).hint("kctl plugin list")
+        Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list")
     };
     let present = state.plugin(&wish.group, &wish.plugin).ok_or_else(missing)?;
     let installed = present.installed().ok_or_else(missing)?;
@@ -29,7 +30,7 @@ pub(crate) fn remove(s: Sources<'_>, r: &v1::RemoveRequest) -> Result<Decision, 
             "node {left} also has {}; a plugin can only be removed from all nodes that share a database",
             wish.plugin
         );
-        return Err(Fault::new("PARTIAL_REMOVE", message)
+        return Err(Fault::new(Code::PARTIAL_REMOVE, message)
             .hint("name all nodes that have the plugin, or use --all-nodes"));
     }
     wish.stop_after = policy::stop_after(&r.step)?;

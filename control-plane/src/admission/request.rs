@@ -1,5 +1,6 @@
 //! Reading requests: strings become names, targets and policies, or a fault that says what was wrong.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::proto::v1;
@@ -29,10 +30,11 @@ pub(crate) fn target(target: Option<v1::Target>) -> Result<Target, Fault> {
     match (target.all_nodes, target.nodes.is_empty()) {
         (true, true) => Ok(Target::AllNodes),
         (false, false) => Ok(Target::Nodes(target.nodes.iter().map(|n| node(n)).collect::<Result<_, _>>()?)),
-        _ => {
-            Err(Fault::new("TARGET_REQUIRED", "a change needs exactly one target: all nodes, or named nodes")
-                .hint("add --all-nodes or --node NODE"))
-        }
+        _ => Err(Fault::new(
+            Code::TARGET_REQUIRED,
+            "a change needs exactly one target: all nodes, or named nodes",
+        )
+        .hint("add --all-nodes or --node NODE")),
     }
 }
 
@@ -40,7 +42,7 @@ pub(crate) fn request_id(id: &str) -> Result<String, Fault> {
     match uuid::Uuid::parse_str(id) {
         Ok(id) => Ok(id.to_string()),
         Err(_) => {
-            Err(Fault::new("INVALID_REQUEST_ID", "a request id is a UUID").hint("leave --request-id out"))
+            Err(Fault::new(Code::INVALID_REQUEST_ID, "a request id is a UUID").hint("leave --request-id out"))
         }
     }
 }
@@ -48,7 +50,7 @@ pub(crate) fn request_id(id: &str) -> Result<String, Fault> {
 pub(crate) fn reason(text: &str) -> Result<String, Fault> {
     if text.len() > MAX_REASON || text.chars().any(|c| c.is_control() && c != '\n' && c != '\t') {
         let message = format!("a reason is at most {MAX_REASON} bytes without control characters");
-        return Err(Fault::new("INVALID_REASON", message).hint("shorten it"));
+        return Err(Fault::new(Code::INVALID_REASON, message).hint("shorten it"));
     }
     Ok(text.to_owned())
 }
@@ -62,20 +64,23 @@ pub(crate) fn resolve(
     if let Target::Nodes(named) = target
         && let Some(stranger) = named.iter().find(|n| state.nodes.get(n).is_none_or(|r| &r.group != group))
     {
-        return Err(Fault::new("NODE_NOT_FOUND", format!("there is no node {stranger} in group {group}"))
-            .hint("kctl node list"));
+        return Err(Fault::new(
+            Code::NODE_NOT_FOUND,
+            format!("there is no node {stranger} in group {group}"),
+        )
+        .hint("kctl node list"));
     }
     let leaving = |n: &&NodeId| state.nodes.get(*n).is_some_and(|r| r.leaving.is_some());
     if let Target::Nodes(named) = target
         && let Some(leaving) = named.iter().find(leaving)
     {
-        return Err(Fault::new("NODE_LEAVING", format!("node {leaving} is being decommissioned"))
+        return Err(Fault::new(Code::NODE_LEAVING, format!("node {leaving} is being decommissioned"))
             .hint("leave it out, or wait until it is gone: kctl node list"));
     }
     let nodes: Vec<_> =
         state.staying_in(group).filter(|(id, _)| target.includes(id)).map(|(id, _)| id.clone()).collect();
     if nodes.is_empty() {
-        return Err(Fault::new("NO_NODES", format!("group {group} has no nodes")).hint("kctl node list"));
+        return Err(Fault::new(Code::NO_NODES, format!("group {group} has no nodes")).hint("kctl node list"));
     }
     grouping::check(state, group)?;
     Ok(nodes)

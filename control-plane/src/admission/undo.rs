@@ -1,5 +1,6 @@
 //! Undo: an install of an earlier revision, which also restores the configurations that the last removal deleted.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
 
@@ -12,17 +13,17 @@ use crate::views::Sources;
 /// The revision with number `to`; with 0, the one before the newest. A removal's own revision holds what it removed.
 fn meant<'a>(history: &'a [Revision], plugin: &str, to: u32) -> Result<&'a Revision, Fault> {
     let newest = history.last().ok_or_else(|| {
-        Fault::new("NOTHING_TO_UNDO", format!("{plugin} has no history")).hint("kctl plugin list")
+        Fault::new(Code::NOTHING_TO_UNDO, format!("{plugin} has no history")).hint("kctl plugin list")
     })?;
     let found = match to {
         0 if newest.is_removal() => return Ok(newest),
         0 => history.iter().rev().nth(1).ok_or_else(|| {
-            Fault::new("NOTHING_TO_UNDO", format!("{plugin} has no revision before {}", newest.number))
+            Fault::new(Code::NOTHING_TO_UNDO, format!("{plugin} has no revision before {}", newest.number))
                 .hint(format!("kctl plugin history {plugin}"))
         })?,
         to => history.iter().find(|r| r.number == to).ok_or_else(|| {
             Fault::new(
-                "REVISION_NOT_FOUND",
+                Code::REVISION_NOT_FOUND,
                 format!("{plugin} has no revision {to}, or it is no longer kept"),
             )
             .hint(format!("kctl plugin history {plugin}"))
@@ -31,7 +32,7 @@ fn meant<'a>(history: &'a [Revision], plugin: &str, to: u32) -> Result<&'a Revis
     if found.is_removal() && found.number != newest.number {
         let message = format!("revision {} is a removal of {plugin}", found.number);
         return Err(
-            Fault::new("UNDO_REMOVES", message).hint(format!("kctl plugin remove {plugin} --all-nodes"))
+            Fault::new(Code::UNDO_REMOVES, message).hint(format!("kctl plugin remove {plugin} --all-nodes"))
         );
     }
     Ok(found)
@@ -97,7 +98,7 @@ fn attach(state: &ClusterState, group: &Group, operation: &mut Operation) -> Res
             operation.plugin,
             operation.group
         );
-        return Err(Fault::new("PARTIAL_UNDO", message).hint("use --all-nodes"));
+        return Err(Fault::new(Code::PARTIAL_UNDO, message).hint("use --all-nodes"));
     }
     operation.steps.push(Step::new(StepKind::Attach, 0, []));
     Ok(())
@@ -140,15 +141,15 @@ mod tests {
             (&[Install, Remove], 0, Ok(5)),
             (&[Remove], 0, Ok(4)),
             (&[Install, Remove], 4, Ok(4)),
-            (&[Install], 0, Err("NOTHING_TO_UNDO")),
-            (&[], 0, Err("NOTHING_TO_UNDO")),
-            (&[Install, Upgrade], 3, Err("REVISION_NOT_FOUND")),
-            (&[Install, Remove, Install], 0, Err("UNDO_REMOVES")),
-            (&[Install, Remove, Install], 5, Err("UNDO_REMOVES")),
+            (&[Install], 0, Err(Code::NOTHING_TO_UNDO)),
+            (&[], 0, Err(Code::NOTHING_TO_UNDO)),
+            (&[Install, Upgrade], 3, Err(Code::REVISION_NOT_FOUND)),
+            (&[Install, Remove, Install], 0, Err(Code::UNDO_REMOVES)),
+            (&[Install, Remove, Install], 5, Err(Code::UNDO_REMOVES)),
         ] {
             let history = of(kinds);
             let found = meant(&history, "golden", to);
-            let found = found.as_ref().map(|r| r.number).map_err(|f| f.code.as_str());
+            let found = found.as_ref().map(|r| r.number).map_err(|f| f.code.clone());
             assert_eq!(found, expected, "{kinds:?} {to}");
         }
     }

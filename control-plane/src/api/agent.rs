@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use kctl_shared::certificate::CertificateReport;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
@@ -139,7 +140,7 @@ impl Session {
             }
             Err(Refusal::Fault(fault)) => {
                 tracing::warn!(%fault, "agent rejected");
-                let refused = pb::Refused { code: fault.code, message: fault.message };
+                let refused = pb::Refused { code: fault.code.into(), message: fault.message };
                 let _gone = self.send(Down::Refused(refused)).await;
             }
             Err(Refusal::NotLeader) => self.not_leader().await,
@@ -168,7 +169,7 @@ impl Session {
         if hello.epoch != 0 && hello.epoch != epoch && !approved {
             self.api.hub.inventory.refuse(&node, asks(Why::Epoch, &hello, group));
             return Err(Refusal::Fault(Fault::new(
-                "EPOCH_CHANGED",
+                Code::EPOCH_CHANGED,
                 format!(
                     "node {node} belongs to the cluster of epoch {}, but this cluster has epoch {epoch}: it was restored from a backup. \
                      To move the node here, which changes nothing on it: kctl node approve {node}",
@@ -178,7 +179,7 @@ impl Session {
         }
         if hello.epoch == epoch && hello.generation > generation {
             return Err(Refusal::Fault(Fault::new(
-                "AGENT_AHEAD",
+                Code::AGENT_AHEAD,
                 format!(
                     "node {node} has already seen generation {} of epoch {}, but this cluster \
                      is only at generation {generation} of epoch {epoch}",
@@ -216,7 +217,7 @@ impl Session {
         if let Some(command) = command {
             self.api.propose(command).await.map_err(|status| {
                 let (fault, _) = Fault::from_status(&status);
-                if matches!(fault.code.as_str(), "NOT_LEADER" | "NO_QUORUM") {
+                if matches!(fault.code, Code::NOT_LEADER | Code::NO_QUORUM) {
                     Refusal::NotLeader
                 } else {
                     Refusal::Fault(fault)
@@ -322,7 +323,7 @@ impl Session {
         let known = |s: &ClusterState| s.nodes.contains_key(node).then(|| node_spec(s, node));
         let Some(spec) = self.api.hub.consensus.with_state(known) else {
             let message = format!("node {node} was decommissioned");
-            let refused = pb::Refused { code: "NODE_DECOMMISSIONED".into(), message };
+            let refused = pb::Refused { code: Code::NODE_DECOMMISSIONED.into(), message };
             self.send(Down::Refused(refused)).await?;
             return Err(());
         };
@@ -358,7 +359,7 @@ impl Session {
     fn can_finish(&self, peer: &Peer) -> bool {
         let began = |fleet: &Fleet| {
             let status = fleet.status(&peer.ticket.node);
-            status.is_some_and(|s| s.conditions.iter().any(|c| c.code == "MIGRATIONS_UNFINISHED"))
+            status.is_some_and(|s| s.conditions.iter().any(|c| c.code == Code::MIGRATIONS_UNFINISHED))
         };
         let hub = &self.api.hub;
         hub.inventory.with(began) && hub.view(|s| may_finish(s.state, s.fleet, &peer.ticket.node, s.now))

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kctl_net::tls::{Authority, LIFETIME, Token, fingerprint};
 use kctl_shared::certificate::{Holder, Subject};
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -84,7 +85,7 @@ impl Api {
                 return self.fail(&not_secured());
             }
             let message = "this cluster issues no certificates: its operator provides them";
-            self.fail(&Fault::new("NO_AUTHORITY", message).hint("set cert_file and key_file in [tls]"))
+            self.fail(&Fault::new(Code::NO_AUTHORITY, message).hint("set cert_file and key_file in [tls]"))
         })
     }
 
@@ -104,7 +105,7 @@ impl Api {
 fn name_of(text: &str) -> Result<String, Fault> {
     if text.chars().count() > MAX_NAME || text.chars().any(char::is_control) {
         let message = format!("the name of a token is one line of at most {MAX_NAME} characters");
-        return Err(Fault::new("TOKEN_NAME_INVALID", message).hint("choose a shorter --name"));
+        return Err(Fault::new(Code::TOKEN_NAME_INVALID, message).hint("choose a shorter --name"));
     }
     Ok(text.to_owned())
 }
@@ -113,7 +114,7 @@ fn purpose(r: &v1::CreateTokenRequest) -> Result<Purpose, Fault> {
     let uses = r.uses.max(1);
     if uses > MAX_USES {
         return Err(Fault::new(
-            "TOKEN_USES_INVALID",
+            Code::TOKEN_USES_INVALID,
             format!("at most {MAX_USES} machines can join with one token"),
         )
         .hint("choose a lower --uses"));
@@ -211,7 +212,8 @@ impl AuthService for Api {
         let ttl = if r.ttl_ms == 0 { TTL_MS.0 } else { r.ttl_ms };
         if ttl > TTL_MS.1 {
             let days = Duration::from_millis(TTL_MS.1).as_secs() / 86_400;
-            let fault = Fault::new("TOKEN_TTL_INVALID", format!("a token counts for at most {days} days"));
+            let fault =
+                Fault::new(Code::TOKEN_TTL_INVALID, format!("a token counts for at most {days} days"));
             return Err(self.fail(&fault.hint("choose a shorter --ttl")));
         }
         self.mint(purpose, name, ttl, None, &r.reason).await.map(Response::new)
@@ -274,12 +276,14 @@ impl AuthService for Api {
             None if caller.right == Right::All => {
                 NodeId::parse(&r.node).map_err(|e| self.fail(&Fault::new(e.code, e.message)))?
             }
-            None => return Err(self.fail(&Fault::new("NOT_ALLOWED", "only nodes get new certificates here"))),
+            None => {
+                return Err(self.fail(&Fault::new(Code::NOT_ALLOWED, "only nodes get new certificates here")));
+            }
         };
         let registered = |s: &ClusterState| Some(Holder::agent(node.clone(), &s.nodes.get(&node)?.nonce));
         let holder = self.hub.consensus.with_state(registered).ok_or_else(|| {
             self.fail(
-                &Fault::new("NODE_NOT_FOUND", format!("node {node} is not registered"))
+                &Fault::new(Code::NODE_NOT_FOUND, format!("node {node} is not registered"))
                     .hint("kctl node list"),
             )
         })?;

@@ -1,5 +1,6 @@
 //! Batches: requests for several plugins, whose operations start together or not at all.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
 use sha2::{Digest as _, Sha256};
@@ -21,7 +22,7 @@ pub(super) fn part(request: &str, group: &str, what: &str) -> String {
 fn batch_id(id: &str, parts: usize) -> Result<String, Fault> {
     if !(1..=MAX_BATCH).contains(&parts) {
         let message = format!("a command takes 1 to {MAX_BATCH} plugins, not {parts}");
-        return Err(Fault::new("INVALID_OPERATION", message).hint("split the command"));
+        return Err(Fault::new(Code::INVALID_OPERATION, message).hint("split the command"));
     }
     request::request_id(id)
 }
@@ -36,7 +37,7 @@ fn each<R>(
     for part in parts {
         let name = request::plugin(plugin(part))?;
         if seen.contains(&name) {
-            return Err(Fault::new("PLUGIN_TWICE", format!("{name} is named twice")).hint("name it once"));
+            return Err(Fault::new(Code::PLUGIN_TWICE, format!("{name} is named twice")).hint("name it once"));
         }
         match decide(part) {
             Ok(decision) => decided.push(decision),

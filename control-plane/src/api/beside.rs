@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::attention::{group_flag, names};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
 
@@ -66,7 +67,7 @@ impl Api {
             if control.is_empty() {
                 let message =
                     format!("no node of group {group} has an Admin API, which kctl needs to delete plugin configurations");
-                return Err(Fault::new("NO_ADMIN_API", message)
+                return Err(Fault::new(Code::NO_ADMIN_API, message)
                     .hint("set admin_listen on one node of the group; for data planes, put them into the group of their control plane"));
             }
             let has = |group: &&GroupName| s.state.plugin(group, plugin).is_some_and(|p| p.release.is_some());
@@ -76,7 +77,7 @@ impl Api {
                     let message = format!(
                         "the data planes of group {group} get their configuration from group {first}, which still has {plugin}"
                     );
-                    Err(Fault::new("CONTROL_PLANE_FIRST", message)
+                    Err(Fault::new(Code::CONTROL_PLANE_FIRST, message)
                         .hint(format!("kctl plugin remove {plugin} --group {first}")))
                 }
             }

@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use kctl_net::tls::{Authority, Keys, Material, fingerprint};
 use kctl_shared::attention::names;
 use kctl_shared::certificate::Subject;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
@@ -40,7 +41,7 @@ impl Api {
         for (id, member) in &members {
             Names::at(&member.address)?.certify(*id, &next)?;
             if r.force && !answering.contains_key(id) {
-                return Err(Fault::new("AUTHORITY_IN_USE", format!("member {id} does not answer"))
+                return Err(Fault::new(Code::AUTHORITY_IN_USE, format!("member {id} does not answer"))
                     .hint("start it, or remove it"));
             }
         }
@@ -61,7 +62,7 @@ impl Api {
         }
         let message =
             format!("encryption needs feature level 2, but the agents of {} have level 1", names(&old));
-        Err(Fault::new("FEATURE_LEVEL", message).hint("upgrade these agents first"))
+        Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade these agents first"))
     }
 
     /// Members and nodes that have not shown a certificate of the newest authority. `force` leaves out nodes that are away. It
@@ -103,7 +104,7 @@ impl Api {
             if begun.elapsed() > CHANGE_OVER {
                 let message =
                     format!("no certificate of the newest authority was seen from {}", names(&behind));
-                return Err(Fault::new("AUTHORITY_IN_USE", message)
+                return Err(Fault::new(Code::AUTHORITY_IN_USE, message)
                     .hint("start them; or remove such members, and lock such nodes out with --force"));
             }
             tokio::time::sleep(PAUSE).await;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use kctl_kong_config::exchange::{Answer, Question, Set};
-use kctl_kong_config::problem::Code;
 use kctl_net::network::MAX_MESSAGE;
 use kctl_shared::codec::pieces;
+use kctl_shared::codes::Code;
 use kctl_shared::configs::is_about_file;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -78,7 +78,7 @@ impl Comparisons {
 }
 
 fn internal(error: impl std::fmt::Display) -> Fault {
-    Fault::new("INTERNAL", error.to_string())
+    Fault::new(Code::INTERNAL, error.to_string())
 }
 
 /// Identifies the subject of a sealed set, so that the set of one group cannot pass for that of another.
@@ -102,13 +102,13 @@ impl Api {
             nodes.filter(|node| s.fleet.configures(node, now)).cloned().collect()
         });
         let message = format!("no node of group {group} with a running Admin API can be reached");
-        let mut why = Fault::new("ADMIN_API_UNREACHABLE", message).hint("kctl node list");
+        let mut why = Fault::new(Code::ADMIN_API_UNREACHABLE, message).hint("kctl node list");
         // An older agent would compare the secrets.
         if let Some(first) = able.first().filter(|_| question.blind) {
             let message = format!(
                 "comparing with the role viewer needs feature level 3, but the agent of {first} is older"
             );
-            why = Fault::new("FEATURE_LEVEL", message).hint(format!("upgrade an agent of group {group}"));
+            why = Fault::new(Code::FEATURE_LEVEL, message).hint(format!("upgrade an agent of group {group}"));
             self.hub.inventory.with(|fleet| able.retain(|node| fleet.level(node) >= Some(Level::THREE)));
         }
         let bytes = Bytes::from(serde_json::to_vec(question).map_err(internal)?);
@@ -146,7 +146,7 @@ impl Api {
                 Err(fault) if is_about_file(&fault.code) => return Err(fault),
                 Err(_) => continue,
             };
-            for mut problem in problems.into_iter().filter(|problem| problem.code == Code::ConfigNotOurs) {
+            for mut problem in problems.into_iter().filter(|problem| problem.code == Code::CONFIG_NOT_OURS) {
                 problem.message = format!("{node}: {}", problem.message);
                 answer.comparison.problems.push(problem);
             }
@@ -161,9 +161,9 @@ impl Api {
 
         let Ok(Ok(answer)) = tokio::time::timeout(ANSWER, answered).await else {
             let message = format!("the agent of node {node} did not answer");
-            return Err(Fault::new("AGENT_UNREACHABLE", message).hint("kctl node list"));
+            return Err(Fault::new(Code::AGENT_UNREACHABLE, message).hint("kctl node list"));
         };
-        answer.map_err(|fault| Fault::new(&fault.code, format!("{node}: {}", fault.message)))
+        answer.map_err(|fault| Fault::new(fault.code, format!("{node}: {}", fault.message)))
     }
 
     /// The configurations that a task or a question of the asking node is about.
@@ -194,7 +194,7 @@ impl Api {
         };
         let Some(bytes) = bytes else {
             let message = format!("node {} has no current work on plugin configurations", work.node);
-            return Err(self.fail(&Fault::new("STALE_GRANT", message)));
+            return Err(self.fail(&Fault::new(Code::STALE_GRANT, message)));
         };
         let chunks: Vec<_> = pieces(&bytes).map(|data| Ok(pb::EntityChunk { data: data.to_vec() })).collect();
         Ok(Response::new(tokio_stream::iter(chunks).boxed()))
@@ -204,7 +204,7 @@ impl Api {
         &self,
         mut stream: Streaming<pb::ConfigAnswerMessage>,
     ) -> Result<Response<pb::ConfigAnswered>, Status> {
-        let bad = |message: &str| self.fail(&Fault::new("BAD_MESSAGE", message));
+        let bad = |message: &str| self.fail(&Fault::new(Code::BAD_MESSAGE, message));
         let header = match stream.message().await?.and_then(|m| m.part) {
             Some(Part::Header(header)) => header,
             _ => return Err(bad("the message stream does not start with a header")),
@@ -221,7 +221,7 @@ impl Api {
             bytes.extend_from_slice(&chunk);
         }
         let answer = match header.failure {
-            Some(failure) => Err(Fault::new(&failure.code, failure.message)),
+            Some(failure) => Err(Fault::new(Code::parse(&failure.code), failure.message)),
             None => Ok(serde_json::from_slice(&bytes).map_err(|e| bad(&e.to_string()))?),
         };
         if let Some(waiting) = self.comparisons.take(header.question, &header.node) {

@@ -6,6 +6,7 @@ use kctl_kong_config::compare::{Action, Change, Comparison};
 use kctl_kong_config::exchange::{self, Answer, Listed, Listing, Question, Set, State};
 use kctl_kong_config::problem::Problem;
 use kctl_kong_config::{Entry, Scope};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1::{self, config_service_server::ConfigService};
@@ -137,7 +138,7 @@ impl Api {
             match self.try_apply(wish.clone()).await {
                 Err(status)
                     if wish.fingerprint.is_empty()
-                        && Fault::from_status(&status).0.code == "CONFIG_CHANGED" => {}
+                        && Fault::from_status(&status).0.code == Code::CONFIG_CHANGED => {}
                 answer => return answer,
             }
         }
@@ -168,7 +169,7 @@ impl Api {
         {
             let message = "Kong or its configurations changed since the plan was made";
             return Err(fail(
-                Fault::new("CONFIG_PLAN_OUTDATED", message).hint("make a new plan: kctl config diff"),
+                Fault::new(Code::CONFIG_PLAN_OUTDATED, message).hint("make a new plan: kctl config diff"),
             ));
         }
         let set = &considered.answer.set;
@@ -178,7 +179,7 @@ impl Api {
         }
         let changed = comparison.changes.iter().map(|change| change.plugin.as_str());
         self.hub.view(|s| admission::configs::not_busy(s, &wish.group, changed)).map_err(fail)?;
-        let bytes = serde_json::to_vec(set).map_err(|e| fail(Fault::new("INTERNAL", e.to_string())))?;
+        let bytes = serde_json::to_vec(set).map_err(|e| fail(Fault::new(Code::INTERNAL, e.to_string())))?;
         let revision = ConfigRevision {
             number: considered.base + 1,
             set: self.vault.keep(&about(&wish.group), &bytes).await.map_err(fail)?,
@@ -221,7 +222,7 @@ impl Api {
         let Ok(answer) = self.ask_about_configs(group, &question).await else { return Ok(()) };
         match answer.unknown_secrets.first() {
             None => Ok(()),
-            Some(first) => Err(Fault::new("CONFIG_FIELD_UNKNOWN", first)
+            Some(first) => Err(Fault::new(Code::CONFIG_FIELD_UNKNOWN, first)
                 .hint("see the fields: kctl config get PLUGIN, or the plugin's schema.lua")),
         }
     }
@@ -317,7 +318,7 @@ impl ConfigService for Api {
         let history = self.hub.view(|s| {
             let Some(record) = s.state.groups.get(&group) else {
                 let message = format!("there is no group {group}");
-                return Err(Fault::new("GROUP_NOT_FOUND", message).hint("kctl group list"));
+                return Err(Fault::new(Code::GROUP_NOT_FOUND, message).hint("kctl group list"));
             };
             let configs = &record.configs;
             let mut revisions: Vec<_> = configs.revisions.iter().map(revision).collect();
@@ -369,7 +370,7 @@ impl Api {
                     "group {group} has no revision {to} of its configurations, or it is no longer kept"
                 ),
             };
-            return Err(Fault::new("REVISION_NOT_FOUND", message).hint("kctl config history"));
+            return Err(Fault::new(Code::REVISION_NOT_FOUND, message).hint("kctl config history"));
         };
         let mut old = self.configs_of(&group, set).await?;
         let mut present = self.configs_of(&group, newest).await?;
@@ -459,7 +460,7 @@ fn change(c: &Change) -> v1::ConfigChange {
 
 fn problem(p: &Problem) -> v1::ConfigProblem {
     v1::ConfigProblem {
-        code: p.code.as_str().into(),
+        code: p.code.to_string(),
         message: p.message.clone(),
         index: u32::try_from(p.entry).ok(),
         other: p.other.and_then(|other| u32::try_from(other).ok()),
@@ -469,7 +470,7 @@ fn problem(p: &Problem) -> v1::ConfigProblem {
 
 fn revision(r: &ConfigRevision) -> v1::ConfigRevisionView {
     let refused = r.applied.iter().flatten().map(|(id, why)| v1::ConfigProblem {
-        code: why.code.clone(),
+        code: why.code.to_string(),
         message: format!("{id}: {}", why.message),
         index: None,
         other: None,

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use kctl_shared::bodies::{check_size, decode, encode};
 use kctl_shared::codec::pieces;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::agent::save_entities_message::Part;
@@ -40,7 +41,7 @@ impl Api {
             "node {} has no current grant for this work on the entities of operation {}",
             work.node, work.operation
         );
-        Err(Fault::new("STALE_GRANT", message))
+        Err(Fault::new(Code::STALE_GRANT, message))
     }
 
     pub(super) async fn take_entities(
@@ -48,7 +49,7 @@ impl Api {
         mut stream: Streaming<pb::SaveEntitiesMessage>,
     ) -> Result<Response<pb::SaveEntitiesResponse>, Status> {
         self.as_leader().await?;
-        let bad = |message: &str| self.fail(&Fault::new("BAD_MESSAGE", message));
+        let bad = |message: &str| self.fail(&Fault::new(Code::BAD_MESSAGE, message));
         let header = match stream.message().await?.and_then(|m| m.part) {
             Some(Part::Header(header)) => header,
             _ => return Err(bad("the message stream does not start with a header")),

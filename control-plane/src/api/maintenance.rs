@@ -1,5 +1,6 @@
 //! Maintenance of nodes and groups: holds, drains, decommissions, approvals and maintenance windows.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::agent as pb;
@@ -45,7 +46,7 @@ impl Api {
     /// The named nodes; an unknown name is an error.
     fn known(&self, names: &[String]) -> Result<Vec<NodeId>, Fault> {
         if names.is_empty() {
-            return Err(Fault::new("TARGET_REQUIRED", "name at least one node").hint("kctl node list"));
+            return Err(Fault::new(Code::TARGET_REQUIRED, "name at least one node").hint("kctl node list"));
         }
         let nodes: Vec<NodeId> = names.iter().map(|n| request::node(n)).collect::<Result<_, _>>()?;
         let stranger =
@@ -106,7 +107,7 @@ impl Api {
         if r.attested && nodes.iter().any(|n| self.hub.inventory.is_connected(n)) {
             let message = format!("the agent of node {} is connected, so the node still exists", r.node);
             return Err(self.fail(
-                &Fault::new("NODE_IS_LIVE", message)
+                &Fault::new(Code::NODE_IS_LIVE, message)
                     .hint(format!("leave out --attest: kctl node decommission {}", r.node)),
             ));
         }
@@ -116,7 +117,7 @@ impl Api {
             (false, false, true) => NodeChange::Stay,
             _ => {
                 let fault =
-                    Fault::new("INVALID_REQUEST", "attested, keep_plugins and cancel exclude each other");
+                    Fault::new(Code::INVALID_REQUEST, "attested, keep_plugins and cancel exclude each other");
                 return Err(self.fail(&fault.hint("kctl node decommission --help")));
             }
         };
@@ -132,7 +133,7 @@ impl Api {
             other => return Err(unknown_hold(other)),
         };
         if r.no_windows && !r.windows.is_empty() {
-            return Err(Fault::new("WINDOW_INVALID", "--window and --no-windows exclude each other")
+            return Err(Fault::new(Code::WINDOW_INVALID, "--window and --no-windows exclude each other")
                 .hint("kctl group set --help"));
         }
         if r.no_windows || !r.windows.is_empty() {
@@ -148,7 +149,7 @@ impl Api {
             "heal" => changes.push(GroupChange::HealConfigs(true)),
             other => {
                 let message = format!("{other:?} is not one of report and heal");
-                return Err(Fault::new("INVALID_REQUEST", message).hint("kctl group set --help"));
+                return Err(Fault::new(Code::INVALID_REQUEST, message).hint("kctl group set --help"));
             }
         }
         for fields in &r.secret_fields {
@@ -157,14 +158,14 @@ impl Api {
             };
             if let Some(path) = fields.paths.iter().find(|path| !is_path(path)) {
                 let message = format!("{path:?} is not the path of a field, such as config.redis.password");
-                return Err(Fault::new("INVALID_REQUEST", message).hint("kctl group set --help"));
+                return Err(Fault::new(Code::INVALID_REQUEST, message).hint("kctl group set --help"));
             }
             let paths = fields.paths.iter().cloned().collect();
             changes.push(GroupChange::SecretFields { plugin: fields.plugin.clone(), paths });
         }
         if r.signers.len() > signature::MOST {
             let message = format!("a group has at most {} keys", signature::MOST);
-            return Err(Fault::new("INVALID_REQUEST", message).hint("kctl group set --help"));
+            return Err(Fault::new(Code::INVALID_REQUEST, message).hint("kctl group set --help"));
         }
         if r.no_signers || !r.signers.is_empty() {
             require(Role::Admin, "changing who may sign plugins")?;
@@ -172,7 +173,7 @@ impl Api {
             changes.push(GroupChange::Signers(keys));
         }
         if changes.is_empty() {
-            return Err(Fault::new("NOTHING_TO_CHANGE", "the request contains no change")
+            return Err(Fault::new(Code::NOTHING_TO_CHANGE, "the request contains no change")
                 .hint("kctl group set GROUP --window \"Mon-Fri 22:00-04:00\""));
         }
         Ok(changes)
@@ -180,7 +181,7 @@ impl Api {
 }
 
 fn unknown_hold(what: &str) -> Fault {
-    Fault::new("INVALID_REQUEST", format!("{what:?} is not one of hold, drain and unhold"))
+    Fault::new(Code::INVALID_REQUEST, format!("{what:?} is not one of hold, drain and unhold"))
         .hint("kctl node --help")
 }
 
@@ -200,7 +201,7 @@ impl GroupService for Api {
         let read = || Ok((request::group(&r.group)?, request::reason(&r.reason)?, Self::group_changes(&r)?));
         let (group, reason, changes) = read().map_err(|f| self.fail(&f))?;
         let missing = || {
-            let fault = Fault::new("GROUP_NOT_FOUND", format!("there is no group {group}"));
+            let fault = Fault::new(Code::GROUP_NOT_FOUND, format!("there is no group {group}"));
             self.fail(&fault.hint("kctl group list"))
         };
         let view = || self.hub.view(|s| s.group(&group)).ok_or_else(missing);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kctl_net::endpoint::is_encrypted;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
@@ -45,7 +46,7 @@ impl Api {
         let mut client = ClusterServiceClient::new(self.hub.dialer.channel(url, PATIENCE)?);
         let asked = tokio::time::timeout(IDENTIFY, client.identify(IdentifyRequest {})).await;
         let unreachable = |why: String| {
-            Fault::new("MEMBER_UNREACHABLE", format!("nobody answers as a member at {url}: {why}"))
+            Fault::new(Code::MEMBER_UNREACHABLE, format!("nobody answers as a member at {url}: {why}"))
                 .hint("start the new member first, with `join` in its configuration")
         };
         match asked {
@@ -67,7 +68,7 @@ impl Api {
         }
         let message =
             format!("member {} supports feature level {level}, but the cluster has {needed}", member.id);
-        Err(Fault::new("FEATURE_LEVEL", message).hint("upgrade it, then start it again"))
+        Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade it, then start it again"))
     }
 
     pub(super) async fn let_in(&self, r: JoinRequest) -> Result<MemberChange, Status> {
@@ -86,7 +87,7 @@ impl Api {
             let message =
                 format!("member {} has http:// addresses, but this cluster is encrypted", member.id);
             return Err(self.fail(
-                &Fault::new("NOT_ENCRYPTED", message)
+                &Fault::new(Code::NOT_ENCRYPTED, message)
                     .hint("start it with https:// addresses and the token of: kctl cluster token create"),
             ));
         }
@@ -99,7 +100,7 @@ impl Api {
         if !who.waiting && !here {
             let message = format!("member {id} at {} belongs to a cluster already", r.address);
             return Err(self.fail(
-                &Fault::new("MEMBER_NOT_WAITING", message)
+                &Fault::new(Code::MEMBER_NOT_WAITING, message)
                     .hint("start it with a new id, an empty data_dir and `join` in its configuration"),
             ));
         }
@@ -135,15 +136,15 @@ impl Api {
         let consensus = &self.hub.consensus;
         let to = self.with_members(|view| match to {
             None => successor(view).ok_or_else(|| {
-                Fault::new("NO_SUCCESSOR", "no other voter is in reach").hint("kctl cluster members")
+                Fault::new(Code::NO_SUCCESSOR, "no other voter is in reach").hint("kctl cluster members")
             }),
             Some(id) if id == view.me => Ok(id),
             Some(id) => match view.actual.get(&id) {
-                None => Err(Fault::new("MEMBER_NOT_FOUND", format!("there is no member {id}"))
+                None => Err(Fault::new(Code::MEMBER_NOT_FOUND, format!("there is no member {id}"))
                     .hint("kctl cluster members")),
                 Some(m) if !m.voter || m.reachable != Some(true) => {
                     let message = format!("member {id} cannot lead: it must be a voter and in reach");
-                    Err(Fault::new("NO_SUCCESSOR", message).hint("kctl cluster members"))
+                    Err(Fault::new(Code::NO_SUCCESSOR, message).hint("kctl cluster members"))
                 }
                 Some(_) => Ok(id),
             },
@@ -157,7 +158,7 @@ impl Api {
         match taken {
             Ok(Ok(now)) => Ok(TransferLeaderResponse { leader: to, term: now.term }),
             _ => Err(self.fail(
-                &Fault::new("TRANSFER_FAILED", format!("member {to} did not take over in time"))
+                &Fault::new(Code::TRANSFER_FAILED, format!("member {to} did not take over in time"))
                     .hint("kctl cluster status"),
             )),
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
@@ -22,7 +23,7 @@ impl Api {
     fn asking(&self, r: &v1::ApproveRequest) -> Result<Vec<(NodeId, Refused)>, Fault> {
         let named: Vec<NodeId> = r.nodes.iter().map(|n| request::node(n)).collect::<Result<_, _>>()?;
         if named.is_empty() != r.all_nodes {
-            return Err(Fault::new("TARGET_REQUIRED", "name nodes or use --all-nodes, not both")
+            return Err(Fault::new(Code::TARGET_REQUIRED, "name nodes or use --all-nodes, not both")
                 .hint("kctl node approve NODE, or --all-nodes"));
         }
         let refused = self.hub.inventory.with(|fleet| fleet.refused.clone());
@@ -31,8 +32,10 @@ impl Api {
         }
         let one = |node: NodeId| match refused.get(&node) {
             Some(r) => Ok((node, r.clone())),
-            None => Err(Fault::new("NOTHING_TO_APPROVE", format!("node {node} is not waiting for approval"))
-                .hint("kctl node list shows rejected nodes; their agents try again every few seconds")),
+            None => {
+                Err(Fault::new(Code::NOTHING_TO_APPROVE, format!("node {node} is not waiting for approval"))
+                    .hint("kctl node list shows rejected nodes; their agents try again every few seconds"))
+            }
         };
         named.into_iter().map(one).collect()
     }
@@ -52,14 +55,14 @@ impl Api {
         };
         let here = found(&node).ok_or_else(|| {
             Fault::new(
-                "NOTHING_TO_ADOPT",
+                Code::NOTHING_TO_ADOPT,
                 format!("{plugin} is not on node {node}, or was installed there by kctl"),
             )
             .hint(format!("kctl node get {node}"))
         })?;
         let Some(digest) = here.digest else {
             return Err(Fault::new(
-                "PATH_NOT_FOUND",
+                Code::PATH_NOT_FOUND,
                 format!("cannot find the files of {plugin} on node {node}"),
             )
             .hint(format!("kctl doctor --node {node}")));
@@ -68,7 +71,7 @@ impl Api {
             ids.iter().filter_map(|id| Some((id.clone(), found(id)?.digest))).collect();
         if let Some((other, _)) = others.iter().find(|(_, d)| *d != Some(digest)) {
             return Err(Fault::new(
-                "ADOPT_DIFFERS",
+                Code::ADOPT_DIFFERS,
                 format!("{plugin} differs between the nodes {other} and {node}"),
             )
             .hint(format!(
@@ -92,7 +95,7 @@ impl Api {
         let version =
             tokio::time::timeout(COLLECT_TIMEOUT, arrived).await.ok().flatten().ok_or_else(|| {
                 Fault::new(
-                    "COLLECT_FAILED",
+                    Code::COLLECT_FAILED,
                     format!("the agent of {node} did not send {plugin} within {COLLECT_TIMEOUT:?}"),
                 )
                 .hint("see the agent's log, then try again")

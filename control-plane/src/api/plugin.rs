@@ -1,5 +1,6 @@
 //! The plugin service.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{self, plugin_service_server::PluginService};
 use tonic::{Request, Response, Status};
@@ -75,7 +76,7 @@ impl Api {
         let revisions = self.hub.view(|s| s.history(&group, &plugin));
         if revisions.is_empty() {
             let message = format!("group {group} has no history of {plugin}");
-            return Err(Fault::new("PLUGIN_NOT_INSTALLED", message).hint("kctl plugin list"));
+            return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list"));
         }
         Ok(v1::HistoryResponse { revisions })
     }
@@ -157,7 +158,7 @@ impl PluginService for Api {
         let operation = self.hub.view(|s| match admission::remove(s, &r)? {
             Decision::Start(operation) => Ok(*operation),
             Decision::Known(id) => s.state.operation(&id).cloned(),
-            Decision::Satisfied => Err(Fault::new("INTERNAL", "a removal cannot be satisfied")),
+            Decision::Satisfied => Err(Fault::new(Code::INTERNAL, "a removal cannot be satisfied")),
         });
         let operation = operation.map_err(|f: Fault| self.fail(&f))?;
         self.can_detach(&operation).map_err(|f| self.fail(&f))?;
@@ -186,7 +187,7 @@ impl PluginService for Api {
 fn plugin_view(s: Sources<'_>, group: &str, name: &str) -> Result<v1::PluginView, Fault> {
     let (group, name) = (request::group(group)?, request::plugin(name)?);
     s.state.plugin(&group, &name).map(|plugin| s.plugin(&group, &name, plugin)).ok_or_else(|| {
-        Fault::new("PLUGIN_NOT_INSTALLED", format!("{name} is not installed in group {group}"))
+        Fault::new(Code::PLUGIN_NOT_INSTALLED, format!("{name} is not installed in group {group}"))
             .hint("kctl plugin list")
     })
 }

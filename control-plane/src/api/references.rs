@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::NodeId;
@@ -86,7 +87,7 @@ impl Api {
                 });
                 preview.entities = entities.take(LISTED).collect();
             }
-            Err(why) => preview.unknown = Some(v1::ErrorView { code: why.code, message: why.message }),
+            Err(why) => preview.unknown = Some(v1::ErrorView { code: why.code.into(), message: why.message }),
         }
         preview
     }
@@ -112,11 +113,11 @@ impl Api {
             });
             return futures_util::future::try_join_all(asked).await;
         }
-        let mut why = Fault::new("ADMIN_API_UNREACHABLE", none.clone());
+        let mut why = Fault::new(Code::ADMIN_API_UNREACHABLE, none.clone());
         for node in able {
             match self.ask(&node, operation).await {
                 Ok(found) => return Ok(vec![(node, found)]),
-                Err(fault) => why = Fault::new(&fault.code, format!("{none}: {}", fault.message)),
+                Err(fault) => why = Fault::new(fault.code, format!("{none}: {}", fault.message)),
             }
         }
         Err(why)
@@ -127,10 +128,12 @@ impl Api {
         self.ask_agent(node, Ask::References { plugin: operation.plugin.clone(), answer })?;
         let Ok(Ok(found)) = tokio::time::timeout(ANSWER, answered).await else {
             let message = format!("the agent of node {node} did not answer");
-            return Err(Fault::new("AGENT_UNREACHABLE", message));
+            return Err(Fault::new(Code::AGENT_UNREACHABLE, message));
         };
         match found.failure {
-            Some(failure) => Err(Fault::new(&failure.code, format!("{node}: {}", failure.message))),
+            Some(failure) => {
+                Err(Fault::new(Code::parse(&failure.code), format!("{node}: {}", failure.message)))
+            }
             None => Ok(found),
         }
     }

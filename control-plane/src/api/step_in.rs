@@ -1,8 +1,9 @@
 //! Pause, resume, promote, retry, excuse and abort: expands the request on the leader's state and proposes it.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use super::batch::part;
 use super::{Api, request};
@@ -40,7 +41,7 @@ impl Wish {
             }
             Self::Excuse { .. } if reason.trim().is_empty() => {
                 let message = "excusing a node needs a reason";
-                return Err(Fault::new("INVALID_REASON", message).hint("add -m REASON"));
+                return Err(Fault::new(Code::INVALID_REASON, message).hint("add -m REASON"));
             }
             Self::Excuse { node } => Intervention::Excuse { node: request::node(node)? },
             Self::Abort => Intervention::Abort { from, steps: runbook::abort(state, operation) },
@@ -81,7 +82,7 @@ impl Api {
             let request_id = part(&request, "", &id);
             let answer = self.step_into(v1::StepInRequest { request_id, id, ..asked.clone() }, &wish).await;
             // A retry at the next leader continues with the remaining operations.
-            if answer.as_ref().is_err_and(|status| status.code() == Code::Unavailable) {
+            if answer.as_ref().is_err_and(|status| status.code() == tonic::Code::Unavailable) {
                 return answer;
             }
             answers.push(answer);
@@ -114,7 +115,7 @@ impl Api {
             }
             match self.propose(command).await {
                 Ok(_) => break,
-                Err(status) if left > 0 && Fault::from_status(&status).0.code == "SUPERSEDED" => {}
+                Err(status) if left > 0 && Fault::from_status(&status).0.code == Code::SUPERSEDED => {}
                 Err(status) => return Err(status),
             }
         }

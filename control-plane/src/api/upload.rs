@@ -5,6 +5,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use kctl_package::{Limits, MAX_VERSION, Package, is_version};
+use kctl_shared::codes::Code;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
@@ -24,15 +25,16 @@ impl Api {
         mut stream: Streaming<v1::UploadMessage>,
     ) -> Result<(Bytes, v1::UploadHeader), Status> {
         let limit = Limits::default().max_artifact();
-        let bad =
-            |message: &str| self.fail(&Fault::new("BAD_UPLOAD", message).hint("upload it again with kctl"));
+        let bad = |message: &str| {
+            self.fail(&Fault::new(Code::BAD_UPLOAD, message).hint("upload it again with kctl"))
+        };
         let header = match stream.message().await?.and_then(|m| m.part) {
             Some(Part::Header(header)) => header,
             _ => return Err(bad("the upload does not start with a header")),
         };
         if header.size > limit {
             let fault = Fault::new(
-                "ARCHIVE_TOO_LARGE",
+                Code::ARCHIVE_TOO_LARGE,
                 format!("the artifact has {} bytes, the limit is {limit}", header.size),
             );
             return Err(self.fail(&fault.hint("remove files that the plugin does not need at run time")));
@@ -56,16 +58,17 @@ impl Api {
 
 fn validate(bytes: &[u8], header: &v1::UploadHeader) -> Result<(Release, PluginName), Fault> {
     let plugin = request::plugin(&header.plugin)?;
-    let digest: Digest = header.digest.parse().map_err(|e| Fault::new("INVALID_DIGEST", format!("{e}")))?;
+    let digest: Digest =
+        header.digest.parse().map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))?;
     if !is_version(&header.version) {
-        return Err(Fault::new("VERSION_INVALID", format!("{:?} is not a version", header.version))
+        return Err(Fault::new(Code::VERSION_INVALID, format!("{:?} is not a version", header.version))
             .hint(format!("1 to {MAX_VERSION} letters, digits, `.`, `_`, `+`, `-`")));
     }
     let package = Package::from_artifact(bytes, &Limits::default())
         .map_err(|e| Fault::new(e.code, e.message.clone()).hint(e.hint.clone()))?;
     if package.digest() != digest || package.plugin != plugin {
         return Err(Fault::new(
-            "DIGEST_MISMATCH",
+            Code::DIGEST_MISMATCH,
             format!(
                 "the header does not match the uploaded bytes, which have the digest {} and the plugin {}",
                 package.digest(),
@@ -106,7 +109,7 @@ impl ArtifactService for Api {
             && !self.hub.inventory.collects(&node, &digest)
         {
             let message = format!("node {node} was not asked to upload {digest}");
-            return Err(self.fail(&Fault::new("NOT_ALLOWED", message).hint("kctl node adopt")));
+            return Err(self.fail(&Fault::new(Code::NOT_ALLOWED, message).hint("kctl node adopt")));
         }
         let known = self.hub.consensus.with_state(|s| s.releases.contains_key(&digest));
         self.artifacts.put(&digest, bytes).await.map_err(|f| self.fail(&f))?;
@@ -127,7 +130,7 @@ impl ArtifactService for Api {
             .into_inner()
             .digest
             .parse()
-            .map_err(|e| self.fail(&Fault::new("INVALID_DIGEST", format!("{e}"))))?;
+            .map_err(|e| self.fail(&Fault::new(Code::INVALID_DIGEST, format!("{e}"))))?;
         let allowed = self.hub.consensus.with_state(|s| may_read_artifact(&caller(), s, &digest));
         allowed.map_err(|f| self.fail(&f))?;
         let loan = self.artifacts.lend(&digest).await.map_err(|f| self.fail(&f))?;

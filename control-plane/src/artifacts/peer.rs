@@ -9,6 +9,7 @@ use kctl_net::network::Dialer;
 use kctl_net::tls::Keys;
 use kctl_package::Limits;
 use kctl_shared::codec::pieces;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -34,7 +35,7 @@ pub(super) async fn send(url: &str, dialer: &Dialer, digest: Digest, bytes: Byte
     if answer.into_inner().present {
         Ok(())
     } else {
-        Err(Fault::new("ARTIFACT_STORE", "the peer did not store the artifact"))
+        Err(Fault::new(Code::ARTIFACT_STORE, "the peer did not store the artifact"))
     }
 }
 
@@ -47,7 +48,7 @@ pub(super) async fn fetch(url: &str, dialer: &Dialer, digest: &Digest) -> Result
     while let Some(chunk) = stream.message().await.map_err(|s| Fault::from_status(&s).0)? {
         if bytes.len() + chunk.data.len() > limit() {
             return Err(Fault::new(
-                "ARCHIVE_TOO_LARGE",
+                Code::ARCHIVE_TOO_LARGE,
                 "the peer sent more bytes than an artifact may have",
             ));
         }
@@ -108,7 +109,7 @@ impl PeerRpc {
 }
 
 fn parse(digest: &str) -> Result<Digest, Status> {
-    digest.parse().map_err(|e| Fault::new("INVALID_DIGEST", format!("{e}")).to_status(None))
+    digest.parse().map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")).to_status(None))
 }
 
 #[tonic::async_trait]

@@ -75,6 +75,8 @@ impl Lent {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use kctl_shared::codes::Code;
+
     use super::*;
 
     #[tokio::test]
@@ -100,8 +102,8 @@ mod tests {
     #[tokio::test]
     async fn a_failed_read_is_retried() {
         let (lent, digest) = (Lent::default(), Digest::of(b"a"));
-        let failed = lent.lend(&digest, async { Err(Fault::new("ARTIFACT_STORE", "no")) }).await;
-        assert_eq!(failed.unwrap_err().code, "ARTIFACT_STORE");
+        let failed = lent.lend(&digest, async { Err(Fault::new(Code::ARTIFACT_STORE, "no")) }).await;
+        assert_eq!(failed.unwrap_err().code, Code::ARTIFACT_STORE);
         assert_eq!(lent.lend(&digest, async { Ok(Bytes::from_static(b"x")) }).await.unwrap().bytes, "x");
     }
 }

@@ -2,6 +2,7 @@
 
 use chacha20poly1305::aead::{Aead as _, Payload};
 use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305, XNonce};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use sha2::{Digest as _, Sha256};
 
@@ -38,7 +39,7 @@ pub(crate) fn seal(key: &SealingKey, about: &str, plain: &[u8]) -> Result<Vec<u8
     let payload = Payload { msg: plain, aad: about.as_bytes() };
     let cipher = XChaCha20Poly1305::new((&key.0).into());
     let sealed = cipher.encrypt(XNonce::from_slice(&nonce), payload);
-    let sealed = sealed.map_err(|_| Fault::new("INTERNAL", "cannot seal the saved configurations"))?;
+    let sealed = sealed.map_err(|_| Fault::new(Code::INTERNAL, "cannot seal the saved configurations"))?;
     Ok([MAGIC.as_slice(), &key_id(key), &nonce, &sealed].concat())
 }
 
@@ -46,7 +47,8 @@ pub(crate) fn seal(key: &SealingKey, about: &str, plain: &[u8]) -> Result<Vec<u8
 /// `SEALING_KEY_WRONG` for another key, `ARTIFACT_STORE` if the bytes were changed or `about` differs.
 pub(crate) fn open(key: &SealingKey, about: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
     let damaged = || {
-        Fault::new("ARTIFACT_STORE", "the saved configurations are damaged").hint("check the member's disk")
+        Fault::new(Code::ARTIFACT_STORE, "the saved configurations are damaged")
+            .hint("check the member's disk")
     };
     if !is_sealed(bytes) || bytes.len() < HEAD {
         return Err(damaged());
@@ -62,7 +64,7 @@ pub(crate) fn open(key: &SealingKey, about: &str, bytes: &[u8]) -> Result<Vec<u8
 
 pub(crate) fn lacks_key(who: &str, id: &str) -> Fault {
     Fault::new(
-        "SEALING_KEY_WRONG",
+        Code::SEALING_KEY_WRONG,
         format!("{who} does not have the key {id}, which seals the cluster's secrets"),
     )
     .hint("put that key into its sealing_key_file; to change keys, keep it on the line below the new one")
@@ -80,15 +82,15 @@ mod tests {
         assert_eq!(open(&key, "default/golden", &sealed).unwrap(), b"secret words");
         assert_ne!(seal(&key, "default/golden", b"secret words").unwrap(), sealed);
         let code = |key: &SealingKey, about, bytes: &[u8]| open(key, about, bytes).unwrap_err().code;
-        assert_eq!(code(&SealingKey([8; 32]), "default/golden", &sealed), "SEALING_KEY_WRONG");
-        assert_eq!(code(&key, "default/other", &sealed), "ARTIFACT_STORE");
+        assert_eq!(code(&SealingKey([8; 32]), "default/golden", &sealed), Code::SEALING_KEY_WRONG);
+        assert_eq!(code(&key, "default/other", &sealed), Code::ARTIFACT_STORE);
         for at in (0..sealed.len()).step_by(5) {
             let mut bad = sealed.clone();
             bad[at] ^= 1;
             assert!(open(&key, "default/golden", &bad).is_err(), "{at}");
         }
-        assert_eq!(code(&key, "default/golden", &sealed[..HEAD - 1]), "ARTIFACT_STORE");
-        assert_eq!(code(&key, "default/golden", &sealed[..HEAD + 3]), "ARTIFACT_STORE");
+        assert_eq!(code(&key, "default/golden", &sealed[..HEAD - 1]), Code::ARTIFACT_STORE);
+        assert_eq!(code(&key, "default/golden", &sealed[..HEAD + 3]), Code::ARTIFACT_STORE);
         assert_eq!(format!("{key:?}"), "SealingKey");
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kctl_package::{Limits, Package};
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::simulated::aside;
@@ -35,7 +36,7 @@ pub(super) struct FileStore {
 }
 
 fn failed(e: &io::Error) -> Fault {
-    Fault::new("ARTIFACT_STORE", format!("cannot use the artifact store: {e}"))
+    Fault::new(Code::ARTIFACT_STORE, format!("cannot use the artifact store: {e}"))
         .hint("check the member's disk")
 }
 
@@ -115,8 +116,9 @@ pub(super) async fn forget_sealed(
 pub(crate) fn check(digest: &Digest, bytes: &[u8]) -> Result<(), Fault> {
     if is_sealed(bytes) {
         let same = Digest::of(bytes) == *digest;
-        let other =
-            || Fault::new("DIGEST_MISMATCH", format!("the sealed bytes do not match the digest {digest}"));
+        let other = || {
+            Fault::new(Code::DIGEST_MISMATCH, format!("the sealed bytes do not match the digest {digest}"))
+        };
         return if same { Ok(()) } else { Err(other().hint("send it again")) };
     }
     let package = Package::from_artifact(bytes, &Limits::default())
@@ -125,7 +127,7 @@ pub(crate) fn check(digest: &Digest, bytes: &[u8]) -> Result<(), Fault> {
         return Ok(());
     }
     Err(Fault::new(
-        "DIGEST_MISMATCH",
+        Code::DIGEST_MISMATCH,
         format!("the bytes have the digest {}, not {digest}", package.digest()),
     )
     .hint("send it again"))
@@ -134,7 +136,7 @@ pub(crate) fn check(digest: &Digest, bytes: &[u8]) -> Result<(), Fault> {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, Fault> {
-    aside(work).await.unwrap_or_else(|e| Err(Fault::new("INTERNAL", e.to_string())))
+    aside(work).await.unwrap_or_else(|e| Err(Fault::new(Code::INTERNAL, e.to_string())))
 }
 
 pub(super) async fn put(store: Arc<FileStore>, digest: Digest, bytes: Bytes) -> Result<(), Fault> {
@@ -149,7 +151,7 @@ pub(super) async fn get(store: Arc<FileStore>, digest: Digest) -> Result<Bytes, 
     blocking(move || match store.read(&digest) {
         Ok(bytes) => Ok(bytes.into()),
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
-            Err(Fault::new("ARTIFACT_NOT_FOUND", format!("this member does not have {digest}")))
+            Err(Fault::new(Code::ARTIFACT_NOT_FOUND, format!("this member does not have {digest}")))
         }
         Err(e) => Err(failed(&e)),
     })

@@ -6,6 +6,7 @@ use std::io::{BufReader, Read};
 use std::path::Path;
 
 use kctl_package::Limits;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 
@@ -26,12 +27,12 @@ pub struct Whole {
 }
 
 pub(super) fn damaged(path: &Path, why: impl std::fmt::Display) -> Fault {
-    Fault::new("BACKUP_DAMAGED", format!("{} is damaged: {why}", path.display()))
+    Fault::new(Code::BACKUP_DAMAGED, format!("{} is damaged: {why}", path.display()))
         .hint("use another backup; kctl does not restore a damaged one")
 }
 
 fn foreign(path: &Path, why: impl std::fmt::Display) -> Fault {
-    Fault::new("BACKUP_INVALID", format!("{} is not a kctl backup: {why}", path.display()))
+    Fault::new(Code::BACKUP_INVALID, format!("{} is not a kctl backup: {why}", path.display()))
         .hint("use a file that kctl cluster backup wrote")
 }
 
@@ -45,7 +46,8 @@ pub fn read(
     mut artifact: impl FnMut(&Digest, &[u8]) -> Result<(), Fault>,
 ) -> Result<Whole, Fault> {
     let file = File::open(path).map_err(|e| {
-        Fault::new("BACKUP_NOT_FOUND", format!("cannot read {}: {e}", path.display())).hint("check the path")
+        Fault::new(Code::BACKUP_NOT_FOUND, format!("cannot read {}: {e}", path.display()))
+            .hint("check the path")
     })?;
     let mut archive = tar::Archive::new(BufReader::new(file));
     let mut entries = archive.entries().map_err(|e| foreign(path, e))?;
@@ -84,7 +86,7 @@ pub fn read(
                 let mark: Mark = serde_json::from_slice(&bytes).map_err(|e| foreign(path, e))?;
                 if mark.format != FORMAT {
                     let message = format!("it has format {}, written by kctl {}", mark.format, mark.kctl);
-                    return Err(Fault::new("BACKUP_FORMAT", format!("{}: {message}", path.display()))
+                    return Err(Fault::new(Code::BACKUP_FORMAT, format!("{}: {message}", path.display()))
                         .hint("use the version of kctl that wrote it"));
                 }
                 marked = true;

@@ -9,6 +9,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
 use serde::Serialize;
@@ -53,11 +54,11 @@ pub struct Restored {
 pub fn restore(file: &Path, wish: &Wish) -> Result<Restored, Fault> {
     let dir = &wish.data_dir;
     let failed = |e: io::Error| {
-        Fault::new("RESTORE_FAILED", format!("{}: {e}", dir.display()))
+        Fault::new(Code::RESTORE_FAILED, format!("{}: {e}", dir.display()))
             .hint("check the directory and the disk")
     };
     if dir.exists() && fs::read_dir(dir).map_err(failed)?.next().is_some() {
-        return Err(Fault::new("RESTORE_NOT_EMPTY", format!("{} is not empty", dir.display()))
+        return Err(Fault::new(Code::RESTORE_NOT_EMPTY, format!("{} is not empty", dir.display()))
             .hint("restore into a new directory; kctl did not change this one"));
     }
     let parent = dir.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -80,7 +81,7 @@ pub fn restore(file: &Path, wish: &Wish) -> Result<Restored, Fault> {
     let epoch = wish.epoch.unwrap_or_else(|| (former_epoch + 1).max(now.0 / 1_000));
     if epoch <= former_epoch {
         return Err(Fault::new(
-            "EPOCH_USED",
+            Code::EPOCH_USED,
             format!("epoch {epoch} is not greater than the backup's epoch {former_epoch}"),
         )
         .hint("omit --epoch, or use the epoch of the first restored member"));

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use kctl_package::{Limits, Package};
+use kctl_shared::codes::Code;
 
 use super::read::inspect;
 use super::restore::{Wish, restore};
@@ -94,9 +95,9 @@ fn a_restore_needs_an_empty_directory_and_a_new_epoch() {
     let dir = tempfile::tempdir().unwrap();
     let path = backup(dir.path());
     let used = restore(&path, &Wish { epoch: Some(3), ..wish(dir.path()) }).unwrap_err();
-    assert_eq!(used.code, "EPOCH_USED");
+    assert_eq!(used.code, Code::EPOCH_USED);
     let done = restore(&path, &wish(dir.path())).unwrap();
     assert!(done.epoch > 3 && done.former_epoch == 3 && done.index > 40);
     assert!(dir.path().join("data/artifacts").read_dir().unwrap().count() == 1);
-    assert_eq!(restore(&path, &wish(dir.path())).unwrap_err().code, "RESTORE_NOT_EMPTY");
+    assert_eq!(restore(&path, &wish(dir.path())).unwrap_err().code, Code::RESTORE_NOT_EMPTY);
 }

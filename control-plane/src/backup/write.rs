@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::Stream;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
@@ -52,7 +53,7 @@ fn json(value: &impl serde::Serialize) -> Result<Vec<u8>, Fault> {
 }
 
 fn internal(e: &dyn std::fmt::Display) -> Fault {
-    Fault::new("INTERNAL", format!("writing a backup: {e}"))
+    Fault::new(Code::INTERNAL, format!("writing a backup: {e}"))
 }
 
 fn entry(name: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {

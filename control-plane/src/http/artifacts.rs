@@ -5,6 +5,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 
@@ -17,7 +18,7 @@ pub(super) async fn serve(
     caller: Option<Extension<Caller>>,
 ) -> Response {
     let Ok(digest) = digest.parse::<Digest>() else {
-        let fault = Fault::new("INVALID_DIGEST", format!("{digest:?} is not a digest"));
+        let fault = Fault::new(Code::INVALID_DIGEST, format!("{digest:?} is not a digest"));
         return refuse(StatusCode::BAD_REQUEST, &fault.hint("kctl plugin list"));
     };
     match (shared.state.artifact)(digest, caller.map(|caller| caller.0)).await {
@@ -30,7 +31,7 @@ pub(super) async fn serve(
             ];
             (headers, Body::from_stream(pieces)).into_response()
         }
-        Err(fault) if fault.code == "ARTIFACT_NOT_FOUND" => refuse(StatusCode::NOT_FOUND, &fault),
+        Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND => refuse(StatusCode::NOT_FOUND, &fault),
         Err(fault) => refuse(StatusCode::INTERNAL_SERVER_ERROR, &fault),
     }
 }

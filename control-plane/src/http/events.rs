@@ -13,6 +13,7 @@ use axum::http::{HeaderName, StatusCode};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::Stream;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::StatusView;
 
@@ -32,7 +33,7 @@ pub(super) async fn stream(State(shared): Context, viewer: Option<Extension<View
     let viewer = viewer.map(|viewer| viewer.0).unwrap_or_default();
     let Ok(permit) = shared.streams.clone().try_acquire_owned() else {
         let fault = Fault::new(
-            "TOO_MANY_STREAMS",
+            Code::TOO_MANY_STREAMS,
             format!("this member already serves {MAX_STREAMS} event streams, its limit"),
         )
         .hint("watch another member, or read /api/v1/status");

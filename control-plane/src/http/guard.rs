@@ -12,6 +12,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::Response;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use super::{Shared, refuse};
@@ -58,9 +59,11 @@ pub(super) async fn check_host(State(shared): State<Arc<Shared>>, request: Reque
         && !addressed_to(request.uri(), request.headers())
             .is_some_and(|h| allowed.iter().any(|a| h.eq_ignore_ascii_case(a)))
     {
-        let fault =
-            Fault::new("HOST_NOT_ALLOWED", "the Host header names a host that this member does not serve")
-                .hint(format!("use one of: {}", allowed.join(", ")));
+        let fault = Fault::new(
+            Code::HOST_NOT_ALLOWED,
+            "the Host header names a host that this member does not serve",
+        )
+        .hint(format!("use one of: {}", allowed.join(", ")));
         return refuse(StatusCode::FORBIDDEN, &fault);
     }
     next.run(request).await

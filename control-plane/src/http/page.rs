@@ -17,6 +17,7 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{OperationView, StatusView};
 
@@ -107,8 +108,8 @@ pub(super) async fn show(State(shared): Context, viewer: Option<Extension<Viewer
     match page.render() {
         Ok(html) => Html(html).into_response(),
         Err(error) => {
-            let fault =
-                Fault::new("INTERNAL", format!("cannot render the page: {error}")).hint("GET /api/v1/status");
+            let fault = Fault::new(Code::INTERNAL, format!("cannot render the page: {error}"))
+                .hint("GET /api/v1/status");
             refuse(StatusCode::INTERNAL_SERVER_ERROR, &fault)
         }
     }

@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
     AuditRequest, HistoryResponse, ListNodesResponse, ListOperationsResponse, ListPluginsResponse,
@@ -75,7 +76,7 @@ async fn node(State(shared): Context, Path(id): Path<String>) -> Response {
     let view = shared.state.views.borrow().clone();
     match view.nodes.iter().find(|n| n.id == id) {
         Some(node) => Json(node).into_response(),
-        None => missing("NODE_NOT_FOUND", format!("no node is called {id}"), "kctl node list"),
+        None => missing(Code::NODE_NOT_FOUND, format!("no node is called {id}"), "kctl node list"),
     }
 }
 
@@ -90,10 +91,12 @@ async fn plugin(State(shared): Context, Path(name): Path<String>, Query(within):
     let mut found = view.plugins.iter().filter(|p| p.name == name && within.covers(&p.group));
     match (found.next(), found.next()) {
         (Some(plugin), None) => Json(plugin).into_response(),
-        (None, _) => missing("PLUGIN_NOT_INSTALLED", format!("{name} is not installed"), "kctl plugin list"),
+        (None, _) => {
+            missing(Code::PLUGIN_NOT_INSTALLED, format!("{name} is not installed"), "kctl plugin list")
+        }
         (Some(one), Some(other)) => {
             let message = format!("{name} is installed in group {} and in group {}", one.group, other.group);
-            let fault = Fault::new("GROUP_AMBIGUOUS", message).hint(format!("add ?group={}", one.group));
+            let fault = Fault::new(Code::GROUP_AMBIGUOUS, message).hint(format!("add ?group={}", one.group));
             refuse(StatusCode::BAD_REQUEST, &fault)
         }
     }
@@ -106,7 +109,7 @@ async fn history(
 ) -> Response {
     let revisions = (shared.state.history)(within.group.as_deref(), &name);
     if revisions.is_empty() {
-        return missing("PLUGIN_NOT_INSTALLED", format!("{name} has no history"), "kctl plugin list");
+        return missing(Code::PLUGIN_NOT_INSTALLED, format!("{name} has no history"), "kctl plugin list");
     }
     Json(HistoryResponse { revisions }).into_response()
 }
@@ -135,11 +138,11 @@ async fn operation(State(shared): Context, Path(id): Path<String>) -> Response {
     match running.cloned().or_else(|| (shared.state.operation)(&id)) {
         Some(operation) => Json(operation).into_response(),
         None => {
-            missing("OPERATION_NOT_FOUND", format!("no operation has the id {id}"), "kctl operation list")
+            missing(Code::OPERATION_NOT_FOUND, format!("no operation has the id {id}"), "kctl operation list")
         }
     }
 }
 
-fn missing(code: &str, message: String, hint: &str) -> Response {
+fn missing(code: Code, message: String, hint: &str) -> Response {
     refuse(StatusCode::NOT_FOUND, &Fault::new(code, message).hint(hint))
 }

@@ -13,10 +13,10 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use futures_util::StreamExt as _;
+use kctl_shared::codes::{Class, Code};
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use serde::Deserialize;
-use tonic::Code;
 
 use super::assets::Assets;
 use super::{Context, Shared, refuse};
@@ -60,7 +60,7 @@ fn form_value(cookie: &str) -> String {
 fn check_form(headers: &HeaderMap, name: &str, value: &str) -> Result<(), Fault> {
     match cookie(headers, name) {
         Some(cookie) if form_value(cookie) == value => Ok(()),
-        _ => Err(Fault::new("FORM_OUTDATED", "this form does not belong to your session")
+        _ => Err(Fault::new(Code::FORM_OUTDATED, "this form does not belong to your session")
             .hint("open the dashboard again, and repeat the action there")),
     }
 }
@@ -76,7 +76,7 @@ pub(super) async fn admit(State(shared): State<Arc<Shared>>, mut request: Reques
     let Some(row) = row else {
         return refuse(
             StatusCode::FORBIDDEN,
-            &Fault::new("NOT_ALLOWED", "this path is closed to all callers"),
+            &Fault::new(Code::NOT_ALLOWED, "this path is closed to all callers"),
         );
     };
     let peer = request.extensions().get::<Peer>().cloned();
@@ -110,7 +110,7 @@ pub(super) async fn admit(State(shared): State<Arc<Shared>>, mut request: Reques
         }
         Err(fault) => {
             let is_page = row.what == "GET /" && !has_header;
-            if is_page && fault.class() == Code::Unauthenticated {
+            if is_page && fault.code.class() == Class::Unauthenticated {
                 let why = match (token, session) {
                     (Some(_), _) => fault.message,
                     (None, Some(_)) => "your session has ended".into(),
@@ -124,14 +124,14 @@ pub(super) async fn admit(State(shared): State<Arc<Shared>>, mut request: Reques
 }
 
 fn status_of(fault: &Fault) -> StatusCode {
-    match fault.class() {
-        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
-        Code::PermissionDenied => StatusCode::FORBIDDEN,
-        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        Code::NotFound => StatusCode::NOT_FOUND,
-        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
-        _ => StatusCode::CONFLICT,
+    match fault.code.class() {
+        Class::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Class::Denied => StatusCode::FORBIDDEN,
+        Class::Exhausted => StatusCode::TOO_MANY_REQUESTS,
+        Class::NotFound => StatusCode::NOT_FOUND,
+        Class::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Class::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+        Class::General | Class::Conflict => StatusCode::CONFLICT,
     }
 }
 
@@ -173,7 +173,7 @@ pub(super) async fn login(State(shared): Context, headers: HeaderMap, Form(given
     };
     let token = given.token.trim();
     let checked = check_form(&headers, VISIT, &given.form).and_then(|()| {
-        let row = table::find("GET /").ok_or_else(|| Fault::new("INTERNAL", "the page has no row"))?;
+        let row = table::find("GET /").ok_or_else(|| Fault::new(Code::INTERNAL, "the page has no row"))?;
         gate.admit(row, None, &HeaderMap::new(), Some(token)).map(drop)
     });
     let begun = async {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kctl_net::network::Dialer;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::JoinRequest;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
@@ -12,7 +13,8 @@ use crate::raft::{Consensus, PATIENCE};
 
 const PAUSE: Duration = Duration::from_secs(1);
 /// Rejections that a retry cannot fix.
-const FINAL: &[&str] = &["MEMBER_ID_REUSED", "MEMBER_ADDRESS_IN_USE", "FEATURE_LEVEL", "SEALING_KEY_WRONG"];
+const FINAL: &[Code] =
+    &[Code::MEMBER_ID_REUSED, Code::MEMBER_ADDRESS_IN_USE, Code::FEATURE_LEVEL, Code::SEALING_KEY_WRONG];
 
 /// Runs until this member belongs to a cluster, or until `shutdown`. `me` is its own gRPC URL, `members` are those of
 /// the members to ask. Without any, it waits until a person runs `kctl cluster join`.
@@ -45,7 +47,7 @@ pub async fn run(
             () = shutdown.cancelled() => return Ok(()),
             asked = asked => match asked {
                 Ok(()) => tracing::info!(%url, "the cluster accepted this member"),
-                Err(fault) if FINAL.contains(&fault.code.as_str()) => {
+                Err(fault) if FINAL.contains(&fault.code) => {
                     return Err(fault);
                 }
                 Err(fault) => tracing::info!(%url, %fault, "the cluster has not accepted this member yet; retrying"),

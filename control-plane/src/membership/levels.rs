@@ -1,11 +1,11 @@
 //! Raises the cluster's feature level when all members support it, and holds back commands that need more.
 
 use kctl_net::network::Dialer;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::WhoAmIRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
-use tonic::Code;
 
 use super::keeper::Known;
 use super::supports;
@@ -54,7 +54,7 @@ pub(super) async fn raise(consensus: &Consensus, holdings: &Known) -> Result<(),
 
     // A rejection means that another task raised it first.
     let proposed = consensus.propose(vec![Command::RaiseFeatureLevel { level }]).await;
-    proposed.map_err(|error| Fault::new("NO_QUORUM", error.to_string()).hint("kctl cluster status"))?;
+    proposed.map_err(|error| Fault::new(Code::NO_QUORUM, error.to_string()).hint("kctl cluster status"))?;
     tracing::info!(%level, "all members support a higher feature level");
     Ok(())
 }
@@ -67,6 +67,6 @@ pub async fn probe(dialer: &Dialer, url: &str) -> Option<Level> {
     let mut client = AuthServiceClient::new(dialer.channel(url, PATIENCE).ok()?);
     match client.who_am_i(WhoAmIRequest {}).await {
         Ok(_) => Some(Level::TWO),
-        Err(status) => (status.code() == Code::Unimplemented).then_some(Level::ONE),
+        Err(status) => (status.code() == tonic::Code::Unimplemented).then_some(Level::ONE),
     }
 }

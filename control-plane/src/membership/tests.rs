@@ -99,7 +99,7 @@ fn a_removal_that_leaves_no_reachable_majority_is_rejected() {
     let mut world = World::new();
     assert!(keeps_quorum(world.view(), 2).is_ok());
     world.actual.insert(3, info(true, 0, false));
-    assert_eq!(keeps_quorum(world.view(), 2).unwrap_err().code, "MEMBER_QUORUM");
+    assert_eq!(keeps_quorum(world.view(), 2).unwrap_err().code, Code::MEMBER_QUORUM);
     assert!(keeps_quorum(world.view(), 3).is_ok(), "the unreachable member may be removed");
     world.wanted.insert(3, member(Standing::Leaving));
     assert!(keeps_quorum(world.view(), 2).is_ok(), "the only voter left reaches itself");

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use kctl_net::network::cause;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::mutant;
 
@@ -89,7 +90,7 @@ pub struct SledDisk {
 }
 
 pub(super) fn corrupt(path: &Path, what: impl std::fmt::Display) -> Fault {
-    Fault::new("STORE_CORRUPT", format!("the store in {} is damaged: {what}", path.display()))
+    Fault::new(Code::STORE_CORRUPT, format!("the store in {} is damaged: {what}", path.display()))
         .hint("replace this member with a new one that has a new id and an empty data directory; kctl does not repair a store")
 }
 
@@ -103,14 +104,17 @@ impl SledDisk {
     /// `STORE_IN_USE` if another process has it open, `STORE_CORRUPT` for any damage.
     pub fn open(path: &Path) -> Result<Self, Fault> {
         let io = |e: io::Error| {
-            Fault::new("STORE_UNREADABLE", format!("{}: {e}", path.display()))
+            Fault::new(Code::STORE_UNREADABLE, format!("{}: {e}", path.display()))
                 .hint("check the data directory")
         };
         std::fs::create_dir_all(path).map_err(io)?;
         let lock = File::create(path.join("lock")).map_err(io)?;
         if lock.try_lock().is_err() {
-            return Err(Fault::new("STORE_IN_USE", format!("{} is open in another process", path.display()))
-                .hint("stop the other copy of this member"));
+            return Err(Fault::new(
+                Code::STORE_IN_USE,
+                format!("{} is open in another process", path.display()),
+            )
+            .hint("stop the other copy of this member"));
         }
         let config = sled::Config::new().path(path).cache_capacity(CACHE_BYTES).flush_every_ms(None);
         // sled panics on a truncated file.

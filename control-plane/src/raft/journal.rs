@@ -328,6 +328,8 @@ fn is_in(bytes: &[u8], pass: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kctl_shared::codes::Code;
+
     use super::*;
 
     fn put(n: u32) -> Change {
@@ -387,7 +389,7 @@ mod tests {
             let reopened = Journal::open(temp.path());
             match keeps {
                 Some(count) => assert_eq!(keys(&reopened.unwrap()), (0..count).collect::<Vec<_>>()),
-                None => assert_eq!(reopened.err().unwrap().code, "STORE_CORRUPT", "{damage:?}"),
+                None => assert_eq!(reopened.err().unwrap().code, Code::STORE_CORRUPT, "{damage:?}"),
             }
         }
     }
@@ -433,7 +435,7 @@ mod tests {
         assert_eq!(keys(&small(&before)), (0..count).collect::<Vec<_>>());
         assert_eq!(keys(&small(&before)), (0..count).collect::<Vec<_>>());
         flip(&damaged, last + HEADER + 9);
-        assert_eq!(Journal::with_half(&damaged, 16 << 10).err().unwrap().code, "STORE_CORRUPT");
+        assert_eq!(Journal::with_half(&damaged, 16 << 10).err().unwrap().code, Code::STORE_CORRUPT);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use openraft::OptionalSend;
 use openraft::entry::RaftEntry as _;
@@ -72,7 +73,7 @@ impl LogStore {
             std::thread::Builder::new()
                 .name("raft-log".into())
                 .spawn(move || write_loop(&*disk, queue))
-                .map_err(|e| Fault::new("INTERNAL", format!("cannot start the log writer: {e}")))?;
+                .map_err(|e| Fault::new(Code::INTERNAL, format!("cannot start the log writer: {e}")))?;
         }
         Ok(Self { memory: Arc::new(RwLock::new(memory)), writer })
     }
@@ -177,7 +178,7 @@ impl Group {
 
     fn write(&mut self, disk: &dyn Disk) {
         if let Err(error) = disk.write(std::mem::take(&mut self.changes)) {
-            tracing::error!(%error, "STORE_WRITE_FAILED: cannot write the log; this member ends because the content of its disk is unknown");
+            tracing::error!(%error, "{}: cannot write the log; this member ends because the content of its disk is unknown", Code::STORE_WRITE_FAILED);
             std::process::exit(70);
         }
         for done in self.waiting.drain(..) {

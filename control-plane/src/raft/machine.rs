@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
 use futures_util::{Stream, StreamExt as _};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::simulated::aside;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -27,7 +28,7 @@ const BODY: &[u8] = b"snap/";
 const REMOVED: &[u8] = b"removed";
 
 fn removed_fault() -> Fault {
-    Fault::new("MEMBER_REMOVED", "this member was removed from its cluster and does not start again")
+    Fault::new(Code::MEMBER_REMOVED, "this member was removed from its cluster and does not start again")
         .hint("to add a member again, give it a new id, an empty data_dir and `join` in its configuration")
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use openraft::ChangeMembers;
 
@@ -38,7 +39,7 @@ impl Consensus {
     }
 
     async fn change(&self, change: ChangeMembers<u64, MemberAddress>, retain: bool) -> Result<(), Fault> {
-        let failed = |why: String| Fault::new("MEMBERSHIP_CHANGE", why).hint("kctl cluster members");
+        let failed = |why: String| Fault::new(Code::MEMBERSHIP_CHANGE, why).hint("kctl cluster members");
         match tokio::time::timeout(PATIENCE, self.raft.change_membership(change, retain)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(e)) => Err(failed(e.to_string())),
@@ -52,7 +53,7 @@ impl Consensus {
     /// `INTERNAL` if consensus has ended on this member.
     pub async fn hand_over(&self, to: u64) -> Result<(), Fault> {
         let sent = self.raft.trigger().transfer_leader(to).await;
-        sent.map_err(|e| Fault::new("INTERNAL", format!("consensus has ended: {e}")))
+        sent.map_err(|e| Fault::new(Code::INTERNAL, format!("consensus has ended: {e}")))
     }
 
     /// Whether this member is still waiting to join a cluster.

@@ -17,7 +17,6 @@ use openraft::raft::{
 use openraft::{AnyError, RaftNetworkV2};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tonic::Code;
 use tonic::transport::Channel;
 
 use super::append::{self, Appended};
@@ -114,7 +113,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             }
             let (client, epoch) = (self.client()?, self.machine.epoch());
             match append::stream(client, epoch, input, option.hard_ttl()).await {
-                Err(status) if status.code() == Code::Unimplemented => {
+                Err(status) if status.code() == tonic::Code::Unimplemented => {
                     self.calls_only = true;
                     Err(unreachable(status))
                 }

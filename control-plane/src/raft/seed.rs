@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use openraft::Membership;
 use openraft::vote::leader_id_adv::LeaderId;
@@ -28,9 +29,11 @@ pub fn seed(
     index: u64,
     state: &ClusterState,
 ) -> Result<(), Fault> {
-    let internal = |e: &dyn std::fmt::Display| Fault::new("INTERNAL", format!("seeding a store: {e}"));
-    let first =
-        *members.keys().next().ok_or_else(|| Fault::new("CONFIG_INVALID", "the list of members is empty"))?;
+    let internal = |e: &dyn std::fmt::Display| Fault::new(Code::INTERNAL, format!("seeding a store: {e}"));
+    let first = *members
+        .keys()
+        .next()
+        .ok_or_else(|| Fault::new(Code::CONFIG_INVALID, "the list of members is empty"))?;
     let log_id = LogId::new(LeaderId { term: TERM, node_id: first }, index);
     let voters = vec![members.keys().copied().collect()];
     let membership = Membership::new(voters, members.clone()).map_err(|e| internal(&e))?;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::raft::{self as pb, raft_service_server::RaftService};
 use openraft::Raft;
@@ -40,7 +41,7 @@ impl RaftRpc {
             return Ok(());
         }
         let message = format!("the sender's cluster has epoch {theirs}, this cluster has epoch {ours}");
-        Err(Fault::new("CLUSTER_MISMATCH", message)
+        Err(Fault::new(Code::CLUSTER_MISMATCH, message)
             .hint("stop the members of the cluster that was replaced")
             .to_status(None))
     }

@@ -2,6 +2,7 @@
 #![deny(clippy::disallowed_methods)]
 
 use kctl_shared::attention::names;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::Condition;
@@ -58,12 +59,12 @@ pub fn conditions(state: &ClusterState, members: &Known) -> Vec<Condition> {
         .filter_map(|(id, member)| {
             check(needed.as_deref(), &format!("member {id}"), &member.sealing_keys).err()
         })
-        .map(|fault| Condition { code: fault.code, message: fault.message });
+        .map(|fault| Condition { code: fault.code.into(), message: fault.message });
 
     let new = reporting().filter_map(|(_, m)| m.sealing_keys.first()).find(|id| Some(*id) != in_use.as_ref());
     let pending = new.map(|id| (id, without(state, members, id))).filter(|(_, others)| !others.is_empty());
     let pending = pending.map(|(id, others)| Condition {
-        code: "SEALING_KEY_PENDING".into(),
+        code: Code::SEALING_KEY_PENDING.into(),
         message: format!(
             "the sealing key {id} is not in use yet; members that do not have it first: {}",
             names(&others)

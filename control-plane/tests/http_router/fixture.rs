@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use kctl_control_plane::http::{self, Gauges, HttpState, Readiness};
 use kctl_shared::attention;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
     ClusterView, Condition, ErrorView, MemberView, NodePluginView, NodeStepView, NodeView, OperationView,
@@ -46,7 +47,7 @@ impl Server {
             }),
             operation: Arc::new(|id| Some(ended()).filter(|o| o.id == id)),
             artifact: Arc::new(|digest, _| {
-                let lost = Fault::new("ARTIFACT_NOT_FOUND", format!("{digest} is not here"));
+                let lost = Fault::new(Code::ARTIFACT_NOT_FOUND, format!("{digest} is not here"));
                 Box::pin(async { Err(lost) })
             }),
             audit: Arc::new(|_| Default::default()),
@@ -77,7 +78,7 @@ impl Server {
 }
 
 pub fn not_ready() -> Readiness {
-    Err(Fault::new("NO_QUORUM", "no leader is known"))
+    Err(Fault::new(Code::NO_QUORUM, "no leader is known"))
 }
 
 pub fn node(id: &str, state: &str, word: &str) -> NodeView {

@@ -3,6 +3,7 @@
 use kctl_control_plane::raft::seed;
 use kctl_control_plane::state::members::Standing;
 use kctl_control_plane::state::restored;
+use kctl_shared::codes::Code;
 
 use super::*;
 
@@ -23,7 +24,7 @@ impl Cluster {
         until("a decision", || async {
             let leader = self.leader().await;
             let outcome = self.running[&leader].consensus.propose(vec![command.clone()]).await.ok()?.pop()?;
-            Some(outcome.map(drop).map_err(|rejection| rejection.code))
+            Some(outcome.map(drop).map_err(|rejection| rejection.code.to_string()))
         })
         .await
     }
@@ -129,7 +130,7 @@ async fn member_ids_are_never_reused_and_the_last_voter_cannot_be_removed() {
     cluster.restart(1).await;
     assert_eq!(cluster.admit(2, address).await.unwrap_err(), "MEMBER_ID_REUSED");
     let removed = cluster.running[&2].consensus.clone();
-    assert_eq!(removed.mark_removed().code, "MEMBER_REMOVED");
+    assert_eq!(removed.mark_removed().code, Code::MEMBER_REMOVED);
     cluster.stop(2).await;
     drop(removed);
     let refused = until("the store to be released", || async {
@@ -137,10 +138,10 @@ async fn member_ids_are_never_reused_and_the_last_voter_cannot_be_removed() {
         Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false))
             .await
             .err()
-            .filter(|f| f.code != "STORE_IN_USE")
+            .filter(|f| f.code != Code::STORE_IN_USE)
     })
     .await;
-    assert_eq!(refused.code, "MEMBER_REMOVED");
+    assert_eq!(refused.code, Code::MEMBER_REMOVED);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

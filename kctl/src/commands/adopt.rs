@@ -1,5 +1,6 @@
 //! `kctl node adopt`: takes over plugins that were installed by hand, without changing them.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{CollectRequest, GetNodeRequest, InstallRequest, OperationView, Target};
 
@@ -23,9 +24,12 @@ pub async fn run(verb: &Verb, args: AdoptArgs) -> Outcome {
         plugins.extend(node.found.iter().filter(|f| !f.digest.is_empty()).map(|f| f.name.clone()));
     }
     if plugins.is_empty() {
-        return Err(Fault::new("NOTHING_TO_ADOPT", format!("{id} has no plugin that was installed by hand"))
-            .hint(format!("kctl node get {id}"))
-            .into());
+        return Err(Fault::new(
+            Code::NOTHING_TO_ADOPT,
+            format!("{id} has no plugin that was installed by hand"),
+        )
+        .hint(format!("kctl node get {id}"))
+        .into());
     }
     for plugin in plugins {
         adopt(verb, &args, plugin).await?;

@@ -1,5 +1,6 @@
 //! `kctl node approve`: accepts rejected nodes, such as those that followed a cluster of another epoch.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::ApproveRequest;
 
@@ -10,7 +11,7 @@ use crate::fail::{Fail, Outcome};
 
 pub async fn run(verb: &Verb, args: ApproveArgs) -> Outcome {
     if args.nodes.is_empty() != args.all_nodes {
-        let fault = Fault::new("TARGET_REQUIRED", "no nodes to approve were named")
+        let fault = Fault::new(Code::TARGET_REQUIRED, "no nodes to approve were named")
             .hint("kctl node approve NODE, or --all-nodes");
         return Err(Fail::Usage(fault));
     }

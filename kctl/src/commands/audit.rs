@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use kctl_shared::audit::{Record, verify};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{AuditRecord, AuditRequest, AuditResponse};
 use serde::Serialize;
@@ -55,7 +56,7 @@ pub fn offline(printer: &Printer, args: &AuditArgs) -> Option<Outcome> {
 
 fn read(path: &Path) -> Outcome<Vec<AuditRecord>> {
     let bad = |why: String| {
-        Fault::new("AUDIT_UNREADABLE", format!("{}: {why}", path.display()))
+        Fault::new(Code::AUDIT_UNREADABLE, format!("{}: {why}", path.display()))
             .hint("name a file that kctl audit -o jsonl wrote")
     };
     let text = std::fs::read_to_string(path).map_err(|e| bad(e.to_string()))?;
@@ -71,7 +72,7 @@ fn read(path: &Path) -> Outcome<Vec<AuditRecord>> {
 fn prove(printer: &Printer, records: Vec<AuditRecord>, newest: Option<(u64, String)>) -> Outcome {
     let records = records.into_iter().map(Record::try_from).collect::<Result<Vec<_>, _>>()?;
     let broken = |why: String| {
-        Fault::new("AUDIT_BROKEN", why)
+        Fault::new(Code::AUDIT_BROKEN, why)
             .hint("compare with an archive or another member: kctl audit verify --file FILE")
     };
     let head = verify(&records).map_err(|e| broken(e.to_string()))?;

@@ -4,6 +4,7 @@ use std::io::{IsTerminal as _, Read as _};
 use std::path::PathBuf;
 
 use kctl_net::tls::Authority;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{
@@ -72,7 +73,7 @@ async fn login(global: &Global, args: LoginArgs) -> Outcome {
     };
     if endpoints.is_empty() {
         return Err(Fail::usage(
-            "TARGET_REQUIRED",
+            Code::TARGET_REQUIRED,
             "login needs the URL of a member",
             "kctl auth login https://HOST:7101",
         ));

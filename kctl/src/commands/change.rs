@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kctl_shared::attention::names;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{
@@ -25,7 +26,7 @@ pub fn target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
         (true, true) => Ok((Target { all_nodes: true, nodes: Vec::new() }, group)),
         (false, false) => Ok((Target { all_nodes: false, nodes: args.nodes.clone() }, group)),
         _ => Err(Fail::usage(
-            "TARGET_REQUIRED",
+            Code::TARGET_REQUIRED,
             "a change needs one target: --all-nodes, --group GROUP or --node NODE",
             format!("for example: {example}"),
         )),
@@ -72,7 +73,7 @@ pub fn parse_request_id(given: Option<&str>) -> Outcome<String> {
         Some(id) => match uuid::Uuid::parse_str(id) {
             Ok(id) => Ok(id.to_string()),
             Err(_) => Err(Fail::usage(
-                "INVALID_REQUEST_ID",
+                Code::INVALID_REQUEST_ID,
                 format!("{id:?} is not a UUID"),
                 "leave --request-id out",
             )),
@@ -122,8 +123,12 @@ pub async fn finish(
 
 /// Prints what may keep the next start of a changed node's Kong from loading the plugins.
 pub async fn warn_of_next_start(verb: &Verb, ended: &[OperationView]) {
-    const CODES: [&str; 4] =
-        ["START_UNSEEN", "START_ENVIRONMENT_HIDDEN", "NODE_ALREADY_BROKEN", "MIGRATIONS_NOT_OURS"];
+    const CODES: [Code; 4] = [
+        Code::START_UNSEEN,
+        Code::START_ENVIRONMENT_HIDDEN,
+        Code::NODE_ALREADY_BROKEN,
+        Code::MIGRATIONS_NOT_OURS,
+    ];
     let steps = ended.iter().filter(|view| view.phase == "Succeeded").flat_map(|view| &view.steps);
     let changed: BTreeSet<_> =
         steps.filter(|s| s.name == "enable").flat_map(|s| &s.nodes).map(|n| &n.node).collect();
@@ -135,7 +140,7 @@ pub async fn warn_of_next_start(verb: &Verb, ended: &[OperationView]) {
     let nodes = all_nodes(verb).await.unwrap_or_default();
     let mut warnings: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
     for node in nodes.iter().filter(|node| changed.contains(&node.id)) {
-        for condition in node.conditions.iter().filter(|c| CODES.contains(&c.code.as_str())) {
+        for condition in node.conditions.iter().filter(|c| CODES.contains(&Code::parse(&c.code))) {
             warnings.entry(&condition.message).or_default().push(&node.id);
         }
     }

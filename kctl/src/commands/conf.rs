@@ -9,6 +9,7 @@ use kctl_node_agent::gateway::conf::file::ConfFile;
 use kctl_node_agent::gateway::conf::kong_conf::{Change, ConfError, NoKongConf, OurPath};
 use kctl_node_agent::gateway::conf::node_conf::NodeConf;
 use kctl_node_agent::gateway::dialect::{Dialect, Grammar, YmlKey};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use serde::Serialize;
 
@@ -109,7 +110,7 @@ fn grammar(args: &ConfFileArgs) -> Outcome<Grammar> {
     if let Some(version) = &args.kong {
         return Dialect::grammar_of(version).map_err(|failure| {
             Fail::usage(
-                &failure.code,
+                failure.code,
                 failure.message,
                 "pass the version as `kong version` prints it, for example --kong 3.9",
             )
@@ -118,7 +119,7 @@ fn grammar(args: &ConfFileArgs) -> Outcome<Grammar> {
     let yaml = args.conf.extension().is_some_and(|end| end == "yml" || end == "yaml");
     if yaml {
         return Err(Fail::usage(
-            "KONG_VERSION_NEEDED",
+            Code::KONG_VERSION_NEEDED,
             "Kong before 0.9 reads kong.yml differently in each version",
             "add the version, for example --kong 0.8.3",
         ));
@@ -160,8 +161,8 @@ fn flags(args: &ConfFileArgs) -> String {
 }
 
 fn fault(error: ConfError, conf: &Path) -> Fail {
-    let file =
-        error.code.starts_with("CONF_") && !matches!(error.code, "CONF_EDIT_UNSAFE" | "CONF_YAML_UNSAFE");
+    let file = error.code.as_str().starts_with("CONF_")
+        && !matches!(error.code, Code::CONF_EDIT_UNSAFE | Code::CONF_YAML_UNSAFE);
     let conf = conf.display();
     let hint = if file {
         format!("ls -l {conf}")

@@ -10,6 +10,7 @@ mod report;
 mod show;
 mod unfolded;
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ApplyConfigsRequest, ConfigComparison, ConfigsRequest};
 
@@ -60,7 +61,7 @@ fn with_error(verb: &Verb, outcome: Outcome) -> Outcome {
 
 async fn show_differences(verb: &Verb, args: DiffArgs) -> Outcome {
     if args.files.files.is_empty() {
-        return Err(Fail::usage("TARGET_REQUIRED", "diff needs a file", "kctl diff -f kong.yaml"));
+        return Err(Fail::usage(Code::TARGET_REQUIRED, "diff needs a file", "kctl diff -f kong.yaml"));
     }
     let files = match Files::read(&args.files) {
         Ok(files) => files,
@@ -76,7 +77,7 @@ async fn show_differences(verb: &Verb, args: DiffArgs) -> Outcome {
         if let Some(install) = installs.first() {
             let message = format!("a plan cannot install plugins, and {} is missing", install.plugin);
             return Err(Fail::usage(
-                "CONFIG_PLAN_INVALID",
+                Code::CONFIG_PLAN_INVALID,
                 message,
                 "install it first: kctl plugin install PATH",
             ));
@@ -127,19 +128,19 @@ fn is_among(installs: &[Install], plugin: &str) -> bool {
 
 /// Checks configurations of plugins that are not installed yet, as far as that is possible without their schemas.
 async fn check_ahead(verb: &Verb, files: &Files) -> Outcome {
-    const POSSIBLE: [&str; 5] = [
-        "CONFIG_REFERENCE_UNKNOWN",
-        "CONFIG_REFERENCE_AMBIGUOUS",
-        "CONFIG_ID_INVALID",
-        "CONFIG_INSTANCE_NAME_INVALID",
-        "CONFIG_TAG_INVALID",
+    const POSSIBLE: [Code; 5] = [
+        Code::CONFIG_REFERENCE_UNKNOWN,
+        Code::CONFIG_REFERENCE_AMBIGUOUS,
+        Code::CONFIG_ID_INVALID,
+        Code::CONFIG_INSTANCE_NAME_INVALID,
+        Code::CONFIG_TAG_INVALID,
     ];
     if files.request.configs.is_empty() {
         return Ok(());
     }
     let request = ConfigsRequest { prune: false, ..files.request.clone() };
     let mut report = Report::new(compare(verb, &request).await?, Some(files));
-    report.problems.retain(|problem| POSSIBLE.contains(&problem.code.as_str()));
+    report.problems.retain(|problem| POSSIBLE.contains(&problem.code));
     if report.problems.is_empty() { Ok(()) } else { report.print(verb) }
 }
 
@@ -192,7 +193,7 @@ async fn change(
     let planned = fingerprint.is_some();
     if fingerprint.is_some_and(|planned| planned != comparison.fingerprint) {
         return Err(Fault::new(
-            "CONFIG_PLAN_OUTDATED",
+            Code::CONFIG_PLAN_OUTDATED,
             "Kong or its configurations changed since the plan was made",
         )
         .hint("make a new plan: kctl diff -f FILE --plan-out PLAN")

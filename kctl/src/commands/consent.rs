@@ -2,6 +2,8 @@
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
+use kctl_shared::codes::Code;
+
 use crate::fail::{Fail, Outcome};
 
 /// # Errors
@@ -11,7 +13,7 @@ pub fn can_ask(what: &str) -> Outcome {
         return Ok(());
     }
     let message = format!("{what} needs confirmation, but there is no terminal");
-    Err(Fail::usage("CONSENT_REQUIRED", message, "add --yes"))
+    Err(Fail::usage(Code::CONSENT_REQUIRED, message, "add --yes"))
 }
 
 /// Asks the user to type `word`, which the prompt calls `name`.
@@ -27,5 +29,9 @@ pub fn typed(name: &str, word: &str) -> Outcome {
     if line.trim() == word {
         return Ok(());
     }
-    Err(Fail::usage("CONSENT_REFUSED", format!("that is not {name}; nothing was changed"), "run it again"))
+    Err(Fail::usage(
+        Code::CONSENT_REFUSED,
+        format!("that is not {name}; nothing was changed"),
+        "run it again",
+    ))
 }

@@ -1,6 +1,7 @@
 //! `kctl context …`: the control planes in the configuration file.
 
 use kctl_net::endpoint;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use serde_json::json;
 use toml_edit::value;
@@ -15,7 +16,7 @@ pub fn run(printer: &Printer, command: ContextCommand) -> Outcome {
         ContextCommand::List => list(printer),
         ContextCommand::Use { name } => {
             if !context::file()?.contexts.contains_key(&name) {
-                return Err(Fault::new("CONTEXT_NOT_FOUND", format!("there is no context {name:?}"))
+                return Err(Fault::new(Code::CONTEXT_NOT_FOUND, format!("there is no context {name:?}"))
                     .hint("kctl context list")
                     .into());
             }

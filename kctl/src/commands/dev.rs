@@ -5,6 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use kctl_sandbox::dev::{Plan, Request, health, postgres::Database, supervise};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -105,7 +106,7 @@ async fn down(dir: &Path) -> Outcome {
             }
         });
         if ended.await.is_err() {
-            return Err(Fault::new("DEV_STUCK", "the supervisor did not stop within 60 seconds")
+            return Err(Fault::new(Code::DEV_STUCK, "the supervisor did not stop within 60 seconds")
                 .hint(format!("see {}", dir.join("log").display()))
                 .into());
         }
@@ -140,7 +141,7 @@ async fn foreground(args: &DevArgs) -> Outcome {
     };
     eprintln!("stopping");
     shutdown.cancel();
-    let ended = supervisor.await.map_err(|e| Fault::new("INTERNAL", e.to_string()))?;
+    let ended = supervisor.await.map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
     if args.dir.is_some() {
         plan.clean_up()?;
     }
@@ -192,7 +193,7 @@ async fn use_it(plan: &Plan, once: bool) -> Outcome {
 }
 
 fn unproven(what: String) -> Fail {
-    Fault::new("NOT_PROVEN", what).hint("see the log directory").into()
+    Fault::new(Code::NOT_PROVEN, what).hint("see the log directory").into()
 }
 
 /// Enables the sample on a route and waits until every node's proxy answers with its header.

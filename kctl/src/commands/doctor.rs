@@ -7,6 +7,7 @@ mod show;
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 use kctl_node_agent::doctor::{Finding, Severity};
+use kctl_shared::codes::Code;
 
 use super::Verb;
 use crate::cli::DoctorArgs;
@@ -50,7 +51,11 @@ fn permitted(findings: Vec<Finding>, yes: bool) -> Outcome<Vec<Finding>> {
         let codes = asking.iter().map(|f| f.code.as_str()).collect::<Vec<_>>().join(", ");
         let message =
             format!("fixing {codes} removes something or may not be what you want; nothing was changed");
-        return Err(Fail::usage("CONSENT_REQUIRED", message, "add --yes, or follow the fix lines by hand"));
+        return Err(Fail::usage(
+            Code::CONSENT_REQUIRED,
+            message,
+            "add --yes, or follow the fix lines by hand",
+        ));
     }
     let mut kept = Vec::new();
     for finding in findings {

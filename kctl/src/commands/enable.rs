@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::attention::names;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{InstallRequest, NodeView, OperationView, PluginView, StepInRequest, Target};
 
@@ -97,13 +98,15 @@ fn disabled(view: OperationView) -> Outcome<OperationView> {
     let (id, plugins) = (&view.id, view.plugins.join(" "));
     if view.kind != "remove" || !progress::has_stopped(&view) {
         let message = format!("{} {id} is changing {plugins}, which is not disabled", view.kind);
-        return Err(Fault::new("PLUGIN_BUSY", message).hint(format!("kctl operation status {id} -w")).into());
+        return Err(Fault::new(Code::PLUGIN_BUSY, message)
+            .hint(format!("kctl operation status {id} -w"))
+            .into());
     }
     if !view.batch.is_empty() {
         let message =
             format!("{plugins} was disabled together with other plugins and can only be enabled with them");
         let hint = format!("kctl operation abort {}", view.batch);
-        return Err(Fault::new("PLUGIN_BUSY", message).hint(hint).into());
+        return Err(Fault::new(Code::PLUGIN_BUSY, message).hint(hint).into());
     }
     Ok(view)
 }

@@ -1,6 +1,7 @@
 //! `kctl plugin lint`.
 
 use kctl_package::{LoadOptions, Loaded, Package, PackageError};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
@@ -58,7 +59,7 @@ fn reports(
                 let named = PluginName::parse(name).ok().or_else(|| options.name.clone());
                 let bare = LoadOptions { name: named, ignore_rockspec: true, ..options.clone() };
                 match one(&bare) {
-                    Ok(loaded) if e.code.starts_with("ROCKSPEC_") => {
+                    Ok(loaded) if e.code.as_str().starts_with("ROCKSPEC_") => {
                         Ok((Report::unpacked(&e, lint::judge(&loaded, kong, policy)?), None))
                     }
                     _ => Ok((Report::refused(&e, name, kong), None)),
@@ -67,7 +68,7 @@ fn reports(
         }
     };
     match one(options) {
-        Err(e) if e.code == "MULTIPLE_PLUGINS" => {
+        Err(e) if e.code == Code::MULTIPLE_PLUGINS => {
             let named = |name: &String| {
                 let loaded = PluginName::parse(name)
                     .map_err(PackageError::from)
@@ -76,7 +77,7 @@ fn reports(
             };
             e.plugins.iter().map(named).collect()
         }
-        Err(e) if e.code == "SOURCE_UNREADABLE" => Err(Fault::from(e).into()),
+        Err(e) if e.code == Code::SOURCE_UNREADABLE => Err(Fault::from(e).into()),
         loaded => Ok(vec![report(loaded, source.name.as_deref().unwrap_or_default())?]),
     }
 }

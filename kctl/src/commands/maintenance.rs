@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{
@@ -55,11 +56,11 @@ async fn drained(verb: &Verb, node: &str) -> Outcome<String> {
     let begun = Instant::now();
     loop {
         let view = get(verb, node).await?;
-        let told = |code: &str| view.conditions.iter().find(|c| c.code == code);
-        if let Some(failed) = told("DRAIN_FAILED") {
+        let told = |code: Code| view.conditions.iter().find(|c| c.code == code);
+        if let Some(failed) = told(Code::DRAIN_FAILED) {
             return Ok(format!("▲ {node} is held, but still in its load balancer: {}\n", failed.message));
         }
-        if told("NO_DRAIN_HOOK").is_some() {
+        if told(Code::NO_DRAIN_HOOK).is_some() {
             let then = "its agent has no drain command ([hooks]), so take the node out of its load balancer yourself";
             return Ok(format!("▲ {node} is held; {then}\n"));
         }
@@ -157,18 +158,18 @@ async fn gone(verb: &Verb, args: &DecommissionArgs) -> Outcome {
     loop {
         let view = match get(verb, &args.node).await {
             Ok(view) => view,
-            Err(fault) if fault.code == "NODE_NOT_FOUND" => return Ok(()),
+            Err(fault) if fault.code == Code::NODE_NOT_FOUND => return Ok(()),
             Err(fault) => return Err(fault.into()),
         };
         // Its agent registered again and was rejected.
-        if view.leaving.is_none() && view.conditions.iter().any(|c| c.code == "NODE_DECOMMISSIONED") {
+        if view.leaving.is_none() && view.conditions.iter().any(|c| c.code == Code::NODE_DECOMMISSIONED) {
             return Ok(());
         }
         if view.leaving.is_none() && view.state == "Live" && !view.group.is_empty() {
             let message = format!("the decommission of node {} was cancelled", args.node);
-            return Err(Fault::new("SUPERSEDED", message).hint("kctl audit").into());
+            return Err(Fault::new(Code::SUPERSEDED, message).hint("kctl audit").into());
         }
-        let waits = view.conditions.iter().find(|c| c.code == "LEAVING").map(|c| c.message.clone());
+        let waits = view.conditions.iter().find(|c| c.code == Code::LEAVING).map(|c| c.message.clone());
         let waits = waits.filter(|w| *w != said);
         if let Some(waits) = waits {
             eprintln!("… {}: {waits}", args.node);

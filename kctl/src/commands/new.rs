@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use kctl_package::{Limits, Package, rock};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use serde::Serialize;
@@ -55,7 +56,7 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
     let root = args.directory.clone().unwrap_or_else(|| name.as_str().into());
     if root.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
         let message = format!("{} is not empty", root.display());
-        return Err(Fault::new("DIRECTORY_NOT_EMPTY", message)
+        return Err(Fault::new(Code::DIRECTORY_NOT_EMPTY, message)
             .hint("choose another with --directory")
             .into());
     }
@@ -68,7 +69,8 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
     for (path, text) in &written {
         let path = root.join(path);
         let failed = |e: std::io::Error| {
-            Fault::new("NOT_WRITTEN", format!("{}: {e}", path.display())).hint("choose another --directory")
+            Fault::new(Code::NOT_WRITTEN, format!("{}: {e}", path.display()))
+                .hint("choose another --directory")
         };
         path.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
         fs::write(&path, text).map_err(failed)?;

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use kctl_package::{Package, rock};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use serde::Serialize;
 
@@ -32,7 +33,7 @@ pub fn run(printer: &Printer, args: &PackArgs) -> Outcome {
     let loaded = source::take(&args.source)?;
     source::check(&loaded, &args.judge, &[args.judge.kong.unwrap_or_default()])?;
     let package = loaded.package;
-    let unpacked = |e: std::io::Error| Fault::new("PACK_FAILED", e.to_string());
+    let unpacked = |e: std::io::Error| Fault::new(Code::PACK_FAILED, e.to_string());
     let (bytes, suffix) = match args.format {
         PackFormat::Rock => (rock::rock(&package).map_err(unpacked)?, "all.rock"),
         PackFormat::TarGz => (rock::archive(&package).map_err(unpacked)?, "tar.gz"),
@@ -74,7 +75,8 @@ fn describe(package: &Package, file: PathBuf, size: usize) -> Packed {
 /// Writes the file atomically.
 fn write(path: &Path, bytes: &[u8]) -> Outcome {
     let failed = |e: std::io::Error| {
-        Fault::new("PACK_FAILED", format!("{}: {e}", path.display())).hint("choose another place with --file")
+        Fault::new(Code::PACK_FAILED, format!("{}: {e}", path.display()))
+            .hint("choose another place with --file")
     };
     let folder = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut part = tempfile::Builder::new()

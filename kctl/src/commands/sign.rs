@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use kctl_package::Package;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::signature;
 use minisign::{KeyPair, SecretKey, SecretKeyBox};
@@ -37,7 +38,7 @@ struct Signed {
 }
 
 fn failed(what: &str, why: impl std::fmt::Display) -> Fault {
-    Fault::new("SIGNING_FAILED", format!("{what}: {why}"))
+    Fault::new(Code::SIGNING_FAILED, format!("{what}: {why}"))
 }
 
 /// Creates a file that does not exist yet.

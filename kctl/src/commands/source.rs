@@ -1,6 +1,7 @@
 //! Reads the plugin that a command names and lints it, before the command packs or installs it.
 
 use kctl_package::{LoadOptions, Loaded, PackageError, gather, load_all_about};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
@@ -31,7 +32,7 @@ pub fn each_plugin(source: &SourceArgs) -> Outcome<Vec<SourceArgs>> {
     for path in &source.dependencies {
         let is_plugin = match load_all_about(path, &bare, &Sandboxed) {
             Ok(_) => true,
-            Err(e) => matches!(e.code, "MULTIPLE_PLUGINS" | "NAME_UNKNOWN"),
+            Err(e) => matches!(e.code, Code::MULTIPLE_PLUGINS | Code::NAME_UNKNOWN),
         };
         match plugins.last_mut() {
             Some(last) if !is_plugin => last.dependencies.push(path.clone()),
@@ -51,7 +52,7 @@ pub fn take(source: &SourceArgs) -> Outcome<Loaded> {
 /// Reads the sources; builds them first if the rockspec needs it and `--allow-build` permits it.
 pub fn read(source: &SourceArgs, options: &LoadOptions) -> Result<Loaded, PackageError> {
     match load_all_about(&source.reference, options, &Sandboxed) {
-        Err(e) if e.code == "ROCKSPEC_BUILD_TYPE" && source.allow_build => {
+        Err(e) if e.code == Code::ROCKSPEC_BUILD_TYPE && source.allow_build => {
             build::built(&source.reference, options)
         }
         loaded => loaded,
@@ -98,7 +99,7 @@ pub fn check(loaded: &Loaded, args: &JudgeArgs, kongs: &[Target]) -> Outcome {
         let message = format!("Kong {version} would reject it: {place}{message}{more}");
         let hint =
             format!("{}; for all findings: kctl plugin lint; to skip the linter: --no-lint", error.help);
-        return Err(Fault::new(&error.rule, message).hint(hint).into());
+        return Err(Fault::new(error.rule.clone(), message).hint(hint).into());
     }
     Ok(())
 }

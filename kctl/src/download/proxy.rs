@@ -1,5 +1,6 @@
 //! Chooses the proxies for a download from the environment, by curl's rules.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use reqwest::{NoProxy, Proxy, Url};
 
@@ -29,7 +30,7 @@ pub fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Result<Vec
         let proxy = address(&value).and_then(|url| new(url).ok());
         // The value is not shown: it may contain a password.
         Some(proxy.map(|proxy| proxy.no_proxy(exceptions.clone())).ok_or_else(|| {
-            Fault::new("DOWNLOAD_FAILED", format!("{name} is not the address of a proxy"))
+            Fault::new(Code::DOWNLOAD_FAILED, format!("{name} is not the address of a proxy"))
                 .hint(format!("set {name}=http://HOST:PORT, or unset it"))
         }))
     };

@@ -47,7 +47,7 @@ pub fn obey(job: &Job, bytes: &[u8], say: Say) {
     match job {
         Job::Rockspec { name, .. } => say(match evaluate::rockspec(name, bytes) {
             Ok(globals) => Line::Rockspec(globals),
-            Err((code, message)) => Line::Refused { code: code.into(), message },
+            Err((code, message)) => Line::Refused { code, message },
         }),
         Job::Plugin(job) => {
             let mut rest = bytes;

@@ -1,6 +1,7 @@
 //! The protocol between kctl and the process that runs foreign Lua: one job in, lines out.
 
 use kctl_package::Evaluated;
+use kctl_shared::codes::Code;
 use serde::{Deserialize, Serialize};
 
 use super::target::Target;
@@ -48,7 +49,7 @@ pub enum Line {
     },
     Rockspec(Evaluated),
     Refused {
-        code: String,
+        code: Code,
         message: String,
     },
     /// The last line of a complete output.
@@ -58,7 +59,7 @@ pub enum Line {
 /// A finding before policies are applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Raw {
-    pub rule: String,
+    pub rule: Code,
     /// A file's key or its name for Lua; may be empty.
     pub file: String,
     /// From 1; 0 if unknown.

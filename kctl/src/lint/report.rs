@@ -1,6 +1,7 @@
 //! Checks one plugin and collects the findings, with the severities that the policies set.
 
 use kctl_package::{Loaded, PackageError};
+use kctl_shared::codes::Code;
 use serde::Serialize;
 
 use super::child;
@@ -15,7 +16,7 @@ const MOST_PER_RULE: usize = 20;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// Stable code.
-    pub rule: String,
+    pub rule: Code,
     pub severity: Severity,
     /// Path within the directory or archive; empty if the finding is about the whole plugin.
     pub file: String,
@@ -69,7 +70,7 @@ impl Report {
     /// The report for a plugin that could not be packed.
     pub fn refused(error: &PackageError, name: &str, kong: Target) -> Self {
         let finding = Finding {
-            rule: error.code.to_owned(),
+            rule: error.code.clone(),
             severity: Severity::Error,
             file: String::new(),
             line: 0,
@@ -90,7 +91,7 @@ impl Report {
     /// Adds what was found by comparing with other releases.
     pub fn with_clashes(mut self, clashes: &[Clash], policies: &[Policy]) -> Self {
         let raw = |clash: &Clash| Raw {
-            rule: "MODULE_CLASH".into(),
+            rule: Code::MODULE_CLASH,
             file: clash.path.clone(),
             line: 0,
             message: clash.to_string(),
@@ -160,7 +161,7 @@ pub fn judge(loaded: &Loaded, kong: Target, policies: &[Policy]) -> std::io::Res
         .oddities
         .iter()
         .map(|(rule, message)| Raw {
-            rule: (*rule).into(),
+            rule: rule.clone(),
             file: String::new(),
             line: 0,
             message: message.clone(),
@@ -179,18 +180,18 @@ pub fn judge(loaded: &Loaded, kong: Target, policies: &[Policy]) -> std::io::Res
     let file = format!("{}.lua", loading.replace('.', "/"));
     let file = if loading.is_empty() { String::new() } else { origin(&file) };
     // An error without a file belongs to the module that was being loaded.
-    let dying = |r: &&mut Raw| r.file.is_empty() && r.rule.starts_with("LOAD_");
+    let dying = |r: &&mut Raw| r.file.is_empty() && r.rule.as_str().starts_with("LOAD_");
     raws.iter_mut().filter(dying).for_each(|r| r.file.clone_from(&file));
     if let Some(death) = told.death {
-        let rule = if death.contains("come to an end") { "LOAD_ENDLESS" } else { "LOAD_CRASHED" };
-        raws.push(Raw { rule: rule.into(), file, line: 0, message: format!("loading was stopped: {death}") });
+        let rule = if death.contains("come to an end") { Code::LOAD_ENDLESS } else { Code::LOAD_CRASHED };
+        raws.push(Raw { rule, file, line: 0, message: format!("loading was stopped: {death}") });
     }
     let findings = findings(raws, &job.files, policies);
     let digest = package.digest().to_string();
     let mut report = Report::new(package.plugin.as_str(), &package.version, digest, kong, findings);
     report.priority = priority;
     let doubt =
-        report.findings.iter().any(|f| matches!(f.rule.as_str(), "LOAD_UNCERTAIN" | "LOAD_NEEDS_NODE"));
+        report.findings.iter().any(|f| matches!(f.rule, Code::LOAD_UNCERTAIN | Code::LOAD_NEEDS_NODE));
     report.verdict = match (report.errors, needs.is_empty(), doubt) {
         (1.., ..) => "refused",
         (0, _, true) => "uncertain",

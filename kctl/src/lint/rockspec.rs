@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use kctl_package::{Evaluated, Evaluator, PackageError};
+use kctl_shared::codes::Code;
 
 use super::child;
 use super::job::{Job, Line};
@@ -27,16 +28,16 @@ impl Evaluator for Sandboxed {
 
 fn run(name: &str, source: &[u8]) -> Result<Evaluated, PackageError> {
     let job = Job::Rockspec { name: name.to_owned(), size: source.len() };
-    let endless = |why: &str| PackageError::new("ROCKSPEC_ENDLESS", format!("{name}: {why}"));
+    let endless = |why: &str| PackageError::new(Code::ROCKSPEC_ENDLESS, format!("{name}: {why}"));
     let told = child::run(&job, &[source])
-        .map_err(|e| PackageError::new("ROCKSPEC_INVALID", format!("{name} cannot be run: {e}")))?;
+        .map_err(|e| PackageError::new(Code::ROCKSPEC_INVALID, format!("{name} cannot be run: {e}")))?;
     for line in told.lines {
         match line {
             Line::Rockspec(globals) => return Ok(globals),
-            Line::Refused { code, message } if code == "ROCKSPEC_ENDLESS" => {
-                return Err(PackageError::new("ROCKSPEC_ENDLESS", message));
+            Line::Refused { code: Code::ROCKSPEC_ENDLESS, message } => {
+                return Err(PackageError::new(Code::ROCKSPEC_ENDLESS, message));
             }
-            Line::Refused { message, .. } => return Err(PackageError::new("ROCKSPEC_INVALID", message)),
+            Line::Refused { message, .. } => return Err(PackageError::new(Code::ROCKSPEC_INVALID, message)),
             _ => {}
         }
     }

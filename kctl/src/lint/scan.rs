@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_package::Scan;
+use kctl_shared::codes::Code;
 
 use super::job::{PluginJob, Raw};
 use super::{dicts, modules};
@@ -60,13 +61,14 @@ impl<'a> Sources<'a> {
         for (file, scan) in self.scans.iter().filter(|(file, _)| reachable.contains(*file)) {
             for require in &scan.requires {
                 let said = match &require.module {
-                    None => {
-                        Some(("DYNAMIC_REQUIRE", "the required module is only known at run time".to_owned()))
-                    }
+                    None => Some((
+                        Code::DYNAMIC_REQUIRE,
+                        "the required module is only known at run time".to_owned(),
+                    )),
                     Some(module) => self.required(module, require.optional, listed),
                 };
                 let Some((rule, message)) = said else { continue };
-                if seen.insert((rule, message.clone())) || rule == "DYNAMIC_REQUIRE" {
+                if seen.insert((rule.clone(), message.clone())) || rule == Code::DYNAMIC_REQUIRE {
                     found.push(raw(rule, file, require.line, message));
                 }
             }
@@ -78,13 +80,13 @@ impl<'a> Sources<'a> {
                     "ngx.shared.{} is nil unless nginx creates it: the plugin does not declare `nginx_http_lua_shared_dict = {0} 10m`",
                     dict.name
                 );
-                if seen.insert(("SHARED_DICT_UNDECLARED", message.clone())) {
-                    found.push(raw("SHARED_DICT_UNDECLARED", file, dict.line, message));
+                if seen.insert((Code::SHARED_DICT_UNDECLARED, message.clone())) {
+                    found.push(raw(Code::SHARED_DICT_UNDECLARED, file, dict.line, message));
                 }
             }
             for mention in &scan.mentions {
                 let (rule, what) = meaning(&mention.name);
-                if seen.insert((rule, format!("{file} {}", mention.name))) {
+                if seen.insert((rule.clone(), format!("{file} {}", mention.name))) {
                     found.push(raw(rule, file, mention.line, format!("{} {what}", mention.name)));
                 }
             }
@@ -97,7 +99,7 @@ impl<'a> Sources<'a> {
         module: &str,
         optional: bool,
         listed: &dyn Fn(&str) -> bool,
-    ) -> Option<(&'static str, String)> {
+    ) -> Option<(Code, String)> {
         let kong = self.job.kong;
         if self.file(module).is_some() {
             return None;
@@ -105,19 +107,19 @@ impl<'a> Sources<'a> {
         if let Some((_, file)) = self.job.beside.iter().find(|(m, _)| m == module) {
             if modules::provides(module, kong) || listed(module) {
                 return Some((
-                    "MODULE_KONGS_OWN",
+                    Code::MODULE_KONGS_OWN,
                     format!("{module} is required; Kong loads its own one, and {file} is not packed"),
                 ));
             }
             return Some((
-                "MODULE_LEFT_OUT",
+                Code::MODULE_LEFT_OUT,
                 format!(
                     "{module} is required, but {file} is outside the plugin's directory and is not packed"
                 ),
             ));
         }
         if module.starts_with(&self.own()) {
-            let rule = if optional { "DEPENDENCY_OPTIONAL" } else { "MODULE_NOT_PACKAGED" };
+            let rule = if optional { Code::DEPENDENCY_OPTIONAL } else { Code::MODULE_NOT_PACKAGED };
             return Some((rule, format!("{module} is required, but not packed")));
         }
         if module == "kong" || module.starts_with("kong.") {
@@ -125,24 +127,27 @@ impl<'a> Sources<'a> {
                 module.strip_prefix("kong.plugins.").and_then(|m| m.split_once('.')).map(|(name, _)| name);
             return match other {
                 Some(name) if modules::provides(module, kong) => {
-                    Some(("BUNDLED_MODULE", format!("{module} is a part of Kong's own plugin {name}")))
+                    Some((Code::BUNDLED_MODULE, format!("{module} is a part of Kong's own plugin {name}")))
                 }
                 Some(name) if !modules::bundles(name, kong) => {
-                    Some(("OTHER_PLUGIN", format!("{module} is a part of the plugin {name}")))
+                    Some((Code::OTHER_PLUGIN, format!("{module} is a part of the plugin {name}")))
                 }
                 _ if modules::provides(module, kong) || optional => None,
-                _ => Some(("MODULE_GONE", format!("{module} is required, but Kong {kong} does not have it"))),
+                _ => Some((
+                    Code::MODULE_GONE,
+                    format!("{module} is required, but Kong {kong} does not have it"),
+                )),
             };
         }
         match module {
-            "ffi" => Some(("FFI", "ffi is required".to_owned())),
+            "ffi" => Some((Code::FFI, "ffi is required".to_owned())),
             _ if listed(module) => None,
             _ if optional => Some((
-                "DEPENDENCY_OPTIONAL",
+                Code::DEPENDENCY_OPTIONAL,
                 format!("{module} is used if it is installed; Kong does not include it"),
             )),
             _ => Some((
-                "DEPENDENCY",
+                Code::DEPENDENCY,
                 format!(
                     "{module} is required, but Kong does not include it: nodes without it cannot load the plugin"
                 ),
@@ -151,18 +156,18 @@ impl<'a> Sources<'a> {
     }
 }
 
-fn meaning(name: &str) -> (&'static str, &'static str) {
+fn meaning(name: &str) -> (Code, &'static str) {
     match name {
-        "os.exit" => ("OS_EXIT_CALL", "ends the worker and all its requests"),
-        "os.execute" | "io.popen" => ("RUNS_COMMANDS", "runs commands, which blocks the whole worker"),
-        "package.loadlib" => ("NATIVE_CODE", "loads a shared library"),
+        "os.exit" => (Code::OS_EXIT_CALL, "ends the worker and all its requests"),
+        "os.execute" | "io.popen" => (Code::RUNS_COMMANDS, "runs commands, which blocks the whole worker"),
+        "package.loadlib" => (Code::NATIVE_CODE, "loads a shared library"),
         "loadstring" | "load" | "loadfile" | "dofile" | "string.dump" => {
-            ("LOADS_CODE", "creates code from text or files")
+            (Code::LOADS_CODE, "creates code from text or files")
         }
-        _ => ("TOUCHES_FILES", "accesses files of the node"),
+        _ => (Code::TOUCHES_FILES, "accesses files of the node"),
     }
 }
 
-fn raw(rule: &str, file: &str, line: usize, message: String) -> Raw {
-    Raw { rule: rule.to_owned(), file: file.to_owned(), line: u32::try_from(line).unwrap_or(0), message }
+fn raw(rule: Code, file: &str, line: usize, message: String) -> Raw {
+    Raw { rule, file: file.to_owned(), line: u32::try_from(line).unwrap_or(0), message }
 }

@@ -1,6 +1,7 @@
 //! The version of Kong that a plugin is checked for.
 
 use kctl_package::PackageError;
+use kctl_shared::codes::Code;
 use kctl_shared::name::{PluginName, comes_with};
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +50,7 @@ impl Target {
             return Ok(());
         }
         let message = format!("{plugin} is a plugin that comes with Kong {self}");
-        Err(PackageError::new("PLUGIN_BUNDLED", message)
+        Err(PackageError::new(Code::PLUGIN_BUNDLED, message)
             .hint("rename the plugin's directory, or pass the version of your Kong with --kong"))
     }
 

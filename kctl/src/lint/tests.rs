@@ -3,6 +3,8 @@
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
+use kctl_shared::codes::Code;
+
 use super::isolated;
 use super::job::{Head, Job, Line, PluginJob};
 use super::rules::{self, Severity};
@@ -33,7 +35,7 @@ fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<(String, String, u32, String)
         bytes.as_bytes(),
         Rc::new(move |line| {
             if let Line::Found(raw) = line {
-                heard.lock().unwrap().push((raw.rule, raw.file, raw.line, raw.message));
+                heard.lock().unwrap().push((raw.rule.to_string(), raw.file, raw.line, raw.message));
             }
         }),
     );
@@ -42,7 +44,7 @@ fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<(String, String, u32, String)
 
 fn codes(kong: &str, files: &[(&str, &str)], least: Severity) -> Vec<String> {
     let found = lint(kong, files);
-    let grave = found.iter().filter(|f| rules::find(&f.0).is_some_and(|r| r.severity >= least));
+    let grave = found.iter().filter(|f| rules::find(&Code::parse(&f.0)).is_some_and(|r| r.severity >= least));
     grave.map(|f| f.0.clone()).collect()
 }
 
@@ -488,7 +490,7 @@ fn any_input_gives_known_findings() {
         ];
         for kong in ["0.14", "2.8", "3.9"] {
             let found = lint(kong, &files);
-            assert!(found.iter().all(|f| rules::find(&f.0).is_some()), "{text:?}: {found:?}");
+            assert!(found.iter().all(|f| rules::find(&Code::parse(&f.0)).is_some()), "{text:?}: {found:?}");
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Grant, NodeSpec, StepWord};
 use kctl_shared::time::Timestamp;
@@ -89,7 +90,7 @@ impl Agent {
         };
 
         self.deploy_again(&observed.proven).await;
-        if may_pass(&failure) || matches!(failure.code.as_str(), "KONG_RUNNING" | "DATABASE_UNREACHABLE") {
+        if may_pass(&failure) || matches!(failure.code, Code::KONG_RUNNING | Code::DATABASE_UNREACHABLE) {
             self.wait(plugin, grant, failure);
         } else {
             self.fail(plugin, grant, failure);
@@ -112,7 +113,7 @@ impl Agent {
             if !self.packages.verify(name, &release.placement()) {
                 let message =
                     format!("the files of {name} {} changed after they were placed", release.version);
-                return Err(EnactError::Refused(Failure::new("FILES_CHANGED", message)));
+                return Err(EnactError::Refused(Failure::new(Code::FILES_CHANGED, message)));
             }
         }
 

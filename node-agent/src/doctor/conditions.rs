@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongState};
 
 use crate::gateway::KongObserved;
@@ -10,12 +11,12 @@ use crate::gateway::KongObserved;
 /// The problems of a node that has nothing to do; the codes are those of [`super::diagnose`].
 pub fn of(kong: &KongObserved) -> Vec<Failure> {
     let mut found = Vec::new();
-    let mut say = |code: &str, message: String| found.push(Failure::new(code, message));
+    let mut say = |code: Code, message: String| found.push(Failure::new(code, message));
     let running = kong.facts.state == KongState::Running;
     match kong.facts.state {
-        KongState::Down => say("KONG_DOWN", "no Kong runs on this node".into()),
+        KongState::Down => say(Code::KONG_DOWN, "no Kong runs on this node".into()),
         KongState::Stopped => {
-            say("KONG_STOPPED", "Kong's master is suspended (SIGSTOP or a debugger)".into())
+            say(Code::KONG_STOPPED, "Kong's master is suspended (SIGSTOP or a debugger)".into())
         }
         KongState::Running | KongState::Unknown => {}
     }
@@ -35,7 +36,7 @@ pub fn of(kong: &KongObserved) -> Vec<Failure> {
                 "{} is in use but not enabled in kong.conf: Kong will not start after the next restart",
                 missing.join(", ")
             );
-            say("IN_USE_NOT_ENABLED", message);
+            say(Code::IN_USE_NOT_ENABLED, message);
         }
     }
     if let (Some(used), Some(loaded)) = (&kong.enabled_in_cluster, &kong.loaded) {
@@ -46,7 +47,7 @@ pub fn of(kong: &KongObserved) -> Vec<Failure> {
                 "{} is in use but not loaded: this node ignores all changes of plugin configurations",
                 missing.join(", ")
             );
-            say("STALE_ITERATOR", message);
+            say(Code::STALE_ITERATOR, message);
         }
     }
     if let (Some(written), Some(armed)) = (&written, &armed) {
@@ -55,13 +56,13 @@ pub fn of(kong: &KongObserved) -> Vec<Failure> {
         if !names.is_empty() && kong.facts.state != KongState::Down {
             let names = names.into_iter().map(String::as_str).collect::<Vec<_>>().join(", ");
             say(
-                "CONF_NOT_IN_EFFECT",
+                Code::CONF_NOT_IN_EFFECT,
                 format!("these plugins differ between kong.conf and what the next reload loads: {names}"),
             );
         }
     }
     if running && !kong.facts.ready {
-        say("NOT_READY", "Kong reports that it is not ready, or does not answer".into());
+        say(Code::NOT_READY, "Kong reports that it is not ready, or does not answer".into());
     }
     found
 }

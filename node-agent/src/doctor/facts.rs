@@ -272,7 +272,7 @@ impl Facts {
 
     /// Whether Kong's version is unknown or unsupported. Then no other fact about the node is reliable.
     pub fn is_of_no_known_kind(&self) -> bool {
-        matches!(&self.version, Some(Err(failure)) if failure.code.starts_with("KONG_VERSION_"))
+        matches!(&self.version, Some(Err(failure)) if failure.code.as_str().starts_with("KONG_VERSION_"))
     }
 
     /// `-c CONF -p PREFIX`, for commands that are shown.

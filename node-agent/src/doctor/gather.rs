@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
@@ -342,6 +343,6 @@ pub(super) async fn database_reachable(place: &Place, env: &KongEnv) -> Option<b
     place.admin_api(env)?.database_reachable().await.ok()?
 }
 
-pub(super) fn trouble(code: &str, words: impl Into<String>) -> Database {
+pub(super) fn trouble(code: Code, words: impl Into<String>) -> Database {
     Database { used: true, trouble: Some(Failure::new(code, words)), in_use: None }
 }

@@ -7,7 +7,8 @@ use crate::gateway::admin_api::Readiness;
 
 /// One sentence for each check that passed.
 pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
-    let none = |codes: &[&str]| findings.iter().all(|f| !codes.iter().any(|code| f.code.starts_with(code)));
+    let none =
+        |prefixes: &[&str]| !findings.iter().any(|f| prefixes.iter().any(|p| f.code.as_str().starts_with(p)));
     let mut passed = Vec::new();
     let mut say = |is: bool, sentence: String| passed.extend(is.then_some(sentence));
     if let Some(Ok(version)) = &facts.version {

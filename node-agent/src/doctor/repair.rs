@@ -8,6 +8,7 @@ use std::os::unix::fs::{PermissionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal};
 
@@ -77,7 +78,7 @@ pub async fn repair(
 fn at_once(repair: &Repair) -> Result<(), Failure> {
     let failed = |path: &Path| {
         let path = path.display().to_string();
-        move |error: std::io::Error| Failure::new("REPAIR_FAILED", format!("{path}: {error}"))
+        move |error: std::io::Error| Failure::new(Code::REPAIR_FAILED, format!("{path}: {error}"))
     };
     match repair {
         Repair::Readable(paths) => paths.iter().try_for_each(|path| {
@@ -106,7 +107,9 @@ fn signal(pid: i32, signal: Signal) -> Result<(), Failure> {
     match rustix::process::kill_process(pid, signal) {
         // The process has exited already.
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-        Err(error) => Err(Failure::new("REPAIR_FAILED", format!("cannot signal process {pid:?}: {error}"))),
+        Err(error) => {
+            Err(Failure::new(Code::REPAIR_FAILED, format!("cannot signal process {pid:?}: {error}")))
+        }
     }
 }
 
@@ -135,7 +138,7 @@ impl<'a> Shell<'a> {
             cli: place.cli(&facts.prefix, env.as_ref()),
             environment,
             ours: OurPath::new(&lua_dir),
-            state: tempfile::tempdir().map_err(|e| Failure::new("SCRATCH_FAILED", e.to_string()))?,
+            state: tempfile::tempdir().map_err(|e| Failure::new(Code::SCRATCH_FAILED, e.to_string()))?,
             file,
         })
     }
@@ -210,7 +213,7 @@ impl<'a> Shell<'a> {
             && !self.facts.conf().is_some_and(|conf| had(&conf.names))
             && !self.facts.armed().is_some_and(|armed| had(&armed.names));
         let unused = self.facts.in_use().is_some_and(|used| !used.contains(&name));
-        if !(new && unused && failure.code == "NO_HANDLER") {
+        if !(new && unused && failure.code == Code::NO_HANDLER) {
             return None;
         }
         let generation = conf.generation(&self.ours);
@@ -237,7 +240,7 @@ impl<'a> Shell<'a> {
             must_start: false,
         };
         match trial.load(text).await {
-            Err(failure) if failure.code == "INIT_WORKER_FAILED" && self.facts.database.used => Ok(()),
+            Err(failure) if failure.code == Code::INIT_WORKER_FAILED && self.facts.database.used => Ok(()),
             verdict => verdict,
         }
     }

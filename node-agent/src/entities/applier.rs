@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::mutant;
 use kctl_shared::spec::{Entity, EntityReport, EntityTask, Failure, NodeSpec};
@@ -132,7 +133,7 @@ impl Worker {
             self.check()?;
             let Some(entity) = bodies.and_then(|b| b.get(&id)) else {
                 let why = Failure::new(
-                    "ENTITY_NOT_SAVED",
+                    Code::ENTITY_NOT_SAVED,
                     "the control plane has no copy of this plugin configuration",
                 );
                 refused.insert(id, why);

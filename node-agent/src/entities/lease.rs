@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -20,7 +21,7 @@ pub(super) fn holds(lease: &Lease) -> Result<(), Failure> {
     match *lease.borrow() {
         Some(until) if Instant::now() + MARGIN < until => Ok(()),
         _ => Err(Failure::new(
-            "LEASE_LOST",
+            Code::LEASE_LOST,
             "no contact with the control plane for too long, so the work on plugin configurations is paused",
         )),
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_kong_config::compare::TAG;
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::agent as pb;
 use kctl_shared::spec::{Entity, Failure};
@@ -49,7 +50,7 @@ impl References {
             Ok(found) => found,
             Err(_) => {
                 let message = format!("the Admin API did not list its plugins within {LIMIT:?}");
-                Err(Failure::new("ADMIN_API_UNREACHABLE", message))
+                Err(Failure::new(Code::ADMIN_API_UNREACHABLE, message))
             }
         };
         let entities = match found {

@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kctl_shared::bodies::{check_size, decode, encode};
 use kctl_shared::codec::pieces;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::agent::save_entities_message::Part;
@@ -39,7 +40,7 @@ impl Leader {
         let messages = parts.into_iter().map(|part| SaveEntitiesMessage { part: Some(part) });
         let sent = self.client().await?.save_entities(tokio_stream::iter(messages)).await;
         let digest = sent.map_err(|status| Fault::from_status(&status).0)?.into_inner().digest;
-        digest.parse().map_err(|e| Fault::new("BAD_MESSAGE", format!("digest: {e}")))
+        digest.parse().map_err(|e| Fault::new(Code::BAD_MESSAGE, format!("digest: {e}")))
     }
 
     async fn take_back(&self, task: &EntityTask) -> Result<Vec<Entity>, Fault> {
@@ -58,10 +59,10 @@ impl Leader {
 #[async_trait]
 impl Bodies for Leader {
     async fn save(&self, task: &EntityTask, entities: &[Entity]) -> Result<Digest, Failure> {
-        self.hand_over(task, entities).await.map_err(|f| Failure::new(&f.code, f.message))
+        self.hand_over(task, entities).await.map_err(|f| Failure::new(f.code, f.message))
     }
 
     async fn fetch(&self, task: &EntityTask) -> Result<Vec<Entity>, Failure> {
-        self.take_back(task).await.map_err(|f| Failure::new(&f.code, f.message))
+        self.take_back(task).await.map_err(|f| Failure::new(f.code, f.message))
     }
 }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use kctl_kong_config::secret::Secrets;
 use kctl_net::http;
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Entity, Failure};
 use page::Page;
@@ -268,7 +269,7 @@ impl AdminApi {
             | StatusCode::METHOD_NOT_ALLOWED
                 if !shown(&body).contains("not enabled") =>
             {
-                Err(Failure::new("ENTITY_REFUSED", shown(&body)))
+                Err(Failure::new(Code::ENTITY_REFUSED, shown(&body)))
             }
             _ => Err(refusal(&format!("PUT {path}"), status, &body)),
         }
@@ -357,8 +358,8 @@ impl AdminApi {
 
     fn unanswered(&self, url: &str, error: &reqwest::Error) -> Failure {
         match self.endpoint.distrust(error) {
-            Some(why) => Failure::new("ADMIN_API_UNTRUSTED", format!("{}: {why}", self.endpoint.url())),
-            None => Failure::new("ADMIN_API_UNREACHABLE", format!("{url}: {}", http::reason(error))),
+            Some(why) => Failure::new(Code::ADMIN_API_UNTRUSTED, format!("{}: {why}", self.endpoint.url())),
+            None => Failure::new(Code::ADMIN_API_UNREACHABLE, format!("{url}: {}", http::reason(error))),
         }
     }
 }
@@ -384,7 +385,7 @@ async fn read(
 }
 
 fn bad(message: &str) -> Failure {
-    Failure::new("ADMIN_API_BAD_ANSWER", message)
+    Failure::new(Code::ADMIN_API_BAD_ANSWER, message)
 }
 
 fn answer<'a, T: Deserialize<'a>>(path: &str, status: StatusCode, body: &'a [u8]) -> Result<T, Failure> {
@@ -397,9 +398,9 @@ fn answer<'a, T: Deserialize<'a>>(path: &str, status: StatusCode, body: &'a [u8]
 
 fn refusal(path: &str, status: StatusCode, body: &[u8]) -> Failure {
     let code = match status.as_u16() {
-        401 | 403 => "ADMIN_API_REFUSED",
-        500..=599 => "ADMIN_API_BROKEN",
-        _ => "ADMIN_API_BAD_ANSWER",
+        401 | 403 => Code::ADMIN_API_REFUSED,
+        500..=599 => Code::ADMIN_API_BROKEN,
+        _ => Code::ADMIN_API_BAD_ANSWER,
     };
     Failure::new(code, format!("{path} answered {status}: {}", shown(body)))
 }
@@ -445,7 +446,7 @@ fn check_id(id: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let shown: String = id.chars().take(80).collect();
-    Err(Failure::new("BAD_ENTITY_ID", format!("{shown:?} is not the id of a plugin entity")))
+    Err(Failure::new(Code::BAD_ENTITY_ID, format!("{shown:?} is not the id of a plugin entity")))
 }
 
 fn entity(id: &str, row: &Value, workspace: &str) -> Entity {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::fs::Access;
 use rustix::process::{Pid, Resource, Rlimit, Signal};
@@ -171,7 +172,7 @@ impl Cli {
                     "`kong {}` did not end within {limit:?} and was stopped",
                     args.first().unwrap_or(&"")
                 );
-                Err(Failure::new("KONG_HANGS", message))
+                Err(Failure::new(Code::KONG_HANGS, message))
             }
         }
     }
@@ -196,7 +197,7 @@ impl Cli {
                 "Kong may open {wanted} files, but the agent only {}; raise the agent's limit (LimitNOFILE)",
                 maximum.unwrap_or_default()
             );
-            Failure::new("EFFECTIVE_CONFIG_DIFFERS", message)
+            Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message)
         })
     }
 
@@ -204,12 +205,12 @@ impl Cli {
         let bin = self.bin.display();
         match error.kind() {
             io::ErrorKind::NotFound => Failure::new(
-                "KONG_NOT_FOUND",
+                Code::KONG_NOT_FOUND,
                 format!(
                     "{bin} was not found; set the path of Kong's executable in the agent's configuration"
                 ),
             ),
-            _ => Failure::new("KONG_NOT_RUNNABLE", format!("{bin} could not be run ({error})")),
+            _ => Failure::new(Code::KONG_NOT_RUNNABLE, format!("{bin} could not be run ({error})")),
         }
     }
 }

@@ -7,10 +7,11 @@ use std::path::Path;
 
 use kctl_kong_config::declarative::{self, Entities};
 use kctl_kong_config::scope::Part;
+use kctl_shared::codes::Code;
 use kctl_shared::spec::{Entity, Failure};
 
-pub const INVALID: &str = "DECLARATIVE_CONFIG_INVALID";
-pub const DIFFERS: &str = "DECLARATIVE_CONFIG_DIFFERS";
+pub const INVALID: Code = Code::DECLARATIVE_CONFIG_INVALID;
+pub const DIFFERS: Code = Code::DECLARATIVE_CONFIG_DIFFERS;
 
 /// Largest declarative configuration that the agent reads, in bytes.
 const MAX_BYTES: u64 = 256 << 20;

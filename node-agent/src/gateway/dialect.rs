@@ -7,6 +7,7 @@ mod version;
 
 use std::collections::BTreeSet;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::{BUNDLED, comes_with};
 use kctl_shared::spec::Failure;
 
@@ -96,7 +97,7 @@ impl Dialect {
     pub fn of(answer: &str) -> Result<Self, Failure> {
         let version = KongVersion::parse(answer)?;
         if let Some(why) = not_driven(version) {
-            return Err(Failure::new("KONG_VERSION_UNSUPPORTED", format!("Kong {version} {why}")));
+            return Err(Failure::new(Code::KONG_VERSION_UNSUPPORTED, format!("Kong {version} {why}")));
         }
         Ok(Self::table(version))
     }

@@ -27,6 +27,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{Kong as Configuration, Needs};
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
@@ -177,8 +178,8 @@ impl Kong {
             // nginx reads the node's own file.
             return KongEnv::of(&self.conf()?, self.prefix(), dialect);
         }
-        KongEnv::read(self.prefix(), &dialect).or_else(|failure| match failure.code.as_str() {
-            "NOT_PREPARED" if Tree::of(self.prefix()).is_some() => {
+        KongEnv::read(self.prefix(), &dialect).or_else(|failure| match failure.code {
+            Code::NOT_PREPARED if Tree::of(self.prefix()).is_some() => {
                 KongEnv::from_file(self.record.kept_armed(), &dialect).map_err(|_| failure)
             }
             _ => Err(failure),
@@ -196,7 +197,7 @@ impl Kong {
                     KongEnv::path(self.prefix(), &self.dialect()).display(),
                     armed.owner.0
                 );
-                return Err(Failure::new("WRONG_USER", message));
+                return Err(Failure::new(Code::WRONG_USER, message));
             }
             _ => None,
         };
@@ -225,7 +226,7 @@ impl Kong {
         let armed = self.armed()?;
         self.admin(&armed).ok_or_else(|| {
             let message = "this node has no Admin API that the agent can use (admin_listen)";
-            Failure::new("NO_ADMIN_API", message)
+            Failure::new(Code::NO_ADMIN_API, message)
         })
     }
 
@@ -241,7 +242,7 @@ impl Kong {
             let message = format!(
                 "Kong {version} cannot pass `{setting}` from kong.conf to nginx; Kong 0.15 and later can"
             );
-            return Err(Failure::new("NGINX_UNSUPPORTED", message));
+            return Err(Failure::new(Code::NGINX_UNSUPPORTED, message));
         }
         Ok(conf.conf.edit(change, &self.ours)?)
     }

@@ -1,5 +1,7 @@
 //! Extracts the actual message from Kong's error output, and maps it to an error code.
 
+use kctl_shared::codes::Code;
+
 /// Longest message that is passed on, in characters.
 const MAX_CHARS: usize = 1000;
 
@@ -79,38 +81,38 @@ fn is_noise(line: &str) -> bool {
 }
 
 /// The error code for a list of plugins that does not load, from Kong's message; `otherwise` for unknown messages.
-pub fn load_failure_code(words: &str, otherwise: &'static str) -> &'static str {
+pub fn load_failure_code(words: &str, otherwise: Code) -> Code {
     let says = |part: &str| words.contains(part);
     if says("is in use but not enabled")
         || says("using a plugin that has not been enabled in the configuration")
     {
-        "IN_USE_NOT_ENABLED"
+        Code::IN_USE_NOT_ENABLED
     } else if says("PRIORITY field is not") {
-        "BAD_PRIORITY"
+        Code::BAD_PRIORITY
     } else if says("VERSION field does not") {
-        "BAD_VERSION"
+        Code::BAD_VERSION
     } else if says("plugin is enabled but not installed")
         || says("enabled in the configuration but it is not installed on the system")
     {
-        "NO_HANDLER"
+        Code::NO_HANDLER
     } else if says("no configuration schema found for plugin")
         || says("Cannot find the schema for the following plugin")
     {
-        "NO_SCHEMA"
+        Code::NO_SCHEMA
     } else if says("module '") && says("' not found") {
-        "MISSING_DEPENDENCY"
+        Code::MISSING_DEPENDENCY
     } else if says("error loading module '") && says("' from file '") {
-        "PLUGIN_SYNTAX_ERROR"
+        Code::PLUGIN_SYNTAX_ERROR
     } else if says("schema violation")
         || says("error initializing schema")
         || says("schema of custom plugin entity")
         || says("non-array daos definition")
     {
-        "BAD_SCHEMA"
+        Code::BAD_SCHEMA
     } else if says("New migrations available") {
-        "MIGRATIONS_PENDING"
+        Code::MIGRATIONS_PENDING
     } else if is_about_database(words) {
-        "DATABASE_UNREACHABLE"
+        Code::DATABASE_UNREACHABLE
     } else {
         otherwise
     }
@@ -137,7 +139,7 @@ mod tests {
             words,
             "error loading plugin schemas: on plugin 'broken': broken plugin is enabled but not installed; no plugin found"
         );
-        assert_eq!(load_failure_code(&words, "PREFLIGHT_FAILED"), "NO_HANDLER");
+        assert_eq!(load_failure_code(&words, Code::PREFLIGHT_FAILED), Code::NO_HANDLER);
     }
 
     #[test]
@@ -150,7 +152,7 @@ mod tests {
             words,
             "error loading module 'kong.plugins.broken.handler': /x/kong/plugins/broken/handler.lua:1: module 'no.such.module' not found:"
         );
-        assert_eq!(load_failure_code(&words, "-"), "MISSING_DEPENDENCY");
+        assert_eq!(load_failure_code(&words, Code::PREFLIGHT_FAILED), Code::MISSING_DEPENDENCY);
     }
 
     #[test]
@@ -173,28 +175,28 @@ mod tests {
     #[test]
     fn messages_map_to_codes() {
         for (words, code) in [
-            ("on plugin 'x': no configuration schema found for plugin: x", "NO_SCHEMA"),
+            ("on plugin 'x': no configuration schema found for plugin: x", Code::NO_SCHEMA),
             (
                 "error loading module 'a' from file '/x': /x:3: ')' expected near 'return'",
-                "PLUGIN_SYNTAX_ERROR",
+                Code::PLUGIN_SYNTAX_ERROR,
             ),
-            ("on plugin 'x': [off] schema violation (fields.1: {", "BAD_SCHEMA"),
+            ("on plugin 'x': [off] schema violation (fields.1: {", Code::BAD_SCHEMA),
             (
                 "Plugin \"x\" cannot be loaded because its PRIORITY field is not a valid integer number, got: \"nil\".",
-                "BAD_PRIORITY",
+                Code::BAD_PRIORITY,
             ),
             (
                 "Plugin \"x\" cannot be loaded because its VERSION field does not follow the \"x.y.z\" format",
-                "BAD_VERSION",
+                Code::BAD_VERSION,
             ),
-            ("error building initial plugins: x plugin is in use but not enabled", "IN_USE_NOT_ENABLED"),
+            ("error building initial plugins: x plugin is in use but not enabled", Code::IN_USE_NOT_ENABLED),
             (
                 "[PostgreSQL error] failed to retrieve PostgreSQL server_version_num: connection refused",
-                "DATABASE_UNREACHABLE",
+                Code::DATABASE_UNREACHABLE,
             ),
-            ("attempt to index local 'handler' (a boolean value)", "PREFLIGHT_FAILED"),
+            ("attempt to index local 'handler' (a boolean value)", Code::PREFLIGHT_FAILED),
         ] {
-            assert_eq!(load_failure_code(words, "PREFLIGHT_FAILED"), code, "{words}");
+            assert_eq!(load_failure_code(words, Code::PREFLIGHT_FAILED), code, "{words}");
         }
     }
 }

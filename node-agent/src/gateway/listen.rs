@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_net::http;
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Url};
@@ -164,7 +165,7 @@ impl Endpoint {
             let files = self.certificates.as_deref().filter(|_| self.server_name.is_none());
             builder = builder.tls_backend_preconfigured(tls::config(self.address, files, own)?);
         }
-        builder.build().map_err(|e| Failure::new("INTERNAL", http::reason(&e)))
+        builder.build().map_err(|e| Failure::new(Code::INTERNAL, http::reason(&e)))
     }
 
     /// Explains a request that failed because of the listener's certificate.

@@ -3,6 +3,7 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use super::process;
@@ -52,6 +53,6 @@ pub fn bin() -> Result<PathBuf, Fault> {
 }
 
 fn not_located(why: String, key: &str) -> Fault {
-    Fault::new("KONG_NOT_LOCATED", why)
+    Fault::new(Code::KONG_NOT_LOCATED, why)
         .hint(format!("set {key} = \"…\" below [kong] in the agent's configuration"))
 }

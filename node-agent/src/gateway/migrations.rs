@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use tokio::time::Instant;
 
@@ -18,8 +19,8 @@ use super::kong_messages;
 use super::scratch::Scratch;
 
 /// Migrations that are not in the plan have to run first.
-pub const NOT_OURS: &str = "MIGRATIONS_NOT_OURS";
-pub const UNFINISHED: &str = "MIGRATIONS_UNFINISHED";
+pub const NOT_OURS: Code = Code::MIGRATIONS_NOT_OURS;
+pub const UNFINISHED: Code = Code::MIGRATIONS_UNFINISHED;
 /// Time between two checks of migrations that another node runs.
 const POLL: Duration = Duration::from_millis(200);
 
@@ -177,5 +178,8 @@ fn failed(ended: &Ended) -> Failure {
     // Kong reports faulty SQL as an error of its database too.
     let is_unreachable =
         kong_messages::is_about_database(&words) && !words.contains("failed to run migration");
-    Failure::new(if is_unreachable { "DATABASE_UNREACHABLE" } else { "MIGRATIONS_FAILED" }, ended.quoted())
+    Failure::new(
+        if is_unreachable { Code::DATABASE_UNREACHABLE } else { Code::MIGRATIONS_FAILED },
+        ended.quoted(),
+    )
 }

@@ -11,6 +11,7 @@ mod stored;
 use std::path::Path;
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use stored::CONFIG_BREAKS;
 pub use stored::Stored;
@@ -32,9 +33,9 @@ use super::scratch::{Scratch, free_ports};
 const POLL: Duration = Duration::from_millis(10);
 /// A port that was free may be taken a moment later.
 const BOOT_TRIES: usize = 3;
-pub const ALREADY_BROKEN: &str = "NODE_ALREADY_BROKEN";
+pub const ALREADY_BROKEN: Code = Code::NODE_ALREADY_BROKEN;
 const STREAM_LISTEN: &str = "KONG_STREAM_LISTEN";
-pub const DECLARED_INVALID: &str = "DECLARATIVE_CONFIG_INVALID";
+pub const DECLARED_INVALID: Code = Code::DECLARATIVE_CONFIG_INVALID;
 
 /// What to load, and how.
 #[derive(Debug)]
@@ -63,7 +64,7 @@ impl Trial<'_> {
     pub async fn judge(&self, edited: &[u8], present: &[u8]) -> Result<(), Failure> {
         let Err(refused) = self.load(edited).await else { return Ok(()) };
         // The list loads; only the configurations do not fit.
-        if [CONFIG_BREAKS, DECLARED_INVALID].contains(&refused.code.as_str()) {
+        if [CONFIG_BREAKS, DECLARED_INVALID].contains(&refused.code) {
             return Err(refused);
         }
         if edited != present
@@ -101,7 +102,7 @@ impl Trial<'_> {
         }
         match self.boot(conf, &environment).await {
             // Kong has started. `parse` is the choice for plugins whose `init_worker` needs the real node.
-            Err(failure) if failure.code == "INIT_WORKER_FAILED" => Ok(()),
+            Err(failure) if failure.code == Code::INIT_WORKER_FAILED => Ok(()),
             verdict => verdict,
         }
     }
@@ -201,7 +202,7 @@ impl Trial<'_> {
             stored.check(&api).await?;
         }
         asked.map_err(|failure| match findings.iter().find_map(runtime) {
-            Some(words) => Failure::new("ADMIN_API_BROKEN", quote(&words)),
+            Some(words) => Failure::new(Code::ADMIN_API_BROKEN, quote(&words)),
             None => failure,
         })
     }
@@ -240,12 +241,12 @@ impl Trial<'_> {
         loop {
             match api.root().await {
                 Ok(_) => return Ok(()),
-                Err(failure) if failure.code == "ADMIN_API_REFUSED" => return Ok(()),
-                Err(failure) if failure.code != "ADMIN_API_UNREACHABLE" => return Err(failure),
+                Err(failure) if failure.code == Code::ADMIN_API_REFUSED => return Ok(()),
+                Err(failure) if failure.code != Code::ADMIN_API_UNREACHABLE => return Err(failure),
                 Err(_) if Tree::of(prefix).is_none() => {
                     let message =
                         "Kong exited without a message while it loaded this list; a plugin may call os.exit";
-                    return Err(Failure::new("PREFLIGHT_FAILED", message));
+                    return Err(Failure::new(Code::PREFLIGHT_FAILED, message));
                 }
                 Err(failure) if tokio::time::Instant::now() > deadline => return Err(failure),
                 Err(_) => tokio::time::sleep(POLL).await,
@@ -258,21 +259,24 @@ fn succeeded(ended: &Ended) -> Result<(), Failure> {
     if ended.succeeded() {
         return Ok(());
     }
-    Err(Failure::new(kong_messages::load_failure_code(&ended.words(), "PREFLIGHT_FAILED"), ended.quoted()))
+    Err(Failure::new(
+        kong_messages::load_failure_code(&ended.words(), Code::PREFLIGHT_FAILED),
+        ended.quoted(),
+    ))
 }
 
 /// The first error of a worker that failed to initialize, or of a master that rejected its configuration.
 pub fn crippled(findings: &[Finding]) -> Option<Failure> {
     findings.iter().find_map(|finding| match finding {
         Finding::InitFailed(words) => {
-            Some(Failure::new(kong_messages::load_failure_code(words, "RELOAD_NOT_TAKEN"), quote(words)))
+            Some(Failure::new(kong_messages::load_failure_code(words, Code::RELOAD_NOT_TAKEN), quote(words)))
         }
-        Finding::Emergency(words) => Some(Failure::new("RELOAD_NOT_TAKEN", quote(words))),
+        Finding::Emergency(words) => Some(Failure::new(Code::RELOAD_NOT_TAKEN, quote(words))),
         Finding::WorkerInit(words) | Finding::Unsafe(words) => {
             let code = if words.contains("is in use but not enabled") {
-                "IN_USE_NOT_ENABLED"
+                Code::IN_USE_NOT_ENABLED
             } else {
-                "INIT_WORKER_FAILED"
+                Code::INIT_WORKER_FAILED
             };
             Some(Failure::new(code, quote(words)))
         }

@@ -10,6 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
@@ -313,7 +314,8 @@ impl Record {
 }
 
 fn not_written(path: &Path, error: &io::Error) -> Failure {
-    let code = if error.kind() == io::ErrorKind::StorageFull { "DISK_FULL" } else { "STATE_NOT_WRITTEN" };
+    let code =
+        if error.kind() == io::ErrorKind::StorageFull { Code::DISK_FULL } else { Code::STATE_NOT_WRITTEN };
     Failure::new(code, format!("{} could not be written ({error})", path.display()))
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use kctl_package::hash_release;
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, ReleaseRef};
 
@@ -76,7 +77,7 @@ pub fn check(
     for part in MODULES {
         let module = format!("kong.plugins.{plugin}.{part}");
         let found = resolve(lua_path, running_in, &module).ok_or_else(|| {
-            Failure::new("FILES_MISSING", format!("no file for {module} on lua_package_path {lua_path}"))
+            Failure::new(Code::FILES_MISSING, format!("no file for {module} on lua_package_path {lua_path}"))
         })?;
         let place = found.parent().unwrap_or(Path::new("/")).to_path_buf();
         let expected = match (generation, &directory) {
@@ -90,7 +91,7 @@ pub fn check(
                 found.display(),
                 expected.display()
             );
-            return Err(Failure::new("FILES_SHADOWED", message));
+            return Err(Failure::new(Code::FILES_SHADOWED, message));
         }
         directory = Some(place);
     }
@@ -107,11 +108,11 @@ pub fn check(
                 "Lua finds {module}, a module of {plugin}, {found}, but it must be at {}",
                 root.join(extra).display()
             );
-            return Err(Failure::new("FILES_SHADOWED", message));
+            return Err(Failure::new(Code::FILES_SHADOWED, message));
         }
     }
     let (digest, files, _) = hash_release(&directory, plugin, root, &extras).map_err(|e| {
-        Failure::new("FILES_CHANGED", format!("{} cannot be hashed: {e}", directory.display()))
+        Failure::new(Code::FILES_CHANGED, format!("{} cannot be hashed: {e}", directory.display()))
     })?;
     if digest != release.digest {
         let message = format!(
@@ -120,7 +121,7 @@ pub fn check(
             release.version,
             release.digest
         );
-        return Err(Failure::new("FILES_CHANGED", message));
+        return Err(Failure::new(Code::FILES_CHANGED, message));
     }
     let Some(reader) = reader else { return Ok(()) };
     for file in &files {
@@ -165,7 +166,7 @@ fn readable(path: &Path, reader: &Reader) -> Result<(), Failure> {
         for step in route.ancestors() {
             let Ok(metadata) = fs::metadata(step) else {
                 return Err(Failure::new(
-                    "FILES_UNREADABLE",
+                    Code::FILES_UNREADABLE,
                     format!("{} cannot be accessed", step.display()),
                 ));
             };
@@ -177,7 +178,7 @@ fn readable(path: &Path, reader: &Reader) -> Result<(), Failure> {
                     metadata.permissions().mode() & 0o7777,
                     reader.0
                 );
-                return Err(Failure::new("FILES_UNREADABLE", message));
+                return Err(Failure::new(Code::FILES_UNREADABLE, message));
             }
         }
     }
@@ -236,13 +237,13 @@ mod tests {
         fs::create_dir_all(other.join("kong/plugins/hello")).unwrap();
         fs::write(other.join("kong/plugins/hello/schema.lua"), "s").unwrap();
         let shadowed = format!("{}{}", path_of(&other), path_of(&generation));
-        assert_eq!(code(&shadowed, &release, None), "FILES_SHADOWED");
-        assert_eq!(code("./?.lua", &release, None), "FILES_MISSING");
+        assert_eq!(code(&shadowed, &release, None), Code::FILES_SHADOWED);
+        assert_eq!(code("./?.lua", &release, None), Code::FILES_MISSING);
         let another = ReleaseRef { digest: Digest::of(b"x"), ..release.clone() };
-        assert_eq!(code(&path_of(&generation), &another, None), "FILES_CHANGED");
+        assert_eq!(code(&path_of(&generation), &another, None), Code::FILES_CHANGED);
         let nobody = (65534, vec![65534]);
         fs::set_permissions(generation.join("kong"), fs::Permissions::from_mode(0o700)).unwrap();
-        assert_eq!(code(&path_of(&generation), &release, Some(&nobody)), "FILES_UNREADABLE");
+        assert_eq!(code(&path_of(&generation), &release, Some(&nobody)), Code::FILES_UNREADABLE);
     }
 
     #[test]
@@ -281,7 +282,7 @@ mod tests {
         };
         // Without the list, the modules do not belong to the plugin.
         assert_eq!(code(&path, &plain), Ok(()));
-        assert_eq!(code(&path, &release), Err("FILES_CHANGED".into()));
+        assert_eq!(code(&path, &release), Err(Code::FILES_CHANGED));
         let list = generation.join(extras_list(&name));
         fs::create_dir_all(list.parent().unwrap()).unwrap();
         fs::write(list, serde_json::to_string(&extras).unwrap()).unwrap();
@@ -289,8 +290,8 @@ mod tests {
         let other = dir.path().join("other");
         fs::create_dir_all(other.join("resty")).unwrap();
         fs::write(other.join("resty/foo.lua"), "f").unwrap();
-        assert_eq!(code(&format!("{}{path}", path_of(&other)), &release), Err("FILES_SHADOWED".into()));
+        assert_eq!(code(&format!("{}{path}", path_of(&other)), &release), Err(Code::FILES_SHADOWED));
         fs::write(generation.join("resty/foo.lua"), "g").unwrap();
-        assert_eq!(code(&path, &release), Err("FILES_CHANGED".into()));
+        assert_eq!(code(&path, &release), Err(Code::FILES_CHANGED));
     }
 }

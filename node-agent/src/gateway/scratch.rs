@@ -12,6 +12,7 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal};
 use sha2::{Digest as _, Sha256};
@@ -169,7 +170,7 @@ fn failed(error: &io::Error) -> Failure {
         directory.display()
     );
     Failure::new(
-        if error.kind() == io::ErrorKind::StorageFull { "DISK_FULL" } else { "SCRATCH_FAILED" },
+        if error.kind() == io::ErrorKind::StorageFull { Code::DISK_FULL } else { Code::SCRATCH_FAILED },
         message,
     )
 }

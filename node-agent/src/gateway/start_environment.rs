@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::Wanted;
@@ -84,7 +85,7 @@ pub fn can_restart(tree: Option<&Tree>, main_env: &str) -> Result<(), Failure> {
         "Kong was started with {}, which the agent does not have; a restart by the agent would lose it",
         missing.join(", ")
     );
-    Err(Failure::new("RESTART_LOSES_ENVIRONMENT", message))
+    Err(Failure::new(Code::RESTART_LOSES_ENVIRONMENT, message))
 }
 
 /// Returns an error when a variable would override `wanted` at Kong's next start.
@@ -92,7 +93,7 @@ pub fn can_restart(tree: Option<&Tree>, main_env: &str) -> Result<(), Failure> {
 /// # Errors
 /// `ENV_OVERRIDES_CONF`.
 pub fn check(variables: &Variables, wanted: &Wanted) -> Result<(), Failure> {
-    let overrides = |message: String| Err(Failure::new("ENV_OVERRIDES_CONF", message));
+    let overrides = |message: String| Err(Failure::new(Code::ENV_OVERRIDES_CONF, message));
     let before = "is set in Kong's start environment and overrides kong.conf";
     if let Some(value) = variables.get("KONG_PLUGINS") {
         let listed = |plugin: &str| value.split(',').any(|name| name.trim() == plugin);

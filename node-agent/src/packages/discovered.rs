@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 
 use kctl_package::{Limits, Package, hash_tree};
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, FoundPlugin};
@@ -72,7 +73,7 @@ impl Packages {
     /// `PATH_DIFFERS` if its files changed since, and those of [`Package::new`].
     pub fn pack(&self, found: &FoundPlugin) -> Result<Package, Failure> {
         let dir = Path::new(&found.dir);
-        let changed = |why: String| Failure::new("PATH_DIFFERS", format!("{}: {why}", found.dir));
+        let changed = |why: String| Failure::new(Code::PATH_DIFFERS, format!("{}: {why}", found.dir));
         let (digest, files) = hash_tree(dir, &found.plugin).map_err(|e| changed(e.to_string()))?;
         if Some(digest) != found.digest {
             return Err(changed("the files have changed since they were found".into()));

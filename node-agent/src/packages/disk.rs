@@ -5,13 +5,14 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use crate::durable;
 pub(super) use crate::durable::make_directories as make_dirs;
 
 pub(super) fn failed(what: &str, path: &Path, e: &io::Error) -> Failure {
-    let code = if e.kind() == io::ErrorKind::StorageFull { "DISK_FULL" } else { "PLACING_FAILED" };
+    let code = if e.kind() == io::ErrorKind::StorageFull { Code::DISK_FULL } else { Code::PLACING_FAILED };
     Failure::new(code, format!("{what} {}: {e}", path.display()))
 }
 

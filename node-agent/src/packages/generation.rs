@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use kctl_package::hash_tree;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Placement};
@@ -97,7 +98,7 @@ impl Packages {
             };
             let missing = || {
                 let message = format!("cannot find the files of {plugin} {} on this node", release.version);
-                Failure::new("FILES_MISSING", message)
+                Failure::new(Code::FILES_MISSING, message)
             };
             planned.insert(format!("kong/plugins/{plugin}"), dir.ok_or_else(missing)?);
         }
@@ -113,7 +114,7 @@ impl Packages {
                 if let Some(other) = other {
                     let message =
                         format!("{plugin} and {other} both contain {extra}, but with different content");
-                    return Err(Failure::new("MODULE_CONFLICT", message));
+                    return Err(Failure::new(Code::MODULE_CONFLICT, message));
                 }
                 brought.entry(extra.clone()).or_insert((plugin, content));
                 let root = if links == Links::Placed { &placed } else { &kept };

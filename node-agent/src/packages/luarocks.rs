@@ -9,6 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use kctl_package::{Package, rock};
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal};
 use tokio::process::Command;
@@ -116,7 +117,7 @@ impl Luarocks {
                 "{what}; install LuaRocks on the node, set its path in the agent's configuration ([kong] luarocks), or use \
                  --method store, which needs no LuaRocks"
             );
-            Failure::new("LUAROCKS_NOT_FOUND", message)
+            Failure::new(Code::LUAROCKS_NOT_FOUND, message)
         };
         if let Some(bin) = &self.bin {
             let found = bin.is_file().then(|| bin.clone());
@@ -170,7 +171,7 @@ impl Luarocks {
             rock.version,
             tree.display()
         );
-        Err(Failure::new("LUAROCKS_FAILED", message))
+        Err(Failure::new(Code::LUAROCKS_FAILED, message))
     }
 
     /// Removes one version of a rock from `tree`.
@@ -234,14 +235,14 @@ impl Luarocks {
             .process_group(0)
             .kill_on_drop(true);
         let not_run = |e: std::io::Error| {
-            Failure::new("LUAROCKS_FAILED", format!("cannot run {} ({e})", bin.display()))
+            Failure::new(Code::LUAROCKS_FAILED, format!("cannot run {} ({e})", bin.display()))
         };
         let child = command.spawn().map_err(not_run)?;
         let group = Group(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
         let what = args.first().unwrap_or(&"");
         let Ok(ended) = tokio::time::timeout(LIMIT, child.wait_with_output()).await else {
             let message = format!("`luarocks {what}` did not finish within {LIMIT:?} and was killed");
-            return Err(Failure::new("LUAROCKS_HANGS", message));
+            return Err(Failure::new(Code::LUAROCKS_HANGS, message));
         };
         let ended = ended.map_err(not_run)?;
         group.ended();
@@ -251,7 +252,7 @@ impl Luarocks {
         let words = [&ended.stderr, &ended.stdout].map(|s| String::from_utf8_lossy(s).trim().to_owned());
         let words = words.into_iter().find(|w| !w.is_empty()).unwrap_or_else(|| "no output".into());
         let words: String = words.chars().take(MAX_WORDS).collect();
-        Err(Failure::new("LUAROCKS_FAILED", format!("`luarocks {what}` failed: {words}")))
+        Err(Failure::new(Code::LUAROCKS_FAILED, format!("`luarocks {what}` failed: {words}")))
     }
 }
 

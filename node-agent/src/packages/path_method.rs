@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use kctl_package::{Package, hash_release, hash_tree};
+use kctl_shared::codes::Code;
 use kctl_shared::digest::FileEntry;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
@@ -23,7 +24,7 @@ pub(super) fn find(
     dir: Option<&str>,
     lua_path: Option<&str>,
 ) -> Result<PathBuf, Failure> {
-    let missing = |message: String| Failure::new("PATH_NOT_FOUND", message);
+    let missing = |message: String| Failure::new(Code::PATH_NOT_FOUND, message);
     if let Some(dir) = dir.map(Path::new) {
         let below = dir.join("kong/plugins").join(plugin.as_str());
         let is_plugin = |d: &Path| d.join("handler.lua").is_file() || d.join("handler/init.lua").is_file();
@@ -65,7 +66,7 @@ pub(super) fn lua_root<'a>(dir: &'a Path, plugin: &PluginName) -> Option<&'a Pat
 /// # Errors
 /// `PATH_DIFFERS` with the first files that differ.
 pub(super) fn compare(package: &Package, dir: &Path) -> Result<(), Failure> {
-    let differs = |what: String| Failure::new("PATH_DIFFERS", format!("{} {what}", dir.display()));
+    let differs = |what: String| Failure::new(Code::PATH_DIFFERS, format!("{} {what}", dir.display()));
     let (_, files) =
         hash_tree(dir, &package.plugin).map_err(|e| differs(format!("cannot be read as a plugin: {e}")))?;
     let extras: Vec<String> = package.extras.iter().map(|f| f.entry.path.clone()).collect();

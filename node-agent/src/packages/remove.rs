@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use kctl_package::hash_release;
+use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Placement};
@@ -62,7 +63,7 @@ impl Packages {
                         tree.dir().display(),
                         left.join(", ")
                     );
-                    self.note(plugin, Some(Failure::new("FILES_LEFT", message)));
+                    self.note(plugin, Some(Failure::new(Code::FILES_LEFT, message)));
                 }
                 self.discard(&target)
             }

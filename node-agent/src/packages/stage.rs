@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use kctl_package::{Limits, Package, hash_release};
+use kctl_shared::codes::Code;
 use kctl_shared::digest::FileEntry;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
@@ -26,7 +27,7 @@ fn checked(plugin: &PluginName, release: &ReleaseRef, artifact: &[u8]) -> Result
         .map_err(|e| Failure::new(e.code, e.message.clone()))?;
     if package.digest() != release.digest || package.plugin != *plugin {
         let message = format!("the control plane sent {}, not {}", package.digest(), release.digest);
-        return Err(Failure::new("DIGEST_MISMATCH", message));
+        return Err(Failure::new(Code::DIGEST_MISMATCH, message));
     }
     package.version.clone_from(&release.version);
     Ok(package)
@@ -83,7 +84,7 @@ impl Packages {
                 if !found.is_ok_and(|(found, ..)| found == release.digest) {
                     let message =
                         format!("the files that LuaRocks installed differ from {plugin} {}", release.version);
-                    return Err(Failure::new("DIGEST_MISMATCH", message));
+                    return Err(Failure::new(Code::DIGEST_MISMATCH, message));
                 }
             }
             Method::Luarocks { tree: Some(tree), .. } => {
@@ -124,7 +125,7 @@ impl Packages {
         }
         self.discard(&target)?;
         Err(Failure::new(
-            "DIGEST_MISMATCH",
+            Code::DIGEST_MISMATCH,
             format!("the files in {} differ from what was written", target.display()),
         ))
     }
@@ -149,7 +150,7 @@ impl Packages {
     fn repack(&self, plugin: &PluginName, release: &ReleaseRef) -> Result<Package, Failure> {
         let placement = release.placement();
         let (dir, root) = (self.kept_dir(plugin, &placement), self.kept_root(plugin, &placement));
-        let changed = |why: String| Failure::new("FILES_CHANGED", format!("{}: {why}", dir.display()));
+        let changed = |why: String| Failure::new(Code::FILES_CHANGED, format!("{}: {why}", dir.display()));
         let found = hash_release(&dir, plugin, &root, &self.extras(plugin, &placement));
         let (digest, files, extras) = found.map_err(|e| changed(e.to_string()))?;
         if digest != release.digest {

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use kctl_package::{Package, hash_release, hash_tree};
+use kctl_shared::codes::Code;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
@@ -160,7 +161,7 @@ impl Tree<'_> {
             self.plugin,
             package.version
         );
-        Err(Failure::new("DIGEST_MISMATCH", message))
+        Err(Failure::new(Code::DIGEST_MISMATCH, message))
     }
 
     /// Removes the release from the tree, if kctl installed it and no other agent needs it. `files` are the release's
@@ -203,7 +204,7 @@ impl Tree<'_> {
         }
         if rock.dir(self.tree).is_dir() {
             let message = format!("{} still lists {} {}", self.tree.display(), rock.name, rock.version);
-            return Err(Failure::new("REMOVE_INCOMPLETE", message));
+            return Err(Failure::new(Code::REMOVE_INCOMPLETE, message));
         }
         disk::prune(&dir, &self.tree.join(TREE_LUA));
         let claim = self.claim_path();
@@ -270,7 +271,7 @@ impl Tree<'_> {
     async fn lock(&self) -> Result<Lock, Failure> {
         let closed = |e: io::Error| {
             let message = format!("the agent cannot write to the tree {} ({e})", self.tree.display());
-            Failure::new("TREE_NOT_WRITABLE", message)
+            Failure::new(Code::TREE_NOT_WRITABLE, message)
         };
         for place in [TREE_LUA, "lib/luarocks/rocks-5.1"] {
             let place = self.tree.join(place);
@@ -283,7 +284,7 @@ impl Tree<'_> {
         while file.try_lock().is_err() {
             if Instant::now() > until {
                 let message = format!("another process is changing the tree {}", self.tree.display());
-                return Err(Failure::new("TREE_BUSY", message));
+                return Err(Failure::new(Code::TREE_BUSY, message));
             }
             tokio::time::sleep(POLL).await;
         }
@@ -327,7 +328,7 @@ impl Tree<'_> {
                 "{extra} exists in {} already, but is not part of this plugin; remove it there first, or choose another tree",
                 self.tree.display()
             );
-            return Err(Failure::new("MODULE_OWNED_BY", message));
+            return Err(Failure::new(Code::MODULE_OWNED_BY, message));
         }
         let lib = self.tree.join("lib/lua/5.1/kong/plugins").join(self.plugin.as_str());
         let copies = [self.dir(), self.dir().with_extension("lua"), lib];
@@ -345,7 +346,7 @@ impl Tree<'_> {
             self.plugin,
             self.tree.display()
         );
-        Failure::new("MODULE_OWNED_BY", message)
+        Failure::new(Code::MODULE_OWNED_BY, message)
     }
 
     /// Whether the rock's list of files contains the plugin's name. Only then LuaRocks is asked for its modules.

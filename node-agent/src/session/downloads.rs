@@ -13,6 +13,7 @@ use hyper::{Request, Uri};
 use hyper_util::rt::TokioIo;
 use kctl_net::network::Dialer;
 use kctl_package::Limits;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::DownloadRequest;
@@ -46,7 +47,7 @@ impl Arrived {
     fn take(&mut self, more: &[u8]) -> Result<(), Fault> {
         if self.bytes.len() + more.len() > self.limit {
             return Err(Fault::new(
-                "ARCHIVE_TOO_LARGE",
+                Code::ARCHIVE_TOO_LARGE,
                 "the download exceeds the size limit of an artifact",
             ));
         }
@@ -56,7 +57,7 @@ impl Arrived {
 }
 
 fn unreachable(url: &str, why: impl std::fmt::Display) -> Fault {
-    Fault::new("UNREACHABLE", format!("{url}: {why}"))
+    Fault::new(Code::UNREACHABLE, format!("{url}: {why}"))
 }
 
 impl Downloads {

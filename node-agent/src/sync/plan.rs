@@ -52,6 +52,7 @@ pub fn plan(spec: &NodeSpec, record: &Record, names: &[String]) -> Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kctl_shared::codes::Code;
     use kctl_shared::digest::Digest;
     use kctl_shared::name::PluginName;
     use kctl_shared::spec::{Failure, Grant, PluginSpec, ReleaseRef};
@@ -94,7 +95,7 @@ mod tests {
         record.proven.listed =
             [(name("kept"), release("3")), (name("broken"), release("1")), (name("gone"), release("1"))]
                 .into();
-        record.attempts.fail(&name("broken"), grant, Failure::new("PREFLIGHT_FAILED", "no"));
+        record.attempts.fail(&name("broken"), grant, Failure::new(Code::PREFLIGHT_FAILED, "no"));
         let names = ["bundled", "by-hand", "gone"].map(str::to_owned);
         let plan = plan(&spec, &record, &names);
         let listed: Vec<_> =

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kctl_net::network::{Dialer, MAX_MESSAGE, Patience};
 use kctl_net::tls::Bearer;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_shared::proto::v1::{StatusRequest, StatusView};
@@ -23,7 +24,7 @@ const REQUEST: Duration = Duration::from_secs(5);
 /// `INTERNAL`.
 pub fn http() -> Result<reqwest::Client, Fault> {
     let client = kctl_net::http::direct().timeout(REQUEST).pool_max_idle_per_host(0).build();
-    client.map_err(|e| Fault::new("INTERNAL", format!("http client: {e}")))
+    client.map_err(|e| Fault::new(Code::INTERNAL, format!("http client: {e}")))
 }
 
 /// The view of the member, if it leads.
@@ -62,9 +63,8 @@ pub async fn wait(plan: &Plan, patience: Duration) -> Result<StatusView, Fault> 
             missing = format!("not ready: {}", down.join(", "));
         }
         if Instant::now() > deadline {
-            return Err(
-                Fault::new("DEV_UNHEALTHY", missing).hint(format!("see {}", plan.dir.join("log").display()))
-            );
+            return Err(Fault::new(Code::DEV_UNHEALTHY, missing)
+                .hint(format!("see {}", plan.dir.join("log").display())));
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -75,7 +75,7 @@ pub async fn wait(plan: &Plan, patience: Duration) -> Result<StatusView, Fault> 
 /// # Errors
 /// `UNREACHABLE`.
 pub async fn loaded(http: &reqwest::Client, admin: &str, plugin: &str) -> Result<Option<String>, Fault> {
-    let unreachable = |e: reqwest::Error| Fault::new("UNREACHABLE", format!("{admin}: {e}"));
+    let unreachable = |e: reqwest::Error| Fault::new(Code::UNREACHABLE, format!("{admin}: {e}"));
     let root: Value =
         http.get(format!("{admin}/")).send().await.map_err(unreachable)?.json().await.map_err(unreachable)?;
     let entry = &root["plugins"]["available_on_server"][plugin];

@@ -7,6 +7,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use kctl_net::tls::write_private;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use serde::{Deserialize, Serialize};
 
@@ -69,7 +70,7 @@ pub struct Node {
 }
 
 fn failed(what: &Path, e: &io::Error) -> Fault {
-    Fault::new("DEV_DIR", format!("{}: {e}", what.display())).hint("choose another directory with --dir")
+    Fault::new(Code::DEV_DIR, format!("{}: {e}", what.display())).hint("choose another directory with --dir")
 }
 
 /// Creates a directory with mode 0755, because Kong's workers may run as another user.
@@ -93,7 +94,7 @@ fn played(version: Option<&str>) -> Result<String, Fault> {
     let old = ["0.", "1.0", "1.1"].iter().any(|old| version.starts_with(old));
     kong::executable_name(version).filter(|_| !old).ok_or_else(|| {
         Fault::new(
-            "KONG_VERSION_UNKNOWN",
+            Code::KONG_VERSION_UNKNOWN,
             format!("{version:?} is not a version of Kong from 1.2 on, such as 2.8.5"),
         )
         .hint("kctl dev --kong-version 2.8.5")
@@ -108,12 +109,12 @@ impl Plan {
     pub fn make(request: &Request, executable: &Path) -> Result<Self, Fault> {
         let dir = &request.dir;
         if !matches!(request.members, 1 | 3 | 5) || !(1..=100).contains(&request.nodes) {
-            return Err(Fault::new("DEV_SIZE", "a cluster has 1, 3 or 5 members and 1 to 100 nodes")
+            return Err(Fault::new(Code::DEV_SIZE, "a cluster has 1, 3 or 5 members and 1 to 100 nodes")
                 .hint("kctl dev --help"));
         }
         if dir.join("plan.json").exists() {
             return Err(Fault::new(
-                "DEV_EXISTS",
+                Code::DEV_EXISTS,
                 format!("{} already contains a development cluster", dir.display()),
             )
             .hint(format!("kctl dev down --dir {}", dir.display())));
@@ -198,7 +199,7 @@ impl Plan {
     /// `DEV_NOT_FOUND` when the directory holds no cluster.
     pub fn load(dir: &Path) -> Result<Self, Fault> {
         let missing = || {
-            Fault::new("DEV_NOT_FOUND", format!("{} contains no development cluster", dir.display()))
+            Fault::new(Code::DEV_NOT_FOUND, format!("{} contains no development cluster", dir.display()))
                 .hint("check --dir")
         };
         let text = fs::read_to_string(dir.join("plan.json")).map_err(|_| missing())?;

@@ -7,6 +7,7 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::sync::{Mutex, PoisonError};
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use rand::RngExt as _;
 
@@ -37,7 +38,11 @@ pub fn reserve(count: usize) -> Result<Vec<u16>, Fault> {
             Err(error) => why = error,
         }
     }
-    if found.len() == count { Ok(found) } else { Err(Fault::new("NO_PORT", format!("no free port: {why}"))) }
+    if found.len() == count {
+        Ok(found)
+    } else {
+        Err(Fault::new(Code::NO_PORT, format!("no free port: {why}")))
+    }
 }
 
 fn take(port: u16) -> io::Result<UnixListener> {

@@ -1,5 +1,6 @@
 //! Creates a separate database for a real Kong, in a Postgres server on this machine.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::{Config, NoTls, config::Host};
@@ -17,7 +18,7 @@ pub struct Database {
 }
 
 fn failed(e: impl std::fmt::Display) -> Fault {
-    Fault::new("POSTGRES", format!("{e}"))
+    Fault::new(Code::POSTGRES, format!("{e}"))
         .hint("check --pg: postgres://user:password@127.0.0.1:5432, a user who may create databases")
 }
 

@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
@@ -109,7 +110,7 @@ async fn kong_cli(node: &Node, verb: &[&str], dir: &Path) -> Result<(), Fault> {
     }
     command.arg("-p").arg(&node.prefix).env_clear().env("PATH", path()).env("HOME", dir).current_dir("/");
     let failed = |e: &dyn std::fmt::Display| {
-        Fault::new("DEV_START", format!("kong {} on {}: {e}", verb.join(" "), node.id))
+        Fault::new(Code::DEV_START, format!("kong {} on {}: {e}", verb.join(" "), node.id))
     };
     let done = command.stdin(Stdio::null()).output().await.map_err(|e| failed(&e))?;
     if done.status.success() {

@@ -1,10 +1,10 @@
 //! Checks a wanted configuration against the plugin's schema: names and types of its fields. Ranges and other rules are
 //! left to Kong's own validation.
 
+use kctl_shared::codes::Code;
 use serde_json::{Map, Value};
 
 use crate::canonical::{canonical_field, is_unset};
-use crate::problem::Code;
 use crate::schema::{Alias, Field, Kind, Now, Record, Schema};
 use crate::secret::{is_masked, is_vault_reference};
 
@@ -46,7 +46,7 @@ impl Checker {
                 let hint =
                     nearest(name, names).map(|near| format!("; did you mean `{near}`?")).unwrap_or_default();
                 self.report(
-                    Code::ConfigFieldUnknown,
+                    Code::CONFIG_FIELD_UNKNOWN,
                     &path,
                     format!("the plugin has no field `{path}`{hint}"),
                 );
@@ -71,7 +71,7 @@ impl Checker {
                 let message = format!(
                     "`{path}` is an old name, and Kong does not say what replaced it; use the new name"
                 );
-                return self.report(Code::ConfigFieldUnknown, path, message);
+                return self.report(Code::CONFIG_FIELD_UNKNOWN, path, message);
             }
         };
         for new in paths {
@@ -86,7 +86,7 @@ impl Checker {
                 let new = format!("{parent}.{}", new.join("."));
                 let message =
                     format!("`{path}` is an old name of `{new}`, and their values differ; remove `{path}`");
-                self.report(Code::ConfigFieldConflict, path, message);
+                self.report(Code::CONFIG_FIELD_CONFLICT, path, message);
             }
         }
     }
@@ -94,7 +94,7 @@ impl Checker {
     /// An element of a list or map. Unlike a field, it cannot be unset.
     fn element(&mut self, field: &Field, value: &Value, path: &str) {
         if is_unset(field, value) && field.kind != Kind::Any {
-            self.report(Code::ConfigFieldType, path, format!("`{path}` must not be empty"));
+            self.report(Code::CONFIG_FIELD_TYPE, path, format!("`{path}` must not be empty"));
         } else {
             self.value(field, value, path);
         }
@@ -124,7 +124,7 @@ impl Checker {
             (kind, value) => {
                 if let Some(expected) = mismatch(kind, value) {
                     let message = format!("`{path}` must be {expected}, not {}", describe(value));
-                    self.report(Code::ConfigFieldType, path, message);
+                    self.report(Code::CONFIG_FIELD_TYPE, path, message);
                 }
             }
         }
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn an_unknown_field_is_reported_with_the_nearest_name() {
         let (code, path, message) = found("rate-limiting", json!({"redis": {"hosts": "r"}})).remove(0);
-        assert_eq!((code, path.as_str()), (Code::ConfigFieldUnknown, "config.redis.hosts"));
+        assert_eq!((code, path.as_str()), (Code::CONFIG_FIELD_UNKNOWN, "config.redis.hosts"));
         assert_eq!(message, "the plugin has no field `config.redis.hosts`; did you mean `host`?");
         let (_, _, message) = found("rate-limiting", json!({"something_else": 1})).remove(0);
         assert_eq!(message, "the plugin has no field `config.something_else`");
@@ -225,7 +225,7 @@ mod tests {
         assert_eq!(found("rate-limiting", json!({"redis_host": "****", "redis": {"host": "r"}})), []);
         let (code, path, message) =
             found("rate-limiting", json!({"redis_host": "r", "redis": {"host": "s"}})).remove(0);
-        assert_eq!((code, path.as_str()), (Code::ConfigFieldConflict, "config.redis_host"));
+        assert_eq!((code, path.as_str()), (Code::CONFIG_FIELD_CONFLICT, "config.redis_host"));
         assert!(message.ends_with("their values differ; remove `config.redis_host`"), "{message}");
     }
 }

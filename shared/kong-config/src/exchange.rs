@@ -8,6 +8,7 @@ mod set;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
+use kctl_shared::codes::Code;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -17,7 +18,7 @@ use crate::compare::{Action, Change, Comparison, Input, Row, compare};
 use crate::effective;
 use crate::entry::{Entry, Scope};
 use crate::export::export;
-use crate::problem::{Code, Problem};
+use crate::problem::Problem;
 use crate::schema::Schema;
 use crate::scope::{Index, Objects};
 use crate::secret::{Secrets, contains_mask};
@@ -266,7 +267,7 @@ impl Question {
             .saturating_sub(comparison.changes.iter().filter(|change| change.entry.is_some()).count());
         let mut set = self.changed(&entries, &comparison, kong, &index);
         // Kong deletes a plugin entity together with the object that it is limited to.
-        let gone = set_aside.iter().filter(|(_, problem)| problem.code == Code::ConfigReferenceUnknown);
+        let gone = set_aside.iter().filter(|(_, problem)| problem.code == Code::CONFIG_REFERENCE_UNKNOWN);
         let gone: BTreeSet<_> = gone.map(|(number, _)| &entries[*number].id).collect();
         // An entity that is still there has an object that kctl may not read.
         let is_live = |entry: &Entry| kong.rows.iter().any(|row| Some(&row.id) == entry.id.as_ref());

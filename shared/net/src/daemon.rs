@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -97,7 +98,7 @@ impl Daemon {
     where
         F: Future<Output = Result<(), Fault>>,
     {
-        let internal = |what: &str, e: std::io::Error| Fault::new("INTERNAL", format!("{what}: {e}"));
+        let internal = |what: &str, e: std::io::Error| Fault::new(Code::INTERNAL, format!("{what}: {e}"));
         let mut runtime = match self.threads {
             0 => tokio::runtime::Builder::new_current_thread(),
             _ => tokio::runtime::Builder::new_multi_thread(),

@@ -6,6 +6,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use tonic::transport::Endpoint;
 
@@ -13,7 +14,7 @@ const ENCRYPTED: &str = "https://";
 
 fn refuse(what: &str, address: &str) -> Fault {
     Fault::new(
-        "INSECURE_ADDRESS",
+        Code::INSECURE_ADDRESS,
         format!("{what} {address} is not on loopback and the connection is not encrypted"),
     )
     .hint("use https:// addresses; for a trusted network without encryption, add --insecure")
@@ -53,7 +54,7 @@ pub fn check_dial(url: &str, insecure: bool) -> Result<(), Fault> {
 pub fn dial(url: &str, insecure: bool, keepalive: Duration) -> Result<Endpoint, Fault> {
     check_dial(url, insecure)?;
     let endpoint = Endpoint::from_shared(url.to_owned())
-        .map_err(|e| Fault::new("ADDRESS_INVALID", format!("{url}: {e}")))?;
+        .map_err(|e| Fault::new(Code::ADDRESS_INVALID, format!("{url}: {e}")))?;
     Ok(endpoint
         .tcp_nodelay(true)
         .http2_keep_alive_interval(keepalive)
@@ -67,7 +68,7 @@ pub fn dial(url: &str, insecure: bool, keepalive: Duration) -> Result<Endpoint, 
 /// `ADDRESS_INVALID`.
 pub fn host_of(url: &str) -> Result<&str, Fault> {
     let invalid = || {
-        Fault::new("ADDRESS_INVALID", format!("{url:?} is not an address of the form https://host:port"))
+        Fault::new(Code::ADDRESS_INVALID, format!("{url:?} is not an address of the form https://host:port"))
             .hint("give the scheme, the host and the port")
     };
     let rest = url.strip_prefix(ENCRYPTED).or_else(|| url.strip_prefix("http://")).ok_or_else(invalid)?;

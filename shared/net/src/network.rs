@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket};
@@ -169,7 +170,7 @@ impl Dialer {
         endpoint::check_dial(url, self.is_insecure())?;
         if endpoint::is_encrypted(url) && self.line.keys.is_none() {
             let message = format!("{url} needs TLS, but this process was started without certificates");
-            return Err(Fault::new("CERTIFICATE_INVALID", message)
+            return Err(Fault::new(Code::CERTIFICATE_INVALID, message)
                 .hint("write all addresses with https://, or all with http://"));
         }
         Ok(())
@@ -181,7 +182,7 @@ impl Dialer {
     /// `UNREACHABLE`, and those of [`endpoint::check_dial`].
     pub async fn open(&self, url: &str, patience: Patience) -> Result<Io, Fault> {
         self.check(url)?;
-        let failed = |why: &dyn fmt::Display| Fault::new("UNREACHABLE", format!("{url}: {why}"));
+        let failed = |why: &dyn fmt::Display| Fault::new(Code::UNREACHABLE, format!("{url}: {why}"));
         let uri: Uri = url.parse().map_err(|e| failed(&e))?;
         let connected = self.line.connect(uri, Inside::Http, patience).await;
         connected.map_err(|e| cause(&e).unwrap_or_else(|| failed(&e)))
@@ -214,7 +215,7 @@ impl Dialer {
         connected.map_err(|e| {
             // The error itself only says that the transport failed.
             let why = causes(&e).last().map(ToString::to_string).unwrap_or_default();
-            cause(&e).unwrap_or_else(|| Fault::new("UNREACHABLE", format!("{url}: {why}")))
+            cause(&e).unwrap_or_else(|| Fault::new(Code::UNREACHABLE, format!("{url}: {why}")))
         })
     }
 

@@ -21,6 +21,7 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use kctl_shared::certificate::{CertificateReport, Holder, Validity};
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
@@ -152,7 +153,7 @@ pub fn is_host(text: &str) -> bool {
 /// `CERTIFICATE_INVALID`.
 pub fn read(path: &Path) -> Result<String, Fault> {
     std::fs::read_to_string(path).map_err(|e| {
-        Fault::new("CERTIFICATE_INVALID", format!("cannot read {}: {e}", path.display()))
+        Fault::new(Code::CERTIFICATE_INVALID, format!("cannot read {}: {e}", path.display()))
             .hint("check the paths in [tls]")
     })
 }
@@ -174,7 +175,7 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 fn invalid(message: impl fmt::Display) -> Fault {
-    Fault::new("CERTIFICATE_INVALID", message.to_string())
+    Fault::new(Code::CERTIFICATE_INVALID, message.to_string())
         .hint("certificates and keys must be PEM files that fit together")
 }
 
@@ -196,7 +197,7 @@ impl Bearer {
     pub fn new(token: &str) -> Result<Self, Fault> {
         let value = format!("Bearer {}", token.trim()).parse::<AsciiMetadataValue>();
         let mut value = value.map_err(|_| {
-            Fault::new("TOKEN_MISTYPED", "a token has only letters, digits, `_` and `-`")
+            Fault::new(Code::TOKEN_MISTYPED, "a token has only letters, digits, `_` and `-`")
                 .hint("copy it again")
         })?;
         value.set_sensitive(true);

@@ -3,6 +3,7 @@
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 
 use flate2::bufread::MultiGzDecoder;
+use kctl_shared::codes::Code;
 
 use super::error::{PackageError, shown};
 use super::tree::Tree;
@@ -33,7 +34,7 @@ pub(super) fn read<R: Read + Seek>(
             let mut first = [0; BLOCK];
             let n = fill(&mut bounded, &mut first).map_err(|e| unreadable(&e, ""))?;
             if n < BLOCK || !(tar::is_header(&first) || first == [0; BLOCK]) {
-                return Err(PackageError::new("NOT_AN_ARCHIVE", "the compressed content is not a tar"));
+                return Err(PackageError::new(Code::NOT_AN_ARCHIVE, "the compressed content is not a tar"));
             }
             tar::read(&mut first.chain(bounded), tree)
         }
@@ -53,10 +54,12 @@ fn not_an_archive(head: &[u8]) -> PackageError {
         (b"Rar!", "rar"),
     ];
     match known.iter().find(|(magic, _)| head.starts_with(magic)) {
-        Some((_, name)) => PackageError::new("NOT_AN_ARCHIVE", format!("{name} archives are not supported"))
-            .hint("pack it again as .tar.gz or .zip"),
-        None if head.is_empty() => PackageError::new("NOT_AN_ARCHIVE", "the file is empty"),
-        None => PackageError::new("NOT_AN_ARCHIVE", "the file is neither a zip nor a tar"),
+        Some((_, name)) => {
+            PackageError::new(Code::NOT_AN_ARCHIVE, format!("{name} archives are not supported"))
+                .hint("pack it again as .tar.gz or .zip")
+        }
+        None if head.is_empty() => PackageError::new(Code::NOT_AN_ARCHIVE, "the file is empty"),
+        None => PackageError::new(Code::NOT_AN_ARCHIVE, "the file is neither a zip nor a tar"),
     }
 }
 
@@ -97,15 +100,15 @@ impl<R: Read> Read for Bounded<'_, R> {
 }
 
 pub(super) fn truncated(what: &str) -> PackageError {
-    PackageError::new("ARCHIVE_TRUNCATED", format!("the archive ends in the middle of {what}"))
+    PackageError::new(Code::ARCHIVE_TRUNCATED, format!("the archive ends in the middle of {what}"))
 }
 
 pub(super) fn corrupt(what: impl Into<String>) -> PackageError {
-    PackageError::new("ARCHIVE_CORRUPT", what)
+    PackageError::new(Code::ARCHIVE_CORRUPT, what)
 }
 
 pub(super) fn too_large() -> PackageError {
-    PackageError::new("ARCHIVE_TOO_LARGE", "the unpacked archive is larger than a plugin may be")
+    PackageError::new(Code::ARCHIVE_TOO_LARGE, "the unpacked archive is larger than a plugin may be")
 }
 
 /// What a failed read means; `path` is the entry being read, or empty.
@@ -117,7 +120,7 @@ pub(super) fn unreadable(e: &io::Error, path: &str) -> PackageError {
         io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => {
             corrupt(format!("{what} cannot be unpacked: {e}"))
         }
-        _ => PackageError::new("SOURCE_UNREADABLE", format!("{what} cannot be read: {e}"))
+        _ => PackageError::new(Code::SOURCE_UNREADABLE, format!("{what} cannot be read: {e}"))
             .hint("check that it exists and that you may read it"),
     }
 }

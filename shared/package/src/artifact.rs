@@ -8,6 +8,7 @@
 use std::io::{self, Write};
 
 use ::tar::{EntryType, Header};
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 
 use super::error::PackageError;
@@ -81,7 +82,7 @@ impl Package {
         let headers = (limits.max_files as u64 + 2) * 2 * BLOCK as u64;
         if bytes.len() as u64 > limits.max_total_bytes + headers {
             return Err(PackageError::new(
-                "ARCHIVE_TOO_LARGE",
+                Code::ARCHIVE_TOO_LARGE,
                 "the artifact is larger than a release may be",
             ));
         }
@@ -100,7 +101,7 @@ impl Package {
 }
 
 pub(super) fn not_canonical(why: &str) -> PackageError {
-    PackageError::new("ARTIFACT_NOT_CANONICAL", format!("this is not the artifact of a release: {why}"))
+    PackageError::new(Code::ARTIFACT_NOT_CANONICAL, format!("this is not the artifact of a release: {why}"))
         .hint("pack the plugin again with kctl and upload that")
 }
 
@@ -192,11 +193,11 @@ mod tests {
     fn extra_and_missing_bytes_are_rejected() {
         let bytes = package().to_artifact();
         let code = |b: &[u8]| Package::from_artifact(b, &Limits::default()).unwrap_err().code;
-        assert_eq!(code(&[&bytes[..], &[0; 512]].concat()), "ARTIFACT_NOT_CANONICAL");
-        assert_eq!(code(&[&bytes[..], b"x"].concat()), "ARCHIVE_CORRUPT");
-        assert_eq!(code(&bytes[..bytes.len() - 512]), "ARTIFACT_NOT_CANONICAL");
-        assert_eq!(code(&bytes[..bytes.len() - 1024]), "ARCHIVE_TRUNCATED");
-        assert_eq!(code(&[0; 1024]), "NO_PLUGIN_FOUND");
-        assert_eq!(code(b""), "ARCHIVE_TRUNCATED");
+        assert_eq!(code(&[&bytes[..], &[0; 512]].concat()), Code::ARTIFACT_NOT_CANONICAL);
+        assert_eq!(code(&[&bytes[..], b"x"].concat()), Code::ARCHIVE_CORRUPT);
+        assert_eq!(code(&bytes[..bytes.len() - 512]), Code::ARTIFACT_NOT_CANONICAL);
+        assert_eq!(code(&bytes[..bytes.len() - 1024]), Code::ARCHIVE_TRUNCATED);
+        assert_eq!(code(&[0; 1024]), Code::NO_PLUGIN_FOUND);
+        assert_eq!(code(b""), Code::ARCHIVE_TRUNCATED);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 
 use super::error::{PackageError, shown};
@@ -19,11 +20,11 @@ pub(super) fn files(
 ) -> Result<(), PackageError> {
     if !files.iter().any(|(path, _)| MARKS.contains(&path.as_str())) {
         return Err(PackageError::new(
-            "NO_PLUGIN_FOUND",
+            Code::NO_PLUGIN_FOUND,
             format!("{plugin} has neither handler.lua nor schema.lua"),
         ));
     }
-    let too_large = |what: String| Err(PackageError::new("ARCHIVE_TOO_LARGE", what));
+    let too_large = |what: String| Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, what));
     if files.len() > limits.max_files {
         return too_large(format!("{} files, but at most {} are allowed", files.len(), limits.max_files));
     }
@@ -46,7 +47,7 @@ pub(super) fn extras(
     extras: &[(String, Vec<u8>)],
     limits: &Limits,
 ) -> Result<(), PackageError> {
-    let too_large = |what: String| Err(PackageError::new("ARCHIVE_TOO_LARGE", what));
+    let too_large = |what: String| Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, what));
     let count = package.files.len() + extras.len();
     if count > limits.max_files {
         return too_large(format!("{count} files, but at most {} are allowed", limits.max_files));
@@ -77,14 +78,17 @@ fn one(file: &str, bytes: &[u8], limits: &Limits) -> Result<(), PackageError> {
     if bytes.len() as u64 > limits.max_file_bytes {
         let (size, most) = (bytes.len(), limits.max_file_bytes);
         let message = format!("{} has {size} bytes, but at most {most} are allowed", shown(file));
-        return Err(PackageError::new("ARCHIVE_TOO_LARGE", message));
+        return Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, message));
     }
     if bytes.starts_with(BYTECODE) {
-        return Err(PackageError::new("BYTECODE_NOT_ALLOWED", format!("{} is compiled Lua", shown(file))));
+        return Err(PackageError::new(
+            Code::BYTECODE_NOT_ALLOWED,
+            format!("{} is compiled Lua", shown(file)),
+        ));
     }
     if path::clean(file.as_bytes(), limits.max_path)? != *file || file.is_empty() || path::hidden(file) {
         return Err(PackageError::new(
-            "PATH_INVALID",
+            Code::PATH_INVALID,
             format!("{} cannot be a path in a release", shown(file)),
         ));
     }
@@ -92,7 +96,7 @@ fn one(file: &str, bytes: &[u8], limits: &Limits) -> Result<(), PackageError> {
 }
 
 fn too_long(file: &str) -> PackageError {
-    PackageError::new("PATH_TOO_LONG", format!("{} is too long for an artifact", shown(file)))
+    PackageError::new(Code::PATH_TOO_LONG, format!("{} is too long for an artifact", shown(file)))
 }
 
 /// Rejects paths and their directories that are the same where a file system ignores case.
@@ -106,10 +110,10 @@ fn collisions(files: &[(String, Vec<u8>)]) -> Result<(), PackageError> {
             if other != path {
                 let message =
                     format!("{} and {} differ in upper and lower case only", shown(other), shown(path));
-                return Err(PackageError::new("CASE_COLLISION", message));
+                return Err(PackageError::new(Code::CASE_COLLISION, message));
             }
             if last || other_last {
-                return Err(PackageError::new("DUPLICATE_PATH", format!("{} occurs twice", shown(path))));
+                return Err(PackageError::new(Code::DUPLICATE_PATH, format!("{} occurs twice", shown(path))));
             }
         }
     }
@@ -142,7 +146,11 @@ mod tests {
         let plugin = PluginName::parse("x").unwrap();
         for (paths, code) in cases {
             let list: Vec<_> = paths.iter().map(|p| ((*p).to_owned(), Vec::new())).collect();
-            assert_eq!(files(&plugin, &list, &Limits::default()).unwrap_err().code, *code, "{paths:?}");
+            assert_eq!(
+                files(&plugin, &list, &Limits::default()).unwrap_err().code.as_str(),
+                *code,
+                "{paths:?}"
+            );
         }
         let fine = ["handler/init.lua", "sub/a.lua", "sub/b.lua", "sub.lua"];
         let list: Vec<_> = fine.iter().map(|p| ((*p).to_owned(), Vec::new())).collect();

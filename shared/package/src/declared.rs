@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::nginx::{MAX_SETTINGS, NginxSetting, contradiction};
 use serde::Deserialize;
@@ -107,7 +108,7 @@ fn written(all: &[NginxSetting]) -> String {
 }
 
 fn invalid(why: &str) -> PackageError {
-    PackageError::new("DECLARATION_INVALID", format!("{DECLARATION}: {}", why.trim()))
+    PackageError::new(Code::DECLARATION_INVALID, format!("{DECLARATION}: {}", why.trim()))
 }
 
 #[cfg(test)]
@@ -160,7 +161,7 @@ mod tests {
             "[nginx]\nnginx_http_lua_shared_dict = \"a 1m; b\"",
             "[nginx]\nnginx_http_lua_shared_dict = [\"a 1m\", \"a 2m\"]",
         ] {
-            assert_eq!(package(Some(text)).nginx().unwrap_err().code, "DECLARATION_INVALID", "{text}");
+            assert_eq!(package(Some(text)).nginx().unwrap_err().code, Code::DECLARATION_INVALID, "{text}");
         }
     }
 }

@@ -7,6 +7,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use kctl_shared::codes::Code;
+
 use super::error::{PackageError, shown};
 use super::links::{Target, Way};
 use super::tree::{Tree, link_out};
@@ -21,7 +23,7 @@ pub(super) fn read(dir: &Path, tree: &mut Tree<'_>) -> Result<String, PackageErr
     while let Some((dir, prefix, way)) = waiting.pop() {
         if waiting.len() > tree.limits.max_entries {
             let message = format!("more than {} directories", tree.limits.max_entries);
-            return Err(PackageError::new("TOO_MANY_ENTRIES", message));
+            return Err(PackageError::new(Code::TOO_MANY_ENTRIES, message));
         }
         let entries = fs::read_dir(&dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let mut entries = entries.map_err(|e| archive::unreadable(&e, &dir.to_string_lossy()))?;
@@ -65,11 +67,11 @@ fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree<'_>) -> Result
     let failed = |e: io::Error| archive::unreadable(&e, &text);
     if !found.is_file() {
         let message = format!("{} is neither a file nor a directory", shown(&text));
-        return Err(PackageError::new("SPECIAL_FILE_NOT_ALLOWED", message));
+        return Err(PackageError::new(Code::SPECIAL_FILE_NOT_ALLOWED, message));
     }
     if found.permissions().mode() & 0o6000 != 0 {
         let message = format!("{} is set-user-id or set-group-id", shown(&text));
-        return Err(PackageError::new("MODE_NOT_ALLOWED", message));
+        return Err(PackageError::new(Code::MODE_NOT_ALLOWED, message));
     }
     if !Tree::wants(&text) {
         return tree.unread(raw);
@@ -79,7 +81,7 @@ fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree<'_>) -> Result
     // If a link had replaced the file in between, the open would have followed it.
     if (opened.dev(), opened.ino()) != (found.dev(), found.ino()) {
         return Err(PackageError::new(
-            "FILE_CHANGED",
+            Code::FILE_CHANGED,
             format!("{} was replaced while it was read", shown(&text)),
         ));
     }
@@ -89,7 +91,7 @@ fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree<'_>) -> Result
     let read = tree.file(raw, opened.len(), &mut open.take(opened.len() + 1))?;
     if read != opened.len() {
         return Err(PackageError::new(
-            "FILE_CHANGED",
+            Code::FILE_CHANGED,
             format!("{} was written while it was read", shown(&text)),
         ));
     }

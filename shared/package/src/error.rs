@@ -1,13 +1,13 @@
 //! Errors of packing: a stable code, one sentence, and what to do about it.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NameError;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct PackageError {
-    /// Stable, SCREAMING_SNAKE_CASE.
-    pub code: &'static str,
+    pub code: Code,
     /// What is wrong and where, in one sentence, lower case.
     pub message: String,
     /// What to do next; empty where the sentence says it already.
@@ -18,8 +18,8 @@ pub struct PackageError {
 
 impl PackageError {
     /// `code` is one of those that [`super::load`] promises.
-    pub fn new(code: &'static str, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), hint: default_hint(code).into(), plugins: Vec::new() }
+    pub fn new(code: Code, message: impl Into<String>) -> Self {
+        Self { hint: default_hint(&code).into(), code, message: message.into(), plugins: Vec::new() }
     }
 
     #[must_use]
@@ -35,52 +35,52 @@ pub(super) fn shown(name: &str) -> String {
     if cut.len() < name.len() { format!("{cut:?}…") } else { format!("{cut:?}") }
 }
 
-fn default_hint(code: &str) -> &'static str {
+fn default_hint(code: &Code) -> &'static str {
     match code {
-        "NOT_AN_ARCHIVE" => "give a directory, a .rock, a .zip or a .tar.gz",
-        "ARCHIVE_TRUNCATED" => "fetch the archive again: its end is missing",
-        "ARCHIVE_CORRUPT" => "fetch or build the archive again, or give the unpacked directory",
-        "ARCHIVE_TOO_LARGE" | "TOO_MANY_ENTRIES" => {
+        Code::NOT_AN_ARCHIVE => "give a directory, a .rock, a .zip or a .tar.gz",
+        Code::ARCHIVE_TRUNCATED => "fetch the archive again: its end is missing",
+        Code::ARCHIVE_CORRUPT => "fetch or build the archive again, or give the unpacked directory",
+        Code::ARCHIVE_TOO_LARGE | Code::TOO_MANY_ENTRIES => {
             "pack the plugin alone: a directory, rock or archive with `kong/plugins/NAME`"
         }
-        "ARCHIVE_NESTED" => "unpack it and give the innermost archive or directory",
-        "PATH_ESCAPE" => "build the archive with relative paths, from inside the plugin's directory",
-        "LINK_NOT_ALLOWED" => "replace the link with a copy of the file",
-        "SPECIAL_FILE_NOT_ALLOWED" => "pack plain files and directories only",
-        "MODE_NOT_ALLOWED" => "clear the bit with `chmod ug-s` and pack it again",
-        "DUPLICATE_PATH" => "build the archive again from a clean directory",
-        "CASE_COLLISION" => "rename one of the two: some file systems ignore case and see one file",
-        "NAME_NOT_UTF8" => "rename the file and pack it again",
-        "PATH_TOO_LONG" => {
+        Code::ARCHIVE_NESTED => "unpack it and give the innermost archive or directory",
+        Code::PATH_ESCAPE => "build the archive with relative paths, from inside the plugin's directory",
+        Code::LINK_NOT_ALLOWED => "replace the link with a copy of the file",
+        Code::SPECIAL_FILE_NOT_ALLOWED => "pack plain files and directories only",
+        Code::MODE_NOT_ALLOWED => "clear the bit with `chmod ug-s` and pack it again",
+        Code::DUPLICATE_PATH => "build the archive again from a clean directory",
+        Code::CASE_COLLISION => "rename one of the two: some file systems ignore case and see one file",
+        Code::NAME_NOT_UTF8 => "rename the file and pack it again",
+        Code::PATH_TOO_LONG => {
             "shorten the path: an artifact's path has at most 255 bytes, its last part at most 100"
         }
-        "PATH_INVALID" => "rename the file: letters, digits, `-`, `_`, `.` and `/` are always fine",
-        "BYTECODE_NOT_ALLOWED" => "ship the source: bytecode cannot be reviewed and fits one LuaJIT only",
-        "NATIVE_NOT_ALLOWED" => "leave the library out and install it on the nodes without kctl",
-        "DECLARATION_INVALID" => {
+        Code::PATH_INVALID => "rename the file: letters, digits, `-`, `_`, `.` and `/` are always fine",
+        Code::BYTECODE_NOT_ALLOWED => "ship the source: bytecode cannot be reviewed and fits one LuaJIT only",
+        Code::NATIVE_NOT_ALLOWED => "leave the library out and install it on the nodes without kctl",
+        Code::DECLARATION_INVALID => {
             "correct kctl.toml, for example:  [nginx]  nginx_http_lua_shared_dict = \"my_cache 10m\""
         }
-        "NO_PLUGIN_FOUND" => {
+        Code::NO_PLUGIN_FOUND => {
             "a plugin is `kong/plugins/NAME/handler.lua` with `schema.lua` beside it; spec/ and test/ are ignored"
         }
-        "NAME_UNKNOWN" => "set it with --name, or use the layout `kong/plugins/NAME/handler.lua`",
-        "VERSION_INVALID" => "1 to 64 letters, digits, `.`, `_`, `+`, `-`",
-        "ROCKSPEC_INVALID" | "ROCKSPEC_ENDLESS" => {
+        Code::NAME_UNKNOWN => "set it with --name, or use the layout `kong/plugins/NAME/handler.lua`",
+        Code::VERSION_INVALID => "1 to 64 letters, digits, `.`, `_`, `+`, `-`",
+        Code::ROCKSPEC_INVALID | Code::ROCKSPEC_ENDLESS => {
             "correct the rockspec (`luarocks lint` checks it too), or pack the files without it: --ignore-rockspec"
         }
-        "ROCKSPEC_MODULE_MISSING" => {
+        Code::ROCKSPEC_MODULE_MISSING => {
             "correct build.modules or add the file, or pack the files without the rockspec: --ignore-rockspec"
         }
-        "ROCKSPEC_NAME_MISMATCH" => {
+        Code::ROCKSPEC_NAME_MISMATCH => {
             "rename the rockspec or correct its fields, or pack the files without it: --ignore-rockspec"
         }
-        "ROCKSPEC_BUILD_TYPE" => {
+        Code::ROCKSPEC_BUILD_TYPE => {
             "build it on this machine with --allow-build; or, if the Lua files are enough, pack them without the rockspec: --ignore-rockspec"
         }
-        "ROCKSPEC_HOOKS" => {
+        Code::ROCKSPEC_HOOKS => {
             "kctl does not run hooks; if the Lua files are enough, pack them without the rockspec: --ignore-rockspec"
         }
-        "FILE_CHANGED" => "run the command again while nothing writes to the directory",
+        Code::FILE_CHANGED => "run the command again while nothing writes to the directory",
         _ => "",
     }
 }
@@ -88,8 +88,8 @@ fn default_hint(code: &str) -> &'static str {
 impl From<NameError> for PackageError {
     fn from(e: NameError) -> Self {
         let hint = match e.code {
-            "PLUGIN_BUNDLED" => "rename the plugin's directory: Kong's own plugins are never replaced",
-            "NAME_RESERVED" => "rename the plugin's directory",
+            Code::PLUGIN_BUNDLED => "rename the plugin's directory: Kong's own plugins are never replaced",
+            Code::NAME_RESERVED => "rename the plugin's directory",
             _ => "name it with --name, or rename the plugin's directory",
         };
         Self { code: e.code, message: e.message, hint: hint.into(), plugins: Vec::new() }

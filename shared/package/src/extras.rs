@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io::Cursor;
 use std::path::{Path, PathBuf};
 
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{PluginName, is_bundled};
 
@@ -51,7 +52,7 @@ impl Package {
 
 /// Checks whether a path can be an extra module of `plugin`.
 pub(super) fn fits(plugin: &PluginName, file: &str, limits: &Limits) -> Result<(), PackageError> {
-    let invalid = |why: &str| Err(PackageError::new("MODULE_INVALID", format!("{} {why}", shown(file))));
+    let invalid = |why: &str| Err(PackageError::new(Code::MODULE_INVALID, format!("{} {why}", shown(file))));
     path::clean(file.as_bytes(), limits.max_path)?;
     if !file.ends_with(".lua") {
         return invalid("is not a Lua module");
@@ -63,11 +64,11 @@ pub(super) fn fits(plugin: &PluginName, file: &str, limits: &Limits) -> Result<(
     if let Some(place) = path::canonical(file).filter(|c| c.above.is_empty()) {
         if is_bundled(place.name) {
             let message = format!("{} belongs to a plugin that comes with Kong", shown(file));
-            return Err(PackageError::new("PLUGIN_BUNDLED", message));
+            return Err(PackageError::new(Code::PLUGIN_BUNDLED, message));
         }
         if MARKS.contains(&place.rest) {
             let message = format!("{} belongs to another plugin", shown(file));
-            return Err(PackageError::new("MULTIPLE_PLUGINS", message)
+            return Err(PackageError::new(Code::MULTIPLE_PLUGINS, message)
                 .hint("install each plugin separately; only modules can be packed with a plugin"));
         }
     }
@@ -100,7 +101,7 @@ pub fn gather(
         if files.is_empty() {
             let message =
                 format!("{} has no modules: it is no rock, and no rockspec lists any", dependency.display());
-            return Err(PackageError::new("NO_MODULES_FOUND", message)
+            return Err(PackageError::new(Code::NO_MODULES_FOUND, message)
                 .hint("give its .rock, or a directory or archive with its rockspec"));
         }
         if !options.allow_shadow {
@@ -110,7 +111,7 @@ pub fn gather(
             match all.get(&path) {
                 Some(other) if *other != bytes => {
                     let message = format!("the module {} occurs twice, with different content", shown(&path));
-                    return Err(PackageError::new("MODULE_CONFLICT", message)
+                    return Err(PackageError::new(Code::MODULE_CONFLICT, message)
                         .hint("give only one of the dependencies that have it, or make both the same"));
                 }
                 _ => drop(all.insert(path, bytes)),
@@ -187,7 +188,7 @@ fn modules(tree: &Tree<'_>, archive: bool, spec: Option<Rockspec>) -> Result<Fil
     let mark = |p: &&String| !path::aside(p) && path::canonical(p).is_some_and(|c| MARKS.contains(&c.rest));
     if let Some(path) = tree.nodes.keys().find(mark) {
         let message = format!("a dependency contains a plugin ({})", shown(path));
-        return Err(PackageError::new("NOT_A_DEPENDENCY", message)
+        return Err(PackageError::new(Code::NOT_A_DEPENDENCY, message)
             .hint("install each plugin separately; only modules can be packed with a plugin"));
     }
     let wanted = match spec {
@@ -201,7 +202,7 @@ fn modules(tree: &Tree<'_>, archive: bool, spec: Option<Rockspec>) -> Result<Fil
             Some(Node::File(Body::Kept(bytes))) => files.push((module, bytes.clone())),
             Some(Node::File(Body::Dropped(size))) => {
                 let message = format!("{} ({size} bytes) is too large for a release", shown(&path));
-                return Err(PackageError::new("ARCHIVE_TOO_LARGE", message));
+                return Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, message));
             }
             _ => {}
         }
@@ -213,7 +214,7 @@ fn modules(tree: &Tree<'_>, archive: bool, spec: Option<Rockspec>) -> Result<Fil
 fn built(tree: &Tree<'_>) -> Result<Vec<(String, String)>, PackageError> {
     if let Some(native) = tree.nodes.keys().find(|p| p.starts_with("lib/") && path::native(p)) {
         let message = format!("{} is a native library", shown(native));
-        return Err(PackageError::new("NATIVE_NOT_ALLOWED", message));
+        return Err(PackageError::new(Code::NATIVE_NOT_ALLOWED, message));
     }
     let lua = tree.nodes.iter().filter(|(p, n)| matches!(n, Node::File(_)) && p.ends_with(".lua"));
     Ok(lua.filter_map(|(p, _)| Some((p.strip_prefix("lua/")?.to_owned(), p.clone()))).collect())
@@ -226,7 +227,7 @@ fn listed(tree: &Tree<'_>, search: &Search, spec: &Rockspec) -> Result<Vec<(Stri
     }
     if let Some(module) = &spec.native {
         let message = format!("its module {} is built from C", shown(module));
-        return Err(PackageError::new("NATIVE_NOT_ALLOWED", message));
+        return Err(PackageError::new(Code::NATIVE_NOT_ALLOWED, message));
     }
     let bases = search.bases(tree, spec);
     let place = |(module, file): (String, &str)| {
@@ -234,7 +235,7 @@ fn listed(tree: &Tree<'_>, search: &Search, spec: &Rockspec) -> Result<Vec<(Stri
         let there = places.into_iter().find(|p| matches!(tree.nodes.get(p), Some(Node::File(_))));
         there.map(|path| (module, path)).ok_or_else(|| {
             let message = format!("the rockspec lists {}, which does not exist", shown(file));
-            PackageError::new("ROCKSPEC_MODULE_MISSING", message)
+            PackageError::new(Code::ROCKSPEC_MODULE_MISSING, message)
         })
     };
     spec.placed().map(place).collect()
@@ -274,15 +275,18 @@ mod tests {
         ] {
             let refused =
                 plain("mine").with_extras(vec![(path.to_owned(), b"x".to_vec())], &Limits::default());
-            assert_eq!(refused.unwrap_err().code, code, "{path}");
+            assert_eq!(refused.unwrap_err().code, Code::parse(code), "{path}");
         }
         let bytecode = vec![("resty/foo.lua".to_owned(), b"\x1bLJ\x02".to_vec())];
         assert_eq!(
             plain("mine").with_extras(bytecode, &Limits::default()).unwrap_err().code,
-            "BYTECODE_NOT_ALLOWED"
+            Code::BYTECODE_NOT_ALLOWED
         );
         let twice = ["resty/Foo.lua", "resty/foo.lua"].map(|p| (p.to_owned(), Vec::new())).to_vec();
-        assert_eq!(plain("mine").with_extras(twice, &Limits::default()).unwrap_err().code, "CASE_COLLISION");
+        assert_eq!(
+            plain("mine").with_extras(twice, &Limits::default()).unwrap_err().code,
+            Code::CASE_COLLISION
+        );
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod choose;
 mod detect;
 mod search;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 
 use super::error::{PackageError, shown};
@@ -289,16 +290,16 @@ fn nothing(tree: &Tree<'_>) -> PackageError {
 }
 
 fn none(why: &str) -> PackageError {
-    PackageError::new("NO_PLUGIN_FOUND", why)
+    PackageError::new(Code::NO_PLUGIN_FOUND, why)
 }
 
 fn native(path: &str) -> PackageError {
-    PackageError::new("NATIVE_NOT_ALLOWED", format!("{} is a native library", shown(path)))
+    PackageError::new(Code::NATIVE_NOT_ALLOWED, format!("{} is a native library", shown(path)))
 }
 
 fn over(path: &str, size: u64) -> PackageError {
     PackageError::new(
-        "ARCHIVE_TOO_LARGE",
+        Code::ARCHIVE_TOO_LARGE,
         format!("{} ({size} bytes) is too large for a release", shown(path)),
     )
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::{PluginName, is_bundled};
 
 use super::Package;
@@ -96,12 +97,12 @@ pub(super) fn plugin_name(clues: &Clues<'_>) -> Result<PluginName, PackageError>
     for candidate in &candidates {
         match PluginName::parse(candidate) {
             Ok(name) => return Ok(name),
-            Err(e) if e.code == "NAME_INVALID" => {}
+            Err(e) if e.code == Code::NAME_INVALID => {}
             Err(e) => return Err(e.into()),
         }
     }
     let seen = candidates.first().map_or(String::new(), |c| format!("; {} is not a valid name", shown(c)));
-    Err(PackageError::new("NAME_UNKNOWN", format!("cannot find the plugin's name{seen}")))
+    Err(PackageError::new(Code::NAME_UNKNOWN, format!("cannot find the plugin's name{seen}")))
 }
 
 /// Whether the last directory of a path has a generic name, such as `src`, that says nothing about the plugin.
@@ -198,7 +199,7 @@ mod tests {
         }
     }
 
-    fn name(around: &[&str], files: &[(&str, &str)]) -> Result<String, &'static str> {
+    fn name(around: &[&str], files: &[(&str, &str)]) -> Result<String, Code> {
         let files: Vec<_> = files.iter().map(|(p, s)| ((*p).to_owned(), s.as_bytes().to_vec())).collect();
         plugin_name(&Clues { wanted: None, around: around.to_vec(), rockspecs: &[], files: &files })
             .map(|n| n.to_string())
@@ -215,7 +216,7 @@ mod tests {
         assert_eq!(name(&["dir"], &[schema, handler]), Ok("from-schema".into()));
         assert_eq!(name(&["src", "kong-plugin-foo-1.0.0"], &[schema]), Ok("foo".into()));
         assert_eq!(name(&["src", "dir-1.0"], &[]), Ok("dir".into()));
-        assert_eq!(name(&["key-auth"], &[]), Err("PLUGIN_BUNDLED"));
-        assert_eq!(name(&["a b"], &[]), Err("NAME_UNKNOWN"));
+        assert_eq!(name(&["key-auth"], &[]), Err(Code::PLUGIN_BUNDLED));
+        assert_eq!(name(&["a b"], &[]), Err(Code::NAME_UNKNOWN));
     }
 }

@@ -1,5 +1,7 @@
 //! Normalizes or rejects the paths in archives, and tells from a path what kind of file it is.
 
+use kctl_shared::codes::Code;
+
 use super::error::{PackageError, shown};
 
 /// Directories of a repository that never hold the plugin itself: tests and installed dependencies.
@@ -40,25 +42,25 @@ pub(super) fn clean(raw: &[u8], max: usize) -> Result<String, PackageError> {
     let name = || shown(&String::from_utf8_lossy(raw));
     if raw.len() > max {
         return Err(PackageError::new(
-            "PATH_TOO_LONG",
+            Code::PATH_TOO_LONG,
             format!("{} has {} bytes, but at most {max} are allowed", name(), raw.len()),
         ));
     }
     if raw.contains(&0) {
-        return Err(PackageError::new("PATH_ESCAPE", format!("{} has a NUL byte in its name", name())));
+        return Err(PackageError::new(Code::PATH_ESCAPE, format!("{} has a NUL byte in its name", name())));
     }
     let Ok(text) = std::str::from_utf8(raw) else {
-        return Err(PackageError::new("NAME_NOT_UTF8", format!("the name {} is not UTF-8", name())));
+        return Err(PackageError::new(Code::NAME_NOT_UTF8, format!("the name {} is not UTF-8", name())));
     };
     if text.starts_with('/') {
-        return Err(PackageError::new("PATH_ESCAPE", format!("{} is an absolute path", name())));
+        return Err(PackageError::new(Code::PATH_ESCAPE, format!("{} is an absolute path", name())));
     }
     if text.contains('\\') {
-        return Err(PackageError::new("PATH_ESCAPE", format!("{} has a backslash in its name", name())));
+        return Err(PackageError::new(Code::PATH_ESCAPE, format!("{} has a backslash in its name", name())));
     }
     if text.chars().any(char::is_control) {
         return Err(PackageError::new(
-            "PATH_INVALID",
+            Code::PATH_INVALID,
             format!("{} has a control character in its name", name()),
         ));
     }
@@ -67,7 +69,10 @@ pub(super) fn clean(raw: &[u8], max: usize) -> Result<String, PackageError> {
         match part {
             "" | "." => {}
             ".." => {
-                return Err(PackageError::new("PATH_ESCAPE", format!("{} leads out of the archive", name())));
+                return Err(PackageError::new(
+                    Code::PATH_ESCAPE,
+                    format!("{} leads out of the archive", name()),
+                ));
             }
             _ => parts.push(part),
         }
@@ -175,7 +180,7 @@ mod tests {
             (b"\xff.lua", "NAME_NOT_UTF8"),
             (long.as_bytes(), "PATH_TOO_LONG"),
         ] {
-            assert_eq!(clean(raw, 255).unwrap_err().code, code);
+            assert_eq!(clean(raw, 255).unwrap_err().code, Code::parse(code));
         }
     }
 

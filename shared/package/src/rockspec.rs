@@ -7,6 +7,8 @@ mod check;
 mod modules;
 mod value;
 
+use kctl_shared::codes::Code;
+
 use super::error::{PackageError, shown};
 use super::{naming, path};
 pub use value::{Evaluated, Key, Value};
@@ -26,7 +28,7 @@ pub struct Unread;
 
 impl Evaluator for Unread {
     fn evaluate(&self, _: &str, _: &[u8]) -> Result<Evaluated, PackageError> {
-        Err(PackageError::new("ROCKSPEC_UNREAD", "there is no Lua here to read it"))
+        Err(PackageError::new(Code::ROCKSPEC_UNREAD, "there is no Lua here to read it"))
     }
 }
 
@@ -51,7 +53,7 @@ pub(super) struct Rockspec {
     /// Why kctl cannot follow it: it needs commands to be run.
     pub refusal: Option<PackageError>,
     /// Harmless mistakes: (rule, sentence).
-    pub oddities: Vec<(&'static str, String)>,
+    pub oddities: Vec<(Code, String)>,
 }
 
 /// One rockspec of a tree: its contents, or why it could not be read.
@@ -116,10 +118,10 @@ impl Rockspec {
         };
         let (said, called) = (bare(&package), bare(&stem));
         if called == said || called.starts_with(&format!("{said}-")) {
-            self.oddities.push(("ROCKSPEC_VERSION_MISMATCH", message));
+            self.oddities.push((Code::ROCKSPEC_VERSION_MISMATCH, message));
             return Ok(());
         }
-        Err(PackageError::new("ROCKSPEC_NAME_MISMATCH", message))
+        Err(PackageError::new(Code::ROCKSPEC_NAME_MISMATCH, message))
     }
 
     /// Names of the plugins whose handler or schema it lists.

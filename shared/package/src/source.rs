@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::Cursor;
 use std::path::Path;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::version::compare;
 
@@ -41,7 +42,7 @@ pub struct Loaded {
     /// Dependencies in the plugin's rockspec, as LuaRocks writes them, e.g. `lua-resty-http ~> 0.11`.
     pub dependencies: Vec<String>,
     /// Harmless mistakes in the rockspec: (rule, sentence).
-    pub oddities: Vec<(&'static str, String)>,
+    pub oddities: Vec<(Code, String)>,
 }
 
 /// Like [`load_all_about`], but returns only the package.
@@ -77,7 +78,7 @@ pub fn load_all_about(
     lua: &dyn Evaluator,
 ) -> Result<Loaded, PackageError> {
     if let Some(version) = options.version.as_ref().filter(|v| !naming::is_version(v)) {
-        return Err(PackageError::new("VERSION_INVALID", format!("{version:?} is not a valid version")));
+        return Err(PackageError::new(Code::VERSION_INVALID, format!("{version:?} is not a valid version")));
     }
     let limits = &options.limits;
     let shown = path.to_string_lossy();
@@ -121,14 +122,14 @@ pub fn load_all_about(
     }
     if !found.is_file() {
         return Err(PackageError::new(
-            "NOT_AN_ARCHIVE",
+            Code::NOT_AN_ARCHIVE,
             format!("{shown} is neither a file nor a directory"),
         ));
     }
     if found.len() > limits.max_compressed {
         let message =
             format!("the file has {} bytes, but at most {} are allowed", found.len(), limits.max_compressed);
-        return Err(PackageError::new("ARCHIVE_TOO_LARGE", message));
+        return Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, message));
     }
     let mut unpacked = limits.max_unpacked;
     let file = File::open(path).map_err(|e| archive::unreadable(&e, &shown))?;
@@ -191,7 +192,7 @@ fn package(found: Outcome, said: Said, options: &LoadOptions) -> Result<Loaded, 
         Outcome::Plugin(chosen) => *chosen,
         Outcome::Inner { stem, .. } => {
             return Err(PackageError::new(
-                "ARCHIVE_NESTED",
+                Code::ARCHIVE_NESTED,
                 format!("{stem:?} is an archive in an archive in an archive"),
             ));
         }

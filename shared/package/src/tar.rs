@@ -7,6 +7,8 @@ use std::io::Read;
 
 use ::tar::{EntryType, Header};
 
+use kctl_shared::codes::Code;
+
 use super::archive::{corrupt, fill, too_large, truncated, unreadable};
 use super::error::{PackageError, shown};
 use super::tree::Tree;
@@ -109,12 +111,12 @@ fn entry(
     // Shared directories often carry set-group-id; only a file's bit would ever take effect.
     if mode & 0o6000 != 0 && !directory {
         return Err(PackageError::new(
-            "MODE_NOT_ALLOWED",
+            Code::MODE_NOT_ALLOWED,
             format!("{} is set-user-id or set-group-id", shown()),
         ));
     }
     let special =
-        |what: &str| Err(PackageError::new("SPECIAL_FILE_NOT_ALLOWED", format!("{} is {what}", shown())));
+        |what: &str| Err(PackageError::new(Code::SPECIAL_FILE_NOT_ALLOWED, format!("{} is {what}", shown())));
     if size != 0 && (directory || kind == EntryType::Symlink) {
         return Err(corrupt(format!("{} has content, which its type cannot have", shown())));
     }
@@ -140,9 +142,10 @@ fn entry(
             };
             tree.link(&path, &target)
         }
-        EntryType::Link => {
-            Err(PackageError::new("LINK_NOT_ALLOWED", format!("{} is a hard link to another file", shown())))
-        }
+        EntryType::Link => Err(PackageError::new(
+            Code::LINK_NOT_ALLOWED,
+            format!("{} is a hard link to another file", shown()),
+        )),
         EntryType::Char | EntryType::Block => special("a device"),
         EntryType::Fifo => special("a pipe"),
         EntryType::GNUSparse => special("a sparse file"),
@@ -156,7 +159,7 @@ fn name(header: &Header) -> Result<Vec<u8>, PackageError> {
     let end = field.iter().position(|b| *b == 0).unwrap_or(field.len());
     if field[end..].iter().any(|b| *b != 0) {
         let name = shown(&String::from_utf8_lossy(&field[..end]));
-        return Err(PackageError::new("PATH_ESCAPE", format!("{name} has a NUL byte in its name")));
+        return Err(PackageError::new(Code::PATH_ESCAPE, format!("{name} has a NUL byte in its name")));
     }
     Ok(header.path_bytes().into_owned())
 }
@@ -211,7 +214,7 @@ fn records(mut bytes: &[u8]) -> Result<Vec<Record<'_>>, PackageError> {
 
 fn sparse(key: &[u8]) -> Result<(), PackageError> {
     if key.starts_with(b"GNU.sparse.") {
-        return Err(PackageError::new("SPECIAL_FILE_NOT_ALLOWED", "the archive contains a sparse file")
+        return Err(PackageError::new(Code::SPECIAL_FILE_NOT_ALLOWED, "the archive contains a sparse file")
             .hint("pack it again without --sparse"));
     }
     Ok(())

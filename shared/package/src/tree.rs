@@ -8,6 +8,8 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
+use kctl_shared::codes::Code;
+
 use super::error::{PackageError, shown};
 use super::limits::Limits;
 use super::{archive, path};
@@ -163,12 +165,15 @@ impl<'a> Tree<'a> {
         if entries <= self.limits.max_entries {
             return Ok(());
         }
-        Err(PackageError::new("TOO_MANY_ENTRIES", format!("more than {} entries", self.limits.max_entries)))
+        Err(PackageError::new(
+            Code::TOO_MANY_ENTRIES,
+            format!("more than {} entries", self.limits.max_entries),
+        ))
     }
 
     fn put(&mut self, path: String, node: Node) -> Result<(), PackageError> {
         if path.is_empty() {
-            return Err(PackageError::new("PATH_INVALID", "a file or link has an empty name"));
+            return Err(PackageError::new(Code::PATH_INVALID, "a file or link has an empty name"));
         }
         match self.place(path)? {
             Entry::Vacant(slot) => {
@@ -187,7 +192,7 @@ impl<'a> Tree<'a> {
                 Some(Node::Directory) => {}
                 Some(Node::Link) => {
                     let message = format!("{} is below the link {}", shown(&path), shown(above));
-                    return Err(PackageError::new("LINK_NOT_ALLOWED", message));
+                    return Err(PackageError::new(Code::LINK_NOT_ALLOWED, message));
                 }
                 Some(Node::File(_)) => return Err(twice(above)),
                 None => {
@@ -203,17 +208,17 @@ impl<'a> Tree<'a> {
 }
 
 fn twice(path: &str) -> PackageError {
-    PackageError::new("DUPLICATE_PATH", format!("{} occurs twice", shown(path)))
+    PackageError::new(Code::DUPLICATE_PATH, format!("{} occurs twice", shown(path)))
 }
 
 pub(super) fn link_out(path: &str, target: &str) -> PackageError {
     let message = format!("{} is a link to {}, outside of the plugin's sources", shown(path), shown(target));
-    PackageError::new("LINK_NOT_ALLOWED", message)
+    PackageError::new(Code::LINK_NOT_ALLOWED, message)
 }
 
 pub(super) fn link_inside(path: &str) -> PackageError {
     PackageError::new(
-        "LINK_NOT_ALLOWED",
+        Code::LINK_NOT_ALLOWED,
         format!("{} is a link, which a plugin must not contain", shown(path)),
     )
 }

@@ -7,6 +7,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 
 use flate2::Crc;
 use flate2::bufread::DeflateDecoder;
+use kctl_shared::codes::Code;
 
 use super::archive::{corrupt, fill, too_large, truncated, unreadable};
 use super::error::{PackageError, shown};
@@ -103,7 +104,7 @@ fn list<R: Read + Seek>(input: &mut R, length: u64, max: usize) -> Result<(u64, 
         return Err(corrupt("the archive is one part of a split archive"));
     }
     if count == 0xffff || count > max || size as usize > max.saturating_mul(LIST_BYTES_EACH) {
-        return Err(PackageError::new("TOO_MANY_ENTRIES", format!("more than {max} entries")));
+        return Err(PackageError::new(Code::TOO_MANY_ENTRIES, format!("more than {max} entries")));
     }
     if u64::from(start) + u64::from(size) != tail_at + at as u64 {
         return Err(corrupt("the list of entries is not where the archive says"));
@@ -148,7 +149,7 @@ fn central(b: &[u8]) -> Result<(Entry, usize), PackageError> {
     };
     if [entry.packed, entry.size, entry.offset].contains(&u32::MAX.into()) {
         return Err(PackageError::new(
-            "ARCHIVE_TOO_LARGE",
+            Code::ARCHIVE_TOO_LARGE,
             "the archive uses zip64, the format for more than 4 GiB",
         ));
     }
@@ -191,14 +192,17 @@ fn unpack<R: io::BufRead>(
     tree: &mut Tree<'_>,
 ) -> Result<(), PackageError> {
     if entry.flags & 1 != 0 {
-        return Err(PackageError::new("ARCHIVE_ENCRYPTED", format!("{shown} is encrypted"))
+        return Err(PackageError::new(Code::ARCHIVE_ENCRYPTED, format!("{shown} is encrypted"))
             .hint("pack it again without a password"));
     }
     const TYPE: u32 = 0o170_000;
     let kind = entry.mode & TYPE;
     let directory = entry.name.ends_with(b"/");
     if entry.mode & 0o6000 != 0 && !directory {
-        return Err(PackageError::new("MODE_NOT_ALLOWED", format!("{shown} is set-user-id or set-group-id")));
+        return Err(PackageError::new(
+            Code::MODE_NOT_ALLOWED,
+            format!("{shown} is set-user-id or set-group-id"),
+        ));
     }
     match kind {
         0o040_000 if directory => {}
@@ -207,7 +211,7 @@ fn unpack<R: io::BufRead>(
         0o040_000 | 0o120_000 => return Err(corrupt(format!("{shown} has two contradicting types"))),
         _ => {
             let message = format!("{shown} is neither a file nor a directory");
-            return Err(PackageError::new("SPECIAL_FILE_NOT_ALLOWED", message));
+            return Err(PackageError::new(Code::SPECIAL_FILE_NOT_ALLOWED, message));
         }
     }
     if directory {

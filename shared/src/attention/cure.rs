@@ -1,7 +1,7 @@
 //! The command that fixes a problem, as exact as the overview allows.
 
 use super::Cure;
-use crate::codes;
+use crate::codes::Code;
 use crate::proto::v1::{NodeView, PluginView, StatusView};
 
 /// Finds and fixes most problems of a node.
@@ -19,28 +19,23 @@ impl From<String> for Cure {
     }
 }
 
-/// The remedy that `kctl explain` shows for a code.
-pub fn todo(code: &str) -> String {
-    codes::find(code).map(|entry| entry.todo.to_owned()).unwrap_or_default()
-}
-
-pub fn silent(code: &str) -> &'static str {
+pub fn silent(code: &Code) -> &'static str {
     match code {
-        "NODE_LOST" => "on the node: systemctl status kctl-node-agent",
-        "NODE_SUSPECT" => "wait a few seconds",
+        Code::NODE_LOST => "on the node: systemctl status kctl-node-agent",
+        Code::NODE_SUSPECT => "wait a few seconds",
         _ => "wait a few seconds; then on the node: systemctl status kctl-node-agent",
     }
 }
 
 /// The fix for an operation that waits for `reason`.
-pub fn waiting(reason: &str, operation: &str) -> Cure {
+pub fn waiting(reason: &Code, operation: &str) -> Cure {
     match reason {
-        "NODE_HELD" => Cure { text: "kctl node unhold".into(), names_nodes: true },
-        "CANARY_PAUSED" | "WAVE_PAUSED" => {
+        Code::NODE_HELD => Cure { text: "kctl node unhold".into(), names_nodes: true },
+        Code::CANARY_PAUSED | Code::WAVE_PAUSED => {
             format!("kctl operation promote {operation}, or roll back: kctl operation abort {operation}")
                 .into()
         }
-        "PAUSED" | "STEP_DONE" => {
+        Code::PAUSED | Code::STEP_DONE => {
             format!("kctl operation resume {operation}, or roll back: kctl operation abort {operation}")
                 .into()
         }
@@ -64,26 +59,26 @@ impl<'a> Cures<'a> {
     }
 
     /// The fix for a condition of `node`.
-    pub fn of(&self, node: &NodeView, code: &str, message: &str) -> Cure {
+    pub fn of(&self, node: &NodeView, code: &Code, message: &str) -> Cure {
         match code {
-            "IN_USE_NOT_ENABLED" | "STALE_ITERATOR" => self.in_use(node, message),
-            "KONG_DOWN" => "on the node: systemctl start kong; if it does not start: kctl doctor --local --conf KONG.CONF".into(),
-            "ERROR_LOG_UNREADABLE" | "RENEWAL_FAILED" | "CERTIFICATE_EXPIRING" => todo(code).into(),
+            Code::IN_USE_NOT_ENABLED | Code::STALE_ITERATOR => self.in_use(node, message),
+            Code::KONG_DOWN => "on the node: systemctl start kong; if it does not start: kctl doctor --local --conf KONG.CONF".into(),
+            Code::ERROR_LOG_UNREADABLE | Code::RENEWAL_FAILED | Code::CERTIFICATE_EXPIRING => code.todo().into(),
             // With two running copies of an agent there is nothing to approve.
-            "NODE_ID_IN_USE" if node.state != "Refused" => todo(code).into(),
-            "EPOCH_CHANGED" | "NODE_ID_IN_USE" | "NODE_DECOMMISSIONED" | "AGENT_ROLLED_BACK" => {
+            Code::NODE_ID_IN_USE if node.state != "Refused" => code.todo().into(),
+            Code::EPOCH_CHANGED | Code::NODE_ID_IN_USE | Code::NODE_DECOMMISSIONED | Code::AGENT_ROLLED_BACK => {
                 Cure { text: "kctl node approve".into(), names_nodes: true }
             }
-            "CONFIG_DRIFT" => format!(
+            Code::CONFIG_DRIFT => format!(
                 "kctl config history{0}; restore them: kctl group set {1} --config-drift heal",
                 group_flag(&node.group),
                 node.group
             )
             .into(),
-            code if code.starts_with("CONFIG_") => todo(code).into(),
-            "START_ENVIRONMENT_HIDDEN" | "MIGRATIONS_UNFINISHED" | "NO_PREFLIGHT" | "LEFT_OVER"
-            | "AWAITS_START" | "MIGRATIONS_NOT_OURS" | "NGINX_CONF_DIFFERS"
-            | "REFERENCED_AFTER_REMOVAL" => todo(code).into(),
+            code if code.as_str().starts_with("CONFIG_") => code.todo().into(),
+            Code::START_ENVIRONMENT_HIDDEN | Code::MIGRATIONS_UNFINISHED | Code::NO_PREFLIGHT | Code::LEFT_OVER
+            | Code::AWAITS_START | Code::MIGRATIONS_NOT_OURS | Code::NGINX_CONF_DIFFERS
+            | Code::REFERENCED_AFTER_REMOVAL => code.todo().into(),
             _ => ON_NODE.into(),
         }
     }

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::cure::{self, Cures, group_flag};
 use super::{Cure, Trouble};
-use crate::codes;
+use crate::codes::Code;
 use crate::proto::v1::{
     ClusterView, GroupView, NodeView, OperationView, PluginErrorView, StatusView, WaitingOn,
 };
 
 impl Trouble {
-    fn new(grave: bool, code: &str, message: impl Into<String>, cure: impl Into<Cure>) -> Self {
+    fn new(grave: bool, code: Code, message: impl Into<String>, cure: impl Into<Cure>) -> Self {
         Self {
             grave,
-            code: code.into(),
+            code,
             node: None,
             subject: None,
             message: message.into(),
@@ -46,23 +46,23 @@ pub fn members(cluster: &ClusterView) -> Vec<Trouble> {
     if cluster.leader.is_none() {
         let message = "the control plane has no leader";
         let cure = "wait a few seconds; then start the members that are down";
-        found.push(Trouble::new(true, "NO_LEADER", message, cure));
+        found.push(Trouble::new(true, Code::NO_LEADER, message, cure));
     }
     for member in cluster.members.iter().filter(|m| m.state == "unreachable") {
         let message = format!("member {} ({}) does not answer", member.id, member.address);
         let cure = "on its machine: systemctl start kctl-control-plane";
-        found.push(Trouble::new(false, "MEMBER_UNREACHABLE", message, cure).about(member.id));
+        found.push(Trouble::new(false, Code::MEMBER_UNREACHABLE, message, cure).about(member.id));
     }
-    let conditions = cluster.conditions.iter();
-    found.extend(
-        conditions.map(|c| Trouble::new(!is_mild(&c.code), &c.code, &c.message, cure::todo(&c.code))),
-    );
+    for condition in &cluster.conditions {
+        let code = Code::parse(&condition.code);
+        found.push(Trouble::new(!is_mild(&code), code.clone(), &condition.message, code.todo()));
+    }
     found
 }
 
 /// Whether an operation waits because work is in progress, which is no problem.
 fn is_work(reason: &str) -> bool {
-    matches!(reason, "IN_PROGRESS" | "BAKING" | "WATCHING_TRAFFIC")
+    matches!(Code::parse(reason), Code::IN_PROGRESS | Code::BAKING | Code::WATCHING_TRAFFIC)
 }
 
 fn waiting(operation: &OperationView) -> impl Iterator<Item = Trouble> {
@@ -74,8 +74,13 @@ fn waiting(operation: &OperationView) -> impl Iterator<Item = Trouble> {
         Trouble {
             node: Some(w.node.clone()).filter(|node| !node.is_empty()),
             details: vec![format!("reason: {}", w.reason)],
-            ..Trouble::new(false, "OPERATION_WAITING", message, cure::waiting(&w.reason, &operation.id))
-                .about(&operation.id)
+            ..Trouble::new(
+                false,
+                Code::OPERATION_WAITING,
+                message,
+                cure::waiting(&Code::parse(&w.reason), &operation.id),
+            )
+            .about(&operation.id)
         }
     })
 }
@@ -84,14 +89,14 @@ fn waiting(operation: &OperationView) -> impl Iterator<Item = Trouble> {
 fn configs_waiting(group: &GroupView) -> Option<Trouble> {
     let waiting = group.configs_waiting.as_ref().filter(|w| !is_work(&w.reason))?;
     let message = format!("plugin configurations wait: {}", waiting.message);
-    let cure = match waiting.reason.as_str() {
-        "GROUP_HELD" => format!("kctl group unhold {}", group.name),
-        "NODE_HELD" => format!("kctl node unhold {}", waiting.node),
+    let cure = match Code::parse(&waiting.reason) {
+        Code::GROUP_HELD => format!("kctl group unhold {}", group.name),
+        Code::NODE_HELD => format!("kctl node unhold {}", waiting.node),
         reason => format!("kctl explain {reason}; follow it: kctl config history{}", group_flag(&group.name)),
     };
     Some(Trouble {
         node: Some(waiting.node.clone()).filter(|node| !node.is_empty()),
-        ..Trouble::new(false, "CONFIG_WAITING", message, cure).about(&group.name)
+        ..Trouble::new(false, Code::CONFIG_WAITING, message, cure).about(&group.name)
     })
 }
 
@@ -105,7 +110,7 @@ fn kong_skew(view: &StatusView) -> Vec<Trouble> {
         let list = versions.into_iter().collect::<Vec<_>>().join(", ");
         let message = format!("nodes of group {group} run different versions of Kong: {list}");
         let cure = "run one version on all of them; until then a plugin may load on some of them only";
-        Trouble::new(false, "VERSION_SKEW", message, cure).about(group)
+        Trouble::new(false, Code::VERSION_SKEW, message, cure).about(group)
     });
     of_group.collect()
 }
@@ -118,7 +123,7 @@ fn kctl_skew(view: &StatusView) -> Vec<Trouble> {
     let skew = |message: String| {
         Trouble::new(
             false,
-            "VERSION_SKEW",
+            Code::VERSION_SKEW,
             message,
             "finish the upgrade: members first, one at a time, then agents",
         )
@@ -147,35 +152,44 @@ fn node(view: &NodeView, cures: &Cures<'_>) -> Vec<Trouble> {
     let silent = match view.state.as_str() {
         "Lost" => Some((
             true,
-            "NODE_LOST",
+            Code::NODE_LOST,
             "its agent no longer reports; everything else shown for it may be out of date",
         )),
-        "Suspect" => Some((false, "NODE_SUSPECT", "its agent missed its heartbeats")),
+        "Suspect" => Some((false, Code::NODE_SUSPECT, "its agent missed its heartbeats")),
         "Unknown" => {
-            Some((false, "NODE_NOT_REPORTED", "it has not reported since the present leader took over"))
+            Some((false, Code::NODE_NOT_REPORTED, "it has not reported since the present leader took over"))
         }
         _ => None,
     };
-    found.extend(silent.map(|(grave, code, message)| Trouble::new(grave, code, message, cure::silent(code))));
+    found.extend(
+        silent.map(|(grave, code, message)| Trouble::new(grave, code.clone(), message, cure::silent(&code))),
+    );
     // Planned conditions and mere notes are no problem.
-    let planned = |code: &str| matches!(code, "NODE_HELD" | "LEAVING" | "NO_DRAIN_HOOK" | "START_UNSEEN");
+    let planned = |code: &str| {
+        matches!(
+            Code::parse(code),
+            Code::NODE_HELD | Code::LEAVING | Code::NO_DRAIN_HOOK | Code::START_UNSEEN
+        )
+    };
     found.extend(view.errors.iter().filter(|error| error.ongoing).map(throws));
-    for condition in view.conditions.iter().filter(|c| !planned(&c.code) && c.code != "PLUGIN_THROWS") {
-        let cure = cures.of(view, &condition.code, &condition.message);
-        found.push(condition_of(&condition.code, &condition.message, cure));
+    for condition in view.conditions.iter().filter(|c| !planned(&c.code) && c.code != Code::PLUGIN_THROWS) {
+        let code = Code::parse(&condition.code);
+        let cure = cures.of(view, &code, &condition.message);
+        found.push(condition_of(code, &condition.message, cure));
     }
-    let said: BTreeSet<String> = found.iter().map(|t| t.code.clone()).collect();
+    let said: BTreeSet<String> = found.iter().map(|t| t.code.to_string()).collect();
     for plugin in view.plugins.iter().filter(|p| !p.code.is_empty() && !said.contains(&p.code)) {
-        let cure = cures.of(view, &plugin.code, &plugin.message);
+        let code = Code::parse(&plugin.code);
+        let cure = cures.of(view, &code, &plugin.message);
         let message = format!("{}: {}", plugin.name, plugin.message);
-        let mut trouble = condition_of(&plugin.code, &message, cure).about(&plugin.name);
+        let mut trouble = condition_of(code, &message, cure).about(&plugin.name);
         trouble.details.push(format!("state on the node: {}", plugin.state));
         found.push(trouble);
     }
     if view.old_workers > 0 {
         let message =
             format!("{} worker(s) of an earlier configuration still serve requests", view.old_workers);
-        found.push(Trouble::new(false, "OLD_WORKERS", message, cure::todo("OLD_WORKERS")));
+        found.push(Trouble::new(false, Code::OLD_WORKERS, message, Code::OLD_WORKERS.todo()));
     }
     found.iter_mut().for_each(|trouble| trouble.node = Some(view.id.clone()));
     found
@@ -185,33 +199,33 @@ fn node(view: &NodeView, cures: &Cures<'_>) -> Vec<Trouble> {
 fn throws(error: &PluginErrorView) -> Trouble {
     let release = format!("{} {}", error.plugin, error.version);
     let message = format!("{} throws errors: {}", release.trim_end(), error.message);
-    let cure = if error.fix.is_empty() { cure::todo("PLUGIN_THROWS") } else { error.fix.clone() };
+    let cure = if error.fix.is_empty() { Code::PLUGIN_THROWS.todo().to_owned() } else { error.fix.clone() };
     let details = vec![format!("errors at this line: {}", error.count)];
-    Trouble { details, ..Trouble::new(true, "PLUGIN_THROWS", message, cure).about(&error.plugin) }
+    Trouble { details, ..Trouble::new(true, Code::PLUGIN_THROWS, message, cure).about(&error.plugin) }
 }
 
 /// Whether everything still works with this condition, also after a restart.
-fn is_mild(code: &str) -> bool {
+fn is_mild(code: &Code) -> bool {
     matches!(
         code,
-        "CONF_NOT_IN_EFFECT"
-            | "PUT_BACK_DUE"
-            | "OLD_WORKERS"
-            | "DRAINING"
-            | "CONF_NOT_PREPARED"
-            | "START_ENVIRONMENT_HIDDEN"
-            | "MIGRATIONS_UNFINISHED"
-            | "AWAITS_START"
-            | "NO_PREFLIGHT"
-            | "LEFT_OVER"
-            | "ERROR_LOG_UNREADABLE"
-            | "RENEWAL_FAILED"
-            | "SEALING_KEY_PENDING"
-    ) || code.starts_with("CONFIG_")
-        || code.ends_with("_EXPIRING")
+        Code::CONF_NOT_IN_EFFECT
+            | Code::PUT_BACK_DUE
+            | Code::OLD_WORKERS
+            | Code::DRAINING
+            | Code::CONF_NOT_PREPARED
+            | Code::START_ENVIRONMENT_HIDDEN
+            | Code::MIGRATIONS_UNFINISHED
+            | Code::AWAITS_START
+            | Code::NO_PREFLIGHT
+            | Code::LEFT_OVER
+            | Code::ERROR_LOG_UNREADABLE
+            | Code::RENEWAL_FAILED
+            | Code::SEALING_KEY_PENDING
+    ) || code.as_str().starts_with("CONFIG_")
+        || code.as_str().ends_with("_EXPIRING")
 }
 
-fn condition_of(code: &str, message: &str, cure: Cure) -> Trouble {
-    let todo = codes::find(code).map(|entry| entry.todo.to_owned());
-    Trouble { details: todo.into_iter().collect(), ..Trouble::new(!is_mild(code), code, message, cure) }
+fn condition_of(code: Code, message: &str, cure: Cure) -> Trouble {
+    let todo = code.entry().map(|entry| entry.todo.to_owned());
+    Trouble { details: todo.into_iter().collect(), ..Trouble::new(!is_mild(&code), code, message, cure) }
 }

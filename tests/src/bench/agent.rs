@@ -15,6 +15,7 @@ use kctl_node_agent::gateway::kong::{Kong, KongConfig};
 use kctl_node_agent::ledger::Ledger;
 use kctl_node_agent::packages::Packages;
 use kctl_package::{LoadOptions, Unread, load};
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{NodeId, PluginName};
@@ -36,7 +37,10 @@ struct AtHand(BTreeMap<Digest, Bytes>);
 #[async_trait]
 impl ArtifactSource for AtHand {
     async fn fetch(&self, digest: &Digest) -> Result<Bytes, Fault> {
-        self.0.get(digest).cloned().ok_or_else(|| Fault::new("ARTIFACT_UNKNOWN", digest.to_string()))
+        self.0
+            .get(digest)
+            .cloned()
+            .ok_or_else(|| Fault::new(Code::parse("ARTIFACT_UNKNOWN"), digest.to_string()))
     }
 }
 

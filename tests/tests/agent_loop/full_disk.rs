@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use kctl_node_agent::reconcile::Policy;
+use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, ReleaseRef};
 use kctl_tests::plugins;
 use kctl_tests::small::Small;
@@ -103,7 +104,7 @@ async fn a_plugin_that_does_not_fit_waits_for_free_space() {
     node.want(3, 1 << 20);
     let ballast = node.disk.fill(6 << 20);
     let why = node.waits().await;
-    assert_eq!(why.code, "DISK_FULL");
+    assert_eq!(why.code, Code::DISK_FULL);
     let (path, free) = (node.world.job.lua_dir(), node.disk.free());
     let sentence =
         format!("{} has only {free} bytes free, so nothing was changed; free some space", path.display());
@@ -112,7 +113,7 @@ async fn a_plugin_that_does_not_fit_waits_for_free_space() {
 
     // The same agent continues without help once there is room.
     let code = node.watched(|why| {
-        assert_eq!(why.code, "DISK_FULL");
+        assert_eq!(why.code, Code::DISK_FULL);
         let _once = fs::remove_file(&ballast);
         None
     });
@@ -127,7 +128,7 @@ async fn many_small_files_take_more_room_than_their_bytes() {
     // Enough for the bytes, their archive and the reserve, but not for one page per file.
     node.disk.fill(7 << 20);
     let why = node.waits().await;
-    assert!(why.code == "DISK_FULL" && why.message.contains("nothing was changed"), "{why}");
+    assert!(why.code == Code::DISK_FULL && why.message.contains("nothing was changed"), "{why}");
     node.untouched();
 }
 
@@ -137,7 +138,7 @@ async fn running_out_of_inodes_leaves_no_partial_release() {
     let Some(mut node) = Cramped::new("size=64m,nr_inodes=40") else { return };
     node.want(60, 10);
     let why = node.waits().await;
-    assert_eq!(why.code, "DISK_FULL");
+    assert_eq!(why.code, Code::DISK_FULL);
     assert!(why.message.starts_with("cannot place ") && why.message.contains("No space left"), "{why}");
     node.untouched();
     node.disk.remount("size=64m,nr_inodes=10k");
@@ -172,7 +173,7 @@ fn a_disk_that_fills_up_during_the_install_leaves_no_partial_release() {
     });
     match why {
         Some(why) => {
-            assert_eq!(why.code, "DISK_FULL");
+            assert_eq!(why.code, Code::DISK_FULL);
             println!("{why}");
         }
         None => eprintln!("the files were placed before the disk was full"),

@@ -14,6 +14,7 @@ use kctl_node_agent::gateway::kong::{Kong, KongConfig};
 use kctl_node_agent::ledger::Ledger;
 use kctl_node_agent::packages::Packages;
 use kctl_node_agent::reconcile::Policy;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::spec::{NodeSpec, NodeStatus};
@@ -50,7 +51,7 @@ struct Directory(PathBuf);
 impl ArtifactSource for Directory {
     async fn fetch(&self, digest: &Digest) -> Result<Bytes, Fault> {
         let bytes = std::fs::read(self.0.join(digest.hex()));
-        bytes.map(Bytes::from).map_err(|e| Fault::new("ARTIFACT_UNKNOWN", e.to_string()))
+        bytes.map(Bytes::from).map_err(|e| Fault::new(Code::parse("ARTIFACT_UNKNOWN"), e.to_string()))
     }
 }
 
@@ -114,7 +115,7 @@ pub async fn run_watched(job: &Job, policy: Policy, mut look: impl FnMut(&NodeSt
         if let Some(code) = look(&status) {
             break code;
         }
-        let drifted = policy.heal && status.conditions.iter().any(|c| c.code.starts_with("DRIFT_"));
+        let drifted = policy.heal && status.conditions.iter().any(|c| c.code.as_str().starts_with("DRIFT_"));
         if status.spec_hash == spec.hash() && !drifted && is_done(&spec, &status, &job.lua_dir()) {
             break 0;
         }

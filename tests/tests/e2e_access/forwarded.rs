@@ -1,6 +1,7 @@
 //! One address of a follower is enough, and the leader still knows who calls.
 
 use kctl_net::tls::{LIFETIME, Token};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::StatusRequest;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
@@ -78,7 +79,11 @@ fn only_members_may_say_who_calls() {
         Fault::from_status(&answer.unwrap_err()).0
     };
 
-    assert_eq!(status(Some("member/2")).code, "CREDENTIALS_REQUIRED", "it gets none of the member's rights");
+    assert_eq!(
+        status(Some("member/2")).code,
+        Code::CREDENTIALS_REQUIRED,
+        "it gets none of the member's rights"
+    );
     for subject in [None, Some("node/kong-1")] {
         assert_eq!(status(subject).message, "only members forward requests");
     }

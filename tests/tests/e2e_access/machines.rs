@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kctl_net::network::{Tcp, dialer};
 use kctl_net::tls::{Keys, LIFETIME, Material, certify, new_key};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::CertifyRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
@@ -84,10 +85,10 @@ fn one_use_of_a_token_certifies_one_node() {
             answer.map(drop).map_err(|status| Fault::from_status(&status).0.code)
         })
     };
-    assert_eq!(ask("node/a", b"no request"), Err("CERTIFICATE_INVALID".into()));
+    assert_eq!(ask("node/a", b"no request"), Err(Code::CERTIFICATE_INVALID));
     assert_eq!(ask("node/a", &request), Ok(()));
     assert_eq!(ask("node/a", &request), Ok(()), "a retry after a lost answer");
-    assert_eq!(ask("node/b", &request), Err("TOKEN_USED".into()));
+    assert_eq!(ask("node/b", &request), Err(Code::TOKEN_USED));
 }
 
 #[test]

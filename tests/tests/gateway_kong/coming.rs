@@ -1,6 +1,7 @@
 //! Plugins that load: install, upgrade, verification and removal.
 
 use kctl_node_agent::gateway::Gateway as _;
+use kctl_shared::codes::Code;
 use kctl_shared::spec::{KongState, StepWord};
 use serde_json::json;
 
@@ -46,13 +47,13 @@ async fn an_upgrade_is_verified_by_its_files_not_by_its_version() {
     enact(&kong, &first, &without("hello", None)).await.unwrap();
     let workers = node.workers();
     let second = node.plugin("hello", "1.0.0", "local changed = true");
-    assert_eq!(kong.proven(&second).await.unwrap_err().code, "NOT_CONFIGURED");
+    assert_eq!(kong.proven(&second).await.unwrap_err().code, Code::NOT_CONFIGURED);
     enact(&kong, &second, &first).await.unwrap();
     assert_ne!(node.workers(), workers);
     // If the files differ from the digest, the verification fails, although the plugin runs.
     let place = second.generation.clone().unwrap().join("kong/plugins/hello/handler.lua");
     std::fs::write(place, handler("1.0.0", "-- tampered")).unwrap();
-    assert_eq!(kong.proven(&second).await.unwrap_err().code, "FILES_CHANGED");
+    assert_eq!(kong.proven(&second).await.unwrap_err().code, Code::FILES_CHANGED);
 }
 
 #[tokio::test]
@@ -124,7 +125,7 @@ async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
             .status
             .success()
     );
-    assert_eq!(kong.proven(&first).await.unwrap_err().code, "NOT_CONFIGURED");
+    assert_eq!(kong.proven(&first).await.unwrap_err().code, Code::NOT_CONFIGURED);
     assert!(kong.proven(&second).await.is_err());
     // Kong replaces killed workers by new ones with the old code. They are newer than the prepared configuration.
     let workers = node.workers();
@@ -141,11 +142,11 @@ async fn a_configuration_that_was_prepared_but_not_reloaded_is_not_verified() {
     // A worker that was just started does not have its process title yet.
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(20);
     let mut code = kong.proven(&second).await.unwrap_err().code;
-    while code == "WORKER_GENERATION_INCOMPLETE" && std::time::Instant::now() < deadline {
+    while code == Code::WORKER_GENERATION_INCOMPLETE && std::time::Instant::now() < deadline {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         code = kong.proven(&second).await.unwrap_err().code;
     }
-    assert_eq!(code, "RELOAD_NOT_TAKEN");
+    assert_eq!(code, Code::RELOAD_NOT_TAKEN);
     enact(&kong, &second, &first).await.unwrap();
 }
 

@@ -1,6 +1,7 @@
 //! Plugins that have entities, and a Kong or a database that is down.
 
 use kctl_node_agent::gateway::Gateway as _;
+use kctl_shared::codes::Code;
 use kctl_shared::spec::{KongState, StepWord};
 use serde_json::json;
 
@@ -16,12 +17,12 @@ async fn a_change_waits_for_a_kong_that_is_down_or_frozen() {
         (procfs::process::Process::new(node.pid()?).ok()?.stat().ok()?.state == 'T').then_some(())
     });
     assert_eq!(kong.observe().await.facts.state, KongState::Stopped);
-    assert_eq!(waiting(enact(&kong, &wanted, &before).await).code, "KONG_STOPPED");
+    assert_eq!(waiting(enact(&kong, &wanted, &before).await).code, Code::KONG_STOPPED);
     node.signal("CONT");
     node.stop();
     let conf = node.read_conf();
     assert_eq!(kong.observe().await.facts.state, KongState::Down);
-    assert_eq!(waiting(enact(&kong, &wanted, &before).await).code, "KONG_DOWN");
+    assert_eq!(waiting(enact(&kong, &wanted, &before).await).code, Code::KONG_DOWN);
     assert_eq!(node.read_conf(), conf);
     // A preflight still works, and the change succeeds once Kong is back.
     assert_eq!(kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()));
@@ -50,7 +51,7 @@ async fn a_plugin_in_use_is_not_dropped() {
     );
     let footprint = node.footprint();
     let failure = waiting(enact(&kong, &before, &wanted).await);
-    assert_eq!(failure.code, "IN_USE_NOT_ENABLED", "{failure}");
+    assert_eq!(failure.code, Code::IN_USE_NOT_ENABLED, "{failure}");
     assert!(failure.message.contains("hello"), "{failure}");
     assert_eq!(node.footprint(), footprint);
 }
@@ -81,7 +82,7 @@ async fn entities_are_found_and_deleted_by_id() {
         kong.delete_entity(&entity.id).await.unwrap();
     }
     assert_eq!(kong.scan(name).await, Ok(vec![]));
-    assert_eq!(kong.delete_entity("../services/s").await.unwrap_err().code, "BAD_ENTITY_ID");
+    assert_eq!(kong.delete_entity("../services/s").await.unwrap_err().code, Code::BAD_ENTITY_ID);
     enact(&kong, &without("hello", None), &wanted).await.unwrap();
 }
 
@@ -93,7 +94,7 @@ async fn a_change_waits_for_an_unreachable_database() {
     let footprint = node.footprint();
     assert_eq!(kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()));
     database.down();
-    assert_eq!(waiting(enact(&kong, &wanted, &before).await).code, "DATABASE_UNREACHABLE");
+    assert_eq!(waiting(enact(&kong, &wanted, &before).await).code, Code::DATABASE_UNREACHABLE);
     database.up();
     assert_eq!(node.footprint(), footprint);
     // The database fails between the preparation and the reload.
@@ -102,7 +103,7 @@ async fn a_change_waits_for_an_unreachable_database() {
             database.down();
         }
     };
-    assert_eq!(waiting(kong.enact(&wanted, &before, &progress).await).code, "DATABASE_UNREACHABLE");
+    assert_eq!(waiting(kong.enact(&wanted, &before, &progress).await).code, Code::DATABASE_UNREACHABLE);
     database.up();
     assert_eq!(node.footprint(), footprint);
     enact(&kong, &wanted, &before).await.unwrap();
@@ -124,11 +125,11 @@ async fn an_entity_created_just_before_the_reload_rolls_the_removal_back() {
         }
     };
     let failure = put_back(kong.enact(&without, &wanted, &progress).await);
-    assert_eq!(failure.code, "IN_USE_NOT_ENABLED", "{failure}");
+    assert_eq!(failure.code, Code::IN_USE_NOT_ENABLED, "{failure}");
     assert_eq!(node.read_conf(), conf);
     assert_eq!(node.ready().0, 200);
     assert_eq!(kong.proven(&wanted).await, Ok(()));
     // If the entity exists from the beginning, the agent changes nothing.
-    assert_eq!(waiting(enact(&kong, &without, &wanted).await).code, "IN_USE_NOT_ENABLED");
+    assert_eq!(waiting(enact(&kong, &without, &wanted).await).code, Code::IN_USE_NOT_ENABLED);
     assert_eq!(node.ready().0, 200);
 }

@@ -2,6 +2,7 @@
 
 use kctl_node_agent::gateway::Preflight;
 use kctl_node_agent::gateway::{EnactError, Gateway as _};
+use kctl_shared::codes::Code;
 
 use crate::node::{Node, SCHEMA, enact, handler, put_back, without};
 
@@ -87,7 +88,7 @@ async fn plugins_that_do_not_load_are_rejected_before_any_change() {
         std::fs::rename(bad.generation.unwrap().join("kong/plugins/bad"), to).unwrap();
         wanted.listed.extend(bad.listed);
         let failure = kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err();
-        assert_eq!(failure.code, code, "{failure}");
+        assert_eq!(failure.code, Code::parse(code), "{failure}");
         assert!(failure.message.contains(words), "{failure}");
         assert!(!failure.message.contains("stack traceback") && !failure.message.contains('\n'), "{failure}");
         assert_eq!(node.footprint(), footprint, "{code}");
@@ -108,7 +109,7 @@ async fn a_failure_after_the_reload_rolls_the_upgrade_back() {
     let init = node.plugin("hello", "1.1.0", "function H:init_worker() error('boom in init_worker') end");
     assert_eq!(kong.preflight(&init, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()));
     let failure = put_back(enact(&kong, &init, &good).await);
-    assert_eq!(failure.code, "INIT_WORKER_FAILED", "{failure}");
+    assert_eq!(failure.code, Code::INIT_WORKER_FAILED, "{failure}");
     assert!(failure.message.contains("boom in init_worker"), "{failure}");
     assert_eq!((node.read_conf(), node.ready()), (conf.clone(), ready.clone()));
     assert_eq!(kong.proven(&good).await, Ok(()));
@@ -122,7 +123,7 @@ async fn a_failure_after_the_reload_rolls_the_upgrade_back() {
     let api = node.generation(&[("hello", "1.2.0", &files)]);
     assert_eq!(kong.preflight(&api, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()));
     let failure = put_back(enact(&kong, &api, &good).await);
-    assert_eq!(failure.code, "ADMIN_API_BROKEN", "{failure}");
+    assert_eq!(failure.code, Code::ADMIN_API_BROKEN, "{failure}");
     assert!(failure.message.contains("boom in api.lua"), "{failure}");
     assert_eq!((node.read_conf(), node.ready()), (conf, ready));
     assert_eq!(kong.proven(&good).await, Ok(()));
@@ -131,11 +132,11 @@ async fn a_failure_after_the_reload_rolls_the_upgrade_back() {
     let kong = node.gateway_with(Preflight::Boot);
     assert_eq!(
         kong.preflight(&init, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err().code,
-        "INIT_WORKER_FAILED"
+        Code::INIT_WORKER_FAILED
     );
     assert_eq!(
         kong.preflight(&api, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err().code,
-        "ADMIN_API_BROKEN"
+        Code::ADMIN_API_BROKEN
     );
     assert_eq!(kong.preflight(&good, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()));
 }
@@ -154,7 +155,7 @@ async fn a_configuration_that_kong_rejects_is_rolled_back() {
     let before = without("hello", None);
     let ready = node.ready();
     let failure = put_back(enact(&kong, &broken, &before).await);
-    assert_eq!(failure.code, "PLUGIN_SYNTAX_ERROR", "{failure}");
+    assert_eq!(failure.code, Code::PLUGIN_SYNTAX_ERROR, "{failure}");
     assert_eq!((node.read_conf(), node.ready()), (conf, ready));
     assert_eq!(kong.proven(&before).await, Ok(()));
 }
@@ -170,7 +171,7 @@ async fn a_node_that_was_already_broken_is_reported() {
         .preflight(&node.plugin("hello", "1.0.0", ""), kctl_node_agent::gateway::Preflight::Parse)
         .await
         .unwrap_err();
-    assert_eq!(failure.code, "NODE_ALREADY_BROKEN", "{failure}");
+    assert_eq!(failure.code, Code::NODE_ALREADY_BROKEN, "{failure}");
     assert!(failure.message.contains("ghost plugin is enabled but not installed"), "{failure}");
     assert_eq!(node.read_conf(), conf);
 }
@@ -183,15 +184,15 @@ async fn a_plugin_that_ends_the_master_is_reported_and_kong_conf_is_restored() {
     let wanted =
         node.generation(&[("hello", "1.0.0", &[("handler.lua", "os.exit(0)"), ("schema.lua", SCHEMA)])]);
     let failure = kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err();
-    assert_eq!(failure.code, "PREFLIGHT_FAILED", "{failure}");
+    assert_eq!(failure.code, Code::PREFLIGHT_FAILED, "{failure}");
     // Without a preflight the plugin ends the running master.
     let before = without("hello", None);
     match enact(&kong, &wanted, &before).await {
-        Err(EnactError::NotPutBack(failure)) => assert_eq!(failure.code, "KONG_DOWN", "{failure}"),
+        Err(EnactError::NotPutBack(failure)) => assert_eq!(failure.code, Code::KONG_DOWN, "{failure}"),
         other => panic!("{other:?}"),
     }
     assert_eq!(node.read_conf(), original);
-    assert_eq!(kong.put_back(&before, &|_| {}).await.unwrap_err().code, "KONG_DOWN");
+    assert_eq!(kong.put_back(&before, &|_| {}).await.unwrap_err().code, Code::KONG_DOWN);
     kctl_tests::until("the old workers to be gone", 30, || {
         node.kill_orphans();
         node.get("/").is_err().then_some(())

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kctl_node_agent::gateway::Preflight;
 use kctl_node_agent::gateway::{EnactError, Gateway as _};
+use kctl_shared::codes::Code;
 use kctl_shared::spec::KongState;
 
 use crate::node::{Node, enact, is_alive, put_back, waiting, without};
@@ -31,7 +32,7 @@ async fn comes_and_goes(node: &Node) {
     assert_eq!((seen.facts.state, &seen.trouble), (KongState::Running, &None));
     assert_eq!((&seen.armed_generation, &seen.conf_generation), (&wanted.generation, &wanted.generation));
     assert!(seen.old_generations.iter().all(|g| Some(g) == wanted.generation.as_ref()), "{seen:?}");
-    assert!(seen.limits.iter().any(|l| l.code == "APPLIED_BY_RESTART"), "{seen:?}");
+    assert!(seen.limits.iter().any(|l| l.code == Code::APPLIED_BY_RESTART), "{seen:?}");
 
     // If nothing has to change, Kong does not restart, not even for a new agent.
     enact(&node.restarting(), &wanted, &before).await.unwrap();
@@ -93,7 +94,7 @@ async fn kong_is_not_stopped_for_a_configuration_that_cannot_start() {
     enact(&kong, &wanted, &before).await.unwrap();
     assert_eq!(node.send("POST", "/plugins", serde_json::json!({"name": "hello"})).0, 201);
     let footprint = node.footprint();
-    assert_eq!(waiting(enact(&kong, &before, &wanted).await).code, "IN_USE_NOT_ENABLED");
+    assert_eq!(waiting(enact(&kong, &before, &wanted).await).code, Code::IN_USE_NOT_ENABLED);
     assert_eq!(node.footprint(), footprint);
 }
 
@@ -172,7 +173,7 @@ async fn a_kong_in_the_foreground_is_not_restarted() {
     let wanted = node.plugin("hello", "1.0.0", "");
     let footprint = node.footprint();
     let tried = kong.preflight(&wanted, Preflight::Parse).await.unwrap_err();
-    assert_eq!(tried.code, "RESTART_IN_FOREGROUND");
+    assert_eq!(tried.code, Code::RESTART_IN_FOREGROUND);
     assert_eq!(enact(&kong, &wanted, &before).await, Err(EnactError::Refused(tried)));
     assert_eq!(node.footprint(), footprint);
     enact(&node.gateway(), &wanted, &before).await.unwrap();
@@ -192,7 +193,7 @@ async fn a_kong_that_is_down_is_not_started() {
     let conf = node.read_conf();
     node.stop();
     assert!(
-        matches!(enact(&kong, &before, &wanted).await, Err(EnactError::Waiting(f)) if f.code == "KONG_DOWN")
+        matches!(enact(&kong, &before, &wanted).await, Err(EnactError::Waiting(f)) if f.code == Code::KONG_DOWN)
     );
     assert_eq!((node.read_conf(), node.is_up()), (conf, false));
     assert!(!kong.observe().await.stopped_by_us);

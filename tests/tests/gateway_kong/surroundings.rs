@@ -3,6 +3,7 @@
 use kctl_node_agent::gateway::Gateway as _;
 use kctl_node_agent::gateway::Preflight;
 use kctl_node_agent::gateway::kong::Limits;
+use kctl_shared::codes::Code;
 
 use crate::node::{Node, enact, put_back, refused, without};
 
@@ -29,7 +30,7 @@ async fn settings_from_the_environment_survive() {
     assert_eq!(settings(&node), before);
     assert_eq!(node.get("/").unwrap().1["configuration"]["log_level"], "info");
     let trouble = kong.observe().await.trouble.unwrap();
-    assert_eq!(trouble.code, "CONF_NOT_IN_EFFECT");
+    assert_eq!(trouble.code, Code::CONF_NOT_IN_EFFECT);
     assert!(trouble.message.contains("log_level") && !trouble.message.contains("info"), "{trouble}");
 }
 
@@ -42,10 +43,10 @@ async fn plugins_from_the_environment_are_left_alone() {
     let footprint = node.footprint();
     assert_eq!(
         kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err().code,
-        "ENV_OVERRIDES_CONF"
+        Code::ENV_OVERRIDES_CONF
     );
     let failure = refused(enact(&kong, &wanted, &without("hello", None)).await);
-    assert_eq!(failure.code, "ENV_OVERRIDES_CONF", "{failure}");
+    assert_eq!(failure.code, Code::ENV_OVERRIDES_CONF, "{failure}");
     assert_eq!(node.footprint(), footprint);
 }
 
@@ -81,7 +82,7 @@ async fn a_configuration_that_would_lose_its_lua_path_is_not_changed() {
     let wanted = node.plugin("hello", "1.0.0", "");
     let footprint = node.footprint();
     let failure = refused(enact(&kong, &wanted, &without("hello", None)).await);
-    assert_eq!(failure.code, "EFFECTIVE_CONFIG_DIFFERS", "{failure}");
+    assert_eq!(failure.code, Code::EFFECTIVE_CONFIG_DIFFERS, "{failure}");
     assert!(failure.message.contains("LUA_PATH"), "{failure}");
     assert_eq!(node.footprint(), footprint);
 }
@@ -124,10 +125,10 @@ async fn unusable_conf_files_and_commands_are_rejected_without_a_change() {
         if let Some(text) = &text {
             node.write_conf(text);
         }
-        assert_eq!(refused(enact(&kong, &wanted, &before).await).code, code);
+        assert_eq!(refused(enact(&kong, &wanted, &before).await).code, Code::parse(code));
         assert_eq!(
             kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err().code,
-            code
+            Code::parse(code)
         );
         assert_eq!(std::fs::read_to_string(node.conf()).ok(), text, "{code}");
         node.write_conf(&original);
@@ -136,13 +137,13 @@ async fn unusable_conf_files_and_commands_are_rejected_without_a_change() {
     std::fs::create_dir(node.conf()).unwrap();
     assert_eq!(
         kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err().code,
-        "CONF_NOT_A_FILE"
+        Code::CONF_NOT_A_FILE
     );
-    assert_eq!(kong.observe().await.trouble.unwrap().code, "CONF_NOT_A_FILE");
+    assert_eq!(kong.observe().await.trouble.unwrap().code, Code::CONF_NOT_A_FILE);
     std::fs::remove_dir(node.conf()).unwrap();
     node.write_conf(&original);
     set_mode(&node.conf(), 0o444);
-    assert_eq!(refused(enact(&kong, &wanted, &before).await).code, "CONF_READ_ONLY");
+    assert_eq!(refused(enact(&kong, &wanted, &before).await).code, Code::CONF_READ_ONLY);
     set_mode(&node.conf(), 0o644);
 
     let script = node.path("fake");
@@ -158,10 +159,10 @@ async fn unusable_conf_files_and_commands_are_rejected_without_a_change() {
         set_mode(&script, 0o755);
         let limits = Limits { command: std::time::Duration::from_secs(1), ..Limits::default() };
         let kong = node.gateway_on(script.clone(), limits);
-        assert_eq!(refused(enact(&kong, &wanted, &before).await).code, code);
+        assert_eq!(refused(enact(&kong, &wanted, &before).await).code, Code::parse(code));
     }
     let kong = node.gateway_on(node.path("nothing"), Limits::default());
-    assert_eq!(refused(enact(&kong, &wanted, &before).await).code, "KONG_NOT_FOUND");
+    assert_eq!(refused(enact(&kong, &wanted, &before).await).code, Code::KONG_NOT_FOUND);
     assert_eq!((node.read_conf(), env()), (original, armed));
 }
 

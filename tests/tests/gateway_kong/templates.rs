@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use kctl_node_agent::gateway::kong::{Apply, Kong, KongConfig};
 use kctl_node_agent::gateway::{Gateway as _, Preflight, Wanted};
 use kctl_sandbox::dev::ports;
+use kctl_shared::codes::Code;
 use kctl_tests::cluster::{Ran, kctl_binary};
 use kctl_tests::until;
 
@@ -58,7 +59,7 @@ async fn an_unknown_or_edited_template_stops_the_change() {
     let (node, template, port) = customized();
     let (wanted, before) = (node.plugin("hello", "1.0.0", ""), node.footprint());
     let failure = node.gateway().preflight(&wanted, Preflight::Parse).await.unwrap_err();
-    assert_eq!(failure.code, "NGINX_CONF_DIFFERS");
+    assert_eq!(failure.code, Code::NGINX_CONF_DIFFERS);
     assert!(failure.message.contains(&format!("`listen 127.0.0.1:{port}`")), "{failure}");
     assert!(
         failure.message.contains("kong.nginx_conf") && !failure.message.contains("Kong said"),

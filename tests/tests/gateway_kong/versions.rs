@@ -4,6 +4,7 @@ use std::fs;
 
 use kctl_node_agent::gateway::Gateway as _;
 use kctl_node_agent::gateway::Wanted;
+use kctl_shared::codes::Code;
 use kctl_shared::spec::KongState;
 
 use crate::node::{Node, SCHEMA, enact, put_back, without};
@@ -46,7 +47,11 @@ async fn comes_is_upgraded_and_goes(version: &str) {
     assert_eq!((seen.facts.state, seen.facts.version.as_str()), (KongState::Running, version));
     assert_eq!(seen.armed_generation, first.generation, "{version}");
     assert!(seen.loaded.unwrap().contains_key("hello"), "{version}");
-    assert_eq!(seen.limits.iter().any(|l| l.code == "APPLIED_BY_RESTART"), !node.since(0, 11), "{version}");
+    assert_eq!(
+        seen.limits.iter().any(|l| l.code == Code::APPLIED_BY_RESTART),
+        !node.since(0, 11),
+        "{version}"
+    );
 
     // Repeating the change does nothing.
     let pid = node.pid();
@@ -68,7 +73,7 @@ async fn an_invalid_priority_is_found_before_the_reload() {
     let wanted = plugin(&node, "1.0.0", r#"H.PRIORITY = "high""#);
     let failure =
         node.gateway().preflight(&wanted, kctl_node_agent::gateway::Preflight::Boot).await.unwrap_err();
-    assert_eq!(failure.code, "INIT_WORKER_FAILED", "{failure}");
+    assert_eq!(failure.code, Code::INIT_WORKER_FAILED, "{failure}");
     assert!(failure.message.contains("attempt to compare"), "{failure}");
 }
 
@@ -90,7 +95,7 @@ async fn breaks(version: &str) {
             Ok(()),
             "{version}"
         );
-        assert!(kong.observe().await.limits.iter().any(|l| l.code == "NO_PREFLIGHT"), "{version}");
+        assert!(kong.observe().await.limits.iter().any(|l| l.code == Code::NO_PREFLIGHT), "{version}");
         let failure = put_back(enact(&kong, &broken, &before).await);
         assert!(failure.message.contains("boom"), "{version}: {failure}");
         assert_eq!(node.get("/").unwrap().0, 200, "{version}");
@@ -136,7 +141,7 @@ async fn an_unsupported_kong_is_not_changed() {
             .preflight(&plugin(&node, "1.0.0", ""), kctl_node_agent::gateway::Preflight::Parse)
             .await
             .unwrap_err();
-        assert!(failure.code.starts_with("KONG_VERSION_"), "{failure}");
+        assert!(failure.code.as_str().starts_with("KONG_VERSION_"), "{failure}");
         assert_eq!(kong.observe().await.trouble.map(|t| t.code), Some(failure.code));
     }
     assert_eq!(node.read_conf(), conf);

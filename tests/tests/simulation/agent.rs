@@ -8,6 +8,7 @@ use kctl_node_agent::gateway::Wanted;
 use kctl_node_agent::ledger::{Record, Traffic};
 use kctl_node_agent::reconcile::{Observed, Policy, reconcile};
 use kctl_node_agent::status;
+use kctl_shared::codes::Code;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{EntityReport, Failure, Grant, NodeSpec, NodeStatus, Placement};
 use kctl_shared::time::Timestamp;
@@ -148,7 +149,7 @@ impl Agent {
             match process.record.admits(&spec) {
                 Ok(true) => process.record.follow(spec),
                 Ok(false) => {}
-                Err(fault) if fault.code == "SPEC_CONFLICT" => {
+                Err(fault) if fault.code == Code::SPEC_CONFLICT => {
                     around.facts.push(Fact::Conflict(fault.message))
                 }
                 Err(_) => around.facts.push(Fact::Refused),
@@ -232,7 +233,7 @@ impl Process {
         let unlucky = around.chaos && around.rng.random_bool(0.1);
         match action {
             Action::Fetch { plugin, grant, .. } if unlucky => {
-                attempts.wait(&plugin, grant, Failure::new("FETCH_FAILED", "made up"), around.now)
+                attempts.wait(&plugin, grant, Failure::new(Code::FETCH_FAILED, "made up"), around.now)
             }
             Action::Fetch { plugin, grant, release } => {
                 machine.stored.entry(plugin.clone()).or_default().insert(release.placement());
@@ -244,7 +245,7 @@ impl Process {
                 if machine.tries(&wanted) || (around.chaos && around.rng.random_bool(0.3)) {
                     attempts.pass(&plugin, grant, release, how);
                 } else {
-                    attempts.fail(&plugin, grant, Failure::new("PREFLIGHT_FAILED", "made up"));
+                    attempts.fail(&plugin, grant, Failure::new(Code::PREFLIGHT_FAILED, "made up"));
                 }
             }
             Action::Enact { plugins, mut wanted } => {
@@ -260,7 +261,7 @@ impl Process {
                 self.doing = Some(Doing { plugins, wanted, at: At::Write, unlucky });
             }
             Action::Arrange { plugin, grant, wanted } if !machine.tries(&wanted) => {
-                attempts.fail(&plugin, grant, Failure::new("PREFLIGHT_FAILED", "made up"));
+                attempts.fail(&plugin, grant, Failure::new(Code::PREFLIGHT_FAILED, "made up"));
             }
             Action::Arrange { plugin, grant, mut wanted } => {
                 wanted.generation = machine.link(self.next_generation(), &wanted);
@@ -322,7 +323,12 @@ impl Process {
         let back = self.way_back();
         let wait = |this: &mut Self, doing: &Doing, code: &str| {
             for (plugin, grant) in &doing.plugins {
-                this.record.attempts.wait(plugin, *grant, Failure::new(code, "made up"), around.now);
+                this.record.attempts.wait(
+                    plugin,
+                    *grant,
+                    Failure::new(Code::parse(code), "made up"),
+                    around.now,
+                );
             }
         };
         doing.at = match doing.at {
@@ -418,6 +424,6 @@ impl Process {
     }
 
     fn give_up(&mut self, plugins: &BTreeMap<PluginName, Grant>, code: &str) {
-        self.record.attempts.give_up(plugins, &Failure::new(code, "made up"));
+        self.record.attempts.give_up(plugins, &Failure::new(Code::parse(code), "made up"));
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kctl_node_agent::entities::applier::{is_due, missing, tally, tally_attached, unknown};
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::spec::{Entity, EntityReport, Failure};
 
@@ -37,7 +38,7 @@ impl Process {
         let leased = around.now.plus_ms(MARGIN_MS) < self.lease_until;
         if !leased || !machine.up {
             self.scan = None;
-            report.waiting = Some(Failure::new("LEASE_LOST", "made up"));
+            report.waiting = Some(Failure::new(Code::LEASE_LOST, "made up"));
             self.report = Some(report);
             return false;
         }
@@ -64,12 +65,12 @@ impl Process {
             Some(mut scan) => {
                 if let Some(id) = scan.missing.pop() {
                     if !machine.loaded.contains_key(&task.plugin) {
-                        report.waiting = Some(Failure::new("ADMIN_API_BAD_ANSWER", "not enabled"));
+                        report.waiting = Some(Failure::new(Code::ADMIN_API_BAD_ANSWER, "not enabled"));
                         self.report = Some(report);
                         return false;
                     }
                     if around.orphans.contains(&id) {
-                        scan.refused.insert(id, Failure::new("ENTITY_REFUSED", "made up"));
+                        scan.refused.insert(id, Failure::new(Code::ENTITY_REFUSED, "made up"));
                     } else {
                         around.entities.insert(id.clone(), task.plugin.clone());
                         around.facts.push(Fact::EntityAttached { id, plugin: task.plugin.clone() });

@@ -11,6 +11,7 @@ use kctl_control_plane::state::maintenance::GroupChange;
 use kctl_control_plane::state::operation::RequestKey;
 use kctl_control_plane::state::{ClusterState, Command};
 use kctl_node_agent::entities::configs::{asks_first, is_due};
+use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{NodeId, PluginName};
@@ -191,7 +192,7 @@ impl Process {
         } else if let Some((id, to)) = round.open.pop() {
             match &to {
                 Some((plugin, _)) if !machine.loaded.contains_key(plugin) => {
-                    round.refused.insert(id, Failure::new("ENTITY_REFUSED", "not enabled"));
+                    round.refused.insert(id, Failure::new(Code::ENTITY_REFUSED, "not enabled"));
                     self.configs.refused_at = around.now;
                     self.configs.round = Some(round);
                     return true;
@@ -244,7 +245,7 @@ impl Process {
 
     fn interrupted(&mut self, task: &ConfigTask, code: &str) -> bool {
         let mut report = self.report_on(task);
-        report.waiting = Some(Failure::new(code, "made up"));
+        report.waiting = Some(Failure::new(Code::parse(code), "made up"));
         let changed = self.configs.report.as_ref() != Some(&report);
         self.configs.report = Some(report);
         changed

@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kctl_node_agent::gateway::Preflight;
 use kctl_node_agent::gateway::{EnactError, Gateway, KongObserved, Progress, Wanted};
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Entity, Failure, StepWord};
 use rand::RngExt as _;
@@ -25,7 +26,7 @@ pub struct Kong {
 }
 
 fn down() -> Failure {
-    Failure::new("KONG_DOWN", "no master process lives")
+    Failure::new(Code::KONG_DOWN, "no master process lives")
 }
 
 fn settle(node: &mut Node) {
@@ -58,7 +59,7 @@ impl Kong {
         if node.has_admin_api() && !lacking.is_empty() {
             let message = format!("{lacking:?} in use");
             world.broken("I2", format!("{} is to drop {message}", self.node));
-            return Err(Failure::new("IN_USE_NOT_ENABLED", message));
+            return Err(Failure::new(Code::IN_USE_NOT_ENABLED, message));
         }
         Ok(())
     }
@@ -123,19 +124,19 @@ impl Gateway for Kong {
 
     async fn proven(&self, wanted: &Wanted) -> Result<(), Failure> {
         let proves = self.with(|node| node.proves(wanted));
-        proves.then_some(()).ok_or_else(|| Failure::new("NOT_PROVEN", "something else runs"))
+        proves.then_some(()).ok_or_else(|| Failure::new(Code::NOT_PROVEN, "something else runs"))
     }
 
     async fn preflight(&self, wanted: &Wanted, _: Preflight) -> Result<(), Failure> {
         self.pause(20..150).await;
         let loads = self.with(|node| node.tries(wanted));
-        loads.then_some(()).ok_or_else(|| Failure::new("PREFLIGHT_FAILED", "files are missing"))
+        loads.then_some(()).ok_or_else(|| Failure::new(Code::PREFLIGHT_FAILED, "files are missing"))
     }
 
     async fn arrange_start(&self, wanted: &Wanted, _: &PluginName) -> Result<(), Failure> {
         self.preflight(wanted, Preflight::Parse).await?;
         if self.with(|node| node.up) {
-            return Err(Failure::new("KONG_RUNNING", "Kong has started meanwhile"));
+            return Err(Failure::new(Code::KONG_RUNNING, "Kong has started meanwhile"));
         }
         self.write(wanted);
         // A real start prepares by itself.
@@ -171,7 +172,7 @@ impl Gateway for Kong {
         if self.proves(wanted) {
             return Ok(());
         }
-        let failure = Failure::new("RELOAD_UNPROVEN", "what was wanted does not run");
+        let failure = Failure::new(Code::parse("RELOAD_UNPROVEN"), "what was wanted does not run");
         progress(StepWord::RollingBack);
         match self.put_back(before, progress).await {
             Ok(()) => Err(EnactError::PutBack(failure)),
@@ -193,7 +194,11 @@ impl Gateway for Kong {
             lock(&self.world).count("put back");
             return Ok(());
         }
-        Err(if self.with(|node| node.up) { Failure::new("RELOAD_UNPROVEN", "not back yet") } else { down() })
+        Err(if self.with(|node| node.up) {
+            Failure::new(Code::parse("RELOAD_UNPROVEN"), "not back yet")
+        } else {
+            down()
+        })
     }
 
     async fn scan(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure> {
@@ -235,7 +240,7 @@ impl Gateway for Kong {
 impl Kong {
     fn reachable(&self) -> Result<(), Failure> {
         let answers = self.with(|node| node.has_admin_api());
-        answers.then_some(()).ok_or_else(|| Failure::new("ADMIN_API_UNREACHABLE", "nobody answers"))
+        answers.then_some(()).ok_or_else(|| Failure::new(Code::ADMIN_API_UNREACHABLE, "nobody answers"))
     }
 }
 
@@ -248,5 +253,5 @@ fn lacking(world: &World, plugin: &PluginName) -> Option<String> {
 fn plugin_of(entity: &Entity) -> Result<PluginName, Failure> {
     let body: serde_json::Value = serde_json::from_str(&entity.body).unwrap_or_default();
     let name = body["name"].as_str().unwrap_or_default();
-    PluginName::parse(name).map_err(|e| Failure::new("ENTITY_REFUSED", e.message))
+    PluginName::parse(name).map_err(|e| Failure::new(Code::ENTITY_REFUSED, e.message))
 }

@@ -235,7 +235,7 @@ impl Person {
                     self.call_off(id).await;
                 }
                 Ok(_) => {}
-                Err(fault) if fault.code.contains("NOT_FOUND") => {
+                Err(fault) if fault.code.as_str().contains("NOT_FOUND") => {
                     return Err(format!("I4: {id} of {} was acknowledged: {fault}", self.plugin));
                 }
                 Err(fault) if self.late(since) => {

@@ -1,5 +1,6 @@
 //! The step that re-creates deleted entities: which node works on it, and when it is over.
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Grant, NodeStatus};
 
@@ -20,7 +21,7 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
     let applier = operation.applier.as_ref()?.node.clone();
     let Some((task, _)) = applier_report(round) else {
         let message = format!("{applier} is about to re-create plugin configurations");
-        round.waiting.push(waiting_on(round, &applier, "IN_PROGRESS", message));
+        round.waiting.push(waiting_on(round, &applier, Code::IN_PROGRESS, message));
         return None;
     };
 
@@ -29,18 +30,18 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
     for (id, why) in task.refused.iter().take(NAMED) {
         let what = operation.entities.get(id).map(String::as_str).unwrap_or_default();
         let message = format!("{what} {id} cannot be re-created: {}", why.message);
-        let waiting = WaitingOn { node: None, ..waiting_on(round, &applier, &why.code, message) };
+        let waiting = WaitingOn { node: None, ..waiting_on(round, &applier, why.code.clone(), message) };
         round.waiting.push(waiting);
     }
 
     // The applier must find the entities in consecutive scans.
     if let Some(w) = &task.waiting {
-        round.waiting.push(waiting_on(round, &applier, &w.code, w.message.clone()));
+        round.waiting.push(waiting_on(round, &applier, w.code.clone(), w.message.clone()));
         return None;
     }
     if task.attached_in_a_row < COMPLETE_SCANS {
         let message = format!("{applier} is re-creating {} plugin configurations", operation.entities.len());
-        round.waiting.push(waiting_on(round, &applier, "IN_PROGRESS", message));
+        round.waiting.push(waiting_on(round, &applier, Code::IN_PROGRESS, message));
         return None;
     }
 
@@ -53,7 +54,7 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
         let message = format!(
             "{former} worked on plugin configurations before and has not confirmed yet that it stopped"
         );
-        round.waiting.push(waiting_on(round, &former, "IN_PROGRESS", message));
+        round.waiting.push(waiting_on(round, &former, Code::IN_PROGRESS, message));
         return None;
     }
 

@@ -2,8 +2,7 @@
 //!
 //! Only a proof that answers the node's current grant counts. Everything else becomes a reason to wait that users see.
 
-use std::borrow::Cow;
-
+use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::method::Method;
 use kctl_shared::mutant;
@@ -69,7 +68,7 @@ pub(crate) fn judge(
             round.operation.policy.node_deadline_ms / 1000,
             waiting.message
         );
-        return Judgement::Over(Verdict::Failed(Failure::new("NODE_DEADLINE", message)));
+        return Judgement::Over(Verdict::Failed(Failure::new(Code::NODE_DEADLINE, message)));
     }
     Judgement::Open(waiting)
 }
@@ -100,7 +99,7 @@ impl<'a> Proof<'a> {
             None => answer.stage < Stage::Enabled && answer.loaded.is_none(),
         };
         // Files that other people put there under this name do not come from the operation.
-        let theirs = || answer.failure.as_ref().is_some_and(|f| f.code == "PLUGIN_NOT_OURS");
+        let theirs = || answer.failure.as_ref().is_some_and(|f| f.code == Code::PLUGIN_NOT_OURS);
         let before = || self.before.as_ref().filter(|(_, target)| target.includes(node)).map(|(r, _)| r);
         let has = |wanted: &ReleaseRef| answer.staged.iter().any(|s| s.is(wanted));
         let release = self.release.as_ref();
@@ -131,48 +130,42 @@ fn reason(
     since: Timestamp,
 ) -> WaitingOn {
     let node = place.node;
-    let waiting = |reason: Cow<'static, str>, message: String, since| WaitingOn {
-        node: Some(node.clone()),
-        reason,
-        message,
-        since,
-    };
+    let waiting =
+        |reason: Code, message: String, since| WaitingOn { node: Some(node.clone()), reason, message, since };
 
     // Liveness comes first: the last report of an unreachable agent may be out of date.
     if round.fleet.liveness_of(place.report, round.now) != Liveness::Live {
         let seen = round.fleet.seen_of(place.report);
         let message =
             format!("the agent of {node} has not been heard for {} s", round.now.since(seen) / 1000);
-        return waiting("AGENT_UNREACHABLE".into(), message, seen);
+        return waiting(Code::AGENT_UNREACHABLE, message, seen);
     }
 
     let status = place.report.map(|r| &r.status);
     let kong = status.map(|s| s.kong.state).unwrap_or_default();
-    let hook = status.and_then(|s| s.conditions.iter().find(|c| c.code.ends_with("DRAIN_FAILED")));
+    let hook = status.and_then(|s| {
+        s.conditions.iter().find(|c| matches!(c.code, Code::DRAIN_FAILED | Code::UNDRAIN_FAILED))
+    });
     if let Some(failure) = hook {
-        return waiting(failure.code.clone().into(), failure.message.clone(), since);
+        return waiting(failure.code.clone(), failure.message.clone(), since);
     }
 
     // An install works without a running Kong, so that is the reason only if it takes long.
     let needs_kong = round.operation.kind == OperationKind::Remove || round.now.since(since) > GRACE_MS;
     match answer {
-        Some(PluginStatus { waiting: Some(w), .. }) if w.code == "AWAITS_START" => {
-            waiting("KONG_DOWN".into(), w.message.clone(), since)
+        Some(PluginStatus { waiting: Some(w), .. }) if w.code == Code::AWAITS_START => {
+            waiting(Code::KONG_DOWN, w.message.clone(), since)
         }
-        Some(PluginStatus { waiting: Some(w), .. }) => {
-            waiting(w.code.clone().into(), w.message.clone(), since)
-        }
+        Some(PluginStatus { waiting: Some(w), .. }) => waiting(w.code.clone(), w.message.clone(), since),
         _ if kong == KongState::Down && needs_kong => {
-            waiting("KONG_DOWN".into(), format!("Kong is not running on {node}"), since)
+            waiting(Code::KONG_DOWN, format!("Kong is not running on {node}"), since)
         }
         _ if kong == KongState::Stopped => {
-            waiting("KONG_STOPPED".into(), format!("Kong's master process on {node} is stopped"), since)
+            waiting(Code::KONG_STOPPED, format!("Kong's master process on {node} is stopped"), since)
         }
-        Some(PluginStatus { failure: Some(f), .. }) => {
-            waiting(f.code.clone().into(), f.message.clone(), since)
-        }
-        Some(answer) => waiting("IN_PROGRESS".into(), format!("{node} is {}", answer.word), since),
-        None => waiting("IN_PROGRESS".into(), format!("{node} has not started on it yet"), since),
+        Some(PluginStatus { failure: Some(f), .. }) => waiting(f.code.clone(), f.message.clone(), since),
+        Some(answer) => waiting(Code::IN_PROGRESS, format!("{node} is {}", answer.word), since),
+        None => waiting(Code::IN_PROGRESS, format!("{node} has not started on it yet"), since),
     }
 }
 
@@ -226,8 +219,8 @@ pub(crate) fn before_passing(round: &Round<'_>, step: &Step) -> Option<Vec<Waiti
         .filter_map(|node| {
             let (_, message) = lingering(node)?;
             let liveness = round.fleet.liveness(node, round.now);
-            let reason = if liveness == Liveness::Live { "OLD_WORKERS" } else { "AGENT_UNREACHABLE" };
-            Some(WaitingOn { node: Some(node.clone()), reason: reason.into(), message, since: settled })
+            let reason = if liveness == Liveness::Live { Code::OLD_WORKERS } else { Code::AGENT_UNREACHABLE };
+            Some(WaitingOn { node: Some(node.clone()), reason, message, since: settled })
         })
         .collect();
     (!waiting.is_empty()).then_some(waiting)

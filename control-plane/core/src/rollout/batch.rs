@@ -3,6 +3,7 @@
 //! They wait for each other before each wave, so that a node reloads once for all of them. They take their last step
 //! together, and roll back together.
 
+use kctl_shared::codes::Code;
 use kctl_shared::mutant;
 use kctl_shared::spec::Failure;
 
@@ -24,7 +25,7 @@ pub(crate) fn follow(round: &Round<'_>) -> Option<Command> {
         operation: operation.id.clone(),
         from: operation.cursor,
         phase: Phase::RollingBack,
-        error: Some(Failure::new("BATCH_WENT_BACK", message)),
+        error: Some(Failure::new(Code::BATCH_WENT_BACK, message)),
         steps: runbook::abort(round.state, operation),
     })
 }
@@ -40,7 +41,7 @@ pub(crate) fn last_step(round: &Round<'_>) -> Option<WaitingOn> {
 }
 
 pub(super) fn waits(operation: &Operation, message: String) -> WaitingOn {
-    WaitingOn { node: None, reason: "BATCH_BEHIND".into(), message, since: operation.progressed_at() }
+    WaitingOn { node: None, reason: Code::BATCH_BEHIND, message, since: operation.progressed_at() }
 }
 
 /// Why a wave does not begin yet: another operation of the batch is behind. The one that is furthest behind never

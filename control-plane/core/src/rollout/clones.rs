@@ -1,11 +1,12 @@
 //! Two machines under one node id. A proof of one says nothing about the other, so no barrier accepts it.
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 
 use super::{Round, WaitingOn};
 use crate::state::operation::Phase;
 
-pub const CODE: &str = "NODE_ID_IN_USE";
+pub const CODE: Code = Code::NODE_ID_IN_USE;
 
 pub fn message(node: &NodeId) -> String {
     format!(
@@ -16,7 +17,7 @@ pub fn message(node: &NodeId) -> String {
 pub(super) fn waiting(round: &Round<'_>, node: &NodeId) -> Option<WaitingOn> {
     round.fleet.is_cloned(node, round.now).then(|| WaitingOn {
         node: Some(node.clone()),
-        reason: CODE.into(),
+        reason: CODE,
         message: if round.fleet.refused.contains_key(node) { format!("one of two copies of the agent of {node} has stopped; to go on with the other: kctl node approve {node}") } else { message(node) },
         since: round.operation.progressed_at(),
     })

@@ -1,7 +1,6 @@
 //! Decides which node writes the plugin configurations of a group, and when Kong has them all.
 
-use std::borrow::Cow;
-
+use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, Healed};
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::time::Timestamp;
@@ -120,9 +119,9 @@ pub fn waiting(
     configs: &Configs,
 ) -> Option<WaitingOn> {
     let newest = configs.newest().filter(|r| r.applied.is_none())?;
-    let waiting = |node: Option<&NodeId>, reason: String, message: String| WaitingOn {
+    let waiting = |node: Option<&NodeId>, reason: Code, message: String| WaitingOn {
         node: node.cloned(),
-        reason: Cow::Owned(reason),
+        reason,
         message,
         since: newest.at,
     };
@@ -130,21 +129,21 @@ pub fn waiting(
     // Holds come first: they block the write whatever the nodes report.
     if state.groups.get(group).is_some_and(|g| g.hold.is_some()) {
         let message = format!("group {group} is held; to continue: kctl group unhold {group}");
-        return Some(waiting(None, "GROUP_HELD".into(), message));
+        return Some(waiting(None, Code::GROUP_HELD, message));
     }
     let is_held = |(_, node): &(&NodeId, &Node)| configs.in_files && node.hold.is_some();
     if let Some((node, _)) = state.staying_in(group).find(is_held) {
         let message = format!("node {node} is held; to continue: kctl node unhold {node}");
-        return Some(waiting(Some(node), "NODE_HELD".into(), message));
+        return Some(waiting(Some(node), Code::NODE_HELD, message));
     }
 
     let Some((node, _)) = configs.applier.as_ref().filter(|(node, _)| fleet.configures(node, now)) else {
         if state.staying_in(group).any(|(node, _)| fleet.configures(node, now)) {
             let message = "a node is about to write the configurations".to_owned();
-            return Some(waiting(None, "IN_PROGRESS".into(), message));
+            return Some(waiting(None, Code::IN_PROGRESS, message));
         }
         let message = format!("no node of group {group} with a running Admin API can be reached");
-        return Some(waiting(None, "ADMIN_API_UNREACHABLE".into(), message));
+        return Some(waiting(None, Code::ADMIN_API_UNREACHABLE, message));
     };
 
     // Report on a node that has not finished, or on the applier if all have.
@@ -153,7 +152,7 @@ pub fn waiting(
     let report = report_of(state, fleet, configs, node);
     let late = report.and_then(|r| planes::behind(state, fleet, now, &r.late, Until::Stopped));
     if let Some(late) = late.filter(|_| report.is_some_and(ConfigReport::is_done)) {
-        return Some(waiting(late.node, planes::BEHIND.to_owned(), late.message));
+        return Some(waiting(late.node, planes::BEHIND, late.message));
     }
     Some(match report.and_then(|r| r.waiting.as_ref()) {
         Some(why) => waiting(Some(node), why.code.clone(), why.message.clone()),
@@ -164,7 +163,7 @@ pub fn waiting(
                 Some(0) => format!("{node} checks the result"),
                 Some(left) => format!("{node} is writing configurations; {left} left"),
             };
-            waiting(Some(node), "IN_PROGRESS".into(), message)
+            waiting(Some(node), Code::IN_PROGRESS, message)
         }
     })
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{EntityReport, KongFacts, Stage};
 use kctl_shared::time::Timestamp;
@@ -77,18 +78,18 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
     let applier = operation.applier.as_ref()?.node.clone();
     let Some((task, scan)) = applier_report(round) else {
         let message = format!("{applier} is scanning Kong's plugin configurations");
-        round.waiting.push(waiting_on(round, &applier, "IN_PROGRESS", message));
+        round.waiting.push(waiting_on(round, &applier, Code::IN_PROGRESS, message));
         return None;
     };
     if let Some(w) = &task.waiting {
         let in_files = round.state.configures_files(&operation.group);
         let is_held = round.state.nodes.get(&applier).is_some_and(|node| node.hold.is_some());
         // kctl deletes its own entries from the file, but not while the node is held.
-        let waiting = if w.code == "DECLARED_IN_FILE" && in_files && is_held {
+        let waiting = if w.code == Code::DECLARED_IN_FILE && in_files && is_held {
             let message = format!("node {applier} is held; to continue: kctl node unhold {applier}");
-            waiting_on(round, &applier, "NODE_HELD", message)
+            waiting_on(round, &applier, Code::NODE_HELD, message)
         } else {
-            waiting_on(round, &applier, &w.code, w.message.clone())
+            waiting_on(round, &applier, w.code.clone(), w.message.clone())
         };
         round.waiting.push(waiting);
         return None;
@@ -116,7 +117,7 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
                 "the declarative configuration of {node} still has {}: remove it there; kctl then continues",
                 operation.plugin
             );
-            round.waiting.push(waiting_on(round, node, "DECLARED_IN_FILE", message));
+            round.waiting.push(waiting_on(round, node, Code::DECLARED_IN_FILE, message));
         }
         return None;
     }
@@ -136,7 +137,7 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
         let Some(saved) = task.saved else {
             let message =
                 format!("{applier} is saving {} plugin configurations before it deletes them", unknown.len());
-            round.waiting.push(waiting_on(round, &applier, "IN_PROGRESS", message));
+            round.waiting.push(waiting_on(round, &applier, Code::IN_PROGRESS, message));
             return None;
         };
         return Some(Command::RecordEntities {
@@ -150,7 +151,7 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
     // All entities found are recorded. Wait until consecutive scans find none.
     let Some(empty_since) = scan.empty_since.filter(|_| task.empty_in_a_row >= EMPTY_SCANS) else {
         let message = format!("{applier} is deleting {} plugin configurations", task.entities.len());
-        round.waiting.push(waiting_on(round, &applier, "IN_PROGRESS", message));
+        round.waiting.push(waiting_on(round, &applier, Code::IN_PROGRESS, message));
         return None;
     };
 
@@ -165,12 +166,7 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
             "up to {} s until no worker uses the deleted configurations any more",
             bound.div_ceil(1000)
         );
-        round.waiting.push(WaitingOn {
-            node: None,
-            reason: "PROPAGATION".into(),
-            message,
-            since: empty_since,
-        });
+        round.waiting.push(WaitingOn { node: None, reason: Code::PROPAGATION, message, since: empty_since });
         return None;
     }
 
@@ -195,7 +191,7 @@ pub(crate) fn fence(round: &Round<'_>, after: Timestamp) -> Option<WaitingOn> {
         _ => {
             let node = round.operation.applier.as_ref().map(|a| a.node.clone());
             let message = "one more scan for plugin configurations is needed".to_owned();
-            Some(WaitingOn { node, reason: "SCANNING".into(), message, since: after })
+            Some(WaitingOn { node, reason: Code::SCANNING, message, since: after })
         }
     }
 }
@@ -285,7 +281,7 @@ fn keep_applier(round: &mut Round<'_>, appliers: &mut BTreeSet<NodeId>) -> Optio
             if nodes.is_empty() {
                 let message = format!("no node of group {} has an Admin API", operation.group);
                 let since = operation.progressed_at();
-                round.waiting.push(WaitingOn { node: None, reason: "NO_ADMIN_API".into(), message, since });
+                round.waiting.push(WaitingOn { node: None, reason: Code::NO_ADMIN_API, message, since });
             }
             for (node, _) in nodes {
                 let message =
@@ -297,8 +293,12 @@ fn keep_applier(round: &mut Round<'_>, appliers: &mut BTreeSet<NodeId>) -> Optio
     }
 }
 
-fn lost_because(round: &Round<'_>, node: &NodeId) -> &'static str {
-    if round.fleet.liveness(node, round.now) == Liveness::Live { "KONG_DOWN" } else { "AGENT_UNREACHABLE" }
+fn lost_because(round: &Round<'_>, node: &NodeId) -> Code {
+    if round.fleet.liveness(node, round.now) == Liveness::Live {
+        Code::KONG_DOWN
+    } else {
+        Code::AGENT_UNREACHABLE
+    }
 }
 
 fn recreated(round: &Round<'_>, count: usize) -> WaitingOn {
@@ -307,18 +307,18 @@ fn recreated(round: &Round<'_>, count: usize) -> WaitingOn {
         round.operation.plugin
     );
     let since = round.operation.current().and_then(|s| s.started_at).unwrap_or(round.now);
-    WaitingOn { node: None, reason: "ENTITY_RECREATED".into(), message, since }
+    WaitingOn { node: None, reason: Code::ENTITY_RECREATED, message, since }
 }
 
 pub(crate) fn late_plane(round: &Round<'_>, late: Behind<'_>) -> WaitingOn {
     let since = round.operation.current().and_then(|s| s.started_at).unwrap_or(round.now);
-    WaitingOn { node: late.node.cloned(), reason: planes::BEHIND.into(), message: late.message, since }
+    WaitingOn { node: late.node.cloned(), reason: planes::BEHIND, message: late.message, since }
 }
 
-pub(crate) fn waiting_on(round: &Round<'_>, node: &NodeId, reason: &str, message: String) -> WaitingOn {
+pub(crate) fn waiting_on(round: &Round<'_>, node: &NodeId, reason: Code, message: String) -> WaitingOn {
     let since = match reason {
-        "AGENT_UNREACHABLE" => round.fleet.seen(node),
+        Code::AGENT_UNREACHABLE => round.fleet.seen(node),
         _ => round.operation.current().and_then(|s| s.started_at).unwrap_or(round.now),
     };
-    WaitingOn { node: Some(node.clone()), reason: reason.to_owned().into(), message, since }
+    WaitingOn { node: Some(node.clone()), reason, message, since }
 }

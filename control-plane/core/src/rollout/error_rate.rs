@@ -6,13 +6,14 @@
 
 use std::fmt::Write as _;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::served::{Answers, Served};
 
 use super::Round;
 use crate::state::operation::{NodeStep, Phase, Step, StepKind};
 
-pub(crate) const CODE: &str = "ERRORS_ROSE";
+pub(crate) const CODE: Code = Code::ERRORS_ROSE;
 
 /// Fewer 5xx than this prove nothing, whatever their share: a client may have given up, or an upstream restarted.
 const MIN_FAILED: u64 = 5;

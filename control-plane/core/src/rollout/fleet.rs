@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
 use kctl_shared::certificate::CertificateReport;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::mutant;
@@ -61,12 +62,12 @@ pub enum Why {
 
 impl Why {
     /// The error code that the agent gets.
-    pub fn code(self) -> &'static str {
+    pub fn code(self) -> Code {
         match self {
-            Self::Epoch => "EPOCH_CHANGED",
-            Self::Installation => "NODE_ID_IN_USE",
-            Self::Decommissioned => "NODE_DECOMMISSIONED",
-            Self::RolledBack => "AGENT_ROLLED_BACK",
+            Self::Epoch => Code::EPOCH_CHANGED,
+            Self::Installation => Code::NODE_ID_IN_USE,
+            Self::Decommissioned => Code::NODE_DECOMMISSIONED,
+            Self::RolledBack => Code::AGENT_ROLLED_BACK,
         }
     }
 }
@@ -120,7 +121,7 @@ impl Refused {
         }
         if self.why == Why::Installation && connected {
             let message = format!("the agent that node {node} is registered with is connected");
-            return Err(Fault::new("NODE_ID_IN_USE", message)
+            return Err(Fault::new(Code::NODE_ID_IN_USE, message)
                 .hint("stop that agent first, or give one of the two another node id"));
         }
         let since = Some(known_since(state, &node));

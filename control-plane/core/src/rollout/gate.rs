@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Failure, KongState};
 use kctl_shared::time::Timestamp;
@@ -44,7 +45,7 @@ pub(crate) fn gate(round: &mut Round<'_>, step: &Step) -> Gate {
         if let Some(until) = baking {
             round.waiting.push(WaitingOn {
                 node: None,
-                reason: "BAKING".into(),
+                reason: Code::BAKING,
                 message: format!(
                     "wave {} has to stay healthy until {until}; to skip the wait: kctl operation promote {}",
                     step.wave, operation.id
@@ -88,9 +89,9 @@ fn health(round: &Round<'_>, step: &Step) -> Health {
         });
         if let Some((over, code, message, since)) = trouble {
             if over {
-                health.failed.insert(node.clone(), Failure::new(code, message.clone()));
+                health.failed.insert(node.clone(), Failure::new(code.clone(), message.clone()));
             }
-            health.waiting.push(WaitingOn { node: Some(node.clone()), reason: code.into(), message, since });
+            health.waiting.push(WaitingOn { node: Some(node.clone()), reason: code, message, since });
         }
     }
     health
@@ -102,7 +103,7 @@ fn trouble(
     proof: &barrier::Proof<'_>,
     node: &NodeId,
     entry: &NodeStep,
-) -> Option<(bool, &'static str, String, Timestamp)> {
+) -> Option<(bool, Code, String, Timestamp)> {
     let (now, fleet) = (round.now, round.fleet);
     let deadline = round.operation.policy.node_deadline_ms;
     let bakes = round.operation.policy.bake_ms > 0;
@@ -112,16 +113,16 @@ fn trouble(
     if fleet.liveness(node, now) != Liveness::Live {
         let seen = fleet.seen(node);
         let message = format!("the agent of {node} has not reported for {} s", now.since(seen) / 1000);
-        return Some((informed && now.since(seen) > deadline, "AGENT_UNREACHABLE", message, seen));
+        return Some((informed && now.since(seen) > deadline, Code::AGENT_UNREACHABLE, message, seen));
     }
 
     let report = fleet.reports.get(node)?;
     if let Some(since) = report.troubled_since {
         let over = now.since(since) > if bakes { UNREADY_MS } else { deadline };
         let (code, message) = if report.status.kong.state == KongState::Running {
-            ("NOT_READY", format!("Kong on {node} was verified, but now reports that it is not ready"))
+            (Code::NOT_READY, format!("Kong on {node} was verified, but now reports that it is not ready"))
         } else {
-            ("KONG_DOWN", format!("Kong on {node} was verified, but no longer runs"))
+            (Code::KONG_DOWN, format!("Kong on {node} was verified, but no longer runs"))
         };
         return Some((over, code, message, since));
     }
@@ -131,14 +132,19 @@ fn trouble(
     let Some(answer) = answer else {
         let message = format!("{node} was verified, but has not reported its plugins since");
         let over = informed && now.since(settled.max(fleet.leader_since)) > deadline;
-        return Some((over, "NODE_NOT_REPORTED", message, settled));
+        return Some((over, Code::NODE_NOT_REPORTED, message, settled));
     };
     if proof.is_given(node, answer) {
         return None;
     }
     let why = answer.failure.as_ref().map(|f| format!(": {}", f.message)).unwrap_or_default();
     let over = bakes || now.since(settled) > deadline;
-    Some((over, "PROOF_LOST", format!("{node} is no longer in the state that was verified{why}"), settled))
+    Some((
+        over,
+        Code::PROOF_LOST,
+        format!("{node} is no longer in the state that was verified{why}"),
+        settled,
+    ))
 }
 
 /// What a paused operation waits for, and what can be done.
@@ -146,34 +152,34 @@ pub(crate) fn held(id: &str, hold: &Hold) -> WaitingOn {
     let (reason, message) = match &hold.cause {
         Cause::Person { reason } => {
             let why = limits::because(reason);
-            ("PAUSED", format!("paused by a person{why}; to continue: kctl operation resume {id}"))
+            (Code::PAUSED, format!("paused by a person{why}; to continue: kctl operation resume {id}"))
         }
         Cause::Wave(1) => (
-            "CANARY_PAUSED",
+            Code::CANARY_PAUSED,
             format!(
                 "the first wave is done; to continue: kctl operation promote {id}; to undo it: kctl operation abort {id}"
             ),
         ),
         Cause::Wave(wave) => (
-            "WAVE_PAUSED",
+            Code::WAVE_PAUSED,
             format!(
                 "wave {wave} is done; to continue: kctl operation promote {id}; to undo it: kctl operation abort {id}"
             ),
         ),
         Cause::Step(kind) => (
-            "STEP_DONE",
+            Code::STEP_DONE,
             format!(
                 "the removal stops after {}, as requested; to continue: kctl operation resume {id}; to undo it: kctl operation abort {id}",
                 kind.as_str()
             ),
         ),
         Cause::Failure(failure) => (
-            "FAILURE_PAUSED",
+            Code::FAILURE_PAUSED,
             format!(
                 "paused because of {} {}; fix the cause, then kctl operation retry {id} --failed-only; to give up: kctl operation abort {id}",
                 failure.code, failure.message
             ),
         ),
     };
-    WaitingOn { node: None, reason: reason.into(), message, since: hold.since }
+    WaitingOn { node: None, reason, message, since: hold.since }
 }

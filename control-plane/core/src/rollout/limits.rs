@@ -1,5 +1,6 @@
 //! Limits that people set on changing nodes: holds on nodes and groups, maintenance windows, decommissioning.
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Failure, Grant, KongState, NodeStatus, Stage};
 
@@ -22,13 +23,11 @@ pub(crate) fn because(reason: &str) -> String {
 pub(crate) fn closed(round: &Round<'_>, kind: StepKind) -> Option<WaitingOn> {
     let name = &round.operation.group;
     let group = round.state.groups.get(name)?;
-    let waiting = |reason: &'static str, message, since| {
-        Some(WaitingOn { node: None, reason: reason.into(), message, since })
-    };
+    let waiting = |reason: Code, message, since| Some(WaitingOn { node: None, reason, message, since });
     if let Some(hold) = &group.hold {
         let message =
             format!("group {name} is held{}; to continue: kctl group unhold {name}", because(&hold.reason));
-        return waiting("GROUP_HELD", message, hold.since);
+        return waiting(Code::GROUP_HELD, message, hold.since);
     }
     let serves = kind.reloads() || kind == StepKind::Detach;
     if !serves || round.operation.phase == Phase::RollingBack {
@@ -38,7 +37,7 @@ pub(crate) fn closed(round: &Round<'_>, kind: StepKind) -> Option<WaitingOn> {
     let message = format!(
         "outside the maintenance windows of group {name}; the next one opens at {opens}; to remove all windows: kctl group set {name} --no-windows"
     );
-    waiting("WINDOW_CLOSED", message, round.operation.progressed_at())
+    waiting(Code::WINDOW_CLOSED, message, round.operation.progressed_at())
 }
 
 /// Why the node may not be changed, if so.
@@ -49,7 +48,7 @@ pub(crate) fn held(node: &NodeId, record: Option<&Node>, operation: &str) -> Opt
          REASON",
         because(&hold.reason)
     );
-    Some(WaitingOn { node: Some(node.clone()), reason: "NODE_HELD".into(), message, since: hold.since })
+    Some(WaitingOn { node: Some(node.clone()), reason: Code::NODE_HELD, message, since: hold.since })
 }
 
 /// Forgets a leaving node once kctl's plugins are gone, its Kong is stopped, or its agent has stopped managing the kept plugins.
@@ -70,15 +69,12 @@ pub(crate) fn forget_left(state: &ClusterState, fleet: &Fleet) -> Vec<Command> {
 
 /// What would keep the node's Kong from serving or restarting with its plugins once its agent is gone.
 pub(crate) fn needs_agent(status: &NodeStatus) -> Option<Failure> {
-    const CODES: [&str; 4] = ["PUT_BACK_DUE", "DRIFT_CONF", "DRIFT_FILES", "IN_USE_NOT_ENABLED"];
-    let drained =
-        || status.drained.then(|| Failure::new("DRAINING", "the node is not back in its load balancer yet"));
-    status
-        .conditions
-        .iter()
-        .find(|condition| CODES.contains(&condition.code.as_str()))
-        .cloned()
-        .or_else(drained)
+    const CODES: [Code; 4] =
+        [Code::PUT_BACK_DUE, Code::DRIFT_CONF, Code::DRIFT_FILES, Code::IN_USE_NOT_ENABLED];
+    let drained = || {
+        status.drained.then(|| Failure::new(Code::DRAINING, "the node is not back in its load balancer yet"))
+    };
+    status.conditions.iter().find(|condition| CODES.contains(&condition.code)).cloned().or_else(drained)
 }
 
 /// The proof that a node which keeps its plugins may be forgotten.
@@ -94,7 +90,7 @@ fn proof(grant: Grant, status: &NodeStatus) -> Option<String> {
     }
     let empty = status.plugins.values().all(|p| {
         // Files that other people put there under that name are not kctl's.
-        let theirs = p.failure.as_ref().is_some_and(|f| f.code == "PLUGIN_NOT_OURS");
+        let theirs = p.failure.as_ref().is_some_and(|f| f.code == Code::PLUGIN_NOT_OURS);
         p.grant == grant
             && p.staged.is_empty()
             && (theirs || (p.stage == Stage::Absent && p.loaded.is_none()))

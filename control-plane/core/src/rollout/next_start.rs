@@ -3,6 +3,7 @@
 //! Waiting would keep the fix from the later waves, and the deadline would roll it back. The node counts as excused, so
 //! the operation ends as partial. Its agent proves the release when Kong runs.
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::PluginStatus;
 use kctl_shared::time::Timestamp;
 
@@ -23,9 +24,9 @@ pub(crate) fn is_deferred(round: &Round<'_>, step: &Step, answer: &PluginStatus,
         round.now.since(since) > RESTART_MS
             || entries.any(|(_, entry)| entry.verdict == Some(Verdict::Excused))
     };
-    match (step.kind, waiting.code.as_str()) {
-        (StepKind::Enable, "AWAITS_START") => has_waited(),
-        (StepKind::Restore | StepKind::Unstage, "AWAITS_START" | "FIX_KEPT") => true,
+    match (step.kind, &waiting.code) {
+        (StepKind::Enable, Code::AWAITS_START) => has_waited(),
+        (StepKind::Restore | StepKind::Unstage, Code::AWAITS_START | Code::FIX_KEPT) => true,
         _ => false,
     }
 }

@@ -1,5 +1,6 @@
 //! Decides when failures stop an operation, and what happens then.
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::fleet::GRACE_MS;
@@ -17,7 +18,7 @@ pub(crate) fn stop(round: &Round<'_>, step: &Step) -> Option<Command> {
     }
     if let Some(way) = operation.stops_at(step) {
         let (node, failure) = step.failed_nodes().next()?;
-        return take(round, way, Failure::new(&failure.code, format!("{node}: {}", failure.message)));
+        return take(round, way, Failure::new(failure.code.clone(), format!("{node}: {}", failure.message)));
     }
     let late = stalled(round, step)?;
     if operation.policy.on_failure != OnFailure::Continue {
@@ -59,6 +60,6 @@ fn stalled(round: &Round<'_>, step: &Step) -> Option<Failure> {
             deadline / 1000,
             acting.0
         );
-        Failure::new("PROGRESS_DEADLINE", message)
+        Failure::new(Code::PROGRESS_DEADLINE, message)
     })
 }

@@ -1,5 +1,6 @@
 //! Data planes that may still run a former configuration.
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{KongState, LatePlane};
 use kctl_shared::time::Timestamp;
@@ -7,7 +8,7 @@ use kctl_shared::time::Timestamp;
 use super::fleet::{Fleet, Liveness};
 use crate::state::model::ClusterState;
 
-pub(crate) const BEHIND: &str = "DATA_PLANE_BEHIND";
+pub(crate) const BEHIND: Code = Code::DATA_PLANE_BEHIND;
 
 /// A data plane to wait for.
 pub(crate) struct Behind<'a> {

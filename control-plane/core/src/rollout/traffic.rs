@@ -7,6 +7,7 @@ pub mod summary;
 
 use std::collections::BTreeMap;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{Failure, NodeStatus};
 use kctl_shared::traffic::{LuaError, WATCH_MS, WATCH_REQUESTS, Watch};
@@ -17,7 +18,7 @@ use crate::state::batch;
 use crate::state::command::Command;
 use crate::state::operation::{NodeStep, OnFailure, Phase, Step, StepKind, StepPhase, TrafficCheck};
 
-pub const THROWS: &str = "PLUGIN_THROWS";
+pub const THROWS: Code = Code::PLUGIN_THROWS;
 
 /// How long a node is watched once an earlier wave has seen traffic: enough to find what fails on this node alone.
 const LATER_WAVE_MS: u64 = 1_500;
@@ -84,7 +85,7 @@ pub(super) fn stop(round: &Round<'_>, step: &Step) -> Option<Command> {
     on_failure::take(
         round,
         policy.on_failure,
-        Failure::new(&failure.code, format!("{node}: {}", failure.message)),
+        Failure::new(failure.code, format!("{node}: {}", failure.message)),
     )
 }
 
@@ -130,7 +131,7 @@ fn harmed(round: &Round<'_>, wave: &Step) -> BTreeMap<NodeId, Failure> {
                 let count = summary::count(error.count, "uncaught error");
                 Failure::new(THROWS, format!("{plugin} {version} had {count}: {}", error.message()))
             }
-            None => Failure::new("PROBE_FAILED", watch.probe_failure.clone()?),
+            None => Failure::new(Code::PROBE_FAILED, watch.probe_failure.clone()?),
         };
         Some((node.clone(), failure))
     };
@@ -210,5 +211,5 @@ fn unwatched(round: &Round<'_>, wave: &Step) -> Option<WaitingOn> {
         limit.div_ceil(1000)
     );
     let since = entry.finished_at.unwrap_or(round.now);
-    Some(WaitingOn { node: Some(node.clone()), reason: "WATCHING_TRAFFIC".into(), message, since })
+    Some(WaitingOn { node: Some(node.clone()), reason: Code::WATCHING_TRAFFIC, message, since })
 }

@@ -1,5 +1,6 @@
 //! Resolves counts and percents: how many nodes a wave reaches, and how many nodes act at once.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 /// Default waves: one canary, a quarter, all.
@@ -7,7 +8,7 @@ pub const DEFAULT_WAVES: [&str; 3] = ["1", "25%", "100%"];
 pub const DEFAULT_MAX_PARALLEL: &str = "25%";
 
 fn invalid(what: &str) -> Fault {
-    Fault::new("INVALID_ROLLOUT", format!("{what:?} is neither a count nor a percent"))
+    Fault::new(Code::INVALID_ROLLOUT, format!("{what:?} is neither a count nor a percent"))
         .hint("give counts and percents, e.g. --waves 1,25%,100% --max-parallel 2")
 }
 
@@ -35,15 +36,16 @@ pub fn check(waves: &[String]) -> Result<(), Fault> {
         let number = share(wave, 100, |hundredths| hundredths / 100)?;
         if number == 0 {
             let message = format!("a wave of {wave} has no node");
-            return Err(Fault::new("INVALID_ROLLOUT", message).hint("begin with 1, e.g. --waves 1,25%,100%"));
+            return Err(
+                Fault::new(Code::INVALID_ROLLOUT, message).hint("begin with 1, e.g. --waves 1,25%,100%")
+            );
         }
         if number < reached[percent] {
             let message = format!(
                 "wave {wave} is lower than the one before; waves are cumulative, so each must reach more nodes"
             );
-            return Err(
-                Fault::new("INVALID_ROLLOUT", message).hint("give rising numbers, e.g. --waves 20%,50%,100%")
-            );
+            return Err(Fault::new(Code::INVALID_ROLLOUT, message)
+                .hint("give rising numbers, e.g. --waves 20%,50%,100%"));
         }
         reached[percent] = number;
     }
@@ -115,17 +117,17 @@ mod tests {
     #[test]
     fn invalid_waves_are_rejected() {
         for bad in ["", "x", "-1", "101%", "1.5", "%"] {
-            assert_eq!(split(&[1], &[bad.to_owned()]).unwrap_err().code, "INVALID_ROLLOUT", "{bad}");
+            assert_eq!(split(&[1], &[bad.to_owned()]).unwrap_err().code, Code::INVALID_ROLLOUT, "{bad}");
         }
         for bad in [&["0"][..], &["0%"], &["50%", "20%"], &["5", "50%", "2"], &["x"]] {
             let waves: Vec<_> = bad.iter().map(ToString::to_string).collect();
-            assert_eq!(check(&waves).unwrap_err().code, "INVALID_ROLLOUT", "{bad:?}");
+            assert_eq!(check(&waves).unwrap_err().code, Code::INVALID_ROLLOUT, "{bad:?}");
         }
         for good in [&DEFAULT_WAVES[..], &["5", "10%", "6", "10%"]] {
             let waves: Vec<_> = good.iter().map(ToString::to_string).collect();
             assert_eq!(check(&waves), Ok(()), "{good:?}");
         }
-        assert_eq!(parallel("0", 3).unwrap_err().code, "INVALID_ROLLOUT");
+        assert_eq!(parallel("0", 3).unwrap_err().code, Code::INVALID_ROLLOUT);
         assert_eq!(parallel("25%", 3).unwrap(), 1);
         assert_eq!(parallel("25%", 8).unwrap(), 2);
     }

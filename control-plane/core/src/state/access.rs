@@ -10,6 +10,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use kctl_shared::certificate::Subject;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -95,7 +96,7 @@ impl FromStr for Role {
 
     fn from_str(text: &str) -> Result<Self, Fault> {
         Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or_else(|| {
-            Fault::new("ROLE_UNKNOWN", format!("there is no role {text:?}"))
+            Fault::new(Code::ROLE_UNKNOWN, format!("there is no role {text:?}"))
                 .hint("use viewer, operator or admin")
         })
     }
@@ -216,16 +217,16 @@ impl Access {
     /// `TOKEN_UNKNOWN`, `TOKEN_REVOKED`, `TOKEN_EXPIRED`.
     pub fn find(&self, id: &str, hash: &Digest, now: Timestamp) -> Result<&Token, Fault> {
         let Some(token) = self.tokens.get(id).filter(|token| token.hash == *hash) else {
-            return Err(Fault::new("TOKEN_UNKNOWN", format!("this cluster has no token {id}"))
+            return Err(Fault::new(Code::TOKEN_UNKNOWN, format!("this cluster has no token {id}"))
                 .hint("check the address, or ask an administrator for: kctl auth token create"));
         };
         if token.revoked {
-            return Err(Fault::new("TOKEN_REVOKED", format!("the token {id} was revoked"))
+            return Err(Fault::new(Code::TOKEN_REVOKED, format!("the token {id} was revoked"))
                 .hint("ask an administrator for: kctl auth token create"));
         }
         if token.expires_at <= now {
             return Err(Fault::new(
-                "TOKEN_EXPIRED",
+                Code::TOKEN_EXPIRED,
                 format!("the token {id} expired at {}", token.expires_at),
             )
             .hint("ask an administrator for a new one"));
@@ -270,7 +271,7 @@ impl Token {
                         "the token is for group {group}, but node {node} is in group {}",
                         known.group
                     );
-                    return Err(Rejection::new("WRONG_GROUPING", message)
+                    return Err(Rejection::new(Code::WRONG_GROUPING, message)
                         .hint(format!("kctl node token create --group {}", known.group)));
                 }
                 *uses
@@ -278,7 +279,7 @@ impl Token {
             (Purpose::Members { uses }, Subject::Member(_)) => *uses,
             _ => {
                 return Err(Rejection::new(
-                    "TOKEN_WRONG_PURPOSE",
+                    Code::TOKEN_WRONG_PURPOSE,
                     format!("the token does not let {subject} join"),
                 )
                 .hint("nodes: kctl node token create; members: kctl cluster token create"));
@@ -289,7 +290,7 @@ impl Token {
         if self.keys.contains(key) || self.keys.len() < uses as usize {
             return Ok(());
         }
-        Err(Rejection::new("TOKEN_USED", format!("the token was used {uses} times already, its limit"))
+        Err(Rejection::new(Code::TOKEN_USED, format!("the token was used {uses} times already, its limit"))
             .hint("create another one: kctl node token create"))
     }
 }
@@ -304,7 +305,7 @@ fn create(
     let now = at.proposed_at;
     let tokens = &mut state.access.tokens;
     if tokens.contains_key(&id) {
-        return Err(Rejection::new("REQUEST_ID_REUSED", format!("there is a token {id} already")));
+        return Err(Rejection::new(Code::REQUEST_ID_REUSED, format!("there is a token {id} already")));
     }
     let is_kept = |token: &Token| now.since(token.expires_at) < KEPT_MS;
     let is_full = match state.feature_level {
@@ -313,7 +314,7 @@ fn create(
     };
     if is_full {
         return Err(Rejection::new(
-            "TOO_MANY_TOKENS",
+            Code::TOO_MANY_TOKENS,
             format!("a cluster has at most {MAX_TOKENS} valid tokens"),
         )
         .hint("revoke some, or give tokens a shorter life with --ttl"));
@@ -332,7 +333,7 @@ fn create(
 
 /// The answer of a plain cluster to a request about credentials.
 pub fn not_secured() -> Fault {
-    Fault::new("NOT_SECURED", "this cluster has no encryption and needs no credentials")
+    Fault::new(Code::NOT_SECURED, "this cluster has no encryption and needs no credentials")
         .hint("turn it on first: kctl cluster encrypt")
 }
 
@@ -360,7 +361,7 @@ pub(super) fn change(
     match change {
         AccessChange::Secure { authority, id, token, required } => {
             if state.access.is_secured() {
-                return Err(Rejection::new("SUPERSEDED", "the cluster uses certificates already"));
+                return Err(Rejection::new(Code::SUPERSEDED, "the cluster uses certificates already"));
             }
             create(state, at, id, token, MAX_TOKENS)?;
             state.access.required = required;
@@ -374,7 +375,7 @@ pub(super) fn change(
         AccessChange::ExchangeToken { used, id, token } => {
             if state.access.tokens.get(&used).is_none_or(|used| used.revoked) {
                 return Err(Rejection::new(
-                    "TOKEN_REVOKED",
+                    Code::TOKEN_REVOKED,
                     format!("the token {used} was used for a login already"),
                 )
                 .hint("ask an administrator for: kctl auth token create"));
@@ -384,7 +385,7 @@ pub(super) fn change(
         }
         AccessChange::RevokeToken { id } => {
             let Some(token) = state.access.tokens.get_mut(&id) else {
-                return Err(Rejection::new("TOKEN_NOT_FOUND", format!("there is no token {id}"))
+                return Err(Rejection::new(Code::TOKEN_NOT_FOUND, format!("there is no token {id}"))
                     .hint("kctl auth token list"));
             };
             token.revoked = true;
@@ -435,14 +436,10 @@ mod tests {
         assert_eq!(expired.access.tokens.len(), 2 * MAX_TOKENS);
 
         let mut full = with(MAX_TOKENS, 99);
-        assert_eq!(create(&mut full, "new", false), Err("TOO_MANY_TOKENS".into()));
+        assert_eq!(create(&mut full, "new", false), Err(Code::TOO_MANY_TOKENS));
         assert_eq!(create(&mut full, "login", true), Ok(()));
 
         let mut mixed = ClusterState { feature_level: Level::ONE, ..with(MAX_TOKENS, 5) };
-        assert_eq!(
-            create(&mut mixed, "new", false),
-            Err("TOO_MANY_TOKENS".into()),
-            "as older members decide"
-        );
+        assert_eq!(create(&mut mixed, "new", false), Err(Code::TOO_MANY_TOKENS), "as older members decide");
     }
 }

@@ -4,6 +4,7 @@
 //! theirs. Until then, if one rolls back, all do. After that, none can roll back.
 
 use kctl_shared::attention::group_flag;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::mutant;
 use kctl_shared::name::PluginName;
@@ -25,7 +26,7 @@ pub(super) fn start(
     let alike = batch.is_some() && operations.iter().all(|o| o.batch == batch);
     if !alike || operations.len() > MAX_BATCH {
         let message = format!("a batch is 1 to {MAX_BATCH} operations of the same batch id");
-        return Err(Rejection::new("INVALID_OPERATION", message));
+        return Err(Rejection::new(Code::INVALID_OPERATION, message));
     }
 
     // A retry repeats every request of the batch. If only some are known, the id was reused.
@@ -107,7 +108,7 @@ pub(super) fn goes_on(state: &ClusterState, operation: &Operation) -> Result<(),
         Some(other) => {
             let message =
                 format!("operation {} has to roll back with {} of the same batch", operation.id, other.id);
-            Err(Rejection::new("SUPERSEDED", message))
+            Err(Rejection::new(Code::SUPERSEDED, message))
         }
     }
 }
@@ -124,7 +125,7 @@ pub(super) fn may_go_back(state: &ClusterState, operation: &Operation) -> Result
         "operation {} ({}) can no longer roll back, and operation {} belongs to the same batch",
         other.id, other.plugin, operation.id
     );
-    Err(Rejection::new("PAST_POINT_OF_NO_RETURN", message).hint(format!(
+    Err(Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message).hint(format!(
         "let them end, then kctl plugin undo {} --all-nodes{}",
         operation.plugin,
         group_flag(operation.group.as_str())
@@ -133,7 +134,7 @@ pub(super) fn may_go_back(state: &ClusterState, operation: &Operation) -> Result
 
 /// The rejection of a request id whose first use began other operations.
 pub fn reused(batch: &str) -> Rejection {
-    Rejection::new("REQUEST_ID_REUSED", format!("request id {batch} was used for other plugins"))
+    Rejection::new(Code::REQUEST_ID_REUSED, format!("request id {batch} was used for other plugins"))
         .hint("use a new --request-id for a new request")
 }
 
@@ -145,6 +146,6 @@ pub fn reused(batch: &str) -> Rejection {
 pub fn all_or_none(refused: &[(PluginName, Fault)]) -> Result<(), Fault> {
     let Some((_, first)) = refused.first() else { return Ok(()) };
     let each: Vec<_> = refused.iter().map(|(plugin, why)| format!("{plugin}: {}", why.message)).collect();
-    Err(Fault::new(&first.code, format!("{}; no operation was started", each.join("; ")))
+    Err(Fault::new(first.code.clone(), format!("{}; no operation was started", each.join("; ")))
         .hint(first.hint.clone()))
 }

@@ -1,5 +1,6 @@
 //! The catalogue of releases.
 
+use kctl_shared::codes::Code;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, PluginName};
@@ -22,7 +23,7 @@ pub fn same_content(
     match state.releases.values().find(other) {
         None => Ok(()),
         Some(other) => Err(Rejection::new(
-            "VERSION_CONFLICT",
+            Code::VERSION_CONFLICT,
             format!(
                 "{plugin} {version} exists already with other content ({} there, {digest} here)",
                 other.digest
@@ -66,7 +67,7 @@ pub fn no_conflict(
             if let Some(path) = conflict {
                 let message =
                     format!("the module {path} of {plugin} conflicts with {other} {}", their.version);
-                return Err(Rejection::new("MODULE_CONFLICT", message)
+                return Err(Rejection::new(Code::MODULE_CONFLICT, message)
                     .hint("make both plugins bring the same module, or only one of them"));
             }
         }
@@ -99,7 +100,7 @@ pub(super) fn register_release(
     same_content(state, &release.plugin, &release.version, &release.digest)?;
     if state.releases.len() >= MAX_RELEASES && !state.releases.contains_key(&release.digest) {
         return Err(Rejection::new(
-            "TOO_MANY_RELEASES",
+            Code::TOO_MANY_RELEASES,
             format!("the catalogue already holds {MAX_RELEASES} releases, the maximum"),
         )
         .hint("remove plugins that are not used any more"));

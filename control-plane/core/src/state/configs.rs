@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_shared::codes::Code;
 use kctl_shared::configs::SecretFields;
 use kctl_shared::digest::Digest;
 use kctl_shared::mutant;
@@ -113,9 +114,8 @@ pub(super) fn set(
     revision: ConfigRevision,
 ) -> Result<Vec<Event>, Rejection> {
     let Some(record) = state.groups.get_mut(group) else {
-        return Err(
-            Rejection::new("GROUP_NOT_FOUND", format!("there is no group {group}")).hint("kctl group list")
-        );
+        return Err(Rejection::new(Code::GROUP_NOT_FOUND, format!("there is no group {group}"))
+            .hint("kctl group list"));
     };
 
     // Recognize a retry before checking the number: its own first try has already taken that number.
@@ -125,14 +125,15 @@ pub(super) fn set(
             Ok(vec![Event::ConfigsSet { group: group.clone(), revision: known.number }])
         } else {
             let message = format!("request id {} belongs to another request", revision.request.id);
-            Err(Rejection::new("REQUEST_ID_REUSED", message).hint("use a new --request-id for a new request"))
+            Err(Rejection::new(Code::REQUEST_ID_REUSED, message)
+                .hint("use a new --request-id for a new request"))
         };
     }
 
     let newest = configs.newest().map_or(0, |r| r.number);
     if revision.number != newest + 1 {
         let message = format!("the configurations of group {group} changed in the meantime");
-        return Err(Rejection::new("CONFIG_CHANGED", message).hint("run the command again"));
+        return Err(Rejection::new(Code::CONFIG_CHANGED, message).hint("run the command again"));
     }
 
     let number = revision.number;
@@ -162,7 +163,7 @@ pub(super) fn assign(
     let Some(record) = record.filter(|r| r.configs.applier.as_ref().map(|(_, grant)| *grant) == replaces)
     else {
         let message = format!("node {node} cannot write the configurations of group {group}");
-        return Err(Rejection::new("SUPERSEDED", message));
+        return Err(Rejection::new(Code::SUPERSEDED, message));
     };
     record.configs.applier = Some((node.clone(), at.grant()));
     state.generation = at.index;
@@ -183,7 +184,7 @@ pub(super) fn conclude(
     let same = state.groups.get(group).is_some_and(|g| suspended(state, g) == *except);
     let configs = state.groups.get_mut(group).map(|g| &mut g.configs);
     let fits = |c: &&mut Configs| c.answers(answer) || mutant::is("config-answer-unchecked");
-    let superseded = || Rejection::new("SUPERSEDED", format!("group {group} waits for another answer"));
+    let superseded = || Rejection::new(Code::SUPERSEDED, format!("group {group} waits for another answer"));
     let configs = configs.filter(fits).filter(|_| same).ok_or_else(superseded)?;
     let newest = configs.revisions.last_mut().filter(|r| r.applied.is_none()).ok_or_else(superseded)?;
     let (revision, count) = (newest.number, refused.len());
@@ -208,7 +209,7 @@ pub(super) fn record_healed(
     let configs = state.groups.get_mut(group).map(|g| &mut g.configs);
     let fits = |c: &&mut Configs| c.answers(answer) && c.healed.get(&node).is_none_or(|known| *known < at);
     let Some(configs) = configs.filter(fits) else {
-        return Err(Rejection::new("SUPERSEDED", format!("group {group} waits for another answer")));
+        return Err(Rejection::new(Code::SUPERSEDED, format!("group {group} waits for another answer")));
     };
     configs.healed.insert(node.clone(), at);
     Ok(vec![Event::ConfigsHealed { group: group.clone(), node }])

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Failure, Grant};
@@ -29,7 +30,7 @@ pub(super) fn assign_applier(
         && state.nodes.get(&node).is_some_and(|n| n.group == operation.group && n.facts.has_admin_api);
     if !fits {
         return Err(Rejection::new(
-            "SUPERSEDED",
+            Code::SUPERSEDED,
             format!("node {node} cannot work on entities for operation {id}"),
         ));
     }
@@ -81,19 +82,19 @@ pub(super) fn record(
 ) -> Result<Vec<Event>, Rejection> {
     let operation = at_step(state, id, step)?;
     if operation.phase == Phase::Paused {
-        return Err(Rejection::new("SUPERSEDED", format!("operation {id} is paused")));
+        return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} is paused")));
     }
     if operation.steps[step].kind != StepKind::Detach || operation.applier.is_none() {
-        return Err(Rejection::new("SUPERSEDED", format!("operation {id} is not at a detach step")));
+        return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} is not at a detach step")));
     }
     let Some(saved) = saved else {
         let message =
             format!("the entities of operation {id} were not saved, so they could not be re-created later");
-        return Err(Rejection::new("SUPERSEDED", message).hint("update the agents"));
+        return Err(Rejection::new(Code::SUPERSEDED, message).hint("update the agents"));
     };
     if operation.entities.len() + entities.len() > MAX_ENTITIES {
         return Err(Rejection::new(
-            "RESOURCE_EXHAUSTED",
+            Code::RESOURCE_EXHAUSTED,
             format!("an operation can delete at most {MAX_ENTITIES} plugin configurations"),
         )
         .hint("delete plugin configurations in Kong first"));
@@ -126,7 +127,7 @@ pub(super) fn conclude_attach(
         && operation.applier.is_some()
         && refused.keys().all(|id| operation.entities.contains_key(id));
     if !fits {
-        return Err(Rejection::new("SUPERSEDED", format!("operation {id} is not at an attach step")));
+        return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} is not at an attach step")));
     }
     let count = refused.len();
     if let Some(operation) = state.operations.get_mut(id) {
@@ -139,7 +140,7 @@ pub(super) fn conclude_attach(
 
 pub(super) fn mint_key(state: &mut ClusterState, key: SealingKey) -> Result<Vec<Event>, Rejection> {
     if state.sealing_key.is_some() || state.sealing.is_some() {
-        return Err(Rejection::new("SUPERSEDED", "the cluster already has a key for saved entities"));
+        return Err(Rejection::new(Code::SUPERSEDED, "the cluster already has a key for saved entities"));
     }
     state.sealing_key = Some(key);
     Ok(vec![Event::SealingKeyMinted])

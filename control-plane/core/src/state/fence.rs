@@ -3,6 +3,7 @@
 //!
 //! The leader decides on reported scans. `apply` checks the decision again, because the state may have changed since.
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Grant;
 
 use super::command::Rejection;
@@ -36,5 +37,5 @@ pub(super) fn check(
         return Ok(());
     }
     let message = format!("operation {}: one more scan for plugin configurations is needed", operation.id);
-    Err(Rejection::new("SUPERSEDED", message))
+    Err(Rejection::new(Code::SUPERSEDED, message))
 }

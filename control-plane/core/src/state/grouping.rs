@@ -3,6 +3,7 @@
 //! The configuration in a database applies to every node that uses it. If such a node is in another group, or unknown
 //! to kctl, it lacks the plugin and its Kong refuses to reload.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
 
@@ -13,7 +14,7 @@ use super::model::{ClusterState, Node};
 ///   being declared to share it
 /// - `UNEXPECTED_NODES` when the group has more or fewer nodes than declared
 pub fn check(state: &ClusterState, group: &GroupName) -> Result<(), Fault> {
-    let wrong = |message: String| Fault::new("WRONG_GROUPING", message);
+    let wrong = |message: String| Fault::new(Code::WRONG_GROUPING, message);
     let known = |n: &Node| !n.facts.datastore.is_empty();
     let mut stores = state.nodes_of(group).filter(|(_, n)| known(n));
     let record = state.groups.get(group);
@@ -43,7 +44,7 @@ pub fn check(state: &ClusterState, group: &GroupName) -> Result<(), Fault> {
     match record.and_then(|g| g.expected_nodes) {
         Some(expected) if present != expected as usize => {
             let message = format!("group {group} has {present} nodes, but {expected} are expected");
-            Err(Fault::new("UNEXPECTED_NODES", message).hint(format!(
+            Err(Fault::new(Code::UNEXPECTED_NODES, message).hint(format!(
                 "find the difference: kctl node list; or change the number: kctl group set {group} --expect-nodes {present}"
             )))
         }

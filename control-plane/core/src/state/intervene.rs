@@ -6,6 +6,8 @@ mod excuse;
 mod pace;
 mod retry;
 
+use kctl_shared::codes::Code;
+
 pub(super) use abort::call_off;
 
 use super::command::{Event, LogStamp, Rejection};
@@ -30,7 +32,7 @@ pub(super) fn intervene(
             Ok(vec![done])
         } else {
             Err(Rejection::new(
-                "REQUEST_ID_REUSED",
+                Code::REQUEST_ID_REUSED,
                 format!("request id {} was used for another request", request.id),
             )
             .hint("use a new --request-id for a new request"))
@@ -40,11 +42,15 @@ pub(super) fn intervene(
     let operation = state.operation(&id.to_owned())?;
     if operation.phase.has_ended() {
         let message = format!("operation {id} has ended: {}", operation.phase.as_str());
-        return Err(Rejection::new("OPERATION_ENDED", message).hint(format!("kctl operation status {id}")));
+        return Err(
+            Rejection::new(Code::OPERATION_ENDED, message).hint(format!("kctl operation status {id}"))
+        );
     }
     if operation.interventions.notes.len() >= MAX_NOTES {
         let message = format!("operation {id} has had {MAX_NOTES} interventions, the maximum");
-        return Err(Rejection::new("RESOURCE_EXHAUSTED", message).hint(format!("kctl operation abort {id}")));
+        return Err(
+            Rejection::new(Code::RESOURCE_EXHAUSTED, message).hint(format!("kctl operation abort {id}"))
+        );
     }
 
     let note = Note { at: at.proposed_at, verb, node: what.node().cloned(), reason: reason.clone() };
@@ -81,7 +87,7 @@ pub(super) fn hold(
             Cause::Person { .. } => false,
         };
     if !fits {
-        return Err(Rejection::new("SUPERSEDED", format!("operation {id} has no reason to pause")));
+        return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} has no reason to pause")));
     }
     let reason = match &cause {
         Cause::Failure(failure) => format!("{} {}", failure.code, failure.message),
@@ -111,7 +117,7 @@ fn release(operation: &mut Operation) {
 fn rolling_back(operation: &Operation) -> Result<(), Rejection> {
     if operation.phase == Phase::RollingBack {
         let message = format!("operation {} is already rolling back", operation.id);
-        return Err(Rejection::new("OPERATION_ROLLING_BACK", message)
+        return Err(Rejection::new(Code::OPERATION_ROLLING_BACK, message)
             .hint(format!("kctl operation status {} -w", operation.id)));
     }
     Ok(())

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::spec::{EntityReport, EntityTask};
 
@@ -81,7 +82,7 @@ pub(super) fn forget(
 ) -> Result<Vec<Event>, Rejection> {
     let left = state.groups.get_mut(group).and_then(|g| g.leftovers.get_mut(plugin));
     let Some(nodes) = left.filter(|nodes| nodes.contains_key(node)) else {
-        return Err(Rejection::new("SUPERSEDED", format!("{plugin} is not a leftover on node {node}")));
+        return Err(Rejection::new(Code::SUPERSEDED, format!("{plugin} is not a leftover on node {node}")));
     };
     nodes.remove(node);
     let empty = nodes.is_empty();

@@ -1,5 +1,6 @@
 //! Starts and ends operations.
 
+use kctl_shared::codes::Code;
 use kctl_shared::mutant;
 use kctl_shared::probe::Probe;
 use kctl_shared::spec::Grant;
@@ -28,7 +29,7 @@ pub(super) fn start(
             Ok(vec![Event::OperationStarted { operation: record.operation.clone() }])
         } else {
             Err(Rejection::new(
-                "REQUEST_ID_REUSED",
+                Code::REQUEST_ID_REUSED,
                 format!("request id {} was used for another request", operation.request_id),
             )
             .hint("use a new --request-id for a new request"))
@@ -87,7 +88,7 @@ fn check(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
     let Operation { plugin, group, .. } = operation;
     if state.operations.contains_key(&operation.id) {
         return Err(Rejection::new(
-            "REQUEST_ID_REUSED",
+            Code::REQUEST_ID_REUSED,
             format!("operation {} already exists", operation.id),
         ));
     }
@@ -96,7 +97,7 @@ fn check(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
     let present = state.plugin(group, plugin);
     if let Some(live) = present.and_then(|p| p.operation.as_ref()) {
         return Err(Rejection::new(
-            "PLUGIN_BUSY",
+            Code::PLUGIN_BUSY,
             format!("operation {live} holds {plugin} in group {group}"),
         )
         .hint(format!("kctl operation status {live} -w")));
@@ -105,14 +106,14 @@ fn check(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
     match operation.kind {
         OperationKind::Remove if release != Some(operation.release) => {
             return Err(Rejection::new(
-                "PLUGIN_NOT_INSTALLED",
+                Code::PLUGIN_NOT_INSTALLED,
                 format!("{plugin} is not installed in group {group}"),
             )
             .hint("kctl plugin list"));
         }
         OperationKind::Install | OperationKind::Upgrade if release != operation.previous => {
             return Err(Rejection::new(
-                "PLUGIN_BUSY",
+                Code::PLUGIN_BUSY,
                 format!("{plugin} has changed in group {group} in the meantime"),
             )
             .hint("try again"));
@@ -122,7 +123,7 @@ fn check(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
 
     let mut named = [Some(operation.release), operation.previous].into_iter().flatten();
     if let Some(missing) = named.find(|d| !state.releases.contains_key(d)) {
-        return Err(Rejection::new("ARTIFACT_NOT_FOUND", format!("release {missing} is not registered"))
+        return Err(Rejection::new(Code::ARTIFACT_NOT_FOUND, format!("release {missing} is not registered"))
             .hint("upload it again: kctl plugin install PATH"));
     }
     if operation.kind != OperationKind::Remove {
@@ -133,18 +134,18 @@ fn check(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
 
     if !attaches_what_was_taken(state, operation) {
         let message = format!("the saved configurations of {plugin} have changed in the meantime");
-        return Err(Rejection::new("SUPERSEDED", message).hint("try again"));
+        return Err(Rejection::new(Code::SUPERSEDED, message).hint("try again"));
     }
     if operation.steps.is_empty() || operation.steps.iter().any(super::operation::Step::is_over) {
         return Err(Rejection::new(
-            "INVALID_OPERATION",
+            Code::INVALID_OPERATION,
             "an operation must start with steps that are all pending",
         ));
     }
     if let Some(stranger) =
         operation.nodes().iter().find(|n| state.nodes.get(n).is_none_or(|r| &r.group != group))
     {
-        return Err(Rejection::new("NODE_NOT_FOUND", format!("node {stranger} is not in group {group}"))
+        return Err(Rejection::new(Code::NODE_NOT_FOUND, format!("node {stranger} is not in group {group}"))
             .hint("kctl node list"));
     }
     Ok(())
@@ -161,7 +162,7 @@ fn changes_version(state: &ClusterState, operation: &Operation) -> Result<(), Re
     if lower && !operation.allow_downgrade {
         let message = format!("version {new} is lower than the installed version {old} of {plugin}");
         return Err(
-            Rejection::new("DOWNGRADE", message).hint("to downgrade on purpose, add --allow-downgrade")
+            Rejection::new(Code::DOWNGRADE, message).hint("to downgrade on purpose, add --allow-downgrade")
         );
     }
     Ok(())
@@ -190,7 +191,7 @@ pub(super) fn finish(
 ) -> Result<Vec<Event>, Rejection> {
     let operation = state.operation(&id.to_owned())?;
     if operation.phase.has_ended() {
-        return Err(Rejection::new("SUPERSEDED", format!("operation {id} has ended")));
+        return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} has ended")));
     }
     let fits = match phase {
         Phase::Succeeded => operation.phase == Phase::Progressing,
@@ -203,7 +204,7 @@ pub(super) fn finish(
         _ => false,
     };
     if !fits || operation.cursor < operation.steps.len() {
-        return Err(Rejection::new("SUPERSEDED", format!("operation {id} cannot end like that now")));
+        return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} cannot end like that now")));
     }
     Ok(end(state, at, id, phase))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kctl_shared::codes::Code;
 use kctl_shared::mutant;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::signature;
@@ -136,7 +137,7 @@ impl GroupChange {
 
 /// The rejection `NODE_NOT_FOUND`.
 pub fn unknown(node: &NodeId) -> Rejection {
-    Rejection::new("NODE_NOT_FOUND", format!("there is no node {node}")).hint("kctl node list")
+    Rejection::new(Code::NODE_NOT_FOUND, format!("there is no node {node}")).hint("kctl node list")
 }
 
 /// Whether the node already is as `change` wants it.
@@ -211,13 +212,13 @@ pub(super) fn change_node(
             let record = state.nodes.get(&node);
             let asked = record
                 .and_then(|n| Some((n.boot, n.leaves_under()?)))
-                .ok_or_else(|| Rejection::new("SUPERSEDED", format!("node {node} is not leaving")))?;
+                .ok_or_else(|| Rejection::new(Code::SUPERSEDED, format!("node {node} is not leaving")))?;
             // After a later start it is unknown whether the agent still has the disk that was empty.
             if answer.is_some_and(|answer| answer != asked) {
                 let message = format!(
                     "node {node} got a new grant, or its agent has started again, since it reported this"
                 );
-                return Err(Rejection::new("SUPERSEDED", message));
+                return Err(Rejection::new(Code::SUPERSEDED, message));
             }
             remove(state, at, &node);
         }
@@ -225,7 +226,7 @@ pub(super) fn change_node(
             // An agent accepted in the meantime may have started again. An outdated decision must not replace it.
             if since.is_some_and(|since| since != known_since(state, &node)) {
                 let message = format!("another agent was accepted as node {node} in the meantime");
-                return Err(Rejection::new("SUPERSEDED", message).hint("kctl node list"));
+                return Err(Rejection::new(Code::SUPERSEDED, message).hint("kctl node list"));
             }
             readmit(state, at, &node, nonce, boot)?;
         }
@@ -256,7 +257,7 @@ fn decommission(
             "{node} is the last node of operation {}; without it, the operation has nothing to do",
             operation.id
         );
-        return Err(Rejection::new("EXCUSE_LAST_NODE", message)
+        return Err(Rejection::new(Code::EXCUSE_LAST_NODE, message)
             .hint(format!("wait until it ends, or kctl operation abort {}", operation.id)));
     }
 
@@ -289,7 +290,7 @@ fn no_operation(
     };
     let message =
         format!("operation {} is changing {} in the group of node {node}", operation.id, operation.plugin);
-    Err(Rejection::new("PLUGIN_BUSY", message)
+    Err(Rejection::new(Code::PLUGIN_BUSY, message)
         .hint(format!("repeat this when it has ended: kctl operation status {} -w", operation.id)))
 }
 
@@ -393,7 +394,7 @@ pub(super) fn change_group(
 ) -> Result<Vec<Event>, Rejection> {
     let same = is_group_so(state, name, &change);
     let group = state.groups.get_mut(name).ok_or_else(|| {
-        Rejection::new("GROUP_NOT_FOUND", format!("there is no group {name}")).hint("kctl group list")
+        Rejection::new(Code::GROUP_NOT_FOUND, format!("there is no group {name}")).hint("kctl group list")
     })?;
     let done = Event::GroupChanged { group: name.clone(), verb: change.verb().into() };
 
@@ -405,7 +406,7 @@ pub(super) fn change_group(
         GroupChange::Windows(windows) => {
             if windows.len() > MAX_WINDOWS {
                 let message = format!("a group has at most {MAX_WINDOWS} maintenance windows");
-                return Err(Rejection::new("WINDOW_INVALID", message).hint("kctl group set --help"));
+                return Err(Rejection::new(Code::WINDOW_INVALID, message).hint("kctl group set --help"));
             }
             group.windows = windows;
         }

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_shared::codes::Code;
 use serde::{Deserialize, Serialize};
 
 use super::audit::{CONTROL_PLANE, Draft, list};
@@ -78,7 +79,7 @@ pub(super) fn admit(
                 Standing::Removed => format!("member id {id} was used before, by a member that was removed"),
                 _ => format!("member id {id} is in use, at {}", known.address.grpc),
             };
-            return Err(Rejection::new("MEMBER_ID_REUSED", message)
+            return Err(Rejection::new(Code::MEMBER_ID_REUSED, message)
                 .hint("give the new member an id that was never used, and an empty data_dir"));
         }
         None => {}
@@ -88,14 +89,14 @@ pub(super) fn admit(
     let same = |m: &MemberAddress| m.raft == address.raft || m.grpc == address.grpc;
     if let Some((other, _)) = others().find(|(_, m)| same(&m.address)) {
         return Err(Rejection::new(
-            "MEMBER_ADDRESS_IN_USE",
+            Code::MEMBER_ADDRESS_IN_USE,
             format!("member {other} already uses an address of member {id}"),
         )
         .hint(format!("give the new member its own addresses, or remove the other one first: kctl cluster remove {other}")));
     }
     if others().count() >= MAX_MEMBERS {
         return Err(Rejection::new(
-            "TOO_MANY_MEMBERS",
+            Code::TOO_MANY_MEMBERS,
             format!("a cluster has at most {MAX_MEMBERS} members at once"),
         )
         .hint("kctl cluster remove ID"));
@@ -107,13 +108,13 @@ pub(super) fn admit(
 
 pub(super) fn dismiss(state: &mut ClusterState, id: u64) -> Result<Vec<Event>, Rejection> {
     let Some(known) = state.members.get(&id) else {
-        return Err(Rejection::new("MEMBER_NOT_FOUND", format!("there is no member {id}"))
+        return Err(Rejection::new(Code::MEMBER_NOT_FOUND, format!("there is no member {id}"))
             .hint("kctl cluster members"));
     };
     if known.is_wanted() {
         let voters = |(other, m): (&u64, &Member)| *other != id && m.standing == Standing::Voter;
         if !state.members.iter().any(voters) {
-            return Err(Rejection::new("LAST_MEMBER", format!("member {id} is the last voting member"))
+            return Err(Rejection::new(Code::LAST_MEMBER, format!("member {id} is the last voting member"))
                 .hint("add another member first: kctl cluster join URL"));
         }
         if let Some(member) = state.members.get_mut(&id) {

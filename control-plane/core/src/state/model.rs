@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_shared::codes::Code;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -375,7 +376,7 @@ impl ClusterState {
     /// `OPERATION_NOT_FOUND`.
     pub fn operation(&self, id: &OperationId) -> Result<&Operation, Fault> {
         self.operations.get(id).ok_or_else(|| {
-            Fault::new("OPERATION_NOT_FOUND", format!("there is no operation {id}"))
+            Fault::new(Code::OPERATION_NOT_FOUND, format!("there is no operation {id}"))
                 .hint("kctl operation list")
         })
     }

@@ -1,5 +1,6 @@
 //! Pins: a pinned plugin keeps its version until it is unpinned.
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, PluginName};
 
 use super::command::{Event, Rejection};
@@ -18,7 +19,7 @@ pub fn not_pinned(
             let message = format!(
                 "{plugin} is pinned to {pinned} in group {group}, so it cannot change to {version:?}"
             );
-            Err(Rejection::new("PLUGIN_PINNED", message)
+            Err(Rejection::new(Code::PLUGIN_PINNED, message)
                 .hint(format!("kctl plugin unpin {plugin} --group {group}")))
         }
         _ => Ok(()),
@@ -33,11 +34,13 @@ pub(super) fn pin(
 ) -> Result<Vec<Event>, Rejection> {
     let Some(present) = state.plugin_mut(group, plugin).filter(|p| p.release.is_some()) else {
         let message = format!("{plugin} is not installed in group {group}");
-        return Err(Rejection::new("PLUGIN_NOT_INSTALLED", message).hint("kctl plugin list"));
+        return Err(Rejection::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list"));
     };
     if let Some(live) = &present.operation {
         let message = format!("operation {live} holds {plugin} in group {group}");
-        return Err(Rejection::new("PLUGIN_BUSY", message).hint(format!("kctl operation status {live} -w")));
+        return Err(
+            Rejection::new(Code::PLUGIN_BUSY, message).hint(format!("kctl operation status {live} -w"))
+        );
     }
     present.pinned.clone_from(&version);
     Ok(vec![Event::Pinned { plugin: plugin.to_string(), version }])

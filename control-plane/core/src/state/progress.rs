@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kctl_shared::codes::Code;
 use kctl_shared::mutant;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Failure, Grant};
@@ -14,7 +15,7 @@ use super::operation::{Operation, OperationKind, Phase, RETRY_MS, Step, StepKind
 use super::{entities, fence};
 
 fn superseded(id: &str, why: &str) -> Rejection {
-    Rejection::new("SUPERSEDED", format!("operation {id}: {why}"))
+    Rejection::new(Code::SUPERSEDED, format!("operation {id}: {why}"))
 }
 
 /// The operation, if it has not ended and its cursor is at `step`: the compare-and-set for everything below.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kctl_shared::codes::Code;
 use kctl_shared::mutant;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::{KongFacts, KongState};
@@ -52,7 +53,7 @@ pub(super) fn register_node(
 ) -> Result<Vec<Event>, Rejection> {
     let gone = state.gone.get(&id).filter(|g| g.nonce == nonce);
     if gone.is_some_and(|g| g.let_in.is_none()) {
-        return Err(Rejection::new("NODE_DECOMMISSIONED", format!("node {id} was decommissioned"))
+        return Err(Rejection::new(Code::NODE_DECOMMISSIONED, format!("node {id} was decommissioned"))
             .hint(format!("to accept it again: kctl node approve {id}")));
     }
 
@@ -62,7 +63,7 @@ pub(super) fn register_node(
     if let Some(known) = known {
         if known.nonce != nonce {
             return Err(Rejection::new(
-                "NODE_ID_IN_USE",
+                Code::NODE_ID_IN_USE,
                 format!("node {id} is registered with another installation of its agent"),
             )
             .hint(format!(
@@ -71,7 +72,7 @@ pub(super) fn register_node(
         }
         if known.group != group {
             return Err(Rejection::new(
-                "WRONG_GROUPING",
+                Code::WRONG_GROUPING,
                 format!("node {id} belongs to group {}, not {group}", known.group),
             )
             .hint("give the agent the group it was registered with"));
@@ -79,7 +80,7 @@ pub(super) fn register_node(
     }
     if latest.is_some_and(|latest| boot < latest) && !mutant::is("no-incarnation-check") {
         return Err(Rejection::new(
-            "SUPERSEDED",
+            Code::SUPERSEDED,
             format!("a newer start of the agent of node {id} is already registered"),
         )
         .hint("stop the older copy of the agent"));
@@ -129,7 +130,7 @@ pub(super) fn approve(
 ) -> Result<Vec<Event>, Rejection> {
     if epoch == state.epoch || epoch == 0 {
         return Err(Rejection::new(
-            "NOTHING_TO_APPROVE",
+            Code::NOTHING_TO_APPROVE,
             format!("node {node} does not belong to a cluster of another epoch"),
         )
         .hint("kctl node list"));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::audit::{CONTROL_PLANE, Draft};
@@ -25,7 +26,7 @@ pub fn restored(
     for id in &live {
         if let Some(operation) = state.operations.get_mut(id) {
             operation.interventions.hold = None;
-            operation.error = Some(Failure::new("RESTORED", "the cluster was restored from a backup"));
+            operation.error = Some(Failure::new(Code::RESTORED, "the cluster was restored from a backup"));
         }
         lifecycle::end(state, at, id, Phase::Aborted);
     }

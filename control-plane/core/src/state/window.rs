@@ -7,6 +7,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -74,7 +75,7 @@ pub fn opens_at(windows: &[Window], now: Timestamp) -> Option<Timestamp> {
 }
 
 fn invalid(text: &str) -> Fault {
-    Fault::new("WINDOW_INVALID", format!("{text:?} is not a maintenance window"))
+    Fault::new(Code::WINDOW_INVALID, format!("{text:?} is not a maintenance window"))
         .hint("give days, begin, end and optionally an offset from UTC: \"Mon-Fri 22:00-04:00\", \"Sat,Sun 00:00-24:00\", \"daily 01:30-05:00 +02:00\"")
 }
 
@@ -211,7 +212,7 @@ mod tests {
             "Mon- 10:00-11:00",
             "Mon,, 10:00-11:00",
         ] {
-            assert_eq!(bad.parse::<Window>().unwrap_err().code, "WINDOW_INVALID", "{bad:?}");
+            assert_eq!(bad.parse::<Window>().unwrap_err().code, Code::WINDOW_INVALID, "{bad:?}");
         }
     }
 

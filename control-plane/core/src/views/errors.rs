@@ -1,6 +1,7 @@
 //! Views of uncaught plugin errors, with the command that undoes the change before them.
 
 use kctl_shared::attention::group_flag;
+use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, PluginName};
 use kctl_shared::proto::v1;
 use kctl_shared::spec::NodeStatus;
@@ -23,7 +24,7 @@ impl Sources<'_> {
         let unreadable = status.traffic.as_ref().and_then(|traffic| traffic.unreadable.as_ref());
         if let Some(why) = unreadable.filter(|_| !status.plugins.is_empty()) {
             let message = format!("kctl cannot read the error log, so it sees no errors of plugins: {why}");
-            view.conditions.push(v1::Condition { code: "ERROR_LOG_UNREADABLE".into(), message });
+            view.conditions.push(v1::Condition { code: Code::ERROR_LOG_UNREADABLE.into(), message });
         }
 
         for error in traffic::errors(status) {

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::Condition;
 use kctl_shared::spec::{KongState, NodeStatus, Stage};
 
@@ -36,5 +37,5 @@ pub fn missing(used: &Used<'_>, status: &NodeStatus) -> Option<Condition> {
         "{} is in use but not enabled in kong.conf: Kong will not start after the next restart",
         lacks.join(", ")
     );
-    (!lacks.is_empty()).then(|| Condition { code: "IN_USE_NOT_ENABLED".into(), message })
+    (!lacks.is_empty()).then(|| Condition { code: Code::IN_USE_NOT_ENABLED.into(), message })
 }

@@ -1,5 +1,6 @@
 //! The policy of an operation, and how people intervened in it.
 
+use kctl_shared::codes::Code;
 use kctl_shared::proto::v1;
 
 use crate::state::operation::{Operation, Policy, StepKind};
@@ -45,7 +46,7 @@ pub(super) fn refused(operation: &Operation) -> Vec<v1::RefusedEntityView> {
     let view = |(id, why): (&String, &kctl_shared::spec::Failure)| v1::RefusedEntityView {
         id: id.clone(),
         what: operation.entities.get(id).cloned().unwrap_or_default(),
-        code: why.code.clone(),
+        code: why.code.to_string(),
         message: why.message.clone(),
     };
     operation.refused.iter().map(view).collect()
@@ -61,5 +62,5 @@ pub(super) fn deferred(operation: &Operation, kind: StepKind) -> (String, String
     } else {
         format!("Kong was down; the node returns to {plugin} {previous_version} only if that loads there")
     };
-    ("AWAITS_START".into(), message)
+    (Code::AWAITS_START.into(), message)
 }

@@ -1,5 +1,6 @@
 //! Views of holds, windows, decommissioning, rejected agents and leftovers.
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::v1;
 use kctl_shared::time::Timestamp;
@@ -35,7 +36,7 @@ pub(super) fn why_refused(id: &NodeId, refused: &Refused) -> v1::Condition {
 /// Adds holds and decommissioning to `view`. The state of an unreachable node stays as it is.
 pub(super) fn of(id: &NodeId, node: &Node, fleet: &Fleet, liveness: Liveness, view: &mut v1::NodeView) {
     view.hold = node.hold.as_ref().map(hold);
-    let mut say = |state: &str, code: &str, message: String| {
+    let mut say = |state: &str, code: Code, message: String| {
         if liveness == Liveness::Live {
             view.state = state.into();
         }
@@ -57,14 +58,14 @@ pub(super) fn of(id: &NodeId, node: &Node, fleet: &Fleet, liveness: Liveness, vi
         let waits = waits.map(|w| format!("; {} {}; instead of waiting: {instead}", w.code, w.message));
         let message =
             format!("being decommissioned; kctl forgets the node once {when}{}", waits.unwrap_or_default());
-        say("Leaving", "LEAVING", message);
+        say("Leaving", Code::LEAVING, message);
         let (reason, since) = (leaving.reason.clone(), Some(leaving.since.to_proto()));
         view.leaving = Some(v1::HoldView { reason, since, drain: false });
     } else if let Some(hold) = &node.hold {
         let state = if hold.drain { "Draining" } else { "Held" };
         say(
             state,
-            "NODE_HELD",
+            Code::NODE_HELD,
             format!("kctl changes nothing on this node; to continue: kctl node unhold {id}"),
         );
     }
@@ -76,14 +77,14 @@ pub(super) fn left_over(state: &ClusterState, id: &NodeId, fleet: &Fleet) -> Vec
     let Some(group) = group.filter(|group| !group.leftovers.is_empty()) else { return Vec::new() };
     let left = group.leftovers.iter().filter(|(_, nodes)| nodes.contains_key(id));
     let left = left.map(|(plugin, _)| v1::Condition {
-        code: "LEFT_OVER".into(),
+        code: Code::LEFT_OVER.into(),
         message: format!("{plugin} was removed from the group without this node; its agent removes it here as soon as it can"),
     });
     let task = fleet.status(id).and_then(|status| status.task.as_ref());
     let referring = task.and_then(|task| leftovers::referring(group, task)).map(|(plugin, count)| {
         let nodes = group.leftovers[plugin].keys().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         v1::Condition {
-            code: "REFERENCED_AFTER_REMOVAL".into(),
+            code: Code::REFERENCED_AFTER_REMOVAL.into(),
             message: format!(
                 "{count} plugin configurations of {plugin} were created after its removal, through the nodes that still have \
                  it: {nodes}. The other nodes cannot load any plugin change until you delete these configurations on Kong's Admin API"

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::v1::Condition;
 use kctl_shared::spec::{KongFacts, KongState, LostPlane};
@@ -37,12 +38,14 @@ pub(super) fn lost<'a>(sources: &Sources<'a>) -> BTreeMap<&'a NodeId, Vec<Condit
 
 fn condition(name: &str, control: &NodeId, plane: &LostPlane) -> Condition {
     let (code, why) = match &plane.incompatible {
-        Some(status) => {
-            ("DATA_PLANE_INCOMPATIBLE", format!("gets nothing from its control plane {control} ({status})"))
-        }
-        None => {
-            ("DATA_PLANE_CUT_OFF", format!("has not reached its control plane {control} for over a minute"))
-        }
+        Some(status) => (
+            Code::DATA_PLANE_INCOMPATIBLE,
+            format!("gets nothing from its control plane {control} ({status})"),
+        ),
+        None => (
+            Code::DATA_PLANE_CUT_OFF,
+            format!("has not reached its control plane {control} for over a minute"),
+        ),
     };
     Condition {
         code: code.into(),

@@ -4,6 +4,7 @@ use kctl_core::rollout::fleet::Fleet;
 use kctl_core::rollout::{self, runbook};
 use kctl_core::state::operation::{Intervention, Operation, Phase, RequestKey, Verdict};
 use kctl_core::state::{ClusterState, Command, LogStamp, apply, invariants};
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::time::Timestamp;
 
@@ -53,7 +54,7 @@ fn one_rejected_operation_rejects_the_batch_and_is_named() {
     let mut state = world.state.clone();
     let at = LogStamp { index: 1_000, offset: 0, proposed_at: world.now };
     let refused = apply(&mut state, at, Command::StartBatch { operations: parts.clone() }).unwrap_err();
-    assert_eq!(refused.code, "PLUGIN_BUSY");
+    assert_eq!(refused.code, Code::PLUGIN_BUSY);
     assert!(refused.message.contains("golden: operation ") && !refused.message.contains("a: "), "{refused}");
     assert_eq!(state, world.state);
     for wrong in [
@@ -82,7 +83,7 @@ fn a_request_id_cannot_be_reused_for_other_plugins() {
     let at = LogStamp { index: 1_000, offset: 0, proposed_at: world.now };
     apply(&mut state, at, Command::StartBatch { operations: vec![parts[0].clone()] }).unwrap();
     let more = Command::StartBatch { operations: parts };
-    assert_eq!(apply(&mut state, at, more).unwrap_err().code, "REQUEST_ID_REUSED");
+    assert_eq!(apply(&mut state, at, more).unwrap_err().code, Code::REQUEST_ID_REUSED);
 }
 
 /// A batch of two operations, and the replicated state.
@@ -103,7 +104,8 @@ impl Together {
     fn propose(&mut self, command: Command) -> Result<(), String> {
         self.index += 1;
         let at = LogStamp { index: self.index, offset: 0, proposed_at: self.now };
-        let outcome = apply(&mut self.state, at, command).map(drop).map_err(|rejection| rejection.code);
+        let outcome =
+            apply(&mut self.state, at, command).map(drop).map_err(|rejection| rejection.code.to_string());
         assert_eq!(invariants::check(&self.state), []);
         outcome
     }

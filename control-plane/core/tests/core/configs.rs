@@ -13,6 +13,7 @@ use kctl_core::state::maintenance::GroupChange;
 use kctl_core::state::model::NodeFacts;
 use kctl_core::state::operation::RequestKey;
 use kctl_core::state::{ClusterState, Command, LogStamp, apply, restored};
+use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask, Healed};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::NodeId;
@@ -126,7 +127,7 @@ fn one_node_writes_until_kong_has_the_revision_and_then_only_watches() {
     let task = group.task(0).unwrap();
     assert!(task.write && task.set == revision(1).set);
     assert_eq!(group.task(1), None);
-    let refused = BTreeMap::from([("id".to_owned(), Failure::new("ENTITY_REFUSED", "no"))]);
+    let refused = BTreeMap::from([("id".to_owned(), Failure::new(Code::ENTITY_REFUSED, "no"))]);
     group.finish(0, refused.clone());
     assert_eq!(group.decide(), 1);
     assert_eq!(group.newest().applied, Some(refused));
@@ -184,7 +185,7 @@ fn a_data_plane_that_lost_its_control_plane_counts_while_it_serves() {
     assert_eq!(answer(&mut group, vec![late("known")]), 0);
     let configs = &group.state.groups[&crate::world::group()].configs;
     let told = waiting(&group.state, &group.fleet, group.now, &crate::world::group(), configs).unwrap();
-    assert_eq!((&*told.reason, told.node), ("DATA_PLANE_BEHIND", Some(node(1))));
+    assert_eq!((told.reason.as_str(), told.node), ("DATA_PLANE_BEHIND", Some(node(1))));
     // No agent runs beside the other one, which can be a machine that no longer exists.
     assert_eq!(answer(&mut group, vec![late("unknown")]), 1);
     group.set(revision(2)).unwrap();
@@ -236,14 +237,14 @@ fn a_revision_that_does_not_follow_the_newest_is_rejected_and_a_retry_is_not() {
     let mut group = Group::new();
     group.set(revision(1)).unwrap();
     let late = ConfigRevision { request: revision(9).request, ..revision(1) };
-    assert_eq!(group.set(late).unwrap_err().code, "CONFIG_CHANGED");
+    assert_eq!(group.set(late).unwrap_err().code, Code::CONFIG_CHANGED);
     let records = group.state.audit.count;
     let again = group.set(revision(1)).unwrap();
     assert!(matches!(again[..], [Event::ConfigsSet { revision: 1, .. }]));
     assert_eq!(group.state.audit.count, records);
     let mut other = revision(1);
     other.request.body = "another body".into();
-    assert_eq!(group.set(other).unwrap_err().code, "REQUEST_ID_REUSED");
+    assert_eq!(group.set(other).unwrap_err().code, Code::REQUEST_ID_REUSED);
 }
 
 #[test]

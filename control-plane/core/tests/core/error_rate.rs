@@ -1,6 +1,7 @@
 //! The share of 5xx answers while a wave bakes.
 
 use kctl_core::state::operation::{OnFailure, Phase, Policy, Verdict};
+use kctl_shared::codes::Code;
 
 use crate::world::World;
 
@@ -26,7 +27,7 @@ fn a_rise_of_5xx_rolls_the_wave_back() {
     world.run(20);
     assert_eq!(world.phase(), Phase::Progressing, "too few failures to prove anything");
     assert_eq!(
-        world.waiting().iter().map(|w| &*w.reason).collect::<Vec<_>>(),
+        world.waiting().iter().map(|w| w.reason.as_str()).collect::<Vec<_>>(),
         ["BAKING"],
         "no other reason to wait"
     );
@@ -35,7 +36,7 @@ fn a_rise_of_5xx_rolls_the_wave_back() {
     world.heal();
     assert_eq!(world.phase(), Phase::Failed);
     let error = world.operation().error.clone().unwrap();
-    assert_eq!(error.code, "ERRORS_ROSE");
+    assert_eq!(error.code, Code::ERRORS_ROSE);
     let figures = "12 of 40 answers were 5xx since the reload, 0 of 300 in the 60 s before";
     assert!(error.message.contains(figures) && error.message.contains(&format!("n{canary}")), "{error}");
     world.assert_gone();
@@ -59,7 +60,7 @@ fn a_rollback_continues_although_requests_still_fail() {
         (0..NODES).for_each(|n| world.answers(n, (100, 1), (100, 90)));
         world.run(1);
     }
-    assert_eq!(world.operation().error.as_ref().unwrap().code, "ERRORS_ROSE");
+    assert_eq!(world.operation().error.as_ref().unwrap().code, Code::ERRORS_ROSE);
     assert_eq!(world.phase(), Phase::Failed);
     world.assert_everywhere("1.0.0");
 }
@@ -84,7 +85,7 @@ fn the_policy_decides_what_a_rise_of_5xx_leads_to() {
     world.heal();
     assert_eq!(world.phase(), Phase::Succeeded);
     let verdicts: Vec<_> = world.operation().steps.iter().flat_map(|s| s.nodes.values()).collect();
-    let failed = |v: &Option<Verdict>| matches!(v, Some(Verdict::Failed(f)) if f.code == "ERRORS_ROSE");
+    let failed = |v: &Option<Verdict>| matches!(v, Some(Verdict::Failed(f)) if f.code == Code::ERRORS_ROSE);
     assert_eq!(verdicts.iter().filter(|n| failed(&n.verdict)).count(), 1);
     assert!(world.operation().is_partial());
 }

@@ -5,6 +5,7 @@ use kctl_core::state::model::Group;
 use kctl_core::state::operation::{
     Intervention, OnFailure, Operation, OperationKind, Phase, Policy, Step, StepKind, Verdict,
 };
+use kctl_shared::codes::Code;
 
 use crate::world::World;
 
@@ -135,7 +136,7 @@ fn a_node_that_loses_its_proof_during_the_bake_fails() {
     world.run_until("rolling back", |w| w.phase() == Phase::RollingBack);
     world.heal();
     assert_eq!(world.phase(), Phase::Failed);
-    assert_eq!(world.operation().error.as_ref().unwrap().code, "PROOF_LOST");
+    assert_eq!(world.operation().error.as_ref().unwrap().code, Code::PROOF_LOST);
     world.assert_gone();
     // A Kong that is unready for a moment does not fail; if it lasts longer, it does.
     let mut world = with(4, 6, policy);
@@ -150,7 +151,7 @@ fn a_node_that_loses_its_proof_during_the_bake_fails() {
     world.run_until("baking again", |w| w.waits_for("BAKING"));
     world.unready((0..6).filter(|n| world.has(*n)).find(|n| *n != canary).unwrap(), true);
     world.run_until("rolling back", |w| w.phase() == Phase::RollingBack);
-    assert_eq!(world.operation().error.as_ref().unwrap().code, "NOT_READY");
+    assert_eq!(world.operation().error.as_ref().unwrap().code, Code::NOT_READY);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use kctl_core::rollout;
 use kctl_core::state::Command;
 use kctl_core::state::operation::{Phase, Policy, StepKind, StepPhase};
+use kctl_shared::codes::Code;
 use kctl_shared::spec::EntityReport;
 
 use crate::world::World;
@@ -20,7 +21,7 @@ fn stopped(seed: u64, step: StepKind) -> World {
     world.run_until("paused", |w| w.phase() == Phase::Paused);
     world.run(200);
     assert_eq!(world.phase(), Phase::Paused);
-    assert!(world.waiting().iter().any(|w| w.reason == "STEP_DONE"), "{:?}", world.waiting());
+    assert!(world.waiting().iter().any(|w| w.reason == Code::STEP_DONE), "{:?}", world.waiting());
     assert!(rollout::plan(&world.state, &world.fleet, world.now).commands.is_empty());
     world.assert_files_everywhere();
     world

@@ -2,6 +2,7 @@
 
 use kctl_core::rollout::traffic::summary;
 use kctl_core::state::operation::{OnFailure, Phase, Policy, TrafficCheck};
+use kctl_shared::codes::Code;
 use kctl_shared::traffic::{LuaError, WATCH_MS, Watch};
 
 use crate::world::World;
@@ -65,7 +66,7 @@ fn an_error_on_any_one_node_rolls_all_back() {
         world.sees(n, throwing("golden"));
         world.heal();
         let error = world.operation().error.clone().unwrap();
-        assert_eq!(error.code, "PLUGIN_THROWS");
+        assert_eq!(error.code, Code::PLUGIN_THROWS);
         assert!(
             error.message.starts_with(&format!("n{n}: golden"))
                 && error.message.ends_with("had 3 uncaught errors: boom"),

@@ -13,6 +13,7 @@ use kctl_core::state::operation::{Operation, OperationKind, Phase, Policy, Step,
 use kctl_core::state::{ClusterState, Command, LogStamp, apply, invariants, no_conflict};
 use kctl_core::views::Sources;
 use kctl_shared::audit::verify;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
@@ -212,7 +213,7 @@ impl World {
         }
         let violations = invariants::check(&self.state);
         assert!(violations.is_empty(), "seed {}: {violations:?}", self.seed);
-        outcome.map(drop).map_err(|rejection| rejection.code)
+        outcome.map(drop).map_err(|rejection| rejection.code.to_string())
     }
 
     pub fn install(&mut self, version: &str) {
@@ -286,7 +287,7 @@ impl World {
         state.releases.insert(digest, release);
         let at = LogStamp { index: self.index + 1, offset: 0, proposed_at: self.now };
         let command = Command::StartOperation { operation: Box::new(operation) };
-        apply(&mut state, at, command).err().map(|rejection| rejection.code)
+        apply(&mut state, at, command).err().map(|rejection| rejection.code.to_string())
     }
 
     /// Starts a removal with steps that were expanded before these nodes gained or lost their Admin API.
@@ -334,7 +335,7 @@ impl World {
             nginx: Vec::new(),
         };
         state.releases.insert(digest, release);
-        no_conflict(&state, &group(), &name, &digest).err().map(|fault| fault.code)
+        no_conflict(&state, &group(), &name, &digest).err().map(|fault| fault.code.to_string())
     }
 
     fn present_method(&self) -> Method {
@@ -424,7 +425,7 @@ impl World {
 
     /// Whether the current operation waits for `reason`.
     pub fn waits_for(&self, reason: &str) -> bool {
-        self.waiting.iter().any(|w| w.reason == reason)
+        self.waiting.iter().any(|w| w.reason.as_str() == reason)
     }
 
     #[track_caller]
@@ -646,7 +647,7 @@ impl World {
                 break;
             }
             // A removal that waits because entities keep being re-created continues once they are deleted by hand.
-            if self.waiting.iter().any(|w| w.reason == "ENTITY_RECREATED") {
+            if self.waiting.iter().any(|w| w.reason == Code::ENTITY_RECREATED) {
                 self.delete_by_hand();
             }
             self.let_go();
@@ -678,7 +679,7 @@ impl World {
                 agent.spec = Some(spec);
             }
             if let Some(grant) = self.stumbles_at(&node, &agent.spec) {
-                agent.failures.insert(grant, Failure::new("STUMBLED", "once"));
+                agent.failures.insert(grant, Failure::new(Code::parse("STUMBLED"), "once"));
             }
             let held = agent.spec.as_ref().is_some_and(|s| s.hold.is_some());
             for _ in 0..if held { 0 } else { 1 + u32::from(self.twice) } {
@@ -841,7 +842,7 @@ impl Agent {
                 for id in &missing {
                     assert!(vault.saved.contains(id), "{id} was not saved");
                     if vault.orphans.contains(id) {
-                        report.refused.insert(id.clone(), Failure::new("ENTITY_REFUSED", "no route"));
+                        report.refused.insert(id.clone(), Failure::new(Code::ENTITY_REFUSED, "no route"));
                     }
                 }
                 let over = missing.iter().all(|id| report.refused.contains_key(id));
@@ -883,7 +884,7 @@ impl Agent {
                 return;
             }
             if self.broken && p.enabled.is_some() {
-                self.failures.insert(p.grant, Failure::new("BROKEN", "it does not load"));
+                self.failures.insert(p.grant, Failure::new(Code::parse("BROKEN"), "it does not load"));
                 return;
             }
             self.loaded = p.enabled.clone();

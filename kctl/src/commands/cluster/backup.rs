@@ -6,6 +6,7 @@ use std::path::Path;
 
 use kctl_control_plane::backup::{Manifest, read, restore::Wish, restore::restore as make};
 use kctl_control_plane::config::Config;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::BackupRequest;
 use serde::Serialize;
@@ -25,14 +26,14 @@ struct Told<'a> {
 }
 
 fn not_written(path: &Path, e: impl std::fmt::Display) -> Fault {
-    Fault::new("BACKUP_NOT_WRITTEN", format!("{}: {e}", path.display()))
+    Fault::new(Code::BACKUP_NOT_WRITTEN, format!("{}: {e}", path.display()))
         .hint("check the directory and its disk")
 }
 
 /// Writes the backup to a temporary file, verifies it, then renames it. So a file at `path` is always complete.
 pub async fn write(verb: &Verb, path: &Path, force: bool) -> Outcome {
     if path.exists() && !force {
-        return Err(Fault::new("BACKUP_EXISTS", format!("{} already exists", path.display()))
+        return Err(Fault::new(Code::BACKUP_EXISTS, format!("{} already exists", path.display()))
             .hint("choose another name, or add --force to replace it")
             .into());
     }

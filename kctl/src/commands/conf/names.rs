@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use kctl_node_agent::gateway::conf::kong_conf::names_meant;
 use kctl_node_agent::gateway::conf::node_conf::NodeConf;
 use kctl_node_agent::gateway::dialect::{Dialect, KongVersion};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{BUNDLED, NameError, PluginName, comes_with};
 
@@ -29,7 +30,7 @@ pub fn checked(verb: &str, args: &ConfEditArgs) -> Outcome<BTreeSet<String>> {
 
 fn check(name: &str) -> Result<(), NameError> {
     let plain = |name: &str| match PluginName::parse(name) {
-        Err(error) if error.code != "PLUGIN_BUNDLED" => Err(error),
+        Err(error) if error.code != Code::PLUGIN_BUNDLED => Err(error),
         _ => Ok(()),
     };
     // `acme.stamp` is kong/plugins/acme/stamp.
@@ -52,7 +53,7 @@ pub fn refuse_bundled(args: &ConfFileArgs, conf: &NodeConf, remove: &BTreeSet<St
         "{} loads `{name}` as a part of `bundled`, which stands for all plugins that come with Kong",
         args.conf.display()
     );
-    Err(Fault::new("PLUGIN_IN_BUNDLED", message)
+    Err(Fault::new(Code::PLUGIN_IN_BUNDLED, message)
         .hint(format!("replace `bundled` with the plugins to keep: plugins = {}", kept.join(",")))
         .into())
 }

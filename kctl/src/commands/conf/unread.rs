@@ -4,6 +4,7 @@ use std::path::Path;
 
 use kctl_node_agent::gateway::conf::kong_conf::{KongConf, names_meant, names_without_custom_plugins};
 use kctl_node_agent::gateway::conf::node_conf::NodeConf;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use super::fault;
@@ -29,14 +30,14 @@ pub fn refuse(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> Outcome {
             line.why,
             line.shown()
         );
-        return Err(Fault::new("CONF_KEY_UNKNOWN", message)
+        return Err(Fault::new(Code::CONF_KEY_UNKNOWN, message)
             .hint(format!("nothing was changed; kctl conf get --conf {path}"))
             .into());
     }
     match old_list(text, key).filter(|_| args.kong.is_none()) {
         None => Ok(()),
         Some(names) => Err(Fail::usage(
-            "KONG_VERSION_NEEDED",
+            Code::KONG_VERSION_NEEDED,
             format!("{path} lists plugins in `{CUSTOM}`, which Kong reads only before 1.0"),
             format!(
                 "add the version of Kong, for example --kong 0.13.1; from Kong 1.0 on, write `{key} = {names}` instead"

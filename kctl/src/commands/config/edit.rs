@@ -1,5 +1,6 @@
 //! `kctl config set | delete | adopt`.
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ConfigScope, ConfigView, ConfigsRequest, PluginConfig};
 use serde_json::{Map, Value};
@@ -40,7 +41,7 @@ pub async fn set(verb: &Verb, args: ConfigSetArgs) -> Outcome {
         let value = serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
         insert(&mut values, path, value).map_err(|part| {
             let message = format!("{path}: {part} is not a record, so it has no fields");
-            Fail::usage("CONFIG_FIELD_INVALID", message, "see kctl config get")
+            Fail::usage(Code::CONFIG_FIELD_INVALID, message, "see kctl config get")
         })?;
     }
     config.config = values.to_string();
@@ -84,7 +85,7 @@ pub async fn delete(verb: &Verb, args: ConfigIdsArgs) -> Outcome {
     if let Some(foreign) = named.iter().find(|view| !view.managed) {
         let id = foreign.config.as_ref().map(|c| c.id.as_str()).unwrap_or_default();
         let message = format!("configuration {id} was created without kctl");
-        return Err(Fault::new("CONFIG_NOT_OURS", message)
+        return Err(Fault::new(Code::CONFIG_NOT_OURS, message)
             .hint(format!("first: kctl config adopt {id}"))
             .into());
     }

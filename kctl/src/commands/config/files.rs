@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_control_plane::plugin_config::message;
 use kctl_kong_config::deck::{self, Located, Source, Wanted};
+use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::ConfigsRequest;
 
 use super::environment::EnvValues;
@@ -53,7 +54,7 @@ impl Files {
         }
         if let Some(workspace) = found.workspace.as_ref().filter(|name| *name != "default") {
             return Err(Report::of_problems(vec![Problem {
-                code: "CONFIG_UNSUPPORTED".into(),
+                code: Code::CONFIG_UNSUPPORTED,
                 message: format!(
                     "the file is for workspace {workspace}, but kctl manages only the default one"
                 ),

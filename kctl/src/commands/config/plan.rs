@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ConfigComparison, ConfigsRequest};
 use serde::{Deserialize, Serialize};
@@ -35,11 +36,11 @@ pub fn save(path: &Path, files: &Files, comparison: &ConfigComparison) -> Outcom
         env_values: files.env_values.clone(),
     };
     let failed = |error: std::io::Error| {
-        Fault::new("CONFIG_PLAN_INVALID", format!("cannot write {}: {error}", path.display()))
+        Fault::new(Code::CONFIG_PLAN_INVALID, format!("cannot write {}: {error}", path.display()))
             .hint("choose a new file in a directory that you can write to")
     };
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
-    let text = serde_json::to_vec_pretty(&plan).map_err(|e| Fault::new("INTERNAL", e.to_string()))?;
+    let text = serde_json::to_vec_pretty(&plan).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
     Ok(file.write_all(&text).map_err(failed)?)
 }
 
@@ -47,7 +48,7 @@ pub fn save(path: &Path, files: &Files, comparison: &ConfigComparison) -> Outcom
 /// `CONFIG_PLAN_INVALID`.
 pub fn load(path: &Path) -> Result<Plan, Fault> {
     let invalid = |why: String| {
-        Fault::new("CONFIG_PLAN_INVALID", format!("{}: {why}", path.display()))
+        Fault::new(Code::CONFIG_PLAN_INVALID, format!("{}: {why}", path.display()))
             .hint("make a plan: kctl diff -f FILE --plan-out PLAN")
     };
     let text = std::fs::read(path).map_err(|e| invalid(e.to_string()))?;

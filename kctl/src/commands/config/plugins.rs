@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use kctl_kong_config::deck::Wanted;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use serde::Serialize;
 
@@ -77,14 +78,14 @@ fn check_version(wanted: &Wanted, found: &str) -> Result<(), Fault> {
     let Some(version) = wanted.version.as_ref().filter(|version| *version != found) else { return Ok(()) };
     let message =
         format!("{}: the source of {} has version {found}, not {version}", wanted.place, wanted.name);
-    Err(Fault::new("CONFIG_PLUGIN_VERSION", message).hint("correct the version or the source"))
+    Err(Fault::new(Code::CONFIG_PLUGIN_VERSION, message).hint("correct the version or the source"))
 }
 
 fn source_of(wanted: &Wanted) -> Outcome<String> {
     let Some(source) = &wanted.source else {
         let message =
             format!("{}: {} is not installed, and the file names no source", wanted.place, wanted.name);
-        return Err(Fault::new("CONFIG_PLUGIN_NOT_ENABLED", message)
+        return Err(Fault::new(Code::CONFIG_PLUGIN_NOT_ENABLED, message)
             .hint("add `source` with a path or URL")
             .into());
     };

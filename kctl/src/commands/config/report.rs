@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kctl_kong_config::deck;
-use kctl_shared::codes;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ConfigChange, ConfigComparison};
 use serde::Serialize;
@@ -44,7 +44,7 @@ pub const ONLY_INSTALLED: &str =
 
 #[derive(Debug, Serialize)]
 pub struct Problem {
-    pub code: String,
+    pub code: Code,
     pub message: String,
     pub file: String,
     pub line: usize,
@@ -56,7 +56,7 @@ pub struct Problem {
 impl From<deck::Problem> for Problem {
     fn from(p: deck::Problem) -> Self {
         let deck::Place { file, line, path } = p.place;
-        Self { code: p.code.to_owned(), message: p.message, file, line, path, hint: p.hint }
+        Self { code: p.code, message: p.message, file, line, path, hint: p.hint }
     }
 }
 
@@ -80,9 +80,9 @@ impl Report {
             let other = p.other.and_then(|other| files?.place(other, ""));
             let other = other.map(|place| format!("; see {}:{}", place.file, place.line)).unwrap_or_default();
             let place = place.unwrap_or(deck::Place { file: String::new(), line: 0, path: p.path });
-            let hint = codes::find(&p.code).map(|entry| entry.todo.to_owned()).unwrap_or_default();
+            let hint = Code::parse(&p.code).todo().to_owned();
             Problem {
-                code: p.code,
+                code: Code::parse(&p.code),
                 message: p.message + &other,
                 file: place.file,
                 line: place.line,
@@ -112,7 +112,7 @@ impl Report {
 
     pub fn unreadable(file: String, error: &std::io::Error) -> Box<Self> {
         Self::of_problems(vec![Problem {
-            code: "CONFIG_FILE_INVALID".into(),
+            code: Code::CONFIG_FILE_INVALID,
             message: format!("cannot read the file: {error}"),
             file,
             line: 0,

@@ -1,6 +1,7 @@
 //! `kctl config list | get | export`.
 
 use kctl_kong_config::deck;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ConfigScope, ConfigView, ListConfigsRequest, PluginConfig};
 
@@ -75,7 +76,7 @@ pub fn is_meant(config: &PluginConfig, word: &str) -> bool {
 }
 
 pub fn not_found(word: &str) -> Fault {
-    Fault::new("CONFIG_NOT_FOUND", format!("there is no plugin configuration {word}"))
+    Fault::new(Code::CONFIG_NOT_FOUND, format!("there is no plugin configuration {word}"))
         .hint("kctl config list")
 }
 
@@ -91,7 +92,11 @@ pub async fn get(verb: &Verb, args: ConfigGetArgs) -> Outcome {
     });
     if request == Some(ConfigScope::default()) {
         let hint = "kctl config get --effective --route NAME";
-        return Err(Fail::usage("TARGET_REQUIRED", "--effective needs a service, route or consumer", hint));
+        return Err(Fail::usage(
+            Code::TARGET_REQUIRED,
+            "--effective needs a service, route or consumer",
+            hint,
+        ));
     }
     let mut found = configs(verb, &args.group.group, args.with_secrets, request).await?;
     found.retain(|view| {
@@ -137,6 +142,6 @@ pub async fn export(verb: &Verb, args: ConfigExportArgs) -> Outcome {
         return verb.printer.text(&text);
     }
     let file: serde_json::Value =
-        serde_norway::from_str(&text).map_err(|e| Fault::new("INTERNAL", e.to_string()))?;
+        serde_norway::from_str(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
     verb.printer.one(&file, "config", String::new)
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use kctl_node_agent::doctor::Finding;
 use kctl_shared::attention::{self, Trouble};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ClusterRequest, NodeView, StatusRequest, StatusView};
 use serde::Serialize;
@@ -26,7 +27,7 @@ pub async fn run(verb: &Verb, args: &DoctorArgs) -> Outcome {
     let (findings, passed) = match overview(verb).await {
         Ok(view) => {
             if let Some(node) = args.node.iter().find(|name| view.nodes.iter().all(|n| n.id != **name)) {
-                return Err(Fault::new("NODE_NOT_FOUND", format!("there is no node {node}"))
+                return Err(Fault::new(Code::NODE_NOT_FOUND, format!("there is no node {node}"))
                     .hint("kctl node list")
                     .into());
             }
@@ -38,7 +39,7 @@ pub async fn run(verb: &Verb, args: &DoctorArgs) -> Outcome {
             let nodes = view.nodes.iter().filter(|n| args.node.is_empty() || args.node.contains(&n.id));
             (findings, nodes.filter(|n| !troubled.contains(&n.id)).map(sound).collect())
         }
-        Err(fault) if matches!(fault.code.as_str(), "NO_QUORUM" | "NOT_LEADER") => {
+        Err(fault) if matches!(fault.code, Code::NO_QUORUM | Code::NOT_LEADER) => {
             (leaderless(verb, &fault).await, Vec::new())
         }
         Err(fault) => return Err(fault.into()),
@@ -50,7 +51,9 @@ pub async fn run(verb: &Verb, args: &DoctorArgs) -> Outcome {
     })?;
     if args.fix && !report.findings.is_empty() {
         let message = "--fix without --local repairs nothing: nodes are repaired on the nodes themselves";
-        return Err(Fail::Fault(Fault::new("FIX_ON_NODE", message).hint("run each fix line on its node")));
+        return Err(Fail::Fault(
+            Fault::new(Code::FIX_ON_NODE, message).hint("run each fix line on its node"),
+        ));
     }
     verdict(&report.findings)
 }
@@ -65,7 +68,7 @@ async fn overview(verb: &Verb) -> Result<StatusView, Fault> {
 
 /// Findings without a leader. Every member reports the membership, even without a quorum.
 async fn leaderless(verb: &Verb, fault: &Fault) -> Vec<Finding> {
-    let first = Finding::error(&fault.code, &fault.message)
+    let first = Finding::error(fault.code.clone(), &fault.message)
         .detail("no change can be made; agents and Kong keep running unchanged")
         .fix("start members until a majority runs: systemctl start kctl-control-plane");
     let asked =
@@ -88,7 +91,7 @@ fn finding(trouble: Trouble) -> Finding {
     let Trouble { grave, code, node, subject, message, details, cure } = trouble;
     let new = if grave { Finding::error } else { Finding::warning };
     let fix = cure.on(node.as_deref());
-    Finding { node, subject, details, ..new(&code, message).fix(fix) }
+    Finding { node, subject, details, ..new(code, message).fix(fix) }
 }
 
 /// Merges equal findings of several nodes, for people. Programs get each finding separately.

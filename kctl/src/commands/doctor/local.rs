@@ -8,6 +8,7 @@ use kctl_node_agent::doctor::gather::{Place, gather};
 use kctl_node_agent::doctor::repair::repair;
 use kctl_node_agent::doctor::{Facts, Finding, Repair, diagnose, passed};
 use kctl_node_agent::gateway::Credentials;
+use kctl_shared::codes::Code;
 use serde::Serialize;
 
 use super::{permitted, show, status, verdict};
@@ -32,7 +33,7 @@ struct Report {
     /// What was checked and is fine.
     passed: Vec<String>,
     /// Codes of the problems that `--fix` solved.
-    fixed: Vec<String>,
+    fixed: Vec<Code>,
     /// Why `--fix` stopped.
     not_fixed: Option<String>,
 }
@@ -52,7 +53,7 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
         limit: LIMIT,
     };
     let (mut facts, mut findings) = look(&place).await;
-    let before: Vec<String> = findings.iter().map(|f| f.code.clone()).collect();
+    let before: Vec<Code> = findings.iter().map(|f| f.code.clone()).collect();
     let (mut not_fixed, mut on_the_way) = (None, Vec::new());
     if args.fix {
         for round in 0..ROUNDS {
@@ -79,8 +80,8 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
             }
         }
     }
-    let now: Vec<&String> = findings.iter().map(|f| &f.code).collect();
-    let mut fixed: Vec<String> =
+    let now: Vec<&Code> = findings.iter().map(|f| &f.code).collect();
+    let mut fixed: Vec<Code> =
         before.into_iter().chain(on_the_way).filter(|code| !now.contains(&code)).collect();
     fixed.dedup();
     let report = Report {

@@ -1,6 +1,7 @@
 //! The second step of an install: finds what Kong or the control plane would reject, before anything is uploaded.
 
 use kctl_package::Package;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginView;
 
@@ -78,7 +79,7 @@ fn no_clash(package: &Package, installed: &[PluginView]) -> Result<(), Fault> {
     let others: Vec<Others> = installed.iter().map(Others::from).collect();
     match clashes(package, &others).first() {
         None => Ok(()),
-        Some(clash) => Err(Fault::new("MODULE_CONFLICT", clash.to_string())
+        Some(clash) => Err(Fault::new(Code::MODULE_CONFLICT, clash.to_string())
             .hint("put the same module into both plugins, or into only one of them")),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
 use kctl_shared::proto::v1::{InstallRequest, RolloutPolicy, Target};
 
@@ -25,7 +26,7 @@ impl InstallOptions {
         let (method, place) = method(&args.method)?;
         if args.method.method == Some(InstallMethod::Path) && !args.source.nginx.is_empty() {
             return Err(Fail::usage(
-                "METHOD_INVALID",
+                Code::METHOD_INVALID,
                 "--nginx adds a file to the release, but --method path uses the files that are on the nodes",
                 "write the setting into kctl.toml beside handler.lua on the nodes, see kctl explain DECLARATION_INVALID",
             ));
@@ -100,7 +101,7 @@ fn method(args: &MethodArgs) -> Outcome<(String, String)> {
         && name != implied
     {
         return Err(Fail::usage(
-            "METHOD_INVALID",
+            Code::METHOD_INVALID,
             format!(
                 "--tree and --make are for --method luarocks, --path is for --method path, not for {name}"
             ),
@@ -111,6 +112,6 @@ fn method(args: &MethodArgs) -> Outcome<(String, String)> {
     let place = args.tree.as_ref().or(args.path.as_ref()).cloned().unwrap_or_default();
     match Method::parse(name, &place, args.make) {
         Ok(_) => Ok((name.to_owned(), place)),
-        Err(fault) => Err(Fail::usage(&fault.code, fault.message, fault.hint)),
+        Err(fault) => Err(Fail::usage(fault.code, fault.message, fault.hint)),
     }
 }

@@ -1,6 +1,7 @@
 //! The first step of an install: turns paths and URLs into packed plugins.
 
 use kctl_package::Loaded;
+use kctl_shared::codes::Code;
 
 use crate::cli::SourceArgs;
 use crate::commands::source;
@@ -22,7 +23,7 @@ pub async fn resolve(mut source: SourceArgs, for_one_plugin: Option<&str>) -> Ou
     let sources = source::each_plugin(&source)?;
     if let Some(option) = for_one_plugin.filter(|_| sources.len() > 1) {
         return Err(Fail::usage(
-            "SEVERAL_PLUGINS",
+            Code::SEVERAL_PLUGINS,
             format!("{option} works with one plugin, but the command names several"),
             "install that plugin with a command of its own",
         ));

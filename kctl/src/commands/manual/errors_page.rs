@@ -51,21 +51,21 @@ pub fn page() -> String {
         text += "| Meaning | Cause | What to do |\n|---|---|---|---|";
         text += if rules { "---|\n" } else { "\n" };
         for entry in of(family) {
-            text += &row(&entry);
+            text += &row(entry);
         }
     }
     text
 }
 
 /// The codes of a family by name.
-fn of(family: &str) -> impl Iterator<Item = Entry> {
+fn of(family: &str) -> impl Iterator<Item = &'static Entry> {
     let mut entries: Vec<_> = codes::all().filter(|entry| entry.family == family).collect();
-    entries.sort_by_key(|entry| entry.code);
+    entries.sort_by_key(|entry| entry.code.clone());
     entries.into_iter()
 }
 
 fn row(entry: &Entry) -> String {
-    let level = lint::level(entry.code).map(|level| format!(" {level} |")).unwrap_or_default();
+    let level = lint::level(&entry.code).map(|level| format!(" {level} |")).unwrap_or_default();
     format!(
         "| `{}` |{level} {} | {} | {} |\n",
         entry.code,

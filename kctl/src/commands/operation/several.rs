@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{ListOperationsRequest, OperationView};
 use serde_json::json;
 
@@ -20,7 +21,7 @@ const LIMIT: u32 = 100;
 /// `OPERATION_NOT_FOUND`.
 pub async fn find(verb: &Verb, id: &str) -> Outcome<Vec<OperationView>> {
     match get(verb, id).await {
-        Err(Fail::Fault(fault)) if fault.code == "OPERATION_NOT_FOUND" => {
+        Err(Fail::Fault(fault)) if fault.code == Code::OPERATION_NOT_FOUND => {
             let found = of_batch(verb, id).await?;
             if found.is_empty() { Err(Fail::Fault(fault)) } else { Ok(found) }
         }

@@ -1,6 +1,7 @@
 //! Runs a rockspec as LuaRocks does: in an empty environment that only has the rockspec's own assignments.
 
 use kctl_package::{Evaluated, Key, Value};
+use kctl_shared::codes::Code;
 use mlua::{Lua, StdLib, Table, Value as LuaValue};
 
 use super::vm;
@@ -15,9 +16,9 @@ const MOST_TEXT: usize = 1 << 20;
 
 /// # Errors
 /// (code, sentence): `ROCKSPEC_INVALID` or `ROCKSPEC_ENDLESS`.
-pub fn rockspec(name: &str, source: &[u8]) -> Result<Evaluated, (&'static str, String)> {
-    let invalid = |why: String| ("ROCKSPEC_INVALID", why);
-    let endless = |why: &str| ("ROCKSPEC_ENDLESS", format!("{name}: {why}"));
+pub fn rockspec(name: &str, source: &[u8]) -> Result<Evaluated, (Code, String)> {
+    let invalid = |why: String| (Code::ROCKSPEC_INVALID, why);
+    let endless = |why: &str| (Code::ROCKSPEC_ENDLESS, format!("{name}: {why}"));
     let internal = |e: mlua::Error| invalid(format!("{name}: {e}"));
     let (lua, budget) = vm::new(StdLib::STRING).map_err(internal)?;
     let chunk = vm::compile(&lua, source, &format!("={name}")).map_err(invalid)?;
@@ -157,7 +158,7 @@ mod tests {
         ] {
             let shown = String::from_utf8_lossy(source);
             let (found, message) = rockspec("x.rockspec", source).unwrap_err();
-            assert_eq!(found, code, "{shown}: {message}");
+            assert_eq!(found, Code::parse(code), "{shown}: {message}");
             assert!(!message.contains('\n'), "{shown}: {message}");
         }
     }

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use kctl_shared::codes::Code;
 use mlua::{Function, Lua, MultiValue, StdLib, Table, Value as LuaValue};
 
 use super::super::job::{Line, PluginJob, Raw};
@@ -30,8 +31,8 @@ pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: Say) {
         let (missing, say) = (Rc::clone(&missing), Rc::clone(&say));
         move |mut line| {
             if let Line::Found(raw) = &mut line {
-                if raw.rule == "SYNTAX_ERROR_UNUSED" && needed.contains(&raw.file) {
-                    raw.rule = "SYNTAX_ERROR".into();
+                if raw.rule == Code::SYNTAX_ERROR_UNUSED && needed.contains(&raw.file) {
+                    raw.rule = Code::SYNTAX_ERROR;
                 }
                 if let Some(module) = raw.message.strip_prefix("module '").and_then(|m| m.split('\'').next())
                 {
@@ -46,7 +47,7 @@ pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: Say) {
             let listed = |name: &str| listed.call::<bool>(name).unwrap_or(false);
             // Loading has already reported these missing modules.
             let told = |raw: &Raw| {
-                matches!(raw.rule.as_str(), "MODULE_NOT_PACKAGED" | "MODULE_GONE")
+                matches!(raw.rule, Code::MODULE_NOT_PACKAGED | Code::MODULE_GONE)
                     && missing.borrow().iter().any(|m| raw.message.starts_with(&format!("{m} ")))
             };
             sources
@@ -55,7 +56,9 @@ pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: Say) {
                 .filter(|raw| !told(raw))
                 .for_each(|raw| say(Line::Found(raw)));
         }
-        Err(e) => say(found("LOAD_CRASHED", "", 0, format!("Lua failed: {}", first_line(&e.to_string())))),
+        Err(e) => {
+            say(found(Code::LOAD_CRASHED, "", 0, format!("Lua failed: {}", first_line(&e.to_string()))))
+        }
     }
 }
 
@@ -86,7 +89,8 @@ fn run(job: &PluginJob, files: &[Vec<u8>], say: &Say) -> mlua::Result<(Lua, Func
     let ended = chunk(JUDGE, "judge")?.call::<()>((&host, &around, meta, version.get::<Function>("clean")?));
     if let Err(e) = ended {
         let message = first_line(&e.to_string());
-        let rule = if matches!(e, mlua::Error::MemoryError(_)) { "LOAD_CRASHED" } else { "LOAD_UNCERTAIN" };
+        let rule =
+            if matches!(e, mlua::Error::MemoryError(_)) { Code::LOAD_CRASHED } else { Code::LOAD_UNCERTAIN };
         say(found(rule, "", 0, format!("the linter failed: {message}")));
     }
     budget.renew(u64::MAX);
@@ -171,7 +175,7 @@ fn reports(lua: &Lua, host: &Table, say: &Say, budget: &Rc<Budget>) -> mlua::Res
         lua.create_function(
             move |_, (rule, file, line, message): (String, String, u32, mlua::LuaString)| {
                 let message = message.to_string_lossy();
-                heard(found(&rule, &file, line, message));
+                heard(found(Code::parse(&rule), &file, line, message));
                 Ok(())
             },
         )?,
@@ -201,11 +205,11 @@ fn reports(lua: &Lua, host: &Table, say: &Say, budget: &Rc<Budget>) -> mlua::Res
     host.set("guarded", guarded)
 }
 
-fn found(rule: &str, file: &str, line: u32, message: String) -> Line {
+fn found(rule: Code, file: &str, line: u32, message: String) -> Line {
     const MOST: usize = 600;
     let cut: String = message.chars().take(MOST).collect();
     let message = if cut.len() < message.len() { format!("{cut}…") } else { cut };
-    Line::Found(Raw { rule: rule.into(), file: file.into(), line, message })
+    Line::Found(Raw { rule, file: file.into(), line, message })
 }
 
 fn first_line(text: &str) -> String {

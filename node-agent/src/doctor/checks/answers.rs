@@ -1,5 +1,7 @@
 //! Checks what the running Kong reports in its APIs and its log.
 
+use kctl_shared::codes::Code;
+
 use crate::doctor::facts::Thrown;
 use crate::doctor::{Facts, Finding, Repair};
 use crate::gateway::admin_api::Readiness;
@@ -22,15 +24,15 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 
 fn reload(facts: &Facts) -> Option<Finding> {
     let words = facts.log.refused.as_ref().or(facts.log.emergency.as_ref())?;
-    let code = kong_messages::load_failure_code(words, "RELOAD_NOT_TAKEN");
+    let code = kong_messages::load_failure_code(words, Code::RELOAD_NOT_TAKEN);
     let mut finding = Finding::error(
-        "RELOAD_NOT_TAKEN",
+        Code::RELOAD_NOT_TAKEN,
         "Kong rejected the last reload and still runs the previous configuration",
     )
     .says(words)
     .fix(format!("fix the cause, then: {}", facts.load_command()))
     .repair(Repair::Load);
-    if code != "RELOAD_NOT_TAKEN" {
+    if code != Code::RELOAD_NOT_TAKEN {
         finding = finding.detail(format!("the cause is {code}"));
     }
     Some(finding)
@@ -41,7 +43,7 @@ fn workers(facts: &Facts) -> Option<Finding> {
     if words.contains("is in use but not enabled") {
         let name = crate::doctor::gather::subject(words);
         let finding = Finding::error(
-            "IN_USE_NOT_ENABLED",
+            Code::IN_USE_NOT_ENABLED,
             "a plugin is in use but not enabled, so all workers started with errors",
         );
         let finding = match &name {
@@ -64,7 +66,7 @@ fn workers(facts: &Facts) -> Option<Finding> {
         );
     }
     let finding = Finding::error(
-        "INIT_WORKER_FAILED",
+        Code::INIT_WORKER_FAILED,
         "init_worker of a plugin failed, so all workers started with errors",
     )
     .says(words)
@@ -92,7 +94,7 @@ fn stale(facts: &Facts) -> Option<Finding> {
     }
     let what = if missing.is_empty() { "a plugin".to_owned() } else { missing.join(", ") };
     let finding = Finding::error(
-        "STALE_ITERATOR",
+        Code::STALE_ITERATOR,
         format!(
             "this node ignores all changes of plugin configurations: {what} is in use but not loaded here"
         ),
@@ -113,7 +115,7 @@ fn throws(facts: &Facts, Thrown { latest, count }: &Thrown) -> Finding {
     let Uncaught { plugin, file, line, words, .. } = latest;
     let errors = if *count == 1 { "error" } else { "errors" };
     let place = if file.is_empty() { String::new() } else { format!("{file}:{line}: ") };
-    Finding::error("PLUGIN_THROWS", format!("{plugin} threw {count} Lua {errors} in the last minute"))
+    Finding::error(Code::PLUGIN_THROWS, format!("{plugin} threw {count} Lua {errors} in the last minute"))
         .about(plugin)
         .says(format!("{place}{words}"))
         .fix(format!(
@@ -125,26 +127,26 @@ fn throws(facts: &Facts, Thrown { latest, count }: &Thrown) -> Finding {
 fn admin(facts: &Facts) -> Option<Finding> {
     let failure =
         facts.api.root.as_ref().and_then(|root| root.as_ref().err()).or(facts.api.status_failure.as_ref())?;
-    let mut finding = match failure.code.as_str() {
-        "ADMIN_API_BROKEN" => {
-            Finding::error(&failure.code, "every request to the Admin API fails with an internal error").fix(format!(
+    let mut finding = match failure.code {
+        Code::ADMIN_API_BROKEN => {
+            Finding::error(failure.code.clone(), "every request to the Admin API fails with an internal error").fix(format!(
                 "fix the api.lua that Kong names and reload, or remove the plugin from `{}`",
                 facts.key()
             ))
         }
-        "ADMIN_API_REFUSED" => {
-            Finding::warning(&failure.code, "Kong's API requires credentials, so checks were skipped")
+        Code::ADMIN_API_REFUSED => {
+            Finding::warning(failure.code.clone(), "Kong's API requires credentials, so checks were skipped")
                 .detail(&failure.message)
                 .fix("pass a token (--admin-token-file FILE) or a client certificate (--admin-cert-file FILE --admin-key-file FILE)")
         }
-        "ADMIN_API_UNTRUSTED" => Finding::of(failure)
+        Code::ADMIN_API_UNTRUSTED => Finding::of(failure)
             .fix(format!("check the certificate's file and who listens there (ss -ltnp), then: {}", facts.load_command())),
-        "CERTIFICATE_INVALID" => Finding::of(failure).fix("pass a certificate and its key as PEM files"),
-        "ADMIN_TOKEN_UNREADABLE" => Finding::of(failure).fix("put the token, and nothing else, into that file"),
-        _ => Finding::error(&failure.code, &failure.message)
+        Code::CERTIFICATE_INVALID => Finding::of(failure).fix("pass a certificate and its key as PEM files"),
+        Code::ADMIN_TOKEN_UNREADABLE => Finding::of(failure).fix("put the token, and nothing else, into that file"),
+        _ => Finding::error(failure.code.clone(), &failure.message)
             .fix("compare admin_listen with the open ports: ss -ltnp"),
     };
-    if failure.code == "ADMIN_API_BROKEN" {
+    if failure.code == Code::ADMIN_API_BROKEN {
         let words = facts.log.runtime.clone().unwrap_or_else(|| failure.message.clone());
         let tried = facts.refused.iter().flatten().find(|refused| refused.failure.code == failure.code);
         let name = tried.and_then(|refused| refused.plugin.clone());
@@ -164,7 +166,7 @@ fn ready(facts: &Facts) -> Option<Finding> {
     if reason.contains("draining") {
         return Some(
             Finding::warning(
-                "DRAINING",
+                Code::DRAINING,
                 "the node is draining: load balancers with health checks send it no requests",
             )
             .fix(format!("to end draining: {}", facts.reload_command()))
@@ -177,7 +179,7 @@ fn ready(facts: &Facts) -> Option<Finding> {
     }
     Some(
         Finding::error(
-            "NOT_READY",
+            Code::NOT_READY,
             "Kong reports that it is not ready, so load balancers with health checks send it no requests",
         )
         .says(reason)

@@ -2,6 +2,8 @@
 
 mod unread;
 
+use kctl_shared::codes::Code;
+
 use crate::doctor::facts::Conf;
 use crate::doctor::lines::Line;
 use crate::doctor::{Facts, Finding, Repair};
@@ -13,15 +15,15 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         None => return Vec::new(),
         Some(Ok(conf)) => conf,
         Some(Err(failure)) => {
-            let fix = match failure.code.as_str() {
-                "CONF_MISSING" | "CONF_NOT_A_FILE" | "CONF_IS_NGINX" => {
+            let fix = match failure.code {
+                Code::CONF_MISSING | Code::CONF_NOT_A_FILE | Code::CONF_IS_NGINX => {
                     "pass the file that Kong is started with: --conf FILE".into()
                 }
-                "CONF_EMPTY" => {
+                Code::CONF_EMPTY => {
                     format!("restore {path}; the agent keeps copies under backup/ in its state directory")
                 }
-                "CONF_UNREADABLE" => "run this as root".into(),
-                "CONF_UTF16" => format!("save {path} as UTF-8, then run the doctor again"),
+                Code::CONF_UNREADABLE => "run this as root".into(),
+                Code::CONF_UTF16 => format!("save {path} as UTF-8, then run the doctor again"),
                 _ => format!("correct {path} as the message says"),
             };
             return vec![Finding::of(failure).fix(fix)];
@@ -30,7 +32,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(failure) = &conf.unmanaged {
         found.push(
-            Finding::warning(&failure.code, &failure.message)
+            Finding::warning(failure.code.clone(), &failure.message)
                 .detail("the doctor did not resolve or check its value")
                 .fix("change the value where it is defined"),
         );
@@ -58,7 +60,7 @@ fn section(facts: &Facts, conf: &Conf) -> Option<Finding> {
         facts.conf_path.display(),
         first.section.as_deref().unwrap_or_default()
     );
-    let mut finding = Finding::warning("CONF_SECTION", message)
+    let mut finding = Finding::warning(Code::CONF_SECTION, message)
         .fix(format!(
             "delete line {} of {}, then: {}",
             first.number,
@@ -127,7 +129,7 @@ fn misspelt(facts: &Facts, conf: &Conf, line: &Line, near: Option<String>) -> Fi
     let path = facts.conf_path.display();
     let message =
         format!("Kong does not know the key `{}` (line {} of {path}) and ignores it", line.key, line.number);
-    let finding = Finding::warning("CONF_KEY_UNKNOWN", message).about(&line.key).detail(format!(
+    let finding = Finding::warning(Code::CONF_KEY_UNKNOWN, message).about(&line.key).detail(format!(
         "`{} = {}` has no effect",
         line.key,
         shown(facts, line, near.as_deref())
@@ -173,7 +175,7 @@ fn value(facts: &Facts, conf: &Conf) -> Option<Finding> {
         let text = format!("plugins = {}", names.join(","));
         return Some(
             Finding::error(
-                "PLUGINS_EMPTY",
+                Code::PLUGINS_EMPTY,
                 format!(
                     "`plugins =` in line {} of {path} disables all plugins, even the bundled ones",
                     line.number
@@ -186,7 +188,7 @@ fn value(facts: &Facts, conf: &Conf) -> Option<Finding> {
     if all && line.names().first().is_some_and(|name| name == "off") {
         return Some(
             Finding::warning(
-                "PLUGINS_OFF",
+                Code::PLUGINS_OFF,
                 format!(
                     "`plugins` in line {} of {path} begins with `off`, so Kong loads no plugins",
                     line.number

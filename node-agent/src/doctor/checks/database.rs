@@ -1,27 +1,32 @@
 //! Checks the database and its migrations.
 
+use kctl_shared::codes::Code;
+
 use crate::doctor::{Facts, Finding, Repair};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let Some(failure) = &facts.database.trouble else { return Vec::new() };
     let conf = facts.conf_path.display();
-    let finding = match failure.code.as_str() {
-        "MIGRATIONS_UNFINISHED" => {
-            Finding::warning(&failure.code, "the database migrations were started but not finished")
+    let finding = match failure.code {
+        Code::MIGRATIONS_UNFINISHED => {
+            Finding::warning(failure.code.clone(), "the database migrations were started but not finished")
                 .fix(format!("once every node runs the new version: kong migrations finish -c {conf}"))
         }
-        "MIGRATIONS_PENDING" => {
-            Finding::error(&failure.code, "the enabled plugins need database migrations that have not run")
-                .detail("until they run, Kong refuses to start or reload with these plugins")
-                .fix(format!("run once for the whole group: kong migrations up -c {conf}"))
-                .repair_if_allowed(Repair::Migrate)
+        Code::MIGRATIONS_PENDING => Finding::error(
+            failure.code.clone(),
+            "the enabled plugins need database migrations that have not run",
+        )
+        .detail("until they run, Kong refuses to start or reload with these plugins")
+        .fix(format!("run once for the whole group: kong migrations up -c {conf}"))
+        .repair_if_allowed(Repair::Migrate),
+        Code::DATABASE_NEEDS_BOOTSTRAP => {
+            Finding::error(failure.code.clone(), "the database has no Kong tables")
+                .fix(format!("check pg_database; for a new database: kong migrations bootstrap -c {conf}"))
         }
-        "DATABASE_NEEDS_BOOTSTRAP" => Finding::error(&failure.code, "the database has no Kong tables")
-            .fix(format!("check pg_database; for a new database: kong migrations bootstrap -c {conf}")),
-        "DATABASE_UNREACHABLE" => Finding::error(&failure.code, "Kong cannot reach its database")
+        Code::DATABASE_UNREACHABLE => Finding::error(failure.code.clone(), "Kong cannot reach its database")
             .detail("a reload would fail now and leave the node not ready")
             .fix("start the database, or correct pg_host, pg_port, pg_user and pg_password"),
-        _ => Finding::error(&failure.code, "Kong could not list the migrations of its database")
+        _ => Finding::error(failure.code.clone(), "Kong could not list the migrations of its database")
             .fix(format!("kong migrations list -c {conf}")),
     };
     vec![if finding.message == failure.message { finding } else { finding.because(failure) }]

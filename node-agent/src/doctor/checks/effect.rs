@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use kctl_shared::codes::Code;
+
 use crate::doctor::origin::{Difference, Origin, difference, origin};
 use crate::doctor::{Facts, Finding, Repair};
 
@@ -24,12 +26,12 @@ fn refused(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(Err(failure)) = facts.rendered.as_ref().filter(|_| facts.conf().is_some()) {
         let injected = failure.message.contains("[emerg]") || failure.message.contains("unknown directive");
-        let code = if injected && failure.code == "CONF_REFUSED" {
-            "NGINX_DIRECTIVE_INVALID"
+        let code = if injected && failure.code == Code::CONF_REFUSED {
+            Code::NGINX_DIRECTIVE_INVALID
         } else {
-            &failure.code
+            failure.code.clone()
         };
-        if !code.starts_with("KONG_") {
+        if !code.as_str().starts_with("KONG_") {
             found.push(
                 Finding::error(code, format!("Kong rejects {}", facts.conf_path.display()))
                     .because(failure)
@@ -41,7 +43,7 @@ fn refused(facts: &Facts) -> Vec<Finding> {
     if let (Some(words), true) = (armed, facts.rendered().is_some()) {
         found.push(
             Finding::error(
-                "NGINX_DIRECTIVE_INVALID",
+                Code::NGINX_DIRECTIVE_INVALID,
                 "the prepared configuration still has an invalid setting that kong.conf no longer contains",
             )
             .says(words)
@@ -61,7 +63,7 @@ fn wrong(facts: &Facts, difference: &Difference, other: Option<&std::path::Path>
         }
         None => format!("Kong in {} was not prepared from {path}", facts.prefix.display()),
     };
-    let finding = Finding::error("WRONG_CONF", message);
+    let finding = Finding::error(Code::WRONG_CONF, message);
     let finding = match difference.keys() {
         keys if keys.is_empty() => finding.detail("the file sets another `prefix`"),
         keys => finding.detail(format!("settings that differ from the running ones: {}", keys.join(", "))),
@@ -85,7 +87,7 @@ fn unloaded(facts: &Facts, difference: &Difference) -> Finding {
         facts.conf_path.display(),
         difference.keys().join(", ")
     );
-    let mut finding = Finding::warning("CONF_NOT_PREPARED", message)
+    let mut finding = Finding::warning(Code::CONF_NOT_PREPARED, message)
         .detail("`kong reload` without `-c` does not read the file; the next restart does")
         .fix(facts.load_command());
     if let (Some(conf), Some(armed)) = (facts.conf(), facts.armed()) {
@@ -113,7 +115,7 @@ fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {
         let key = if difference.plugins { "KONG_PLUGINS" } else { "KONG_LUA_PACKAGE_PATH" };
         let (conf, armed) = (facts.conf()?, facts.armed()?);
         let mut finding = Finding::error(
-            "ENV_OVERRIDES_CONF",
+            Code::ENV_OVERRIDES_CONF,
             format!("{key} in Kong's environment overrides {}", facts.conf_path.display()),
         );
         if difference.plugins {
@@ -137,7 +139,7 @@ fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {
     let keys = difference.contradicted.iter().cloned().collect::<Vec<_>>().join(", ");
     (!keys.is_empty()).then(|| {
         let message = format!("Kong runs with other values than {} sets: {keys}", facts.conf_path.display());
-        Finding::warning("CONF_NOT_IN_EFFECT", message)
+        Finding::warning(Code::CONF_NOT_IN_EFFECT, message)
             .detail("environment variables override them where Kong is started")
             .fix("change the variables there, or remove the lines from the file")
     })
@@ -153,7 +155,7 @@ fn leaked(facts: &Facts) -> Option<Finding> {
             "Kong finds {name} only through the LUA_PATH of the shell that last ran a `kong` command"
         );
         return Some(
-            Finding::error("LUA_PATH_LEAKED", sentence)
+            Finding::error(Code::LUA_PATH_LEAKED, sentence)
                 .about(name)
                 .detail(format!("its files are in {directory}, which only {tail} covers; the next `kong` command without that LUA_PATH loses them"))
                 .fix(format!(
@@ -165,7 +167,7 @@ fn leaked(facts: &Facts) -> Option<Finding> {
     }
     Some(
         Finding::warning(
-            "LUA_PATH_LEAKED",
+            Code::LUA_PATH_LEAKED,
             "Kong's Lua path contains the LUA_PATH of a shell that ran a `kong` command",
         )
         .detail(format!("it adds {tail}; the next `kong` command without that LUA_PATH removes it again"))
@@ -179,7 +181,7 @@ fn leaked(facts: &Facts) -> Option<Finding> {
 
 /// A plugin that the next start will not find, because only the stray `LUA_PATH` leads to its files; and their folder.
 fn only_there<'a>(facts: &'a Facts, tail: &str) -> Option<(&'a str, String)> {
-    let refused = facts.refused.iter().flatten().filter(|r| r.failure.code == "NO_HANDLER");
+    let refused = facts.refused.iter().flatten().filter(|r| r.failure.code == Code::NO_HANDLER);
     let file = |name: &str| facts.plugins.get(name)?.handlers.first().cloned();
     let roots: Vec<&str> = tail.split(';').filter_map(|e| e.split_once('?')).map(|(root, _)| root).collect();
     refused.filter_map(|r| r.plugin.as_deref()).find_map(|name| {
@@ -206,7 +208,7 @@ fn waiting(facts: &Facts) -> Option<Finding> {
         return None;
     }
     let mut finding = Finding::warning(
-        "PREPARED_NOT_RELOADED",
+        Code::PREPARED_NOT_RELOADED,
         "other plugins were prepared in the prefix, but Kong was not reloaded",
     );
     if let Some(names) = facts.told() {

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use kctl_shared::codes::Code;
+
 use crate::doctor::facts::Files;
 use crate::doctor::{Facts, Finding, Repair};
 
@@ -11,7 +13,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     for (name, copy) in &facts.shadowed {
         found.push(
             Finding::warning(
-                "FILES_SHADOWED",
+                Code::FILES_SHADOWED,
                 format!("{} comes before Kong's own {name} on the Lua path and replaces it", copy.display()),
             )
             .about(name)
@@ -25,7 +27,7 @@ fn of(facts: &Facts, name: &str, files: &Files) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(link) = files.dangling.first() {
         found.push(
-            Finding::error("LINK_DANGLING", format!("{} is a dangling symbolic link", link.display()))
+            Finding::error(Code::LINK_DANGLING, format!("{} is a dangling symbolic link", link.display()))
                 .about(name)
                 .detail(format!("Kong cannot load {name} through it after the next reload"))
                 .fix(format!(
@@ -39,7 +41,7 @@ fn of(facts: &Facts, name: &str, files: &Files) -> Vec<Finding> {
     }
     if let Some(why) = &files.changed {
         found.push(
-            Finding::error("FILES_CHANGED", format!("the files of {name} differ from its release"))
+            Finding::error(Code::FILES_CHANGED, format!("the files of {name} differ from its release"))
                 .about(name)
                 .detail(why)
                 .fix("to restore them, stop the agent, then run: kctl-node-agent sync --once --config FILE"),
@@ -48,7 +50,7 @@ fn of(facts: &Facts, name: &str, files: &Files) -> Vec<Finding> {
     found.extend(copies(name, files));
     if let Some(sign) = &files.old_style {
         found.push(
-            Finding::error("OLD_STYLE_PLUGIN", format!("{name} is written for Kong before 3.0: {sign}"))
+            Finding::error(Code::OLD_STYLE_PLUGIN, format!("{name} is written for Kong before 3.0: {sign}"))
                 .about(name)
                 .fix("port it to Kong 3 (kctl plugin lint DIRECTORY lists what to change), or remove it from `plugins`"),
         );
@@ -59,7 +61,7 @@ fn of(facts: &Facts, name: &str, files: &Files) -> Vec<Finding> {
 fn closed(facts: &Facts, name: &str, files: &Files) -> Finding {
     let paths = files.closed.iter().map(|path| path.display().to_string()).collect::<Vec<_>>();
     let message = format!("Kong's workers (user {}) cannot read the files of {name}", files.reader);
-    let finding = Finding::error("FILES_UNREADABLE", message)
+    let finding = Finding::error(Code::FILES_UNREADABLE, message)
         .about(name)
         .detail(format!("not readable for that user: {}", paths.join(", ")))
         .detail("the master reads them as root, so a reload seems to work, but workers fail when they load a file later")
@@ -98,7 +100,7 @@ fn copies(name: &str, files: &Files) -> Option<Finding> {
             schema.display()
         );
         return Some(
-            Finding::error("FILES_SHADOWED", message)
+            Finding::error(Code::FILES_SHADOWED, message)
                 .about(name)
                 .fix(format!("keep one complete copy of {name} on lua_package_path, then reload")),
         );
@@ -110,7 +112,7 @@ fn copies(name: &str, files: &Files) -> Option<Finding> {
     let list = others.iter().map(|p| p.display().to_string()).collect::<Vec<_>>().join(", ");
     Some(
         Finding::warning(
-            "FILES_SHADOWED",
+            Code::FILES_SHADOWED,
             format!(
                 "there are {} copies of {name}, and Lua uses the one in {}",
                 places.len(),

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use kctl_shared::codes::Code;
+
 use super::near;
 use crate::doctor::facts::{Files, Refused};
 use crate::doctor::origin::{Origin, origin};
@@ -19,7 +21,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     if fatal && facts.is_running() {
         found.push(
             Finding::error(
-                "RESTART_WOULD_FAIL",
+                Code::RESTART_WOULD_FAIL,
                 "Kong runs, but will NOT start again after a restart of this node",
             )
             .detail(
@@ -48,32 +50,32 @@ fn plugin(facts: &Facts, refused: &Refused) -> Finding {
     let shown = name.unwrap_or("a plugin");
     let files = name.and_then(|name| facts.plugins.get(name));
     let unread = failure.message.contains("cannot read");
-    if (matches!(failure.code.as_str(), "NO_HANDLER" | "NO_SCHEMA") || unread)
+    if (matches!(failure.code, Code::NO_HANDLER | Code::NO_SCHEMA) || unread)
         && let Some(miss) = name.and_then(|name| near::miss(facts, name))
     {
         return miss.because(failure);
     }
-    let message = match failure.code.as_str() {
-        "PLUGIN_SYNTAX_ERROR" if unread => format!("Lua cannot read a file of {shown}"),
-        "NO_HANDLER" => format!("{shown} is enabled but not installed"),
-        "NO_SCHEMA" => format!("no configuration schema found for {shown}"),
-        "PLUGIN_SYNTAX_ERROR" => format!("a Lua file of {shown} does not compile"),
-        "MISSING_DEPENDENCY" => format!("{shown} requires a module that is not on this node"),
-        "BAD_SCHEMA" => format!("Kong rejects the schema of {shown}"),
-        "BAD_PRIORITY" => format!("the PRIORITY of {shown} is not a whole number"),
-        "BAD_VERSION" => format!("the VERSION of {shown} is not of the form x.y.z"),
-        "INIT_WORKER_FAILED" => format!("init_worker of {shown} fails"),
-        "ADMIN_API_BROKEN" => format!("api.lua of {shown} fails and breaks the whole Admin API"),
+    let message = match failure.code {
+        Code::PLUGIN_SYNTAX_ERROR if unread => format!("Lua cannot read a file of {shown}"),
+        Code::NO_HANDLER => format!("{shown} is enabled but not installed"),
+        Code::NO_SCHEMA => format!("no configuration schema found for {shown}"),
+        Code::PLUGIN_SYNTAX_ERROR => format!("a Lua file of {shown} does not compile"),
+        Code::MISSING_DEPENDENCY => format!("{shown} requires a module that is not on this node"),
+        Code::BAD_SCHEMA => format!("Kong rejects the schema of {shown}"),
+        Code::BAD_PRIORITY => format!("the PRIORITY of {shown} is not a whole number"),
+        Code::BAD_VERSION => format!("the VERSION of {shown} is not of the form x.y.z"),
+        Code::INIT_WORKER_FAILED => format!("init_worker of {shown} fails"),
+        Code::ADMIN_API_BROKEN => format!("api.lua of {shown} fails and breaks the whole Admin API"),
         _ => "Kong cannot load the list of plugins".to_owned(),
     };
-    let mut finding = Finding::error(&failure.code, message).because(failure);
+    let mut finding = Finding::error(failure.code.clone(), message).because(failure);
     if let Some(name) = name {
         finding = finding.about(name);
     }
-    if let (Some(file), true) = (files.and_then(|f| f.handlers.first()), failure.code != "NO_HANDLER") {
+    if let (Some(file), true) = (files.and_then(|f| f.handlers.first()), failure.code != Code::NO_HANDLER) {
         finding = finding.detail(format!("its files: {}", file.parent().unwrap_or(file).display()));
     }
-    let incomplete = files.and_then(|f| f.incomplete.as_ref()).filter(|_| failure.code == "NO_HANDLER");
+    let incomplete = files.and_then(|f| f.incomplete.as_ref()).filter(|_| failure.code == Code::NO_HANDLER);
     if let Some((folder, names)) = incomplete {
         let holds = match names.as_slice() {
             [] => "exists but is empty, as after a bind mount of a missing folder".to_owned(),
@@ -87,12 +89,12 @@ fn plugin(facts: &Facts, refused: &Refused) -> Finding {
             .detail("the running Kong has loaded it without errors; it failed only in a scratch Kong without a database");
     }
     let (key, conf) = (facts.key(), facts.conf_path.display());
-    finding = finding.fix(match failure.code.as_str() {
-        "NO_HANDLER" => {
+    finding = finding.fix(match failure.code {
+        Code::NO_HANDLER => {
             format!("install {shown}, or remove it from `{key}` in {conf}")
         }
-        "NO_SCHEMA" => format!("add schema.lua beside its handler.lua, or remove {shown} from `{key}`"),
-        "MISSING_DEPENDENCY" => {
+        Code::NO_SCHEMA => format!("add schema.lua beside its handler.lua, or remove {shown} from `{key}`"),
+        Code::MISSING_DEPENDENCY => {
             "install the module on this node (or correct lua_package_path), then reload".to_owned()
         }
         _ if name.is_none() => "fix the error that Kong reports".to_owned(),
@@ -100,7 +102,7 @@ fn plugin(facts: &Facts, refused: &Refused) -> Finding {
             format!("fix the error that Kong reports, or remove {shown} from `{key}` in {conf}")
         }
     });
-    let alike = files.and_then(|files| files.alike.as_ref()).filter(|_| failure.code == "NO_HANDLER");
+    let alike = files.and_then(|files| files.alike.as_ref()).filter(|_| failure.code == Code::NO_HANDLER);
     if let Some(alike) = alike {
         finding = finding
             .detail(format!("`{}` is installed; if you mean that plugin, correct the name", alike.name));
@@ -113,8 +115,8 @@ fn plugin(facts: &Facts, refused: &Refused) -> Finding {
 
 /// Whether the running Kong loaded the plugin although the scratch Kong could not: `init_worker` may need the database,
 /// which a scratch Kong does not have.
-fn survives(facts: &Facts, code: &str) -> bool {
-    matches!(code, "INIT_WORKER_FAILED" | "ADMIN_API_BROKEN")
+fn survives(facts: &Facts, code: &Code) -> bool {
+    matches!(code, Code::INIT_WORKER_FAILED | Code::ADMIN_API_BROKEN)
         && facts.database.used
         && facts.is_running()
         && facts.root().is_some()
@@ -163,8 +165,8 @@ fn missing(facts: &Facts) -> Vec<Finding> {
         facts.plugins.iter().filter(absent).filter(|(_, f)| f.closed.is_empty() && f.dangling.is_empty());
     files
         .filter_map(|(name, files)| match (files.handlers.first(), files.schemas.first()) {
-            (None, _) => Some(("NO_HANDLER", name, format!("{name} is enabled but not installed"))),
-            (_, None) => Some(("NO_SCHEMA", name, format!("no configuration schema found for {name}"))),
+            (None, _) => Some((Code::NO_HANDLER, name, format!("{name} is enabled but not installed"))),
+            (_, None) => Some((Code::NO_SCHEMA, name, format!("no configuration schema found for {name}"))),
             _ => None,
         })
         .map(|(code, name, message)| {
@@ -197,7 +199,7 @@ fn in_use(facts: &Facts) -> Vec<Finding> {
 
 fn used_one(facts: &Facts, name: &str) -> Finding {
     let mut finding =
-        Finding::error("IN_USE_NOT_ENABLED", format!("{name} is in use but not enabled")).about(name);
+        Finding::error(Code::IN_USE_NOT_ENABLED, format!("{name} is in use but not enabled")).about(name);
     let list = match (origin(facts), facts.conf(), facts.armed()) {
         (Origin::Environment | Origin::OtherConf(_), _, Some(armed)) => {
             format!("Kong has `{} = {}`", facts.key(), armed.names.join(","))
@@ -263,7 +265,7 @@ fn declarative(facts: &Facts) -> Option<Finding> {
     }
     Some(
         Finding::error(
-            "DECLARATIVE_CONFIG_INVALID",
+            Code::DECLARATIVE_CONFIG_INVALID,
             "Kong rejects the declarative configuration of this node",
         )
         .because(failure)

@@ -1,5 +1,7 @@
 //! Checks `lua_package_path` for malformed entries, and for relative ones, which depend on where Kong is started.
 
+use kctl_shared::codes::Code;
+
 use crate::doctor::origin::{is_set_outside, lua_path};
 use crate::doctor::{Facts, Finding, Repair};
 
@@ -29,7 +31,7 @@ fn miswritten(facts: &Facts) -> Option<Finding> {
     let (entry, (why, _)) = path.split(';').find_map(|entry| Some((entry, corrected(entry)?)))?;
     let mended = mended(path);
     let message = format!("the entry `{entry}` of {} {why}", place(facts));
-    let finding = Finding::warning("LUA_PATH_MISWRITTEN", message)
+    let finding = Finding::warning(Code::LUA_PATH_MISWRITTEN, message)
         .detail("Lua replaces `?` with the module's name; through this entry it finds no plugin")
         .fix(write(facts, &mended));
     // Only a value on one line can be replaced.
@@ -103,7 +105,7 @@ fn relative(facts: &Facts) -> Option<Finding> {
         place(facts)
     );
     Some(
-        Finding::warning("LUA_PATH_RELATIVE", message)
+        Finding::warning(Code::LUA_PATH_RELATIVE, message)
             .detail("Kong does not start from any other folder, for example as a service")
             .fix(write(facts, &format!("{spelled};;"))),
     )

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use kctl_shared::codes::Code;
+
 use super::lua_path;
 use crate::doctor::facts::Files;
 use crate::doctor::origin;
@@ -33,7 +35,7 @@ fn folder(name: &str, files: &Files) -> Finding {
         [one] => format!("{one} is a folder, but {name} needs a file there"),
         all => format!("{} are folders, but {name} needs files there", all.join(", ")),
     };
-    Finding::error("FILE_IS_FOLDER", message)
+    Finding::error(Code::FILE_IS_FOLDER, message)
         .about(name)
         .detail("a bind mount of a file that is missing on the host leaves such a folder")
         .fix(format!("rmdir {}, then put the file there; for a mount, create the file on the host and re-create the container", paths.join(" ")))
@@ -43,7 +45,7 @@ fn alike(facts: &Facts, name: &str, files: &Files) -> Option<Finding> {
     let alike = files.alike.as_ref().filter(|alike| alike.same)?;
     let (right, key) = (&alike.name, facts.key());
     let message = format!("there is no plugin `{name}`, which `{key}` lists, but `{right}` is installed");
-    let finding = Finding::error("PLUGIN_MISNAMED", message)
+    let finding = Finding::error(Code::PLUGIN_MISNAMED, message)
         .about(name)
         .detail("the list must contain the exact name of the plugin's folder in kong/plugins");
     let listed = facts.conf().filter(|conf| conf.unmanaged.is_none() && conf.names.iter().any(|n| n == name));
@@ -100,7 +102,7 @@ fn elsewhere(facts: &Facts, listed: &str, there: &Path) -> Finding {
     if is_rock {
         cure = format!("replace `{listed}` with `{name}` in `{}`; {cure}", facts.key());
     }
-    let finding = Finding::error("PLUGIN_ELSEWHERE", message).about(listed).fix(cure);
+    let finding = Finding::error(Code::PLUGIN_ELSEWHERE, message).about(listed).fix(cure);
     if !path.split(';').any(|entry| entry.starts_with('.')) {
         return finding;
     }

@@ -1,5 +1,7 @@
 //! Checks Kong's processes.
 
+use kctl_shared::codes::Code;
+
 use crate::doctor::facts::State;
 use crate::doctor::{Facts, Finding, Repair};
 
@@ -13,7 +15,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         State::Running => {}
         State::Held => found.push(
             Finding::error(
-                "KONG_STOPPED",
+                Code::KONG_STOPPED,
                 format!("Kong's master (process {}) is suspended", processes.master),
             )
             .detail("it was sent SIGSTOP, or a debugger is attached")
@@ -25,11 +27,11 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     if let Some((file, pid, other)) = &processes.stale_pid {
         let finding = match other {
             None => Finding::warning(
-                "STALE_PID_FILE",
+                Code::STALE_PID_FILE,
                 format!("{} names process {pid}, which does not exist", file.display()),
             ),
             Some(other) => Finding::error(
-                "STALE_PID_FILE",
+                Code::STALE_PID_FILE,
                 format!("{} names process {pid}, which is {other}, not Kong", file.display()),
             )
             .detail("because of it, `kong start` reports that Kong is already running, and `kong health` that it is healthy"),
@@ -40,7 +42,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         let pids = processes.orphans.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
         found.push(
             Finding::error(
-                "ORPHAN_WORKERS",
+                Code::ORPHAN_WORKERS,
                 format!("workers of {prefix} still run without their master: {pids}"),
             )
             .detail("they hold the ports, so a new Kong cannot start")
@@ -52,7 +54,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     if let Some(oldest) = processes.draining.iter().map(|(_, age)| *age).max().filter(|_| lingering) {
         let count = processes.draining.len();
         found.push(
-            Finding::warning("OLD_WORKERS", format!("{count} worker(s) of an earlier configuration still serve requests, the oldest for {oldest} s"))
+            Finding::warning(Code::OLD_WORKERS, format!("{count} worker(s) of an earlier configuration still serve requests, the oldest for {oldest} s"))
                 .detail("they run the old code, so do not delete files that it may still read")
                 .fix("wait, or set a limit with nginx_main_worker_shutdown_timeout in kong.conf"),
         );
@@ -61,7 +63,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 }
 
 fn down(facts: &Facts) -> Finding {
-    let finding = Finding::error("KONG_DOWN", format!("no Kong runs in {}", facts.prefix.display()));
+    let finding = Finding::error(Code::KONG_DOWN, format!("no Kong runs in {}", facts.prefix.display()));
     let finding = match facts.log.refused.as_ref().or(facts.log.emergency.as_ref()) {
         Some(words) => finding.detail("the last error in its log:").says(words),
         None => finding,

@@ -1,5 +1,7 @@
 //! Checks plugin servers: programs that run plugins written in other languages than Lua.
 
+use kctl_shared::codes::Code;
+
 use crate::doctor::{Facts, Finding};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
@@ -8,7 +10,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         .map(|server| {
             let (name, key, why) = (&server.name, &server.key, &server.why);
             let message = format!("Kong cannot run the plugin server `{name}`: {why}");
-            Finding::warning("PLUGIN_SERVER_MISSING", message)
+            Finding::warning(Code::PLUGIN_SERVER_MISSING, message)
                 .about(name)
                 .detail(format!(
                     "`{key}` sets its command; without the server Kong does not know its plugins"

@@ -1,15 +1,19 @@
 //! Checks Kong's executable, the disk and the prefix.
 
+use kctl_shared::codes::Code;
+
 use crate::doctor::{Facts, Finding, Repair};
 use crate::gateway::dialect::Takes;
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(Err(failure)) = &facts.version {
-        let fix = match failure.code.as_str() {
-            "KONG_NOT_FOUND" => "pass the path of Kong's executable: --kong /usr/local/bin/kong",
-            "KONG_VERSION_UNSUPPORTED" => "upgrade Kong; `kctl conf` still edits its file",
-            "KONG_VERSION_UNKNOWN" => "pass the path of Kong's own executable with --kong, or upgrade kctl",
+        let fix = match failure.code {
+            Code::KONG_NOT_FOUND => "pass the path of Kong's executable: --kong /usr/local/bin/kong",
+            Code::KONG_VERSION_UNSUPPORTED => "upgrade Kong; `kctl conf` still edits its file",
+            Code::KONG_VERSION_UNKNOWN => {
+                "pass the path of Kong's own executable with --kong, or upgrade kctl"
+            }
             _ => "run it by hand to see the error: kong version",
         };
         let hint = if facts.is_of_no_known_kind() {
@@ -20,20 +24,20 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         found.push(Finding::of(failure).detail(hint).fix(fix));
     }
     if let Some(full) = &facts.disk.full {
-        found.push(Finding::error("DISK_FULL", full).fix(format!("df -h {}", facts.prefix.display())));
+        found.push(Finding::error(Code::DISK_FULL, full).fix(format!("df -h {}", facts.prefix.display())));
     }
     if let Some(closed) = &facts.disk.closed {
         let prefix = facts.prefix.display();
-        found.push(Finding::error("PREFIX_NOT_WRITABLE", closed).fix(format!(
+        found.push(Finding::error(Code::PREFIX_NOT_WRITABLE, closed).fix(format!(
             "chown {prefix} to the user that Kong runs as, or remount its file system read-write"
         )));
     }
     match &facts.armed {
-        Some(Err(failure)) if failure.code == "PREFIX_UNREADABLE" => {
+        Some(Err(failure)) if failure.code == Code::PREFIX_UNREADABLE => {
             found.push(Finding::of(failure).fix("run this as root or as Kong's user"));
         }
         Some(Err(failure)) if facts.conf().is_some() => {
-            let finding = Finding::warning(&failure.code, &failure.message).fix(format!(
+            let finding = Finding::warning(failure.code.clone(), &failure.message).fix(format!(
                 "pass the prefix that Kong runs with (--prefix DIR), or: {}",
                 if facts.dialect.takes == Takes::Restart {
                     format!("kong start {}", facts.flags())
@@ -45,7 +49,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         }
         Some(Ok(armed)) if !armed.readable => found.push(
             Finding::error(
-                "KONG_ENV_OWNER",
+                Code::KONG_ENV_OWNER,
                 format!(
                     "{} belongs to user {}, so Kong's master, which runs as user {}, cannot read it",
                     facts.prefix.join(".kong_env").display(),

@@ -1,5 +1,7 @@
 //! Finds values in kong.conf that Kong cuts off at a `#`.
 
+use kctl_shared::codes::Code;
+
 use crate::doctor::lines::{Line, is_secret};
 use crate::doctor::{Facts, Finding, Repair};
 use crate::gateway::conf::kong_conf::Comments;
@@ -27,7 +29,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 
 /// Whether the database may have rejected Kong's settings. A server that is down proves nothing about them.
 fn is_login_rejected(facts: &Facts) -> bool {
-    let trouble = facts.database.trouble.as_ref().filter(|f| f.code == "DATABASE_UNREACHABLE");
+    let trouble = facts.database.trouble.as_ref().filter(|f| f.code == Code::DATABASE_UNREACHABLE);
     trouble.is_some_and(|f| !f.message.contains("connection refused"))
 }
 
@@ -40,7 +42,7 @@ fn of(facts: &Facts, line: &Line, read: &str) -> Finding {
         (_, false) => format!("only `{read}`"),
     };
     let message = format!("Kong reads {read} of `{key}` in line {number} of {path}: `#` starts a comment");
-    let finding = Finding::warning("CONF_VALUE_CUT", message).about(key);
+    let finding = Finding::warning(Code::CONF_VALUE_CUT, message).about(key);
     let escapes = match facts.dialect.grammar {
         Grammar::Conf(style) => matches!(style.comments, Comments::Unescaped | Comments::WithCharacterBefore),
         Grammar::Yml(_) => false,

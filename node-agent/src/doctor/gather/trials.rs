@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::Place;
@@ -43,7 +44,10 @@ async fn ask(place: &Place) -> Result<(String, Dialect), Failure> {
     let cli = Cli::plain(&place.bin);
     let ended = cli.run(&["version"], &Environment::new(), place.limit).await?;
     if !ended.succeeded() {
-        return Err(Failure::new("KONG_NOT_RUNNABLE", format!("`kong version` failed: {}", ended.quoted())));
+        return Err(Failure::new(
+            Code::KONG_NOT_RUNNABLE,
+            format!("`kong version` failed: {}", ended.quoted()),
+        ));
     }
     let dialect = Dialect::of(&ended.stdout)?;
     let text = ended.stdout.trim();
@@ -91,7 +95,7 @@ impl Trials<'_> {
     fn without_database(&self, facts: &mut Facts) {
         let about = |r: &Refused| r.plugin.is_none() && kong_messages::is_about_database(&r.failure.message);
         if let Some(refused) = facts.refused.iter().flatten().find(|r| about(r)) {
-            facts.database.trouble = Some(Failure::new("DATABASE_UNREACHABLE", &refused.failure.message));
+            facts.database.trouble = Some(Failure::new(Code::DATABASE_UNREACHABLE, &refused.failure.message));
             facts.refused = None;
         }
     }
@@ -108,7 +112,7 @@ impl Trials<'_> {
         let ended = self.cli.run(&args, &Environment::new(), self.place.limit).await?;
         if !ended.succeeded() {
             let words = ended.quoted().replace(&*there.to_string_lossy(), &facts.prefix.to_string_lossy());
-            return Err(Failure::new("CONF_REFUSED", words));
+            return Err(Failure::new(Code::CONF_REFUSED, words));
         }
         let env = KongEnv::read(&there, &facts.dialect)?;
         Ok((scratch, env))
@@ -141,7 +145,7 @@ impl Trials<'_> {
             .prepare(facts, &text)
             .await
             .err()
-            .filter(|f| f.code == "CONF_REFUSED")
+            .filter(|f| f.code == Code::CONF_REFUSED)
             .map(|f| f.message.replacen(SAID, "", 1));
         tracing::debug!(owner = env.owner.0, ?refused, "rendered the prepared configuration again");
         if let Some(Ok(armed)) = &mut facts.armed {
@@ -210,7 +214,7 @@ impl Trials<'_> {
         if let (Some(env), State::Running) = (self.env, facts.processes.state)
             && super::database_reachable(self.place, env).await == Some(false)
         {
-            facts.database = super::trouble("DATABASE_UNREACHABLE", "Kong cannot reach its database");
+            facts.database = super::trouble(Code::DATABASE_UNREACHABLE, "Kong cannot reach its database");
             return;
         }
         if !facts.dialect.tells_migrations() {
@@ -231,29 +235,29 @@ impl Trials<'_> {
                 };
                 match ended.code {
                     Some(0) => {}
-                    Some(3) => facts.database = super::trouble("DATABASE_NEEDS_BOOTSTRAP", first(&words)),
+                    Some(3) => facts.database = super::trouble(Code::DATABASE_NEEDS_BOOTSTRAP, first(&words)),
                     Some(4) if !Outstanding::parse(&ended.stdout).has_new() => {
                         let left = left_to_do(&ended.stdout);
-                        facts.database = super::trouble("MIGRATIONS_UNFINISHED", first(left));
+                        facts.database = super::trouble(Code::MIGRATIONS_UNFINISHED, first(left));
                     }
                     Some(4 | 5) => {
                         let left = left_to_do(&ended.stdout);
-                        facts.database = super::trouble("MIGRATIONS_PENDING", first(left));
+                        facts.database = super::trouble(Code::MIGRATIONS_PENDING, first(left));
                     }
                     _ if kong_messages::is_about_database(&words) => {
-                        facts.database = super::trouble("DATABASE_UNREACHABLE", quote(&words));
+                        facts.database = super::trouble(Code::DATABASE_UNREACHABLE, quote(&words));
                     }
                     // A list that does not load fails here too; the trial reports it.
                     _ => tracing::debug!(words, "could not list the migrations"),
                 }
             }
-            Err(failure) if failure.code == "KONG_HANGS" => {
-                facts.database = super::trouble("DATABASE_UNREACHABLE", failure.message);
+            Err(failure) if failure.code == Code::KONG_HANGS => {
+                facts.database = super::trouble(Code::DATABASE_UNREACHABLE, failure.message);
             }
             Err(failure) => tracing::debug!(%failure, "could not list the migrations"),
         }
         let asked = facts.root().is_some()
-            || facts.database.trouble.as_ref().is_some_and(|f| f.code.starts_with("DATABASE_"));
+            || facts.database.trouble.as_ref().is_some_and(|f| f.code.as_str().starts_with("DATABASE_"));
         if !asked {
             facts.database.in_use = self.in_use(facts, environment).await;
         }
@@ -286,14 +290,14 @@ impl Trials<'_> {
         }
         let file = &facts.directory.join(file).to_string_lossy().into_owned();
         if !Path::new(file).is_file() {
-            return Some(Failure::new("DECLARATIVE_CONFIG_INVALID", format!("{file} does not exist")));
+            return Some(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, format!("{file} does not exist")));
         }
         let (_, ended) = self.on_conf(facts, &["config", "parse", file], environment).await.ok()?;
         let fine = ended.succeeded()
             || !ended.words().contains("declarative")
                 && !ended.words().contains("not enabled")
                 && !ended.words().contains("parsing");
-        (!fine).then(|| Failure::new("DECLARATIVE_CONFIG_INVALID", ended.quoted()))
+        (!fine).then(|| Failure::new(Code::DECLARATIVE_CONFIG_INVALID, ended.quoted()))
     }
 }
 

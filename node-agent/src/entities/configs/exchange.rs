@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use kctl_kong_config::exchange::{Answer, Question, Set};
 use kctl_shared::codec::pieces;
+use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::agent::config_answer_message::Part;
@@ -51,14 +52,15 @@ impl Leader {
         while let Some(chunk) = stream.message().await.map_err(fault)? {
             bytes.extend_from_slice(&chunk.data);
         }
-        serde_json::from_slice(&bytes).map_err(|e| Fault::new("BAD_MESSAGE", format!("configurations: {e}")))
+        serde_json::from_slice(&bytes)
+            .map_err(|e| Fault::new(Code::BAD_MESSAGE, format!("configurations: {e}")))
     }
 
     async fn send_answer(&self, question: u64, answer: Result<Answer, Failure>) -> Result<(), Fault> {
         let (failure, bytes) = match answer {
             Ok(answer) => {
                 let bytes = serde_json::to_vec(&answer);
-                (None, bytes.map_err(|e| Fault::new("INTERNAL", e.to_string()))?)
+                (None, bytes.map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?)
             }
             Err(why) => (Some((&why).into()), Vec::new()),
         };

@@ -9,9 +9,10 @@ use futures_util::{StreamExt as _, stream};
 use kctl_kong_config::Entry;
 use kctl_kong_config::compare::Comparison;
 use kctl_kong_config::exchange::Answer;
-use kctl_kong_config::problem::{Code, Problem};
+use kctl_kong_config::problem::Problem;
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::secret::{MASK, Secrets, contains_mask};
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use tokio::sync::Semaphore;
 
@@ -46,9 +47,10 @@ impl Questions {
     pub async fn answer(&self, id: u64) {
         let answer = match tokio::time::timeout(LIMIT, self.find(id)).await {
             Ok(answer) => answer,
-            Err(_) => {
-                Err(Failure::new("ADMIN_API_UNREACHABLE", format!("Kong did not answer within {LIMIT:?}")))
-            }
+            Err(_) => Err(Failure::new(
+                Code::ADMIN_API_UNREACHABLE,
+                format!("Kong did not answer within {LIMIT:?}"),
+            )),
         };
         if let Err(failure) = self.exchange.answer(id, answer).await {
             tracing::warn!(%failure, "cannot send the comparison of plugin configurations");
@@ -65,7 +67,7 @@ impl Questions {
             let message = format!(
                 "{subject} has a secret value, and comparing one needs the role operator; write {MASK} instead"
             );
-            return Err(Failure::new("ROLE_TOO_LOW", message));
+            return Err(Failure::new(Code::ROLE_TOO_LOW, message));
         }
 
         // Kong's verdict on a body can depend on the secrets that replace its masks.
@@ -120,7 +122,7 @@ impl Questions {
         let mut problems = Vec::new();
         for (entry, verdict) in verdicts {
             problems.extend(verdict?.into_iter().map(|(field, message)| Problem {
-                code: Code::ConfigRejected,
+                code: Code::CONFIG_REJECTED,
                 entry,
                 other: None,
                 field,

@@ -10,8 +10,9 @@ use kctl_kong_config::compare::{Action, Change};
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{Set, compare_usable};
 use kctl_kong_config::order::{Write, order};
-use kctl_kong_config::problem::{Code, Problem};
+use kctl_kong_config::problem::Problem;
 use kctl_kong_config::secret::Secrets;
+use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask, Healed, SecretFields};
 use kctl_shared::spec::{Entity, Failure, LatePlane};
 use kctl_shared::time::Timestamp;
@@ -203,10 +204,10 @@ impl Worker {
             let message = format!("{}: {message}", entry.scope.subject(&entry.name));
             match entry.id.clone() {
                 Some(id) if is_due(&id) || task.refused.contains_key(&id) => {
-                    refused.insert(id, Failure::new(code.as_str(), message));
+                    refused.insert(id, Failure::new(code, message));
                 }
                 // Kong deletes a plugin entity together with its route.
-                _ if code == Code::ConfigReferenceUnknown => {}
+                _ if code == Code::CONFIG_REFERENCE_UNKNOWN => {}
                 _ => conflicts.push(message),
             }
         }
@@ -276,7 +277,7 @@ impl<'a> Tenure<'a> {
         let mut until = self.until.lock().unwrap_or_else(PoisonError::into_inner);
         if until.is_none_or(|until| until <= Instant::now()) {
             return Err(Failure::new(
-                "LEASE_LOST",
+                Code::LEASE_LOST,
                 "the connection to the control plane was lost for too long",
             ));
         }
@@ -322,7 +323,7 @@ fn rejected(secrets: &BTreeMap<String, Secrets>, subject: &str, body: &Value, wh
     let all = Secrets::all();
     let secrets = body["name"].as_str().and_then(|plugin| secrets.get(plugin)).unwrap_or(&all);
     let message = secrets.scrub(body, &why.message);
-    Failure::new(Code::ConfigRejected.as_str(), format!("{subject}: {message}"))
+    Failure::new(Code::CONFIG_REJECTED, format!("{subject}: {message}"))
 }
 
 fn subject(change: &Change) -> String {

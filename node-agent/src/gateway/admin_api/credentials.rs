@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use reqwest::header::HeaderValue;
 use reqwest::{Method, StatusCode};
@@ -26,7 +27,7 @@ impl Credentials {
     pub(super) fn token(&self) -> Result<Option<HeaderValue>, Failure> {
         let Some(path) = &self.token_file else { return Ok(None) };
         let unusable = |why: &dyn std::fmt::Display| {
-            Failure::new("ADMIN_TOKEN_UNREADABLE", format!("{}: {why}", path.display()))
+            Failure::new(Code::ADMIN_TOKEN_UNREADABLE, format!("{}: {why}", path.display()))
         };
 
         let text = std::fs::read_to_string(path).map_err(|e| unusable(&e))?;
@@ -49,7 +50,7 @@ impl Credentials {
                 "{url} requires a client certificate; the agent takes it from kong.admin_cert_file and kong.admin_key_file"
             ),
         };
-        Some(Failure::new("ADMIN_API_REFUSED", message))
+        Some(Failure::new(Code::ADMIN_API_REFUSED, message))
     }
 }
 
@@ -59,14 +60,15 @@ impl AdminApi {
     /// # Errors
     /// `ADMIN_API_UNTRUSTED`, `ADMIN_API_REFUSED`, `CERTIFICATE_INVALID`.
     pub async fn check_certificates(&self) -> Result<(), Failure> {
-        const CODES: [&str; 3] = ["ADMIN_API_UNTRUSTED", "ADMIN_API_REFUSED", "CERTIFICATE_INVALID"];
+        const CODES: [Code; 3] =
+            [Code::ADMIN_API_UNTRUSTED, Code::ADMIN_API_REFUSED, Code::CERTIFICATE_INVALID];
         if !self.endpoint.is_encrypted() {
             return Ok(());
         }
 
         // nginx answers this path itself, without Lua or the database.
         match self.ask(Method::GET, "/robots.txt").await {
-            Err(failure) if CODES.contains(&failure.code.as_str()) => Err(failure),
+            Err(failure) if CODES.contains(&failure.code) => Err(failure),
             _ => Ok(()),
         }
     }

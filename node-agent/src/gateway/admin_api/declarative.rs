@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::declarative::{self, Entities, Entity, Schemas};
 use kctl_kong_config::schema::Schema;
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -56,12 +57,12 @@ impl AdminApi {
                 let others: Vec<_> =
                     errors.iter().filter(|e| e.kind != "plugin").map(Rejected::text).collect();
                 if !others.is_empty() {
-                    return Err(Failure::new("DECLARATIVE_CONFIG_INVALID", others.join("; ")));
+                    return Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, others.join("; ")));
                 }
                 if errors.is_empty() {
-                    return Err(Failure::new("DECLARATIVE_CONFIG_INVALID", shown(&answered)));
+                    return Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, shown(&answered)));
                 }
-                let refused = |e: Rejected| (e.id, Failure::new("ENTITY_REFUSED", e.messages));
+                let refused = |e: Rejected| (e.id, Failure::new(Code::ENTITY_REFUSED, e.messages));
                 Ok(errors.into_iter().map(refused).collect())
             }
             // Kong answers with all entities and their secrets, which must not get into a message.

@@ -57,7 +57,7 @@ async fn broken_answers_map_to_codes() {
     ] {
         let shown = text.clone();
         let api = api(move |_| text.clone()).await;
-        assert_eq!(api.root().await.unwrap_err().code, code, "{shown}");
+        assert_eq!(api.root().await.unwrap_err().code, Code::parse(code), "{shown}");
     }
 }
 
@@ -76,7 +76,7 @@ async fn the_token_file_is_read_for_each_request() {
         ("two\nlines", "ADMIN_TOKEN_UNREADABLE"),
     ] {
         std::fs::write(file.path(), token).unwrap();
-        assert_eq!(api.root().await.unwrap_err().code, code, "{token}");
+        assert_eq!(api.root().await.unwrap_err().code, Code::parse(code), "{token}");
     }
 }
 
@@ -154,7 +154,7 @@ async fn a_forbidden_workspace_is_an_error_and_not_a_missing_path() {
         _ => answer("200 OK", "{\"data\":[],\"next\":null}"),
     })
     .await;
-    assert_eq!(api.entities(&plugin()).await.unwrap_err().code, "ADMIN_API_REFUSED");
+    assert_eq!(api.entities(&plugin()).await.unwrap_err().code, Code::ADMIN_API_REFUSED);
 }
 
 #[tokio::test]
@@ -175,7 +175,7 @@ async fn inconsistent_pages_are_errors() {
             }
         })
         .await;
-        assert_eq!(api.entities(&plugin()).await.unwrap_err().code, "ADMIN_API_BAD_ANSWER", "{page}");
+        assert_eq!(api.entities(&plugin()).await.unwrap_err().code, Code::ADMIN_API_BAD_ANSWER, "{page}");
     }
 }
 
@@ -208,9 +208,9 @@ async fn permanent_and_temporary_put_errors_have_different_codes() {
             body: String::new(),
             workspace: "a team".into(),
         };
-        assert_eq!(api.put(&entity).await.err().map(|f| f.code).as_deref(), code, "{shown}");
+        assert_eq!(api.put(&entity).await.err().map(|f| f.code.to_string()).as_deref(), code, "{shown}");
         entity.id = "../services/s".into();
-        assert_eq!(api.put(&entity).await.unwrap_err().code, "BAD_ENTITY_ID");
+        assert_eq!(api.put(&entity).await.unwrap_err().code, Code::BAD_ENTITY_ID);
     }
 }
 
@@ -231,7 +231,7 @@ async fn incomplete_counters_are_errors() {
         let api = api(move |_| text.clone()).await;
         let answers = api.answers().await;
         let answers = answers.map(|a| a.map(|a| (a.all, a.failed))).map_err(|f| f.code);
-        assert_eq!(answers, expected.map_err(str::to_owned));
+        assert_eq!(answers, expected.map_err(Code::parse));
     }
 }
 

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
 use sha2::{Digest as _, Sha256};
@@ -97,7 +98,7 @@ impl Inferred {
                 "{key} refers to an environment variable that only Kong's supervisor has, so a reload by the agent would lose its value; \
                  reload Kong through the supervisor, or keep the value in kong.conf or another vault"
             );
-            return Err(Failure::new("SECRETS_FROM_ENVIRONMENT", message));
+            return Err(Failure::new(Code::SECRETS_FROM_ENVIRONMENT, message));
         }
         let remembered = {
             let mut known = self.lock();
@@ -125,7 +126,7 @@ impl Inferred {
                 "loading kong.conf would change other settings of the running Kong besides its plugins: {names}; reload Kong by hand once, \
                  or correct these settings"
             );
-            return Err(Failure::new("EFFECTIVE_CONFIG_DIFFERS", message));
+            return Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message));
         }
         let environment = armed.as_environment(&keys);
         let mut known = self.lock();
@@ -178,7 +179,7 @@ impl Renderer<'_> {
         let ended = cli.run(&["prepare", "-c", &conf, "-p", &there_text], environment, limit).await?;
         if !ended.succeeded() {
             return Err(Failure::new(
-                "CONF_REFUSED",
+                Code::CONF_REFUSED,
                 ended.quoted().replace(&*there_text, &prefix.to_string_lossy()),
             ));
         }
@@ -226,7 +227,7 @@ pub fn check_directives(
             "kong.conf was edited after Kong last read it and lacks plugins that run: {}; reload Kong by hand, or list them again",
             names(&lost)
         );
-        return Err(Failure::new("EFFECTIVE_CONFIG_DIFFERS", message));
+        return Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message));
     }
     // A newer file may list more plugins, because the next reload loads them.
     if !lost.is_empty() || (!gained.is_empty() && !younger) {
@@ -235,13 +236,19 @@ pub fn check_directives(
             "the running Kong {what} {list}, unlike its kong.conf: KONG_PLUGINS is set in Kong's start environment, so editing the file \
              would have no effect; unset it there"
         );
-        return Err(Failure::new("ENV_OVERRIDES_CONF", message));
+        return Err(Failure::new(Code::ENV_OVERRIDES_CONF, message));
     }
     if armed.users_lua_path(path) != conf.conf.users_lua_path(path) {
         let (code, why) = if younger {
-            ("EFFECTIVE_CONFIG_DIFFERS", "kong.conf was edited after Kong last read it; reload Kong by hand")
+            (
+                Code::EFFECTIVE_CONFIG_DIFFERS,
+                "kong.conf was edited after Kong last read it; reload Kong by hand",
+            )
         } else {
-            ("ENV_OVERRIDES_CONF", "KONG_LUA_PACKAGE_PATH is set in Kong's start environment; unset it there")
+            (
+                Code::ENV_OVERRIDES_CONF,
+                "KONG_LUA_PACKAGE_PATH is set in Kong's start environment; unset it there",
+            )
         };
         return Err(Failure::new(
             code,
@@ -268,12 +275,12 @@ pub fn check_nginx(conf: &ConfFile, armed: &KongEnv, ours: &BTreeSet<NginxSettin
     let key = &setting.key;
     let (code, why) = if conf.modified > armed.modified {
         (
-            "EFFECTIVE_CONFIG_DIFFERS",
+            Code::EFFECTIVE_CONFIG_DIFFERS,
             "the file was edited after Kong last read it; reload Kong by hand".to_owned(),
         )
     } else {
         let variable = format!("KONG_{}", key.to_uppercase());
-        ("ENV_OVERRIDES_CONF", format!("{variable} is set in Kong's start environment; unset it there"))
+        (Code::ENV_OVERRIDES_CONF, format!("{variable} is set in Kong's start environment; unset it there"))
     };
     Err(Failure::new(code, format!("the running Kong has `{setting}`, which is not in kong.conf: {why}")))
 }

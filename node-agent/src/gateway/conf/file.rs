@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use kctl_shared::codes::Code;
 use rustix::process::{getegid, geteuid};
 
 use super::kong_conf::{ConfError, MAX_BYTES, NoKongConf, too_large};
@@ -45,7 +46,7 @@ impl ConfFile {
         if !metadata.is_file() {
             let what = if metadata.is_dir() { "a directory" } else { "not a regular file" };
             let message = format!("{shown} is {what}; name the kong.conf that this node was started with");
-            return Err(ConfError::new("CONF_NOT_A_FILE", message));
+            return Err(ConfError::new(Code::CONF_NOT_A_FILE, message));
         }
         if metadata.len() > MAX_BYTES as u64 {
             return Err(too_large());
@@ -57,7 +58,7 @@ impl ConfFile {
             let message = format!(
                 "{shown} is empty, as after an interrupted write; restore it (a comment is enough for a node without settings)"
             );
-            return Err(ConfError::new("CONF_EMPTY", message));
+            return Err(ConfError::new(Code::CONF_EMPTY, message));
         }
         Ok(Self {
             conf: NodeConf::parse(&text, grammar)?,
@@ -91,7 +92,7 @@ impl ConfFile {
     /// As [`Self::read`], except `CONF_MISSING`.
     pub fn read_or_begin(path: &Path, grammar: Grammar) -> Result<Self, ConfError> {
         match Self::read(path, grammar) {
-            Err(error) if error.code == "CONF_MISSING" => Ok(Self {
+            Err(error) if error.code == Code::CONF_MISSING => Ok(Self {
                 conf: NodeConf::parse(NEW, grammar)?,
                 text: NEW.to_vec(),
                 modified: SystemTime::UNIX_EPOCH,
@@ -145,7 +146,7 @@ impl ConfFile {
                 "{} is read-only; make it writable for its owner, so that kctl can manage its plugins",
                 self.target.display()
             );
-            return Err(ConfError::new("CONF_READ_ONLY", message));
+            return Err(ConfError::new(Code::CONF_READ_ONLY, message));
         }
         let directory = self.target.parent().unwrap_or(Path::new("/"));
         if self.is_new {
@@ -191,7 +192,7 @@ impl ConfFile {
                     "{} belongs to another user, and the agent may not write files for that user",
                     self.target.display()
                 );
-                ConfError::new("CONF_OWNER", message)
+                ConfError::new(Code::CONF_OWNER, message)
             })?;
         }
         file.set_permissions(fs::Permissions::from_mode(self.mode)).map_err(|e| self.not_written(&e))?;
@@ -211,23 +212,23 @@ impl ConfFile {
             return Ok(());
         }
         let message = format!("another program changed {} at the same moment", self.target.display());
-        Err(ConfError::new("CONF_CHANGED", message))
+        Err(ConfError::new(Code::CONF_CHANGED, message))
     }
 
     pub fn not_written(&self, error: &io::Error) -> ConfError {
         let path = self.target.display();
         let (code, hint) = match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                ("DISK_FULL", "make room on its file system")
+                (Code::DISK_FULL, "make room on its file system")
             }
             io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied => {
-                ("CONF_READ_ONLY", "give the agent write access to it and its directory")
+                (Code::CONF_READ_ONLY, "give the agent write access to it and its directory")
             }
             io::ErrorKind::ResourceBusy | io::ErrorKind::CrossesDevices => (
-                "CONF_NOT_REPLACEABLE",
+                Code::CONF_NOT_REPLACEABLE,
                 "mount its directory instead of the single file, so that it can be replaced as a whole",
             ),
-            _ => ("CONF_NOT_WRITTEN", "check its file system"),
+            _ => (Code::CONF_NOT_WRITTEN, "check its file system"),
         };
         ConfError::new(code, format!("{path} could not be written ({error}); {hint}"))
     }
@@ -249,11 +250,11 @@ fn trouble(path: &Path, error: &io::Error) -> ConfError {
     let shown = path.display();
     match error.kind() {
         io::ErrorKind::NotFound => ConfError::new(
-            "CONF_MISSING",
+            Code::CONF_MISSING,
             format!("{shown} does not exist; name the kong.conf that this node was started with"),
         ),
         _ => ConfError::new(
-            "CONF_UNREADABLE",
+            Code::CONF_UNREADABLE,
             format!("{shown} cannot be read ({error}); give the agent read access"),
         ),
     }

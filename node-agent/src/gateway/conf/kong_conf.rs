@@ -17,6 +17,7 @@ mod style;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
 
@@ -41,12 +42,12 @@ pub(super) const MARK: &str = "# added by kctl";
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {message}")]
 pub struct ConfError {
-    pub code: &'static str,
+    pub code: Code,
     pub message: String,
 }
 
 impl ConfError {
-    pub(crate) fn new(code: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
 }
@@ -191,7 +192,7 @@ impl KongConf {
             || edited.generation(ours) != change.generation
         {
             return Err(ConfError::new(
-                "CONF_EDIT_UNSAFE",
+                Code::CONF_EDIT_UNSAFE,
                 format!(
                     "the `{}` or `lua_package_path` line is written in a way that cannot be changed safely; write it on one line, \
                      without a comment after it",
@@ -306,12 +307,12 @@ fn unmanaged(key: &str) -> ConfError {
         "kctl cannot edit `{key}`, because its value is not plain text (a vault reference, a number, a `#` that this Kong misreads, \
          or a section of that name); change it by hand"
     );
-    ConfError::new("UNMANAGED_VALUE", message)
+    ConfError::new(Code::UNMANAGED_VALUE, message)
 }
 
 pub(crate) fn too_large() -> ConfError {
     ConfError::new(
-        "CONF_TOO_LARGE",
+        Code::CONF_TOO_LARGE,
         format!("the file is larger than {MAX_BYTES} bytes, so it is no kong.conf; check the path"),
     )
 }

@@ -11,6 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
 use sha2::{Digest as _, Sha256};
@@ -60,9 +61,11 @@ impl KongEnv {
                     "{} is missing or empty: no Kong was started with this prefix yet",
                     path.display()
                 );
-                Failure::new("NOT_PREPARED", message)
+                Failure::new(Code::NOT_PREPARED, message)
             }
-            _ => Failure::new("PREFIX_UNREADABLE", format!("{} cannot be read ({error})", path.display())),
+            _ => {
+                Failure::new(Code::PREFIX_UNREADABLE, format!("{} cannot be read ({error})", path.display()))
+            }
         };
         let metadata = fs::metadata(path).map_err(failed)?;
         // Kong writes no comments after these values, whatever its rules for comments in kong.conf are.
@@ -91,7 +94,7 @@ impl KongEnv {
                 "the file's nginx_working_dir is {there}, but the configured prefix is {}; make them equal",
                 prefix.display()
             );
-            return Err(Failure::new("PREFIX_DIFFERS", message));
+            return Err(Failure::new(Code::PREFIX_DIFFERS, message));
         }
         let admin = conf.get("admin_api_listen").unwrap_or_else(|| {
             format!("0.0.0.0:{}", conf.get("admin_api_port").unwrap_or_else(|| "8001".into()))

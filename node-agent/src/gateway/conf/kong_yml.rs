@@ -12,6 +12,7 @@ mod nginx;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use kctl_shared::codes::Code;
 use serde_norway::{Mapping, Value};
 
 use super::kong_conf::{Change, ConfError, MARK, MAX_BYTES, OurPath, too_large};
@@ -34,11 +35,11 @@ impl KongYml {
             return Err(too_large());
         }
         let text = std::str::from_utf8(text).map_err(|_| {
-            ConfError::new("CONF_UNPARSABLE", "the file is not UTF-8 text, which YAML requires")
+            ConfError::new(Code::CONF_UNPARSABLE, "the file is not UTF-8 text, which YAML requires")
         })?;
         lines::check(text)?;
         let value: Value = serde_norway::from_str(text).map_err(|error| {
-            ConfError::new("CONF_UNPARSABLE", format!("the file is not valid YAML: {error}"))
+            ConfError::new(Code::CONF_UNPARSABLE, format!("the file is not valid YAML: {error}"))
         })?;
         let values = match value {
             Value::Mapping(values) => values,
@@ -77,7 +78,7 @@ impl KongYml {
         let unmanaged = || {
             let message =
                 format!("the value of `{key}` must be a list of names; write one `- name` per line");
-            ConfError::new("UNMANAGED_VALUE", message)
+            ConfError::new(Code::UNMANAGED_VALUE, message)
         };
         match self.values.get(key) {
             None | Some(Value::Null) => Ok(Vec::new()),
@@ -167,5 +168,5 @@ impl KongYml {
 
 fn unsafe_yaml(why: &str) -> ConfError {
     let message = format!("{why}; edit the file by hand, or write the list with one `- name` per line");
-    ConfError::new("CONF_YAML_UNSAFE", message)
+    ConfError::new(Code::CONF_YAML_UNSAFE, message)
 }

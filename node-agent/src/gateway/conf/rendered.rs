@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::nginx_conf::{self, Directive};
@@ -82,7 +83,7 @@ impl Rendered {
             };
             let message =
                 format!("kctl cannot reproduce {}: a reload would {difference}; {cure}", path.display());
-            return Err(Failure::new("NGINX_CONF_DIFFERS", message));
+            return Err(Failure::new(Code::NGINX_CONF_DIFFERS, message));
         }
         Ok(())
     }

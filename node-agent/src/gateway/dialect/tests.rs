@@ -34,7 +34,7 @@ fn unsupported_versions_are_errors() {
         ("0.9.6", "KONG_VERSION_UNSUPPORTED"),
         ("Kong version: 0.4.2", "KONG_VERSION_UNSUPPORTED"),
     ] {
-        assert_eq!(Dialect::of(answer).map_err(|f| f.code), Err(code.into()), "{answer}");
+        assert_eq!(Dialect::of(answer).map_err(|f| f.code), Err(Code::parse(code)), "{answer}");
     }
 }
 

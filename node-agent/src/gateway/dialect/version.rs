@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 /// Newest major version whose files and answers are known.
@@ -32,7 +33,10 @@ impl KongVersion {
     pub fn parse(answer: &str) -> Result<Self, Failure> {
         let shown: String = answer.trim().chars().filter(|c| !c.is_control()).take(80).collect();
         let unknown = |why: &str| {
-            Failure::new("KONG_VERSION_UNKNOWN", format!("{shown:?} is not a known version of Kong: {why}"))
+            Failure::new(
+                Code::KONG_VERSION_UNKNOWN,
+                format!("{shown:?} is not a known version of Kong: {why}"),
+            )
         };
         let start = answer
             .char_indices()
@@ -55,7 +59,7 @@ impl KongVersion {
         if version.major == 0 && version.minor > 15 {
             let message =
                 format!("{shown:?} is an Enterprise edition older than 1.3, which kctl does not support");
-            return Err(Failure::new("KONG_VERSION_UNSUPPORTED", message));
+            return Err(Failure::new(Code::KONG_VERSION_UNSUPPORTED, message));
         }
         if version.major > NEWEST_MAJOR {
             return Err(unknown("it is newer than this program; upgrade kctl"));

@@ -9,6 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
 use kctl_kong_config::declarative::Edit;
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::{Kong, posted};
@@ -53,7 +54,7 @@ impl Kong {
     pub(super) fn declarative_file(&self) -> Result<PathBuf, Failure> {
         self.declared_file(&self.armed()?).ok_or_else(|| {
             let message = "this node has no declarative_config file, so Kong would lose the configurations at its next start";
-            Failure::new("CONFIG_UNSUPPORTED", message)
+            Failure::new(Code::CONFIG_UNSUPPORTED, message)
         })
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Entity, Failure, LatePlane};
 use serde_json::Value;
@@ -21,7 +22,7 @@ const CONTINUOUS: Duration = Duration::from_secs(30);
 /// Name, for messages, of a declarative configuration that is in no file.
 pub(super) const POSTED: &str = "the configuration that was posted to this node's /config";
 
-const BEHIND: &str = "DATA_PLANE_BEHIND";
+const BEHIND: Code = Code::DATA_PLANE_BEHIND;
 
 #[derive(Debug, Default)]
 pub(super) struct Following {
@@ -91,7 +92,7 @@ impl Kong {
             _ => (POSTED.to_owned(), "post a configuration without it; kctl then continues"),
         };
         let message = format!("{place} still configures {plugin} ({}): {then}", uses.join("; "));
-        Failure::new("DECLARED_IN_FILE", message)
+        Failure::new(Code::DECLARED_IN_FILE, message)
     }
 
     /// The data planes that may still run a configuration with the plugin. None of them may drop it before that.

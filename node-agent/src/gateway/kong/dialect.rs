@@ -3,6 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Mutex, PoisonError};
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::Kong;
@@ -46,7 +47,7 @@ impl Kong {
         let ended = cli.run(&["version"], &Environment::new(), self.limits.command).await?;
         if !ended.succeeded() {
             let message = format!("`kong version` failed, so Kong's version is unknown: {}", ended.quoted());
-            return Err(Failure::new("KONG_NOT_RUNNABLE", message));
+            return Err(Failure::new(Code::KONG_NOT_RUNNABLE, message));
         }
         let dialect = Dialect::of(&ended.stdout)?;
         *self.known.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((stamp, dialect));

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, StepWord};
 
 use super::prove::Before;
@@ -147,9 +148,9 @@ impl Kong {
 
     pub(super) fn running(&self) -> Result<Tree, Failure> {
         match Tree::of(self.prefix()) {
-            None => Err(Failure::new("KONG_DOWN", "Kong is not running on this node; start it")),
+            None => Err(Failure::new(Code::KONG_DOWN, "Kong is not running on this node; start it")),
             Some(tree) if tree.stopped => Err(Failure::new(
-                "KONG_STOPPED",
+                Code::KONG_STOPPED,
                 "Kong's master process is stopped (SIGSTOP or a debugger); resume it",
             )),
             Some(tree) => Ok(tree),
@@ -181,7 +182,7 @@ impl Kong {
         let (database, in_use) = tokio::join!(asked, self.all_in_use_are_listed(armed, tree, names));
         if database? == Some(false) {
             return Err(Failure::new(
-                "DATABASE_UNREACHABLE",
+                Code::DATABASE_UNREACHABLE,
                 "Kong cannot reach its database and would reject a reload",
             ));
         }
@@ -194,7 +195,7 @@ impl Kong {
                 "workers of {old} earlier configurations still serve long requests; the next reload waits for them \
                  (nginx_main_worker_shutdown_timeout limits how long)"
             );
-            return Err(Failure::new("TOO_MANY_OLD_WORKERS", message));
+            return Err(Failure::new(Code::TOO_MANY_OLD_WORKERS, message));
         }
         Ok(())
     }
@@ -216,7 +217,7 @@ impl Kong {
         let root = match api.root().await {
             Ok(root) => root,
             // A broken Admin API cannot answer, and this rollback may be what repairs it.
-            Err(failure) if matches!(failure.code.as_str(), "ADMIN_API_BROKEN" | "ADMIN_API_REFUSED") => {
+            Err(failure) if matches!(failure.code, Code::ADMIN_API_BROKEN | Code::ADMIN_API_REFUSED) => {
                 return Ok(());
             }
             Err(failure) => return Err(failure),
@@ -257,7 +258,7 @@ impl Kong {
 
             match conf.replace(&edited) {
                 Ok(()) => return Ok(()),
-                Err(error) if error.code == "CONF_CHANGED" && attempt < EDIT_TRIES => {}
+                Err(error) if error.code == Code::CONF_CHANGED && attempt < EDIT_TRIES => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -284,7 +285,7 @@ impl Kong {
         let ended =
             cli.run(&["prepare", "-c", &conf, "-p", &prefix], environment, self.limits.command).await?;
         passed("kong.prepare", "done")?;
-        if ended.succeeded() { Ok(()) } else { Err(Failure::new("PREPARE_FAILED", ended.quoted())) }
+        if ended.succeeded() { Ok(()) } else { Err(Failure::new(Code::PREPARE_FAILED, ended.quoted())) }
     }
 
     /// Sends the HUP, or restarts Kong, and proves the result.
@@ -343,16 +344,16 @@ impl Kong {
             Ok(ended) => {
                 let words = ended.words();
                 let code = if words.contains("nginx not running") {
-                    "KONG_DOWN"
+                    Code::KONG_DOWN
                 } else if kong_messages::is_about_database(&words) {
-                    "DATABASE_UNREACHABLE"
+                    Code::DATABASE_UNREACHABLE
                 } else {
-                    "RELOAD_FAILED"
+                    Code::RELOAD_FAILED
                 };
                 return Err(Unproven::NotSent(Failure::new(code, ended.quoted())));
             }
             // The command may have been stopped before or after it sent the signal. Only the processes show which.
-            Err(failure) if failure.code == "KONG_HANGS" => {
+            Err(failure) if failure.code == Code::KONG_HANGS => {
                 tracing::warn!(%failure, "checking whether `kong reload` sent the signal")
             }
             Err(failure) => return Err(Unproven::NotSent(failure)),
@@ -397,8 +398,8 @@ impl Kong {
 
 /// The outcome of a failure that left the running Kong as it was.
 fn unchanged(failure: Failure) -> EnactError {
-    match failure.code.as_str() {
-        "DATABASE_UNREACHABLE" | "KONG_DOWN" | "KONG_STOPPED" => EnactError::Waiting(failure),
+    match failure.code {
+        Code::DATABASE_UNREACHABLE | Code::KONG_DOWN | Code::KONG_STOPPED => EnactError::Waiting(failure),
         _ => EnactError::Refused(failure),
     }
 }
@@ -407,10 +408,10 @@ fn in_use(missing: &BTreeSet<String>, place: &str) -> Failure {
     let names = missing.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
     let message =
         format!("{names} would be in use but not enabled: {place} still uses it; remove it there first");
-    Failure::new("IN_USE_NOT_ENABLED", message)
+    Failure::new(Code::IN_USE_NOT_ENABLED, message)
 }
 
 /// A point around one of Kong's commands, see [`durable::STEPS`].
 fn passed(step: &'static str, point: &'static str) -> Result<(), Failure> {
-    durable::pass(step, point).map_err(|error| Failure::new("INTERNAL", error.to_string()))
+    durable::pass(step, point).map_err(|error| Failure::new(Code::INTERNAL, error.to_string()))
 }

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::enact::Unproven;
@@ -26,7 +27,7 @@ impl Kong {
         self.reload_keeps_entities(&armed, &Default::default()).await?;
         match self.nothing_in_the_way(&armed, &tree, &names).await {
             // The reload may be what repairs an Admin API that does not answer.
-            Err(failure) if !failure.code.starts_with("ADMIN_API_") => return Err(failure),
+            Err(failure) if !failure.code.as_str().starts_with("ADMIN_API_") => return Err(failure),
             Err(_) | Ok(()) => {}
         }
         let cli = self.cli(Some(&armed), Some(&tree))?;
@@ -71,7 +72,7 @@ impl Kong {
                 "Kong already runs (process {}); its agent makes and proves this change",
                 tree.master.pid
             );
-            return Err(Failure::new("KONG_RUNNING", message));
+            return Err(Failure::new(Code::KONG_RUNNING, message));
         }
         ensure_room(&[self.config.conf.parent().unwrap_or(Path::new("/")), &self.config.state_dir], 0)?;
         let change = change_for(wanted);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongFacts, KongState};
 
 use super::Kong;
@@ -22,13 +23,13 @@ fn limits(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
     if restarts {
         let message =
             format!("Kong {version} restarts for every change of its plugins, which cuts off its requests");
-        limits.push(Failure::new("APPLIED_BY_RESTART", message));
+        limits.push(Failure::new(Code::APPLIED_BY_RESTART, message));
     }
     if dialect.trials == Trials::None {
         let message = format!(
             "Kong {version} cannot test a list of plugins in advance: a list that does not load fails at the restart and is rolled back"
         );
-        limits.push(Failure::new("NO_PREFLIGHT", message));
+        limits.push(Failure::new(Code::NO_PREFLIGHT, message));
     }
     limits
 }
@@ -101,11 +102,11 @@ impl Kong {
     fn hidden_variables(&self, names: &[String]) -> Option<Failure> {
         let (code, why) = if self.inferred.is_hidden() {
             (
-                "START_ENVIRONMENT_HIDDEN",
+                Code::START_ENVIRONMENT_HIDDEN,
                 "Kong takes settings from variables that the agent cannot see; if KONG_PLUGINS is one of them",
             )
         } else if self.start_unseen.load(Ordering::Relaxed) {
-            ("START_UNSEEN", "kctl cannot see how Kong is started; if that sets KONG_PLUGINS")
+            (Code::START_UNSEEN, "kctl cannot see how Kong is started; if that sets KONG_PLUGINS")
         } else {
             return None;
         };
@@ -155,7 +156,7 @@ impl Kong {
             Some(Err(failure)) => drop(seen.trouble.get_or_insert(failure)),
             None if listener == Listener::Unusable => {
                 let message = "the agent cannot use any listener of admin_listen; add one on 127.0.0.1 without proxy_protocol";
-                seen.trouble.get_or_insert_with(|| Failure::new("ADMIN_API_UNREACHABLE", message));
+                seen.trouble.get_or_insert_with(|| Failure::new(Code::ADMIN_API_UNREACHABLE, message));
             }
             None => {
                 seen.facts.version = seen.dialect.version.to_string();
@@ -186,7 +187,7 @@ impl Kong {
             let message = format!(
                 "kong.conf differs from the running Kong (environment, or an edit that was never loaded): {keys}"
             );
-            seen.trouble.get_or_insert_with(|| Failure::new("CONF_NOT_IN_EFFECT", message));
+            seen.trouble.get_or_insert_with(|| Failure::new(Code::CONF_NOT_IN_EFFECT, message));
         }
     }
 

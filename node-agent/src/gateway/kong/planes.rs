@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, LatePlane, LostPlane};
 
 use super::Kong;
@@ -44,7 +45,7 @@ impl Kong {
         let followers = known.before_write(&planes, self.entities_api()?.exported_digest().await?);
         let (path, bytes) = (self.followers_file(), serde_json::to_vec(&followers).unwrap_or_default());
         durable::replace("data-planes", &path, &bytes)
-            .map_err(|e| Failure::new("STATE_NOT_WRITTEN", format!("{}: {e}", path.display())))
+            .map_err(|e| Failure::new(Code::STATE_NOT_WRITTEN, format!("{}: {e}", path.display())))
     }
 
     pub(super) async fn planes_behind(&self) -> Result<Vec<LatePlane>, Failure> {

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, ReleaseRef};
 use tokio::time::Instant;
@@ -60,7 +61,7 @@ impl Kong {
             wanted,
             &conf.conf.plugins()?,
             conf.conf.generation(&self.ours),
-            "NOT_CONFIGURED",
+            Code::NOT_CONFIGURED,
             "kong.conf",
         )?;
         let (nginx, own) = (wanted.nginx(), conf.conf.own_nginx_keys());
@@ -68,18 +69,21 @@ impl Kong {
         let stray = (&written - &users).into_iter().find(|s| own.contains(&s.key) && !nginx.contains(s));
         if let Some(setting) = nginx.difference(&written).next().or(stray.as_ref()) {
             let message = format!("kong.conf differs from what is wanted in `{setting}`");
-            return Err(Failure::new("NOT_CONFIGURED", message));
+            return Err(Failure::new(Code::NOT_CONFIGURED, message));
         }
 
         let armed = self.armed()?;
         if let Some(setting) = nginx.difference(&armed.nginx()).next() {
-            return Err(Failure::new("NOT_ARMED", format!("the prepared configuration lacks `{setting}`")));
+            return Err(Failure::new(
+                Code::NOT_ARMED,
+                format!("the prepared configuration lacks `{setting}`"),
+            ));
         }
         self.says(
             wanted,
             &armed.plugins()?,
             armed.generation(&self.ours),
-            "NOT_ARMED",
+            Code::NOT_ARMED,
             "the prepared configuration",
         )?;
 
@@ -133,7 +137,7 @@ impl Kong {
             None => Ok(()),
             Some((plugin, _)) => {
                 let message = format!("the files of {plugin} changed after Kong's workers had loaded them");
-                Err(Failure::new("RELOAD_NOT_TAKEN", message))
+                Err(Failure::new(Code::RELOAD_NOT_TAKEN, message))
             }
         }
     }
@@ -150,7 +154,7 @@ impl Kong {
             match self.proven_now(wanted).await {
                 // Another program may have reloaded Kong a moment ago.
                 Err(failure)
-                    if matches!(failure.code.as_str(), "NOT_READY" | "WORKER_GENERATION_INCOMPLETE")
+                    if matches!(failure.code, Code::NOT_READY | Code::WORKER_GENERATION_INCOMPLETE)
                         && Instant::now() < deadline =>
                 {
                     tokio::time::sleep(POLL * 4).await
@@ -165,7 +169,7 @@ impl Kong {
         wanted: &Wanted,
         names: &[String],
         generation: Option<std::path::PathBuf>,
-        code: &str,
+        code: Code,
         what: &str,
     ) -> Result<(), Failure> {
         let has = |plugin: &&PluginName| names.iter().any(|name| name == plugin.as_str());
@@ -211,10 +215,10 @@ impl Kong {
             };
 
             // Give up at once on an error that waiting cannot fix. Prefer the log's words, which name the cause.
-            let broken = why.code == "ADMIN_API_BROKEN" && new_workers;
+            let broken = why.code == Code::ADMIN_API_BROKEN && new_workers;
             broken_since = broken.then(|| broken_since.unwrap_or_else(Instant::now));
-            let last =
-                matches!(why.code.as_str(), "KONG_DOWN" | "KONG_RESTARTED") || why.code.starts_with("FILES_");
+            let last = matches!(why.code, Code::KONG_DOWN | Code::KONG_RESTARTED)
+                || why.code.as_str().starts_with("FILES_");
             if last
                 || broken_since.is_some_and(|since| since.elapsed() > BROKEN_AFTER)
                 || Instant::now() > deadline
@@ -223,8 +227,8 @@ impl Kong {
                 let words = runtime_words.or_else(|| late.iter().find_map(runtime));
                 return Err(match (crippled(&late), words) {
                     (Some(failure), _) => failure,
-                    (None, Some(words)) if why.code == "ADMIN_API_BROKEN" => {
-                        Failure::new("ADMIN_API_BROKEN", quote(&words))
+                    (None, Some(words)) if why.code == Code::ADMIN_API_BROKEN => {
+                        Failure::new(Code::ADMIN_API_BROKEN, quote(&words))
                     }
                     (None, _) => why,
                 });
@@ -247,11 +251,11 @@ impl Kong {
         let tree = running(self.prefix()).map_err(early)?;
         if tree.master == before.tree.master && before.restarts {
             let message = "Kong's old master process still runs after the restart";
-            return Err(early(Failure::new("RESTART_FAILED", message)));
+            return Err(early(Failure::new(Code::RESTART_FAILED, message)));
         }
         if tree.master != before.tree.master && !before.restarts {
             let message = "the master process ended during the reload, and another one runs now";
-            return Err(early(Failure::new("KONG_RESTARTED", message)));
+            return Err(early(Failure::new(Code::KONG_RESTARTED, message)));
         }
 
         let armed = self.armed().map_err(early)?;
@@ -274,7 +278,7 @@ impl Kong {
                 }
             }
             None if self.status_api(&armed).is_some() => {
-                return Err(late(Failure::new("NOT_READY", "the Status API does not answer")));
+                return Err(late(Failure::new(Code::NOT_READY, "the Status API does not answer")));
             }
             Some(Readiness::Ready | Readiness::Unknown) | None => {}
         }
@@ -294,10 +298,10 @@ impl Kong {
         let root = match api.root().await {
             // Kong answers 500 as well when it cannot ask its database.
             Err(failure)
-                if failure.code == "ADMIN_API_BROKEN"
+                if failure.code == Code::ADMIN_API_BROKEN
                     && api.database_reachable().await == Ok(Some(false)) =>
             {
-                return Err(Failure::new("DATABASE_UNREACHABLE", "Kong cannot reach its database"));
+                return Err(Failure::new(Code::DATABASE_UNREACHABLE, "Kong cannot reach its database"));
             }
             answer => answer?,
         };
@@ -307,7 +311,7 @@ impl Kong {
             wanted.listed.keys().find(|plugin| !root.available.contains_key(plugin.as_str()))
         {
             return Err(Failure::new(
-                "RELOAD_NOT_TAKEN",
+                Code::RELOAD_NOT_TAKEN,
                 format!("the running Kong has not loaded {plugin}"),
             ));
         }
@@ -315,7 +319,7 @@ impl Kong {
             wanted.unlisted.iter().find(|plugin| root.available.contains_key(plugin.as_str()))
         {
             return Err(Failure::new(
-                "RELOAD_NOT_TAKEN",
+                Code::RELOAD_NOT_TAKEN,
                 format!("the running Kong still has {plugin} loaded"),
             ));
         }
@@ -329,7 +333,7 @@ impl Kong {
             return Ok(());
         }
         let message = format!("the running Kong was loaded with lua_package_path {path}");
-        Err(Failure::new("RELOAD_NOT_TAKEN", message))
+        Err(Failure::new(Code::RELOAD_NOT_TAKEN, message))
     }
 
     /// Checks that Lua finds the files of the expected releases, and that the workers can read them.
@@ -352,9 +356,9 @@ impl Kong {
 
 fn running(prefix: &std::path::Path) -> Result<Tree, Failure> {
     match Tree::of(prefix) {
-        None => Err(Failure::new("KONG_DOWN", format!("no Kong runs in {}", prefix.display()))),
+        None => Err(Failure::new(Code::KONG_DOWN, format!("no Kong runs in {}", prefix.display()))),
         Some(tree) if tree.stopped => {
-            Err(Failure::new("KONG_STOPPED", "Kong's master process is stopped (SIGSTOP or a debugger)"))
+            Err(Failure::new(Code::KONG_STOPPED, "Kong's master process is stopped (SIGSTOP or a debugger)"))
         }
         Some(tree) => Ok(tree),
     }
@@ -373,7 +377,7 @@ fn whole(tree: &Tree, expected: usize, is_new: impl Fn(ProcessId) -> bool) -> Re
     let (new, old): (Vec<_>, Vec<_>) = tree.serving().partition(|worker| is_new(*worker));
     if new.is_empty() && tree.starting == 0 {
         let message = "Kong took the signal but kept its old workers; its error log gives no reason";
-        return Err(Failure::new("RELOAD_NOT_TAKEN", message));
+        return Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));
     }
     if !old.is_empty() || tree.starting > 0 || new.len() < expected {
         let message = format!(
@@ -382,7 +386,7 @@ fn whole(tree: &Tree, expected: usize, is_new: impl Fn(ProcessId) -> bool) -> Re
             old.len(),
             tree.starting
         );
-        return Err(Failure::new("WORKER_GENERATION_INCOMPLETE", message));
+        return Err(Failure::new(Code::WORKER_GENERATION_INCOMPLETE, message));
     }
     Ok(())
 }
@@ -398,5 +402,5 @@ fn is_accepted(reason: &str) -> bool {
 }
 
 fn not_ready(reason: &str) -> Failure {
-    Failure::new("NOT_READY", format!("Kong says it is not ready: {reason}"))
+    Failure::new(Code::NOT_READY, format!("Kong says it is not ready: {reason}"))
 }

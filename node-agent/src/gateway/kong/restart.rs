@@ -1,5 +1,6 @@
 //! Restarts a Kong that cannot or may not be reloaded.
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::Kong;
@@ -26,7 +27,7 @@ impl Kong {
             return Ok(());
         }
         let message = "this node's Kong runs in the foreground (nginx_main_daemon = off), so only its supervisor can restart it";
-        Err(Failure::new("RESTART_IN_FOREGROUND", message))
+        Err(Failure::new(Code::RESTART_IN_FOREGROUND, message))
     }
 
     /// Stops Kong and starts it with the node's file. If the start fails, Kong is down.
@@ -50,8 +51,11 @@ impl Kong {
             return Ok(());
         }
         let words = ended.words();
-        let code =
-            if kong_messages::is_about_database(&words) { "DATABASE_UNREACHABLE" } else { "RESTART_FAILED" };
+        let code = if kong_messages::is_about_database(&words) {
+            Code::DATABASE_UNREACHABLE
+        } else {
+            Code::RESTART_FAILED
+        };
         Err(Failure::new(kong_messages::load_failure_code(&words, code), ended.quoted()))
     }
 }

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -67,7 +68,7 @@ pub fn config(
 
     let builder = ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
-        .map_err(|e| Failure::new("INTERNAL", e.to_string()))?
+        .map_err(|e| Failure::new(Code::INTERNAL, e.to_string()))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(pins));
     Ok(match own {
@@ -110,7 +111,7 @@ fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfo<'_>, Certificat
 }
 
 fn invalid(file: &Path, why: impl Display) -> Failure {
-    Failure::new("CERTIFICATE_INVALID", format!("{}: {why}", file.display()))
+    Failure::new(Code::CERTIFICATE_INVALID, format!("{}: {why}", file.display()))
 }
 
 /// Accepts a server that owns the key of the first certificate in one of the files.

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, stream};
 use kctl_kong_config::secret::Secrets;
+use kctl_shared::codes::Code;
 use kctl_shared::spec::{Entity, Failure};
 use serde_json::Value;
 
 use crate::gateway::admin_api::AdminApi;
 
-pub(super) const CONFIG_BREAKS: &str = "CONFIG_BREAKS";
+pub(super) const CONFIG_BREAKS: Code = Code::CONFIG_BREAKS;
 /// Configurations that an error names.
 const BROKEN_NAMED: usize = 20;
 const CHECKED_AT_ONCE: usize = 8;

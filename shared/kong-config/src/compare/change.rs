@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use kctl_shared::codes::Code;
+
 use super::diff::diff;
 use super::entity::{blank, body, form};
 use super::live::Row;
 use super::matching::Match;
 use super::{Action, Change, Input};
 use crate::canonical::writable;
-use crate::problem::{Code, Problem};
+use crate::problem::Problem;
 use crate::scope::Index;
 use crate::secret::Secrets;
 
@@ -35,7 +37,7 @@ impl<'a, 'b> Maker<'a, 'b> {
         let live_config = live.as_ref().and_then(|fields| fields.get("config")?.as_object());
         let config = writable(claim.schema, &entry.config.unpack(), live_config).map_err(|paths| {
             let problem = |field: String| Problem {
-                code: Code::ConfigMaskedValue,
+                code: Code::CONFIG_MASKED_VALUE,
                 entry: claim.index,
                 other: None,
                 message: format!("`{field}` is masked, but Kong has no value to keep"),

@@ -2,11 +2,13 @@
 
 use std::collections::{HashMap, HashSet};
 
+use kctl_shared::codes::Code;
+
 use super::live::{Entities, Row};
 use super::resolve::{Claim, resolve};
 use super::{Input, derived_id};
 use crate::entry::Scope;
-use crate::problem::{Code, Problem};
+use crate::problem::Problem;
 use crate::scope::Index;
 
 /// The entries without problems, one for each scope.
@@ -55,7 +57,7 @@ pub(super) fn claims<'a>(input: &Input<'a>, objects: &Index, problems: &mut Vec<
         let first = *scopes.entry((&entry.name, claim.scope.clone())).or_insert(index);
         if first != index {
             let message = format!("another entry configures `{}` for the same scope", entry.name);
-            problems.push(twice(Code::ConfigScopeTwice, index, first, "", message));
+            problems.push(twice(Code::CONFIG_SCOPE_TWICE, index, first, "", message));
             continue;
         }
         if let Some(id) = &claim.id {
@@ -63,7 +65,7 @@ pub(super) fn claims<'a>(input: &Input<'a>, objects: &Index, problems: &mut Vec<
             if first != index {
                 claims.uncertain.insert(&entry.name);
                 problems.push(twice(
-                    Code::ConfigIdTaken,
+                    Code::CONFIG_ID_TAKEN,
                     index,
                     first,
                     "id",
@@ -97,7 +99,7 @@ pub(super) fn assign<'a>(
                 "Kong has a configuration of `{}` for this scope that kctl does not manage ({})",
                 claim.entry.name, found.id
             );
-            problem(Code::ConfigNotOurs, "", message);
+            problem(Code::CONFIG_NOT_OURS, "", message);
             continue;
         }
         let id = match (&claim.id, found) {
@@ -112,7 +114,7 @@ pub(super) fn assign<'a>(
         if let Some(holder) = holder.filter(|holder| !is_owned(holder)) {
             let message =
                 format!("a configuration of `{}` that kctl does not manage has this id", holder.plugin);
-            problem(Code::ConfigIdTaken, "id", message);
+            problem(Code::CONFIG_ID_TAKEN, "id", message);
             continue;
         }
         matches.gone.extend(holder.map(|holder| holder.id.as_str()));
@@ -150,7 +152,7 @@ pub(super) fn check_names<'a>(
     matches.all.retain(|found| {
         let index = found.claim.index;
         let Some(name) = &found.claim.entry.instance_name else { return true };
-        let code = Code::ConfigInstanceNameTaken;
+        let code = Code::CONFIG_INSTANCE_NAME_TAKEN;
         if let Some(id) = kept.get(name.as_str()) {
             let message = format!("another configuration in Kong has the instance name `{name}` ({id})");
             problems.push(single(code, index, "instance_name", message));

@@ -1,11 +1,12 @@
 //! Checks one wanted entry and finds the objects that it is limited to.
 
+use kctl_shared::codes::Code;
 use uuid::Uuid;
 
 use super::Input;
 use crate::check::check;
 use crate::entry::{Entry, Scope};
-use crate::problem::{Code, Problem};
+use crate::problem::Problem;
 use crate::schema::Schema;
 use crate::scope::{Index, Part, Unresolved};
 
@@ -52,13 +53,13 @@ pub(super) fn resolve<'a>(
     tags(entry, &mut report);
     let Some(schema) = input.schemas.get(&entry.name) else {
         let message = format!("Kong has no plugin `{}`: it is not enabled on the node", entry.name);
-        report.add(Code::ConfigPluginNotEnabled, "", message);
+        report.add(Code::CONFIG_PLUGIN_NOT_ENABLED, "", message);
         return Err(report.problems);
     };
     for part in Part::ALL.into_iter().filter(|part| entry.scope.get(*part).is_some()) {
         if schema.forbidden.contains(&part) {
             let message = format!("the plugin `{}` cannot be limited to a {}", entry.name, part.readable());
-            report.add(Code::ConfigScopeForbidden, part.as_str(), message);
+            report.add(Code::CONFIG_SCOPE_FORBIDDEN, part.as_str(), message);
         }
     }
     if report.problems.is_empty() {
@@ -82,12 +83,12 @@ fn scope(entry: &Entry, objects: &Index, report: &mut Report) -> Scope {
             Ok(id) => scope.set(part, Some(id.to_owned())),
             Err(Unresolved::Unknown) => {
                 let message = format!("Kong has no {} `{text}`", part.readable());
-                report.add(Code::ConfigReferenceUnknown, part.as_str(), message);
+                report.add(Code::CONFIG_REFERENCE_UNKNOWN, part.as_str(), message);
             }
             Err(Unresolved::Ambiguous(ids)) => {
                 let ids = ids.join(", ");
                 let message = format!("`{text}` means several {}s ({ids}); use an id", part.readable());
-                report.add(Code::ConfigReferenceAmbiguous, part.as_str(), message);
+                report.add(Code::CONFIG_REFERENCE_AMBIGUOUS, part.as_str(), message);
             }
         }
     }
@@ -99,7 +100,7 @@ fn id(entry: &Entry, report: &mut Report) -> Option<String> {
     match Uuid::try_parse(text) {
         Ok(id) if text.len() == id.hyphenated().to_string().len() => Some(id.hyphenated().to_string()),
         _ => {
-            report.add(Code::ConfigIdInvalid, "id", format!("`{text}` is not a UUID"));
+            report.add(Code::CONFIG_ID_INVALID, "id", format!("`{text}` is not a UUID"));
             None
         }
     }
@@ -111,7 +112,7 @@ fn instance_name(entry: &Entry, report: &mut Report) {
     if name.is_empty() || !name.chars().all(is_valid) {
         let message =
             format!("the instance name `{name}` may only have letters, digits and the characters . - _ ~");
-        report.add(Code::ConfigInstanceNameInvalid, "instance_name", message);
+        report.add(Code::CONFIG_INSTANCE_NAME_INVALID, "instance_name", message);
     }
 }
 
@@ -120,7 +121,7 @@ fn tags(entry: &Entry, report: &mut Report) {
     let is_valid = |c: char| (' '..='~').contains(&c) && !matches!(c, ',' | '/') || !c.is_ascii();
     for tag in entry.tags.iter().filter(|tag| tag.is_empty() || !tag.chars().all(is_valid)) {
         let message = format!("the tag `{tag}` must not be empty or contain `,`, `/` or control characters");
-        report.add(Code::ConfigTagInvalid, "tags", message);
+        report.add(Code::CONFIG_TAG_INVALID, "tags", message);
     }
 }
 
@@ -133,6 +134,6 @@ fn protocols(entry: &Entry, scope: &Scope, objects: &Index, report: &mut Report)
         let part = if scope.route.is_some() { "the route has" } else { "the routes of the service have" };
         let reachable = reachable.into_iter().collect::<Vec<_>>().join(", ");
         let message = format!("none of the protocols fits: {part} only {reachable}");
-        report.add(Code::ConfigProtocolsMismatch, "protocols", message);
+        report.add(Code::CONFIG_PROTOCOLS_MISMATCH, "protocols", message);
     }
 }

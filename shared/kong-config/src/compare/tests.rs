@@ -1,8 +1,8 @@
+use kctl_shared::codes::Code;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::fake::{Kong, objects};
-use crate::problem::Code;
 
 /// A Kong, what its owner knows, and the settings of a comparison.
 struct Test {
@@ -125,7 +125,7 @@ fn entities_of_others_are_left_alone_unless_adopted() {
     let mut test = Test::new([(1, json!({"name": "oauth2"}))]);
     test.owned.clear();
     test.kong.put(&id(1), &json!({"name": "oauth2"})).unwrap();
-    assert_eq!(test.problems([json!({"name": "oauth2"})]), [(Code::ConfigNotOurs, 0, String::new())]);
+    assert_eq!(test.problems([json!({"name": "oauth2"})]), [(Code::CONFIG_NOT_OURS, 0, String::new())]);
     test.adopt = true;
     let comparison = test.compare([json!({"name": "oauth2"})]);
     assert_eq!(actions(&comparison), [(Action::Update, id(1).as_str())]);
@@ -138,9 +138,9 @@ fn instance_names_are_unique() {
     let wanted = json!({"name": "shapes", "instance_name": "n"});
     assert_eq!(test.problems([wanted.clone()]), []);
     test.delete = false;
-    let taken = (Code::ConfigInstanceNameTaken, 0, "instance_name".to_owned());
+    let taken = (Code::CONFIG_INSTANCE_NAME_TAKEN, 0, "instance_name".to_owned());
     assert_eq!(test.problems([wanted.clone()]), [taken]);
-    let taken = (Code::ConfigInstanceNameTaken, 1, "instance_name".to_owned());
+    let taken = (Code::CONFIG_INSTANCE_NAME_TAKEN, 1, "instance_name".to_owned());
     assert_eq!(test.problems([json!({"name": "oauth2", "instance_name": "n"}), wanted]), [taken]);
 }
 
@@ -150,35 +150,39 @@ fn what_kong_would_reject_is_a_problem() {
     test.owned.clear();
     let config = json!({"minuet": 1});
     let cases = [
-        (json!({"name": "nothing"}), Code::ConfigPluginNotEnabled, ""),
-        (json!({"name": "oauth2", "scope": {"consumer": "a"}}), Code::ConfigScopeForbidden, "consumer"),
-        (json!({"name": "shapes", "scope": {"route": "x"}}), Code::ConfigReferenceUnknown, "route"),
+        (json!({"name": "nothing"}), Code::CONFIG_PLUGIN_NOT_ENABLED, ""),
+        (json!({"name": "oauth2", "scope": {"consumer": "a"}}), Code::CONFIG_SCOPE_FORBIDDEN, "consumer"),
+        (json!({"name": "shapes", "scope": {"route": "x"}}), Code::CONFIG_REFERENCE_UNKNOWN, "route"),
         (
             json!({"name": "shapes", "scope": {"route": "a"}, "protocols": ["tcp"]}),
-            Code::ConfigProtocolsMismatch,
+            Code::CONFIG_PROTOCOLS_MISMATCH,
             "protocols",
         ),
         (
             json!({"name": "shapes", "scope": {"service": "a"}, "protocols": ["tcp"]}),
-            Code::ConfigProtocolsMismatch,
+            Code::CONFIG_PROTOCOLS_MISMATCH,
             "protocols",
         ),
-        (json!({"name": "shapes", "tags": ["a,b"]}), Code::ConfigTagInvalid, "tags"),
-        (json!({"name": "shapes", "instance_name": "a b"}), Code::ConfigInstanceNameInvalid, "instance_name"),
-        (json!({"name": "shapes", "id": "1"}), Code::ConfigIdInvalid, "id"),
-        (json!({"name": "shapes", "id": id(1)}), Code::ConfigIdTaken, "id"),
-        (json!({"name": "rate-limiting", "config": config}), Code::ConfigFieldUnknown, "config.minuet"),
-        (json!({"name": "shapes", "config": {"text": "****"}}), Code::ConfigMaskedValue, "config.text"),
+        (json!({"name": "shapes", "tags": ["a,b"]}), Code::CONFIG_TAG_INVALID, "tags"),
+        (
+            json!({"name": "shapes", "instance_name": "a b"}),
+            Code::CONFIG_INSTANCE_NAME_INVALID,
+            "instance_name",
+        ),
+        (json!({"name": "shapes", "id": "1"}), Code::CONFIG_ID_INVALID, "id"),
+        (json!({"name": "shapes", "id": id(1)}), Code::CONFIG_ID_TAKEN, "id"),
+        (json!({"name": "rate-limiting", "config": config}), Code::CONFIG_FIELD_UNKNOWN, "config.minuet"),
+        (json!({"name": "shapes", "config": {"text": "****"}}), Code::CONFIG_MASKED_VALUE, "config.text"),
     ];
     for (wanted, code, field) in cases {
         assert_eq!(test.problems([wanted.clone()]), [(code, 0, field.to_owned())], "{wanted}");
     }
     let global = json!({"name": "shapes"});
-    assert_eq!(test.problems([global.clone(), global]), [(Code::ConfigScopeTwice, 1, String::new())]);
+    assert_eq!(test.problems([global.clone(), global]), [(Code::CONFIG_SCOPE_TWICE, 1, String::new())]);
     let other = json!({"name": "oauth2", "id": id(5)});
     assert_eq!(
         test.problems([json!({"name": "shapes", "id": id(5)}), other]),
-        [(Code::ConfigIdTaken, 1, "id".to_owned())]
+        [(Code::CONFIG_ID_TAKEN, 1, "id".to_owned())]
     );
 }
 

@@ -3,24 +3,25 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use kctl_shared::codes::Code;
 use serde::Serialize;
 
 /// The file cannot be read as a whole: encoding, YAML syntax, size, or it is no decK file.
-pub const FILE_INVALID: &str = "CONFIG_FILE_INVALID";
+pub const FILE_INVALID: Code = Code::CONFIG_FILE_INVALID;
 /// Two files contradict each other, for example with two workspaces.
-pub const FILES_CONFLICT: &str = "CONFIG_FILES_CONFLICT";
+pub const FILES_CONFLICT: Code = Code::CONFIG_FILES_CONFLICT;
 /// An expression `${{ … }}` cannot be evaluated, for example because its variable is not set.
-pub const TEMPLATE: &str = "CONFIG_TEMPLATE";
+pub const TEMPLATE: Code = Code::CONFIG_TEMPLATE;
 /// decK and Kong know no such field.
-pub const FIELD_UNKNOWN: &str = "CONFIG_FIELD_UNKNOWN";
+pub const FIELD_UNKNOWN: Code = Code::CONFIG_FIELD_UNKNOWN;
 /// The value has another type than the field.
-pub const FIELD_TYPE: &str = "CONFIG_FIELD_TYPE";
+pub const FIELD_TYPE: Code = Code::CONFIG_FIELD_TYPE;
 /// The field lacks a value, or has one that does not mean one thing.
-pub const FIELD_INVALID: &str = "CONFIG_FIELD_INVALID";
+pub const FIELD_INVALID: Code = Code::CONFIG_FIELD_INVALID;
 /// Kong rejects the tag.
-pub const TAG_INVALID: &str = "CONFIG_TAG_INVALID";
+pub const TAG_INVALID: Code = Code::CONFIG_TAG_INVALID;
 /// decK knows the field, kctl does not support it.
-pub const UNSUPPORTED: &str = "CONFIG_UNSUPPORTED";
+pub const UNSUPPORTED: Code = Code::CONFIG_UNSUPPORTED;
 
 /// Reported at most. A file that is not a decK file at all could otherwise have a problem in every line.
 const MAX_PROBLEMS: usize = 100;
@@ -48,7 +49,7 @@ impl fmt::Display for Place {
 #[error("{place}: {message}")]
 pub struct Problem {
     /// Stable: one of the constants of this module.
-    pub code: &'static str,
+    pub code: Code,
     pub place: Place,
     /// What is wrong and why, in lower case.
     pub message: String,
@@ -90,7 +91,7 @@ impl<'a> Problems<'a> {
 
     pub fn add(
         &mut self,
-        code: &'static str,
+        code: Code,
         at: At,
         path: &str,
         message: impl Into<String>,

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kctl_shared::certificate::Subject;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::CertifyRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
@@ -59,7 +60,7 @@ pub async fn certify(
     let mut leader = None;
     loop {
         let Some(url) = leader.take().or_else(|| members.next().cloned()) else {
-            return Err(Fault::new("TOKEN_WRONG_PURPOSE", "the token does not let a machine join")
+            return Err(Fault::new(Code::TOKEN_WRONG_PURPOSE, "the token does not let a machine join")
                 .hint("nodes: kctl node token create; members: kctl cluster token create"));
         };
         let asked = async {
@@ -85,7 +86,7 @@ pub async fn certify(
                     ..Material::default()
                 });
             }
-            Err(fault) if matches!(fault.code.as_str(), "NOT_LEADER" | "NO_QUORUM" | "UNREACHABLE") => {
+            Err(fault) if matches!(fault.code, Code::NOT_LEADER | Code::NO_QUORUM | Code::UNREACHABLE) => {
                 if leader.is_none() {
                     tracing::warn!(%url, %fault, "no certificate yet; retrying");
                     tokio::time::sleep(PAUSE).await;

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
 use rustls::pki_types::UnixTime;
@@ -22,10 +23,10 @@ pub(super) fn complaint(error: &Error) -> Option<Fault> {
                 "by a client's clock, this member's certificate has expired or is not valid yet; the clock here says {}",
                 Timestamp::now()
             );
-            Some(Fault::new("CERTIFICATE_EXPIRED", message).hint("compare the clocks of both machines"))
+            Some(Fault::new(Code::CERTIFICATE_EXPIRED, message).hint("compare the clocks of both machines"))
         }
         Error::AlertReceived(AlertDescription::UnknownCA) => Some(
-            Fault::new("CERTIFICATE_FOREIGN", "a client does not trust this cluster's authority")
+            Fault::new(Code::CERTIFICATE_FOREIGN, "a client does not trust this cluster's authority")
                 .hint("check the address that it uses; to give it the authority: kctl cluster ca show"),
         ),
         _ => None,
@@ -37,12 +38,12 @@ pub(super) fn refusal(error: &Error, whose: &str) -> Fault {
     let at = |time: &UnixTime| Timestamp(time.as_secs() * 1_000).to_string();
     match error {
         Error::InvalidCertificate(CertificateError::ExpiredContext { time, not_after }) => Fault::new(
-            "CERTIFICATE_EXPIRED",
+            Code::CERTIFICATE_EXPIRED,
             format!("the certificate of {whose} expired at {}; the clock here says {}", at(not_after), at(time)),
         )
         .hint("compare the clocks of both machines; a node that cannot renew it needs a token: kctl node token create"),
         Error::InvalidCertificate(CertificateError::NotValidYetContext { time, not_before }) => Fault::new(
-            "CERTIFICATE_NOT_YET_VALID",
+            Code::CERTIFICATE_NOT_YET_VALID,
             format!(
                 "the certificate of {whose} is valid from {} on, but the clock here says {}",
                 at(not_before),
@@ -53,15 +54,15 @@ pub(super) fn refusal(error: &Error, whose: &str) -> Fault {
         Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => Fault::new(
-            "CERTIFICATE_FOREIGN",
+            Code::CERTIFICATE_FOREIGN,
             format!("the certificate of {whose} was not issued by this cluster's authority"),
         )
         .hint("check the address; a person logs in again with kctl auth login, a node joins with a new token"),
         Error::InvalidMessage(_) => {
-            Fault::new("NOT_ENCRYPTED", format!("{whose} does not speak TLS"))
+            Fault::new(Code::NOT_ENCRYPTED, format!("{whose} does not speak TLS"))
                 .hint("use http:// for a cluster without encryption")
         }
-        other => Fault::new("CERTIFICATE_INVALID", format!("{whose}: {other}"))
+        other => Fault::new(Code::CERTIFICATE_INVALID, format!("{whose}: {other}"))
             .hint("check the certificates on both sides"),
     }
 }

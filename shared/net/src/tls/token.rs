@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 
@@ -76,7 +77,7 @@ impl FromStr for Token {
 
     fn from_str(text: &str) -> Result<Self, Fault> {
         let mistyped = || {
-            Fault::new("TOKEN_MISTYPED", "this is not a complete token of kctl")
+            Fault::new(Code::TOKEN_MISTYPED, "this is not a complete token of kctl")
                 .hint("copy it again, from kctl_ to its last character")
         };
         let bytes = text.trim().strip_prefix(PREFIX).and_then(|rest| BASE64.decode(rest).ok());
@@ -109,7 +110,7 @@ mod tests {
             let mut wrong = text.clone().into_bytes();
             wrong[position] = if wrong[position] == b'A' { b'B' } else { b'A' };
             let read = String::from_utf8(wrong).unwrap().parse::<Token>();
-            assert_eq!(read.unwrap_err().code, "TOKEN_MISTYPED", "{position}");
+            assert_eq!(read.unwrap_err().code, Code::TOKEN_MISTYPED, "{position}");
         }
         assert!(!format!("{token:?}").contains("BwcH"));
     }

@@ -1,5 +1,7 @@
 //! Modules that Kong itself loads. Modules beside a plugin must not replace them unless the user allows it.
 
+use kctl_shared::codes::Code;
+
 use super::super::error::{PackageError, shown};
 
 /// Kong's own modules below `kong`, by the first part of their names, from Kong 0.14 to 3.x.
@@ -43,7 +45,7 @@ pub fn refuse_shadows<'a>(paths: impl IntoIterator<Item = &'a str>) -> Result<()
     let found = paths.into_iter().find_map(|path| Some((path, shadows(path)?)));
     let Some((path, owner)) = found else { return Ok(()) };
     let message = format!("all code in Kong would load {} instead of a module of {owner}", shown(path));
-    Err(PackageError::new("MODULE_SHADOWS", message)
+    Err(PackageError::new(Code::MODULE_SHADOWS, message)
         .hint("leave it out, or add --allow-shadow to replace Kong's module"))
 }
 

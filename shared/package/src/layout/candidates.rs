@@ -5,6 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 
 use super::search::{Search, below, depth, over, parent, present, same};
@@ -249,14 +250,14 @@ pub(super) fn pick(
     };
     if let (2.., None) = (names.len(), wanted) {
         let message = format!("it contains {} plugins: {}", names.len(), list());
-        let mut error = PackageError::new("MULTIPLE_PLUGINS", message).hint("choose one with --name");
+        let mut error = PackageError::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name");
         error.plugins = names.iter().map(|n| (*n).to_owned()).collect();
         return Err(error);
     }
     let mut meant: Vec<&Candidate> = all.iter().filter(is_meant).collect();
     if let (Some(wanted), [], false) = (wanted, meant.as_slice(), all.is_empty()) {
         let message = format!("it does not contain {wanted}, only {}", list());
-        return Err(PackageError::new("NAME_MISMATCH", message).hint("give one of these names, or none"));
+        return Err(PackageError::new(Code::NAME_MISMATCH, message).hint("give one of these names, or none"));
     }
     // Copies in examples and test setups are deeper in the tree. Different copies at the same depth are ambiguous.
     let least = meant.iter().map(|c| depth(&c.home)).min().unwrap_or(0);
@@ -270,7 +271,7 @@ pub(super) fn pick(
                 shown(first.place.folder()),
                 shown(other.place.folder())
             );
-            Err(PackageError::new("PLUGIN_TWICE", message).hint("give the directory of one of them"))
+            Err(PackageError::new(Code::PLUGIN_TWICE, message).hint("give the directory of one of them"))
         }
     }
 }

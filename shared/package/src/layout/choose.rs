@@ -1,5 +1,7 @@
 //! Finds the rockspec of the chosen plugin, and the files that it adds to those in the plugin's directory.
 
+use kctl_shared::codes::Code;
+
 use super::super::DECLARATION;
 use super::super::error::{PackageError, shown};
 use super::super::path;
@@ -89,7 +91,7 @@ fn fitting<'r>(
     let silent = read().filter(|r| over(&r.dir, above) && r.is_silent()).reduce(near);
     match (silent, failed) {
         (Some(spec), _) => Ok(Some(spec)),
-        (None, Some(error)) if error.code != "ROCKSPEC_UNREAD" => Err(error.clone()),
+        (None, Some(error)) if error.code != Code::ROCKSPEC_UNREAD => Err(error.clone()),
         (None, _) => Ok(None),
     }
 }
@@ -117,7 +119,7 @@ pub(super) fn version(
 pub(super) fn hidden(rockspecs: &[Found]) -> Option<PackageError> {
     let why = |f: &Found| match &f.read {
         Ok(spec) => spec.refusal.clone(),
-        Err(error) => Some(error.clone()).filter(|e| e.code != "ROCKSPEC_UNREAD"),
+        Err(error) => Some(error.clone()).filter(|e| e.code != Code::ROCKSPEC_UNREAD),
     };
     rockspecs.iter().find_map(why)
 }
@@ -131,7 +133,7 @@ pub(super) fn nothing_listed(spec: &Rockspec) -> PackageError {
         Some(file) => missing(spec, file),
         None => {
             let message = format!("{}.rockspec lists no plugin's handler", spec.stem);
-            PackageError::new("NO_PLUGIN_FOUND", message).hint(
+            PackageError::new(Code::NO_PLUGIN_FOUND, message).hint(
                 "give a plugin's rockspec or its directory; a library goes after the plugin that needs it",
             )
         }
@@ -208,5 +210,5 @@ fn as_package(rest: &str) -> String {
 
 fn missing(spec: &Rockspec, file: &str) -> PackageError {
     let message = format!("{}.rockspec lists {}, which does not exist", spec.stem, shown(file));
-    PackageError::new("ROCKSPEC_MODULE_MISSING", message)
+    PackageError::new(Code::ROCKSPEC_MODULE_MISSING, message)
 }

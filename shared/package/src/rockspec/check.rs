@@ -18,6 +18,7 @@ enum Shape {
     Table,
 }
 use Shape::{Bool, Fields, Open, Table, Text, Texts};
+use kctl_shared::codes::Code;
 
 /// (field, what it holds, the first format that has it)
 const TOP: &[(&str, Shape, Format)] = &[
@@ -73,7 +74,7 @@ const NEWEST: Format = (3, 1);
 /// `ROCKSPEC_INVALID`, in LuaRocks's terms.
 pub(super) fn fields(stem: &str, globals: &Evaluated) -> Result<(), PackageError> {
     let file = format!("{stem}.rockspec");
-    let invalid = |why: String| PackageError::new("ROCKSPEC_INVALID", format!("{}: {why}", shown(&file)));
+    let invalid = |why: String| PackageError::new(Code::ROCKSPEC_INVALID, format!("{}: {why}", shown(&file)));
     let format = match globals.get("rockspec_format") {
         None => V1_0,
         Some(value) => value.text().and_then(parse).ok_or_else(|| {

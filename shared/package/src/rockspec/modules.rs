@@ -1,5 +1,7 @@
 //! Reads which file each module has, in all the forms that a rockspec's `build` may use.
 
+use kctl_shared::codes::Code;
+
 use super::Rockspec;
 use super::value::{Evaluated, Key, Value};
 use crate::error::{PackageError, shown};
@@ -14,18 +16,18 @@ pub(super) fn read(spec: &mut Rockspec, globals: &Evaluated) {
     let kind = build.get("type").and_then(Value::text).unwrap_or("builtin");
     if !matches!(kind, "builtin" | "module" | "none") {
         let message = format!("{}.rockspec builds with {}, which runs commands", spec.stem, shown(kind));
-        spec.refusal = Some(PackageError::new("ROCKSPEC_BUILD_TYPE", message));
+        spec.refusal = Some(PackageError::new(Code::ROCKSPEC_BUILD_TYPE, message));
     }
     let is_new = globals.get("rockspec_format").and_then(Value::text).is_some_and(|f| f.starts_with("3."));
     spec.detects = is_new && matches!(kind, "builtin" | "module") && build.get("modules").is_none();
     let hooks = globals.get("hooks").and_then(Value::table).unwrap_or_default();
     if !hooks.is_empty() && spec.refusal.is_none() {
         let message = format!("{}.rockspec has a hook, which runs commands", spec.stem);
-        spec.refusal = Some(PackageError::new("ROCKSPEC_HOOKS", message));
+        spec.refusal = Some(PackageError::new(Code::ROCKSPEC_HOOKS, message));
     }
     for field in MISPLACED.iter().filter(|f| build.get(f).is_some()) {
         let message = format!("{field} is inside build, where LuaRocks ignores it");
-        spec.oddities.push(("ROCKSPEC_MISPLACED", message));
+        spec.oddities.push((Code::ROCKSPEC_MISPLACED, message));
     }
     let platform = |name: &str| build.get("platforms").and_then(|p| p.get(name));
     for part in [Some(build), platform("unix"), platform("linux")].into_iter().flatten() {
@@ -35,7 +37,7 @@ pub(super) fn read(spec: &mut Rockspec, globals: &Evaluated) {
         for list in [modules, install].into_iter().flatten() {
             if list.table().is_none() {
                 let message = format!("a list of modules is a {}, not a table", list.kind());
-                spec.oddities.push(("ROCKSPEC_MODULES", message));
+                spec.oddities.push((Code::ROCKSPEC_MODULES, message));
             }
             for (key, value) in list.table().unwrap_or_default() {
                 add(spec, key, value);

@@ -56,11 +56,14 @@ fn rockspecs_that_luarocks_rejects_are_rejected() {
     ];
     for (field, value) in cases {
         let error = read(&[(field, value.clone())]).unwrap_err();
-        assert_eq!(error.code, "ROCKSPEC_INVALID", "{field}: {value:?}");
+        assert_eq!(error.code, Code::ROCKSPEC_INVALID, "{field}: {value:?}");
         assert!(!error.hint.is_empty());
     }
     let undefined = Evaluated { undefined: vec!["os".into()], ..globals(&[]) };
-    assert_eq!(Rockspec::of("", "kong-plugin-x-1.0.0-1", &undefined).unwrap_err().code, "ROCKSPEC_INVALID");
+    assert_eq!(
+        Rockspec::of("", "kong-plugin-x-1.0.0-1", &undefined).unwrap_err().code,
+        Code::ROCKSPEC_INVALID
+    );
     for format in ["3.0", "3.1"] {
         let changes = [
             ("rockspec_format", Some(text(format))),
@@ -76,18 +79,18 @@ fn rockspecs_that_luarocks_rejects_are_rejected() {
 fn commands_are_never_run() {
     for kind in ["make", "cmake", "command", "rust-mlua"] {
         let spec = read(&[("build", Some(table(&[("type", text(kind))])))]).unwrap();
-        assert_eq!(spec.refusal.unwrap().code, "ROCKSPEC_BUILD_TYPE", "{kind}");
+        assert_eq!(spec.refusal.unwrap().code, Code::ROCKSPEC_BUILD_TYPE, "{kind}");
     }
     let hook = table(&[("post_install", text("touch /tmp/x"))]);
-    assert_eq!(read(&[("hooks", Some(hook))]).unwrap().refusal.unwrap().code, "ROCKSPEC_HOOKS");
+    assert_eq!(read(&[("hooks", Some(hook))]).unwrap().refusal.unwrap().code, Code::ROCKSPEC_HOOKS);
 }
 
 #[test]
 fn the_file_name_must_match_the_package() {
     let of = |stem: &str| Rockspec::of("", stem, &globals(&[]));
     assert_eq!(of("kong-plugin-x-1.0.0-1").unwrap().oddities, []);
-    assert_eq!(of("kong-plugin-x-0.9.0-1").unwrap().oddities[0].0, "ROCKSPEC_VERSION_MISMATCH");
-    assert_eq!(of("kong-plugin-y-1.0.0-1").unwrap_err().code, "ROCKSPEC_NAME_MISMATCH");
+    assert_eq!(of("kong-plugin-x-0.9.0-1").unwrap().oddities[0].0, Code::ROCKSPEC_VERSION_MISMATCH);
+    assert_eq!(of("kong-plugin-y-1.0.0-1").unwrap_err().code, Code::ROCKSPEC_NAME_MISMATCH);
 }
 
 #[test]
@@ -134,7 +137,7 @@ fn modules_in_every_form() {
 #[test]
 fn misplaced_fields_are_reported() {
     let build = table(&[("dependencies", list(&["lua-resty-http"]))]);
-    assert_eq!(read(&[("build", Some(build))]).unwrap().oddities[0].0, "ROCKSPEC_MISPLACED");
+    assert_eq!(read(&[("build", Some(build))]).unwrap().oddities[0].0, Code::ROCKSPEC_MISPLACED);
 }
 
 #[test]

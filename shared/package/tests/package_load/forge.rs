@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use kctl_package::{Evaluated, Evaluator, Key, LoadOptions, Package, PackageError, Value, load};
+use kctl_shared::codes::Code;
 
 pub const HANDLER: &str =
     "local H = { PRIORITY = 1000, VERSION = \"1.2.0\" }\nfunction H:access(conf) end\nreturn H\n";
@@ -36,8 +37,9 @@ pub struct Lua;
 
 impl Evaluator for Lua {
     fn evaluate(&self, name: &str, source: &[u8]) -> Result<Evaluated, PackageError> {
-        let invalid =
-            |e: mlua::Error| PackageError::new("ROCKSPEC_INVALID", format!("{name}: {e}").replace('\n', " "));
+        let invalid = |e: mlua::Error| {
+            PackageError::new(Code::ROCKSPEC_INVALID, format!("{name}: {e}").replace('\n', " "))
+        };
         let lua = mlua::Lua::new();
         let globals = lua.create_table().map_err(invalid)?;
         lua.load(source).set_environment(globals.clone()).exec().map_err(invalid)?;
@@ -90,7 +92,7 @@ pub fn assert_refused(case: &str, result: Result<Package, PackageError>, code: &
             panic!("{case}: taken as {} {}, not refused with {code}", package.plugin, package.version)
         }
     };
-    assert_eq!(error.code, code, "{case}: {}", error.message);
+    assert_eq!(error.code, Code::parse(code), "{case}: {}", error.message);
     assert!(
         !error.message.is_empty() && !error.message.contains(['\n', '\0', '\x1b']),
         "{case}: {:?}",

@@ -4,6 +4,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use kctl_package::{LoadOptions, Package, PackageError, load};
+use kctl_shared::codes::Code;
 
 use crate::forge::{Lua, write_tree};
 
@@ -49,7 +50,7 @@ fn read(path: &Path) -> Result<Package, PackageError> {
 
 /// `NAME VERSION`, or the code of the error.
 fn said(path: &Path) -> String {
-    read(path).map_or_else(|e| e.code.to_owned(), |p| format!("{} {}", p.plugin, p.version))
+    read(path).map_or_else(|e| e.code.to_string(), |p| format!("{} {}", p.plugin, p.version))
 }
 
 #[test]
@@ -236,6 +237,6 @@ fn links_that_stay_inside_are_followed() {
     assert_eq!(said(repository.path()), "mark 1.0.0");
     symlink("/etc/hostname", mounted.join("out.lua")).unwrap();
     let error = read(&mounted).unwrap_err();
-    assert_eq!(error.code, "LINK_NOT_ALLOWED");
+    assert_eq!(error.code, Code::LINK_NOT_ALLOWED);
     assert!(error.message.contains("out.lua") && error.message.contains("/etc/hostname"), "{error}");
 }

@@ -41,9 +41,9 @@ fn load_and_tell(path: &Path) {
             let artifact = package.to_artifact();
             drop(package);
             Package::from_artifact(&artifact, &LoadOptions::default().limits)
-                .map_or_else(|e| e.code, |_| "OK")
+                .map_or_else(|e| e.code.to_string(), |_| "OK".into())
         }
-        Err(e) => e.code,
+        Err(e) => e.code.into(),
     };
     println!("\nprobe: {code} {}", high_water_kib());
 }

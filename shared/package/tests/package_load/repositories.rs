@@ -1,6 +1,7 @@
 //! Common layouts of repositories, and the plugin and files that each gives.
 
 use kctl_package::{LoadOptions, load, load_all_about};
+use kctl_shared::codes::Code;
 
 use crate::forge::{HANDLER, Lua, SCHEMA, assert_refused, write_tree};
 
@@ -126,7 +127,7 @@ fn several_plugins_with_a_rockspec_each() {
     let error = load(dir.path(), &LoadOptions::default(), &Lua).unwrap_err();
     assert_eq!(
         (error.code, error.plugins.as_slice()),
-        ("MULTIPLE_PLUGINS", &["a".to_owned(), "b".to_owned()][..])
+        (Code::MULTIPLE_PLUGINS, &["a".to_owned(), "b".to_owned()][..])
     );
     let named = LoadOptions { name: Some("b".parse().unwrap()), ..Default::default() };
     assert_eq!(load(dir.path(), &named, &Lua).unwrap().plugin.as_str(), "b");

@@ -1,6 +1,7 @@
 use std::fs;
 
 use kctl_package::{LoadOptions, Package, hash_tree, load};
+use kctl_shared::codes::Code;
 
 use crate::forge::{HANDLER, Lua, Member, SCHEMA, Tar, load_bytes, probe, write_tree, zip};
 
@@ -208,7 +209,7 @@ fn files_that_a_rockspec_lists_must_exist() {
     let spec = "kong-plugin-probe-2.0.0-1.rockspec";
     let files = [("src/handler.lua", HANDLER), ("src/schema.lua", SCHEMA), (spec, ROCKSPEC)];
     let error = load_bytes("x.tgz", &tar(&files), &LoadOptions::default()).unwrap_err();
-    assert_eq!(error.code, "ROCKSPEC_MODULE_MISSING");
+    assert_eq!(error.code, Code::ROCKSPEC_MODULE_MISSING);
     assert!(error.message.contains("src/sub/x.lua"), "{}", error.message);
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kctl_net::network::Patience;
 use kctl_package::Package;
 use kctl_package::upload::messages;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
 use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
@@ -37,7 +38,7 @@ impl Person {
             match tokio::time::timeout(CALL, call(channel)).await {
                 Ok(Ok(answer)) => Ok(answer.into_inner()),
                 Ok(Err(status)) => Err(Fault::from_status(&status)),
-                Err(_) => Err((Fault::new("UNREACHABLE", "no answer in time"), None)),
+                Err(_) => Err((Fault::new(Code::UNREACHABLE, "no answer in time"), None)),
             }
         };
         answer.await.map_err(|(fault, hint)| {
@@ -139,7 +140,7 @@ impl Person {
     pub(super) async fn call_off(&mut self, id: &str) {
         let request = self.step_in(id);
         let answer = self.call(|c| async { OperationServiceClient::new(c).abort(request).await }).await;
-        let told = answer.map_or_else(|f| f.code, |v| v.phase);
+        let told = answer.map_or_else(|f| f.code.into(), |v| v.phase);
         self.world().say(format!("{}: call off: {told}", self.plugin));
     }
 }

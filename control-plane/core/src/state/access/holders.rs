@@ -2,6 +2,7 @@
 //! of a revocation list.
 
 use kctl_shared::certificate::{Holder, Subject};
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
 
@@ -9,7 +10,7 @@ use crate::state::members::Standing;
 use crate::state::model::ClusterState;
 
 fn revoked(node: &NodeId, why: &str) -> Fault {
-    Fault::new("CERTIFICATE_REVOKED", format!("the certificate of node {node} does not count: {why}"))
+    Fault::new(Code::CERTIFICATE_REVOKED, format!("the certificate of node {node} does not count: {why}"))
         .hint("let the node join again: kctl node token create")
 }
 
@@ -20,7 +21,7 @@ fn revoked(node: &NodeId, why: &str) -> Fault {
 pub fn check_holder(state: &ClusterState, holder: &Holder) -> Result<(), Fault> {
     match &holder.subject {
         Subject::Member(id) if state.members.get(id).is_some_and(|m| m.standing == Standing::Removed) => {
-            Err(Fault::new("CERTIFICATE_REVOKED", format!("member {id} was removed from the cluster"))
+            Err(Fault::new(Code::CERTIFICATE_REVOKED, format!("member {id} was removed from the cluster"))
                 .hint("let the machine join with a new id: kctl cluster token create"))
         }
         Subject::Node(node) if state.gone.contains_key(node) => {
@@ -60,7 +61,7 @@ pub fn check_agent(
         Some(admitted) if admitted != group && !state.nodes.contains_key(node) => {
             let message =
                 format!("node {node} joined with a token for group {admitted}, not for group {group}");
-            Err(Fault::new("WRONG_GROUPING", message)
+            Err(Fault::new(Code::WRONG_GROUPING, message)
                 .hint("correct `group` in the agent's configuration, or let it join with another token"))
         }
         _ => Ok(()),

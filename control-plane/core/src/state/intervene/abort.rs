@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::attention::group_flag;
+use kctl_shared::codes::Code;
 use kctl_shared::mutant;
 use kctl_shared::spec::Failure;
 
@@ -23,7 +24,7 @@ pub(super) fn abort(
     steps: Vec<Step>,
 ) -> Result<Vec<Event>, Rejection> {
     let message = if reason.is_empty() { "called off".into() } else { format!("called off: {reason}") };
-    call_off(state, at, id, from, Failure::new("ABORTED", message), true, steps)
+    call_off(state, at, id, from, Failure::new(Code::ABORTED, message), true, steps)
 }
 
 /// Rolls an operation back because of `error`. `aborted`: a person asked for it, not a node's failure.
@@ -42,13 +43,13 @@ pub(in crate::state) fn call_off(
     let removes = operation.kind == OperationKind::Remove;
     if removes && operation.is_past_return() && !mutant::is("abort-allowed-after-B2") {
         let message = format!("operation {id} has already begun to delete the files of {}", operation.plugin);
-        return Err(Rejection::new("PAST_POINT_OF_NO_RETURN", message)
+        return Err(Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message)
             .hint(format!("wait until it ends, then install {} again", operation.plugin)));
     }
     if !removes && operation.has_begun_to_attach() {
         let message =
             format!("operation {id} has already begun to re-create configurations of {}", operation.plugin);
-        return Err(Rejection::new("ATTACHING", message).hint(format!(
+        return Err(Rejection::new(Code::ATTACHING, message).hint(format!(
             "wait until it ends, then kctl plugin remove {} --all-nodes{}",
             operation.plugin,
             group_flag(operation.group.as_str())
@@ -61,7 +62,7 @@ pub(in crate::state) fn call_off(
         if removes { compensates(state, operation, &steps) } else { operation.is_way_back(&steps) };
     if !leads_back {
         return Err(Rejection::new(
-            "SUPERSEDED",
+            Code::SUPERSEDED,
             format!("operation {id} has moved on, so these steps no longer undo it"),
         ));
     }

@@ -1,6 +1,8 @@
 //! `excuse`: barriers no longer wait for a node. Scans for plugin configurations concern the whole group, so they are
 //! still required.
 
+use kctl_shared::codes::Code;
+
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::entities;
 use crate::state::model::ClusterState;
@@ -15,18 +17,26 @@ pub(super) fn excuse(
 ) -> Result<Vec<Event>, Rejection> {
     let operation = state.operation(&id.to_owned())?;
     if !operation.nodes().contains(node) {
-        return Err(Rejection::new("NODE_NOT_FOUND", format!("node {node} is not part of operation {id}"))
-            .hint(format!("kctl operation status {id}")));
+        return Err(Rejection::new(
+            Code::NODE_NOT_FOUND,
+            format!("node {node} is not part of operation {id}"),
+        )
+        .hint(format!("kctl operation status {id}")));
     }
     if !waited_for(operation, node) {
-        return Err(Rejection::new("NOTHING_TO_EXCUSE", format!("operation {id} does not wait for {node}"))
-            .hint(format!("kctl operation status {id}")));
+        return Err(Rejection::new(
+            Code::NOTHING_TO_EXCUSE,
+            format!("operation {id} does not wait for {node}"),
+        )
+        .hint(format!("kctl operation status {id}")));
     }
     let excused = &operation.interventions.excused;
     if operation.nodes().iter().all(|other| other == node || excused.contains_key(other)) {
         let message =
             format!("{node} is the last node of operation {id}; without it, the operation has nothing to do");
-        return Err(Rejection::new("EXCUSE_LAST_NODE", message).hint(format!("kctl operation abort {id}")));
+        return Err(
+            Rejection::new(Code::EXCUSE_LAST_NODE, message).hint(format!("kctl operation abort {id}"))
+        );
     }
 
     if let Some(operation) = state.operations.get_mut(id) {

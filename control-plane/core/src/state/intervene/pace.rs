@@ -1,5 +1,7 @@
 //! `pause`, `resume`, `promote`.
 
+use kctl_shared::codes::Code;
+
 use super::{put_on_hold, release, rolling_back};
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::model::ClusterState;
@@ -15,7 +17,7 @@ pub(super) fn pause(
     let operation = state.operation(&id.to_owned())?;
     rolling_back(operation)?;
     if operation.phase == Phase::Paused {
-        return Err(Rejection::new("OPERATION_PAUSED", format!("operation {id} is paused already"))
+        return Err(Rejection::new(Code::OPERATION_PAUSED, format!("operation {id} is paused already"))
             .hint(format!("kctl operation resume {id}")));
     }
     // Fails if all steps are over: then only the end has to be recorded.
@@ -29,13 +31,13 @@ pub(super) fn pause(
 pub(super) fn resume(state: &mut ClusterState, id: &str) -> Result<Vec<Event>, Rejection> {
     let operation = state.operation(&id.to_owned())?;
     let Some(hold) = operation.interventions.hold.clone() else {
-        return Err(Rejection::new("OPERATION_NOT_PAUSED", format!("operation {id} is not paused"))
+        return Err(Rejection::new(Code::OPERATION_NOT_PAUSED, format!("operation {id} is not paused"))
             .hint(format!("kctl operation status {id}")));
     };
     let failed = operation.current().filter(|step| operation.stops_at(step).is_some());
     if let Some((node, failure)) = failed.and_then(|step| step.failed_nodes().next()) {
         let message = format!("operation {id} cannot continue because {node} failed: {}", failure.message);
-        return Err(Rejection::new("FAILED_NODES", message).hint(format!(
+        return Err(Rejection::new(Code::FAILED_NODES, message).hint(format!(
             "kctl operation retry {id} --failed-only, kctl operation excuse {id} --node {node} -m REASON, or kctl operation abort {id}"
         )));
     }
@@ -61,7 +63,9 @@ pub(super) fn promote(state: &mut ClusterState, id: &str, step: usize) -> Result
     };
     if !over || failed || !by_wave {
         let message = format!("operation {id} is not waiting after a wave");
-        return Err(Rejection::new("NOTHING_TO_PROMOTE", message).hint(format!("kctl operation status {id}")));
+        return Err(
+            Rejection::new(Code::NOTHING_TO_PROMOTE, message).hint(format!("kctl operation status {id}"))
+        );
     }
     if let Some(operation) = state.operations.get_mut(id) {
         operation.interventions.promoted = Some(step);

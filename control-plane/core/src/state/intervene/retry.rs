@@ -1,5 +1,7 @@
 //! `retry`: runs the interrupted step again, and the steps after it.
 
+use kctl_shared::codes::Code;
+
 use super::release;
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::interning;
@@ -17,15 +19,17 @@ pub(super) fn retry(
 ) -> Result<Vec<Event>, Rejection> {
     let operation = at_step(state, id, from)?;
     if operation.phase != Phase::Paused {
-        return Err(Rejection::new("OPERATION_NOT_PAUSED", format!("operation {id} is not paused"))
+        return Err(Rejection::new(Code::OPERATION_NOT_PAUSED, format!("operation {id} is not paused"))
             .hint(format!("kctl operation pause {id}, or wait until it ends and install again")));
     }
     if steps.first().is_none_or(|first| first.nodes == operation.steps[from].nodes) {
         let message = format!("no node of operation {id} needs a retry");
-        return Err(Rejection::new("NOTHING_TO_RETRY", message).hint(format!("kctl operation resume {id}")));
+        return Err(
+            Rejection::new(Code::NOTHING_TO_RETRY, message).hint(format!("kctl operation resume {id}"))
+        );
     }
     if !continues(operation, from, &steps) {
-        return Err(Rejection::new("SUPERSEDED", format!("operation {id} has moved on in the meantime"))
+        return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} has moved on in the meantime"))
             .hint("try again"));
     }
     interning::steps(&state.nodes, &mut steps);

@@ -1,5 +1,7 @@
 //! Finds lines of kong.conf that Kong ignores silently, and plugin lists that Kong reads differently than a person.
 
+use kctl_shared::codes::Code;
+
 use crate::doctor::facts::Conf;
 use crate::doctor::{Facts, Finding, Repair};
 use crate::gateway::conf::kong_conf::{MisreadList, Repeated, names_meant};
@@ -12,7 +14,7 @@ pub fn ignored(facts: &Facts, conf: &Conf) -> Vec<Finding> {
         .map(|line| {
             let (key, number, shown) = (&line.key, line.number(), line.shown());
             let message = format!("Kong ignores `{key}` in line {number} of {path}: {}", line.why);
-            let finding = Finding::warning("CONF_KEY_UNKNOWN", message)
+            let finding = Finding::warning(Code::CONF_KEY_UNKNOWN, message)
                 .about(key)
                 .detail(format!("`{shown}` is not in effect"))
                 .fix(format!("write `{shown}` in line {number}, then: {}", facts.load_command()));
@@ -39,7 +41,7 @@ fn several(facts: &Facts, conf: &Conf, repeated: &Repeated) -> Option<Finding> {
     let numbers = repeated.numbers();
     let message =
         format!("`{key}` is set more than once in {path} (lines {numbers}); Kong uses only line {counts}");
-    let mut finding = Finding::warning("CONF_KEY_TWICE", message);
+    let mut finding = Finding::warning(Code::CONF_KEY_TWICE, message);
     let joined = repeated.joined();
     if key == facts.key() {
         let counted = names_meant(&last.value);

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use kctl_shared::codes::Code;
+
 use super::grammar::{self, Entry};
 use super::style::{CUSTOM, Lists, PLUGINS};
 use super::{Change, ConfError, KongConf, unmanaged};
@@ -168,18 +170,18 @@ fn refuse(key: &str, tokens: &[Token], kept: &[usize], adding: bool) -> Result<(
         if effective(key, tokens).is_empty() && adding {
             return Err(match tokens.first() {
                 Some(token) if token.name == "off" => ConfError::new(
-                    "PLUGINS_OFF",
+                    Code::PLUGINS_OFF,
                     "`plugins` begins with `off`, so Kong loads no plugins; remove `off` first if you want to add some",
                 ),
                 _ => ConfError::new(
-                    "PLUGINS_EMPTY",
+                    Code::PLUGINS_EMPTY,
                     "`plugins` is empty; write `bundled`, or delete the line, before you add plugins to it",
                 ),
             });
         }
         if first_kept == Some("off") && tokens[0].name != "off" {
             let message = "without the name before it, `off` would switch all plugins off; remove `off` from `plugins` first";
-            return Err(ConfError::new("PLUGINS_OFF", message));
+            return Err(ConfError::new(Code::PLUGINS_OFF, message));
         }
         if kept.is_empty() && !adding {
             return Err(would_be_empty());
@@ -190,5 +192,5 @@ fn refuse(key: &str, tokens: &[Token], kept: &[usize], adding: bool) -> Result<(
 
 fn would_be_empty() -> ConfError {
     let message = "`plugins` would be empty, and Kong would load its bundled plugins; write the plugins that it should load, or `off`";
-    ConfError::new("PLUGINS_WOULD_BE_EMPTY", message)
+    ConfError::new(Code::PLUGINS_WOULD_BE_EMPTY, message)
 }

@@ -8,6 +8,8 @@
 
 use std::ops::Range;
 
+use kctl_shared::codes::Code;
+
 use super::{Comments, ConfError};
 
 /// Lua's `%s`: Rust's ASCII whitespace and the vertical tab.
@@ -138,7 +140,7 @@ pub(super) fn parse(text: &[u8], comments: Comments) -> Result<Parsed, ConfError
                 let number = text[..line.span.start].iter().filter(|b| **b == b'\n').count() + 1;
                 let message =
                     format!("line {number} begins with `[` but names no section; Kong cannot read the file");
-                ConfError::new("CONF_UNPARSABLE", message)
+                ConfError::new(Code::CONF_UNPARSABLE, message)
             })?;
             parsed.insert_before.get_or_insert(line.span.start);
             parsed.sections.push(name);

@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+use kctl_shared::codes::Code;
+
 use super::ConfError;
 
 /// What a file is instead of a kong.conf.
@@ -23,11 +25,11 @@ impl NoKongConf {
         let path = path.display();
         match self {
             Self::Utf16(_) => ConfError::new(
-                "CONF_UTF16",
+                Code::CONF_UTF16,
                 format!("{path} is UTF-16 text, and Kong reads no settings from it; save it as UTF-8"),
             ),
             Self::Nginx => ConfError::new(
-                "CONF_IS_NGINX",
+                Code::CONF_IS_NGINX,
                 format!(
                     "{path} is an nginx configuration, which Kong writes itself; name the kong.conf that Kong is started with"
                 ),

@@ -1,5 +1,7 @@
 //! Finds lists of plugins that Kong does not read as they were meant.
 
+use kctl_shared::codes::Code;
+
 use super::names::{is_quote, misread, names_meant};
 use super::style::PLUGINS;
 use super::{ConfError, KongConf, grammar};
@@ -79,16 +81,16 @@ impl MisreadList {
         format!("{} = {}", self.key, self.names.join(","))
     }
 
-    pub fn code(&self) -> &'static str {
+    pub fn code(&self) -> Code {
         let quoted = self.taken.as_ref().is_some_and(|name| name.contains(is_quote));
-        if quoted { "PLUGINS_QUOTED" } else { "PLUGINS_MALFORMED" }
+        if quoted { Code::PLUGINS_QUOTED } else { Code::PLUGINS_MALFORMED }
     }
 
     /// How Kong misreads the list, as a sentence.
     pub fn why(&self) -> String {
         let (key, line) = (self.key, self.lines.first().copied().unwrap_or_default());
         match &self.taken {
-            Some(name) if self.code() == "PLUGINS_QUOTED" => {
+            Some(name) if self.code() == Code::PLUGINS_QUOTED => {
                 format!(
                     "Kong reads the quotation marks in `{key}` (line {line}) as part of the names: {}",
                     shown(name)
@@ -127,28 +129,28 @@ mod tests {
     fn misread_lists_come_with_the_corrected_line() {
         let read = |text: &str| KongConf::parse(text.as_bytes()).unwrap().misread_list();
         for (text, code, line, lines) in [
-            ("plugins = \"bundled,my-auth\"", "PLUGINS_QUOTED", "bundled,my-auth", &[1][..]),
-            ("plugins = bundled,'my-auth' # c", "PLUGINS_QUOTED", "bundled,my-auth", &[1]),
-            ("plugins = [\"bundled\", \"my-auth\"]", "PLUGINS_QUOTED", "bundled,my-auth", &[1]),
-            ("plugins = bundled my-auth", "PLUGINS_MALFORMED", "bundled,my-auth", &[1]),
-            ("plugins = bundled;my-auth;", "PLUGINS_MALFORMED", "bundled,my-auth", &[1]),
-            ("plugins = bundled,\u{a0}my-auth", "PLUGINS_MALFORMED", "bundled,my-auth", &[1]),
-            ("plugins = bundled,,my-auth,", "PLUGINS_MALFORMED", "bundled,my-auth", &[1]),
-            ("plugins = (bundled)", "PLUGINS_MALFORMED", "bundled", &[1]),
-            ("plugins = []", "PLUGINS_MALFORMED", "bundled", &[1]),
+            ("plugins = \"bundled,my-auth\"", Code::PLUGINS_QUOTED, "bundled,my-auth", &[1][..]),
+            ("plugins = bundled,'my-auth' # c", Code::PLUGINS_QUOTED, "bundled,my-auth", &[1]),
+            ("plugins = [\"bundled\", \"my-auth\"]", Code::PLUGINS_QUOTED, "bundled,my-auth", &[1]),
+            ("plugins = bundled my-auth", Code::PLUGINS_MALFORMED, "bundled,my-auth", &[1]),
+            ("plugins = bundled;my-auth;", Code::PLUGINS_MALFORMED, "bundled,my-auth", &[1]),
+            ("plugins = bundled,\u{a0}my-auth", Code::PLUGINS_MALFORMED, "bundled,my-auth", &[1]),
+            ("plugins = bundled,,my-auth,", Code::PLUGINS_MALFORMED, "bundled,my-auth", &[1]),
+            ("plugins = (bundled)", Code::PLUGINS_MALFORMED, "bundled", &[1]),
+            ("plugins = []", Code::PLUGINS_MALFORMED, "bundled", &[1]),
             (
                 "a = 1\nplugins = bundled,\n  # and\n  my-auth\nb = 2",
-                "PLUGINS_MALFORMED",
+                Code::PLUGINS_MALFORMED,
                 "bundled,my-auth",
                 &[2, 4],
             ),
             (
                 "plugins = [\n  bundled,\n  my-auth\n]\nb = 2",
-                "PLUGINS_MALFORMED",
+                Code::PLUGINS_MALFORMED,
                 "bundled,my-auth",
                 &[1, 2, 3, 4],
             ),
-            ("plugins =\n  - bundled\n  - my-auth\n", "PLUGINS_MALFORMED", "bundled,my-auth", &[1, 2, 3]),
+            ("plugins =\n  - bundled\n  - my-auth\n", Code::PLUGINS_MALFORMED, "bundled,my-auth", &[1, 2, 3]),
         ] {
             let found = read(text).unwrap();
             assert_eq!((found.error().code, found.line()), (code, format!("plugins = {line}")), "{text}");

@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use kctl_shared::codes::Code;
+
 use super::{ConfError, KongConf, grammar, is_usable_lua_dir, unmanaged};
 
 const KEY: &str = "lua_package_path";
@@ -55,7 +57,7 @@ impl OurPath {
                 "{} cannot be used in `lua_package_path`; choose a Lua directory whose path has only letters, digits, `-`, `_`, `.` and `/`",
                 generation.display()
             );
-            return Err(ConfError::new("LUA_DIR_UNUSABLE", message));
+            return Err(ConfError::new(Code::LUA_DIR_UNUSABLE, message));
         }
         Ok(TEMPLATES.iter().map(|template| format!("{}{template};", generation.display())).collect())
     }

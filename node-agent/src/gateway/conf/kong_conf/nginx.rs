@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_shared::codes::Code;
 use kctl_shared::nginx::{NginxSetting, contradiction, settings_of};
 
 use super::grammar::{self, Entry};
@@ -62,11 +63,11 @@ pub(super) fn edit(conf: &KongConf, wanted: &BTreeSet<NginxSetting>) -> Result<K
     let clash = wanted.iter().find_map(|s| Some((s, theirs.iter().find(|t| t.contradicts(s))?)));
     if let Some((ours, users)) = clash {
         let message = format!("a plugin needs `{ours}`, but this node's kong.conf has `{users}`");
-        return Err(ConfError::new("NGINX_CONFLICT", message));
+        return Err(ConfError::new(Code::NGINX_CONFLICT, message));
     }
     if let Some((one, other)) = contradiction(wanted.iter()) {
         let message = format!("two plugins of this node contradict each other: `{one}` and `{other}`");
-        return Err(ConfError::new("NGINX_CONFLICT", message));
+        return Err(ConfError::new(Code::NGINX_CONFLICT, message));
     }
     let mut lines: BTreeMap<String, Vec<&NginxSetting>> =
         own_keys(conf).into_iter().map(|key| (key, Vec::new())).collect();

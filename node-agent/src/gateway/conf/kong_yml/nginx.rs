@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::path::Path;
 
+use kctl_shared::codes::Code;
+
 use super::{ConfError, OurPath};
 
 const DIRECTIVE: &str = "lua_package_path";
@@ -63,7 +65,7 @@ pub fn edit(text: &str, generation: Option<&Path>, ours: &OurPath) -> Result<Str
             "the file's `nginx` block has {} lines `{DIRECTIVE} '…';`; write exactly one, with the value `;;` if you need no other path",
             places.len()
         );
-        return Err(ConfError::new("LUA_PATH_NOT_FOUND", message));
+        return Err(ConfError::new(Code::LUA_PATH_NOT_FOUND, message));
     };
     let old = &text[place.clone()];
     if ours.generation_in(old).as_deref() == generation {

@@ -1,4 +1,6 @@
-//! Compiles the protobuf files with protox, so that no protoc is needed on the machine.
+//! Compiles the protobuf files with protox, so that no protoc is needed on the machine, and the catalogue of codes.
+
+mod codes;
 
 use std::{env, error::Error, fs, path::PathBuf};
 
@@ -45,5 +47,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         config = config.field_attribute(field, "#[serde(with = \"crate::time::rfc3339\", default)]");
     }
     config.compile_fds(set)?;
+
+    fs::write(out.join("codes.rs"), codes::generate()?)?;
     Ok(())
 }

@@ -1,0 +1,73 @@
+//! Generates the enum `Code` and the table `CATALOGUE` from the text files in `src/codes`.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+/// In the order in which `kctl explain` lists them.
+const FAMILIES: [&str; 7] = ["kong", "agent", "package", "lint", "cluster", "config", "cli"];
+
+/// The word in the catalogue for each variant of `Class`.
+const CLASSES: [(&str, &str); 8] = [
+    ("general", "General"),
+    ("not-found", "NotFound"),
+    ("conflict", "Conflict"),
+    ("unavailable", "Unavailable"),
+    ("unauthenticated", "Unauthenticated"),
+    ("denied", "Denied"),
+    ("exhausted", "Exhausted"),
+    ("internal", "Internal"),
+];
+
+pub fn generate() -> Result<String, String> {
+    let (mut variants, mut entries, mut seen) = (String::new(), String::new(), BTreeSet::new());
+    for family in FAMILIES {
+        let path = format!("src/codes/{family}.txt");
+        println!("cargo:rerun-if-changed={path}");
+        let text = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
+
+        for (number, line) in (1..).zip(text.lines()) {
+            if line.starts_with('#') || line.trim().is_empty() {
+                continue;
+            }
+            let [code, class, means, why, todo] =
+                parse(line).map_err(|why| format!("{path}:{number}: {why}"))?;
+            if !seen.insert(code.to_owned()) {
+                return Err(format!("{path}:{number}: {code} is in the catalogue twice"));
+            }
+
+            variants += &format!("#[doc = {means:?}] {code} = {code:?},\n");
+            entries += &format!(
+                "Entry {{ code: Code::{code}, class: Class::{class}, family: {family:?}, means: {means:?}, why: {why:?}, \
+                 todo: {todo:?} }},\n"
+            );
+        }
+    }
+
+    Ok(format!(
+        "open_enum! {{
+            /// The stable code of an error, a warning or a reason to wait.
+            #[allow(non_camel_case_types, reason = \"users and scripts know the codes in this form\")]
+            pub enum Code {{ {variants} }}
+        }}
+        static CATALOGUE: &[Entry] = &[{entries}];"
+    ))
+}
+
+/// The fields of a line, with the class as the name of its variant.
+fn parse(line: &str) -> Result<[&str; 5], String> {
+    let fields: Vec<&str> = line.split(" | ").map(str::trim).collect();
+    let [code, class, means, why, todo] = fields[..] else {
+        return Err("expected CODE | class | what it means | why it happens | what to do".into());
+    };
+
+    if !code.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_') {
+        return Err(format!("{code} is not in SCREAMING_SNAKE_CASE"));
+    }
+    if let Some(text) = [means, why, todo].iter().find(|text| !text.ends_with('.')) {
+        return Err(format!("no full stop ends: {text}"));
+    }
+    match CLASSES.iter().find(|(word, _)| *word == class) {
+        Some((_, variant)) => Ok([code, variant, means, why, todo]),
+        None => Err(format!("the class {class} is none of: {}", CLASSES.map(|(word, _)| word).join(", "))),
+    }
+}

@@ -18,6 +18,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 
 use crate::state::installed::Installed;
@@ -34,7 +35,7 @@ pub(crate) use undo::undo;
 pub(crate) enum Decision {
     Start(Box<Operation>),
     /// An earlier request with the same id started this operation.
-    Known(String),
+    Known(OperationId),
     /// The cluster already is as requested.
     Satisfied,
 }
@@ -42,7 +43,7 @@ pub(crate) enum Decision {
 /// The checked fields of a request, from which [`Wish::operation`] makes an operation.
 struct Wish {
     kind: OperationKind,
-    id: String,
+    id: OperationId,
     body: String,
     plugin: PluginName,
     group: GroupName,
@@ -60,7 +61,9 @@ macro_rules! wish {
     ($kind:expr, $request:ident) => {
         $crate::admission::Wish {
             kind: $kind,
-            id: $crate::admission::request::request_id(&$request.request_id)?,
+            id: kctl_shared::operation_id::OperationId::new($crate::admission::request::request_id(
+                &$request.request_id,
+            )?),
             body: $crate::admission::request::body_hash($request),
             plugin: $crate::admission::request::plugin(&$request.plugin)?,
             group: $crate::admission::request::group(&$request.group)?,
@@ -103,7 +106,7 @@ impl Wish {
             previous_version: before.and_then(version_of).unwrap_or_default(),
             previous: before.map(|b| b.release),
             policy,
-            request_id: self.id,
+            request_id: self.id.into(),
             request_body: self.body,
             reason: self.reason,
             created_at: s.now,
@@ -132,7 +135,11 @@ impl Wish {
 
     /// The decision of the first request with this id, if this one is a retry.
     fn known(&self, state: &ClusterState) -> Result<Option<Decision>, Fault> {
-        state.requests.get(&self.id).map(|record| repeated(record, &self.body, &self.id)).transpose()
+        state
+            .requests
+            .get(self.id.as_str())
+            .map(|record| repeated(record, &self.body, self.id.as_str()))
+            .transpose()
     }
 
     fn busy(&self, state: &ClusterState) -> Result<(), Fault> {

@@ -16,6 +16,7 @@ pub mod restore;
 pub mod write;
 
 use kctl_shared::digest::Digest;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -51,7 +52,7 @@ pub struct Manifest {
     pub nodes: usize,
     pub releases: usize,
     /// Operations that were running; restoring aborts them.
-    pub live_operations: Vec<String>,
+    pub live_operations: Vec<OperationId>,
     /// In the order of the file.
     pub parts: Vec<Part>,
 }

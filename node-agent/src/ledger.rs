@@ -282,6 +282,8 @@ fn restrict(dir: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use kctl_shared::operation_id::OperationId;
+
     use super::*;
 
     fn node() -> NodeId {
@@ -328,7 +330,7 @@ mod tests {
         let other = NodeSpec {
             task: Some(kctl_shared::spec::EntityTask {
                 grant: Default::default(),
-                operation: "o".into(),
+                operation: OperationId::new("o"),
                 plugin: "p".parse().unwrap(),
                 delete: Default::default(),
                 attach: Default::default(),

@@ -10,11 +10,12 @@ use crate::fault::Fault;
 use crate::method::Method;
 use crate::name::{NodeId, PluginName};
 use crate::nginx::NginxSetting;
+use crate::operation_id::OperationId;
 use crate::proto::agent as pb;
 use crate::served::{Answers, Served};
 use crate::spec::{
-    Entity, EntityReport, EntityTask, Failure, FoundPlugin, Grant, HoldSpec, KongFacts, KongState, LatePlane,
-    LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus, ReleaseRef, Signed, StepWord,
+    Entity, EntityReport, EntityTask, Failure, FoundPlugin, Grant, HoldSpec, KongFacts, KongRole, KongState,
+    LatePlane, LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus, ReleaseRef, Signed, StepWord,
 };
 use crate::time::Timestamp;
 
@@ -96,7 +97,7 @@ impl From<&NodeSpec> for pb::NodeSpec {
                 .map(|(plugin, p)| pb::PluginSpec {
                     plugin: plugin.to_string(),
                     grant: Some(p.grant.into()),
-                    operation: p.operation.clone(),
+                    operation: p.operation.to_string(),
                     enabled: p.enabled.as_ref().map(Into::into),
                     staged: p.staged.iter().map(Into::into).collect(),
                     preflight: p.preflight.as_ref().map(Into::into),
@@ -107,7 +108,7 @@ impl From<&NodeSpec> for pb::NodeSpec {
                 .collect(),
             task: s.task.as_ref().map(|t| pb::EntityTask {
                 grant: Some(t.grant.into()),
-                operation: t.operation.clone(),
+                operation: t.operation.to_string(),
                 plugin: t.plugin.to_string(),
                 delete: t.delete.iter().cloned().collect(),
                 attach: t.attach.iter().cloned().collect(),
@@ -156,7 +157,7 @@ impl TryFrom<pb::NodeSpec> for NodeSpec {
         for p in s.plugins {
             let spec = PluginSpec {
                 grant: grant(p.grant),
-                operation: p.operation,
+                operation: OperationId::new(p.operation),
                 enabled: p.enabled.map(release).transpose()?,
                 staged: releases(p.staged)?,
                 preflight: p.preflight.map(release).transpose()?,
@@ -173,7 +174,7 @@ impl TryFrom<pb::NodeSpec> for NodeSpec {
             None => None,
             Some(t) => Some(EntityTask {
                 grant: grant(t.grant),
-                operation: t.operation,
+                operation: OperationId::new(t.operation),
                 plugin: name(&t.plugin)?,
                 delete: t.delete.into_iter().collect(),
                 attach: t.attach.into_iter().collect(),
@@ -230,7 +231,7 @@ impl From<&NodeStatus> for pb::NodeStatus {
                 old_workers: k.old_workers,
                 propagation_ms: k.propagation_ms,
                 master_pid: k.master_pid,
-                role: k.role.clone(),
+                role: k.role.to_string(),
                 cluster: k.cluster.clone(),
                 in_use: k.in_use.iter().cloned().collect(),
                 plane: k.plane.clone(),
@@ -239,7 +240,7 @@ impl From<&NodeStatus> for pb::NodeStatus {
             plugins: s.plugins.iter().map(|(plugin, p)| plugin_status(plugin, p)).collect(),
             task: s.task.as_ref().map(|t| pb::EntityReport {
                 grant: Some(t.grant.into()),
-                operation: t.operation.clone(),
+                operation: t.operation.to_string(),
                 plugin: t.plugin.as_ref().map(ToString::to_string).unwrap_or_default(),
                 scans: t.scans,
                 empty_in_a_row: t.empty_in_a_row,
@@ -396,7 +397,7 @@ impl TryFrom<pb::NodeStatus> for NodeStatus {
                 old_workers: k.old_workers,
                 propagation_ms: k.propagation_ms,
                 master_pid: k.master_pid,
-                role: k.role,
+                role: KongRole::parse(&k.role),
                 cluster: k.cluster,
                 in_use: k.in_use.into_iter().collect(),
                 plane: k.plane,
@@ -461,7 +462,7 @@ fn report(t: pb::EntityReport) -> Result<EntityReport, Fault> {
     let saved = (!t.saved.is_empty()).then(|| t.saved.parse().map_err(|e| bad("digest", e)));
     Ok(EntityReport {
         grant: grant(t.grant),
-        operation: t.operation,
+        operation: OperationId::new(t.operation),
         plugin: if t.plugin.is_empty() { None } else { Some(name(&t.plugin)?) },
         scans: t.scans,
         empty_in_a_row: t.empty_in_a_row,

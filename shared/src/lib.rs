@@ -1,12 +1,12 @@
 //! The vocabulary and the protocol that all parts of kctl share. Nothing here opens a file or a connection.
 //!
-//! - [`name`], [`digest`], [`version`], [`signature`]: what identifies a plugin and a release.
+//! - [`name`], [`digest`], [`version`], [`signature`], [`operation_id`]: what identifies a plugin, a release and an operation.
 //! - [`spec`]: the desired state of a node ([`spec::NodeSpec`]) and the state that its agent last proved
 //!   ([`spec::NodeStatus`]). Their parts are in [`method`], [`nginx`], [`configs`], [`probe`], [`served`] and [`traffic`].
 //! - [`proto`], [`codec`]: the generated messages. The `kctl.v1` views double as the JSON that users see.
 //! - [`convert`], [`bodies`]: the agent protocol, from domain to protobuf and back.
 //! - [`fault`], [`codes`]: errors, and the catalogue of their stable codes.
-//! - [`attention`], [`word`]: problems of a cluster with their fixes, and how a state is shown.
+//! - [`attention`], [`node_state`], [`word`]: problems of a cluster with their fixes, and how a state is shown.
 //! - [`open_enum`]: enums that keep the unknown words of newer peers.
 //! - [`audit`]: records of changes, chained by hashes.
 //! - [`certificate`]: whom a certificate identifies, and until when.
@@ -29,7 +29,9 @@ pub mod method;
 pub mod mutant;
 pub mod name;
 pub mod nginx;
+pub mod node_state;
 pub mod open_enum;
+pub mod operation_id;
 pub mod probe;
 pub mod proto;
 pub mod served;

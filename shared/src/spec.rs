@@ -3,6 +3,7 @@
 //! A [`NodeSpec`] is always complete, so a lost, repeated or delayed one is harmless. A [`NodeStatus`] contains only
 //! what was observed or proven, never what was merely requested.
 
+mod kong_role;
 mod step_word;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,9 +21,11 @@ use crate::level::Level;
 use crate::method::Method;
 use crate::name::{NodeId, PluginName};
 use crate::nginx::NginxSetting;
+use crate::operation_id::OperationId;
 use crate::probe::Probe;
 use crate::served::Served;
 use crate::traffic::TrafficReport;
+pub use kong_role::KongRole;
 pub use step_word::StepWord;
 
 /// Log position of the entry that authorised an action: unique, ordered, never reused. Several commands may share one
@@ -226,7 +229,7 @@ impl NodeSpec {
 pub struct PluginSpec {
     pub grant: Grant,
     /// The operation behind the grant; empty at rest.
-    pub operation: String,
+    pub operation: OperationId,
     /// Must be listed in `plugins` and proven loaded; `None`: must not be listed.
     pub enabled: Option<ReleaseRef>,
     /// Files that must be on the node. Always includes `enabled`. Other releases of this plugin are deleted as soon as
@@ -250,7 +253,7 @@ pub struct PluginSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntityTask {
     pub grant: Grant,
-    pub operation: String,
+    pub operation: OperationId,
     pub plugin: PluginName,
     pub delete: BTreeSet<String>,
     /// Ids of saved entities that the agent re-creates unchanged where they are missing.
@@ -345,7 +348,7 @@ pub struct KongFacts {
     /// For how many milliseconds, at most, a reloaded Kong may still see a deleted entity.
     pub propagation_ms: u64,
     pub master_pid: u32,
-    pub role: String,
+    pub role: KongRole,
     /// Hash over the certificate that the Kongs of a hybrid cluster share; else empty.
     #[serde(default)]
     pub cluster: String,
@@ -432,7 +435,7 @@ impl fmt::Display for Failure {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntityReport {
     pub grant: Grant,
-    pub operation: String,
+    pub operation: OperationId,
     pub plugin: Option<PluginName>,
     /// Complete scans under this grant, after all its deletions.
     pub scans: u64,

@@ -1,5 +1,7 @@
 //! Shows states as symbol and word, the same in the terminal and in the dashboard. Colour adds no information.
 
+use crate::node_state::NodeState;
+
 /// How good or bad a state is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tone {
@@ -31,8 +33,8 @@ impl Tone {
 /// word that this version does not know gets `?`.
 pub fn mark(word: &str) -> (Tone, &'static str) {
     match word {
-        "healthy" | "verified" | "Live" | "Enabled" | "InUse" | "Done" | "Succeeded" | "running"
-        | "ready" | "follower" | "in sync" => (Tone::Good, "✔"),
+        "healthy" | "verified" | "Enabled" | "InUse" | "Done" | "Succeeded" | "running" | "ready"
+        | "follower" | "in sync" => (Tone::Good, "✔"),
         "leader" => (Tone::Good, "★"),
         "fetching" | "verifying" | "preflight" | "linking" | "configuring" | "reloading" | "proving"
         | "baking" | "detaching" | "disabling" | "purging" | "Progressing" | "Running" | "candidate" => {
@@ -46,17 +48,31 @@ pub fn mark(word: &str) -> (Tone, &'static str) {
         "drifted" | "drift" | "missing" | "invalid" => (Tone::Warn, "≠"),
         "excused" => (Tone::Warn, "~"),
         "draining" => (Tone::Warn, "▽"),
-        "Suspect" | "not ready" | "starting" => (Tone::Warn, "▲"),
+        "not ready" | "starting" => (Tone::Warn, "▲"),
         "Aborted" => (Tone::Warn, "■"),
-        "would not restart" | "failed" | "Failed" | "Lost" | "down" | "unreachable" | "Refused"
-        | "quarantined" | "throwing" => (Tone::Bad, "✖"),
-        _ => (Tone::Idle, "?"),
+        "would not restart" | "failed" | "Failed" | "down" | "unreachable" | "quarantined" | "throwing" => {
+            (Tone::Bad, "✖")
+        }
+        _ => of_node(&NodeState::parse(word)),
+    }
+}
+
+fn of_node(state: &NodeState) -> (Tone, &'static str) {
+    match state {
+        NodeState::Live => (Tone::Good, "✔"),
+        NodeState::Suspect => (Tone::Warn, "▲"),
+        NodeState::Held => (Tone::Warn, "‖"),
+        NodeState::Draining => (Tone::Warn, "▽"),
+        NodeState::Leaving => (Tone::Busy, "◐"),
+        NodeState::Lost | NodeState::Refused | NodeState::Quarantined => (Tone::Bad, "✖"),
+        NodeState::Unknown | NodeState::Other(_) => (Tone::Idle, "?"),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::mark;
+    use crate::node_state::NodeState;
     use crate::spec::StepWord;
 
     #[test]
@@ -64,5 +80,13 @@ mod tests {
         for word in StepWord::ALL {
             assert_ne!(mark(word.as_str()).1, "?", "{word}");
         }
+    }
+
+    #[test]
+    fn only_an_unknown_node_gets_a_question_mark() {
+        for state in NodeState::KNOWN {
+            assert_eq!(mark(state.as_str()).1 == "?", *state == NodeState::Unknown, "{state}");
+        }
+        assert_eq!(mark("FromTheFuture").1, "?");
     }
 }

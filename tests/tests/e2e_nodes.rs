@@ -52,6 +52,7 @@ fn operations_wait_for_held_nodes_held_groups_and_closed_windows() {
     let held = id(&cluster.nodes()[1]);
     assert_eq!(cluster.kctl(&["node", "hold", &held, "-m", "being measured"]).code, 0);
     until("the node to be held", 30, || (shown(&cluster, &held)["state"] == "Held").then_some(()));
+    assert!(cluster.kctl(&["node", "list"]).ok().contains("‖ Held"));
     let first = begin(&cluster, &plugins::good(&root, "golden", "1.0.0"));
     waits_for(&cluster, &first, "NODE_HELD");
     assert!(!cluster.directive(&cluster.nodes()[1]).contains("golden"));

@@ -28,13 +28,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Grant, PluginStatus};
 use kctl_shared::time::Timestamp;
 
 use crate::state::command::Command;
 use crate::state::fence;
 use crate::state::model::ClusterState;
-use crate::state::operation::{Operation, OperationId, OperationKind, Phase, Step, StepKind, Verdict};
+use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, Verdict};
 use crate::state::progress::settled;
 use barrier::Judgement;
 use fleet::Fleet;

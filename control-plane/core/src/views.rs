@@ -13,6 +13,7 @@ use kctl_shared::attention;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::FileEntry;
 use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::{FoundPlugin, PluginStatus, Stage, StepWord};
 use kctl_shared::time::Timestamp;
@@ -103,7 +104,7 @@ impl Sources<'_> {
                 .into(),
             nodes_enabled: enabled,
             nodes_total: total,
-            operation: plugin.operation.clone().unwrap_or_default(),
+            operation: plugin.operation.clone().unwrap_or_default().into(),
             files: release.map_or_else(Vec::new, |r| r.files.iter().map(file).collect()),
             modules: release.map_or_else(Vec::new, |r| r.extras.iter().map(file).collect()),
             installed_at: plugin.release.map(|_| plugin.installed_at.to_proto()),
@@ -119,8 +120,12 @@ impl Sources<'_> {
     pub fn node(&self, id: &NodeId) -> v1::NodeView {
         let liveness = self.fleet.liveness(id, self.now);
         let group = self.state.nodes.get(id).map(|n| n.group.to_string()).unwrap_or_default();
-        let mut view =
-            v1::NodeView { id: id.to_string(), group, state: liveness.as_str().into(), ..Default::default() };
+        let mut view = v1::NodeView {
+            id: id.to_string(),
+            group,
+            state: NodeState::from(liveness).into(),
+            ..Default::default()
+        };
         if let Some(refused) = self.fleet.refused.get(id).filter(|r| self.asks(r)) {
             view.state = maintenance::refused(refused.why).into();
             view.group = refused.group.to_string();
@@ -180,7 +185,7 @@ impl Sources<'_> {
     pub fn operation(&self, operation: &Operation) -> v1::OperationView {
         let waiting = self.report.get(&operation.id);
         v1::OperationView {
-            id: operation.id.clone(),
+            id: operation.id.to_string(),
             kind: operation.kind.as_str().into(),
             plugins: vec![operation.plugin.to_string()],
             group: operation.group.to_string(),

@@ -109,6 +109,7 @@ mod tests {
     use super::*;
     use crate::state::operation::OperationKind;
     use kctl_shared::digest::Digest;
+    use kctl_shared::operation_id::OperationId;
 
     fn revision(number: u32, kind: OperationKind) -> Revision {
         Revision {
@@ -121,7 +122,7 @@ mod tests {
             set_nginx: false,
             target: Target::AllNodes,
             at: Default::default(),
-            operation: String::new(),
+            operation: OperationId::default(),
             reason: String::new(),
             entities: Default::default(),
             saved: Vec::new(),

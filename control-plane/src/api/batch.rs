@@ -2,6 +2,7 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 use sha2::{Digest as _, Sha256};
 use tonic::{Response, Status};
@@ -129,7 +130,7 @@ impl Api {
         } else if !planned.is_empty() {
             self.propose(command).await?;
         }
-        let view = |(id, note): (Option<String>, String)| -> Result<v1::OperationAccepted, Fault> {
+        let view = |(id, note): (Option<OperationId>, String)| -> Result<v1::OperationAccepted, Fault> {
             let Some(id) = id else { return Ok(v1::OperationAccepted::default()) };
             let plan = planned.iter().find(|o| dry_run && o.id == id);
             let (operation, warnings) = self.hub.view(|s| match plan {

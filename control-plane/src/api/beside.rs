@@ -7,23 +7,21 @@ use kctl_shared::attention::{group_flag, names};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::spec::KongRole;
 
 use super::Api;
 use crate::state::model::{Node, NodeFacts};
 use crate::state::operation::{Operation, OperationKind};
 use crate::views::Sources;
 
-const CONTROL_PLANE: &str = "control_plane";
-const DATA_PLANE: &str = "data_plane";
-
 /// Other groups with nodes of `role` in the hybrid cluster of `group`.
-fn others(s: &Sources<'_>, group: &GroupName, role: &str) -> BTreeSet<GroupName> {
+fn others(s: &Sources<'_>, group: &GroupName, role: &KongRole) -> BTreeSet<GroupName> {
     let kong = |node| s.fleet.status(node).map(|status| &status.kong);
     let own = s.state.nodes_of(group).filter_map(|(node, _)| kong(node));
     let clusters: BTreeSet<&str> = own.map(|kong| kong.cluster.as_str()).filter(|c| !c.is_empty()).collect();
     let theirs = s.state.nodes.iter().filter(|(_, record)| &record.group != group);
     let theirs = theirs.filter(|(node, _)| {
-        kong(node).is_some_and(|kong| kong.role == role && clusters.contains(kong.cluster.as_str()))
+        kong(node).is_some_and(|kong| kong.role == *role && clusters.contains(kong.cluster.as_str()))
     });
     theirs.map(|(_, record)| record.group.clone()).collect()
 }
@@ -63,7 +61,7 @@ impl Api {
             {
                 return Ok(());
             }
-            let control = others(&s, group, CONTROL_PLANE);
+            let control = others(&s, group, &KongRole::ControlPlane);
             if control.is_empty() {
                 let message =
                     format!("no node of group {group} has an Admin API, which kctl needs to delete plugin configurations");
@@ -92,7 +90,7 @@ impl Api {
                 return String::new();
             }
             let lacks = |group: &&GroupName| s.state.plugin(group, plugin).and_then(|p| p.release) != Some(*release);
-            if let Some(data) = others(&s, group, DATA_PLANE).iter().find(lacks) {
+            if let Some(data) = others(&s, group, &KongRole::DataPlane).iter().find(lacks) {
                 return format!(
                     "The data planes of group {data} use the configuration of this group, but do not have {plugin} {}. Install it there \
                      too before you configure it (--group {data}).",

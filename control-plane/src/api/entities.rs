@@ -9,6 +9,7 @@ use kctl_shared::codec::pieces;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::agent::save_entities_message::Part;
 use kctl_shared::proto::agent::{self as pb};
 use kctl_shared::spec::Grant;
@@ -32,7 +33,8 @@ impl Api {
         let work = work.unwrap_or_default();
         speaks_for(&caller(), &work.node)?;
         let grant = work.grant.map_or_else(Grant::default, |g| Grant { index: g.index, offset: g.offset });
-        let operation = self.hub.consensus.with_state(|s| s.operation(&work.operation).cloned())?;
+        let operation =
+            self.hub.consensus.with_state(|s| s.operation(&OperationId::new(&work.operation)).cloned())?;
         let applies = |a: &crate::state::operation::Applier| a.node.as_str() == work.node && a.grant == grant;
         if operation.entity_work() == Some(wanted) && operation.applier.as_ref().is_some_and(applies) {
             return Ok(operation);

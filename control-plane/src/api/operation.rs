@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::Stream;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1::{self, operation_service_server::OperationService};
 use tonic::{Request, Response, Status};
 
@@ -17,9 +18,9 @@ const MAX_LIMIT: u32 = 500;
 
 impl Api {
     fn operation_view(&self, id: &str) -> Result<(v1::OperationView, bool), Status> {
-        let view = self
-            .hub
-            .view(|s| s.state.operation(&id.to_owned()).map(|o| (s.operation(o), o.phase.has_ended())));
+        let view = self.hub.view(|s| {
+            s.state.operation(&OperationId::new(id)).map(|o| (s.operation(o), o.phase.has_ended()))
+        });
         view.map_err(|f| self.fail(&f))
     }
 }

@@ -2,6 +2,7 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 use tonic::{Response, Status};
 
@@ -72,7 +73,7 @@ impl Api {
         let batch: Vec<String> = self
             .hub
             .consensus
-            .with_state(|state| batch::members(state, &asked.id).map(|o| o.id.clone()).collect());
+            .with_state(|state| batch::members(state, &asked.id).map(|o| o.id.to_string()).collect());
         if batch.is_empty() {
             return self.step_into(asked, &wish).await;
         }
@@ -98,18 +99,19 @@ impl Api {
     ) -> Result<Response<v1::OperationView>, Status> {
         let reason = request::reason(&asked.reason).map_err(|f| self.fail(&f))?;
         let id = request::request_id(&asked.request_id).map_err(|f| self.fail(&f))?;
+        let target = OperationId::new(&asked.id);
         for left in (0..TRIES).rev() {
             let command = self.hub.consensus.with_state(|state| {
-                let operation = state.operation(&asked.id)?;
+                let operation = state.operation(&target)?;
                 let what = wish.expand(state, operation, &reason)?;
                 let body = wish.body(&asked);
                 let request = RequestKey { id: id.clone(), body };
-                Ok(Command::Intervene { operation: asked.id.clone(), request, reason: reason.clone(), what })
+                Ok(Command::Intervene { operation: target.clone(), request, reason: reason.clone(), what })
             });
             let command = command.map_err(|f: Fault| self.fail(&f))?;
             if asked.dry_run {
                 let view = self
-                    .try_out(vec![command], |s| s.state.operation(&asked.id).map(|o| s.operation(o)))
+                    .try_out(vec![command], |s| s.state.operation(&target).map(|o| s.operation(o)))
                     .await?;
                 return view.map(Response::new).map_err(|f| self.fail(&f));
             }
@@ -119,7 +121,7 @@ impl Api {
                 Err(status) => return Err(status),
             }
         }
-        let view = self.hub.view(|s| s.state.operation(&asked.id).map(|o| s.operation(o)));
+        let view = self.hub.view(|s| s.state.operation(&target).map(|o| s.operation(o)));
         view.map(Response::new).map_err(|f| self.fail(&f))
     }
 }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::time::Timestamp;
 use serde::Serialize;
 
@@ -45,7 +46,7 @@ pub struct Restored {
     pub index: u64,
     pub members: Vec<u64>,
     /// Operations that were running and are now aborted.
-    pub aborted: Vec<String>,
+    pub aborted: Vec<OperationId>,
 }
 
 /// # Errors

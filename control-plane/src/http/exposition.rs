@@ -10,12 +10,15 @@ use std::fmt::Write as _;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1::{PluginView, StatusView};
 
 use super::{Context, Gauges, events};
 
 const MEDIA: &str = "text/plain; version=0.0.4; charset=utf-8";
-const NODE_STATES: [&str; 4] = ["Live", "Suspect", "Lost", "Unknown"];
+/// States that are exported even if no node has them.
+const NODE_STATES: &[NodeState; 4] =
+    &[NodeState::Live, NodeState::Suspect, NodeState::Lost, NodeState::Unknown];
 const LIVE_PHASES: [&str; 4] = ["Pending", "Progressing", "Paused", "RollingBack"];
 
 pub(super) async fn show(State(shared): Context) -> Response {
@@ -47,7 +50,8 @@ fn fleet(text: &mut Exposition, view: &StatusView) {
     let members = view.cluster.iter().flat_map(|c| &c.members).map(|m| m.state.as_str());
     text.gauge("kctl_members", "Control plane members by state.", counted("state", &[], members));
     let states = view.nodes.iter().map(|n| n.state.as_str());
-    text.gauge("kctl_nodes", "Nodes by state of their agent.", counted("state", &NODE_STATES, states));
+    let always = NODE_STATES.each_ref().map(NodeState::as_str);
+    text.gauge("kctl_nodes", "Nodes by state of their agent.", counted("state", &always, states));
     let ready = view.nodes.iter().map(|n| (vec![("node", n.id.as_str())], u64::from(n.ready)));
     text.gauge("kctl_node_ready", "1 if the node's Kong is ready for requests.", ready);
     let old = view.nodes.iter().map(|n| (vec![("node", n.id.as_str())], u64::from(n.old_workers)));

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
+use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1::{
     DecommissionRequest, GetNodeRequest, HoldNodesRequest, NodeView, NodesResponse, ReconcileRequest,
 };
@@ -165,7 +166,7 @@ async fn gone(verb: &Verb, args: &DecommissionArgs) -> Outcome {
         if view.leaving.is_none() && view.conditions.iter().any(|c| c.code == Code::NODE_DECOMMISSIONED) {
             return Ok(());
         }
-        if view.leaving.is_none() && view.state == "Live" && !view.group.is_empty() {
+        if view.leaving.is_none() && view.state == NodeState::Live && !view.group.is_empty() {
             let message = format!("the decommission of node {} was cancelled", args.node);
             return Err(Fault::new(Code::SUPERSEDED, message).hint("kctl audit").into());
         }

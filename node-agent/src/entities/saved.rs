@@ -26,7 +26,7 @@ impl Leader {
     fn work(&self, task: &EntityTask) -> EntityWork {
         EntityWork {
             node: self.node.to_string(),
-            operation: task.operation.clone(),
+            operation: task.operation.to_string(),
             plugin: task.plugin.to_string(),
             grant: Some(task.grant.into()),
         }

@@ -6,6 +6,7 @@ use kctl_net::network::{Dialer, MAX_MESSAGE, Patience};
 use kctl_net::tls::Bearer;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_shared::proto::v1::{StatusRequest, StatusView};
 use serde_json::Value;
@@ -47,16 +48,16 @@ pub async fn wait(plan: &Plan, patience: Duration) -> Result<StatusView, Fault> 
         let mut missing = "no member leads".to_owned();
         for member in &plan.members {
             let Some(view) = status(&access, &member.grpc).await else { continue };
-            let down: Vec<_> =
-                plan.nodes
-                    .iter()
-                    .filter(|n| {
-                        !view.nodes.iter().any(|v| {
-                            v.id == n.id && v.state == "Live" && v.kong_state == "running" && v.ready
-                        })
+            let down: Vec<_> = plan
+                .nodes
+                .iter()
+                .filter(|n| {
+                    !view.nodes.iter().any(|v| {
+                        v.id == n.id && v.state == NodeState::Live && v.kong_state == "running" && v.ready
                     })
-                    .map(|n| n.id.as_str())
-                    .collect();
+                })
+                .map(|n| n.id.as_str())
+                .collect();
             if down.is_empty() {
                 return Ok(view);
             }

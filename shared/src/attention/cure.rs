@@ -2,6 +2,7 @@
 
 use super::Cure;
 use crate::codes::Code;
+use crate::node_state::NodeState;
 use crate::proto::v1::{NodeView, PluginView, StatusView};
 
 /// Finds and fixes most problems of a node.
@@ -65,7 +66,7 @@ impl<'a> Cures<'a> {
             Code::KONG_DOWN => "on the node: systemctl start kong; if it does not start: kctl doctor --local --conf KONG.CONF".into(),
             Code::ERROR_LOG_UNREADABLE | Code::RENEWAL_FAILED | Code::CERTIFICATE_EXPIRING => code.todo().into(),
             // With two running copies of an agent there is nothing to approve.
-            Code::NODE_ID_IN_USE if node.state != "Refused" => code.todo().into(),
+            Code::NODE_ID_IN_USE if node.state != NodeState::Refused => code.todo().into(),
             Code::EPOCH_CHANGED | Code::NODE_ID_IN_USE | Code::NODE_DECOMMISSIONED | Code::AGENT_ROLLED_BACK => {
                 Cure { text: "kctl node approve".into(), names_nodes: true }
             }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::cure::{self, Cures, group_flag};
 use super::{Cure, Trouble};
 use crate::codes::Code;
+use crate::node_state::NodeState;
 use crate::proto::v1::{
     ClusterView, GroupView, NodeView, OperationView, PluginErrorView, StatusView, WaitingOn,
 };
@@ -149,14 +150,14 @@ fn kctl_skew(view: &StatusView) -> Vec<Trouble> {
 /// Problems of one node.
 fn node(view: &NodeView, cures: &Cures<'_>) -> Vec<Trouble> {
     let mut found = Vec::new();
-    let silent = match view.state.as_str() {
-        "Lost" => Some((
+    let silent = match NodeState::parse(&view.state) {
+        NodeState::Lost => Some((
             true,
             Code::NODE_LOST,
             "its agent no longer reports; everything else shown for it may be out of date",
         )),
-        "Suspect" => Some((false, Code::NODE_SUSPECT, "its agent missed its heartbeats")),
-        "Unknown" => {
+        NodeState::Suspect => Some((false, Code::NODE_SUSPECT, "its agent missed its heartbeats")),
+        NodeState::Unknown => {
             Some((false, Code::NODE_NOT_REPORTED, "it has not reported since the present leader took over"))
         }
         _ => None,

@@ -19,6 +19,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Grant, NodeSpec, NodeStatus, PluginSpec, ReleaseRef};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -179,7 +180,7 @@ impl Driven {
         let enabled = change.version().map(|version| self.releases[version].clone());
         let plugin = PluginSpec {
             grant: Grant { index: self.generation, offset: 0 },
-            operation: format!("{change:?}"),
+            operation: OperationId::new(format!("{change:?}")),
             staged: enabled.iter().cloned().collect(),
             enabled,
             ..PluginSpec::default()

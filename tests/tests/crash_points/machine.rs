@@ -8,6 +8,7 @@ use std::process::Command;
 use kctl_package::{LoadOptions, Unread, hash_tree, load};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Grant, NodeSpec, PluginSpec, ReleaseRef};
 use kctl_tests::plugins;
 
@@ -116,7 +117,7 @@ impl Machine {
         };
         let plugin = PluginSpec {
             grant: Grant { index: self.generation, offset: 0 },
-            operation: format!("{change:?}"),
+            operation: OperationId::new(format!("{change:?}")),
             enabled,
             staged: staged.into_iter().collect(),
             ..PluginSpec::default()

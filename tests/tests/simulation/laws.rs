@@ -29,6 +29,7 @@ use kctl_control_plane::state::operation::{
 };
 use kctl_control_plane::state::{ClusterState, Command, invariants};
 use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::ReleaseRef;
 
 use super::agent::Fact;
@@ -70,7 +71,7 @@ pub struct Ghost {
     dropped: BTreeMap<PluginName, u64>,
     found_none: BTreeMap<PluginName, u64>,
     /// Nodes with a known Admin API when the operation was requested. The order of its steps depends on them.
-    pub admins: BTreeMap<String, BTreeSet<NodeId>>,
+    pub admins: BTreeMap<OperationId, BTreeSet<NodeId>>,
 }
 
 pub struct Seen<'a> {
@@ -270,7 +271,7 @@ fn dropped(
     node: &NodeId,
     plugin: &PluginName,
     following: u64,
-    admins: &BTreeMap<String, BTreeSet<NodeId>>,
+    admins: &BTreeMap<OperationId, BTreeSet<NodeId>>,
     seen: &Seen<'_>,
 ) -> Judged {
     let operation = seen.latest(plugin);
@@ -328,7 +329,7 @@ fn attached(plugin: &PluginName, seen: &Seen<'_>) -> Judged {
 fn restored(
     node: &NodeId,
     plugin: &PluginName,
-    admins: &BTreeMap<String, BTreeSet<NodeId>>,
+    admins: &BTreeMap<OperationId, BTreeSet<NodeId>>,
     seen: &Seen<'_>,
 ) -> Judged {
     let Some(operation) = seen.truth.operation_on(&group(), plugin) else { return Ok(()) };

@@ -12,6 +12,7 @@ use kctl_control_plane::state::{ClusterState, Command};
 use kctl_shared::digest::Digest;
 use kctl_shared::method::Method;
 use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::time::Timestamp;
 
 use super::control::group;
@@ -121,7 +122,7 @@ pub fn call_off(state: &ClusterState, serial: u64) -> Option<Command> {
 
 #[derive(Clone)]
 pub struct Ask {
-    pub id: String,
+    pub id: OperationId,
     pub now: Timestamp,
     pub waves: Vec<String>,
     pub max_parallel: usize,
@@ -146,7 +147,7 @@ fn blank(plugin: &PluginName, ask: &Ask) -> Operation {
             node_deadline_ms: ask.node_deadline_ms,
             ..Policy::default()
         },
-        request_id: ask.id.clone(),
+        request_id: ask.id.to_string(),
         request_body: "b".into(),
         reason: String::new(),
         created_at: ask.now,

@@ -7,6 +7,7 @@ use kctl_control_plane::state::{ClusterState, Command, apply};
 use kctl_node_agent::ledger::Record;
 use kctl_node_agent::sync::plan::plan;
 use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{NodeSpec, NodeStatus, Placement, ReleaseRef};
 use kctl_shared::time::Timestamp;
 use rand::rngs::SmallRng;
@@ -328,7 +329,7 @@ impl World {
             _ => &["1", "25%", "100%"],
         };
         Ask {
-            id: format!("op-{serial}"),
+            id: OperationId::new(format!("op-{serial}")),
             now: self.members[member].clock(self.now),
             waves: waves.iter().map(|w| (*w).to_owned()).collect(),
             max_parallel: self.rng.random_range(1..=2),
@@ -337,7 +338,7 @@ impl World {
     }
 
     /// Sends a random request to this member. Returns the operation's id, if the request was possible.
-    pub fn request(&mut self, member: usize) -> Option<String> {
+    pub fn request(&mut self, member: usize) -> Option<OperationId> {
         let ask = self.ask(member);
         let (plugin, version) =
             (plugin(self.rng.random_range(0..PLUGINS.len())), self.rng.random_range(1..=3));
@@ -350,7 +351,7 @@ impl World {
             if parts.len() == PLUGINS.len() {
                 let (begun, parts): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
                 ids = begun;
-                commands = Some(requests::together(parts, &ask.id));
+                commands = Some(requests::together(parts, ask.id.as_str()));
                 self.count("begun together");
             }
         } else if undoes && let Some(undo) = requests::undo(state, &plugin, &ask) {
@@ -370,10 +371,16 @@ impl World {
     }
 
     /// The same request for every plugin, with the operation's id.
-    fn parts(&self, member: usize, version: u32, removes: bool, ask: &Ask) -> Vec<(String, Vec<Command>)> {
+    fn parts(
+        &self,
+        member: usize,
+        version: u32,
+        removes: bool,
+        ask: &Ask,
+    ) -> Vec<(OperationId, Vec<Command>)> {
         let state = &self.members[member].state;
         let one = |plugin: PluginName| {
-            let ask = Ask { id: format!("{}-{plugin}", ask.id), ..ask.clone() };
+            let ask = Ask { id: OperationId::new(format!("{}-{plugin}", ask.id)), ..ask.clone() };
             let commands = if removes {
                 requests::remove(state, &plugin, &ask)
             } else {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
-use kctl_shared::spec::{EntityReport, KongFacts, Stage};
+use kctl_shared::spec::{EntityReport, KongFacts, KongRole, Stage};
 use kctl_shared::time::Timestamp;
 
 use super::fleet::{Liveness, Report};
@@ -103,7 +103,7 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
     }
     let in_file = |node: &NodeId| {
         let kong = round.heard(node).map(|report| &report.status.kong);
-        let has_file = |kong: &&KongFacts| kong.database == "off" && kong.role != "data_plane";
+        let has_file = |kong: &&KongFacts| kong.database == "off" && kong.role != KongRole::DataPlane;
         kong.filter(has_file).is_some_and(|kong| kong.in_use.contains(operation.plugin.as_str()))
     };
     let others = round
@@ -202,8 +202,8 @@ fn copies(round: &Round<'_>) -> bool {
     let mut nodes = round.state.nodes_of(&round.operation.group).peekable();
     nodes.peek().is_some()
         && nodes.all(|(id, node)| {
-            let role = round.fleet.status(id).map(|status| status.kong.role.as_str());
-            !node.facts.has_admin_api && role == Some("data_plane")
+            let role = round.fleet.status(id).map(|status| &status.kong.role);
+            !node.facts.has_admin_api && role == Some(&KongRole::DataPlane)
         })
 }
 

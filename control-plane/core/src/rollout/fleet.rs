@@ -9,6 +9,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::mutant;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_shared::node_state::NodeState;
 use kctl_shared::spec::{Grant, KongState, NodeStatus, PluginStatus};
 use kctl_shared::time::Timestamp;
 
@@ -208,13 +209,13 @@ pub enum Liveness {
     Unknown,
 }
 
-impl Liveness {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Live => "Live",
-            Self::Suspect => "Suspect",
-            Self::Lost => "Lost",
-            Self::Unknown => "Unknown",
+impl From<Liveness> for NodeState {
+    fn from(liveness: Liveness) -> Self {
+        match liveness {
+            Liveness::Live => Self::Live,
+            Liveness::Suspect => Self::Suspect,
+            Liveness::Lost => Self::Lost,
+            Liveness::Unknown => Self::Unknown,
         }
     }
 }

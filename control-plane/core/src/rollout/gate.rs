@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, KongState};
 use kctl_shared::time::Timestamp;
 
@@ -148,7 +149,7 @@ fn trouble(
 }
 
 /// What a paused operation waits for, and what can be done.
-pub(crate) fn held(id: &str, hold: &Hold) -> WaitingOn {
+pub(crate) fn held(id: &OperationId, hold: &Hold) -> WaitingOn {
     let (reason, message) = match &hold.cause {
         Cause::Person { reason } => {
             let why = limits::because(reason);

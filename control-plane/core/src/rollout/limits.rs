@@ -2,6 +2,7 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, Grant, KongState, NodeStatus, Stage};
 
 use super::fleet::Fleet;
@@ -41,7 +42,7 @@ pub(crate) fn closed(round: &Round<'_>, kind: StepKind) -> Option<WaitingOn> {
 }
 
 /// Why the node may not be changed, if so.
-pub(crate) fn held(node: &NodeId, record: Option<&Node>, operation: &str) -> Option<WaitingOn> {
+pub(crate) fn held(node: &NodeId, record: Option<&Node>, operation: &OperationId) -> Option<WaitingOn> {
     let hold = record?.hold.as_ref()?;
     let message = format!(
         "node {node} is held{}; to continue: kctl node unhold {node}; to go on without it: kctl operation excuse {operation} --node {node} -m \

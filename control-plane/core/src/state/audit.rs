@@ -13,6 +13,7 @@ use std::sync::Arc;
 use kctl_shared::audit::{GENESIS, Record, Subject};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::GroupName;
+use kctl_shared::operation_id::OperationId;
 use serde::{Deserialize, Serialize};
 
 use super::command::{Command, LogStamp};
@@ -99,8 +100,8 @@ impl Audit {
     }
 }
 
-fn on(operation: &str) -> Subject {
-    Subject { operation: operation.to_owned(), ..Subject::default() }
+fn on(operation: &OperationId) -> Subject {
+    Subject { operation: operation.to_string(), ..Subject::default() }
 }
 
 pub(super) fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
@@ -133,7 +134,7 @@ fn draft(state: &ClusterState, command: &Command) -> Option<Draft> {
         return None;
     }
     let mut draft = of(command);
-    let operation = state.operations.get(&draft.subject.operation);
+    let operation = state.operations.get(draft.subject.operation.as_str());
     if let Some(operation) = operation.filter(|_| draft.subject.plugin.is_empty()) {
         draft.subject.plugin = operation.plugin.to_string();
         draft.subject.group = operation.group.to_string();

@@ -7,6 +7,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,7 @@ use super::configs::ConfigRevision;
 use super::maintenance::{GroupChange, NodeChange};
 use super::members::MemberAddress;
 use super::model::{NodeFacts, Release, SealingKey};
-use super::operation::{Cause, Intervention, Operation, OperationId, Phase, RequestKey, Step, Verdict};
+use super::operation::{Cause, Intervention, Operation, Phase, RequestKey, Step, Verdict};
 use super::sealing::Sealing;
 
 /// The position of a command in the log, and the time at which it was proposed. `apply` never lets that time go back.

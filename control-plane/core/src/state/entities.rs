@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::NodeId;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, Grant};
 
 use super::command::{Event, LogStamp, Rejection};
@@ -18,7 +19,7 @@ const MAX_ENTITIES: usize = 100_000;
 pub(super) fn assign_applier(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     node: NodeId,
     replaces: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
@@ -75,7 +76,7 @@ pub(super) fn scan_anew(operation: &mut Operation, at: LogStamp, step: usize) ->
 pub(super) fn record(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     step: usize,
     entities: BTreeMap<String, String>,
     saved: Option<Digest>,
@@ -116,7 +117,7 @@ pub(super) fn record(
 pub(super) fn conclude_attach(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     from: usize,
     refused: BTreeMap<String, Failure>,
     summary: String,

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use kctl_shared::digest::Digest;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::command::LogStamp;
 use super::model::{Group, Target};
-use super::operation::{Operation, OperationId, OperationKind};
+use super::operation::{Operation, OperationKind};
 
 /// Revisions of one plugin that are kept; the oldest go first.
 pub const KEPT_REVISIONS: usize = 20;

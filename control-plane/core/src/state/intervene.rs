@@ -7,6 +7,7 @@ mod pace;
 mod retry;
 
 use kctl_shared::codes::Code;
+use kctl_shared::operation_id::OperationId;
 
 pub(super) use abort::call_off;
 
@@ -18,7 +19,7 @@ use super::progress::at_step;
 pub(super) fn intervene(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     request: RequestKey,
     reason: String,
     what: Intervention,
@@ -28,7 +29,7 @@ pub(super) fn intervene(
 
     // Recognize a retry first: its own first try may have ended the operation.
     if let Some(record) = state.requests.get(&request.id) {
-        return if record.body == request.body && record.operation == id {
+        return if record.body == request.body && record.operation == *id {
             Ok(vec![done])
         } else {
             Err(Rejection::new(
@@ -75,7 +76,7 @@ pub(super) fn intervene(
 pub(super) fn hold(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     from: usize,
     cause: Cause,
 ) -> Result<Vec<Event>, Rejection> {

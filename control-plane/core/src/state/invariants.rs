@@ -40,7 +40,7 @@ pub fn check(state: &ClusterState) -> Vec<Violation> {
     for operation in state.live_operations() {
         let holder = state.plugin(&operation.group, &operation.plugin).and_then(|p| p.operation.as_ref());
         if holder != Some(&operation.id) {
-            fail("live-operation-holds-lock", operation.id.clone());
+            fail("live-operation-holds-lock", operation.id.to_string());
         }
         check_steps(operation, &mut fail);
         check_leavers(state, operation, &mut fail);
@@ -80,10 +80,10 @@ fn check_leavers(state: &ClusterState, operation: &Operation, fail: &mut impl Fn
 fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str, String)) {
     let hand = &operation.interventions;
     if (operation.phase == Phase::Paused) != hand.hold.is_some() {
-        fail("paused-iff-held", operation.id.clone());
+        fail("paused-iff-held", operation.id.to_string());
     }
     if hand.aborted && operation.phase != Phase::RollingBack {
-        fail("aborted-goes-back", operation.id.clone());
+        fail("aborted-goes-back", operation.id.to_string());
     }
     for step in operation.steps.iter().filter(|s| !s.is_over()) {
         if let Some((node, _)) = step.open_nodes().find(|(node, _)| hand.excused.contains_key(*node)) {
@@ -93,7 +93,7 @@ fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str
     for step in operation.steps.iter().filter(|s| s.phase == StepPhase::Done) {
         let tolerated = operation.policy.on_failure == OnFailure::Continue;
         if step.failed_nodes().count() > operation.policy.max_failures && !tolerated {
-            fail("barrier-passed-with-too-many-failures", operation.id.clone());
+            fail("barrier-passed-with-too-many-failures", operation.id.to_string());
         }
     }
 }

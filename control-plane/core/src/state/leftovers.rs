@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{EntityReport, EntityTask};
 
 use super::command::{Event, LogStamp, Rejection};
@@ -58,7 +59,7 @@ pub(crate) fn watch(
     able(false).chain(able(true)).take(WATCHERS).find(|id| *id == node)?;
     Some(EntityTask {
         grant: excused.values().copied().max()?,
-        operation: String::new(),
+        operation: OperationId::default(),
         plugin: plugin.clone(),
         delete: BTreeSet::new(),
         attach: BTreeSet::new(),

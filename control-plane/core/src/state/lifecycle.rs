@@ -2,6 +2,7 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::mutant;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::probe::Probe;
 use kctl_shared::spec::Grant;
 use kctl_shared::version;
@@ -186,7 +187,7 @@ fn attaches_what_was_taken(state: &ClusterState, operation: &Operation) -> bool 
 pub(super) fn finish(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     phase: Phase,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = state.operation(&id.to_owned())?;
@@ -210,7 +211,7 @@ pub(super) fn finish(
 }
 
 /// Ends an operation and releases its lock; the caller has checked that it may end.
-pub(super) fn end(state: &mut ClusterState, at: LogStamp, id: &str, phase: Phase) -> Vec<Event> {
+pub(super) fn end(state: &mut ClusterState, at: LogStamp, id: &OperationId, phase: Phase) -> Vec<Event> {
     let Some(operation) = state.operations.get(id).cloned() else { return Vec::new() };
     settle_plugin(state, at, &operation, phase);
     if let Some(operation) = state.operations.get_mut(id) {

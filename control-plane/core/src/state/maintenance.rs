@@ -6,6 +6,7 @@ use std::sync::Arc;
 use kctl_shared::codes::Code;
 use kctl_shared::mutant;
 use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::signature;
 use kctl_shared::spec::Grant;
 use serde::{Deserialize, Serialize};
@@ -314,7 +315,7 @@ fn release_from_operations(state: &mut ClusterState, at: LogStamp, node: &NodeId
 }
 
 /// Removes nodes that are leaving or gone from open steps. New steps may name them, because they are based on the past.
-pub(super) fn leave_out(state: &mut ClusterState, operation: &str) {
+pub(super) fn leave_out(state: &mut ClusterState, operation: &OperationId) {
     let stays = |node: &NodeId| state.nodes.get(node).is_some_and(|n| n.leaving.is_none());
     if let Some(operation) = state.operations.get_mut(operation) {
         for step in operation.steps.iter_mut().filter(|s| !s.is_over()) {

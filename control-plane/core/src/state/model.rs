@@ -9,6 +9,7 @@ use kctl_shared::level::Level;
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::nginx::NginxSetting;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Grant;
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,7 @@ use super::audit::Audit;
 use super::configs::Configs;
 use super::history::Revision;
 use super::members::Member;
-use super::operation::{Operation, OperationId, Step};
+use super::operation::{Operation, Step};
 use super::sealing::Sealing;
 use super::window::Window;
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use kctl_shared::digest::Digest;
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -18,9 +19,6 @@ use super::model::Target;
 
 pub use intervention::{Cause, Excuse, Hold, Intervention, Interventions, MAX_NOTES, Note, RequestKey};
 pub use policy::{OnFailure, Policy, Preflight, TrafficCheck};
-
-/// Chosen by the client that makes the request, so that a retry is recognised.
-pub type OperationId = String;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kctl_shared::codes::Code;
 use kctl_shared::mutant;
 use kctl_shared::name::NodeId;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, Grant};
 
 use super::batch;
@@ -14,14 +15,14 @@ use super::model::ClusterState;
 use super::operation::{Operation, OperationKind, Phase, RETRY_MS, Step, StepKind, StepPhase, Verdict};
 use super::{entities, fence};
 
-fn superseded(id: &str, why: &str) -> Rejection {
+fn superseded(id: &OperationId, why: &str) -> Rejection {
     Rejection::new(Code::SUPERSEDED, format!("operation {id}: {why}"))
 }
 
 /// The operation, if it has not ended and its cursor is at `step`: the compare-and-set for everything below.
 pub(super) fn at_step<'a>(
     state: &'a ClusterState,
-    id: &str,
+    id: &OperationId,
     step: usize,
 ) -> Result<&'a Operation, Rejection> {
     let operation = state.operation(&id.to_owned())?;
@@ -35,14 +36,14 @@ pub(super) fn at_step<'a>(
     Ok(operation)
 }
 
-fn edit<'a>(state: &'a mut ClusterState, id: &str) -> Result<&'a mut Operation, Rejection> {
+fn edit<'a>(state: &'a mut ClusterState, id: &OperationId) -> Result<&'a mut Operation, Rejection> {
     state.operations.get_mut(id).ok_or_else(|| superseded(id, "it no longer exists"))
 }
 
 pub(super) fn dispatch(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     step: usize,
     nodes: Vec<NodeId>,
 ) -> Result<Vec<Event>, Rejection> {
@@ -147,7 +148,7 @@ pub fn settled(
 pub(super) fn settle(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     step: usize,
     verdicts: BTreeMap<NodeId, Verdict>,
     starts: Option<u64>,
@@ -178,7 +179,7 @@ pub(super) fn settle(
 pub(super) fn advance(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     from: usize,
     summary: String,
     scanned: Option<Grant>,
@@ -239,7 +240,7 @@ pub(super) fn pass(operation: &mut Operation, at: LogStamp, from: usize, summary
 pub(super) fn reroute(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     from: usize,
     phase: Phase,
     error: Option<Failure>,
@@ -312,7 +313,7 @@ pub(super) fn turn(operation: &mut Operation, at: LogStamp, from: usize, mut ste
 pub(super) fn relapse(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     step: usize,
     failures: BTreeMap<NodeId, Failure>,
 ) -> Result<Vec<Event>, Rejection> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Failure;
 
 use super::audit::{CONTROL_PLANE, Draft};
@@ -10,7 +11,7 @@ use super::command::LogStamp;
 use super::lifecycle;
 use super::members::{Member, MemberAddress, Standing};
 use super::model::ClusterState;
-use super::operation::{OperationId, Phase};
+use super::operation::Phase;
 
 /// Sets the new epoch and members, and aborts all running operations: the nodes have moved on since the backup, so its
 /// old decisions must not be carried out. `backup`: the log index of the backup. Returns the aborted operations.

@@ -27,7 +27,7 @@ fn view(group: &GroupName, plugin: &PluginName, revision: &Revision) -> v1::Revi
         method: revision.method.name().into(),
         place: revision.method.place().into(),
         created_at: Some(Timestamp::to_proto(revision.at)),
-        operation: revision.operation.clone(),
+        operation: revision.operation.to_string(),
         reason: revision.reason.clone(),
         undo_to: revision.undo_to.unwrap_or_default(),
         entities: u32::try_from(revision.entities.len()).unwrap_or(u32::MAX),

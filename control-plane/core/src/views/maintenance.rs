@@ -2,6 +2,7 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
+use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1;
 use kctl_shared::time::Timestamp;
 
@@ -16,8 +17,8 @@ fn hold(hold: &Hold) -> v1::HoldView {
 }
 
 /// The state shown for a node whose agent is rejected.
-pub(super) fn refused(why: Why) -> &'static str {
-    if why == Why::RolledBack { "Quarantined" } else { "Refused" }
+pub(super) fn refused(why: Why) -> NodeState {
+    if why == Why::RolledBack { NodeState::Quarantined } else { NodeState::Refused }
 }
 
 pub(super) fn why_refused(id: &NodeId, refused: &Refused) -> v1::Condition {
@@ -36,7 +37,7 @@ pub(super) fn why_refused(id: &NodeId, refused: &Refused) -> v1::Condition {
 /// Adds holds and decommissioning to `view`. The state of an unreachable node stays as it is.
 pub(super) fn of(id: &NodeId, node: &Node, fleet: &Fleet, liveness: Liveness, view: &mut v1::NodeView) {
     view.hold = node.hold.as_ref().map(hold);
-    let mut say = |state: &str, code: Code, message: String| {
+    let mut say = |state: NodeState, code: Code, message: String| {
         if liveness == Liveness::Live {
             view.state = state.into();
         }
@@ -58,11 +59,11 @@ pub(super) fn of(id: &NodeId, node: &Node, fleet: &Fleet, liveness: Liveness, vi
         let waits = waits.map(|w| format!("; {} {}; instead of waiting: {instead}", w.code, w.message));
         let message =
             format!("being decommissioned; kctl forgets the node once {when}{}", waits.unwrap_or_default());
-        say("Leaving", Code::LEAVING, message);
+        say(NodeState::Leaving, Code::LEAVING, message);
         let (reason, since) = (leaving.reason.clone(), Some(leaving.since.to_proto()));
         view.leaving = Some(v1::HoldView { reason, since, drain: false });
     } else if let Some(hold) = &node.hold {
-        let state = if hold.drain { "Draining" } else { "Held" };
+        let state = if hold.drain { NodeState::Draining } else { NodeState::Held };
         say(
             state,
             Code::NODE_HELD,

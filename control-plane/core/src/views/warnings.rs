@@ -3,6 +3,7 @@
 use kctl_shared::attention::names;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
+use kctl_shared::operation_id::OperationId;
 
 use super::Sources;
 use crate::rollout::clones;
@@ -21,7 +22,11 @@ impl Sources<'_> {
         };
         let silent: Vec<_> = nodes.iter().filter(is_silent).map(NodeId::as_str).collect();
 
-        let id = if self.state.operations.contains_key(&operation.id) { &operation.id } else { "ID" };
+        let id = if self.state.operations.contains_key(&operation.id) {
+            &operation.id
+        } else {
+            &OperationId::new("ID")
+        };
         let then = match operation.kind {
             OperationKind::Remove => "without a time limit".into(),
             _ => format!("for {} s, then counts that as a failure", operation.policy.node_deadline_ms / 1000),

@@ -6,6 +6,7 @@ use kctl_core::state::operation::{Intervention, Operation, Phase, RequestKey, Ve
 use kctl_core::state::{ClusterState, Command, LogStamp, apply, invariants};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::time::Timestamp;
 
 use crate::world::World;
@@ -15,7 +16,7 @@ const BATCH: &str = "batch-1";
 /// A copy of the world's current operation for `plugin`, in a batch that has not begun.
 fn part(world: &World, plugin: &str) -> Operation {
     Operation {
-        id: format!("op-{plugin}"),
+        id: OperationId::new(format!("op-{plugin}")),
         request_id: format!("request-{plugin}"),
         plugin: PluginName::parse(plugin).unwrap(),
         batch: Some(BATCH.into()),
@@ -70,7 +71,7 @@ fn one_rejected_operation_rejects_the_batch_and_is_named() {
     let twice = Command::StartBatch {
         operations: vec![
             parts[0].clone(),
-            Operation { id: "x".into(), request_id: "x".into(), ..parts[0].clone() },
+            Operation { id: OperationId::new("x"), request_id: "x".into(), ..parts[0].clone() },
         ],
     };
     assert_eq!(world.try_propose(twice).unwrap_err(), "PLUGIN_BUSY");
@@ -111,7 +112,7 @@ impl Together {
     }
 
     fn of(&self, plugin: &str) -> &Operation {
-        &self.state.operations[&format!("op-{plugin}")]
+        &self.state.operations[format!("op-{plugin}").as_str()]
     }
 
     /// Dispatches and verifies all nodes of the plugin's current step.

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use kctl_core::state::ClusterState;
 use kctl_core::state::model::DETAILED_OPERATIONS;
 use kctl_core::state::operation::{Operation, Phase};
+use kctl_shared::operation_id::OperationId;
 
 use crate::world::World;
 
 const NODES: usize = 4;
 
 /// A world after more upgrades than keep their details, some of them failed; and each operation as it ended.
-fn lived() -> (World, BTreeMap<String, Operation>) {
+fn lived() -> (World, BTreeMap<OperationId, Operation>) {
     let (mut world, mut whole) = (World::new(13, NODES), BTreeMap::new());
     for n in 1..=DETAILED_OPERATIONS + 8 {
         if n % 4 == 3 {
@@ -64,7 +65,7 @@ fn a_decoded_state_equals_the_encoded_one() {
     // A state encoded by a member that keeps the details of all operations.
     let mut fuller = world.state.clone();
     for (id, operation) in whole {
-        fuller.operations.insert(id, operation);
+        fuller.operations.insert(OperationId::new(id), operation);
     }
     assert_ne!(fuller, world.state);
     assert_eq!(again(&fuller), world.state);

@@ -4,6 +4,7 @@ use kctl_core::rollout;
 use kctl_core::state::Command;
 use kctl_core::state::operation::{Phase, Policy, StepKind, StepPhase};
 use kctl_shared::codes::Code;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::EntityReport;
 
 use crate::world::World;
@@ -122,11 +123,11 @@ fn a_scan_for_another_operation_does_not_open_the_fence() {
     world.remove();
     world.run_until("all have dropped it", |w| w.waits_for("SCANNING"));
     let applier = world.operation().applier.clone().unwrap();
-    let advances = |operation: &str| {
+    let advances = |operation: &OperationId| {
         let mut fleet = world.fleet.clone();
         let scanned = EntityReport {
             grant: applier.grant,
-            operation: operation.to_owned(),
+            operation: operation.clone(),
             scans: 2,
             empty_in_a_row: 2,
             ..EntityReport::default()
@@ -136,5 +137,5 @@ fn a_scan_for_another_operation_does_not_open_the_fence() {
         plan.commands.iter().any(|c| matches!(c, Command::AdvanceCursor { .. }))
     };
     assert!(advances(&world.current), "the scan is the only thing missing");
-    assert!(!advances("another"));
+    assert!(!advances(&OperationId::new("another")));
 }

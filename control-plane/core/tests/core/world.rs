@@ -17,6 +17,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::served::{Answers, Served};
 use kctl_shared::spec::{
     Entity, EntityReport, Failure, Grant, KongFacts, KongState, NodeSpec, NodeStatus, PluginStatus,
@@ -70,7 +71,7 @@ pub struct World {
     index: u64,
     pub(crate) rng: SmallRng,
     pub(crate) seed: u64,
-    pub(crate) current: String,
+    pub(crate) current: OperationId,
     waiting: Vec<WaitingOn>,
     installations: u32,
     joined: usize,
@@ -113,7 +114,7 @@ impl World {
             index: 0,
             rng: SmallRng::seed_from_u64(seed),
             seed,
-            current: String::new(),
+            current: OperationId::default(),
             waiting: Vec::new(),
             installations: 0,
             joined: 0,
@@ -260,7 +261,7 @@ impl World {
     /// The code that rejects an undo with other entities than the removal deleted.
     pub fn undo_of_others(&mut self) -> String {
         let mut operation = self.operation().clone();
-        (operation.id, operation.request_id) = ("other".into(), "other".into());
+        (operation.id, operation.request_id) = (OperationId::new("other"), "other".into());
         operation.kind = OperationKind::Install;
         operation.steps = vec![Step::new(StepKind::Attach, 0, [])];
         operation.entities = BTreeMap::from([("mine".to_owned(), String::new())]);
@@ -276,7 +277,8 @@ impl World {
     pub fn refused_install(&mut self, version: &str, allow_downgrade: bool) -> Option<String> {
         let digest = Digest::of(version.as_bytes());
         let mut operation = self.operation().clone();
-        (operation.id, operation.request_id) = (format!("try {version}"), format!("try {version}"));
+        (operation.id, operation.request_id) =
+            (OperationId::new(format!("try {version}")), format!("try {version}"));
         operation.kind = OperationKind::Upgrade;
         operation.previous = self.state.plugin(&group(), &plugin()).and_then(|p| p.release);
         (operation.release, operation.allow_downgrade) = (digest, allow_downgrade);
@@ -361,7 +363,7 @@ impl World {
         }
         let undone = self.attach.take();
         let operation = Operation {
-            id: id.clone(),
+            id: OperationId::new(&id),
             kind,
             plugin: plugin(),
             group: group(),
@@ -408,7 +410,7 @@ impl World {
         let before = self.state.clone();
         assert!(self.propose(command));
         assert_eq!(ClusterState { clock: before.clock, ..self.state.clone() }, before);
-        self.current = id;
+        self.current = OperationId::new(id);
     }
 
     pub fn operation(&self) -> &Operation {

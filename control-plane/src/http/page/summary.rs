@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::attention::{names, would_restart};
+use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1::{AttentionView, OperationView, StatusView};
 
 use super::attention::mood;
@@ -101,20 +102,24 @@ fn members(view: &StatusView) -> Tile {
 }
 
 fn nodes(view: &StatusView) -> Tile {
-    let count = |state: &str| view.nodes.iter().filter(|n| n.state == state).count();
-    let live = count("Live");
+    let count = |state: &NodeState| view.nodes.iter().filter(|n| n.state == *state).count();
+    let live = count(&NodeState::Live);
     let value = format!("{live}/{}", view.nodes.len());
     let broken = view.nodes.iter().filter(|n| !would_restart(n)).count();
     let grave = view.attention.iter().filter(|item| is_grave(item));
     let troubled = grave.flat_map(|item| &item.nodes).collect::<BTreeSet<_>>().len();
-    let mut others: Vec<_> = [("Lost", "lost"), ("Suspect", "suspect"), ("Unknown", "not connected yet")]
-        .into_iter()
-        .filter(|(state, _)| count(state) > 0)
-        .map(|(state, word)| format!("{} {word}", count(state)))
-        .collect();
+    let mut others: Vec<_> = [
+        (NodeState::Lost, "lost"),
+        (NodeState::Suspect, "suspect"),
+        (NodeState::Unknown, "not connected yet"),
+    ]
+    .into_iter()
+    .filter(|(state, _)| count(state) > 0)
+    .map(|(state, word)| format!("{} {word}", count(&state)))
+    .collect();
     if broken > 0 {
         others.push(format!("{broken} would not restart"));
-    } else if troubled > count("Lost") {
+    } else if troubled > count(&NodeState::Lost) {
         others.push(format!("{troubled} need attention"));
     }
     let (note, mood) = if view.nodes.is_empty() {

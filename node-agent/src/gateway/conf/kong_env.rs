@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
-use kctl_shared::spec::Failure;
+use kctl_shared::spec::{Failure, KongRole};
 use sha2::{Digest as _, Sha256};
 
 use super::file::ConfFile;
@@ -143,14 +143,14 @@ impl KongEnv {
         self.get("lua_package_path").unwrap_or(DEFAULT_LUA_PATH)
     }
 
-    pub fn role(&self) -> &str {
-        self.get("role").unwrap_or("traditional")
+    pub fn role(&self) -> KongRole {
+        self.get("role").map_or(KongRole::Traditional, KongRole::parse)
     }
 
     /// Where a server answers. A data plane has no Admin API and a control plane no proxy, whatever the settings say.
     pub fn listener(&self, server: Server) -> Listener {
         match (server, self.role()) {
-            (Server::Admin, "data_plane") | (Server::Proxy, "control_plane") => Listener::Off,
+            (Server::Admin, KongRole::DataPlane) | (Server::Proxy, KongRole::ControlPlane) => Listener::Off,
             _ => Listener::of(server, |key| self.get(key)),
         }
     }
@@ -177,7 +177,7 @@ impl KongEnv {
     /// A hash that is equal for all Kongs of a hybrid cluster: of the certificate that they share, or of the one that
     /// signs theirs.
     pub fn cluster(&self) -> String {
-        if self.role() == "traditional" {
+        if self.role() == KongRole::Traditional {
             return String::new();
         }
         let key = if self.get("cluster_mtls") == Some("shared") { "cluster_cert" } else { "cluster_ca_cert" };
@@ -201,7 +201,7 @@ impl KongEnv {
 
     /// The id under which a data plane reports to its control plane. Kong 3.1 and later keep it in a file.
     pub fn plane_id(&self, prefix: &Path) -> String {
-        if self.role() != "data_plane" {
+        if self.role() != KongRole::DataPlane {
             return String::new();
         }
         let kept = || fs::read_to_string(prefix.join("kong.id")).unwrap_or_default();
@@ -272,7 +272,7 @@ impl KongEnv {
     /// A value without the certificates that Kong itself added.
     fn given(&self, key: &str) -> String {
         let value = self.get(key).unwrap_or_default();
-        if key != TRUSTED || self.role() != "data_plane" {
+        if key != TRUSTED || self.role() != KongRole::DataPlane {
             return value.to_owned();
         }
         let added = [self.get("cluster_cert"), self.get("cluster_ca_cert")];

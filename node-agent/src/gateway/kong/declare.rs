@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use kctl_kong_config::declarative::Edit;
 use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_shared::spec::{Failure, KongRole};
 
 use super::{Kong, posted};
 use crate::gateway::conf::kong_env::KongEnv;
@@ -27,7 +27,7 @@ pub(super) struct Readable(Mutex<Option<(SystemTime, u64, Names)>>);
 impl Kong {
     /// The declarative file that the agent's next reload loads; `None` if the node has a database or no such file.
     pub(super) fn declared_file(&self, armed: &KongEnv) -> Option<PathBuf> {
-        if armed.database() != "off" || armed.role() == "data_plane" {
+        if armed.database() != "off" || armed.role() == KongRole::DataPlane {
             return None;
         }
         let written = self.conf().ok().and_then(|file| file.conf.get("declarative_config"));

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Entity, Failure, LatePlane};
+use kctl_shared::spec::{Entity, Failure, KongRole, LatePlane};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -58,7 +58,7 @@ impl Kong {
         if let Some(file) = self.declared_file(armed) {
             return Declared::read(&file).map(Some);
         }
-        if armed.database() != "off" || armed.role() == "data_plane" {
+        if armed.database() != "off" || armed.role() == KongRole::DataPlane {
             return Ok(None);
         }
         let text = self.conf()?.conf.get("declarative_config_string");

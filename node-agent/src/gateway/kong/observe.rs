@@ -129,7 +129,7 @@ impl Kong {
             database: armed.database().to_owned(),
             datastore: armed.datastore(),
             propagation_ms: armed.propagation_ms(),
-            role: armed.role().to_owned(),
+            role: armed.role(),
             cluster: armed.cluster(),
             plane: armed.plane_id(self.prefix()),
             ..std::mem::take(facts)

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, LatePlane, LostPlane};
+use kctl_shared::spec::{Failure, KongRole, LatePlane, LostPlane};
 
 use super::Kong;
 use crate::durable;
@@ -19,7 +19,7 @@ const REPORTED: usize = 500;
 
 impl Kong {
     pub(super) async fn data_planes(&self) -> Result<Vec<DataPlane>, Failure> {
-        if self.armed()?.role() != "control_plane" {
+        if self.armed()?.role() != KongRole::ControlPlane {
             return Ok(Vec::new());
         }
         self.entities_api()?.data_planes().await
@@ -59,7 +59,7 @@ impl Kong {
     /// Adds the data planes that get no configuration from this Kong.
     pub(super) async fn observe_planes(&self, seen: &mut KongObserved) {
         // Trouble with the Admin API is already reported.
-        if seen.facts.role != "control_plane" || seen.enabled_in_cluster.is_none() {
+        if seen.facts.role != KongRole::ControlPlane || seen.enabled_in_cluster.is_none() {
             return;
         }
         let mut planes = self.data_planes().await.unwrap_or_default();

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_shared::name::PluginName;
+use kctl_shared::spec::KongRole;
 use tokio::time::Instant;
 
 use super::Kong;
@@ -145,7 +146,7 @@ impl Kong {
 
 fn has_proxy(armed: &KongEnv) -> bool {
     let is_off = |key| armed.get(key).is_some_and(|listen| listen.trim() == "off");
-    armed.role() != "control_plane" && !(is_off("proxy_listen") && is_off("stream_listen"))
+    armed.role() != KongRole::ControlPlane && !(is_off("proxy_listen") && is_off("stream_listen"))
 }
 
 /// The file of a setting like `logs/access.log combined`. Kong's standard streams are not the agent's.

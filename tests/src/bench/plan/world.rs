@@ -12,6 +12,7 @@ use kctl_control_plane::state::{ClusterState, Command, LogStamp, apply};
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{KongFacts, KongState, NodeStatus};
 use kctl_shared::time::Timestamp;
 
@@ -87,7 +88,7 @@ fn operation(number: usize, nodes: usize) -> Operation {
     let steps = runbook::install(&ClusterState::default(), &nodes, &waves).unwrap();
     let id = format!("0195e3a8-0000-7000-8000-{number:012}");
     Operation {
-        id: id.clone(),
+        id: OperationId::new(&id),
         kind: OperationKind::Install,
         plugin: plugin(number),
         group: group(),

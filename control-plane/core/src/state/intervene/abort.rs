@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
 use kctl_shared::mutant;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Failure;
 
 use super::rolling_back;
@@ -18,7 +19,7 @@ use crate::state::{batch, entities, interning, lifecycle, maintenance};
 pub(super) fn abort(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     from: usize,
     reason: String,
     steps: Vec<Step>,
@@ -31,7 +32,7 @@ pub(super) fn abort(
 pub(in crate::state) fn call_off(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     from: usize,
     error: Failure,
     aborted: bool,

@@ -2,6 +2,7 @@
 //! still required.
 
 use kctl_shared::codes::Code;
+use kctl_shared::operation_id::OperationId;
 
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::entities;
@@ -11,7 +12,7 @@ use crate::state::operation::{Excuse, Operation, Step, Verdict};
 pub(super) fn excuse(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     node: &kctl_shared::name::NodeId,
     reason: String,
 ) -> Result<Vec<Event>, Rejection> {

@@ -1,6 +1,7 @@
 //! `pause`, `resume`, `promote`.
 
 use kctl_shared::codes::Code;
+use kctl_shared::operation_id::OperationId;
 
 use super::{put_on_hold, release, rolling_back};
 use crate::state::command::{Event, LogStamp, Rejection};
@@ -11,7 +12,7 @@ use crate::state::progress::at_step;
 pub(super) fn pause(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     reason: String,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = state.operation(&id.to_owned())?;
@@ -28,7 +29,7 @@ pub(super) fn pause(
     Ok(Vec::new())
 }
 
-pub(super) fn resume(state: &mut ClusterState, id: &str) -> Result<Vec<Event>, Rejection> {
+pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<Vec<Event>, Rejection> {
     let operation = state.operation(&id.to_owned())?;
     let Some(hold) = operation.interventions.hold.clone() else {
         return Err(Rejection::new(Code::OPERATION_NOT_PAUSED, format!("operation {id} is not paused"))
@@ -50,7 +51,11 @@ pub(super) fn resume(state: &mut ClusterState, id: &str) -> Result<Vec<Event>, R
     Ok(Vec::new())
 }
 
-pub(super) fn promote(state: &mut ClusterState, id: &str, step: usize) -> Result<Vec<Event>, Rejection> {
+pub(super) fn promote(
+    state: &mut ClusterState,
+    id: &OperationId,
+    step: usize,
+) -> Result<Vec<Event>, Rejection> {
     let operation = at_step(state, id, step)?;
     let over = operation.steps[step].open_nodes().next().is_none();
     let failed = operation.stops_at(&operation.steps[step]).is_some();

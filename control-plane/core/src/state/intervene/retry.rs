@@ -1,6 +1,7 @@
 //! `retry`: runs the interrupted step again, and the steps after it.
 
 use kctl_shared::codes::Code;
+use kctl_shared::operation_id::OperationId;
 
 use super::release;
 use crate::state::command::{Event, LogStamp, Rejection};
@@ -13,7 +14,7 @@ use crate::state::progress::{at_step, turn};
 pub(super) fn retry(
     state: &mut ClusterState,
     at: LogStamp,
-    id: &str,
+    id: &OperationId,
     from: usize,
     mut steps: Vec<Step>,
 ) -> Result<Vec<Event>, Rejection> {

@@ -7,7 +7,7 @@ use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::proto::agent as pb;
 use kctl_shared::spec::NodeStatus;
@@ -164,7 +164,7 @@ impl Inventory {
     ) -> Result<(Ticket, mpsc::Receiver<Ask>), Fault> {
         let mut inner = self.lock();
         if let Some(present) = inner.sessions.get(&node) {
-            if present.boot > boot && !mutant::is("no-incarnation-check") {
+            if present.boot > boot && !Mutant::NoIncarnationCheck.is_planted() {
                 return Err(Fault::new(
                     Code::SUPERSEDED,
                     format!("a newer start of node {node}'s agent is connected"),

@@ -12,7 +12,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{NodeSpec, ReleaseRef};
 use kctl_shared::time::Timestamp;
@@ -70,7 +70,7 @@ impl Record {
     /// Counts another start of the agent. All other state stays, above all the fences.
     pub fn restart(&mut self) {
         self.boot += 1;
-        if mutant::is("fence-forgotten") {
+        if Mutant::FenceForgotten.is_planted() {
             self.spec = None;
         }
     }
@@ -96,7 +96,7 @@ impl Record {
             .hint(format!("kctl node approve {}", spec.node)));
         }
         let (new, old) = ((spec.epoch, spec.generation), (present.epoch, present.generation));
-        let slack = u64::from(mutant::is("fence-off-by-one"));
+        let slack = u64::from(Mutant::FenceOffByOne.is_planted());
         if (new.0, new.1 + slack) < old {
             return Err(Fault::new(Code::STALE_SPEC, format!("generation {new:?} is older than {old:?}")));
         }

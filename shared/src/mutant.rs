@@ -1,16 +1,77 @@
 //! Bugs that tests plant to prove that the simulations catch them. Each is one line in the code where such a bug could
 //! occur.
 //!
-//! Only builds with debug assertions have them; in a release build [`is`] is a constant `false`.
+//! Only builds with debug assertions have them; in a release build [`Mutant::is_planted`] is a constant `false`.
 
-#[cfg(debug_assertions)]
-pub use planted::{is, with};
+macro_rules! mutants {
+    ($($(#[$doc:meta])* $name:ident,)+) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Mutant { $($(#[$doc])* $name,)+ }
 
-/// Whether this bug is planted.
+        impl Mutant {
+            pub const ALL: &[Self] = &[$(Self::$name),+];
+
+            /// The name in `KCTL_MUTANT` and in the variables of the tests.
+            pub fn name(self) -> &'static str {
+                match self { $(Self::$name => stringify!($name),)+ }
+            }
+        }
+    };
+}
+
+mutants! {
+    /// `apply` trusts the proposer.
+    GuardOnlyAtPropose,
+    /// No scan for entities follows after the last node with an Admin API dropped the plugin.
+    SkipFinalScan,
+    /// Nodes without an Admin API drop a plugin first.
+    DisableOrderReversed,
+    /// Any answer of an agent counts as verified.
+    AppliedCountsAsVerified,
+    /// Files are deleted while old workers still need them.
+    OldWorkersIgnored,
+    /// An agent accepts the spec before its current one.
+    FenceOffByOne,
+    /// A restarted agent accepts any spec.
+    FenceForgotten,
+    /// Reports from before an agent's restart count.
+    NoIncarnationCheck,
+    /// Entities are deleted that were not recorded.
+    DeleteByName,
+    /// Nodes that join take no part in running operations.
+    JoinersSkipOperations,
+    /// A removal is aborted while files are being deleted.
+    AbortDuringPurge,
+    /// Nodes that join take no part in running removals.
+    JoinersSkipRemovals,
+    /// An outdated decision dispatches a held node.
+    HeldNodeDispatched,
+    /// A leaving node does not learn what was removed from the others.
+    LeaverKeepsRemoved,
+    /// Operations wait for a leaving node that was reinstalled.
+    LeaverWaitedFor,
+    /// An agent with a restored old state is accepted.
+    OldStateAccepted,
+    /// A new revision undoes what others changed elsewhere.
+    DriftOverwritten,
+    /// A node writes configurations although another one has the task.
+    ConfigTaskUnconfirmed,
+    /// A node's answer about an older revision counts.
+    ConfigAnswerUnchecked,
+    /// A revision that came during a hold is never written.
+    HeldCountsAsApplied,
+    /// One operation of a batch rolls back and another does not.
+    BatchInHalves,
+    /// The store acknowledges a write before it is on disk.
+    NoFdatasync,
+}
+
 #[cfg(not(debug_assertions))]
-#[inline(always)]
-pub const fn is(_: &str) -> bool {
-    false
+impl Mutant {
+    #[inline(always)]
+    pub const fn is_planted(self) -> bool {
+        false
+    }
 }
 
 #[cfg(debug_assertions)]
@@ -19,28 +80,34 @@ mod planted {
     use std::sync::OnceLock;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    /// Whether any thread ever planted a bug. Simulations ask [`is`] millions of times, mostly without one.
+    use super::Mutant;
+
+    /// Whether any thread ever planted a bug. Simulations ask millions of times, mostly without one.
     static ANY: AtomicBool = AtomicBool::new(false);
 
     thread_local! {
-        static PRESENT: Cell<&'static str> = const { Cell::new("") };
+        static PRESENT: Cell<Option<Mutant>> = const { Cell::new(None) };
     }
 
-    /// Whether this bug is planted: on this thread, or in the whole process because `KCTL_MUTANT` names it.
-    #[inline]
-    pub fn is(name: &str) -> bool {
-        static EVERYWHERE: OnceLock<Option<String>> = OnceLock::new();
-        let everywhere = EVERYWHERE.get_or_init(|| std::env::var("KCTL_MUTANT").ok());
-        let here = ANY.load(Ordering::Relaxed) && PRESENT.get() == name;
-        here || everywhere.as_deref() == Some(name)
-    }
+    impl Mutant {
+        /// Whether this bug is planted: on this thread, or in the whole process because `KCTL_MUTANT` names it.
+        #[inline]
+        pub fn is_planted(self) -> bool {
+            static EVERYWHERE: OnceLock<Option<Mutant>> = OnceLock::new();
+            let everywhere = EVERYWHERE.get_or_init(|| {
+                let name = std::env::var("KCTL_MUTANT").ok()?;
+                Self::ALL.iter().copied().find(|mutant| mutant.name() == name)
+            });
+            *everywhere == Some(self) || ANY.load(Ordering::Relaxed) && PRESENT.get() == Some(self)
+        }
 
-    /// Runs `what` with one bug planted on this thread; other threads are not affected.
-    pub fn with<R>(name: &'static str, what: impl FnOnce() -> R) -> R {
-        ANY.store(true, Ordering::Relaxed);
-        PRESENT.set(name);
-        let result = what();
-        PRESENT.set("");
-        result
+        /// Runs `what` with this bug planted on this thread; other threads are not affected.
+        pub fn plant<R>(self, what: impl FnOnce() -> R) -> R {
+            ANY.store(true, Ordering::Relaxed);
+            PRESENT.set(Some(self));
+            let result = what();
+            PRESENT.set(None);
+            result
+        }
     }
 }

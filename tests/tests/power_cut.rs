@@ -208,7 +208,11 @@ fn acknowledged_writes_survive_power_cuts_of_all_members() {
 #[test]
 fn a_store_that_does_not_sync_loses_acknowledged_writes() {
     let Some(disk) = disk() else { return };
-    let found = cut_again_and_again(&disk, number("KCTL_TEST_CUTS", 20), "no-fdatasync");
+    let found = cut_again_and_again(
+        &disk,
+        number("KCTL_TEST_CUTS", 20),
+        kctl_shared::mutant::Mutant::NoFdatasync.name(),
+    );
     println!("without syncing: {}", found.as_ref().unwrap_err());
 }
 

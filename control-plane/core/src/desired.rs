@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kctl_shared::configs::ConfigTask;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{EntityTask, Grant, HoldSpec, NodeSpec, PluginSpec, Signed};
 
@@ -195,7 +195,8 @@ fn config_task(state: &ClusterState, group: &Group, node: &NodeId) -> Option<Con
         grant: *grant,
         revision: revision.number,
         set: revision.set,
-        write: revision.applied.is_none() && !(group.hold.is_some() && mutant::is("held-counts-as-applied")),
+        write: revision.applied.is_none()
+            && !(group.hold.is_some() && Mutant::HeldCountsAsApplied.is_planted()),
         heal: group.configs.heal || group.configs.in_files,
         except: suspended(state, group),
         refused: revision.applied.clone().unwrap_or_default(),

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use kctl_net::network::cause;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 
 use super::journal::Journal;
 
@@ -186,7 +186,7 @@ impl Disk for SledDisk {
         }
         self.db.apply_batch(batch).map_err(io::Error::other)?;
         self.db.flush().map_err(io::Error::other)?;
-        if mutant::is("no-fdatasync") {
+        if Mutant::NoFdatasync.is_planted() {
             return Ok(());
         }
         self.sync_blobs()?;

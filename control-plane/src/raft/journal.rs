@@ -20,7 +20,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kctl_shared::fault::Fault;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 
 use super::disk::{Change, Disk, Record, SledDisk, corrupt};
 
@@ -160,7 +160,7 @@ impl Disk for Journal {
         present.number = present.number.wrapping_add(1);
         present.end = (present.end + record.len()).next_multiple_of(GRID);
         present.keep(changes);
-        if mutant::is("no-fdatasync") { Ok(()) } else { self.file.sync_data() }
+        if Mutant::NoFdatasync.is_planted() { Ok(()) } else { self.file.sync_data() }
     }
 
     fn scan(&self, prefix: &[u8]) -> io::Result<Vec<Record>> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::spec::{Entity, EntityReport, EntityTask, Failure, NodeSpec};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -161,7 +161,7 @@ fn is_nearly_over(task: &EntityTask, report: &EntityReport) -> bool {
 
 /// Whether the task permits deleting this entity. Only ids that the log recorded may be deleted.
 pub fn is_due(task: &EntityTask, entity: &Entity) -> bool {
-    task.delete.contains(&entity.id) || mutant::is("delete-by-name")
+    task.delete.contains(&entity.id) || Mutant::DeleteByName.is_planted()
 }
 
 /// Entities that must be saved before the log can record them.

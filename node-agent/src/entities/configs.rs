@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_shared::configs::{ConfigReport, ConfigTask, is_about_file};
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::spec::NodeSpec;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -35,12 +35,12 @@ const RETRY_FILE: Duration = Duration::from_secs(10);
 
 /// Whether the agent makes Kong's entity as the task wants it. `changed`: what the revision changes.
 pub fn is_due(task: &ConfigTask, changed: &BTreeSet<String>, id: &str) -> bool {
-    task.heal || (task.write && (changed.contains(id) || mutant::is("drift-overwritten")))
+    task.heal || (task.write && (changed.contains(id) || Mutant::DriftOverwritten.is_planted()))
 }
 
 /// Whether the agent asks the leader first if it still has the task. Another node can have it, although the lease lasts.
 pub fn asks_first(writes: bool) -> bool {
-    writes && !mutant::is("config-task-unconfirmed")
+    writes && !Mutant::ConfigTaskUnconfirmed.is_planted()
 }
 
 /// Runs until `shutdown`.

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::method::Method;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{KongState, Placement, PluginSpec, ReleaseRef};
 use kctl_shared::time::Timestamp;
@@ -244,7 +244,7 @@ impl Round<'_> {
         let keep: BTreeSet<_> = self.spec.staged.iter().map(ReleaseRef::placement).collect();
         let proven = self.observed.proven.listed.get(self.plugin).map(ReleaseRef::placement);
         let kong = &self.observed.kong;
-        let old_workers = kong.facts.old_workers > 0 && !mutant::is("old-workers-ignored");
+        let old_workers = kong.facts.old_workers > 0 && !Mutant::OldWorkersIgnored.is_planted();
         if old_workers || self.attempts.is_pausing(self.plugin, self.spec.grant, self.now) {
             return None;
         }

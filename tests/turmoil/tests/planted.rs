@@ -10,18 +10,16 @@ use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kctl_shared::mutant::Mutant;
 use kctl_turmoil::run::Outcome;
 
 /// Each bug must be caught within so many seeds; most need only a few.
 const WITHIN: u64 = 20;
 
-/// The name of each bug, and its effect. Some bugs need orders of events that are too rare here, such as a missed
-/// entity (`skip-f2`) or reports from before an agent's restart. The simulation covers them.
-const MUTANTS: [(&str, &str); 3] = [
-    ("applied-counts-as-verified", "an answer counts as verified"),
-    ("old-workers-ignored", "files are deleted while old workers still need them"),
-    ("fence-forgotten", "a restarted agent accepts any spec"),
-];
+/// Other bugs need orders of events that are too rare here, such as a missed entity or reports from before an agent's
+/// restart. The simulation covers them.
+const MUTANTS: [Mutant; 3] =
+    [Mutant::AppliedCountsAsVerified, Mutant::OldWorkersIgnored, Mutant::FenceForgotten];
 
 fn run(mutant: &str, seed: u64) -> Outcome {
     let mut command = Command::new(env!("CARGO_BIN_EXE_turmoil-run"));
@@ -58,13 +56,13 @@ fn every_planted_bug_is_caught() {
     let within = std::env::var("KCTL_TURMOIL_SEEDS").map_or(WITHIN, |n| n.parse().unwrap());
     let mut missed = Vec::new();
     println!("{:<28} {:>6}  what was seen", "bug", "seed");
-    for (name, what) in MUTANTS.iter().filter(|(name, _)| only.as_ref().is_none_or(|o| o == name)) {
+    for name in MUTANTS.map(Mutant::name).into_iter().filter(|name| only.as_ref().is_none_or(|o| o == name)) {
         match caught(name, within) {
             Some((seed, law)) => {
                 println!("{name:<28} {seed:>6}  {}", law.chars().take(150).collect::<String>());
             }
             None => {
-                println!("{name:<28} {:>6}  {what}", "-");
+                println!("{name:<28} {:>6}", "-");
                 missed.push(name);
             }
         }

@@ -5,7 +5,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 use kctl_shared::method::Method;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Failure, Grant, KongState, PluginStatus, ReleaseRef, Stage};
 use kctl_shared::time::Timestamp;
@@ -37,7 +37,7 @@ pub(crate) fn judge(
 
     // The node's answer comes first, so that a proof counts even if the node is held or overdue by now.
     if let Some(answer) = answer.filter(|a| !drained || a.failure.is_some()) {
-        if proof.is_given(place.node, answer) || mutant::is("applied-counts-as-verified") {
+        if proof.is_given(place.node, answer) || Mutant::AppliedCountsAsVerified.is_planted() {
             return Judgement::Over(Verdict::Verified);
         }
         if let (Some(failure), false) = (&answer.failure, step.kind.waits_for_ever()) {
@@ -193,7 +193,9 @@ pub(crate) fn before_passing(round: &Round<'_>, step: &Step) -> Option<Vec<Waiti
     let next = operation.steps.get(operation.cursor + 1)?;
     let settled = step.nodes.values().filter_map(|n| n.finished_at).max().unwrap_or_default();
     fence::grant(round.state, operation, operation.cursor)?;
-    if let Some(waiting) = super::detach::fence(round, settled).filter(|_| !mutant::is("skip-f2")) {
+    if let Some(waiting) =
+        super::detach::fence(round, settled).filter(|_| !Mutant::SkipFinalScan.is_planted())
+    {
         return Some(vec![waiting]);
     }
 
@@ -205,7 +207,7 @@ pub(crate) fn before_passing(round: &Round<'_>, step: &Step) -> Option<Vec<Waiti
             round.heard(node).and_then(|r| r.status.plugins.get(&operation.plugin)).map(|p| p.old_workers);
         match count {
             Some(0) => None,
-            Some(_) if mutant::is("old-workers-ignored") => None,
+            Some(_) if Mutant::OldWorkersIgnored.is_planted() => None,
             Some(n) => Some((n, format!("{n} old workers of Kong still run on {node}"))),
             None => Some((0, format!("{node} has not reported its old workers yet"))),
         }

@@ -4,7 +4,7 @@
 //! together, and roll back together.
 
 use kctl_shared::codes::Code;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::spec::Failure;
 
 use super::{Round, WaitingOn, runbook};
@@ -15,7 +15,7 @@ use crate::state::operation::{Operation, Phase, Step, StepKind};
 /// Rolls the operation back if another one of its batch does, whatever it waits for.
 pub(crate) fn follow(round: &Round<'_>) -> Option<Command> {
     let operation = round.operation;
-    if operation.phase == Phase::RollingBack || mutant::is("batch-in-halves") {
+    if operation.phase == Phase::RollingBack || Mutant::BatchInHalves.is_planted() {
         return None;
     }
     let other = batch::gone_back(round.state, operation)?;
@@ -32,7 +32,8 @@ pub(crate) fn follow(round: &Round<'_>) -> Option<Command> {
 
 /// Why an install waits before its last step although all its nodes are done. After that step it cannot roll back.
 pub(crate) fn last_step(round: &Round<'_>) -> Option<WaitingOn> {
-    let other = batch::behind(round.state, round.operation).filter(|_| !mutant::is("batch-in-halves"))?;
+    let other =
+        batch::behind(round.state, round.operation).filter(|_| !Mutant::BatchInHalves.is_planted())?;
     let message = format!(
         "this operation finishes together with the one for {}, which is not ready yet (operation {})",
         other.plugin, other.id

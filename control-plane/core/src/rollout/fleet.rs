@@ -7,7 +7,7 @@ use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::node_state::NodeState;
 use kctl_shared::spec::{Grant, KongState, NodeStatus, PluginStatus};
@@ -101,7 +101,7 @@ pub fn stranger(
         return None;
     }
     let forgot = heard > generation && heard > known.since.index;
-    let behind = (forgot || is_behind(state, node, generation)) && !mutant::is("set-back-taken-in");
+    let behind = (forgot || is_behind(state, node, generation)) && !Mutant::OldStateAccepted.is_planted();
     (known.boot > boot || behind).then_some(Why::RolledBack)
 }
 

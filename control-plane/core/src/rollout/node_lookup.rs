@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use std::collections::btree_map;
 use std::iter::Peekable;
 
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{Grant, PluginStatus};
 
@@ -50,7 +50,7 @@ impl<'a> Place<'a> {
 /// `report`, if it came from the agent start that is currently registered.
 pub(crate) fn present<'a>(record: Option<&Node>, report: Option<&'a Report>) -> Option<&'a Report> {
     let boot = record?.boot;
-    report.filter(|r| r.boot == boot || mutant::is("no-incarnation-check"))
+    report.filter(|r| r.boot == boot || Mutant::NoIncarnationCheck.is_planted())
 }
 
 /// Joins `entries`, which are in order of node ids, with records and reports. `of`: how many nodes the step has.

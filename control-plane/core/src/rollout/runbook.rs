@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::fault::Fault;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
 
 use super::waves;
@@ -44,7 +44,7 @@ pub fn install_after(
 /// `INVALID_ROLLOUT`.
 pub fn remove(state: &ClusterState, nodes: &[NodeId], waves: &[String]) -> Result<Vec<Step>, Fault> {
     let mut steps = vec![Step::new(StepKind::Detach, 0, [])];
-    let order = by_admin(state, nodes, !mutant::is("disable-order-reversed"));
+    let order = by_admin(state, nodes, !Mutant::DisableOrderReversed.is_planted());
     steps.extend(in_waves(state, StepKind::Disable, &order, waves)?);
     steps.push(Step::new(StepKind::Purge, 0, nodes.iter().cloned()));
     Ok(steps)

@@ -6,7 +6,7 @@
 use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::name::PluginName;
 
 use super::command::{Event, LogStamp, Rejection};
@@ -100,7 +100,7 @@ fn is_settled(operation: &Operation, step: &Step) -> bool {
 /// # Errors
 /// `SUPERSEDED` when it has to roll back with another one of its batch.
 pub(super) fn goes_on(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
-    if operation.phase == Phase::RollingBack || mutant::is("batch-in-halves") {
+    if operation.phase == Phase::RollingBack || Mutant::BatchInHalves.is_planted() {
         return Ok(());
     }
     match gone_back(state, operation) {
@@ -118,7 +118,7 @@ pub(super) fn goes_on(state: &ClusterState, operation: &Operation) -> Result<(),
 /// # Errors
 /// `PAST_POINT_OF_NO_RETURN` when another operation of the batch can no longer roll back.
 pub(super) fn may_go_back(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
-    let Some(other) = past_return(state, operation).filter(|_| !mutant::is("batch-in-halves")) else {
+    let Some(other) = past_return(state, operation).filter(|_| !Mutant::BatchInHalves.is_planted()) else {
         return Ok(());
     };
     let message = format!(

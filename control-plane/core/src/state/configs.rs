@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_shared::codes::Code;
 use kctl_shared::configs::SecretFields;
 use kctl_shared::digest::Digest;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
@@ -183,7 +183,7 @@ pub(super) fn conclude(
 ) -> Result<Vec<Event>, Rejection> {
     let same = state.groups.get(group).is_some_and(|g| suspended(state, g) == *except);
     let configs = state.groups.get_mut(group).map(|g| &mut g.configs);
-    let fits = |c: &&mut Configs| c.answers(answer) || mutant::is("config-answer-unchecked");
+    let fits = |c: &&mut Configs| c.answers(answer) || Mutant::ConfigAnswerUnchecked.is_planted();
     let superseded = || Rejection::new(Code::SUPERSEDED, format!("group {group} waits for another answer"));
     let configs = configs.filter(fits).filter(|_| same).ok_or_else(superseded)?;
     let newest = configs.revisions.last_mut().filter(|r| r.applied.is_none()).ok_or_else(superseded)?;

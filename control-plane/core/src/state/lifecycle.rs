@@ -1,7 +1,7 @@
 //! Starts and ends operations.
 
 use kctl_shared::codes::Code;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::probe::Probe;
 use kctl_shared::spec::Grant;
@@ -245,7 +245,12 @@ fn settle_plugin(state: &mut ClusterState, at: LogStamp, operation: &Operation, 
 
     if gone {
         group.plugins.remove(&operation.plugin);
-        leftovers::keep(group, at, operation, if mutant::is("leavers-keep") { Vec::new() } else { leaving });
+        leftovers::keep(
+            group,
+            at,
+            operation,
+            if Mutant::LeaverKeepsRemoved.is_planted() { Vec::new() } else { leaving },
+        );
     } else if let Some(plugin) = group.plugins.get_mut(&operation.plugin) {
         plugin.operation = None;
         plugin.grant = at.grant();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kctl_shared::codes::Code;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::signature;
@@ -358,7 +358,7 @@ fn readmit(
     let record = state.nodes.get_mut(node).ok_or_else(|| unknown(node))?;
     record.succeeds |= record.nonce != nonce;
     (record.nonce, record.boot, record.since) = (nonce, boot, at.grant());
-    if record.leaving.is_some() && !mutant::is("leaver-waited-for") {
+    if record.leaving.is_some() && !Mutant::LeaverWaitedFor.is_planted() {
         // No barrier waits for a leaving node, and its spec already tells the agent to remove everything.
         return Ok(());
     }

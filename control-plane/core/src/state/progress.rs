@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, Grant};
@@ -29,7 +29,7 @@ pub(super) fn at_step<'a>(
     if operation.phase.has_ended() {
         return Err(superseded(id, "it has ended"));
     }
-    let moved = operation.cursor != step && !mutant::is("guard-only-at-propose");
+    let moved = operation.cursor != step && !Mutant::GuardOnlyAtPropose.is_planted();
     if moved || step >= operation.steps.len() {
         return Err(superseded(id, "its cursor has moved"));
     }
@@ -69,7 +69,8 @@ pub(super) fn dispatch(
                 ));
             }
         }
-        if state.nodes.get(node).is_some_and(|n| n.hold.is_some()) && !mutant::is("held-let-act") {
+        if state.nodes.get(node).is_some_and(|n| n.hold.is_some()) && !Mutant::HeldNodeDispatched.is_planted()
+        {
             return Err(superseded(id, &format!("node {node} is held")));
         }
     }
@@ -100,7 +101,7 @@ pub(super) fn dispatch(
 /// directive before the detach barrier, and deletes no file before the plugin has left every running worker.
 fn guard_order(operation: &Operation, step: usize) -> Result<(), Rejection> {
     let kind = operation.steps[step].kind;
-    if mutant::is("guard-only-at-propose") {
+    if Mutant::GuardOnlyAtPropose.is_planted() {
         return Ok(());
     }
     if operation.steps[..step].iter().any(|s| !s.is_over()) {
@@ -203,7 +204,7 @@ pub(super) fn advance(
     }
 
     batch::goes_on(state, operation)?;
-    if let Some(other) = batch::behind(state, operation).filter(|_| !mutant::is("batch-in-halves")) {
+    if let Some(other) = batch::behind(state, operation).filter(|_| !Mutant::BatchInHalves.is_planted()) {
         return Err(superseded(id, &format!("operation {} of the same batch is not ready yet", other.id)));
     }
     guard_order(operation, from)?;

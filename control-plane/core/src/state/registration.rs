@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kctl_shared::codes::Code;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::{KongFacts, KongState};
 
@@ -78,7 +78,7 @@ pub(super) fn register_node(
             .hint("give the agent the group it was registered with"));
         }
     }
-    if latest.is_some_and(|latest| boot < latest) && !mutant::is("no-incarnation-check") {
+    if latest.is_some_and(|latest| boot < latest) && !Mutant::NoIncarnationCheck.is_planted() {
         return Err(Rejection::new(
             Code::SUPERSEDED,
             format!("a newer start of the agent of node {id} is already registered"),
@@ -181,7 +181,7 @@ pub(super) fn admins_first(steps: &mut Vec<Step>, nodes: &BTreeMap<NodeId, Node>
         return;
     };
     let mixed = steps[first..].iter().any(|s| disables(s) && any_admin_api(nodes, s, true));
-    if !mixed || mutant::is("disable-order-reversed") {
+    if !mixed || Mutant::DisableOrderReversed.is_planted() {
         return;
     }
     let at = steps.iter().position(disables).unwrap_or_default();
@@ -216,8 +216,8 @@ pub(super) fn include(operation: &mut Operation, nodes: &BTreeMap<NodeId, Node>,
     }
 
     let kinds: &[StepKind] = match operation.kind {
-        _ if mutant::is("frozen-members") => &[],
-        OperationKind::Remove if mutant::is("joiner-straight-to-active") => &[],
+        _ if Mutant::JoinersSkipOperations.is_planted() => &[],
+        OperationKind::Remove if Mutant::JoinersSkipRemovals.is_planted() => &[],
         // An aborted removal: entities are re-created only when this node has the plugin too.
         OperationKind::Remove if operation.phase == Phase::RollingBack => &[StepKind::Restore],
         OperationKind::Install | OperationKind::Upgrade => &[StepKind::Enable],

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
-use kctl_shared::mutant;
+use kctl_shared::mutant::Mutant;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Failure;
 
@@ -42,7 +42,7 @@ pub(in crate::state) fn call_off(
     let operation = at_step(state, id, from)?;
     rolling_back(operation)?;
     let removes = operation.kind == OperationKind::Remove;
-    if removes && operation.is_past_return() && !mutant::is("abort-allowed-after-B2") {
+    if removes && operation.is_past_return() && !Mutant::AbortDuringPurge.is_planted() {
         let message = format!("operation {id} has already begun to delete the files of {}", operation.plugin);
         return Err(Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message)
             .hint(format!("wait until it ends, then install {} again", operation.plugin)));

@@ -1,4 +1,5 @@
 //! The actions of the agent.
+#![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::fmt;

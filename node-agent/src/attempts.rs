@@ -1,4 +1,5 @@
 //! Records what was tried under which grant, and when to retry.
+#![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 

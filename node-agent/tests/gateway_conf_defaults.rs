@@ -4,6 +4,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+#[path = "../../tests/src/skip.rs"]
+mod skip;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -76,8 +79,7 @@ fn check(path: &Path, text: &[u8], grammar: Grammar) {
 #[ignore = "needs KCTL_TEST_CONFS, a directory with Kong's default files"]
 fn edits_of_kongs_default_files_can_be_undone() {
     let Some(directory) = std::env::var_os("KCTL_TEST_CONFS") else {
-        eprintln!("skipped: KCTL_TEST_CONFS is not set");
-        return;
+        return skip::skip("KCTL_TEST_CONFS is not set");
     };
     let mut checked = 0;
     for entry in std::fs::read_dir(directory).unwrap() {

@@ -8,6 +8,8 @@
 
 #[path = "conformance/node.rs"]
 mod node;
+#[path = "../../tests/src/skip.rs"]
+mod skip;
 
 #[path = "conformance/add_plugin.rs"]
 mod add_plugin;

@@ -16,10 +16,12 @@ pub mod newcomer;
 pub mod plugins;
 pub mod relay;
 pub mod shapes;
+mod skip;
 pub mod small;
 pub mod wait;
 pub mod watched;
 pub mod web;
 
 pub use cluster::Cluster;
+pub use skip::skip;
 pub use wait::until;

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::cluster::{Ran, kctl_binary};
 use crate::hosts::{Daemon, Hosts};
-use crate::until;
+use crate::{skip, until};
 
 pub const MEMBERS: [u8; 3] = [1, 2, 3];
 pub const NODES: [u8; 3] = [4, 5, 6];
@@ -32,9 +32,8 @@ impl Net {
     pub fn start(encrypted: bool) -> Option<Self> {
         let hosts = match Hosts::new(DESK) {
             Ok(hosts) => hosts,
-            Err(why) if std::env::var("KCTL_TESTS_STRICT").is_ok_and(|v| v == "1") => panic!("{why}"),
             Err(why) => {
-                eprintln!("skipped: {why}");
+                skip(why);
                 return None;
             }
         };

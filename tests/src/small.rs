@@ -6,22 +6,23 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::skip;
+
 #[derive(Debug)]
 pub struct Small {
     at: PathBuf,
 }
 
 impl Small {
-    /// Mounts a tmpfs with these options, as for `mount -o`. Returns `None` if mounting is not possible, and prints
-    /// why.
+    /// Mounts a tmpfs with these options, as for `mount -o`. Returns `None` and skips the test if mounting is not possible.
     pub fn mount(at: &Path, options: &str) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("only root can mount a small file system; skipped");
+            skip("only root can mount a small file system");
             return None;
         }
         fs::create_dir_all(at).unwrap();
         if !mount(at, options) {
-            eprintln!("mounting is not possible here; skipped");
+            skip("mounting is not possible here");
             return None;
         }
         fs::set_permissions(at, fs::Permissions::from_mode(0o755)).unwrap();

@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use kctl_tests::cluster::{Ran, kctl_binary};
-use kctl_tests::until;
+use kctl_tests::{skip, until};
 use serde_json::{Value, json};
 
 use bench::{codes, doctor, first, healed, load, place, ran, replace, tree, use_it, with_plugins};
@@ -137,8 +137,7 @@ fn the_reason_why_a_plugin_does_not_load_is_found_without_a_running_kong() {
 #[test]
 fn files_that_workers_cannot_read_are_made_readable() {
     if !rustix::process::geteuid().is_root() {
-        eprintln!("only root can run workers as another user; skipped");
-        return;
+        return skip("only root can run workers as another user");
     }
     let node = with_plugins("plugins = bundled,foo", &["foo"]);
     node.start();

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use kctl_package::{LoadOptions, Unread, load};
 use kctl_tests::cluster::{Cluster, Ran, kctl_binary};
-use kctl_tests::plugins;
+use kctl_tests::{plugins, skip};
 
 fn kctl(dir: &Path, args: &[&str]) -> Ran {
     Command::new(kctl_binary()).args(args).current_dir(dir).env("HOME", dir).output().unwrap().into()
@@ -80,9 +80,7 @@ fn luarocks_and_tar_accept_packed_plugins() {
     assert_eq!(files(&temp.path().join("kong-plugin-packed_up-1.2.3-1/kong")), placed);
 
     if Command::new("luarocks").arg("--version").output().is_err() {
-        assert!(std::env::var("KCTL_TESTS_STRICT").is_err(), "luarocks is not installed");
-        eprintln!("luarocks is not installed: packed files are not tested with it");
-        return;
+        return skip("luarocks is not installed");
     }
     let luarocks = |dir: &Path, args: &[&str]| {
         let mut command = Command::new("luarocks");

@@ -23,6 +23,7 @@ use kctl_shared::name::{GroupName, NodeId};
 use kctl_tests::cluster::hold;
 use kctl_tests::dice::number;
 use kctl_tests::members::Members;
+use kctl_tests::skip;
 
 const DIR: &str = "KCTL_POWER_DIR";
 const ADDRESSES: &str = "KCTL_POWER_ADDRESSES";
@@ -188,9 +189,8 @@ fn cut_again_and_again(disk: &Disk, cuts: u64, mutant: &str) -> Result<usize, St
 fn disk() -> Option<Disk> {
     match Disk::new() {
         Ok(disk) => Some(disk),
-        Err(why) if std::env::var("KCTL_TESTS_STRICT").is_ok_and(|v| v == "1") => panic!("{why}"),
         Err(why) => {
-            eprintln!("skipped: {why}");
+            skip(why);
             None
         }
     }

@@ -14,7 +14,7 @@ use kctl_tests::cluster::{Cluster, Ran};
 use kctl_tests::daemon::{Daemon, stop};
 use kctl_tests::newcomer::agent_config;
 use kctl_tests::shapes::use_on_route;
-use kctl_tests::{plugins, until};
+use kctl_tests::{plugins, skip, until};
 
 struct Upgrade {
     /// First, so that they end before the cluster's directory is deleted.
@@ -72,9 +72,10 @@ impl Upgrade {
 }
 
 #[test]
+#[ignore = "needs a released executable: KCTL_TEST_RELEASED=FILE; tests/soak builds them"]
 fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
     let Some(released) = std::env::var_os("KCTL_TEST_RELEASED").map(PathBuf::from) else {
-        return eprintln!("skipped: KCTL_TEST_RELEASED names no executable");
+        return skip("KCTL_TEST_RELEASED names no executable");
     };
     let cluster = Cluster::start_of(&released, 3, 3, &["--no-restart"]);
     let mut up = Upgrade { replaced: Vec::new(), cluster, released };

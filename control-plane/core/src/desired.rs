@@ -1,5 +1,4 @@
 //! Derives the spec of each node from the replicated decisions. Specs are never stored.
-#![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 

@@ -7,6 +7,7 @@
 //! - [`record`]: the encoding of data that members store and send
 //!
 //! Clocks, disks and connections are in `kctl-control-plane`.
+#![deny(clippy::disallowed_methods)]
 
 pub mod desired;
 pub mod record;

@@ -2,7 +2,6 @@
 //!
 //! [`plan`] is pure. Its inputs are the replicated state, the agents' reports and the time. It keeps nothing between
 //! two calls, so a new leader needs only these three.
-#![deny(clippy::disallowed_methods)]
 
 mod attach;
 pub mod barrier;

@@ -2,7 +2,6 @@
 //!
 //! [`apply`] is pure, deterministic and total: no clock, no randomness, no environment, no I/O, no hash-map order. Time
 //! and ids arrive in the command. Each handler checks first and mutates afterwards, so a [`Rejection`] changes nothing.
-#![deny(clippy::disallowed_methods)]
 
 pub mod access;
 pub mod audit;

@@ -29,7 +29,7 @@ use crate::gateway::conf::kong_conf::ConfError;
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::dialect::{Dialect, Grammar};
 use crate::gateway::process::{self, Tree};
-use crate::gateway::{start_command, start_environment, working_directory};
+use crate::gateway::{locate, start_command, start_environment, working_directory};
 
 pub use subject::subject;
 
@@ -215,10 +215,13 @@ fn others(path: &Path, values: &BTreeMap<String, String>, env: &KongEnv, grammar
         values.iter().filter(differs).map(|(key, _)| key.clone()).collect::<BTreeSet<_>>()
     };
     let mine = contradicts(values);
+    if mine.is_empty() {
+        return Vec::new();
+    }
+
     let beside = path.parent().and_then(|dir| std::fs::read_dir(dir).ok()).into_iter().flatten().flatten();
-    let usual = ["/etc/kong/kong.conf", "/etc/kong.conf"].map(PathBuf::from);
     let beside = beside.map(|e| e.path()).filter(|p| p.extension().is_some_and(|e| e == "conf"));
-    let mut found: Vec<PathBuf> = beside.chain(usual).collect();
+    let mut found: Vec<PathBuf> = beside.chain(locate::usual_confs()).collect();
     found.sort();
     found.dedup();
     let me = std::fs::canonicalize(path).ok();

@@ -8,8 +8,6 @@ use kctl_shared::fault::Fault;
 
 use super::process;
 
-/// Where Kong itself looks for its configuration, in its order.
-const CONFS: [&str; 2] = ["/etc/kong/kong.conf", "/etc/kong.conf"];
 /// Kong's default.
 const PREFIX: &str = "/usr/local/kong";
 
@@ -35,12 +33,19 @@ pub fn prefix() -> Result<PathBuf, Fault> {
 /// The configuration file that Kong finds by itself. A Kong that takes all its settings from the environment has none;
 /// the agent then creates one at the first default path.
 pub fn conf() -> PathBuf {
-    CONFS.iter().map(PathBuf::from).find(|path| path.exists()).unwrap_or_else(|| CONFS[0].into())
+    let [first, second] = usual_confs();
+    if !first.exists() && second.exists() { second } else { first }
+}
+
+/// Where Kong itself looks for its configuration, in its order. Tests put another directory in place of the machine's.
+pub fn usual_confs() -> [PathBuf; 2] {
+    let etc = PathBuf::from(env::var_os("KCTL_TEST_ETC").unwrap_or_else(|| "/etc".into()));
+    [etc.join("kong/kong.conf"), etc.join("kong.conf")]
 }
 
 /// Whether Kong finds the file without being given its path.
 pub fn is_usual(conf: &Path) -> bool {
-    CONFS.iter().any(|usual| conf == Path::new(usual))
+    usual_confs().iter().any(|usual| conf == usual)
 }
 
 /// # Errors

@@ -19,6 +19,14 @@ use super::version;
 /// Where `kong` looks when no `-c` is given.
 pub const DEFAULT_FILES: [&str; 2] = ["/etc/kong/kong.conf", "/etc/kong.conf"];
 
+/// Whether this stand-in is installed as the machine's Kong. One in a build directory or a development cluster is not,
+/// and leaves the default files to the real Kong that may own them.
+pub fn is_installed() -> bool {
+    let program = std::env::args_os().next().unwrap_or_default();
+    let program = Path::new(&program);
+    program.starts_with("/usr") || program.components().count() == 1
+}
+
 /// Where a configuration's text comes from.
 #[derive(Debug, Default)]
 pub struct Sources<'a> {

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::node::{Datastore, Node, http};
 use crate::recorded::{Exchange, compare, read};
+use crate::skip::skip;
 
 fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded")
@@ -60,7 +61,7 @@ fn a_declarative_configuration_is_replaced_as_a_whole() {
 #[test]
 #[ignore = "needs an empty real Kong with the plugins of tests/recorded/lua: KCTL_TEST_ADMIN=ADDRESS:PORT"]
 fn a_real_kong_gives_the_recorded_answers() {
-    let address = std::env::var("KCTL_TEST_ADMIN").expect("KCTL_TEST_ADMIN is the address of its Admin API");
+    let Ok(address) = std::env::var("KCTL_TEST_ADMIN") else { return skip("KCTL_TEST_ADMIN is not set") };
     let address = address.parse().unwrap();
     let send = |method: &str, path: &str, body: &str| {
         let answer = http(address, method, path, Some(body).filter(|body| !body.is_empty())).unwrap();

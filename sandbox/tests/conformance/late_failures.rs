@@ -1,6 +1,7 @@
 //! Plugins that load and fail later: in init_worker, in the Admin API, in a request.
 
 use crate::node::{GOLDEN_SCHEMA, Node};
+use crate::skip::skip;
 
 fn add(node: &Node, modules: &[(&str, &str)]) {
     node.plugin("broken", modules);
@@ -159,8 +160,7 @@ return H
 fn files_that_only_root_can_read_load_in_the_master_and_fail_in_workers() {
     use std::os::unix::fs::PermissionsExt;
     if !rustix::process::geteuid().is_root() {
-        // Without root the master cannot read them either.
-        return;
+        return skip("without root, the master cannot read the files either");
     }
     let directory = tempfile::tempdir().unwrap();
     let node = Node::database(directory.path());

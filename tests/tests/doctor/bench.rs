@@ -61,7 +61,12 @@ pub fn ran(node: &Node, args: &[&str]) -> Ran {
 pub fn command(node: &Node, bin: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(kctl_binary());
     command.args(["doctor", "--local", "--conf"]).arg(node.conf()).arg("--prefix").arg(node.prefix());
-    command.arg("--kong").arg(bin).args(args).env("HOME", "/nonexistent");
+    command
+        .arg("--kong")
+        .arg(bin)
+        .args(args)
+        .env("HOME", "/nonexistent")
+        .env("KCTL_TEST_ETC", node.path("etc"));
     command.stdin(std::process::Stdio::null()).env("XDG_STATE_HOME", node.path("state-home"));
     command
 }

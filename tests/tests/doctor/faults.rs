@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::chown;
 
 use kctl_tests::small::Small;
-use kctl_tests::until;
+use kctl_tests::{skip, until};
 use serde_json::json;
 
 use crate::bench::{codes, doctor, first, healed, load, place, ran, replace, tree, use_it, with_plugins};
@@ -15,7 +15,7 @@ use crate::node::{SCHEMA, handler};
 fn is_root() -> bool {
     let root = rustix::process::geteuid().is_root();
     if !root {
-        eprintln!("only root can do this to a node; skipped");
+        skip("only root can do this to a node");
     }
     root
 }

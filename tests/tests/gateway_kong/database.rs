@@ -8,6 +8,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kctl_tests::skip;
 use reqwest::Url;
 
 #[derive(Debug)]
@@ -25,7 +26,7 @@ impl Database {
             return Some(Self::Directory(directory));
         }
         let Ok(server) = std::env::var("KCTL_TEST_PG").map(|url| Url::parse(&url).unwrap()) else {
-            eprintln!("KCTL_TEST_PG is not set; tests with a database are skipped");
+            skip("a real Kong needs KCTL_TEST_PG");
             return None;
         };
         let name = format!("kctl_gw_{}", uuid::Uuid::new_v4().simple());

@@ -16,6 +16,7 @@ use kctl_package::hash_tree;
 use kctl_sandbox::dev::ports;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, ReleaseRef};
+use kctl_tests::skip;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -91,6 +92,7 @@ impl Node {
     /// A started stand-in that plays this version of Kong. Returns `None` if the tests run on a real Kong.
     pub fn of_version(version: &str) -> Option<Self> {
         if std::env::var_os("KCTL_TEST_KONG").is_some() {
+            skip("only the stand-in plays other versions");
             return None;
         }
         let mut node = Self::new("");

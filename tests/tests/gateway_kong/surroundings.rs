@@ -4,6 +4,7 @@ use kctl_node_agent::gateway::Gateway as _;
 use kctl_node_agent::gateway::Preflight;
 use kctl_node_agent::gateway::kong::Limits;
 use kctl_shared::codes::Code;
+use kctl_tests::skip;
 
 use crate::node::{Node, enact, put_back, refused, without};
 
@@ -176,8 +177,7 @@ async fn commands_run_as_the_user_who_owns_the_prefix() {
     use std::os::unix::fs::MetadataExt as _;
     const NOBODY: u32 = 65534;
     if !rustix::process::geteuid().is_root() {
-        eprintln!("only root can run Kong as another user; skipped");
-        return;
+        return skip("only root can run Kong as another user");
     }
     let node = Node::new("plugins = bundled\nlog_level = info\n").run_by(NOBODY);
     node.start();

@@ -2,7 +2,6 @@
 //!
 //! Kong counts answers, not causes: an upstream that breaks down during a bake looks like a broken plugin. So the share
 //! must rise by more than a margin and by more than chance explains. For more certainty, bake longer.
-#![deny(clippy::disallowed_methods)]
 
 use std::fmt::Write as _;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kctl_node_agent::doctor::gather::{Place, gather};
 use kctl_node_agent::doctor::repair::repair;
 use kctl_node_agent::doctor::{Facts, Finding, Repair, diagnose, passed};
-use kctl_node_agent::gateway::Credentials;
+use kctl_node_agent::gateway::{Credentials, locate};
 use kctl_shared::codes::Code;
 use serde::Serialize;
 
@@ -39,7 +39,7 @@ struct Report {
 }
 
 pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
-    let conf = args.conf.clone().unwrap_or_else(|| "/etc/kong/kong.conf".into());
+    let conf = args.conf.clone().unwrap_or_else(|| locate::usual_confs()[0].clone());
     let place = Place {
         conf: std::path::absolute(&conf).unwrap_or(conf),
         prefix: args.prefix.clone().map(|p| std::path::absolute(&p).unwrap_or(p)),

@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 
 use super::args::Args;
 use super::verbose;
-use crate::kong::conf::{Conf, DEFAULT_FILES, Sources};
+use crate::kong::conf::{Conf, DEFAULT_FILES, Sources, is_installed};
 use crate::kong::prefix;
 
 /// The file of `-c`, or the first default file that exists.
 fn file(args: &Args) -> Option<PathBuf> {
-    args.conf.clone().or_else(|| DEFAULT_FILES.iter().map(PathBuf::from).find(|path| path.exists()))
+    let default = || DEFAULT_FILES.iter().map(PathBuf::from).find(|path| is_installed() && path.exists());
+    args.conf.clone().or_else(default)
 }
 
 fn from_text(text: Option<&str>, prefix: Option<&Path>) -> Result<Conf, String> {

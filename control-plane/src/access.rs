@@ -1,7 +1,7 @@
 //! Who may do what on a member.
 //!
-//! Each connection enters through a [`Door`], which encrypts it and reads the client's certificate. Each request passes the
-//! [`Gate`], which finds out who calls and looks up in the [`table`] whether the caller may. [`Guarded`] does that for gRPC, the
+//! Each connection enters through a [`Acceptor`], which encrypts it and reads the client's certificate. Each request passes the
+//! [`Authorizer`], which finds out who calls and looks up in the [`table`] whether the caller may. [`AuthorizedService`] does that for gRPC, the
 //! HTTP side for its routes. On a follower, the [`Forwarder`] then passes it to the leader. [`identity`] gets and renews the
 //! certificates of this member.
 
@@ -16,10 +16,10 @@ mod names;
 pub mod table;
 mod visitors;
 
-pub use caller::{Caller, Right, caller, may_read_artifact, may_touch, may_use, require, speaks_for};
-pub use door::{Door, Peer, Served};
+pub use caller::{Caller, Privilege, caller, may_read_artifact, may_touch, may_use, require, speaks_for};
+pub use door::{AcceptedConnection, Acceptor, ConnectionPeer};
 pub use forward::{FORWARDED, Forwarder};
-pub use gate::{Gate, Permit};
-pub use guarded::Guarded;
-pub use names::Names;
+pub use gate::{Authorizer, Permit};
+pub use guarded::AuthorizedService;
+pub use names::CertificateNames;
 pub use visitors::ANONYMOUS;

@@ -1,6 +1,6 @@
 //! Decides what a request for a change leads to: an operation to start, an earlier one to show, or an error.
 //!
-//! Pure: the leader's state, the reports of the agents and the time come in as [`Sources`]. [`crate::api`] proposes what is
+//! Pure: the leader's state, the reports of the agents and the time come in as [`ViewSources`]. [`crate::api`] proposes what is
 //! decided here. `apply` checks the operation again, because the state can change in between.
 #![deny(clippy::disallowed_methods)]
 
@@ -21,10 +21,10 @@ use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 
-use crate::state::installed::Installed;
+use crate::state::installed::InstalledRelease;
 use crate::state::model::{ClusterState, RequestRecord, Target};
 use crate::state::operation::{Operation, OperationKind, Phase, Policy, Step, StepKind, TrafficCheck};
-use crate::views::Sources;
+use crate::views::ViewSources;
 
 pub(crate) use install::install;
 pub(crate) use pin::pin;
@@ -40,8 +40,8 @@ pub(crate) enum Decision {
     Satisfied,
 }
 
-/// The checked fields of a request, from which [`Wish::operation`] makes an operation.
-struct Wish {
+/// The checked fields of a request, from which [`OperationRequest::operation`] makes an operation.
+struct OperationRequest {
     kind: OperationKind,
     id: OperationId,
     body: String,
@@ -59,7 +59,7 @@ struct Wish {
 /// Reads the fields that all requests for a change have in common. A macro, because protobuf messages share no type.
 macro_rules! wish {
     ($kind:expr, $request:ident) => {
-        $crate::admission::Wish {
+        $crate::admission::OperationRequest {
             kind: $kind,
             id: kctl_shared::operation_id::OperationId::new($crate::admission::request::request_id(
                 &$request.request_id,
@@ -79,13 +79,13 @@ macro_rules! wish {
 }
 use wish;
 
-impl Wish {
+impl OperationRequest {
     fn operation(
         self,
-        s: Sources<'_>,
+        s: ViewSources<'_>,
         version: String,
-        subject: Installed<'_>,
-        before: Option<Installed<'_>>,
+        subject: InstalledRelease<'_>,
+        before: Option<InstalledRelease<'_>>,
         plan: impl FnOnce(&[NodeId], &[String]) -> Result<Vec<Step>, Fault>,
     ) -> Result<Decision, Fault> {
         let nodes = request::resolve(s.state, &self.group, &self.target)?;
@@ -94,7 +94,8 @@ impl Wish {
         let traffic = if s.state.feature_level < Level::THREE { TrafficCheck::Off } else { policy.traffic };
         let policy = Policy { stop_after: self.stop_after, traffic, ..policy };
         let steps = plan(&nodes, &policy.waves)?;
-        let version_of = |i: Installed<'_>| s.state.releases.get(&i.release).map(|r| r.version.clone());
+        let version_of =
+            |i: InstalledRelease<'_>| s.state.releases.get(&i.release).map(|r| r.version.clone());
         Ok(Decision::Start(Box::new(Operation {
             id: self.id.clone(),
             kind: self.kind,

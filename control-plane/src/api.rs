@@ -31,12 +31,12 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use crate::access::identity::Identity;
+use crate::access::identity::MemberIdentity;
 use crate::access::{caller, may_touch, may_use};
 use crate::admission::request;
 use crate::artifacts::Artifacts;
-use crate::hub::Hub;
-use crate::inventory::Ask;
+use crate::hub::StatusPublisher;
+use crate::inventory::AgentRequest;
 use crate::membership::levels::Levels;
 use crate::raft::ProposeError;
 use crate::state::command::{Command, Event};
@@ -44,7 +44,7 @@ use crate::state::maintenance::unknown;
 use crate::state::members::MemberAddress;
 use crate::state::{LogStamp, apply};
 use crate::vault::Vault;
-use crate::views::Sources;
+use crate::views::ViewSources;
 
 pub use agent::AgentApi;
 pub use comparisons::Comparisons;
@@ -52,11 +52,11 @@ pub use comparisons::Comparisons;
 /// The parts of a member that the services use.
 #[derive(Clone, Debug)]
 pub struct Api {
-    pub hub: Hub,
+    pub hub: StatusPublisher,
     pub artifacts: Artifacts,
     pub vault: Vault,
     pub levels: Levels,
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     pub views: watch::Receiver<Arc<StatusView>>,
     /// Questions about plugin configurations that agents are answering.
     pub comparisons: Arc<Comparisons>,
@@ -110,10 +110,10 @@ impl Api {
     }
 
     /// Applies `commands` to a copy of the state and reads the result. A dry run is rejected exactly when the change would be.
-    async fn try_out<R>(
+    async fn dry_run<R>(
         &self,
         commands: Vec<Command>,
-        read: impl FnOnce(Sources<'_>) -> R,
+        read: impl FnOnce(ViewSources<'_>) -> R,
     ) -> Result<R, Status> {
         for command in &commands {
             self.may_propose(command).await?;
@@ -124,11 +124,11 @@ impl Api {
         for command in commands {
             apply(&mut state, at, command).map_err(|f| self.fail(&f))?;
         }
-        Ok(self.hub.view(|s| read(Sources { state: &state, ..s })))
+        Ok(self.hub.view(|s| read(ViewSources { state: &state, ..s })))
     }
 
     /// Sends a request to an agent for the caller. What an agent knows belongs to its group.
-    fn ask_agent(&self, node: &NodeId, ask: Ask) -> Result<(), Fault> {
+    fn ask_agent(&self, node: &NodeId, ask: AgentRequest) -> Result<(), Fault> {
         let group = self.hub.consensus.with_state(|s| s.nodes.get(node).map(|node| node.group.clone()));
         may_use(&group.ok_or_else(|| unknown(node))?)?;
         self.hub.inventory.ask(node, ask)

@@ -30,9 +30,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::membership::{Holdings, levels};
 use crate::raft::{Consensus, MemberInfo};
-pub use peer::{Credentials, PeerRpc};
-use read_cache::Lent;
-pub use read_cache::Loan;
+pub use peer::{MemberKeys, PeerRpc};
+pub use read_cache::CachedArtifact;
+use read_cache::ReadCache;
 use store::FileStore;
 pub(crate) use store::{check, file_name};
 
@@ -48,10 +48,10 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub struct Artifacts {
     store: Arc<FileStore>,
-    lent: Arc<Lent>,
+    lent: Arc<ReadCache>,
     consensus: Consensus,
     dialer: Dialer,
-    own: Credentials,
+    own: MemberKeys,
 }
 
 impl Artifacts {
@@ -61,7 +61,7 @@ impl Artifacts {
         data_dir: &Path,
         consensus: Consensus,
         dialer: Dialer,
-        own: Credentials,
+        own: MemberKeys,
     ) -> Result<Self, Fault> {
         let store = Arc::new(FileStore::open(&data_dir.join("artifacts"))?);
         Ok(Self { store, lent: Arc::default(), consensus, dialer, own })
@@ -94,7 +94,7 @@ impl Artifacts {
     /// # Errors
     /// `ARTIFACT_NOT_FOUND`, also for saved entities, which only the node that re-creates them may read;
     /// `ARTIFACT_STORE`.
-    pub async fn lend(&self, digest: &Digest) -> Result<Loan, Fault> {
+    pub async fn lend(&self, digest: &Digest) -> Result<CachedArtifact, Fault> {
         let read = async {
             self.ensure(digest).await?;
             let bytes = self.get(digest).await?;

@@ -31,7 +31,7 @@ const SEAL: &str = "manifest.sha256";
 
 /// The first entry of the file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Mark {
+struct FormatMarker {
     format: u32,
     /// Version of the member that wrote it.
     kctl: String,

@@ -32,10 +32,10 @@ use tokio_util::sync::CancellationToken;
 
 pub use guard::hosts_for;
 pub use listener::serve;
-pub use session::StepIn;
+pub use session::InterventionCall;
 
-use crate::access::{Caller, Gate};
-use crate::artifacts::Loan;
+use crate::access::{Authorizer, Caller};
+use crate::artifacts::CachedArtifact;
 use crate::vault::Vault;
 
 /// Largest body of a request: a form with a token and a reason.
@@ -57,11 +57,13 @@ pub struct Gauges {
 pub type FindOperation = dyn Fn(&str) -> Option<OperationView> + Send + Sync;
 
 /// Reads an artifact.
-pub type FindArtifact =
-    dyn Fn(Digest, Option<Caller>) -> Pin<Box<dyn Future<Output = Result<Loan, Fault>> + Send>> + Send + Sync;
+pub type FindArtifact = dyn Fn(Digest, Option<Caller>) -> Pin<Box<dyn Future<Output = Result<CachedArtifact, Fault>> + Send>>
+    + Send
+    + Sync;
 
 /// Carries out a person's decision about an operation.
-pub type TakeStep = dyn Fn(StepIn) -> Pin<Box<dyn Future<Output = Result<(), Fault>> + Send>> + Send + Sync;
+pub type InterveneFn =
+    dyn Fn(InterventionCall) -> Pin<Box<dyn Future<Output = Result<(), Fault>> + Send>> + Send + Sync;
 
 /// Looks up the revisions of a plugin.
 pub type FindHistory = dyn Fn(Option<&str>, &str) -> Vec<RevisionView> + Send + Sync;
@@ -85,9 +87,9 @@ pub struct HttpState {
     pub audit: Arc<dyn Fn(&AuditRequest) -> AuditResponse + Send + Sync>,
     /// Artifacts of releases.
     pub artifact: Arc<FindArtifact>,
-    pub step_in: Arc<TakeStep>,
+    pub step_in: Arc<InterveneFn>,
     /// Absent: requests need no credentials.
-    pub gate: Option<Gate>,
+    pub gate: Option<Authorizer>,
     /// Seals the cookies of the dashboard. Absent: there are no sessions.
     pub vault: Option<Vault>,
     /// Host names (without port) that requests may use; `None` accepts all. See [`hosts_for`].
@@ -103,7 +105,7 @@ impl fmt::Debug for HttpState {
 }
 
 /// State shared by all handlers.
-struct Shared {
+struct HandlerState {
     state: HttpState,
     assets: assets::Assets,
     sessions: Option<cookie::Sessions>,
@@ -111,11 +113,11 @@ struct Shared {
     streams: Arc<Semaphore>,
 }
 
-type Context = State<Arc<Shared>>;
+type Context = State<Arc<HandlerState>>;
 
 /// All routes of a member.
 pub fn router(state: HttpState) -> Router {
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(HandlerState {
         sessions: state.vault.clone().map(cookie::Sessions::new),
         state,
         assets: assets::Assets::new(),

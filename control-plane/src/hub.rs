@@ -16,13 +16,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access::expiry;
 use crate::inventory::Inventory;
-use crate::membership::keeper::Known;
-use crate::raft::{Consensus, PATIENCE};
-use crate::rollout::Report;
+use crate::membership::keeper::HoldingsByMember;
+use crate::raft::{Consensus, PEER_TIMEOUTS};
+use crate::rollout::WaitingReport;
 use crate::rollout::fleet::Fleet;
 use crate::state::members::MemberAddress;
 use crate::vault;
-use crate::views::Sources;
+use crate::views::ViewSources;
 
 /// Changes closer together than this are combined.
 const MERGE: Duration = Duration::from_millis(50);
@@ -32,16 +32,16 @@ const SHARE: u32 = 20;
 const TICK: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
-pub struct Hub {
+pub struct StatusPublisher {
     pub consensus: Consensus,
     pub inventory: Arc<Inventory>,
-    pub report: watch::Receiver<Arc<Report>>,
-    pub holdings: watch::Receiver<Known>,
+    pub report: watch::Receiver<Arc<WaitingReport>>,
+    pub holdings: watch::Receiver<HoldingsByMember>,
     pub dialer: Dialer,
     pub keys: Keys,
 }
 
-impl Hub {
+impl StatusPublisher {
     /// The status as this member knows it. Only the leader knows the state of nodes.
     pub fn status(&self) -> StatusView {
         let report = self.report.borrow().clone();
@@ -52,7 +52,7 @@ impl Hub {
         self.consensus.with_state(|state| {
             self.inventory.with(|fleet| {
                 let fleet = if leads { fleet } else { &none };
-                Sources { state, fleet, report: &report, now: Timestamp::now() }.status(cluster)
+                ViewSources { state, fleet, report: &report, now: Timestamp::now() }.status(cluster)
             })
         })
     }
@@ -62,11 +62,11 @@ impl Hub {
     }
 
     /// Calls `read` with all sources of a view.
-    pub fn view<R>(&self, read: impl FnOnce(Sources<'_>) -> R) -> R {
+    pub fn view<R>(&self, read: impl FnOnce(ViewSources<'_>) -> R) -> R {
         let report = self.report.borrow().clone();
         self.consensus.with_state(|state| {
             self.inventory
-                .with(|fleet| read(Sources { state, fleet, report: &report, now: Timestamp::now() }))
+                .with(|fleet| read(ViewSources { state, fleet, report: &report, now: Timestamp::now() }))
         })
     }
 
@@ -168,7 +168,7 @@ impl Hub {
     async fn follow(&self, views: &watch::Sender<Arc<StatusView>>) {
         loop {
             if let Some(url) = self.leader_url()
-                && let Ok(channel) = self.dialer.connect(&url, PATIENCE).await
+                && let Ok(channel) = self.dialer.connect(&url, PEER_TIMEOUTS).await
                 && let mut leader = ClusterServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE)
                 && let Ok(stream) = leader.watch_status(StatusRequest {}).await
             {

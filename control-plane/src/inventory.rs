@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::rollout::clones;
 use crate::rollout::detach::LEASE_MS;
-use crate::rollout::fleet::{Alike, Build, Fleet, Refused};
+use crate::rollout::fleet::{AgentBuild, Fleet, RejectedAgent, ReportInterner};
 
 /// Requests queued for one agent.
 const ASKS: usize = 4;
@@ -31,23 +31,23 @@ pub struct Inventory {
 #[derive(Debug, Default)]
 struct Inner {
     fleet: Fleet,
-    sessions: BTreeMap<NodeId, Session>,
+    sessions: BTreeMap<NodeId, SessionEntry>,
     /// The authority of the certificate that each agent showed last.
     certified: BTreeMap<NodeId, Digest>,
     /// What agents were asked to upload.
     collected: BTreeSet<(NodeId, Digest)>,
     /// One shared copy of values that thousands of nodes report alike.
-    known: Known,
+    known: Interners,
     next: u64,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    plugins: Alike,
+struct Interners {
+    plugins: ReportInterner,
     versions: BTreeSet<Arc<str>>,
 }
 
-impl Known {
+impl Interners {
     fn version(&mut self, version: &str) -> Arc<str> {
         if let Some(known) = self.versions.get(version) {
             return known.clone();
@@ -59,23 +59,23 @@ impl Known {
 }
 
 impl Inner {
-    fn present(&self, ticket: &Ticket) -> Option<&Session> {
+    fn present(&self, ticket: &SessionHandle) -> Option<&SessionEntry> {
         self.sessions.get(&ticket.node).filter(|session| session.id == ticket.id)
     }
 }
 
 #[derive(Debug)]
-struct Session {
+struct SessionEntry {
     id: u64,
     boot: u64,
     instance: u64,
     ended: CancellationToken,
-    asks: mpsc::Sender<Ask>,
+    asks: mpsc::Sender<AgentRequest>,
 }
 
 /// A request to an agent, besides its spec.
 #[derive(Debug)]
-pub enum Ask {
+pub enum AgentRequest {
     /// Upload the files that the node has under this name.
     Collect { plugin: PluginName, digest: Digest },
     /// Find the configurations that refer to the plugin. Dropped without an answer if the stream ends.
@@ -86,7 +86,7 @@ pub enum Ask {
 
 /// A node's current stream. A later stream of the same node ends it.
 #[derive(Clone, Debug)]
-pub struct Ticket {
+pub struct SessionHandle {
     pub node: NodeId,
     id: u64,
     /// Cancelled when another stream replaces this one.
@@ -121,7 +121,7 @@ impl Inventory {
             session.ended.cancel();
         }
         inner.fleet = Fleet { leader_since: now, ..Fleet::default() };
-        inner.known = Known::default();
+        inner.known = Interners::default();
         drop(inner);
         self.bump();
     }
@@ -138,8 +138,9 @@ impl Inventory {
     /// `NODE_ID_IN_USE`; the node then counts as cloned for a while.
     pub fn check_clone(&self, node: &NodeId, boot: u64, instance: u64, now: Timestamp) -> Result<(), Fault> {
         let mut inner = self.lock();
-        let is_other =
-            |present: &Session| present.boot > boot || (present.boot == boot && present.instance != instance);
+        let is_other = |present: &SessionEntry| {
+            present.boot > boot || (present.boot == boot && present.instance != instance)
+        };
         if !inner.sessions.get(node).is_some_and(is_other) {
             return Ok(());
         }
@@ -159,9 +160,9 @@ impl Inventory {
         node: NodeId,
         boot: u64,
         instance: u64,
-        build: Build,
+        build: AgentBuild,
         now: Timestamp,
-    ) -> Result<(Ticket, mpsc::Receiver<Ask>), Fault> {
+    ) -> Result<(SessionHandle, mpsc::Receiver<AgentRequest>), Fault> {
         let mut inner = self.lock();
         if let Some(present) = inner.sessions.get(&node) {
             if present.boot > boot && !Mutant::NoIncarnationCheck.is_planted() {
@@ -176,14 +177,16 @@ impl Inventory {
         inner.next += 1;
         let id = inner.next;
         let (replaced, (asks, asked)) = (CancellationToken::new(), mpsc::channel(ASKS));
-        inner.sessions.insert(node.clone(), Session { id, boot, instance, ended: replaced.clone(), asks });
-        let build = Build { version: inner.known.version(&build.version), ..build };
+        inner
+            .sessions
+            .insert(node.clone(), SessionEntry { id, boot, instance, ended: replaced.clone(), asks });
+        let build = AgentBuild { version: inner.known.version(&build.version), ..build };
         let report = inner.fleet.reports.entry(node.clone()).or_default();
         (report.last_seen, report.build) = (now, build);
         inner.fleet.refused.remove(&node);
         drop(inner);
         self.bump();
-        Ok((Ticket { node, id, replaced }, asked))
+        Ok((SessionHandle { node, id, replaced }, asked))
     }
 
     /// Records the authority of the certificate that the node's agent showed, if it showed one.
@@ -195,7 +198,7 @@ impl Inventory {
     }
 
     /// Records what the node's agent says about its certificate.
-    pub fn report_certificate(&self, ticket: &Ticket, certificate: Option<CertificateReport>) {
+    pub fn report_certificate(&self, ticket: &SessionHandle, certificate: Option<CertificateReport>) {
         let mut inner = self.lock();
         if inner.present(ticket).is_some() {
             inner.fleet.reports.entry(ticket.node.clone()).or_default().certificate = certificate;
@@ -215,9 +218,9 @@ impl Inventory {
     ///
     /// # Errors
     /// `AGENT_UNREACHABLE` if the agent is not connected or its queue is full.
-    pub fn ask(&self, node: &NodeId, ask: Ask) -> Result<(), Fault> {
+    pub fn ask(&self, node: &NodeId, ask: AgentRequest) -> Result<(), Fault> {
         let mut inner = self.lock();
-        if let Ask::Collect { digest, .. } = &ask {
+        if let AgentRequest::Collect { digest, .. } = &ask {
             inner.collected.insert((node.clone(), *digest));
         }
         let sent = inner.sessions.get(node).is_some_and(|session| session.asks.try_send(ask).is_ok());
@@ -251,7 +254,7 @@ impl Inventory {
     }
 
     /// Records that the node's agent was rejected.
-    pub fn refuse(&self, node: &NodeId, refused: Refused) {
+    pub fn refuse(&self, node: &NodeId, refused: RejectedAgent) {
         let mut inner = self.lock();
         // The connected copy of a cloned agent has stopped. Its last report says nothing about the one that remains.
         if inner.fleet.is_cloned(node, refused.since) {
@@ -265,7 +268,7 @@ impl Inventory {
         }
     }
 
-    pub fn close(&self, ticket: &Ticket) {
+    pub fn close(&self, ticket: &SessionHandle) {
         let mut inner = self.lock();
         if inner.present(ticket).is_some() {
             inner.sessions.remove(&ticket.node);
@@ -273,7 +276,7 @@ impl Inventory {
     }
 
     /// Handles a heartbeat: the node is alive, and its lease is renewed once the acknowledgement arrives.
-    pub fn heard(&self, ticket: &Ticket, now: Timestamp) {
+    pub fn heard(&self, ticket: &SessionHandle, now: Timestamp) {
         let mut inner = self.lock();
         if inner.present(ticket).is_none() {
             return;
@@ -290,7 +293,7 @@ impl Inventory {
         }
     }
 
-    pub fn ingest(&self, ticket: &Ticket, mut status: NodeStatus, now: Timestamp) {
+    pub fn ingest(&self, ticket: &SessionHandle, mut status: NodeStatus, now: Timestamp) {
         let mut guard = self.lock();
         let inner = &mut *guard;
         status.plugins = inner.known.plugins.share(status.plugins);
@@ -324,7 +327,8 @@ mod tests {
     fn reports_on_a_replaced_stream_are_ignored() {
         let (inventory, node) = (Inventory::default(), NodeId::parse("n1").unwrap());
         let status = |generation| NodeStatus { observed_generation: generation, ..NodeStatus::default() };
-        let open = |boot| inventory.open(node.clone(), boot, 0, Build::default(), Timestamp(1)).unwrap().0;
+        let open =
+            |boot| inventory.open(node.clone(), boot, 0, AgentBuild::default(), Timestamp(1)).unwrap().0;
         let (old, new) = (open(1), open(2));
         inventory.ingest(&new, status(7), Timestamp(2));
         inventory.ingest(&old, status(6), Timestamp(3));

@@ -18,7 +18,7 @@ use kctl_shared::level::Level;
 
 use crate::raft::MemberInfo;
 use crate::state::ClusterState;
-use crate::state::members::{Member, MemberAddress, Standing};
+use crate::state::members::{Member, MemberAddress, MemberState};
 
 /// A learner that is at most this many entries behind the leader counts as caught up.
 pub const CAUGHT_UP: u64 = 100;
@@ -39,7 +39,7 @@ pub struct Holdings {
 
 /// The inputs of every decision here.
 #[derive(Clone, Copy, Debug)]
-pub struct View<'a> {
+pub struct MembershipView<'a> {
     pub me: u64,
     /// The leader's applied index.
     pub applied_index: u64,
@@ -51,7 +51,7 @@ pub struct View<'a> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum MembershipChange {
     AddLearner(u64, MemberAddress),
     Promote(u64),
     /// This member is leaving but leads, so another one must take over first.
@@ -60,23 +60,23 @@ pub enum Change {
 }
 
 /// The next change, if one is due. Consensus makes one change at a time.
-pub fn next(view: View<'_>) -> Option<Change> {
+pub fn next(view: MembershipView<'_>) -> Option<MembershipChange> {
     let leaving = |id: &u64| view.wanted.get(id).is_some_and(|m| !m.is_wanted());
     if let Some(id) = view.actual.keys().find(|id| **id != view.me && leaving(id)) {
-        return Some(Change::TakeOut(*id));
+        return Some(MembershipChange::TakeOut(*id));
     }
     if leaving(&view.me) && view.actual.contains_key(&view.me) {
-        return successor(view).map(Change::HandOver);
+        return successor(view).map(MembershipChange::HandOver);
     }
-    let joining = || view.wanted.iter().filter(|(_, m)| m.standing == Standing::Joining);
+    let joining = || view.wanted.iter().filter(|(_, m)| m.standing == MemberState::Joining);
     if let Some((id, member)) = joining().find(|(id, _)| !view.actual.contains_key(id)) {
-        return Some(Change::AddLearner(*id, member.address.clone()));
+        return Some(MembershipChange::AddLearner(*id, member.address.clone()));
     }
-    joining().find(|(id, _)| is_ready(view, **id)).map(|(id, _)| Change::Promote(*id))
+    joining().find(|(id, _)| is_ready(view, **id)).map(|(id, _)| MembershipChange::Promote(*id))
 }
 
 /// Whether a learner has the log and every artifact in the catalogue, and can follow the log from here on.
-fn is_ready(view: View<'_>, id: u64) -> bool {
+fn is_ready(view: MembershipView<'_>, id: u64) -> bool {
     let near = |index: u64| index + CAUGHT_UP >= view.applied_index;
     let log = view.actual.get(&id).and_then(|m| m.matched).is_some_and(near);
     let is_complete =
@@ -94,7 +94,7 @@ pub fn supports(
     holdings: &BTreeMap<u64, Holdings>,
     needed: Level,
 ) -> Result<(), Fault> {
-    let members = state.members.iter().filter(|(_, member)| member.standing != Standing::Removed);
+    let members = state.members.iter().filter(|(_, member)| member.standing != MemberState::Removed);
     for (id, _) in members {
         let (why, hint) = match holdings.get(id) {
             Some(Holdings { version, level, .. }) if *level < needed => {
@@ -113,7 +113,7 @@ pub fn supports(
 }
 
 /// The reachable voter with the longest log that is not leaving.
-pub fn successor(view: View<'_>) -> Option<u64> {
+pub fn successor(view: MembershipView<'_>) -> Option<u64> {
     let stays = |id: &u64| view.wanted.get(id).is_none_or(Member::is_wanted);
     let fit = view
         .actual
@@ -127,7 +127,7 @@ pub fn successor(view: View<'_>) -> Option<u64> {
 ///
 /// # Errors
 /// `MEMBER_QUORUM` if too few of the remaining voters are reachable.
-pub fn keeps_quorum(view: View<'_>, without: u64) -> Result<(), Fault> {
+pub fn keeps_quorum(view: MembershipView<'_>, without: u64) -> Result<(), Fault> {
     let stays = |id: &u64| *id != without && view.wanted.get(id).is_none_or(Member::is_wanted);
     let left: Vec<_> = view.actual.iter().filter(|(id, m)| m.voter && stays(id)).collect();
     let reached = left.iter().filter(|(id, m)| **id == view.me || m.reachable == Some(true)).count();

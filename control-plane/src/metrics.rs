@@ -11,20 +11,20 @@ use kctl_shared::proto::v1::{StatusView, StepInRequest};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::access::{Gate, Names, may_read_artifact};
+use crate::access::{Authorizer, CertificateNames, may_read_artifact};
 use crate::artifacts::Artifacts;
 use crate::config::Config;
-use crate::http::{Gauges, HttpState, StepIn, hosts_for};
-use crate::hub::Hub;
-use crate::raft::PATIENCE;
+use crate::http::{Gauges, HttpState, InterventionCall, hosts_for};
+use crate::hub::StatusPublisher;
+use crate::raft::PEER_TIMEOUTS;
 use crate::vault::Vault;
 
 pub fn http_state(
-    hub: &Hub,
+    hub: &StatusPublisher,
     views: watch::Receiver<Arc<StatusView>>,
     config: &Config,
     artifacts: Artifacts,
-    gate: Gate,
+    gate: Authorizer,
     vault: Vault,
     shutdown: CancellationToken,
 ) -> HttpState {
@@ -75,16 +75,16 @@ pub fn http_state(
         audit: Arc::new(move |asked| audited.view(|s| s.audit(asked))),
         allowed_hosts: hosts_for(
             config.listen.http,
-            Names::of(config).into_iter().flat_map(|n| n.configured),
+            CertificateNames::of(config).into_iter().flat_map(|n| n.configured),
         ),
         shutdown,
     }
 }
 
 /// Asks the leader on behalf of the person who pressed the button.
-async fn step_in(hub: Hub, wish: StepIn) -> Result<(), Fault> {
+async fn step_in(hub: StatusPublisher, wish: InterventionCall) -> Result<(), Fault> {
     let leader = hub.leader_url().ok_or_else(|| Fault::new(Code::NO_QUORUM, "no leader is known"))?;
-    let channel = hub.dialer.connect(&leader, PATIENCE).await?;
+    let channel = hub.dialer.connect(&leader, PEER_TIMEOUTS).await?;
     let mut client = OperationServiceClient::with_interceptor(channel, Bearer::new(&wish.token)?);
     let asked = StepInRequest {
         id: wish.operation,

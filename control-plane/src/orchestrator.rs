@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::inventory::Inventory;
 use crate::raft::Consensus;
-use crate::rollout::{self, Report};
+use crate::rollout::{self, WaitingReport};
 use crate::state::command::Command;
 
 /// Deadlines and liveness change without an event that wakes the loop.
@@ -23,7 +23,7 @@ const GATHER: Duration = Duration::from_millis(50);
 pub async fn run(
     consensus: Consensus,
     inventory: Arc<Inventory>,
-    report: watch::Sender<Arc<Report>>,
+    report: watch::Sender<Arc<WaitingReport>>,
     shutdown: CancellationToken,
 ) {
     let mut leadership = consensus.watch_leadership();
@@ -52,7 +52,7 @@ pub async fn run(
 }
 
 /// Cancel-safe: if a proposal is dropped midway, the next leader finds it applied or not.
-async fn lead(consensus: &Consensus, inventory: &Inventory, report: &watch::Sender<Arc<Report>>) {
+async fn lead(consensus: &Consensus, inventory: &Inventory, report: &watch::Sender<Arc<WaitingReport>>) {
     let mut applied = consensus.watch_applied();
     let mut heard = inventory.watch();
     loop {

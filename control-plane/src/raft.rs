@@ -31,16 +31,16 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::state::{CONTROL_PLANE, ClusterState};
-pub use disk::{Change, Disk, Disks, Record, Sled};
+pub use disk::{Disk, DiskWrite, Disks, Record, Sled};
 use log::LogStore;
-pub use machine::Decided;
+pub use machine::AgentUpdates;
 use machine::StateMachine;
-pub(crate) use network::PATIENCE;
+pub(crate) use network::PEER_TIMEOUTS;
 use propose::Proposals;
 pub use propose::ProposeError;
 pub use seed::seed;
 pub use service::RaftRpc;
-use succession::Succession;
+use succession::Failover;
 use types::TypeConfig;
 pub use types::{MemberAddress, Outcome};
 
@@ -99,12 +99,12 @@ pub struct MemberInfo {
 
 /// The state at one log index.
 #[derive(Clone, Debug)]
-pub struct Captured {
+pub struct StateAtIndex {
     pub index: u64,
     pub state: ClusterState,
 }
 
-impl Captured {
+impl StateAtIndex {
     /// Encodes the state as in a snapshot.
     ///
     /// # Errors
@@ -187,7 +187,7 @@ impl Consensus {
         tokio::spawn(watch_leadership(raft.clone(), leadership, Duration::from_millis(config.election_ms.1)));
         let proposals = Proposals::start(raft.clone());
         let (ended, lost) = (CancellationToken::new(), Arc::new(Notify::new()));
-        let succession = Succession { raft: raft.clone(), dialer, lost: lost.clone(), ended: ended.clone() };
+        let succession = Failover { raft: raft.clone(), dialer, lost: lost.clone(), ended: ended.clone() };
         tokio::spawn(succession.watch());
         let service = RaftServiceServer::new(RaftRpc {
             raft: raft.clone(),
@@ -259,12 +259,12 @@ impl Consensus {
     }
 
     /// A copy of the state, and the index of the last entry in it.
-    pub fn capture(&self) -> Captured {
+    pub fn capture(&self) -> StateAtIndex {
         self.machine.capture()
     }
 
     /// Changes that may concern agents.
-    pub fn watch_decided(&self) -> watch::Receiver<Decided> {
+    pub fn watch_decided(&self) -> watch::Receiver<AgentUpdates> {
         self.machine.watch_decided()
     }
 
@@ -331,9 +331,9 @@ impl Consensus {
 fn claim(disk: &dyn Disk, path: &Path, id: u64) -> Result<(), Fault> {
     let unreadable = |e| disk::corrupt(path, e);
     match disk.scan(b"member").map_err(unreadable)?.into_iter().next() {
-        None => {
-            disk.write(vec![Change::Put(b"member".to_vec(), id.to_be_bytes().to_vec())]).map_err(unreadable)
-        }
+        None => disk
+            .write(vec![DiskWrite::Put(b"member".to_vec(), id.to_be_bytes().to_vec())])
+            .map_err(unreadable),
         Some((_, owner)) if owner == id.to_be_bytes() => Ok(()),
         Some(_) => Err(Fault::new(
             Code::MEMBER_ID_MISMATCH,

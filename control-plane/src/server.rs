@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::stream;
 use kctl_net::network::{Listener, MAX_MESSAGE, Network, dialer};
-use kctl_net::tls::{Inside, Keys};
+use kctl_net::tls::{Alpn, Keys};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::{self, agent, v1};
@@ -18,13 +18,13 @@ use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::access::identity::{self, Identity};
-use crate::access::{Door, Forwarder, Gate, Guarded};
+use crate::access::identity::{self, MemberIdentity};
+use crate::access::{Acceptor, AuthorizedService, Authorizer, Forwarder};
 use crate::api::{AgentApi, Api};
-use crate::artifacts::{Artifacts, Credentials};
+use crate::artifacts::{Artifacts, MemberKeys};
 use crate::config::Config;
 use crate::http;
-use crate::hub::Hub;
+use crate::hub::StatusPublisher;
 use crate::inventory::Inventory;
 use crate::membership::levels::Levels;
 use crate::ports::Ports;
@@ -35,7 +35,7 @@ use crate::{data_dir, membership, metrics, orchestrator};
 /// Interval and timeout of HTTP/2 pings, which detect a peer that vanished.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 /// Largest message for the services that answer callers without credentials. A request for a certificate has some 500 bytes.
-const FROM_STRANGERS: usize = 64 << 10;
+const MAX_ANONYMOUS_MESSAGE: usize = 64 << 10;
 /// Most streams on one connection, which carries all watches and calls of a client.
 const MAX_STREAMS: u32 = 1_024;
 
@@ -59,12 +59,12 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let founders = if config.join.is_some() { BTreeMap::new() } else { config.members()? };
     let consensus_config = ConsensusConfig::new(config.id, config.data_dir.clone(), founders);
     let (consensus, raft_service) = Consensus::open(consensus_config, &*ports.disks, dialer.clone()).await?;
-    let own = Credentials { keys: keys.clone(), sealing_keys: vault::ids(&sealing_keys) };
+    let own = MemberKeys { keys: keys.clone(), sealing_keys: vault::ids(&sealing_keys) };
     let artifacts = Artifacts::open(&config.data_dir, consensus.clone(), dialer.clone(), own)?;
     let vault = Vault::new(sealing_keys, artifacts.clone(), consensus.clone());
     vault.check().await?;
     let levels = Levels { consensus: consensus.clone(), artifacts: artifacts.clone() };
-    let identity = Identity {
+    let identity = MemberIdentity {
         levels: levels.clone(),
         config: config.clone(),
         consensus: consensus.clone(),
@@ -72,7 +72,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         keys: keys.clone(),
     };
     identity.catch_up()?;
-    let gate = Gate::new(consensus.clone(), &config);
+    let gate = Authorizer::new(consensus.clone(), &config);
     if !gate.is_closed() {
         tracing::warn!(
             "connections are not encrypted and need no credentials; to change that: kctl cluster encrypt"
@@ -80,13 +80,13 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     }
     let open = gate.clone();
     let takes_plain: Arc<dyn Fn() -> bool + Send + Sync> = Arc::new(move || !open.is_closed());
-    let door = |listener, inside| Door::new(listener, keys.clone(), inside, takes_plain.clone());
+    let door = |listener, inside| Acceptor::new(listener, keys.clone(), inside, takes_plain.clone());
 
     let inventory = Arc::new(Inventory::default());
     let (report, reported) = watch::channel(Arc::default());
     let (views, viewed) = watch::channel(Arc::default());
     let (holdings, held) = watch::channel(BTreeMap::new());
-    let hub = Hub {
+    let hub = StatusPublisher {
         consensus: consensus.clone(),
         inventory: inventory.clone(),
         report: reported,
@@ -144,10 +144,10 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         Ok(())
     });
 
-    let guarded = Guard(gate.clone(), Forwarder { hub: hub.clone(), shutdown: shutdown.clone() });
+    let guarded = AuthLayer(gate.clone(), Forwarder { hub: hub.clone(), shutdown: shutdown.clone() });
     let peers =
         server().add_service(guarded.of(raft_service)).add_service(guarded.of(artifacts.peer_service()));
-    tasks.spawn(serve(peers, door(raft, Inside::Grpc), shutdown.clone()));
+    tasks.spawn(serve(peers, door(raft, Alpn::Grpc), shutdown.clone()));
     let (health, health_service) = tonic_health::server::health_reporter();
     tasks.spawn(report_health(health, hub.consensus.watch_leadership(), shutdown.clone()));
     let reflection = || {
@@ -163,7 +163,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         .add_service(guarded.of(v1::group_service_server::GroupServiceServer::new(api.clone())))
         .add_service(
             guarded.of(v1::cluster_service_server::ClusterServiceServer::new(api.clone())
-                .max_decoding_message_size(FROM_STRANGERS)),
+                .max_decoding_message_size(MAX_ANONYMOUS_MESSAGE)),
         )
         .add_service(
             guarded.of(v1::config_service_server::ConfigServiceServer::new(api.clone())
@@ -172,21 +172,21 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         .add_service(guarded.of(v1::artifact_service_server::ArtifactServiceServer::new(api.clone())))
         .add_service(
             guarded.of(v1::auth_service_server::AuthServiceServer::new(api.clone())
-                .max_decoding_message_size(FROM_STRANGERS)),
+                .max_decoding_message_size(MAX_ANONYMOUS_MESSAGE)),
         )
         .add_service(
             guarded.of(agent::agent_service_server::AgentServiceServer::new(AgentApi(api))
                 .max_decoding_message_size(MAX_MESSAGE)),
         )
-        .add_service(guarded.of(health_service.max_decoding_message_size(FROM_STRANGERS)))
+        .add_service(guarded.of(health_service.max_decoding_message_size(MAX_ANONYMOUS_MESSAGE)))
         .add_service(guarded.of(reflection().build_v1().map_err(unreflected)?))
         // Most tools still use this version.
         .add_service(guarded.of(reflection().build_v1alpha().map_err(unreflected)?));
-    tasks.spawn(serve(public, door(grpc, Inside::Grpc), shutdown.clone()));
+    tasks.spawn(serve(public, door(grpc, Alpn::Grpc), shutdown.clone()));
 
     let router =
         http::router(metrics::http_state(&hub, viewed, &config, artifacts, gate, vault, shutdown.clone()));
-    let serving = http::serve(router, door(web, Inside::Http), shutdown.clone());
+    let serving = http::serve(router, door(web, Alpn::Http), shutdown.clone());
     tasks.spawn(async move {
         serving.await;
         Ok(())
@@ -234,17 +234,17 @@ async fn report_health(
 }
 
 /// Wraps services so that their callers pass the gate.
-struct Guard(Gate, Forwarder);
+struct AuthLayer(Authorizer, Forwarder);
 
-impl Guard {
-    fn of<S>(&self, service: S) -> Guarded<S> {
-        Guarded { service, gate: self.0.clone(), forwarder: self.1.clone() }
+impl AuthLayer {
+    fn of<S>(&self, service: S) -> AuthorizedService<S> {
+        AuthorizedService { service, gate: self.0.clone(), forwarder: self.1.clone() }
     }
 }
 
 async fn serve(
     router: tonic::transport::server::Router,
-    door: Door,
+    door: Acceptor,
     shutdown: CancellationToken,
 ) -> Result<(), Fault> {
     let incoming = stream::unfold(door, |mut door| async {

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::artifacts::Artifacts;
 use crate::artifacts::sealed::{self, id_of, lacks_key, sealed_with};
-use crate::membership::keeper::Known;
+use crate::membership::keeper::HoldingsByMember;
 use crate::raft::Consensus;
 use crate::state::sealing::Sealing;
 use crate::state::{ClusterState, Command, SealingKey};
@@ -83,7 +83,7 @@ impl Vault {
     ///
     /// # Errors
     /// `SEALING_KEY_WRONG`, `NO_QUORUM`.
-    pub async fn follow(&self, members: &Known) -> Result<(), Fault> {
+    pub async fn follow(&self, members: &HoldingsByMember) -> Result<(), Fault> {
         let Some(new) = self.own.first() else { return Ok(()) };
         let key = id_of(new);
         let change = |s: &ClusterState| -> Result<Command, Fault> {

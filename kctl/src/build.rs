@@ -15,11 +15,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use kctl_package::{LoadOptions, Loaded, PackageError, load_all_about, sources_of};
+use kctl_package::{LoadOptions, LoadedPackage, PackageError, load_all_about, sources_of};
 use kctl_shared::codes::Code;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::lint::Sandboxed;
+use crate::lint::SandboxEvaluator;
 
 /// A plugin with a C library of its own and its tests takes a minute.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -37,7 +37,7 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 /// # Errors
 /// `BUILD_NEEDS_SOURCES`, `LUAROCKS_NOT_FOUND`, `BUILD_FAILED` with LuaRocks's output, `BUILD_HANGS`,
 /// `NATIVE_NOT_ALLOWED`, `ARCHIVE_TOO_LARGE`, and those of loading.
-pub fn built(reference: &Path, options: &LoadOptions) -> Result<Loaded, PackageError> {
+pub fn built(reference: &Path, options: &LoadOptions) -> Result<LoadedPackage, PackageError> {
     let (sources, rockspec) = sources(reference)?;
     let luarocks = luarocks()?;
     let scratch = tempfile::Builder::new().prefix("kctl-build-").tempdir().map_err(|e| failed(&e))?;
@@ -61,7 +61,7 @@ pub fn built(reference: &Path, options: &LoadOptions) -> Result<Loaded, PackageE
     }
     // Load the built files. The rockspec says how to build them, which is done.
     let built = LoadOptions { ignore_rockspec: true, ..options.clone() };
-    let mut loaded = load_all_about(&at("rock"), &built, &Sandboxed)?;
+    let mut loaded = load_all_about(&at("rock"), &built, &SandboxEvaluator)?;
     if loaded.package.version.starts_with("0.0.0-")
         && options.version.is_none()
         && let Some((version, _)) = version.rsplit_once('-')
@@ -83,7 +83,7 @@ fn sources(reference: &Path) -> Result<(PathBuf, PathBuf), PackageError> {
         if !is_spec(&real) {
             return Err(needs(format!("{} is neither a directory nor a rockspec", reference.display())));
         }
-        return Ok((sources_of(&real, &Sandboxed)?, real));
+        return Ok((sources_of(&real, &SandboxEvaluator)?, real));
     }
     let entries = fs::read_dir(&real).map_err(|e| failed(&e))?;
     let mut specs: Vec<PathBuf> = entries.flatten().map(|e| e.path()).filter(|p| is_spec(p)).collect();

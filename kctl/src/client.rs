@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_net::endpoint::is_encrypted;
-use kctl_net::network::{Dialer, MAX_MESSAGE, Patience, Tcp, dialer};
+use kctl_net::network::{Dialer, MAX_MESSAGE, Tcp, Timeouts, dialer};
 use kctl_net::tls::Bearer;
 use kctl_shared::audit::CLIENT;
 use kctl_shared::codes::Code;
@@ -30,19 +30,19 @@ use tonic::{Request, Status};
 use crate::context::Context;
 
 /// How long to look for a leader before giving up; an election takes a few seconds.
-const PATIENCE: Duration = Duration::from_secs(15);
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
 const CONNECT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
 /// A connection that names the caller in every request.
-pub type Connection = InterceptedService<Channel, Claim>;
+pub type Connection = InterceptedService<Channel, CallerHeaders>;
 
 /// Who calls: the token, and `user@host` for the audit log of a cluster without credentials. Nothing verifies the latter.
 #[derive(Clone, Debug)]
-pub struct Claim(AsciiMetadataValue, Option<Bearer>);
+pub struct CallerHeaders(AsciiMetadataValue, Option<Bearer>);
 
-impl Claim {
+impl CallerHeaders {
     fn new(token: Option<&str>) -> Result<Self, Fault> {
         let user = ["USER", "LOGNAME"].iter().find_map(|key| std::env::var(key).ok());
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
@@ -53,7 +53,7 @@ impl Claim {
     }
 }
 
-impl Interceptor for Claim {
+impl Interceptor for CallerHeaders {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         request.metadata_mut().insert(CLIENT, self.0.clone());
         match &mut self.1 {
@@ -86,7 +86,7 @@ services! {
 #[derive(Clone, Debug)]
 pub struct Client {
     pub context: Context,
-    claim: Claim,
+    claim: CallerHeaders,
     dialer: Dialer,
 }
 
@@ -96,13 +96,13 @@ impl Client {
     pub fn new(context: Context) -> Result<Self, Fault> {
         let keys = context.keys()?;
         // A token never travels in the clear, e.g. to another cluster that --server names.
-        let claim = Claim::new(context.token.as_deref().filter(|_| keys.always()))?;
+        let claim = CallerHeaders::new(context.token.as_deref().filter(|_| keys.always()))?;
         let dialer = dialer(Arc::new(Tcp), context.insecure).with_keys(keys);
         Ok(Self { claim, context, dialer })
     }
 
     async fn connect(&self, url: &str) -> Result<Channel, Fault> {
-        let patience = Patience { connect: CONNECT, keepalive: KEEPALIVE };
+        let patience = Timeouts { connect: CONNECT, keepalive: KEEPALIVE };
         self.dialer.connect(url, patience).await.map_err(|fault| {
             if fault.code != Code::UNREACHABLE {
                 return fault;
@@ -147,9 +147,9 @@ impl Client {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let mut search = Search {
+        let mut search = LeaderSearch {
             client: self,
-            deadline: Instant::now() + PATIENCE,
+            deadline: Instant::now() + LEADER_SEARCH_TIMEOUT,
             url: String::new(),
             leader: None,
             turn: 0,
@@ -166,7 +166,7 @@ impl Client {
 }
 
 /// The search for the leader during one call.
-struct Search<'a> {
+struct LeaderSearch<'a> {
     client: &'a Client,
     deadline: Instant,
     /// The member that is being asked.
@@ -180,7 +180,7 @@ struct Search<'a> {
     said: Option<Fault>,
 }
 
-impl Search<'_> {
+impl LeaderSearch<'_> {
     async fn connect(&mut self) -> Result<Connection, Fault> {
         loop {
             let endpoints = &self.client.context.endpoints;

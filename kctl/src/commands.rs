@@ -43,11 +43,11 @@ use crate::cli::{Cli, Command, Format, JoinTokenCommand, NodeCommand, PluginComm
 use crate::client::Client;
 use crate::context;
 use crate::download;
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 use crate::output::Printer;
 
 /// What every command gets.
-pub struct Verb {
+pub struct CommandContext {
     pub client: Client,
     pub printer: Printer,
 }
@@ -62,7 +62,7 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
     };
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(e) => return Fail::from(e).report(),
+        Err(e) => return CliError::from(e).report(),
     };
     match runtime.block_on(dispatch(cli)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -73,14 +73,15 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
 async fn dispatch(cli: Cli) -> Outcome {
     let printer = Printer::new(&cli.global);
     if printer.format == Format::Sarif && !matches!(cli.command, Command::Plugin(PluginCommand::Lint(_))) {
-        return Err(Fail::usage(
+        return Err(CliError::usage(
             Code::FORMAT_UNKNOWN,
             "only `kctl plugin lint` can write SARIF",
             "use -o json",
         ));
     }
-    let verb =
-        || -> Outcome<Verb> { Ok(Verb { client: Client::new(context::resolve(&cli.global)?)?, printer }) };
+    let verb = || -> Outcome<CommandContext> {
+        Ok(CommandContext { client: Client::new(context::resolve(&cli.global)?)?, printer })
+    };
     match cli.command {
         Command::Completion { shell } => completion::run(shell),
         Command::Manual { dir, markdown: false } => manual::run(&dir),

@@ -22,7 +22,7 @@ use crate::fail::Outcome;
 const MAX_REDIRECTS: usize = 5;
 const CONNECT: Duration = Duration::from_secs(10);
 /// Limit for the whole download: the largest archive at 100 KiB a second.
-const PATIENCE: Duration = Duration::from_secs(640);
+const TIMEOUT: Duration = Duration::from_secs(640);
 
 /// Replaces each URL of `source` by the path of the downloaded file, and checks --sha256. Dropping the returned folder
 /// deletes the files.
@@ -108,7 +108,7 @@ fn client(url: &Url) -> Result<Client, Fault> {
             // The header would pass a token in the query on to the next server.
             .referer(false)
             .connect_timeout(CONNECT)
-            .timeout(PATIENCE);
+            .timeout(TIMEOUT);
         proxies.iter().cloned().fold(builder, ClientBuilder::proxy).build()
     };
 

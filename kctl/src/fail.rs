@@ -6,7 +6,7 @@ use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
 
 #[derive(Debug)]
-pub enum Fail {
+pub enum CliError {
     Fault(Fault),
     /// Wrong use of the command line.
     Usage(Fault),
@@ -25,7 +25,7 @@ pub enum Fail {
     },
 }
 
-pub type Outcome<T = ()> = Result<T, Fail>;
+pub type Outcome<T = ()> = Result<T, CliError>;
 
 /// Every exit code with its meaning, for `docs/cli.md`.
 pub const EXIT_CODES: [(u8, &str); 12] = [
@@ -50,19 +50,19 @@ pub const EXIT_CODES: [(u8, &str); 12] = [
     (141, "The reader of standard output closed it, e.g. `head`."),
 ];
 
-impl From<Fault> for Fail {
+impl From<Fault> for CliError {
     fn from(fault: Fault) -> Self {
         Self::Fault(fault)
     }
 }
 
-impl From<std::io::Error> for Fail {
+impl From<std::io::Error> for CliError {
     fn from(e: std::io::Error) -> Self {
         Self::Fault(Fault::new(Code::IO, e.to_string()))
     }
 }
 
-impl Fail {
+impl CliError {
     pub fn usage(code: Code, message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::Usage(Fault::new(code, message).hint(hint))
     }
@@ -117,16 +117,16 @@ mod tests {
     #[test]
     fn every_exit_code_is_documented() {
         let fails = [
-            Fail::Operation,
-            Fail::Findings,
-            Fail::Found { errors: true },
-            Fail::Found { errors: false },
-            Fail::Unfinished,
-            Fail::Interrupted,
-            Fail::Unread,
-            Fail::usage(Code::CONSENT_REQUIRED, "", ""),
+            CliError::Operation,
+            CliError::Findings,
+            CliError::Found { errors: true },
+            CliError::Found { errors: false },
+            CliError::Unfinished,
+            CliError::Interrupted,
+            CliError::Unread,
+            CliError::usage(Code::CONSENT_REQUIRED, "", ""),
         ];
-        let faults = codes::all().map(|entry| Fail::Fault(Fault::new(entry.code.clone(), "")));
+        let faults = codes::all().map(|entry| CliError::Fault(Fault::new(entry.code.clone(), "")));
         for fail in fails.into_iter().chain(faults) {
             let code = fail.exit_code();
             assert!(EXIT_CODES.iter().any(|(known, _)| *known == code), "{fail:?} ends with {code}");

@@ -23,13 +23,13 @@ mod show;
 mod target;
 
 pub use child::VERB;
-pub use clashes::{Others, clashes};
+pub use clashes::{OtherRelease, clashes};
 pub use isolated::main;
-pub use report::{Report, judge};
-pub use rockspec::Sandboxed;
+pub use report::{LintReport, judge};
+pub use rockspec::SandboxEvaluator;
 pub use rules::{Policy, level, policy};
 pub use show::{human, sarif};
-pub use target::Target;
+pub use target::KongTarget;
 
 #[cfg(test)]
 mod tests;

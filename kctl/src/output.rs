@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::cli::{Format, Global};
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
@@ -64,7 +64,7 @@ impl Printer {
 pub fn write(bytes: &[u8]) -> Outcome {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
-        Err(e) if e.kind() == io::ErrorKind::BrokenPipe => Err(Fail::Unread),
+        Err(e) if e.kind() == io::ErrorKind::BrokenPipe => Err(CliError::Unread),
         written => Ok(written?),
     }
 }

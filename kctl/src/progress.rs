@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::cli::ProgressStyle;
 use crate::client::{self, Client};
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 
 /// Widest bar on a terminal.
 const BAR: u64 = 18;
@@ -46,7 +46,7 @@ pub async fn follow(
 ) -> Outcome<OperationView> {
     let one = [(String::new(), id.to_owned())];
     let mut views = follow_all(client, &one, style, timeout, until).await?;
-    views.pop().ok_or(Fail::Unfinished)
+    views.pop().ok_or(CliError::Unfinished)
 }
 
 /// Follows several operations at once, each given as (label of its lines, id). Returns them in the same order.
@@ -64,7 +64,7 @@ pub async fn follow_all(
     let width = operations.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
     let label = |label: &str| if width == 0 { String::new() } else { format!("{label:width$}  ") };
     let watches = operations.iter().map(|(plugin, id)| {
-        let mut shown = Shown::new(style, &bars);
+        let mut shown = ProgressMode::new(style, &bars);
         let label = label(plugin);
         async move { watch(client, id, &label, &mut shown, until).await }
     });
@@ -82,14 +82,14 @@ pub async fn follow_all(
     let goes = if operations.len() == 1 { "the operation continues" } else { "the operations continue" };
     // A watch has no state, so dropping it midway loses nothing.
     tokio::select! {
-        views = try_join_all(watches) => views.map_err(Fail::Fault),
+        views = try_join_all(watches) => views.map_err(CliError::Fault),
         () = expired => {
             eprintln!("still in progress; watch it again: {}", again());
-            Err(Fail::Unfinished)
+            Err(CliError::Unfinished)
         }
         _ = tokio::signal::ctrl_c() => {
             eprintln!("\nno longer watching; {goes}: {}", again());
-            Err(Fail::Interrupted)
+            Err(CliError::Interrupted)
         }
     }
 }
@@ -98,7 +98,7 @@ async fn watch(
     client: &Client,
     id: &str,
     label: &str,
-    shown: &mut Shown,
+    shown: &mut ProgressMode,
     until: fn(&OperationView) -> bool,
 ) -> Result<OperationView, Fault> {
     loop {
@@ -119,14 +119,14 @@ async fn watch(
     }
 }
 
-enum Shown {
+enum ProgressMode {
     Bars { all: MultiProgress, bars: BTreeMap<usize, ProgressBar>, waiting: Option<ProgressBar> },
     Lines { steps: BTreeMap<usize, String>, waits: BTreeSet<String> },
     Json,
     Nothing,
 }
 
-impl Shown {
+impl ProgressMode {
     fn new(style: ProgressStyle, bars: &MultiProgress) -> Self {
         match style {
             ProgressStyle::Auto if io::stderr().is_terminal() => {
@@ -224,7 +224,7 @@ fn waits(view: &OperationView) -> Vec<String> {
 /// Prints the [`verdict`] of every operation; fails if one of them failed.
 pub fn verdicts(views: &[OperationView]) -> Outcome {
     let each: Vec<Outcome> = views.iter().map(verdict).collect();
-    if each.iter().all(Result::is_ok) { Ok(()) } else { Err(Fail::Operation) }
+    if each.iter().all(Result::is_ok) { Ok(()) } else { Err(CliError::Operation) }
 }
 
 /// Fails if the operation did, after printing the details to standard error.
@@ -289,5 +289,5 @@ pub fn verdict(view: &OperationView) -> Outcome {
         eprintln!("  staged files may remain on {}; the agent deletes them as soon as it can", names(&late));
     }
     eprintln!("  details: kctl operation status {}", view.id);
-    Err(Fail::Operation)
+    Err(CliError::Operation)
 }

@@ -8,7 +8,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Grant, Placement, ReleaseRef};
 
 use crate::gateway::Preflight;
-use crate::gateway::Wanted;
+use crate::gateway::WantedPlugins;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
@@ -19,13 +19,13 @@ pub enum Action {
         plugin: PluginName,
         grant: Grant,
         release: Option<ReleaseRef>,
-        wanted: Wanted,
+        wanted: WantedPlugins,
         how: Preflight,
     },
     /// Change the running Kong to `wanted` and prove it, with one reload for all plugins that wait for one.
-    Enact { plugins: BTreeMap<PluginName, Grant>, wanted: Wanted },
+    Enact { plugins: BTreeMap<PluginName, Grant>, wanted: WantedPlugins },
     /// While Kong is down: test a change of one plugin, and make Kong's next start load `wanted`.
-    Arrange { plugin: PluginName, grant: Grant, wanted: Wanted },
+    Arrange { plugin: PluginName, grant: Grant, wanted: WantedPlugins },
     /// Record that Kong has started with what was arranged.
     Confirm,
     /// Take the node out of its load balancer, before a reload or because its hold asks for it.
@@ -33,7 +33,7 @@ pub enum Action {
     /// Bring the node back into its load balancer.
     Undrain,
     /// Continue to restore the last proven configuration.
-    PutBack,
+    RollBack,
     /// Remove a placement of a release, by its method.
     Delete { plugin: PluginName, placement: Placement },
     /// Delete generation directories that nothing reads any more.
@@ -58,7 +58,7 @@ impl fmt::Display for Action {
             Self::Confirm => f.write_str("Kong has started with the arranged plugins"),
             Self::Drain { .. } => f.write_str("draining the node"),
             Self::Undrain => f.write_str("bringing the node back into its load balancer"),
-            Self::PutBack => f.write_str("rolling back to the last proven configuration"),
+            Self::RollBack => f.write_str("rolling back to the last proven configuration"),
             Self::Delete { plugin, placement } => {
                 write!(f, "deleting the files of {plugin} ({})", placement.digest.short())
             }

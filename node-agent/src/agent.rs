@@ -25,14 +25,14 @@ use tokio_util::sync::CancellationToken;
 use crate::action::Action;
 use crate::answers::meter::Meter;
 use crate::gateway::Preflight;
-use crate::gateway::{Gateway, KongObserved, Wanted};
+use crate::gateway::{Gateway, KongObservation, WantedPlugins};
 use crate::ledger::Ledger;
 use crate::packages::{Links, Packages};
-use crate::reconcile::{Observed, Policy, reconcile};
+use crate::reconcile::{AgentPolicy, NodeObservation, reconcile};
 use crate::status;
 use crate::traffic::Monitor;
 pub use drain::Balancer;
-use verified::Verified;
+use verified::ProofCache;
 
 /// How often to observe Kong while nothing changes, to notice what others do to it.
 const IDLE: Duration = Duration::from_secs(1);
@@ -61,7 +61,7 @@ pub struct Agent {
     pub status: watch::Sender<NodeStatus>,
     pub entities: watch::Receiver<Option<EntityReport>>,
     pub comparisons: watch::Receiver<Option<ConfigReport>>,
-    pub policy: Policy,
+    pub policy: AgentPolicy,
     /// The node's own keys; see [`crate::config::Config::signed_by`].
     pub signers: BTreeSet<String>,
     pub balancer: Balancer,
@@ -75,10 +75,10 @@ impl Agent {
     /// Runs until `shutdown`. May be dropped at any await: every durable step can be repeated.
     pub async fn run(mut self, shutdown: CancellationToken) {
         self.accepted.send_replace(self.ledger.record().spec.clone());
-        let mut verified = Verified::default();
+        let mut verified = ProofCache::default();
         let mut pause = IDLE;
         // The last observation of Kong, kept across actions that do not touch Kong.
-        let mut untouched: Option<(Instant, KongObserved)> = None;
+        let mut untouched: Option<(Instant, KongObservation)> = None;
 
         loop {
             // Accept all queued specs first, so that the agent acts only on the newest.
@@ -149,10 +149,10 @@ impl Agent {
         }
     }
 
-    async fn observed(&self, verified: &mut Verified, kong: KongObserved) -> Observed {
+    async fn observed(&self, verified: &mut ProofCache, kong: KongObservation) -> NodeObservation {
         let record = self.ledger.record();
         let proof_holds = verified.check(&*self.gateway, &record.proven, &kong).await;
-        let mut observed = Observed {
+        let mut observed = NodeObservation {
             stored: self.packages.stored(),
             proven: record.proven.clone(),
             next_start: record.next_start.clone(),
@@ -178,7 +178,7 @@ impl Agent {
     fn publish(
         &self,
         spec: Option<&NodeSpec>,
-        observed: &Observed,
+        observed: &NodeObservation,
         doing: Option<(&[PluginName], StepWord)>,
     ) {
         let record = self.ledger.record();
@@ -194,7 +194,7 @@ impl Agent {
         send(&self.status, status);
     }
 
-    async fn execute(&mut self, action: Action, spec: Option<&NodeSpec>, observed: &Observed) {
+    async fn execute(&mut self, action: Action, spec: Option<&NodeSpec>, observed: &NodeObservation) {
         match action {
             Action::Fetch { plugin, grant, release } => {
                 self.publish(spec, observed, Some((std::slice::from_ref(&plugin), StepWord::Fetching)));
@@ -270,9 +270,9 @@ impl Agent {
                 self.drain(&plugins).await;
             }
             Action::Undrain => self.undrain().await,
-            Action::PutBack => {
+            Action::RollBack => {
                 let before = self.ledger.record().proven.clone();
-                match self.gateway.put_back(&before, &|_| {}).await {
+                match self.gateway.roll_back(&before, &|_| {}).await {
                     Ok(()) => self.ledger.update("ledger.put-back", |r| r.put_back_due = false),
                     Err(failure) => {
                         tracing::warn!(%failure, "could not restore the previous configuration yet");
@@ -310,11 +310,11 @@ impl Agent {
     /// also checks the plugin's configurations.
     async fn preflight(
         &mut self,
-        mut wanted: Wanted,
+        mut wanted: WantedPlugins,
         how: Preflight,
         plugin: &PluginName,
         secrets: Option<&BTreeSet<String>>,
-        kong: &KongObserved,
+        kong: &KongObservation,
     ) -> Result<(), Failure> {
         wanted.generation = self.link(&wanted, Links::Tried)?;
         let tried = match secrets {
@@ -332,7 +332,7 @@ impl Agent {
         tried
     }
 
-    fn link(&mut self, wanted: &Wanted, links: Links) -> Result<Option<PathBuf>, Failure> {
+    fn link(&mut self, wanted: &WantedPlugins, links: Links) -> Result<Option<PathBuf>, Failure> {
         self.packages.link(self.ledger.next_generation(), wanted, links)
     }
 
@@ -342,7 +342,7 @@ impl Agent {
         plugin: &PluginName,
         placement: &Placement,
         stays: bool,
-        observed: &Observed,
+        observed: &NodeObservation,
     ) -> Result<(), Failure> {
         // Delete the generations that link to the files first, so that no dangling link remains.
         self.packages.collect(&used(observed))?;
@@ -358,7 +358,7 @@ impl Agent {
         &mut self,
         plugin: &PluginName,
         placement: &Placement,
-        observed: &Observed,
+        observed: &NodeObservation,
     ) -> Result<(), Failure> {
         let mut wanted = observed.proven.clone();
         wanted.unlisted.insert(plugin.clone());
@@ -406,7 +406,7 @@ fn may_pass(failure: &Failure) -> bool {
 }
 
 /// Generation directories that may still be in use.
-fn used(observed: &Observed) -> BTreeSet<PathBuf> {
+fn used(observed: &NodeObservation) -> BTreeSet<PathBuf> {
     let kong = &observed.kong;
     let named = [&kong.conf_generation, &kong.armed_generation, &observed.proven.generation];
     let mut used: BTreeSet<_> = named.into_iter().flatten().cloned().collect();

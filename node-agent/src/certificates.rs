@@ -16,7 +16,7 @@ use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 use tokio::time::Instant;
 
 use crate::config::{Config, TlsFiles};
-use crate::leader::PATIENCE;
+use crate::leader::TIMEOUTS;
 
 /// In the state directory.
 const FILE: &str = "certificates";
@@ -32,11 +32,11 @@ pub struct Certificates {
     source: Source,
     renewed: Arc<Mutex<Option<Instant>>>,
     /// The join token, if the start did not need it.
-    spare: Arc<Mutex<Option<Joining>>>,
+    spare: Arc<Mutex<Option<JoinCredentials>>>,
 }
 
 #[derive(Debug)]
-struct Joining {
+struct JoinCredentials {
     token: Token,
     nonce: String,
     network: Arc<dyn Network>,
@@ -81,7 +81,7 @@ impl Certificates {
             let configured = config.control_plane.iter().map(|url| url.replacen("http://", "https://", 1));
             let others: Vec<_> = configured.filter(|url| !token.members.contains(url)).collect();
             token.members.splice(0..0, others);
-            Joining { token, nonce: nonce.to_owned(), network }
+            JoinCredentials { token, nonce: nonce.to_owned(), network }
         };
         let is_plain = !own.keys.can_serve() && !config.control_plane.iter().any(|url| is_encrypted(url));
         match (own.check(config, nonce), join_token(config.join_token.as_deref())) {
@@ -98,7 +98,7 @@ impl Certificates {
         Ok(own)
     }
 
-    async fn join(&self, Joining { token, nonce, network }: Joining) -> Result<(), Fault> {
+    async fn join(&self, JoinCredentials { token, nonce, network }: JoinCredentials) -> Result<(), Fault> {
         self.adopt(certify(network, &token, &Subject::Node(self.node.clone()), Vec::new(), nonce).await?)
     }
 
@@ -219,7 +219,7 @@ impl Certificates {
     async fn request(&self, dialer: &Dialer, member: &str) -> Result<(), Fault> {
         let former = self.keys.material();
         let (key, request) = new_key()?;
-        let mut client = AuthServiceClient::new(dialer.connect(member, PATIENCE).await?);
+        let mut client = AuthServiceClient::new(dialer.connect(member, TIMEOUTS).await?);
         let asked = client.renew(RenewRequest { request, node: self.node.to_string() }).await;
         let answer = asked.map_err(|status| Fault::from_status(&status).0)?.into_inner();
         // The members of a cluster that was encrypted later still have addresses with http://.

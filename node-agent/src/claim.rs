@@ -9,11 +9,11 @@ use kctl_shared::fault::Fault;
 /// A lock that is held until dropped. It locks the directories themselves, so it leaves no lock files behind.
 #[derive(Debug)]
 #[must_use]
-pub struct Claim {
+pub struct DirectoryLock {
     _held: Vec<File>,
 }
 
-impl Claim {
+impl DirectoryLock {
     /// Locks the directories. Skips those that do not exist, because no agent can work there yet.
     ///
     /// # Errors
@@ -44,9 +44,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (one, other) = (dir.path().join("a"), dir.path().join("b"));
         std::fs::create_dir(&one).unwrap();
-        let first = Claim::on(&[&one, &other]).unwrap();
-        assert_eq!(Claim::on(&[&other, &one]).unwrap_err().code, Code::AGENT_RUNNING);
+        let first = DirectoryLock::on(&[&one, &other]).unwrap();
+        assert_eq!(DirectoryLock::on(&[&other, &one]).unwrap_err().code, Code::AGENT_RUNNING);
         drop(first);
-        let _second = Claim::on(&[&one]).unwrap();
+        let _second = DirectoryLock::on(&[&one]).unwrap();
     }
 }

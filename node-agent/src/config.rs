@@ -15,7 +15,7 @@ use crate::gateway::Preflight;
 use crate::gateway::kong::{Apply, KongConfig, Limits};
 use crate::gateway::locate;
 use crate::hooks::Hooks;
-use crate::reconcile::Policy;
+use crate::reconcile::AgentPolicy;
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -176,8 +176,8 @@ impl Config {
         Ok(config)
     }
 
-    pub fn policy(&self) -> Policy {
-        Policy {
+    pub fn policy(&self) -> AgentPolicy {
+        AgentPolicy {
             reload_interval_ms: self.kong.reload_interval_ms,
             heal: self.drift == Drift::Heal,
             drains: self.hooks.is_some(),

@@ -25,7 +25,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use serde::Serialize;
 
-use crate::gateway::dialect::Takes;
+use crate::gateway::dialect::ReloadMethod;
 
 pub use facts::Facts;
 pub use passed::passed;
@@ -183,7 +183,7 @@ impl Finding {
 /// Finds everything that is wrong: root causes first, their consequences later.
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     let mut findings = causes::ordered(checks::all(facts));
-    if facts.dialect.takes == Takes::Restart && facts.is_running() {
+    if facts.dialect.takes == ReloadMethod::Restart && facts.is_running() {
         for finding in findings.iter_mut().filter(|f| f.repair.as_ref().is_some_and(Repair::loads)) {
             finding.asks = true;
             finding.details.push(

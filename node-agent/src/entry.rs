@@ -14,12 +14,12 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::{Agent, Balancer};
 use crate::answers::meter::Meter;
 use crate::certificates::Certificates;
-use crate::claim::Claim;
+use crate::claim::DirectoryLock;
 use crate::config::Config;
 use crate::entities::references::References;
 use crate::entities::{applier, configs};
 use crate::gateway::{Gateway, kong};
-use crate::leader::{Home, Leader};
+use crate::leader::{CurrentMember, LeaderClient};
 use crate::ledger::Ledger;
 use crate::packages::Packages;
 use crate::session::members::Members;
@@ -53,7 +53,7 @@ pub fn main(mut args: Vec<OsString>) -> ExitCode {
         let limits = kong::Limits { old_generations, ..kong::Limits::default() };
         tracing::info!(bin = %kong.bin.display(), conf = %kong.conf.display(), prefix = %kong.prefix.display(), "the Kong of this node");
         // A Kong that was never started has no prefix, so there is nothing to lock.
-        let _ours = Claim::on(&[&kong.prefix])?;
+        let _ours = DirectoryLock::on(&[&kong.prefix])?;
         let gateway = Arc::new(kong::Kong::with_limits(kong, limits));
         run(config, Ports { gateway, network: Arc::new(Tcp) }, shutdown).await
     })
@@ -82,7 +82,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let control_plane = certificates.members(&config)?;
     let ledger = ledger.start(&config.node);
     let packages = Packages::open(&config.lua_dir, config.kong.luarocks.clone())?;
-    let _ours = Claim::on(&[&config.lua_dir])?;
+    let _ours = DirectoryLock::on(&[&config.lua_dir])?;
     let identity = Identity {
         node: config.node.to_string(),
         group: config.group.to_string(),
@@ -97,9 +97,9 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let (accepted, current_spec) = watch::channel(ledger.record().spec.clone());
     let (report, entities) = watch::channel(None);
     let (compared, comparisons) = watch::channel(None);
-    let (current, source) = watch::channel(Home::configured(&control_plane[0]));
+    let (current, source) = watch::channel(CurrentMember::configured(&control_plane[0]));
 
-    let leader = Leader { node: config.node.clone(), current: source.clone(), dialer: dialer.clone() };
+    let leader = LeaderClient { node: config.node.clone(), current: source.clone(), dialer: dialer.clone() };
     let leader = Arc::new(leader);
     let session = Session {
         identity,

@@ -1,6 +1,6 @@
 //! The port to Kong: everything the agent needs from a gateway, in the agent's terms.
 //!
-//! The real adapter is [`kong::Kong`]. It uses only Kong's command line and Admin API, so it works the same with a real
+//! The real adapter is [`kong::KongSnapshot`]. It uses only Kong's command line and Admin API, so it works the same with a real
 //! Kong and with the stand-in.
 
 pub(crate) mod admin_api;
@@ -34,22 +34,22 @@ use std::path::PathBuf;
 
 use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
-use kctl_kong_config::exchange::{Kong, Needs};
+use kctl_kong_config::exchange::{KongSnapshot, Needs};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
-use kctl_shared::served::Answers;
+use kctl_shared::served::ResponseCounts;
 use kctl_shared::spec::{Entity, Failure, KongFacts, LatePlane, ReleaseRef, StepWord};
 pub(crate) use resolve::extras_list;
-pub use uncaught::Uncaught;
+pub use uncaught::UncaughtError;
 
 pub use admin_api::Credentials;
 use dialect::Dialect;
 
 /// The part of a node's configuration that kctl manages. Names in the directive that are in neither set always stay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Wanted {
+pub struct WantedPlugins {
     /// Must be listed in `plugins` and proven loaded from `generation`.
     pub listed: BTreeMap<PluginName, ReleaseRef>,
     /// Must not be listed.
@@ -59,7 +59,7 @@ pub struct Wanted {
     pub generation: Option<PathBuf>,
 }
 
-impl Wanted {
+impl WantedPlugins {
     /// The nginx settings that the listed plugins need in kong.conf.
     pub fn nginx(&self) -> BTreeSet<NginxSetting> {
         self.listed.values().flat_map(ReleaseRef::sets).cloned().collect()
@@ -68,7 +68,7 @@ impl Wanted {
 
 /// The state of a node's Kong, read without changing anything.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct KongObserved {
+pub struct KongObservation {
     pub facts: KongFacts,
     pub dialect: Dialect,
     /// Names in the conf file's directive as the next `prepare` would read them (`bundled` included); `None` when the
@@ -108,10 +108,10 @@ pub enum EnactError {
     Refused(Failure),
     /// A HUP was sent but the result could not be proven. The former configuration was restored and proven. Final for
     /// this grant.
-    PutBack(Failure),
-    /// A HUP was sent but the result could not be proven, and the rollback has not succeeded yet. [`Gateway::put_back`]
+    RolledBack(Failure),
+    /// A HUP was sent but the result could not be proven, and the rollback has not succeeded yet. [`Gateway::roll_back`]
     /// retries it.
-    NotPutBack(Failure),
+    RollbackPending(Failure),
     /// Nothing was changed, because something else must change first (Kong down, database unreachable, an entity in the
     /// way). Retry later.
     Waiting(Failure),
@@ -135,7 +135,7 @@ pub enum Preflight {
 pub struct TrafficSample {
     /// `None` if the agent cannot count them.
     pub requests: Option<u64>,
-    pub errors: Vec<Uncaught>,
+    pub errors: Vec<UncaughtError>,
     /// There was no previous sample, so the errors may be of any age.
     pub is_backlog: bool,
     /// Why errors may be missing.
@@ -146,7 +146,7 @@ pub struct TrafficSample {
 
 /// How exactly a sample counts requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Counting {
+pub enum CountPrecision {
     /// Only whether there were any, which costs nothing on a busy node.
     Any,
     Each,
@@ -158,7 +158,7 @@ pub type Progress<'a> = &'a (dyn Fn(StepWord) + Send + Sync);
 #[async_trait]
 pub trait Gateway: Send + Sync {
     /// Reads the state of Kong. Cheap enough to call every few seconds. Never fails: errors are part of the answer.
-    async fn observe(&self) -> KongObserved;
+    async fn observe(&self) -> KongObservation;
 
     /// Number of old workers that still run. Much cheaper than [`Self::observe`].
     fn old_workers(&self) -> u32;
@@ -166,14 +166,14 @@ pub trait Gateway: Send + Sync {
     /// Proves that the *running* Kong matches `wanted`: all workers are younger than the armed configuration, `GET /`
     /// on fresh connections shows the expected names, and the files that Lua resolves match the digests. Changes
     /// nothing.
-    async fn proven(&self, wanted: &Wanted) -> Result<(), Failure>;
+    async fn proven(&self, wanted: &WantedPlugins) -> Result<(), Failure>;
 
     /// Test-loads the plugin list of `wanted` in a scratch prefix. The running Kong does not change.
     ///
     /// # Errors
     /// The code names the cause (`PREFLIGHT_FAILED`, `MISSING_DEPENDENCY`, `NODE_ALREADY_BROKEN`,
     /// `EFFECTIVE_CONFIG_DIFFERS`, …), the message quotes Kong.
-    async fn preflight(&self, wanted: &Wanted, how: Preflight) -> Result<(), Failure>;
+    async fn preflight(&self, wanted: &WantedPlugins, how: Preflight) -> Result<(), Failure>;
 
     /// Like [`Self::preflight`]; a started scratch Kong also checks the configurations that `plugin` has in Kong against
     /// the schema of its new release. `secrets`: their secret fields, besides those that the schema marks.
@@ -182,7 +182,7 @@ pub trait Gateway: Send + Sync {
     /// Also `CONFIG_BREAKS`.
     async fn preflight_upgrade(
         &self,
-        wanted: &Wanted,
+        wanted: &WantedPlugins,
         how: Preflight,
         _plugin: &PluginName,
         _secrets: &BTreeSet<String>,
@@ -193,7 +193,7 @@ pub trait Gateway: Send + Sync {
     /// Like [`Self::preflight`], for a change of `plugin` while Kong is down. Other plugins may be broken too.
     async fn preflight_start(
         &self,
-        wanted: &Wanted,
+        wanted: &WantedPlugins,
         how: Preflight,
         _plugin: &PluginName,
     ) -> Result<(), Failure> {
@@ -204,17 +204,21 @@ pub trait Gateway: Send + Sync {
     ///
     /// # Errors
     /// `KONG_RUNNING`, and those of the preflight and of migrations. kong.conf is unchanged after each.
-    async fn arrange_start(&self, wanted: &Wanted, plugin: &PluginName) -> Result<(), Failure>;
+    async fn arrange_start(&self, wanted: &WantedPlugins, plugin: &PluginName) -> Result<(), Failure>;
 
     /// Makes the running Kong match `wanted` and proves it: edit conf, prepare, reload, prove. Steps that are already
     /// done are skipped, so a retry after a crash sends at most one more HUP. If the proof fails, it rolls back to
     /// `before`, the last proven state.
-    async fn enact(&self, wanted: &Wanted, before: &Wanted, progress: Progress<'_>)
-    -> Result<(), EnactError>;
+    async fn enact(
+        &self,
+        wanted: &WantedPlugins,
+        before: &WantedPlugins,
+        progress: Progress<'_>,
+    ) -> Result<(), EnactError>;
 
-    /// Rolls back to `before` (see [`EnactError::NotPutBack`]): adds and removes names in the current file, then
+    /// Rolls back to `before` (see [`EnactError::RollbackPending`]): adds and removes names in the current file, then
     /// prepares, reloads and proves.
-    async fn put_back(&self, before: &Wanted, progress: Progress<'_>) -> Result<(), Failure>;
+    async fn roll_back(&self, before: &WantedPlugins, progress: Progress<'_>) -> Result<(), Failure>;
 
     /// All entities of `plugin`, every page, every workspace.
     async fn scan(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure>;
@@ -234,7 +238,7 @@ pub trait Gateway: Send + Sync {
     ///
     /// # Errors
     /// `CONFIG_UNSUPPORTED` on a node without a database, or as [`Self::scan`].
-    async fn configuration(&self, _needs: &Needs) -> Result<Kong, Failure> {
+    async fn configuration(&self, _needs: &Needs) -> Result<KongSnapshot, Failure> {
         Err(Failure::new(Code::CONFIG_UNSUPPORTED, "this node cannot change plugin configurations"))
     }
 
@@ -274,12 +278,12 @@ pub trait Gateway: Send + Sync {
 
     /// Requests that Kong answered since its start; `None` when it does not count them by status code or does not show
     /// the counters.
-    async fn answers(&self) -> Option<Answers> {
+    async fn answers(&self) -> Option<ResponseCounts> {
         None
     }
 
     /// Requests and plugin errors since the last call; `None` while Kong does not run. Cancel-safe.
-    async fn traffic(&self, _counting: Counting) -> Option<TrafficSample> {
+    async fn traffic(&self, _counting: CountPrecision) -> Option<TrafficSample> {
         None
     }
 

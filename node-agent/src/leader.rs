@@ -2,25 +2,25 @@
 
 use std::time::Duration;
 
-use kctl_net::network::{Dialer, MAX_MESSAGE, Patience};
+use kctl_net::network::{Dialer, MAX_MESSAGE, Timeouts};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-pub(crate) const PATIENCE: Patience =
-    Patience { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
+pub(crate) const TIMEOUTS: Timeouts =
+    Timeouts { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
 
 /// The member of the present session, or the first one to try.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Home {
+pub struct CurrentMember {
     pub grpc: String,
     /// The URL for artifacts over plain HTTP; empty if the member offers none.
     pub http: String,
 }
 
-impl Home {
+impl CurrentMember {
     /// A member that is known only from the configuration.
     pub fn configured(grpc: &str) -> Self {
         Self { grpc: grpc.to_owned(), http: String::new() }
@@ -29,16 +29,16 @@ impl Home {
 
 /// Calls the member of the present session.
 #[derive(Clone, Debug)]
-pub struct Leader {
+pub struct LeaderClient {
     pub node: NodeId,
-    pub current: watch::Receiver<Home>,
+    pub current: watch::Receiver<CurrentMember>,
     pub dialer: Dialer,
 }
 
-impl Leader {
+impl LeaderClient {
     pub(crate) async fn client(&self) -> Result<AgentServiceClient<Channel>, Fault> {
         let url = self.current.borrow().grpc.clone();
-        let channel = self.dialer.connect(&url, PATIENCE).await?;
+        let channel = self.dialer.connect(&url, TIMEOUTS).await?;
         Ok(AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE))
     }
 }

@@ -20,21 +20,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::attempts::Attempts;
 use crate::durable;
-use crate::gateway::Wanted;
+use crate::gateway::WantedPlugins;
 use crate::next_start::NextStart;
 
 /// How many numbers for generation directories are reserved with one write.
 const GENERATIONS: u64 = 12;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Record {
+pub struct LedgerState {
     pub node: Option<NodeId>,
     /// Drawn once. A copy of the directory on another machine has the same nonce, which reveals it.
     pub nonce: String,
     /// Raised at every start.
     pub boot: u64,
     pub spec: Option<NodeSpec>,
-    pub proven: Wanted,
+    pub proven: WantedPlugins,
     pub managed: BTreeSet<PluginName>,
     pub attempts: Attempts,
     /// Generation directories up to this number may exist or have existed. The numbers are never reused.
@@ -51,14 +51,14 @@ pub struct Record {
     #[serde(default)]
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
     #[serde(default)]
-    pub traffic: Traffic,
+    pub traffic: DrainState,
     #[serde(default)]
     pub next_start: NextStart,
 }
 
 /// Whether the node is in its load balancer, according to the hooks that succeeded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Traffic {
+pub enum DrainState {
     #[default]
     In,
     /// A hook failed, or was interrupted.
@@ -66,7 +66,7 @@ pub enum Traffic {
     Out,
 }
 
-impl Record {
+impl LedgerState {
     /// Counts another start of the agent. All other state stays, above all the fences.
     pub fn restart(&mut self) {
         self.boot += 1;
@@ -127,7 +127,7 @@ impl Record {
 #[derive(Debug)]
 pub struct Ledger {
     path: PathBuf,
-    record: Record,
+    record: LedgerState,
     /// Number of the newest generation directory of this run, at most the record's.
     generation: u64,
     /// The content on the disk.
@@ -174,7 +174,7 @@ impl Ledger {
         let record = match fs::read(&path) {
             Ok(bytes) => parse(&bytes).map_err(|why| corrupt(&path, why))?,
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                Record { nonce: uuid::Uuid::new_v4().to_string(), ..Record::default() }
+                LedgerState { nonce: uuid::Uuid::new_v4().to_string(), ..LedgerState::default() }
             }
             Err(e) => return Err(failed(e)),
         };
@@ -208,7 +208,7 @@ impl Ledger {
     ///
     /// # Errors
     /// `LEDGER_CORRUPT`, `STATE_DIR`.
-    pub fn peek(dir: &Path) -> Result<Record, Fault> {
+    pub fn peek(dir: &Path) -> Result<LedgerState, Fault> {
         let path = dir.join("ledger");
         let bytes = fs::read(&path).map_err(|e| {
             Fault::new(Code::STATE_DIR, format!("{}: {e}", path.display()))
@@ -217,7 +217,7 @@ impl Ledger {
         parse(&bytes).map_err(|why| corrupt(&path, why))
     }
 
-    pub fn record(&self) -> &Record {
+    pub fn record(&self) -> &LedgerState {
         &self.record
     }
 
@@ -231,12 +231,12 @@ impl Ledger {
     }
 
     /// Makes a change that a crash may lose. The next [`Self::update`] writes it to the disk.
-    pub fn remember(&mut self, change: impl FnOnce(&mut Record)) {
+    pub fn remember(&mut self, change: impl FnOnce(&mut LedgerState)) {
         change(&mut self.record);
     }
 
     /// Changes the record and returns once it is on the disk; `step` is one of [`durable::STEPS`].
-    pub fn update(&mut self, step: &'static str, change: impl FnOnce(&mut Record)) {
+    pub fn update(&mut self, step: &'static str, change: impl FnOnce(&mut LedgerState)) {
         change(&mut self.record);
         self.write(step);
     }
@@ -266,7 +266,7 @@ impl Ledger {
     }
 }
 
-fn parse(bytes: &[u8]) -> Result<Record, String> {
+fn parse(bytes: &[u8]) -> Result<LedgerState, String> {
     let end = bytes.iter().position(|b| *b == b'\n').ok_or("the file has no checksum")?;
     let (sum, body) = (&bytes[..end], &bytes[end + 1..]);
     if sum != Digest::of(body).to_string().as_bytes() {
@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn an_upgraded_agent_accepts_the_whole_form_of_its_spec() {
         let whole = NodeSpec { secrets: [("a".into(), ["config.key".into()].into())].into(), ..spec(7) };
-        let record = Record { spec: Some(whole.clone().at_level(Level::ONE)), ..Record::default() };
+        let record = LedgerState { spec: Some(whole.clone().at_level(Level::ONE)), ..LedgerState::default() };
         assert_eq!(record.admits(&whole), Ok(true));
     }
 

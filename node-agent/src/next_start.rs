@@ -13,8 +13,8 @@ use kctl_shared::spec::{Failure, Grant, KongState, PluginSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::attempts::Attempts;
-use crate::gateway::Wanted;
-use crate::reconcile::{Observed, undone};
+use crate::gateway::WantedPlugins;
+use crate::reconcile::{NodeObservation, undone};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NextStart {
@@ -26,7 +26,13 @@ pub struct NextStart {
 
 impl NextStart {
     /// Records that kong.conf has `wanted` now, after a change of `plugin`.
-    pub fn arranged(&mut self, plugin: &PluginName, grant: Grant, wanted: &Wanted, attempts: &mut Attempts) {
+    pub fn arranged(
+        &mut self,
+        plugin: &PluginName,
+        grant: Grant,
+        wanted: &WantedPlugins,
+        attempts: &mut Attempts,
+    ) {
         // Earlier preflights may have run on another version of Kong.
         attempts.forget_passes(plugin, grant);
         if let Some(release) = wanted.listed.get(plugin) {
@@ -53,7 +59,12 @@ impl NextStart {
 }
 
 /// Why the agent can do no more for an arranged plugin, if so. `failed`: it gave up on the present grant.
-pub fn waiting(plugin: &PluginName, spec: &PluginSpec, observed: &Observed, failed: bool) -> Option<Failure> {
+pub fn waiting(
+    plugin: &PluginName,
+    spec: &PluginSpec,
+    observed: &NodeObservation,
+    failed: bool,
+) -> Option<Failure> {
     let (release, enabled) = (observed.proven.listed.get(plugin)?, spec.enabled.as_ref()?);
     let (next, version) = (&observed.next_start, &release.version);
     if !release.is(enabled) {

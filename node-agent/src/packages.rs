@@ -33,16 +33,16 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
-use kctl_shared::simulated::aside;
+use kctl_shared::simulated::spawn_blocking;
 use kctl_shared::spec::{Failure, Placement};
 use tempfile::TempDir;
 
-use crate::gateway::Wanted;
+use crate::gateway::WantedPlugins;
 use disk::{failed, make_dirs};
 pub use generation::Links;
 use luarocks::Luarocks;
 use slot::{Note, TREE_LUA, modules, slot};
-use tree::Tree;
+use tree::RockTree;
 
 #[derive(Clone, Debug)]
 pub struct Packages {
@@ -50,15 +50,15 @@ pub struct Packages {
     luarocks: Luarocks,
     /// Notices about plugins whose files could not all be deleted. They stay until the plugin is placed again.
     notices: Arc<Mutex<BTreeMap<PluginName, Failure>>>,
-    seen: Arc<Mutex<intact::Seen>>,
-    found: Arc<Mutex<discovered::Known>>,
+    seen: Arc<Mutex<intact::IntegrityCache>>,
+    found: Arc<Mutex<discovered::DiscoveryCache>>,
 }
 
 /// Runs disk work in another thread, so that the agent's only thread is not blocked.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    aside(work).await.unwrap_or_else(|e| Err(Failure::new(Code::INTERNAL, e.to_string())))
+    spawn_blocking(work).await.unwrap_or_else(|e| Err(Failure::new(Code::INTERNAL, e.to_string())))
 }
 
 impl Packages {
@@ -111,8 +111,8 @@ impl Packages {
         tempfile::tempdir_in(&dir).map_err(|e| failed("cannot work in", &dir, &e))
     }
 
-    fn tree<'a>(&'a self, plugin: &'a PluginName, tree: &'a Path) -> Tree<'a> {
-        Tree { luarocks: &self.luarocks, owner: &self.root, tree, plugin, extras: Vec::new() }
+    fn tree<'a>(&'a self, plugin: &'a PluginName, tree: &'a Path) -> RockTree<'a> {
+        RockTree { luarocks: &self.luarocks, owner: &self.root, tree, plugin, extras: Vec::new() }
     }
 
     /// Placements on this node, by name alone; see [`Self::verify`].
@@ -178,7 +178,7 @@ impl Packages {
     }
 
     /// Whether deploying `wanted` replaces files that `before` loads.
-    pub fn replaces(&self, wanted: &Wanted, before: &Wanted) -> bool {
+    pub fn replaces(&self, wanted: &WantedPlugins, before: &WantedPlugins) -> bool {
         before.listed.iter().any(|(plugin, old)| {
             let new = wanted.listed.get(plugin);
             old.method.shared_tree().is_some_and(|tree| {

@@ -17,19 +17,19 @@ use kctl_shared::time::Timestamp;
 use crate::action::Action;
 use crate::attempts::Attempts;
 use crate::gateway::Preflight;
-use crate::gateway::{KongObserved, Wanted};
-use crate::ledger::Traffic;
+use crate::gateway::{KongObservation, WantedPlugins};
+use crate::ledger::DrainState;
 use crate::next_start::NextStart;
-use round::{Next, Round};
+use round::{Next, PluginRound};
 
 /// The observed state of the node.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Observed {
-    pub kong: KongObserved,
+pub struct NodeObservation {
+    pub kong: KongObservation,
     /// Releases on the node, each with the method that placed it. Their files were synced and then hashed again.
     pub stored: BTreeMap<PluginName, BTreeSet<Placement>>,
     /// The last proven configuration. The agent restores it when a new one fails.
-    pub proven: Wanted,
+    pub proven: WantedPlugins,
     /// The parts of `proven` that were arranged while Kong was down.
     pub next_start: NextStart,
     /// Whether the running Kong still matches `proven`.
@@ -50,8 +50,8 @@ pub struct Observed {
     pub last_reload: Option<Timestamp>,
     /// Plugins that are listed or loaded, but that others installed.
     pub found: Vec<FoundPlugin>,
-    pub policy: Policy,
-    pub traffic: Traffic,
+    pub policy: AgentPolicy,
+    pub traffic: DrainState,
     /// Why a hook failed a moment ago. The agent waits before it runs the hook again.
     pub hook_failure: Option<Failure>,
     /// What a restored cluster had enabled; see [`crate::ledger::Record`].
@@ -60,7 +60,7 @@ pub struct Observed {
 
 /// Settings from the node's own configuration that control how the agent works.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Policy {
+pub struct AgentPolicy {
     /// Minimum milliseconds between two reloads. Restoring the former configuration does not wait.
     pub reload_interval_ms: u64,
     /// Whether to repair changes that others made to kctl's files and directives, or only report them.
@@ -69,31 +69,36 @@ pub struct Policy {
     pub drains: bool,
 }
 
-impl Default for Policy {
+impl Default for AgentPolicy {
     fn default() -> Self {
         Self { reload_interval_ms: 0, heal: true, drains: false }
     }
 }
 
-pub fn reconcile(spec: &NodeSpec, observed: &Observed, attempts: &Attempts, now: Timestamp) -> Vec<Action> {
+pub fn reconcile(
+    spec: &NodeSpec,
+    observed: &NodeObservation,
+    attempts: &Attempts,
+    now: Timestamp,
+) -> Vec<Action> {
     if observed.put_back_due {
         // The files are restored, but Kong may need a fix before it can start and end the rollback.
         let helps = |a: &Action| {
             matches!(a, Action::Fetch { .. } | Action::Preflight { .. } | Action::Arrange { .. })
         };
         let fixes = is_ready_to_start(observed).then(|| follow(spec, observed, attempts, now));
-        return fixes.into_iter().flatten().filter(helps).chain([Action::PutBack]).collect();
+        return fixes.into_iter().flatten().filter(helps).chain([Action::RollBack]).collect();
     }
     follow(spec, observed, attempts, now)
 }
 
 /// Whether Kong is down, and kong.conf names the generation of `observed.proven`.
-fn is_ready_to_start(observed: &Observed) -> bool {
+fn is_ready_to_start(observed: &NodeObservation) -> bool {
     observed.kong.facts.state == KongState::Down
         && observed.kong.conf_generation == observed.proven.generation
 }
 
-fn follow(spec: &NodeSpec, observed: &Observed, attempts: &Attempts, now: Timestamp) -> Vec<Action> {
+fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now: Timestamp) -> Vec<Action> {
     if let Some(hold) = &spec.hold {
         return drain(observed, hold.drain, None).into_iter().collect();
     }
@@ -108,7 +113,7 @@ fn follow(spec: &NodeSpec, observed: &Observed, attempts: &Attempts, now: Timest
     // Decide for each plugin. Those that need a reload are collected, so that they can share one.
     let rounds = spec.plugins.iter();
     let rounds: Vec<_> =
-        rounds.map(|(plugin, spec)| Round { plugin, spec, observed, attempts, now }).collect();
+        rounds.map(|(plugin, spec)| PluginRound { plugin, spec, observed, attempts, now }).collect();
     let mut actions = Vec::new();
     let mut turns = Vec::new();
     for round in &rounds {
@@ -123,7 +128,7 @@ fn follow(spec: &NodeSpec, observed: &Observed, attempts: &Attempts, now: Timest
     match enact(&turns, &rounds, observed, now) {
         Some(Action::Enact { plugins, wanted }) => {
             let drained = drain(observed, true, Some(&plugins));
-            let ready = observed.traffic == Traffic::Out || !observed.policy.drains;
+            let ready = observed.traffic == DrainState::Out || !observed.policy.drains;
             actions.extend(if ready { Some(Action::Enact { plugins, wanted }) } else { drained });
         }
         // Bring the node back only when no other plugin waits for a reload.
@@ -138,7 +143,7 @@ fn follow(spec: &NodeSpec, observed: &Observed, attempts: &Attempts, now: Timest
 
     // Cheap and harmless actions first, so that a reload delays as little as possible.
     actions.sort_by_key(|a| match a {
-        Action::PutBack | Action::Confirm => 0,
+        Action::RollBack | Action::Confirm => 0,
         Action::Fetch { .. } => 1,
         Action::Preflight { .. } => 2,
         Action::Drain { .. } | Action::Enact { .. } | Action::Arrange { .. } => 3,
@@ -150,8 +155,12 @@ fn follow(spec: &NodeSpec, observed: &Observed, attempts: &Attempts, now: Timest
 }
 
 /// Takes the node out of the load balancer, or brings it back once Kong serves. Does nothing without hooks.
-fn drain(observed: &Observed, out: bool, plugins: Option<&BTreeMap<PluginName, Grant>>) -> Option<Action> {
-    let wanted = if out { Traffic::Out } else { Traffic::In };
+fn drain(
+    observed: &NodeObservation,
+    out: bool,
+    plugins: Option<&BTreeMap<PluginName, Grant>>,
+) -> Option<Action> {
+    let wanted = if out { DrainState::Out } else { DrainState::In };
     if !observed.policy.drains || observed.traffic == wanted || observed.hook_failure.is_some() {
         return None;
     }
@@ -166,14 +175,19 @@ fn drain(observed: &Observed, out: bool, plugins: Option<&BTreeMap<PluginName, G
 /// Makes one reload for all plugins that wait for one. Plugins that failed together are then tried one by one. Plugins
 /// in use that are not listed always go together, even those that should wait longer, because Kong rejects any list
 /// that lacks one of them.
-fn enact(turns: &[&Round<'_>], rounds: &[Round<'_>], observed: &Observed, now: Timestamp) -> Option<Action> {
+fn enact(
+    turns: &[&PluginRound<'_>],
+    rounds: &[PluginRound<'_>],
+    observed: &NodeObservation,
+    now: Timestamp,
+) -> Option<Action> {
     let too_soon = observed.last_reload.is_some_and(|at| now.since(at) < observed.policy.reload_interval_ms);
     if too_soon || turns.is_empty() {
         return None;
     }
     let missing = || rounds.iter().filter(|r| r.is_missed());
     let alone = || turns.iter().filter(|t| t.attempts.must_go_alone(t.plugin, t.spec.grant));
-    let together: Vec<&Round<'_>> = match alone().find(|t| t.is_missed()).or_else(|| alone().next()) {
+    let together: Vec<&PluginRound<'_>> = match alone().find(|t| t.is_missed()).or_else(|| alone().next()) {
         Some(one) if one.is_missed() => missing().collect(),
         Some(one) => vec![one],
         None => turns.iter().copied().chain(missing()).collect(),
@@ -192,7 +206,7 @@ pub fn how(spec: &PluginSpec) -> Preflight {
 
 /// Proven plugins that the next reload would drop, because others removed them, or the nginx settings that they need,
 /// from kong.conf.
-pub fn undone(observed: &Observed) -> impl Iterator<Item = &PluginName> {
+pub fn undone(observed: &NodeObservation) -> impl Iterator<Item = &PluginName> {
     let kong = &observed.kong;
     let moved = kong.conf_generation != observed.proven.generation;
     let listed = |plugin: &PluginName| {
@@ -209,30 +223,33 @@ pub fn undone(observed: &Observed) -> impl Iterator<Item = &PluginName> {
 }
 
 /// Whether the plugin is neither listed nor about to be loaded through something that the agent did.
-pub fn is_gone(plugin: &PluginName, spec: &PluginSpec, observed: &Observed) -> bool {
+pub fn is_gone(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
     let attempts = Attempts::default();
-    let round = Round { plugin, spec, observed, attempts: &attempts, now: Timestamp(0) };
+    let round = PluginRound { plugin, spec, observed, attempts: &attempts, now: Timestamp(0) };
     round.is_foreign() || round.is_gone()
 }
 
 /// Plugins of the spec that are in the directive although this agent never added them.
-pub fn foreign<'a>(spec: &'a NodeSpec, observed: &'a Observed) -> impl Iterator<Item = &'a PluginName> {
+pub fn foreign<'a>(
+    spec: &'a NodeSpec,
+    observed: &'a NodeObservation,
+) -> impl Iterator<Item = &'a PluginName> {
     those(spec, observed, |round| round.is_foreign())
 }
 
 /// Plugins that the agent does not change, because their spec is older than the move of this node to this cluster.
-pub fn held<'a>(spec: &'a NodeSpec, observed: &'a Observed) -> impl Iterator<Item = &'a PluginName> {
+pub fn held<'a>(spec: &'a NodeSpec, observed: &'a NodeObservation) -> impl Iterator<Item = &'a PluginName> {
     those(spec, observed, |round| round.is_held())
 }
 
 fn those<'a>(
     spec: &'a NodeSpec,
-    observed: &'a Observed,
-    which: fn(&Round<'_>) -> bool,
+    observed: &'a NodeObservation,
+    which: fn(&PluginRound<'_>) -> bool,
 ) -> impl Iterator<Item = &'a PluginName> {
     let fits = move |(plugin, spec): &(&PluginName, &PluginSpec)| {
         let attempts = Attempts::default();
-        which(&Round { plugin, spec, observed, attempts: &attempts, now: Timestamp(0) })
+        which(&PluginRound { plugin, spec, observed, attempts: &attempts, now: Timestamp(0) })
     };
     spec.plugins.iter().filter(fits).map(|(plugin, _)| plugin)
 }

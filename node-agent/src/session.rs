@@ -16,7 +16,7 @@ use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::control_message::Body as Down;
 use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up};
 use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
-use kctl_shared::simulated::aside;
+use kctl_shared::simulated::spawn_blocking;
 use kctl_shared::spec::{FoundPlugin, NodeSpec, NodeStatus};
 use rand::RngExt as _;
 use tokio::sync::{mpsc, watch};
@@ -27,11 +27,11 @@ use tokio_util::sync::CancellationToken;
 use crate::certificates::Certificates;
 use crate::entities::configs;
 use crate::entities::references::References;
-use crate::leader::{Home, PATIENCE};
+use crate::leader::{CurrentMember, TIMEOUTS};
 use crate::packages::Packages;
 pub use downloads::Downloads;
 use members::Members;
-use search::Search;
+use search::MemberSearch;
 
 /// How many missing acknowledgements make the agent try another member.
 const MISSED: u32 = 3;
@@ -68,7 +68,7 @@ pub struct Session {
     pub status: watch::Receiver<NodeStatus>,
     pub lease: watch::Sender<Option<Instant>>,
     /// The member that answered last, for fetching artifacts.
-    pub current: watch::Sender<Home>,
+    pub current: watch::Sender<CurrentMember>,
     /// Why the control plane last rejected this agent.
     pub rejection: watch::Sender<Option<Fault>>,
     pub packages: Packages,
@@ -82,7 +82,7 @@ impl Session {
     /// Runs until `shutdown`. While no control plane answers, the node keeps its present state.
     pub async fn run(self, shutdown: CancellationToken) {
         let turn = rand::rng().random_range(0..FIRST_TURNS);
-        let mut search = Search::new(turn, self.members.configured(turn));
+        let mut search = MemberSearch::new(turn, self.members.configured(turn));
         let instance = rand::rng().random();
         let mut failures: u32 = 0;
         let mut said = String::new();
@@ -92,19 +92,19 @@ impl Session {
                 () = shutdown.cancelled() => return,
                 ended = self.connect(&url, instance, search.unreachable.as_deref()) => ended,
             };
-            if let Ended::Rejected(fault) | Ended::Refused(fault) = &ended {
+            if let SessionEnd::Rejected(fault) | SessionEnd::Refused(fault) = &ended {
                 self.rejection.send_replace(Some(fault.clone()));
             }
             match ended {
-                Ended::Redirected(leader) => {
+                SessionEnd::Redirected(leader) => {
                     failures = failures.saturating_add(1);
                     search.redirected(&url, leader);
                 }
-                Ended::Served => {
+                SessionEnd::Served => {
                     search.served(&url);
                     (failures, said) = (0, String::new());
                 }
-                Ended::Rejected(fault) => {
+                SessionEnd::Rejected(fault) => {
                     // Once for each code: the message has the time.
                     if said != fault.code {
                         tracing::error!(%url, %fault, hint = fault.hint, "no session with these credentials; retrying");
@@ -113,14 +113,14 @@ impl Session {
                     shutdown.run_until_cancelled(Box::pin(self.certificates.rejoin())).await;
                     failures = failures.saturating_add(1);
                 }
-                Ended::Refused(fault) => {
+                SessionEnd::Refused(fault) => {
                     if said != fault.code {
                         tracing::error!(%url, %fault, hint = fault.hint, "the control plane rejects this agent");
                         said = fault.code.into();
                     }
                     failures = failures.saturating_add(1);
                 }
-                Ended::Failed(why) => {
+                SessionEnd::Failed(why) => {
                     search.failed(&url);
                     // Once for each cause, because the agent retries for as long as it lives.
                     if why == said {
@@ -163,16 +163,16 @@ impl Session {
     }
 
     /// `unreachable`: a leader to which a follower should forward the session.
-    async fn connect(&self, url: &str, instance: u64, unreachable: Option<&str>) -> Ended {
+    async fn connect(&self, url: &str, instance: u64, unreachable: Option<&str>) -> SessionEnd {
         self.certificates.reread();
         match Box::pin(self.certificates.renew_expired(&self.dialer, url)).await {
             Ok(()) => {}
             // It never registered, so only a token helps.
-            Err(fault) if fault.code == Code::NODE_NOT_FOUND => return Ended::Rejected(fault),
+            Err(fault) if fault.code == Code::NODE_NOT_FOUND => return SessionEnd::Rejected(fault),
             Err(fault) => return fault.into(),
         }
 
-        let channel = match self.dialer.connect(url, PATIENCE).await {
+        let channel = match self.dialer.connect(url, TIMEOUTS).await {
             Ok(channel) => channel,
             Err(fault) => return fault.into(),
         };
@@ -180,7 +180,7 @@ impl Session {
         let mut status = self.status.clone();
         status.mark_unchanged();
         if out.send(self.hello(instance)).await.is_err() {
-            return Ended::Failed("closed".into());
+            return SessionEnd::Failed("closed".into());
         }
         let mut member = AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
         let mut request = tonic::Request::new(ReceiverStream::new(messages));
@@ -191,7 +191,7 @@ impl Session {
             Ok(response) => response.into_inner(),
             Err(status) => match Fault::from_status(&status).0 {
                 fault if fault.code == Code::UNREACHABLE && !self.certificates.keys().can_serve() => {
-                    return Ended::Failed(format!("{}: {HUNG_UP}", Code::UNREACHABLE));
+                    return SessionEnd::Failed(format!("{}: {HUNG_UP}", Code::UNREACHABLE));
                 }
                 fault => return fault.into(),
             },
@@ -201,17 +201,17 @@ impl Session {
                 Down::Welcome(welcome) => welcome,
                 Down::NotLeader(n) => {
                     self.members.learn(n.members);
-                    return Ended::Redirected(n.leader);
+                    return SessionEnd::Redirected(n.leader);
                 }
                 Down::Refused(refused) => return refused.into(),
-                _ => return Ended::Failed("unexpected first answer".into()),
+                _ => return SessionEnd::Failed("unexpected first answer".into()),
             },
-            Ok(Ok(_)) => return Ended::Failed("closed".into()),
+            Ok(Ok(_)) => return SessionEnd::Failed("closed".into()),
             Ok(Err(status)) => return Fault::from_status(&status).0.into(),
-            Err(_) => return Ended::Failed("no answer in time".into()),
+            Err(_) => return SessionEnd::Failed("no answer in time".into()),
         };
         tracing::info!(%url, member = welcome.member, "connected");
-        self.current.send_replace(Home { grpc: url.to_owned(), http: welcome.http.clone() });
+        self.current.send_replace(CurrentMember { grpc: url.to_owned(), http: welcome.http.clone() });
         self.serve(&welcome, &out, &mut incoming, status).await
     }
 
@@ -221,7 +221,7 @@ impl Session {
         out: &mpsc::Sender<pb::AgentMessage>,
         incoming: &mut tonic::Streaming<pb::ControlMessage>,
         mut status: watch::Receiver<NodeStatus>,
-    ) -> Ended {
+    ) -> SessionEnd {
         let lease = Duration::from_millis(welcome.lease_ms.into());
         let mut ticker = ticker(welcome, Duration::ZERO);
         // The hello message contained the present status.
@@ -237,34 +237,34 @@ impl Session {
             tokio::select! {
                 _ = ticker.tick() => {
                     if seq >= acked + u64::from(MISSED) {
-                        return Ended::Failed("heartbeats are not acknowledged".into());
+                        return SessionEnd::Failed("heartbeats are not acknowledged".into());
                     }
                     if self.renew(&trusted).await {
-                        return Ended::Served;
+                        return SessionEnd::Served;
                     }
                     seq += 1;
                     sent.push_back((seq, Instant::now()));
                     let certificate = self.certificate_news(&mut reported);
                     if send(Up::Heartbeat(pb::Heartbeat { seq, certificate })).await.is_err() {
-                        return Ended::Served;
+                        return SessionEnd::Served;
                     }
                 }
                 changed = status.changed() => {
                     if changed.is_err() {
-                        return Ended::Served;
+                        return SessionEnd::Served;
                     }
                     // After a quiet time this sends at once, because a whole cluster may wait for this status.
                     tokio::time::sleep_until(told + MERGE).await;
                     told = Instant::now();
                     let now = status.borrow_and_update().clone();
                     if send(Up::Status((&now).into())).await.is_err() {
-                        return Ended::Served;
+                        return SessionEnd::Served;
                     }
                 }
                 message = incoming.message() => match message {
                     Ok(Some(pb::ControlMessage { body: Some(body) })) => match body {
                         Down::Spec(spec) => match NodeSpec::try_from(spec) {
-                            Ok(spec) => if self.specs.send(spec).await.is_err() { return Ended::Served },
+                            Ok(spec) => if self.specs.send(spec).await.is_err() { return SessionEnd::Served },
                             Err(fault) => tracing::error!(%fault, "unreadable spec"),
                         },
                         Down::Ack(ack) => {
@@ -276,7 +276,7 @@ impl Session {
                                 self.lease.send_replace(at);
                             }
                         }
-                        Down::NotLeader(n) => return Ended::Redirected(n.leader),
+                        Down::NotLeader(n) => return SessionEnd::Redirected(n.leader),
                         Down::Refused(refused) => return refused.into(),
                         Down::Collect(wish) => self.collect(wish),
                         Down::FindReferences(asked) => {
@@ -303,13 +303,13 @@ impl Session {
                         Down::Trust(now) => {
                             trusted = now.trusted;
                             if self.renew(&trusted).await {
-                                return Ended::Served;
+                                return SessionEnd::Served;
                             }
                         }
                         // The heartbeat interval depends on the number of agents.
                         Down::Welcome(again) => ticker = self::ticker(&again, period(&again)),
                     },
-                    Ok(_) | Err(_) => return Ended::Served,
+                    Ok(_) | Err(_) => return SessionEnd::Served,
                 },
             }
         }
@@ -362,10 +362,10 @@ impl Session {
 
 async fn upload(packages: &Packages, found: FoundPlugin, url: &str, dialer: &Dialer) -> Result<(), Fault> {
     let packages = packages.clone();
-    let packed = aside(move || packages.pack(&found)).await;
+    let packed = spawn_blocking(move || packages.pack(&found)).await;
     let package = packed.map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
     let package = package.map_err(|f| Fault::new(f.code, f.message))?;
-    let channel = dialer.connect(url, PATIENCE).await?;
+    let channel = dialer.connect(url, TIMEOUTS).await?;
     let messages = messages(&package, &package.to_artifact().into(), "");
     let sent = ArtifactServiceClient::new(channel).upload(tokio_stream::iter(messages)).await;
     sent.map(drop).map_err(|status| Fault::from_status(&status).0)
@@ -382,7 +382,7 @@ fn ticker(welcome: &pb::Welcome, first: Duration) -> Interval {
     ticker
 }
 
-enum Ended {
+enum SessionEnd {
     Redirected(String),
     Served,
     /// One side does not accept the other's credentials.
@@ -392,7 +392,7 @@ enum Ended {
     Failed(String),
 }
 
-impl From<pb::Refused> for Ended {
+impl From<pb::Refused> for SessionEnd {
     fn from(pb::Refused { code, message }: pb::Refused) -> Self {
         let fault = Fault::new(Code::parse(&code), message).hint(format!("kctl explain {code}"));
         match fault.code {
@@ -402,7 +402,7 @@ impl From<pb::Refused> for Ended {
     }
 }
 
-impl From<Fault> for Ended {
+impl From<Fault> for SessionEnd {
     fn from(fault: Fault) -> Self {
         match fault.code.class() {
             Class::Unauthenticated => Self::Rejected(fault),

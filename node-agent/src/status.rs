@@ -12,14 +12,14 @@ use kctl_shared::spec::{
 
 use crate::attempts::Attempts;
 use crate::doctor::conditions;
-use crate::ledger::Traffic;
+use crate::ledger::DrainState;
 use crate::next_start;
-use crate::reconcile::{self, Observed};
+use crate::reconcile::{self, NodeObservation};
 
 /// The report for `spec`; `doing` is the step in progress and its plugins.
 pub fn compose(
     spec: Option<&NodeSpec>,
-    observed: &Observed,
+    observed: &NodeObservation,
     attempts: &Attempts,
     doing: Option<(&[PluginName], StepWord)>,
 ) -> NodeStatus {
@@ -42,7 +42,7 @@ pub fn compose(
             .conditions
             .push(Failure::new(Code::PUT_BACK_DUE, "the agent is restoring the previous configuration"));
     }
-    status.drained = observed.traffic != Traffic::In;
+    status.drained = observed.traffic != DrainState::In;
     status.conditions.extend(observed.hook_failure.clone());
     let Some(spec) = spec else { return status };
     if spec.hold.is_some_and(|h| h.drain) && !observed.policy.drains {
@@ -77,7 +77,7 @@ pub fn compose(
 
 /// Nginx settings that plugins need, and that neither kctl may set nor the node's owner has set. The preflight finds
 /// out whether Kong loads the plugins without them.
-fn missing(spec: &NodeSpec, observed: &Observed) -> impl Iterator<Item = Failure> {
+fn missing(spec: &NodeSpec, observed: &NodeObservation) -> impl Iterator<Item = Failure> {
     // The environment that starts Kong may set them too.
     let kong = &observed.kong;
     let nginx = kong.conf_nginx.as_ref().map(|conf| conf | &kong.armed_nginx);
@@ -90,7 +90,7 @@ fn missing(spec: &NodeSpec, observed: &Observed) -> impl Iterator<Item = Failure
 }
 
 /// Changes that others made to kctl's files and directives.
-fn drift(observed: &Observed) -> impl Iterator<Item = Failure> {
+fn drift(observed: &NodeObservation) -> impl Iterator<Item = Failure> {
     let then = if observed.policy.heal {
         "the agent is repairing this"
     } else {
@@ -120,7 +120,7 @@ fn drift(observed: &Observed) -> impl Iterator<Item = Failure> {
 fn plugin_status(
     plugin: &PluginName,
     wanted: &PluginSpec,
-    observed: &Observed,
+    observed: &NodeObservation,
     attempts: &Attempts,
 ) -> PluginStatus {
     let kong = &observed.kong;

@@ -27,9 +27,9 @@ use crate::agent::ArtifactSource as _;
 use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::gateway::kong::{Kong, Limits};
-use crate::gateway::{Gateway as _, Wanted, start_environment};
-use crate::leader::Home;
-use crate::ledger::{Ledger, Record};
+use crate::gateway::{Gateway as _, WantedPlugins, start_environment};
+use crate::leader::CurrentMember;
+use crate::ledger::{Ledger, LedgerState};
 use crate::packages::{Links, Packages};
 use crate::session::members::Members;
 use crate::session::{Downloads, Identity, Session};
@@ -59,7 +59,7 @@ pub fn command(daemon: Daemon) -> Command {
 /// Runs the gate; exit code 0 when Kong may start.
 pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
     daemon.main_of(command(daemon), args, |args, config, shutdown| {
-        let options = Options::of(args);
+        let options = BootGateOptions::of(args);
         async move {
             let config = Config::load(&config)?;
             let ended = tokio::select! {
@@ -92,12 +92,12 @@ fn duration(text: &str) -> Result<Duration, String> {
 
 /// Options of the command line.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct BootGateOptions {
     pub wait: Duration,
     pub best_effort: bool,
 }
 
-impl Options {
+impl BootGateOptions {
     fn of(args: &ArgMatches) -> Self {
         Self {
             wait: args.get_one("wait").copied().unwrap_or(Duration::from_secs(30)),
@@ -111,7 +111,7 @@ impl Options {
 /// # Errors
 /// `NO_SPEC`, `AGENT_RUNNING`, `FETCH_FAILED`, `FILES_CHANGED`, `ENV_OVERRIDES_CONF`, the codes of kong.conf, and those
 /// of a list that does not load. After an error kong.conf is unchanged.
-pub async fn gate(config: &Config, options: &Options) -> Result<String, Fault> {
+pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<String, Fault> {
     let mut ledger = match Ledger::open(&config.state_dir, &config.node) {
         Err(fault) if fault.code == Code::AGENT_RUNNING => return beside_agent(config),
         opened => opened?,
@@ -138,7 +138,7 @@ pub async fn gate(config: &Config, options: &Options) -> Result<String, Fault> {
 
     let learned = learn(config, certificates.clone(), wait, &mut ledger, status).await;
     // A missing certificate is the cause of whatever happened without it.
-    let missed = learned.err().map(|missed| unjoined.map_or(missed, Missed::CannotAsk));
+    let missed = learned.err().map(|missed| unjoined.map_or(missed, NoSpecReason::CannotAsk));
     let record = ledger.record();
     if is_released(record) {
         return Ok(RELEASED.into());
@@ -149,7 +149,7 @@ pub async fn gate(config: &Config, options: &Options) -> Result<String, Fault> {
         tracing::warn!(hint = missed.hint(), "{missed}; using the last known spec");
     }
     let spec = record.spec.clone().ok_or_else(|| {
-        let missed = missed.clone().unwrap_or(Missed::Silence(options.wait));
+        let missed = missed.clone().unwrap_or(NoSpecReason::Silence(options.wait));
         Fault::new(Code::NO_SPEC, format!("{missed}, and node {} has no earlier spec", config.node))
             .hint(format!("{}; or let Kong start without a spec: --best-effort", missed.hint()))
     })?;
@@ -177,7 +177,7 @@ pub async fn gate(config: &Config, options: &Options) -> Result<String, Fault> {
         None => packages.link(ledger.next_generation(), &wanted, Links::Placed).map_err(fault)?,
     };
     if located.bin.is_file() {
-        if let Err(failure) = kong.try_out(&wanted, &own).await {
+        if let Err(failure) = kong.test_load(&wanted, &own).await {
             // Delete the new generation: nothing refers to it, and the agent would delete it too.
             wanted.generation.filter(|_| made).map(std::fs::remove_dir_all);
             return Err(fault(failure));
@@ -195,7 +195,7 @@ pub async fn gate(config: &Config, options: &Options) -> Result<String, Fault> {
     }
 }
 
-fn is_released(record: &Record) -> bool {
+fn is_released(record: &LedgerState) -> bool {
     record.spec.as_ref().is_some_and(|spec| spec.released)
 }
 
@@ -206,7 +206,7 @@ fn fault(failure: Failure) -> Fault {
 
 /// Why the gate has no current spec.
 #[derive(Clone, Debug, thiserror::Error)]
-enum Missed {
+enum NoSpecReason {
     #[error("no control plane member answered within {0:?}")]
     Silence(Duration),
     #[error("this node cannot ask the control plane ({0})")]
@@ -217,7 +217,7 @@ enum Missed {
     BadSpec(Fault),
 }
 
-impl Missed {
+impl NoSpecReason {
     fn hint(&self) -> String {
         match self {
             Self::Silence(_) => "start the control plane".to_owned(),
@@ -236,14 +236,14 @@ async fn learn(
     wait: Duration,
     ledger: &mut Ledger,
     status: NodeStatus,
-) -> Result<(), Missed> {
-    let control_plane = certificates.members(config).map_err(Missed::CannotAsk)?;
+) -> Result<(), NoSpecReason> {
+    let control_plane = certificates.members(config).map_err(NoSpecReason::CannotAsk)?;
     let (rejection, rejected) = watch::channel(None);
     let (specs, mut incoming) = mpsc::channel(1);
     let (_status, reported) = watch::channel(status);
     let (lease, _lease) = watch::channel(None);
     let (_accepted, accepted) = watch::channel(ledger.record().spec.clone());
-    let (current, _current) = watch::channel(Home::configured(&control_plane[0]));
+    let (current, _current) = watch::channel(CurrentMember::configured(&control_plane[0]));
     let identity = Identity {
         node: config.node.to_string(),
         group: config.group.to_string(),
@@ -273,8 +273,10 @@ async fn learn(
     // Do not wait for a connection attempt that is still in progress.
     running.abort();
     match heard {
-        Ok(Some(spec)) => ledger.accept(spec).map(drop).map_err(Missed::BadSpec),
-        Ok(None) | Err(_) => Err(rejected.borrow().clone().map_or(Missed::Silence(wait), Missed::Rejected)),
+        Ok(Some(spec)) => ledger.accept(spec).map(drop).map_err(NoSpecReason::BadSpec),
+        Ok(None) | Err(_) => {
+            Err(rejected.borrow().clone().map_or(NoSpecReason::Silence(wait), NoSpecReason::Rejected))
+        }
     }
 }
 
@@ -296,7 +298,7 @@ async fn ensure(
     let there = packages.stored().get(plugin).is_some_and(|stored| stored.contains(&placement));
     let mut why = String::new();
     for url in certificates.members(config)? {
-        let (_sender, current) = watch::channel(Home::configured(&url));
+        let (_sender, current) = watch::channel(CurrentMember::configured(&url));
         let dialer = dialer(Arc::new(Tcp), config.insecure).with_keys(certificates.keys());
         let source = Downloads { current, dialer };
         match tokio::time::timeout(FETCH, source.fetch(&release.digest)).await {
@@ -354,7 +356,7 @@ fn beside_agent(config: &Config) -> Result<String, Fault> {
     Ok("a running agent manages this node, and everything is in place; nothing was changed".into())
 }
 
-fn sentence(wanted: &Wanted, missed: Option<&Missed>, generation: u64, changed: bool) -> String {
+fn sentence(wanted: &WantedPlugins, missed: Option<&NoSpecReason>, generation: u64, changed: bool) -> String {
     let names: Vec<String> = wanted.listed.iter().map(|(name, r)| format!("{name} {}", r.version)).collect();
     let names = if names.is_empty() { "no plugins from kctl".to_owned() } else { names.join(", ") };
     let source = match missed {

@@ -17,9 +17,9 @@ use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::{TrafficReport, WATCH_MS, WATCH_REQUESTS, Watch};
 use tokio::time::Instant;
 
-use crate::gateway::{Counting, Gateway};
-use crate::ledger::Traffic;
-use crate::reconcile::Observed;
+use crate::gateway::{CountPrecision, Gateway};
+use crate::ledger::DrainState;
+use crate::reconcile::NodeObservation;
 use activity::Activity;
 use tally::Tally;
 
@@ -35,7 +35,7 @@ pub struct Monitor {
     running: BTreeMap<PluginName, ReleaseRef>,
     activity: Activity,
     errors: Tally,
-    watches: BTreeMap<PluginName, Watching>,
+    watches: BTreeMap<PluginName, ActiveWatch>,
     drains: bool,
     restarts: bool,
     /// The node had traffic before it was drained. Its load balancer may take seconds to send some again.
@@ -45,7 +45,7 @@ pub struct Monitor {
 }
 
 #[derive(Debug)]
-struct Watching {
+struct ActiveWatch {
     watch: Watch,
     began: Instant,
     /// The node has had traffic, so it does not count as idle any more.
@@ -55,7 +55,7 @@ struct Watching {
 
 impl Monitor {
     /// Call it after each observation, before the status is published: a new proof is reported with its watch.
-    pub async fn turn(&mut self, gateway: &dyn Gateway, spec: Option<&NodeSpec>, observed: &Observed) {
+    pub async fn turn(&mut self, gateway: &dyn Gateway, spec: Option<&NodeSpec>, observed: &NodeObservation) {
         let kong = &observed.kong;
         let is_proven = observed.proof_holds || kong.armed_generation == observed.proven.generation;
         self.running = if is_proven { observed.proven.listed.clone() } else { BTreeMap::new() };
@@ -66,7 +66,7 @@ impl Monitor {
         let mut begun = Vec::new();
         for (plugin, (grant, probes)) in due {
             if kong.facts.state == KongState::Running && !self.watches.contains_key(plugin) {
-                self.watches.insert(plugin.clone(), Watching::new(grant, self.busy_before_drain));
+                self.watches.insert(plugin.clone(), ActiveWatch::new(grant, self.busy_before_drain));
                 begun.push((plugin, probes));
             }
         }
@@ -78,11 +78,11 @@ impl Monitor {
         for (plugin, watching) in &mut self.watches {
             watching.watch.configured |=
                 kong.enabled_in_cluster.iter().any(|used| used.contains(plugin.as_str()));
-            if observed.traffic != Traffic::In {
+            if observed.traffic != DrainState::In {
                 watching.began = Instant::now();
             }
         }
-        if observed.traffic == Traffic::In {
+        if observed.traffic == DrainState::In {
             self.busy_before_drain = self.drains && self.activity.is_busy(Timestamp::now());
         }
         self.update_report();
@@ -110,7 +110,7 @@ impl Monitor {
 
     /// `probes`: how many requests the agent itself has sent since the last sample.
     async fn sample(&mut self, gateway: &dyn Gateway, probes: u64) {
-        let counting = if self.watches.is_empty() { Counting::Any } else { Counting::Each };
+        let counting = if self.watches.is_empty() { CountPrecision::Any } else { CountPrecision::Each };
         let Some(sample) = gateway.traffic(counting).await else { return };
         let (now, requests) = (Timestamp::now(), sample.requests.map(|count| count.saturating_sub(probes)));
         (self.unreadable, self.restarts) = (sample.unreadable, sample.restarts);
@@ -143,7 +143,7 @@ impl Monitor {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         self.sample(gateway, answers.len() as u64).await;
 
-        if let Some(Watching { watch, .. }) = self.watches.get_mut(plugin) {
+        if let Some(ActiveWatch { watch, .. }) = self.watches.get_mut(plugin) {
             watch.probes_passed = answers.iter().map(|answer| u32::from(answer.is_ok())).sum();
             watch.probe_failure = answers.into_iter().find_map(Result::err);
         }
@@ -173,7 +173,7 @@ impl Monitor {
     }
 }
 
-impl Watching {
+impl ActiveWatch {
     fn new(grant: Grant, expects_traffic: bool) -> Self {
         let watch = Watch { grant, ..Watch::default() };
         Self { watch, began: Instant::now(), expects_traffic, errors: Tally::default() }
@@ -195,7 +195,7 @@ impl Watching {
 }
 
 /// The plugins to watch whose new release is proven, with their grants and probes.
-fn due<'a>(spec: &'a NodeSpec, observed: &Observed) -> BTreeMap<&'a PluginName, (Grant, &'a [Probe])> {
+fn due<'a>(spec: &'a NodeSpec, observed: &NodeObservation) -> BTreeMap<&'a PluginName, (Grant, &'a [Probe])> {
     let proven = |(plugin, probes): (&'a PluginName, &'a Vec<Probe>)| {
         let wanted = spec.plugins.get(plugin)?;
         let runs = observed.proven.listed.get(plugin)?.is(wanted.enabled.as_ref()?);

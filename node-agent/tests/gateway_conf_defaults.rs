@@ -10,7 +10,7 @@ mod skip;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kctl_node_agent::gateway::conf::kong_conf::{Change, Comments, OurPath};
+use kctl_node_agent::gateway::conf::kong_conf::{Comments, ConfChange, ManagedLuaPath};
 use kctl_node_agent::gateway::conf::node_conf::NodeConf;
 use kctl_node_agent::gateway::dialect::{Dialect, Grammar};
 
@@ -35,12 +35,12 @@ fn changed<'a>(old: &'a [u8], new: &'a [u8]) -> (Vec<&'a [u8]>, Vec<&'a [u8]>) {
 
 /// Adds a name, adds another, removes both.
 fn check(path: &Path, text: &[u8], grammar: Grammar) {
-    let ours = OurPath::new(Path::new("/opt/kctl"));
+    let ours = ManagedLuaPath::new(Path::new("/opt/kctl"));
     let shown = path.display();
     let parse = |text: &[u8]| NodeConf::parse(text, grammar).unwrap_or_else(|e| panic!("{shown}: {e}"));
     let edit = |text: &[u8], add: &[&str], remove: &[&str], generation: Option<&str>| {
         let set = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect();
-        let change = Change {
+        let change = ConfChange {
             add: set(add),
             remove: set(remove),
             generation: generation.map(PathBuf::from),
@@ -113,8 +113,8 @@ fn edits_of_files_like_kongs_own_can_be_undone() {
         for text in [text.clone(), text.replace('\n', "\r\n"), text.trim_end().to_owned()] {
             check(Path::new(version), text.as_bytes(), grammar);
         }
-        let change = Change { add: BTreeSet::from(["x".to_owned()]), ..Change::default() };
-        let ours = OurPath::new(Path::new("/opt/kctl"));
+        let change = ConfChange { add: BTreeSet::from(["x".to_owned()]), ..ConfChange::default() };
+        let ours = ManagedLuaPath::new(Path::new("/opt/kctl"));
         let edited = NodeConf::parse(text.as_bytes(), grammar).unwrap().edit(&change, &ours).unwrap();
         let edited = String::from_utf8(edited).unwrap();
         let list = if key == "plugins" { "bundled,x" } else { "x" };

@@ -5,14 +5,14 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kctl_node_agent::gateway::conf::kong_conf::{Change, KongConf, OurPath, Style};
+use kctl_node_agent::gateway::conf::kong_conf::{ConfChange, KongConf, ManagedLuaPath, Style};
 use kctl_node_agent::gateway::dialect::{Dialect, Grammar};
 use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
 use proptest::prelude::*;
 
-fn ours() -> OurPath {
-    OurPath::new(Path::new("/opt/kctl"))
+fn ours() -> ManagedLuaPath {
+    ManagedLuaPath::new(Path::new("/opt/kctl"))
 }
 
 fn generation(n: u64) -> Option<PathBuf> {
@@ -23,15 +23,15 @@ fn set(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|n| (*n).to_owned()).collect()
 }
 
-fn add(names: &[&str], n: u64) -> Change {
-    Change { add: set(names), generation: generation(n), ..Change::default() }
+fn add(names: &[&str], n: u64) -> ConfChange {
+    ConfChange { add: set(names), generation: generation(n), ..ConfChange::default() }
 }
 
-fn take(names: &[&str]) -> Change {
-    Change { remove: set(names), ..Change::default() }
+fn take(names: &[&str]) -> ConfChange {
+    ConfChange { remove: set(names), ..ConfChange::default() }
 }
 
-fn edit(text: &str, change: &Change) -> Result<String, Code> {
+fn edit(text: &str, change: &ConfChange) -> Result<String, Code> {
     let conf = KongConf::parse(text.as_bytes()).map_err(|e| e.code)?;
     let edited = conf.edit(change, &ours()).map_err(|e| e.code)?;
     Ok(String::from_utf8(edited).unwrap())
@@ -99,7 +99,7 @@ fn existing_lines_are_edited_in_place() {
         ("plugins = a,\\\n   b\nc = d\n", &["x"], "plugins = a,\\\n   b,x\nc = d\n"),
         ("plugins = bundled,x", &["x"], "plugins = bundled,x"),
     ] {
-        let change = Change { add: set(names), ..Change::default() };
+        let change = ConfChange { add: set(names), ..ConfChange::default() };
         assert_eq!(edit(text, &change).as_deref(), Ok(expected), "{text:?}");
     }
     let text = "lua_package_path = ./?.lua;;  # mine\nplugins = bundled\n";
@@ -148,7 +148,7 @@ fn unsafe_edits_are_errors() {
         ("lua_package_path = {vault://env/p}\n", add(&["x"], 1), Code::UNMANAGED_VALUE),
         (
             "plugins = bundled\n",
-            Change { generation: Some("/opt/other/1".into()), ..add(&["x"], 1) },
+            ConfChange { generation: Some("/opt/other/1".into()), ..add(&["x"], 1) },
             Code::LUA_DIR_UNUSABLE,
         ),
     ] {
@@ -173,7 +173,7 @@ fn added_lines_are_deleted_again() {
         assert_eq!(plugins(&with), ["bundled", "x"], "{text:?}");
         assert_eq!(edit(&with, &take(&["x"])).as_deref(), Ok(text), "{with:?}");
         let two = edit(&with, &add(&["y"], 2)).unwrap();
-        let one = edit(&two, &Change { remove: set(&["x"]), ..add(&["y"], 3) }).unwrap();
+        let one = edit(&two, &ConfChange { remove: set(&["x"]), ..add(&["y"], 3) }).unwrap();
         assert_eq!(edit(&one, &take(&["y"])).as_deref(), Ok(text), "{one:?}");
     }
     // A user's line with the same value stays.
@@ -188,7 +188,7 @@ fn style(version: &str) -> Style {
     }
 }
 
-fn edit_as(version: &str, text: &str, change: &Change) -> Result<String, Code> {
+fn edit_as(version: &str, text: &str, change: &ConfChange) -> Result<String, Code> {
     let conf = KongConf::parse_as(text.as_bytes(), style(version)).map_err(|e| e.code)?;
     let edited = conf.edit(change, &ours()).map_err(|e| e.code)?;
     Ok(String::from_utf8(edited).unwrap())
@@ -204,7 +204,7 @@ fn custom_plugins_are_added_to_those_that_come_with_kong() {
         ("custom_plugins=a\r\n", "custom_plugins=a,x\r\n"),
         ("plugins = bundled\n", "plugins = bundled\ncustom_plugins = x # added by kctl\n"),
     ] {
-        let change = Change { add: set(&["x"]), ..Change::default() };
+        let change = ConfChange { add: set(&["x"]), ..ConfChange::default() };
         assert_eq!(edit_as("0.13.1", text, &change).as_deref(), Ok(expected), "{text:?}");
         assert_eq!(edit_as("0.13.1", expected, &take(&["x"])).as_deref(), Ok(text), "{expected:?}");
     }
@@ -220,7 +220,7 @@ fn in_0_14_names_are_removed_from_both_directives() {
         edit_as("0.14.1", text, &take(&["x"])).as_deref(),
         Ok("plugins = bundled # all\ncustom_plugins = y\n")
     );
-    let add = Change { add: set(&["y", "z"]), ..Change::default() };
+    let add = ConfChange { add: set(&["y", "z"]), ..ConfChange::default() };
     assert_eq!(
         edit_as("0.15.0", text, &add).as_deref(),
         Ok("plugins = bundled,x,z # all\ncustom_plugins = x, y\n")
@@ -253,14 +253,14 @@ fn comments_begin_where_each_version_of_kong_sees_them() {
     ] {
         assert_eq!(names(version, text), expected, "{version} {text:?}");
     }
-    let add = Change { add: set(&["x"]), ..Change::default() };
+    let add = ConfChange { add: set(&["x"]), ..ConfChange::default() };
     assert_eq!(edit_as("0.9.0", "custom_plugins = a # c\n", &add), Err(Code::CONF_EDIT_UNSAFE));
     assert_eq!(edit_as("0.13.1", "custom_plugins = x # c\n", &take(&["x"])), Err(Code::CONF_EDIT_UNSAFE));
 }
 
 #[test]
 fn a_new_line_stands_below_the_comment_that_documents_it() {
-    let add = Change { add: set(&["x"]), ..Change::default() };
+    let add = ConfChange { add: set(&["x"]), ..ConfChange::default() };
     for (text, expected) in [
         (
             "#plugins = bundled  # which\n      # ones\n\nb = 1\n",
@@ -369,14 +369,14 @@ proptest! {
         after in "(# [a-z]{0,9}\n|z[a-z]{0,4} = [a-z]{0,5}\r\n){0,3}",
     ) {
         let text = format!("{before}plugins = bundled # end\n{after}");
-        let edited = edit(&text, &Change { add: set(&["x"]), ..Change::default() }).unwrap();
+        let edited = edit(&text, &ConfChange { add: set(&["x"]), ..ConfChange::default() }).unwrap();
         prop_assert_eq!(edited, format!("{before}plugins = bundled,x # end\n{after}"));
     }
 }
 
-fn nginx(settings: &[&str]) -> Change {
+fn nginx(settings: &[&str]) -> ConfChange {
     let settings = settings.iter().map(|s| NginxSetting::parse(s).unwrap()).collect();
-    Change { nginx: Some(settings), ..Change::default() }
+    ConfChange { nginx: Some(settings), ..ConfChange::default() }
 }
 
 const A: &str = "nginx_http_lua_shared_dict=a 1m";
@@ -409,7 +409,11 @@ fn nginx_settings_are_in_lines_of_our_own_and_can_be_removed() {
         let edited = edit(text, &nginx(wanted)).unwrap();
         assert_eq!(edited, expected, "{text}");
         assert_eq!(edit(&edited, &nginx(wanted)).unwrap(), edited, "again");
-        assert_eq!(edit(&edited, &Change { nginx: None, ..Change::default() }).unwrap(), edited, "not asked");
+        assert_eq!(
+            edit(&edited, &ConfChange { nginx: None, ..ConfChange::default() }).unwrap(),
+            edited,
+            "not asked"
+        );
         let conf = KongConf::parse(edited.as_bytes()).unwrap();
         assert!(wanted.iter().all(|s| conf.nginx().contains(&NginxSetting::parse(s).unwrap())), "{edited}");
         assert_eq!(edit(&edited, &nginx(&[])).unwrap(), text, "taken away");

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kctl_node_agent::gateway::conf::kong_conf::{Change, OurPath};
+use kctl_node_agent::gateway::conf::kong_conf::{ConfChange, ManagedLuaPath};
 use kctl_node_agent::gateway::conf::kong_yml::KongYml;
 use kctl_node_agent::gateway::dialect::YmlKey;
 use kctl_shared::codes::Code;
@@ -14,8 +14,8 @@ use proptest::prelude::*;
 const CUSTOM: YmlKey = YmlKey::CustomPlugins;
 const MARK: &str = "# added by kctl";
 
-fn ours() -> OurPath {
-    OurPath::new(Path::new("/opt/kctl"))
+fn ours() -> ManagedLuaPath {
+    ManagedLuaPath::new(Path::new("/opt/kctl"))
 }
 
 fn set(names: &[&str]) -> BTreeSet<String> {
@@ -23,11 +23,11 @@ fn set(names: &[&str]) -> BTreeSet<String> {
 }
 
 fn edit(text: &str, add: &[&str], remove: &[&str]) -> Result<String, Code> {
-    let change = Change { add: set(add), remove: set(remove), generation: None, nginx: None };
+    let change = ConfChange { add: set(add), remove: set(remove), generation: None, nginx: None };
     changed(text, CUSTOM, &change)
 }
 
-fn changed(text: &str, key: YmlKey, change: &Change) -> Result<String, Code> {
+fn changed(text: &str, key: YmlKey, change: &ConfChange) -> Result<String, Code> {
     let yml = KongYml::parse(text.as_bytes(), key).map_err(|e| e.code)?;
     let edited = yml.edit(change, &ours()).map_err(|e| e.code)?;
     Ok(String::from_utf8(edited).unwrap())
@@ -136,17 +136,17 @@ fn unsupported_notations_are_errors() {
 #[test]
 fn the_generation_is_in_the_lua_path_of_the_nginx_block() {
     let text = "custom_plugins:\n  - a\nnginx: |\n  http {\n    lua_package_path ';;';\n    lua_code_cache on;\n  }\n";
-    let change = |n: Option<u64>| Change {
+    let change = |n: Option<u64>| ConfChange {
         add: set(&["x"]),
         generation: n.map(|n| PathBuf::from(format!("/opt/kctl/gen/{n}"))),
-        ..Change::default()
+        ..ConfChange::default()
     };
     let path = "/opt/kctl/gen/1/?.lua;/opt/kctl/gen/1/?/init.lua;;;";
     let one = changed(text, CUSTOM, &change(Some(1))).unwrap();
     assert_eq!(one, text.replace("- a\n", "- a\n  - x\n").replace("';;'", &format!("'{path}'")));
     let two = changed(&one, CUSTOM, &change(Some(2))).unwrap();
     assert_eq!(two, one.replace("gen/1", "gen/2"));
-    let back = Change { remove: set(&["x"]), ..Change::default() };
+    let back = ConfChange { remove: set(&["x"]), ..ConfChange::default() };
     assert_eq!(changed(&two, CUSTOM, &back).as_deref(), Ok(text));
     for text in ["a: 1\n", "nginx: |\n  lua_package_path ';;';\n  lua_package_path ';;';\n"] {
         assert_eq!(changed(text, CUSTOM, &change(Some(1))), Err(Code::LUA_PATH_NOT_FOUND), "{text:?}");
@@ -186,7 +186,7 @@ proptest! {
     #[test]
     fn parsing_and_editing_never_panic(text in "[ -~\n]{0,80}") {
         if let Ok(yml) = KongYml::parse(text.as_bytes(), CUSTOM) {
-            let _ = yml.edit(&Change { add: set(&["x"]), ..Change::default() }, &ours());
+            let _ = yml.edit(&ConfChange { add: set(&["x"]), ..ConfChange::default() }, &ours());
         }
     }
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::Bytes;
-use kctl_node_agent::gateway::Wanted;
+use kctl_node_agent::gateway::WantedPlugins;
 use kctl_node_agent::packages::{Links, Packages};
 use kctl_package::{Limits, Package};
 use kctl_shared::codes::Code;
@@ -57,9 +57,9 @@ fn luarocks(tree: &Path, args: &[&str]) -> String {
     String::from_utf8_lossy(&ran.stdout).into_owned()
 }
 
-fn wanted(list: &[(&Package, &Method)]) -> Wanted {
+fn wanted(list: &[(&Package, &Method)]) -> WantedPlugins {
     let listed = list.iter().map(|(p, m)| (p.plugin.clone(), release(p, m))).collect();
-    Wanted { listed, ..Wanted::default() }
+    WantedPlugins { listed, ..WantedPlugins::default() }
 }
 
 /// Plain files below `dir`, relative to it.
@@ -320,13 +320,13 @@ end
 "#;
 
 /// A tree with a foreign rock in it, and a LuaRocks that dies at a given change.
-struct Mortal {
+struct CrashingLuarocks {
     node: Node,
     tree: PathBuf,
     foreign: BTreeSet<String>,
 }
 
-impl Mortal {
+impl CrashingLuarocks {
     fn new() -> Self {
         let mut node = Node::new();
         let dir = node.path("bin");
@@ -411,7 +411,7 @@ enum Change {
 
 /// LuaRocks dies before each of its changes to the disk in turn. A retry must then end as if nothing had happened.
 async fn every_death_is_survived(change: Change) {
-    let mortal = Mortal::new();
+    let mortal = CrashingLuarocks::new();
     let (one, two) = (package("hello", "1.0.0"), package("hello", "2.0.0"));
     let method = tree(&mortal.tree, false);
     for deed in 1.. {
@@ -664,7 +664,8 @@ async fn a_generation_can_hide_a_plugin() {
     node.deploy(&[(&package, &method)]).await.unwrap();
     let placement = release(&package, &method).placement();
     assert!(node.packages.is_reachable(&package.plugin, &placement));
-    let hidden = node.packages.link_without(1, &Wanted::default(), &package.plugin, &placement).unwrap();
+    let hidden =
+        node.packages.link_without(1, &WantedPlugins::default(), &package.plugin, &placement).unwrap();
     for (file, module) in [
         ("kong/plugins/hello/handler.lua", "kong.plugins.hello.handler"),
         ("kong/plugins/hello/lib/init.lua", "kong.plugins.hello.lib"),

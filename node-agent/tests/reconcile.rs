@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_node_agent::action::Action;
 use kctl_node_agent::attempts::Attempts;
-use kctl_node_agent::gateway::Wanted;
-use kctl_node_agent::ledger::Traffic;
-use kctl_node_agent::reconcile::{Observed, Policy, reconcile};
+use kctl_node_agent::gateway::WantedPlugins;
+use kctl_node_agent::ledger::DrainState;
+use kctl_node_agent::reconcile::{AgentPolicy, NodeObservation, reconcile};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::method::Method;
@@ -54,7 +54,7 @@ struct Node {
     now: Timestamp,
     grants: u64,
     spec: NodeSpec,
-    seen: Observed,
+    seen: NodeObservation,
     attempts: Attempts,
     reloads: usize,
 }
@@ -62,8 +62,8 @@ struct Node {
 impl Node {
     fn new(seed: u64) -> Self {
         let names = |list: &[&str]| list.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
-        let policy = Policy { reload_interval_ms: INTERVAL_MS, heal: true, drains: seed % 2 == 1 };
-        let mut seen = Observed { policy, ..Observed::default() };
+        let policy = AgentPolicy { reload_interval_ms: INTERVAL_MS, heal: true, drains: seed % 2 == 1 };
+        let mut seen = NodeObservation { policy, ..NodeObservation::default() };
         seen.kong.facts.state = KongState::Running;
         seen.kong.conf_plugins = Some(names(&["bundled", FOREIGN]));
         seen.kong.armed_plugins = seen.kong.conf_plugins.clone();
@@ -231,10 +231,10 @@ impl Node {
                 assert!(wanted.listed.get(plugin).is_none_or(is_stored), "lists {plugin} without its files");
             }
             Action::Confirm => assert!(running && self.seen.proof_holds, "confirms without a proof"),
-            Action::PutBack => assert!(self.seen.put_back_due),
-            Action::Drain { .. } => assert_ne!(self.seen.traffic, Traffic::Out, "drains twice"),
+            Action::RollBack => assert!(self.seen.put_back_due),
+            Action::Drain { .. } => assert_ne!(self.seen.traffic, DrainState::Out, "drains twice"),
             Action::Undrain => {
-                assert_ne!(self.seen.traffic, Traffic::In, "undrains a node that already takes traffic");
+                assert_ne!(self.seen.traffic, DrainState::In, "undrains a node that already takes traffic");
                 assert!(running, "undrains a Kong that does not run");
             }
             Action::Fetch { .. } | Action::CollectGenerations => {}
@@ -246,23 +246,23 @@ impl Node {
         );
         let holds = self.spec.hold.is_some();
         assert!(
-            !holds || matches!(action, Action::PutBack | Action::Drain { .. } | Action::Undrain),
+            !holds || matches!(action, Action::RollBack | Action::Drain { .. } | Action::Undrain),
             "acts on a held node"
         );
-        let out = self.seen.traffic == Traffic::Out || !self.seen.policy.drains;
+        let out = self.seen.traffic == DrainState::Out || !self.seen.policy.drains;
         assert!(
             out || !matches!(action, Action::Enact { .. }),
             "reloads a Kong that is in its load balancer"
         );
         assert!(
             !self.seen.put_back_due
-                || *action == Action::PutBack
+                || *action == Action::RollBack
                 || (!running && !matches!(action, Action::Delete { .. })),
             "continues before the rollback is done"
         );
     }
 
-    fn list(&mut self, wanted: &Wanted, and_load: bool) {
+    fn list(&mut self, wanted: &WantedPlugins, and_load: bool) {
         let edit = |list: &mut Vec<String>| {
             list.retain(|n| !wanted.unlisted.iter().any(|p| p.as_str() == n));
             for name in wanted.listed.keys() {
@@ -338,8 +338,8 @@ impl Node {
                 (self.seen.proven, self.seen.proof_holds, self.seen.put_back_due) = (wanted, false, false);
             }
             Action::Confirm => self.seen.next_start.confirm(),
-            Action::PutBack if !luck => {}
-            Action::PutBack => {
+            Action::RollBack if !luck => {}
+            Action::RollBack => {
                 let mut before = self.seen.proven.clone();
                 let ours =
                     self.seen.managed.iter().filter(|name| !before.listed.contains_key(*name)).cloned();
@@ -354,15 +354,15 @@ impl Node {
             }
             Action::CollectGenerations => self.seen.idle_generations = false,
             Action::Drain { .. } | Action::Undrain if !luck => {
-                self.seen.traffic = Traffic::Unsure;
+                self.seen.traffic = DrainState::Unsure;
                 self.seen.hook_failure = Some(trouble());
                 if let Action::Drain { plugins } = action {
                     let now = self.now;
                     plugins.iter().for_each(|(p, grant)| self.attempts.wait(p, *grant, trouble(), now));
                 }
             }
-            Action::Drain { .. } => self.seen.traffic = Traffic::Out,
-            Action::Undrain => self.seen.traffic = Traffic::In,
+            Action::Drain { .. } => self.seen.traffic = DrainState::Out,
+            Action::Undrain => self.seen.traffic = DrainState::In,
         }
     }
 
@@ -404,7 +404,7 @@ impl Node {
             assert_eq!(self.seen.proven.listed.get(name), spec.enabled.as_ref(), "proof of {name}");
             assert_eq!(self.names(name), spec.enabled.is_some(), "directive of {name}");
         }
-        assert_eq!(self.seen.traffic, Traffic::In, "left out of its load balancer");
+        assert_eq!(self.seen.traffic, DrainState::In, "left out of its load balancer");
         assert!(self.names(&plugin(FOREIGN)), "what was listed by hand is gone");
     }
 

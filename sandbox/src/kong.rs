@@ -62,7 +62,7 @@ fn version_of(program: &OsString) -> Option<version::Version> {
 pub fn main(args: Vec<OsString>) -> ExitCode {
     let mut args = args.into_iter().peekable();
     if let Some(version) = args.next().as_ref().and_then(version_of) {
-        version::play(version);
+        version::set_simulated(version);
     }
     if args.peek().is_some_and(|verb| verb == nginx::VERB) {
         return nginx::main(args.nth(1));

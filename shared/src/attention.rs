@@ -13,7 +13,7 @@ pub use find::{found, members};
 
 /// One problem, of a node or of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
+pub struct AttentionItem {
     /// Something does not work, or will not after the next restart.
     pub grave: bool,
     pub code: Code,
@@ -23,18 +23,18 @@ pub struct Trouble {
     /// One sentence, the same for every node with this problem.
     pub message: String,
     pub details: Vec<String>,
-    pub cure: Cure,
+    pub cure: Remedy,
 }
 
 /// How to fix a problem.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Cure {
+pub struct Remedy {
     pub text: String,
     /// The text is a command, and the names of the nodes must be appended.
     pub names_nodes: bool,
 }
 
-impl Cure {
+impl Remedy {
     pub fn on<'a>(&'a self, nodes: impl IntoIterator<Item = &'a str>) -> String {
         let nodes = nodes.into_iter().filter(|_| self.names_nodes);
         std::iter::once(self.text.as_str()).chain(nodes).collect::<Vec<_>>().join(" ")
@@ -53,11 +53,11 @@ const FOLLOWS: &[(Code, Code)] = &[
 pub fn list(view: &StatusView) -> Vec<AttentionView> {
     let all = found(view);
     let codes: BTreeSet<(Option<&str>, &Code)> = all.iter().map(|t| (t.node.as_deref(), &t.code)).collect();
-    let follows = |t: &Trouble| {
+    let follows = |t: &AttentionItem| {
         let mut causes = FOLLOWS.iter().filter(|(code, _)| *code == t.code);
         causes.any(|(_, cause)| codes.contains(&(t.node.as_deref(), cause)))
     };
-    let mut groups: Vec<(&Trouble, Vec<&str>)> = Vec::new();
+    let mut groups: Vec<(&AttentionItem, Vec<&str>)> = Vec::new();
     let mut places = BTreeMap::new();
     for trouble in all.iter().filter(|t| !follows(t)) {
         let same = (&trouble.code, &trouble.subject, &trouble.message, &trouble.cure);
@@ -69,7 +69,7 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
     }
     // The list is already sorted by severity. Within that, problems of more nodes come first.
     groups.sort_by_key(|(trouble, nodes)| (!trouble.grave, std::cmp::Reverse(nodes.len())));
-    let view = |(trouble, nodes): (&Trouble, Vec<&str>)| AttentionView {
+    let view = |(trouble, nodes): (&AttentionItem, Vec<&str>)| AttentionView {
         severity: if trouble.grave { "error" } else { "warning" }.into(),
         code: trouble.code.to_string(),
         subject: trouble.subject.clone().unwrap_or_default(),
@@ -99,7 +99,7 @@ pub fn would_restart(node: &NodeView) -> bool {
 
 /// A plugin that was installed on nodes without kctl.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ByHand<'a> {
+pub struct UnmanagedPlugin<'a> {
     pub name: &'a str,
     pub versions: BTreeSet<&'a str>,
     pub nodes: Vec<&'a str>,
@@ -107,7 +107,7 @@ pub struct ByHand<'a> {
     pub loaded: usize,
 }
 
-impl ByHand<'_> {
+impl UnmanagedPlugin<'_> {
     pub fn places(&self) -> String {
         names(&self.nodes)
     }
@@ -119,11 +119,16 @@ impl ByHand<'_> {
 }
 
 /// Plugins on the nodes that kctl does not manage, by name.
-pub fn by_hand(view: &StatusView) -> Vec<ByHand<'_>> {
-    let mut all: BTreeMap<&str, ByHand<'_>> = BTreeMap::new();
+pub fn by_hand(view: &StatusView) -> Vec<UnmanagedPlugin<'_>> {
+    let mut all: BTreeMap<&str, UnmanagedPlugin<'_>> = BTreeMap::new();
     for node in &view.nodes {
         for found in node.found.iter().filter(|f| f.method.is_empty()) {
-            let none = ByHand { name: &found.name, versions: BTreeSet::new(), nodes: Vec::new(), loaded: 0 };
+            let none = UnmanagedPlugin {
+                name: &found.name,
+                versions: BTreeSet::new(),
+                nodes: Vec::new(),
+                loaded: 0,
+            };
             let plugin = all.entry(&found.name).or_insert(none);
             plugin.versions.extend(Some(found.version.as_str()).filter(|v| !v.is_empty()));
             plugin.nodes.push(&node.id);

@@ -57,7 +57,7 @@ pub struct Subject {
 /// The record at which a chain is broken, and why.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("record {seq}: {why}")]
-pub struct Broken {
+pub struct ChainBreak {
     pub seq: u64,
     pub why: String,
 }
@@ -80,10 +80,10 @@ impl Record {
 ///
 /// # Errors
 /// The first record that was changed, or next to which a record is missing.
-pub fn verify(records: &[Record]) -> Result<Option<Digest>, Broken> {
+pub fn verify(records: &[Record]) -> Result<Option<Digest>, ChainBreak> {
     let mut before: Option<&Record> = None;
     for record in records {
-        let broken = |why: &str| Broken { seq: record.seq, why: why.into() };
+        let broken = |why: &str| ChainBreak { seq: record.seq, why: why.into() };
         if record.computed() != record.hash {
             return Err(broken("it was changed: its content does not match its hash"));
         }

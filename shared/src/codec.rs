@@ -16,9 +16,9 @@ const BEGIN: usize = 512;
 const HAND_ON: usize = 32 * 1024;
 
 #[derive(Clone, Debug)]
-pub struct Lean<T, U>(PhantomData<(T, U)>);
+pub struct SmallBufferCodec<T, U>(PhantomData<(T, U)>);
 
-impl<T, U> Default for Lean<T, U> {
+impl<T, U> Default for SmallBufferCodec<T, U> {
     fn default() -> Self {
         Self(PhantomData)
     }
@@ -28,7 +28,7 @@ fn settings() -> BufferSettings {
     BufferSettings::new(BEGIN, HAND_ON)
 }
 
-impl<T, U> Codec for Lean<T, U>
+impl<T, U> Codec for SmallBufferCodec<T, U>
 where
     T: Message + Send + 'static,
     U: Message + Default + Send + 'static,

@@ -53,7 +53,7 @@ pub struct ConfigReport {
     /// Why the agent cannot compare or write at the moment. It retries.
     pub waiting: Option<Failure>,
     #[serde(default)]
-    pub healed: Option<Healed>,
+    pub healed: Option<HealReport>,
     /// Plugins that the comparison left out.
     #[serde(default)]
     pub except: BTreeSet<String>,
@@ -63,7 +63,7 @@ pub struct ConfigReport {
 
 /// The newest round that restored configurations which others had changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Healed {
+pub struct HealReport {
     pub at: Timestamp,
     /// A sentence about each configuration, without any value.
     pub what: Vec<String>,

@@ -5,17 +5,18 @@
 mod traffic;
 
 use crate::codes::Code;
-use crate::configs::{ConfigReport, ConfigTask, Healed};
+use crate::configs::{ConfigReport, ConfigTask, HealReport};
 use crate::fault::Fault;
 use crate::method::Method;
 use crate::name::{NodeId, PluginName};
 use crate::nginx::NginxSetting;
 use crate::operation_id::OperationId;
 use crate::proto::agent as pb;
-use crate::served::{Answers, Served};
+use crate::served::{ReloadCounts, ResponseCounts};
 use crate::spec::{
     Entity, EntityReport, EntityTask, Failure, FoundPlugin, Grant, HoldSpec, KongFacts, KongRole, KongState,
-    LatePlane, LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus, ReleaseRef, Signed, StepWord,
+    LatePlane, LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus, ReleaseRef, SignaturePolicy,
+    StepWord,
 };
 use crate::time::Timestamp;
 
@@ -191,7 +192,7 @@ impl TryFrom<pb::NodeSpec> for NodeSpec {
             Ok((digest, r.signatures.into_iter().collect()))
         });
         let signatures = signatures.collect::<Result<_, Fault>>()?;
-        let signed = Signed { keys: s.signers.into_iter().collect(), signatures };
+        let signed = SignaturePolicy { keys: s.signers.into_iter().collect(), signatures };
         let watch = s.watch.into_iter().map(traffic::read_task).collect::<Result<_, _>>()?;
         let generation = s.generation;
         let spec = Self {
@@ -305,8 +306,8 @@ fn late_plane(plane: pb::LatePlane) -> LatePlane {
     LatePlane { id: plane.id, name: plane.name, connected: plane.connected }
 }
 
-fn served(s: &Served) -> pb::Served {
-    let answers = |a: Answers| Some(pb::Answers { all: a.all, failed: a.failed });
+fn served(s: &ReloadCounts) -> pb::Served {
+    let answers = |a: ResponseCounts| Some(pb::Answers { all: a.all, failed: a.failed });
     pb::Served {
         grants: s.grants.iter().map(|g| (*g).into()).collect(),
         before: answers(s.before),
@@ -315,8 +316,8 @@ fn served(s: &Served) -> pb::Served {
     }
 }
 
-fn answers(a: Option<pb::Answers>) -> Answers {
-    a.map_or_else(Answers::default, |a| Answers { all: a.all, failed: a.failed })
+fn answers(a: Option<pb::Answers>) -> ResponseCounts {
+    a.map_or_else(ResponseCounts::default, |a| ResponseCounts { all: a.all, failed: a.failed })
 }
 
 fn refused((id, why): (&String, &Failure)) -> pb::RefusedEntity {
@@ -415,7 +416,7 @@ impl TryFrom<pb::NodeStatus> for NodeStatus {
             configures: s.configures,
             configs: s.configs.map(config_report),
             traffic: s.traffic.map(TryInto::try_into).transpose()?,
-            served: s.served.map(|s| Served {
+            served: s.served.map(|s| ReloadCounts {
                 grants: s.grants.into_iter().map(|g| grant(Some(g))).collect(),
                 before: answers(s.before),
                 before_ms: s.before_ms,
@@ -453,7 +454,7 @@ fn config_report(r: pb::ConfigReport) -> ConfigReport {
         refused: r.refused.into_iter().map(refused_entity).collect(),
         waiting: r.waiting.map(failure),
         except: r.except.into_iter().collect(),
-        healed: r.healed.map(|h| Healed { at: Timestamp(h.at_ms), what: h.what }),
+        healed: r.healed.map(|h| HealReport { at: Timestamp(h.at_ms), what: h.what }),
         late: r.late.into_iter().map(late_plane).collect(),
     }
 }

@@ -25,12 +25,12 @@ impl Digest {
         self.written()[PREFIX.len()..].to_owned()
     }
 
-    fn written(&self) -> Written {
+    fn written(&self) -> DigestText {
         let mut text = [0; WRITTEN];
         text[..PREFIX.len()].copy_from_slice(PREFIX.as_bytes());
         // Cannot fail, because the buffer has the right length.
         let _fits = hex::encode_to_slice(self.0, &mut text[PREFIX.len()..]);
-        Written(text)
+        DigestText(text)
     }
 }
 
@@ -44,9 +44,9 @@ const PREFIX: &str = "sha256:";
 const WRITTEN: usize = PREFIX.len() + 64;
 
 /// A digest as text, without an allocation, because hashing each audit record needs one.
-struct Written([u8; WRITTEN]);
+struct DigestText([u8; WRITTEN]);
 
-impl Deref for Written {
+impl Deref for DigestText {
     type Target = str;
 
     fn deref(&self) -> &str {

@@ -29,7 +29,9 @@ pub(crate) fn now() -> Option<Timestamp> {
 ///
 /// # Errors
 /// When the work panicked.
-pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
+pub async fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
     if CLOCK.get().is_some() {
         return Ok(work());
     }

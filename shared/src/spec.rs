@@ -23,7 +23,7 @@ use crate::name::{NodeId, PluginName};
 use crate::nginx::NginxSetting;
 use crate::operation_id::OperationId;
 use crate::probe::Probe;
-use crate::served::Served;
+use crate::served::ReloadCounts;
 use crate::traffic::TrafficReport;
 pub use kong_role::KongRole;
 pub use step_word::StepWord;
@@ -147,8 +147,8 @@ pub struct NodeSpec {
     pub configs: Option<ConfigTask>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: SecretFields,
-    #[serde(default, skip_serializing_if = "Signed::is_empty")]
-    pub signed: Signed,
+    #[serde(default, skip_serializing_if = "SignaturePolicy::is_empty")]
+    pub signed: SignaturePolicy,
     /// Plugins to watch on traffic, with their probes. This changes only with a grant, so the hash can leave it out, and
     /// agents that cannot watch accept the spec.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -160,13 +160,13 @@ pub struct NodeSpec {
 
 /// Who may sign releases, and the signatures of those that the spec names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Signed {
+pub struct SignaturePolicy {
     /// Public keys. If there are any, the agent uses only releases that one of them signed.
     pub keys: BTreeSet<String>,
     pub signatures: BTreeMap<Digest, BTreeSet<String>>,
 }
 
-impl Signed {
+impl SignaturePolicy {
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.signatures.is_empty()
     }
@@ -282,7 +282,7 @@ pub struct NodeStatus {
     pub drained: bool,
     /// Set only while an operation that reloaded Kong is running, and only if Kong counts its responses.
     #[serde(default)]
-    pub served: Option<Served>,
+    pub served: Option<ReloadCounts>,
     /// The agent is of a version that can compare and write plugin configurations.
     #[serde(default)]
     pub configures: bool,

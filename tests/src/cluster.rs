@@ -18,13 +18,13 @@ pub struct Cluster {
 
 /// The output and exit code of a `kctl` command.
 #[derive(Debug)]
-pub struct Ran {
+pub struct KctlOutput {
     pub code: i32,
     pub out: String,
     pub err: String,
 }
 
-impl Ran {
+impl KctlOutput {
     /// Checks that the command succeeded, and returns what it printed.
     #[track_caller]
     pub fn ok(self) -> String {
@@ -39,7 +39,7 @@ impl Ran {
     }
 }
 
-impl From<Output> for Ran {
+impl From<Output> for KctlOutput {
     fn from(o: Output) -> Self {
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         Self { code: o.status.code().unwrap_or(-1), out: text(o.stdout), err: text(o.stderr) }
@@ -84,7 +84,7 @@ impl Cluster {
         if let [Some(kong), Some(postgres)] = &real {
             args.extend(["--kong", kong, "--pg", postgres]);
         }
-        Ran::from(cluster.command_of(kctl, &args).output().unwrap()).ok();
+        KctlOutput::from(cluster.command_of(kctl, &args).output().unwrap()).ok();
         cluster
     }
 
@@ -114,7 +114,7 @@ impl Cluster {
         command
     }
 
-    pub fn kctl(&self, args: &[&str]) -> Ran {
+    pub fn kctl(&self, args: &[&str]) -> KctlOutput {
         self.command(args).output().unwrap().into()
     }
 
@@ -125,16 +125,16 @@ impl Cluster {
         serde_json::from_str(&ran.out).unwrap_or_else(|e| panic!("{args:?}: {e}: {ran:?}"))
     }
 
-    pub fn install(&self, path: &Path) -> Ran {
+    pub fn install(&self, path: &Path) -> KctlOutput {
         self.kctl(&["plugin", "install", path.to_str().unwrap(), "--all-nodes"])
     }
 
     /// Installs without the linter, to see how Kong itself reacts to the plugin.
-    pub fn install_unjudged(&self, path: &Path) -> Ran {
+    pub fn install_unjudged(&self, path: &Path) -> KctlOutput {
         self.kctl(&["plugin", "install", path.to_str().unwrap(), "--all-nodes", "--no-lint"])
     }
 
-    pub fn remove(&self, name: &str) -> Ran {
+    pub fn remove(&self, name: &str) -> KctlOutput {
         self.kctl(&["plugin", "remove", name, "--all-nodes", "--yes"])
     }
 

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cluster::{Cluster, Ran, kctl_binary, signal};
+use crate::cluster::{Cluster, KctlOutput, kctl_binary, signal};
 use crate::members::Members;
 use crate::until;
 
@@ -119,25 +119,25 @@ impl Cluster {
 
 /// A person's machine, with a context file of its own.
 #[derive(Debug)]
-pub struct Desk(pub TempDir);
+pub struct Workstation(pub TempDir);
 
-impl Default for Desk {
+impl Default for Workstation {
     fn default() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
 }
 
-impl Desk {
+impl Workstation {
     pub fn dir(&self) -> &Path {
         self.0.path()
     }
 
-    pub fn run(&self, mut kctl: Command, args: &[&str]) -> Ran {
+    pub fn run(&self, mut kctl: Command, args: &[&str]) -> KctlOutput {
         kctl.args(args).current_dir(self.dir()).env("KCTL_CONFIG", self.dir().join("kctl.toml"));
         kctl.output().unwrap().into()
     }
 
-    pub fn kctl(&self, args: &[&str]) -> Ran {
+    pub fn kctl(&self, args: &[&str]) -> KctlOutput {
         self.run(Command::new(kctl_binary()), args)
     }
 

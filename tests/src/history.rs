@@ -5,6 +5,6 @@ mod call;
 mod check;
 mod events;
 
-pub use call::{Call, Told, told};
+pub use call::{Call, CallResult, told};
 pub use check::{Verdict, check};
 pub use events::{Event, Kind, parse};

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cluster::{Ran, kctl_binary};
+use crate::cluster::{KctlOutput, kctl_binary};
 use crate::hosts::{Daemon, Hosts};
 use crate::{skip, until};
 
@@ -155,7 +155,7 @@ impl Net {
     }
 
     /// Runs `kctl` on host `host`.
-    pub fn kctl_on(&self, host: u8, members: &[u8], args: &[&str]) -> Ran {
+    pub fn kctl_on(&self, host: u8, members: &[u8], args: &[&str]) -> KctlOutput {
         let mut command = self.hosts.command(host, &kctl_binary());
         command.env("NO_COLOR", "1").env("HOME", self.dir.path()).env_remove("KCTL_CONFIG");
         // Once there is a context with credentials, it names the members.
@@ -168,7 +168,7 @@ impl Net {
         command.args(args).output().unwrap().into()
     }
 
-    pub fn kctl(&self, args: &[&str]) -> Ran {
+    pub fn kctl(&self, args: &[&str]) -> KctlOutput {
         self.kctl_on(DESK, &MEMBERS, args)
     }
 

@@ -97,15 +97,15 @@ pub fn poisonable(root: &Path, name: &str, version: &str) -> PathBuf {
 
 /// A plugin that Kong rejects, and a part of Kong's error.
 #[derive(Clone, Copy, Debug)]
-pub struct Broken {
+pub struct BrokenPlugin {
     pub kind: &'static str,
     handler: Option<&'static str>,
     schema: Option<&'static str>,
     pub words: &'static str,
 }
 
-pub const BROKEN: [Broken; 8] = [
-    Broken {
+pub const BROKEN: [BrokenPlugin; 8] = [
+    BrokenPlugin {
         kind: "syntax error",
         handler: Some(
             "local Handler = { PRIORITY = 1, VERSION = \"9.0.0\"\nfunction Handler:access() end\nreturn Handler",
@@ -113,14 +113,14 @@ pub const BROKEN: [Broken; 8] = [
         schema: Some(SCHEMA),
         words: "expected",
     },
-    Broken {
+    BrokenPlugin {
         kind: "no schema",
         handler: Some("return { PRIORITY = 1, VERSION = \"9.0.1\" }"),
         schema: None,
         words: "no configuration schema found for plugin",
     },
-    Broken { kind: "no handler", handler: None, schema: Some(SCHEMA), words: "not installed" },
-    Broken {
+    BrokenPlugin { kind: "no handler", handler: None, schema: Some(SCHEMA), words: "not installed" },
+    BrokenPlugin {
         kind: "missing dependency",
         handler: Some(
             "local foo = require \"resty.nowhere.foo\"\nreturn { PRIORITY = 1, VERSION = \"9.0.2\" }",
@@ -128,25 +128,25 @@ pub const BROKEN: [Broken; 8] = [
         schema: Some(SCHEMA),
         words: "module 'resty.nowhere.foo' not found",
     },
-    Broken {
+    BrokenPlugin {
         kind: "bad PRIORITY",
         handler: Some("return { PRIORITY = \"high\", VERSION = \"9.0.3\" }"),
         schema: Some(SCHEMA),
         words: "PRIORITY field is not a valid integer number",
     },
-    Broken {
+    BrokenPlugin {
         kind: "bad VERSION",
         handler: Some("return { PRIORITY = 1, VERSION = \"9.0.4.1\" }"),
         schema: Some(SCHEMA),
         words: "VERSION field does not follow",
     },
-    Broken {
+    BrokenPlugin {
         kind: "bad schema",
         handler: Some("return { PRIORITY = 1, VERSION = \"9.0.5\" }"),
         schema: Some("return { name = \"NAME\", fields = { { config = { type = \"nonsense\" } } } }"),
         words: "schema",
     },
-    Broken {
+    BrokenPlugin {
         kind: "returns nothing",
         handler: Some("local Handler = { VERSION = \"9.0.6\" }"),
         schema: Some(SCHEMA),
@@ -154,7 +154,7 @@ pub const BROKEN: [Broken; 8] = [
     },
 ];
 
-impl Broken {
+impl BrokenPlugin {
     pub fn write(&self, root: &Path, name: &str) -> PathBuf {
         write(root, &format!("{name}-{}", self.kind.replace(' ', "-")), name, self.handler, self.schema)
     }

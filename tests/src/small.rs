@@ -9,11 +9,11 @@ use std::process::Command;
 use crate::skip;
 
 #[derive(Debug)]
-pub struct Small {
+pub struct SmallFilesystem {
     at: PathBuf,
 }
 
-impl Small {
+impl SmallFilesystem {
     /// Mounts a tmpfs with these options, as for `mount -o`. Returns `None` and skips the test if mounting is not possible.
     pub fn mount(at: &Path, options: &str) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
@@ -54,7 +54,7 @@ fn mount(at: &Path, options: &str) -> bool {
     mounted.is_ok_and(|status| status.success())
 }
 
-impl Drop for Small {
+impl Drop for SmallFilesystem {
     fn drop(&mut self) {
         let _ended = Command::new("umount").arg("-l").arg(&self.at).status();
     }

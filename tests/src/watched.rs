@@ -11,7 +11,7 @@ pub type Files = BTreeSet<(String, String)>;
 
 /// A node whose kong.conf and plugin files must be complete at every moment.
 #[derive(Debug)]
-pub struct Watched<'a> {
+pub struct NodeInvariants<'a> {
     pub conf: PathBuf,
     plugin: &'a str,
     /// The lines of kong.conf that kctl must not change.
@@ -33,7 +33,7 @@ fn value<'a>(conf: &'a str, key: &str) -> Option<&'a str> {
     Some(line.split_once('=')?.1.trim())
 }
 
-impl<'a> Watched<'a> {
+impl<'a> NodeInvariants<'a> {
     /// `releases`: the sets of files that are allowed at the load path while the node lists `plugin`.
     pub fn new(node: &Value, plugin: &'a str, releases: &'a [Files]) -> Self {
         let conf = PathBuf::from(node["conf"].as_str().unwrap());

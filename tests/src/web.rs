@@ -3,19 +3,19 @@
 use std::path::Path;
 use std::time::Duration;
 
-use kctl_net::network::{Dialer, Io, Patience};
+use kctl_net::network::{Dialer, Io, Timeouts};
 use kctl_sandbox::dev::access::administrator;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 use crate::cluster::Cluster;
 
-const PATIENCE: Patience = Patience { connect: Duration::from_secs(10), keepalive: Duration::from_secs(10) };
+const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(10), keepalive: Duration::from_secs(10) };
 
 /// Sends a request and returns the status with the rest of the answer. HTTP/1.0, so that the body comes without framing.
 async fn open(dialer: &Dialer, token: Option<&str>, method: &str, url: &str) -> Option<(u16, BufReader<Io>)> {
     let (host, path) = url.strip_prefix("https://").unwrap().split_once('/').unwrap();
-    let mut io = dialer.open(&format!("https://{host}"), PATIENCE).await.ok()?;
+    let mut io = dialer.open(&format!("https://{host}"), TIMEOUTS).await.ok()?;
     let token = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
     let request = format!("{method} /{path} HTTP/1.0\r\nHost: {host}\r\n{token}Content-Length: 0\r\n\r\n");
     io.write_all(request.as_bytes()).await.ok()?;
@@ -43,7 +43,7 @@ pub fn exchange(dialer: &Dialer, url: &str, headers: &str, form: &str) -> String
          Content-Length: {length}\r\n\r\n{form}"
     );
     block_on(async {
-        let mut io = dialer.open(&format!("https://{host}"), PATIENCE).await.unwrap();
+        let mut io = dialer.open(&format!("https://{host}"), TIMEOUTS).await.unwrap();
         io.write_all(request.as_bytes()).await.unwrap();
         let mut answer = String::new();
         // A connection that is closed without a TLS farewell is complete too.

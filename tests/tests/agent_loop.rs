@@ -17,8 +17,8 @@ mod node;
 use std::fs;
 use std::path::PathBuf;
 
-use kctl_node_agent::reconcile::Policy;
-use kctl_package::{LoadOptions, Unread, load};
+use kctl_node_agent::reconcile::AgentPolicy;
+use kctl_package::{LoadOptions, NoEvaluator, load};
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{Grant, NodeSpec, PluginSpec, ReleaseRef};
 use kctl_tests::plugins;
@@ -56,7 +56,7 @@ impl World {
     }
 
     fn release(&self, sources: &std::path::Path) -> ReleaseRef {
-        let package = load(sources, &LoadOptions::default(), &Unread).unwrap();
+        let package = load(sources, &LoadOptions::default(), &NoEvaluator).unwrap();
         let digest = package.digest();
         fs::write(self.job.path("artifacts").join(digest.hex()), package.to_artifact()).unwrap();
         ReleaseRef::new(package.version.clone(), digest)
@@ -70,7 +70,7 @@ impl World {
         self.spec.plugins.insert(PluginName::parse(name).unwrap(), plugin);
     }
 
-    async fn settle(&self, policy: Policy) -> i32 {
+    async fn settle(&self, policy: AgentPolicy) -> i32 {
         fs::write(self.job.path("spec.json"), serde_json::to_vec(&self.spec).unwrap()).unwrap();
         agent::run(&self.job, policy).await
     }
@@ -93,7 +93,7 @@ async fn plugins_that_wait_for_a_reload_share_one() {
         let release = world.release(&plugins::good(&world.job.path("sources"), name, "1.0.0"));
         world.want(name, &release);
     }
-    assert_eq!(world.settle(Policy::default()).await, 0);
+    assert_eq!(world.settle(AgentPolicy::default()).await, 0);
     assert_eq!(world.hups(), 1);
     assert!(["alpha", "beta", "gamma"].iter().all(|name| world.node.loaded(name).is_some()));
 }
@@ -106,11 +106,11 @@ async fn a_failed_shared_reload_blames_the_right_plugin() {
     let bad = world.release(&plugins::broken_init_worker(&world.job.path("sources"), "beta", "1.0.0"));
     world.want("alpha", &good);
     world.want("beta", &bad);
-    assert_eq!(world.settle(Policy::default()).await, GIVEN_UP);
+    assert_eq!(world.settle(AgentPolicy::default()).await, GIVEN_UP);
     assert_eq!(world.node.loaded("beta"), None);
     world.spec.plugins.remove(&PluginName::parse("beta").unwrap());
     world.spec.generation += 1;
-    assert_eq!(world.settle(Policy::default()).await, 0);
+    assert_eq!(world.settle(AgentPolicy::default()).await, 0);
     assert_eq!(world.node.loaded("alpha").as_deref(), Some("1.0.0"));
     assert_eq!(world.node.ready(), ready);
 }
@@ -120,19 +120,19 @@ async fn drift_is_repaired_without_needless_reloads() {
     let mut world = World::new();
     let release = world.release(&plugins::good(&world.job.path("sources"), "alpha", "1.0.0"));
     world.want("alpha", &release);
-    assert_eq!(world.settle(Policy::default()).await, 0);
+    assert_eq!(world.settle(AgentPolicy::default()).await, 0);
     let (conf, hups) = (world.node.read_conf(), world.hups());
 
     // `plugins` was edited, but Kong still runs the right plugins: no reload.
     world.node.write_conf(&conf.replace(",alpha", ""));
-    assert_eq!(world.settle(Policy::default()).await, 0);
+    assert_eq!(world.settle(AgentPolicy::default()).await, 0);
     assert_eq!((world.node.read_conf(), world.hups()), (conf.clone(), hups));
 
     // Files were changed, and Kong may have loaded them meanwhile: one reload.
     let handler = world.handler("alpha", &release);
     let text = fs::read_to_string(&handler).unwrap();
     fs::write(&handler, text.replace("1.0.0", "6.6.6")).unwrap();
-    assert_eq!(world.settle(Policy::default()).await, 0);
+    assert_eq!(world.settle(AgentPolicy::default()).await, 0);
     assert_eq!(fs::read_to_string(world.handler("alpha", &release)).unwrap(), text);
     assert_eq!(world.hups(), hups + 1);
     assert_eq!(world.node.loaded("alpha").as_deref(), Some("1.0.0"));
@@ -143,13 +143,13 @@ async fn drift_is_only_reported_if_healing_is_off() {
     let mut world = World::new();
     let release = world.release(&plugins::good(&world.job.path("sources"), "alpha", "1.0.0"));
     world.want("alpha", &release);
-    assert_eq!(world.settle(Policy::default()).await, 0);
+    assert_eq!(world.settle(AgentPolicy::default()).await, 0);
     let edited = world.node.read_conf().replace(",alpha", "");
     world.node.write_conf(&edited);
     let handler = world.handler("alpha", &release);
     fs::write(&handler, "return {}").unwrap();
     let hups = world.hups();
-    assert_eq!(world.settle(Policy { heal: false, ..Policy::default() }).await, 0);
+    assert_eq!(world.settle(AgentPolicy { heal: false, ..AgentPolicy::default() }).await, 0);
     assert_eq!(world.node.read_conf(), edited);
     assert_eq!(fs::read_to_string(&handler).unwrap(), "return {}");
     assert_eq!(world.hups(), hups);

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kctl_tests::cluster::{Cluster, Ran, hold, kctl_binary, signal};
+use kctl_tests::cluster::{Cluster, KctlOutput, hold, kctl_binary, signal};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::newcomer::{agent_config, new_node};
 use kctl_tests::{plugins, until};
@@ -16,13 +16,13 @@ fn text<'a>(node: &'a Value, key: &str) -> &'a str {
     node[key].as_str().unwrap()
 }
 
-fn sync(config: &Path, args: &[&str]) -> Ran {
+fn sync(config: &Path, args: &[&str]) -> KctlOutput {
     let mut command = Command::new(kctl_binary());
     command.args(["node-agent", "sync", "--once", "--config", config.to_str().unwrap()]).args(args);
     command.output().unwrap().into()
 }
 
-fn kong(bin: &Path, args: &[&str]) -> Ran {
+fn kong(bin: &Path, args: &[&str]) -> KctlOutput {
     Command::new(bin).args(args).current_dir("/").output().unwrap().into()
 }
 

@@ -5,12 +5,12 @@
 use std::path::Path;
 use std::process::Command;
 
-use kctl_tests::cluster::{Cluster, Ran, kctl_binary};
+use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
 /// Runs kctl without a context and without a reachable server.
-fn alone(args: &[&str]) -> Ran {
+fn alone(args: &[&str]) -> KctlOutput {
     let mut command = Command::new(kctl_binary());
     for key in ["KCTL_SERVER", "KCTL_CONTEXT", "KCTL_INSECURE", "KCTL_CONFIG", "XDG_CONFIG_HOME"] {
         command.env_remove(key);
@@ -18,7 +18,7 @@ fn alone(args: &[&str]) -> Ran {
     command.args(args).env("HOME", "/nonexistent").output().unwrap().into()
 }
 
-fn refused(ran: &Ran, exit: i32, code: &str) {
+fn refused(ran: &KctlOutput, exit: i32, code: &str) {
     assert_eq!(ran.code, exit, "{code}: {ran:?}");
     assert!(ran.err.contains(code), "{code}: {ran:?}");
     assert_eq!(ran.out, "", "an error must print nothing to stdout: {ran:?}");

@@ -7,9 +7,9 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 use std::process::Command;
 
-use kctl_tests::cluster::{Ran, kctl_binary};
+use kctl_tests::cluster::{KctlOutput, kctl_binary};
 
-fn kctl(args: &[&str], conf: &Path) -> Ran {
+fn kctl(args: &[&str], conf: &Path) -> KctlOutput {
     let conf = ["--conf", conf.to_str().unwrap()];
     Command::new(kctl_binary()).arg("conf").args(args).args(conf).output().unwrap().into()
 }
@@ -164,7 +164,7 @@ fn unsuitable_files_and_names_are_rejected() {
 }
 
 /// Runs `args` on a file with `text`. Returns the result, and whether the file stayed the same.
-fn on(name: &str, text: &[u8], args: &[&str]) -> (Ran, bool) {
+fn on(name: &str, text: &[u8], args: &[&str]) -> (KctlOutput, bool) {
     let dir = tempfile::tempdir().unwrap();
     let conf = dir.path().join(name);
     fs::write(&conf, text).unwrap();

@@ -22,7 +22,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::PathBuf;
 use std::process::Command;
 
-use kctl_tests::cluster::{Ran, kctl_binary};
+use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use kctl_tests::{skip, until};
 use serde_json::{Value, json};
 
@@ -398,7 +398,7 @@ fn an_unusable_kong_or_kong_conf_is_the_first_finding() {
             "-o",
             "json",
         ]);
-        let ran: Ran = command.output().unwrap().into();
+        let ran: KctlOutput = command.output().unwrap().into();
         (ran.code, serde_json::from_str::<Value>(&ran.out).unwrap_or_else(|e| panic!("{e}: {ran:?}")))
     };
     let (exit, report) = with("/nowhere/kong");

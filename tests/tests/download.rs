@@ -9,10 +9,10 @@ use std::process::Command;
 
 use kctl_package::Limits;
 use kctl_shared::digest::Digest;
-use kctl_tests::cluster::{Cluster, Ran, kctl_binary};
+use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::plugins;
 
-fn kctl(dir: &Path, args: &[&str]) -> Ran {
+fn kctl(dir: &Path, args: &[&str]) -> KctlOutput {
     command(dir, args).output().unwrap().into()
 }
 
@@ -112,7 +112,7 @@ fn proxy_variables_follow_the_rules_of_curl() {
         (&server, &[("http_proxy", "me:secret@localhost:port")], "http_proxy is not the address"),
     ] {
         let mut lint = command(temp.path(), &["plugin", "lint", &format!("{url}/absent.rock")]);
-        let ran: Ran = lint.envs(variables.iter().copied()).output().unwrap().into();
+        let ran: KctlOutput = lint.envs(variables.iter().copied()).output().unwrap().into();
         assert!(ran.err.contains(expected) && !ran.err.contains("secret"), "{variables:?}: {ran:?}");
     }
 }
@@ -129,7 +129,7 @@ fn an_install_finds_the_signature_that_was_made_for_its_url() {
 
     kctl(dir, &["plugin", "sign", &url, "--key", "ours.key"]).ok();
     let mut install = command(dir, &["plugin", "install", &url, "--all-nodes"]);
-    Ran::from(install.env("KCTL_CONFIG", cluster.dir.join("kctl.toml")).output().unwrap()).ok();
+    KctlOutput::from(install.env("KCTL_CONFIG", cluster.dir.join("kctl.toml")).output().unwrap()).ok();
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn apply_installs_the_plugins_of_a_file_together_from_a_path_and_a_url() {
         );
         std::fs::write(&file, format!("_format_version: \"3.0\"\n_kctl:\n  plugins: {wanted}\n")).unwrap();
         let mut apply = cluster.command(&["apply", "--yes", "-f"]);
-        Ran::from(apply.arg(file).env("no_proxy", "127.0.0.1").output().unwrap()).ok();
+        KctlOutput::from(apply.arg(file).env("no_proxy", "127.0.0.1").output().unwrap()).ok();
     };
     let node = &cluster.nodes()[0];
     let reloads = cluster.hups(node);

@@ -23,9 +23,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kctl_control_plane::access::table::{Row, TABLE};
+use kctl_control_plane::access::table::{AccessRule, TABLE};
 use kctl_control_plane::state::access::Role;
-use kctl_net::network::{Dialer, Patience, Tcp, dialer};
+use kctl_net::network::{Dialer, Tcp, Timeouts, dialer};
 use kctl_net::tls::{Authority, Keys, LIFETIME, Material, Token, new_key};
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
@@ -38,7 +38,7 @@ use kctl_tests::web::{follow, status};
 use kctl_tests::{plugins, until};
 use tonic::codegen::{Service as _, http};
 
-const PATIENCE: Patience = Patience { connect: Duration::from_secs(5), keepalive: Duration::from_secs(5) };
+const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(5), keepalive: Duration::from_secs(5) };
 
 /// Somebody with credentials, or without.
 struct Caller {
@@ -46,7 +46,7 @@ struct Caller {
     token: Option<String>,
     dialer: Dialer,
     /// What the table must say for this caller.
-    may: fn(&Row) -> bool,
+    may: fn(&AccessRule) -> bool,
 }
 
 /// The cluster's own authority, with which a development cluster starts.
@@ -90,7 +90,7 @@ async fn send(
     method: &str,
     message: &str,
 ) -> Result<Option<http::Response<tonic::body::Body>>, Fault> {
-    let mut channel = caller.dialer.connect(url, PATIENCE).await?;
+    let mut channel = caller.dialer.connect(url, TIMEOUTS).await?;
     let mut request = http::Request::post(format!("{url}/{method}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
@@ -109,7 +109,7 @@ const EMPTY: &str = "\0\0\0\0\0";
 
 const REFUSED: [&str; 4] = ["CREDENTIALS_REQUIRED", "TOKEN_EXPIRED", "ROLE_TOO_LOW", "NOT_ALLOWED"];
 
-fn expected(row: &Row, caller: &Caller) -> bool {
+fn expected(row: &AccessRule, caller: &Caller) -> bool {
     row.open || (caller.may)(row)
 }
 
@@ -154,7 +154,8 @@ fn every_method_and_route_answers_only_those_that_the_table_names() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let mut wrong = Vec::new();
     // Logging out revokes the caller's token, so it comes last.
-    let (last, first): (Vec<&Row>, Vec<&Row>) = TABLE.iter().partition(|row| row.what.ends_with("/Logout"));
+    let (last, first): (Vec<&AccessRule>, Vec<&AccessRule>) =
+        TABLE.iter().partition(|row| row.what.ends_with("/Logout"));
     for row in first.into_iter().chain(last) {
         for caller in &callers {
             let answered = match row.what.split_once(' ') {
@@ -205,7 +206,7 @@ fn every_certificate_and_token_that_does_not_count_is_refused_with_its_reason() 
     // A member whose certificate does not count is refused by its clients, too.
     let trusts_another = Material { trusted: foreign.certificate, ..Material::default() };
     let dialer = dialer(Arc::new(Tcp), false).with_keys(Keys::new(trusts_another).unwrap());
-    let refused = runtime.block_on(dialer.connect(&url, PATIENCE)).map(drop);
+    let refused = runtime.block_on(dialer.connect(&url, TIMEOUTS)).map(drop);
     assert_eq!(refused.map_err(|fault: Fault| fault.code), Err(Code::CERTIFICATE_FOREIGN));
 
     let refuses = |token: &str, code: &str| {

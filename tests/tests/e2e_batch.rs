@@ -2,11 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
-use kctl_tests::cluster::{Cluster, Ran, hold, signal};
+use kctl_tests::cluster::{Cluster, KctlOutput, hold, signal};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
-fn install(cluster: &Cluster, names: &[&str], more: &[&str]) -> Ran {
+fn install(cluster: &Cluster, names: &[&str], more: &[&str]) -> KctlOutput {
     let root = cluster.temp().to_owned();
     let sources: Vec<_> = names.iter().map(|name| plugins::good(&root, name, "1.0.0")).collect();
     let sources: Vec<_> = sources.iter().map(|path| path.to_str().unwrap()).collect();

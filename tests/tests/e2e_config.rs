@@ -10,7 +10,7 @@ mod others;
 
 use std::path::{Path, PathBuf};
 
-use kctl_tests::cluster::{Cluster, Ran, get, request, signal};
+use kctl_tests::cluster::{Cluster, KctlOutput, get, request, signal};
 use kctl_tests::{plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -54,7 +54,7 @@ fn file(cluster: &Cluster, name: &str, routes: &[(&str, Value)]) -> PathBuf {
     path
 }
 
-fn run(cluster: &Cluster, command: &str, file: &Path, more: &[&str]) -> Ran {
+fn run(cluster: &Cluster, command: &str, file: &Path, more: &[&str]) -> KctlOutput {
     cluster.kctl(&[&[command, "-f", file.to_str().unwrap()], more].concat())
 }
 

@@ -4,7 +4,7 @@
 
 use kctl_tests::cluster::{Cluster, get, request, signal};
 use kctl_tests::plugins::{self, BROKEN};
-use kctl_tests::small::Small;
+use kctl_tests::small::SmallFilesystem;
 use kctl_tests::until;
 use serde_json::json;
 
@@ -172,7 +172,7 @@ fn an_install_waits_for_a_node_with_a_full_disk_and_names_it() {
     let cluster = Cluster::start(1, 2);
     let node = cluster.node("kong-2");
     let lua_dir = std::path::PathBuf::from(node["lua_dir"].as_str().unwrap());
-    let Some(disk) = Small::mount(&lua_dir, "size=16m") else { return };
+    let Some(disk) = SmallFilesystem::mount(&lua_dir, "size=16m") else { return };
     for part in ["store", "luarocks", "path", "gen", "staging", "trash"] {
         std::fs::create_dir(lua_dir.join(part)).unwrap();
     }

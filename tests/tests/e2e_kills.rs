@@ -13,7 +13,7 @@ use kctl_tests::Cluster;
 use kctl_tests::cluster::signal;
 use kctl_tests::dice::{Dice, number};
 use kctl_tests::plugins;
-use kctl_tests::watched::Watched;
+use kctl_tests::watched::NodeInvariants;
 
 const NAME: &str = "tough";
 /// Maximum wait before a kill: about as long as an install on an idle machine.
@@ -31,7 +31,8 @@ fn random_kills_of_agents_never_leave_a_node_with_incomplete_files() {
     let root = cluster.temp().to_owned();
     let (one, two) = (plugins::good(&root, NAME, "1.0.0"), plugins::good(&root, NAME, "2.0.0"));
     let releases = [plugins::files(&one, NAME), plugins::files(&two, NAME)];
-    let watched: Vec<Watched> = cluster.nodes().iter().map(|n| Watched::new(n, NAME, &releases)).collect();
+    let watched: Vec<NodeInvariants> =
+        cluster.nodes().iter().map(|n| NodeInvariants::new(n, NAME, &releases)).collect();
     let (done, looks) = (AtomicBool::new(false), AtomicUsize::new(0));
     std::thread::scope(|threads| {
         let watcher = threads.spawn(|| {

@@ -13,8 +13,8 @@ use kctl_shared::level::Level;
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up, control_message::Body as Down};
 use kctl_shared::spec::{NodeSpec, NodeStatus};
-use kctl_tests::cluster::Ran;
-use kctl_tests::daemon::{Daemon, Desk, MemberFile, stop};
+use kctl_tests::cluster::KctlOutput;
+use kctl_tests::daemon::{Daemon, MemberFile, Workstation, stop};
 use kctl_tests::members::Members;
 use kctl_tests::web::block_on;
 use kctl_tests::{Cluster, until};
@@ -24,7 +24,7 @@ const LATER: Level = Level(Level::SUPPORTED.0 + 1);
 
 fn checksums(dir: &Path) -> String {
     let mut find = Command::new("find");
-    Ran::from(find.arg(dir).args(["-type", "f", "-exec", "cksum", "{}", "+"]).output().unwrap()).ok()
+    KctlOutput::from(find.arg(dir).args(["-type", "f", "-exec", "cksum", "{}", "+"]).output().unwrap()).ok()
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn a_cluster_shows_every_version_and_leaves_the_store_of_a_later_build_unchanged
 
 #[test]
 fn a_snapshot_of_a_later_build_is_rejected_without_the_mark() {
-    let desk = Desk::default();
+    let desk = Workstation::default();
     let member = MemberFile::write(desk.dir(), 1, "http", "");
     let later = ClusterState { feature_level: LATER, ..ClusterState::default() };
     seed(&member.data_dir, 1, &[(1, MemberAddress::default())].into(), 7, &later).unwrap();
@@ -95,7 +95,7 @@ fn specs_for(url: &str, status: &NodeStatus, count: usize) -> Vec<NodeSpec> {
 
 #[test]
 fn an_agent_of_the_first_release_gets_specs_that_it_can_hash_and_is_not_encrypted_out() {
-    let desk = Desk::default();
+    let desk = Workstation::default();
     let member = MemberFile::write(desk.dir(), 1, "http", "");
     let _running = Daemon::member(&member.path);
     let kctl = |args: &[&str]| desk.kctl(&[&["--server", &member.grpc], args].concat());

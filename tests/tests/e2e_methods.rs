@@ -7,12 +7,12 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kctl_tests::cluster::{Cluster, Ran, signal};
+use kctl_tests::cluster::{Cluster, KctlOutput, signal};
 use kctl_tests::plugins;
 use kctl_tests::until;
 use serde_json::Value;
 
-fn install(cluster: &Cluster, path: &Path, method: &[&str]) -> Ran {
+fn install(cluster: &Cluster, path: &Path, method: &[&str]) -> KctlOutput {
     cluster.kctl(&[&["plugin", "install", path.to_str().unwrap(), "--all-nodes"], method].concat())
 }
 
@@ -20,7 +20,7 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-fn words(ran: &Ran) -> String {
+fn words(ran: &KctlOutput) -> String {
     format!("{}{}", ran.out, ran.err)
 }
 

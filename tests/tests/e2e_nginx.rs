@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::Path;
 
-use kctl_tests::cluster::{Cluster, Ran};
+use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::{plugins, until};
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ const KEY: &str = "nginx_http_lua_shared_dict";
 const NEED: &str = "nginx_http_lua_shared_dict = my_cache 10m";
 const DECLARED: &str = "[nginx]\nnginx_http_lua_shared_dict = \"my_cache 10m\"\n";
 
-fn install(cluster: &Cluster, path: &Path, more: &[&str]) -> Ran {
+fn install(cluster: &Cluster, path: &Path, more: &[&str]) -> KctlOutput {
     cluster.kctl(&[&["plugin", "install", path.to_str().unwrap(), "--all-nodes"], more].concat())
 }
 

@@ -12,7 +12,7 @@ use kctl_tests::Cluster;
 use kctl_tests::cluster::{request, signal};
 use kctl_tests::dice::{Dice, number};
 use kctl_tests::plugins;
-use kctl_tests::watched::{Files, Watched};
+use kctl_tests::watched::{Files, NodeInvariants};
 use serde_json::{Value, json};
 
 const NAME: &str = "tough";
@@ -28,7 +28,7 @@ fn references(cluster: &Cluster, node: &Value) -> Option<usize> {
 
 /// Checks all nodes once. No files may be deleted while any node lists or runs the plugin, and no node may drop the
 /// plugin while an entity of it exists.
-fn look(cluster: &Cluster, nodes: &[Value], watched: &[Watched]) -> Result<(), String> {
+fn look(cluster: &Cluster, nodes: &[Value], watched: &[NodeInvariants]) -> Result<(), String> {
     watched.iter().try_for_each(|node| node.look().map_err(|e| format!("{}: {e}", node.conf.display())))?;
     // Read in the reverse order of the steps: if a later step has begun, the earlier ones must be complete.
     let gone = nodes.iter().find(|n| cluster.files(n, NAME).is_empty());
@@ -96,7 +96,7 @@ fn random_kills_of_members_and_agents_never_break_the_order_of_a_removal() {
             assert_eq!(code, 201, "{answer}");
         }
         let nodes = cluster.nodes();
-        let watched: Vec<_> = nodes.iter().map(|n| Watched::new(n, NAME, &releases)).collect();
+        let watched: Vec<_> = nodes.iter().map(|n| NodeInvariants::new(n, NAME, &releases)).collect();
         done.store(false, Ordering::Relaxed);
         let id = std::thread::scope(|threads| {
             let watcher = threads.spawn(|| {

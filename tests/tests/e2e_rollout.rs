@@ -4,12 +4,12 @@
 
 use std::path::{Path, PathBuf};
 
-use kctl_tests::cluster::{Cluster, Ran, hold, request, signal};
+use kctl_tests::cluster::{Cluster, KctlOutput, hold, request, signal};
 use kctl_tests::{plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-fn install(cluster: &Cluster, path: &Path, more: &[&str]) -> Ran {
+fn install(cluster: &Cluster, path: &Path, more: &[&str]) -> KctlOutput {
     cluster.kctl(&[&["plugin", "install", path.to_str().unwrap(), "--all-nodes"], more].concat())
 }
 
@@ -29,12 +29,12 @@ fn waits(cluster: &Cluster, id: &str, reason: &str) -> Value {
     })
 }
 
-fn step_in(cluster: &Cluster, words: &[&str]) -> Ran {
+fn step_in(cluster: &Cluster, words: &[&str]) -> KctlOutput {
     cluster.kctl(&[&["operation"], words].concat())
 }
 
 #[track_caller]
-fn refused(ran: &Ran, code: &str) {
+fn refused(ran: &KctlOutput, code: &str) {
     assert_eq!(ran.code, 6, "{ran:?}");
     assert!(ran.err.contains(code), "{code}: {ran:?}");
 }

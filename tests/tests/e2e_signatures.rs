@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use kctl_shared::signature::MOST;
-use kctl_tests::cluster::{Cluster, Ran, signal};
+use kctl_tests::cluster::{Cluster, KctlOutput, signal};
 use kctl_tests::newcomer::agent_config;
 use kctl_tests::plugins;
 
@@ -23,7 +23,7 @@ fn sign(cluster: &Cluster, plugin: &Path, key: &str) {
     assert_eq!(signed.code, 0, "{signed:?}");
 }
 
-fn refused(ran: &Ran, code: &str) {
+fn refused(ran: &KctlOutput, code: &str) {
     assert!(ran.code != 0 && ran.err.contains(code), "{code}: {ran:?}");
 }
 
@@ -109,7 +109,10 @@ fn kctl_and_minisign_use_each_others_keys_and_signatures() {
     let cluster = Cluster::start(1, 1);
     let minisign = |words: &str| {
         let mut minisign = std::process::Command::new("minisign");
-        Ran::from(minisign.args(words.split_whitespace()).current_dir(cluster.temp()).output().unwrap()).ok()
+        KctlOutput::from(
+            minisign.args(words.split_whitespace()).current_dir(cluster.temp()).output().unwrap(),
+        )
+        .ok()
     };
     let path = |name: &str| cluster.temp().join(name).display().to_string();
     minisign("-G -W -p theirs.pub -s theirs.key");

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
-use kctl_tests::cluster::{Cluster, Ran, get, hold, request, signal};
+use kctl_tests::cluster::{Cluster, KctlOutput, get, hold, request, signal};
 use kctl_tests::{plugins, until};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -60,7 +60,7 @@ fn waits(cluster: &Cluster, id: &str, reason: &str) {
     });
 }
 
-fn abort(cluster: &Cluster, id: &str) -> Ran {
+fn abort(cluster: &Cluster, id: &str) -> KctlOutput {
     cluster.kctl(&["operation", "abort", id, "-m", "second thoughts"])
 }
 
@@ -238,7 +238,8 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
 fn versions_can_be_undone_pinned_and_unpinned() {
     let cluster = Cluster::start(1, 3);
     let root = cluster.temp().to_owned();
-    let refused = |ran: &Ran, code: &str| assert!(ran.code == 6 && ran.err.contains(code), "{code}: {ran:?}");
+    let refused =
+        |ran: &KctlOutput, code: &str| assert!(ran.code == 6 && ran.err.contains(code), "{code}: {ran:?}");
     let undo = |more: &[&str]| cluster.kctl(&[&["plugin", "undo", "golden", "--all-nodes"], more].concat());
     let (first, second) = (plugins::good(&root, "golden", "1.0.0"), plugins::good(&root, "golden", "2.0.0"));
     assert_eq!(cluster.install(&first).code, 0);

@@ -5,10 +5,10 @@
 use std::process::Command;
 
 use kctl_shared::codes;
-use kctl_tests::cluster::{Ran, kctl_binary};
+use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use serde_json::Value;
 
-fn kctl(args: &[&str]) -> Ran {
+fn kctl(args: &[&str]) -> KctlOutput {
     Command::new(kctl_binary()).args(args).env("HOME", "/nonexistent").output().unwrap().into()
 }
 

@@ -11,7 +11,7 @@ use std::process::Command;
 use kctl_tests::bench::fanout::agent::Agents;
 use kctl_tests::bench::fanout::members::Members;
 use kctl_tests::bench::process;
-use kctl_tests::cluster::{Ran, get, kctl_binary};
+use kctl_tests::cluster::{KctlOutput, get, kctl_binary};
 use kctl_tests::dice::number;
 use kctl_tests::{plugins, until};
 use serde_json::Value;
@@ -22,7 +22,7 @@ fn kctl(servers: &[String], args: &[&str]) -> Value {
     let mut command = Command::new(kctl_binary());
     let servers = servers.iter().flat_map(|server| ["--server", server]);
     command.args(servers).args(["-o", "json"]).args(args).env("NO_COLOR", "1");
-    let ran: Ran = command.output().unwrap().into();
+    let ran: KctlOutput = command.output().unwrap().into();
     assert_eq!(ran.code, 0, "{args:?}: {}", ran.err);
     serde_json::from_str(&ran.out).unwrap()
 }

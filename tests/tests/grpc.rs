@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use kctl_net::network::Patience;
+use kctl_net::network::Timeouts;
 use kctl_net::tls::Bearer;
 use kctl_sandbox::dev::access::administrator;
 use kctl_tests::cluster::Cluster;
@@ -17,7 +17,7 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 
-const PATIENCE: Patience = Patience { connect: Duration::from_secs(5), keepalive: Duration::from_secs(5) };
+const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(5), keepalive: Duration::from_secs(5) };
 
 type Connection = InterceptedService<Channel, Bearer>;
 
@@ -35,7 +35,7 @@ async fn members_support_health_checks_and_reflection() {
     for member in cluster.members() {
         let url = member["grpc"].as_str().unwrap().to_owned();
         let (dialer, bearer) = administrator(&cluster.dir).unwrap();
-        let channel = InterceptedService::new(dialer.connect(&url, PATIENCE).await.unwrap(), bearer);
+        let channel = InterceptedService::new(dialer.connect(&url, TIMEOUTS).await.unwrap(), bearer);
         let asked = HealthCheckRequest { service: String::new() };
         let health = HealthClient::new(channel.clone()).check(asked).await.unwrap().into_inner();
         assert_eq!(health.status(), tonic_health::pb::health_check_response::ServingStatus::Serving);

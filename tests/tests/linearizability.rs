@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use kctl_control_plane::raft::{Consensus, ProposeError};
 use kctl_tests::dice::{Dice, number};
-use kctl_tests::history::{Call, Event, Kind, Told, Verdict, check, told};
+use kctl_tests::history::{Call, CallResult, Event, Kind, Verdict, check, told};
 use kctl_tests::members::Members;
 use serde_json::json;
 use tempfile::TempDir;
@@ -150,7 +150,7 @@ async fn history(seed: u64) -> Vec<Event> {
     let leader = members.confirmed_leader().await;
     for n in 0..NODES {
         let call = Call::Read { node: format!("n{n}").parse().unwrap() };
-        let told: Told = leader.with_state(|s| call.find(s));
+        let told: CallResult = leader.with_state(|s| call.find(s));
         record.push(u64::MAX, Kind::Invoke { call });
         record.push(u64::MAX, Kind::Ok { told });
     }

@@ -6,20 +6,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use kctl_package::{LoadOptions, Unread, load};
-use kctl_tests::cluster::{Cluster, Ran, kctl_binary};
+use kctl_package::{LoadOptions, NoEvaluator, load};
+use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::plugins::{self, BROKEN, SCHEMA};
 use serde_json::Value;
 
-fn kctl(args: &[&str]) -> Ran {
+fn kctl(args: &[&str]) -> KctlOutput {
     Command::new(kctl_binary()).args(args).env("HOME", "/nonexistent").output().unwrap().into()
 }
 
-fn lint(path: &Path, more: &[&str]) -> Ran {
+fn lint(path: &Path, more: &[&str]) -> KctlOutput {
     kctl(&[&["plugin", "lint", path.to_str().unwrap()], more].concat())
 }
 
-fn json(ran: &Ran) -> Value {
+fn json(ran: &KctlOutput) -> Value {
     serde_json::from_str(&ran.out).unwrap_or_else(|e| panic!("{e}: {ran:?}"))
 }
 
@@ -304,7 +304,7 @@ fn an_install_with_lint_errors_changes_nothing() {
     let good = plugins::good(&root, "probe", "1.0.0");
     let ran = cluster.install(&good);
     assert_eq!(ran.code, 0, "{ran:?}");
-    let digest = load(&good, &LoadOptions::default(), &Unread).unwrap().digest().to_string();
+    let digest = load(&good, &LoadOptions::default(), &NoEvaluator).unwrap().digest().to_string();
     for line in
         ["✔ packed     probe 1.0.0   2 files", &digest, "✔ lint       0 errors, 1 warning (PRIORITY 801"]
     {

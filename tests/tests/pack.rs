@@ -5,11 +5,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kctl_package::{LoadOptions, Unread, load};
-use kctl_tests::cluster::{Cluster, Ran, kctl_binary};
+use kctl_package::{LoadOptions, NoEvaluator, load};
+use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::{plugins, skip};
 
-fn kctl(dir: &Path, args: &[&str]) -> Ran {
+fn kctl(dir: &Path, args: &[&str]) -> KctlOutput {
     Command::new(kctl_binary()).args(args).current_dir(dir).env("HOME", dir).output().unwrap().into()
 }
 
@@ -51,14 +51,14 @@ fn files(root: &Path) -> Vec<String> {
 fn the_same_sources_give_the_same_bytes_and_the_same_release() {
     let temp = tempfile::tempdir().unwrap();
     let root = sources(temp.path());
-    let release = load(&root, &LoadOptions::default(), &Unread).unwrap();
+    let release = load(&root, &LoadOptions::default(), &NoEvaluator).unwrap();
     for format in ["rock", "tar-gz"] {
         let first = pack(temp.path(), &[root.to_str().unwrap(), "--format", format]);
         let name = first.file_name().unwrap().to_str().unwrap().to_owned();
         assert!(name.starts_with("kong-plugin-packed_up-1.2.3-1."), "{name}");
         let again = pack(temp.path(), &[root.to_str().unwrap(), "--format", format, "--file", "again"]);
         assert_eq!(std::fs::read(&first).unwrap(), std::fs::read(again).unwrap(), "{format}");
-        let packed = load(&first, &LoadOptions::default(), &Unread).unwrap();
+        let packed = load(&first, &LoadOptions::default(), &NoEvaluator).unwrap();
         assert_eq!((packed.digest(), &packed.version), (release.digest(), &release.version), "{format}");
     }
     let refused = kctl(temp.path(), &["plugin", "pack", "absent"]);
@@ -291,7 +291,7 @@ fn a_rockspec_with_build_commands_needs_allow_build() {
     std::fs::write(&spec, good).unwrap();
     let mut bare = Command::new(kctl_binary());
     bare.args(["plugin", "pack", text, "--allow-build"]).current_dir(temp.path()).env("PATH", "/nonexistent");
-    let ran = Ran::from(bare.output().unwrap());
+    let ran = KctlOutput::from(bare.output().unwrap());
     assert!(ran.code == 1 && ran.err.contains("LUAROCKS_NOT_FOUND"), "{ran:?}");
 }
 

@@ -14,15 +14,15 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use kctl_control_plane::artifacts::{Artifacts, Credentials};
+use kctl_control_plane::artifacts::{Artifacts, MemberKeys};
 use kctl_control_plane::backup::read::inspect;
 use kctl_control_plane::raft::{Consensus, ConsensusConfig, Sled};
 use kctl_control_plane::state::ClusterState;
 use kctl_control_plane::vault::Vault;
-use kctl_control_plane::views::Sources;
-use kctl_net::network::{Io, Listener, Network, Promise, dialer};
-use kctl_net::tls::{Authority, Inside, Keys, LIFETIME, Material, Token, new_key};
-use kctl_node_agent::gateway::record::Memory;
+use kctl_control_plane::views::ViewSources;
+use kctl_net::network::{Io, IoFuture, Listener, Network, dialer};
+use kctl_net::tls::{Alpn, Authority, Keys, LIFETIME, Material, Token, new_key};
+use kctl_node_agent::gateway::record::AdapterState;
 use kctl_node_agent::ledger::Ledger;
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
@@ -70,7 +70,7 @@ impl Released {
 
             let keys =
                 Keys::new(Material::load(&dir.join("certificates")).unwrap().unwrap_or_default()).unwrap();
-            let own = Credentials { keys, sealing_keys: Vec::new() };
+            let own = MemberKeys { keys, sealing_keys: Vec::new() };
             let artifacts = Artifacts::open(&dir, consensus.clone(), dialer, own).unwrap();
             members.push((consensus.clone(), Vault::new(Vec::new(), artifacts, consensus)));
         }
@@ -106,7 +106,7 @@ impl InMemory {
 }
 
 impl Network for InMemory {
-    fn connect(&self, uri: Uri) -> Promise<'static, Io> {
+    fn connect(&self, uri: Uri) -> IoFuture<'static, Io> {
         let (listener, keys) =
             (self.listeners.lock().unwrap().get(&uri.port_u16()).cloned(), self.keys.clone());
         Box::pin(async move {
@@ -114,7 +114,7 @@ impl Network for InMemory {
             let (near, far) = tokio::io::duplex(1 << 16);
             tokio::spawn(async move {
                 let accepted = match uri.scheme_str() {
-                    Some("https") => keys.accept(Box::new(far), Inside::Grpc).await.map(|(io, _)| io),
+                    Some("https") => keys.accept(Box::new(far), Alpn::Grpc).await.map(|(io, _)| io),
                     _ => Ok(Box::new(far) as Io),
                 };
                 listener.send(accepted).is_ok()
@@ -123,7 +123,7 @@ impl Network for InMemory {
         })
     }
 
-    fn listen(&self, _: SocketAddr) -> Promise<'static, Box<dyn Listener>> {
+    fn listen(&self, _: SocketAddr) -> IoFuture<'static, Box<dyn Listener>> {
         Box::pin(async { Err(io::ErrorKind::NetworkUnreachable.into()) })
     }
 }
@@ -189,7 +189,7 @@ fn operations_history_and_audit_say_what_they_said() {
         let released = Released::of(commit);
         let state = &inspect(&released.path("backup.tar")).unwrap().state;
         let sources =
-            Sources { state, fleet: &Default::default(), report: &Default::default(), now: state.clock };
+            ViewSources { state, fleet: &Default::default(), report: &Default::default(), now: state.clock };
 
         for then in released.json("operations.json").as_array().unwrap() {
             assert_keeps(then, &sources.operation(&state.operations[then["id"].as_str().unwrap()]), commit);
@@ -202,7 +202,9 @@ fn operations_history_and_audit_say_what_they_said() {
         let then = archive.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect();
         assert_keeps(&then, &sources.audit(&AuditRequest::default()).records, commit);
         let file = released.path("audit.jsonl");
-        kctl_tests::daemon::Desk::default().kctl(&["audit", "verify", "--file", file.to_str().unwrap()]).ok();
+        kctl_tests::daemon::Workstation::default()
+            .kctl(&["audit", "verify", "--file", file.to_str().unwrap()])
+            .ok();
     }
 }
 
@@ -222,7 +224,7 @@ async fn sealed_data_opens_and_tokens_count() {
 
         for revision in &state.groups.values().next().unwrap().configs.revisions {
             let set = vault.open("default/configurations", &revision.set).await.unwrap();
-            let read: kctl_kong_config::exchange::Set = serde_json::from_slice(&set).unwrap();
+            let read: kctl_kong_config::exchange::ConfigSet = serde_json::from_slice(&set).unwrap();
             assert_keeps(&serde_json::from_slice(&set).unwrap(), &read, "configurations");
         }
         assert!(
@@ -254,7 +256,7 @@ fn the_state_of_agents_opens_and_loses_no_field() {
             assert_eq!(spec.hash(), record.spec.unwrap().hash(), "{commit}, {node}");
 
             let memory = released.json(&format!("agents/{node}/kong.json"));
-            assert_keeps(&memory, &serde_json::from_value::<Memory>(memory.clone()).unwrap(), commit);
+            assert_keeps(&memory, &serde_json::from_value::<AdapterState>(memory.clone()).unwrap(), commit);
             let material = Material::load(&dir.join("certificates")).unwrap().unwrap_or_default();
             assert_eq!(Keys::new(material).unwrap().can_serve(), state.access.is_secured());
         }

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use kctl_shared::level::Level;
 use kctl_tests::clients::Clients;
-use kctl_tests::cluster::{Cluster, Ran};
+use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::{Daemon, stop};
 use kctl_tests::newcomer::agent_config;
 use kctl_tests::shapes::use_on_route;
@@ -25,7 +25,7 @@ struct Upgrade {
 
 impl Upgrade {
     /// Runs the released kctl, as scripts do during and after the upgrade.
-    fn old(&self, words: &str) -> Ran {
+    fn old(&self, words: &str) -> KctlOutput {
         let args: Vec<_> = words.split_whitespace().collect();
         self.cluster.command_of(&self.released, &args).output().unwrap().into()
     }

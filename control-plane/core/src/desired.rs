@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::{EntityTask, Grant, HoldSpec, NodeSpec, PluginSpec, Signed};
+use kctl_shared::spec::{EntityTask, Grant, HoldSpec, NodeSpec, PluginSpec, SignaturePolicy};
 
 use crate::state::configs::suspended;
 use crate::state::leftovers;
@@ -78,7 +78,7 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
         let signatures = &state.releases.get(&release.digest)?.signatures;
         (!signatures.is_empty()).then(|| (release.digest, signatures.clone()))
     });
-    spec.signed = Signed { keys: group.signers.clone(), signatures: signatures.collect() };
+    spec.signed = SignaturePolicy { keys: group.signers.clone(), signatures: signatures.collect() };
 
     // A node has one entity task. An operation's task takes precedence over the search for leftovers.
     if spec.task.is_none() && !group.leftovers.is_empty() {

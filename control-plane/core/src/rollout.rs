@@ -38,7 +38,7 @@ use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, V
 use crate::state::progress::settled;
 use barrier::Judgement;
 use fleet::Fleet;
-use gate::Gate;
+use gate::WaveGate;
 use kctl_shared::spec::Stage;
 
 /// Why an operation does not move at the moment.
@@ -52,21 +52,21 @@ pub struct WaitingOn {
 }
 
 /// Why each live operation does not move.
-pub type Report = BTreeMap<OperationId, Vec<WaitingOn>>;
+pub type WaitingReport = BTreeMap<OperationId, Vec<WaitingOn>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[must_use]
 pub struct Plan {
     pub commands: Vec<Command>,
-    pub report: Report,
+    pub report: WaitingReport,
 }
 
 /// One round of decisions: at most one command for each live operation.
 pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
-    let mut taken = Taken::of(state);
+    let mut taken = BusyNodes::of(state);
     for operation in state.live_operations() {
-        let mut round = Round { state, fleet, now, operation, waiting: Vec::new() };
+        let mut round = PlanningRound { state, fleet, now, operation, waiting: Vec::new() };
         let command = round.next(&mut taken);
         plan.commands.extend(command);
         plan.report.insert(operation.id.clone(), round.waiting);
@@ -98,14 +98,14 @@ fn forget_leftovers(state: &ClusterState, fleet: &Fleet) -> Vec<Command> {
 }
 
 /// Nodes that already act for an operation, or will after this round.
-struct Taken {
+struct BusyNodes {
     /// Nodes that may be reloading, by group.
     reloading: BTreeMap<GroupName, BTreeSet<NodeId>>,
     /// Nodes that work on plugin entities.
     appliers: BTreeSet<NodeId>,
 }
 
-impl Taken {
+impl BusyNodes {
     fn of(state: &ClusterState) -> Self {
         let mut reloading: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for operation in state.live_operations() {
@@ -125,7 +125,7 @@ fn in_flight(step: &Step) -> usize {
 }
 
 /// One operation in one round of planning; shared by the files of this module.
-pub(crate) struct Round<'a> {
+pub(crate) struct PlanningRound<'a> {
     pub state: &'a ClusterState,
     pub fleet: &'a Fleet,
     pub now: Timestamp,
@@ -133,9 +133,9 @@ pub(crate) struct Round<'a> {
     pub waiting: Vec<WaitingOn>,
 }
 
-impl<'a> Round<'a> {
+impl<'a> PlanningRound<'a> {
     /// The node's report, if it came from the agent start that is currently registered. Earlier ones prove nothing.
-    pub fn heard(&self, node: &NodeId) -> Option<&'a fleet::Report> {
+    pub fn heard(&self, node: &NodeId) -> Option<&'a fleet::AgentReport> {
         node_lookup::present(self.state.nodes.get(node), self.fleet.reports.get(node))
     }
 
@@ -144,7 +144,7 @@ impl<'a> Round<'a> {
         self.heard(node)?.status.plugins.get(&self.operation.plugin).filter(|p| p.grant == grant)
     }
 
-    fn next(&mut self, taken: &mut Taken) -> Option<Command> {
+    fn next(&mut self, taken: &mut BusyNodes) -> Option<Command> {
         let operation = self.operation;
         let id = operation.id.clone();
         let Some(step) = operation.current() else {
@@ -204,7 +204,7 @@ impl<'a> Round<'a> {
 
     /// The verdicts that the agents' proofs allow now. Every other acting node adds a reason to wait.
     fn verdicts(&mut self, step: &'a Step) -> BTreeMap<NodeId, Verdict> {
-        let proof = barrier::Proof::of(self, step);
+        let proof = barrier::RequiredProof::of(self, step);
         let (mut verdicts, mut waiting) = (Vec::new(), Vec::new());
         for place in node_lookup::walk(self, step.nodes.len(), step.open_nodes()) {
             let Some(grant) = place.entry.grant else { continue };
@@ -229,7 +229,7 @@ impl<'a> Round<'a> {
             return None;
         }
 
-        if let Gate::Closed(command) = gate::gate(self, step) {
+        if let WaveGate::Closed(command) = gate::gate(self, step) {
             return command;
         }
 

@@ -18,21 +18,21 @@ use kctl_shared::proto::v1;
 use kctl_shared::spec::{FoundPlugin, PluginStatus, Stage, StepWord};
 use kctl_shared::time::Timestamp;
 
-use crate::rollout::fleet::{Fleet, LOST_MS, Liveness, Refused};
-use crate::rollout::{Report, WaitingOn, clones, traffic};
+use crate::rollout::fleet::{Fleet, LOST_MS, Liveness, RejectedAgent};
+use crate::rollout::{WaitingOn, WaitingReport, clones, traffic};
 use crate::state::model::{ClusterState, Plugin};
 use crate::state::operation::{NodeStep, Operation, Step, StepKind, StepPhase, Verdict};
 
 /// The data that views are built from.
 #[derive(Clone, Copy, Debug)]
-pub struct Sources<'a> {
+pub struct ViewSources<'a> {
     pub state: &'a ClusterState,
     pub fleet: &'a Fleet,
-    pub report: &'a Report,
+    pub report: &'a WaitingReport,
     pub now: Timestamp,
 }
 
-impl Sources<'_> {
+impl ViewSources<'_> {
     pub fn status(&self, cluster: v1::ClusterView) -> v1::StatusView {
         let mut operations: Vec<_> = self.state.live_operations().map(|o| self.operation(o)).collect();
         operations.sort_by_key(|o| o.created_at.map(|t| (t.seconds, t.nanos)));
@@ -63,7 +63,7 @@ impl Sources<'_> {
     }
 
     /// Whether a rejected agent still tries to connect, which it does every few seconds.
-    fn asks(&self, refused: &Refused) -> bool {
+    fn asks(&self, refused: &RejectedAgent) -> bool {
         self.now.since(refused.since) < LOST_MS
     }
 

@@ -1,6 +1,6 @@
 //! The caller of the current request, for the handlers whose decision depends on more than the method.
 
-use kctl_net::tls::Shown;
+use kctl_net::tls::VerifiedCertificate;
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -19,11 +19,11 @@ tokio::task_local! {
 pub struct Caller {
     /// The author in the audit log.
     pub name: String,
-    pub right: Right,
+    pub right: Privilege,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Right {
+pub enum Privilege {
     /// Everything: this cluster needs no credentials.
     All,
     Person {
@@ -33,16 +33,16 @@ pub enum Right {
         /// Id and hash of the token.
         token: (String, Digest),
     },
-    Machine(Shown),
+    Machine(VerifiedCertificate),
     /// What needs no credentials.
     Open,
 }
 
 impl Caller {
     /// The certificate that the caller showed.
-    pub fn certificate(&self) -> Option<&Shown> {
+    pub fn certificate(&self) -> Option<&VerifiedCertificate> {
         match &self.right {
-            Right::Machine(shown) => Some(shown),
+            Privilege::Machine(shown) => Some(shown),
             _ => None,
         }
     }
@@ -63,7 +63,7 @@ impl Caller {
 
 /// The caller of the current request; the control plane itself outside of a request.
 pub fn caller() -> Caller {
-    let itself = || Caller { name: CONTROL_PLANE.into(), right: Right::All };
+    let itself = || Caller { name: CONTROL_PLANE.into(), right: Privilege::All };
     CALLER.try_with(Clone::clone).unwrap_or_else(|_| itself())
 }
 
@@ -73,7 +73,7 @@ pub fn caller() -> Caller {
 /// `ROLE_TOO_LOW`.
 pub fn require(needed: Role, what: &str) -> Result<(), Fault> {
     match caller() {
-        Caller { name, right: Right::Person { role, .. } } if role < needed => {
+        Caller { name, right: Privilege::Person { role, .. } } if role < needed => {
             Err(too_low(&name, role, needed, what))
         }
         _ => Ok(()),
@@ -119,7 +119,7 @@ pub(super) fn outside(name: &str, group: &GroupName) -> Fault {
 /// `GROUP_NOT_ALLOWED`.
 pub fn may_touch(state: &ClusterState, command: &Command) -> Result<(), Fault> {
     match caller() {
-        Caller { name, right: Right::Person { group: Some(group), token: (own, _), .. } }
+        Caller { name, right: Privilege::Person { group: Some(group), token: (own, _), .. } }
             if !is_within(state, command, &group) && !revokes(command, &own) =>
         {
             Err(outside(&name, &group))
@@ -135,7 +135,7 @@ pub fn may_touch(state: &ClusterState, command: &Command) -> Result<(), Fault> {
 /// `GROUP_NOT_ALLOWED`.
 pub fn may_use(group: &GroupName) -> Result<(), Fault> {
     match caller() {
-        Caller { name, right: Right::Person { group: Some(own), .. } } if own != *group => {
+        Caller { name, right: Privilege::Person { group: Some(own), .. } } if own != *group => {
             Err(outside(&name, &own))
         }
         _ => Ok(()),

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use kctl_net::network::{Io, Listener, cause};
-use kctl_net::tls::{Inside, Keys, Presented};
+use kctl_net::tls::{Alpn, CertificateStatus, Keys};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
@@ -18,12 +18,12 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::transport::server::Connected;
 
-use super::visitors::{Visit, Visitors};
+use super::visitors::{ConnectionLimiter, ConnectionPermit};
 
 /// Pause while there is no room for another connection.
 const PAUSE: Duration = Duration::from_millis(10);
 /// Time limit for the first byte and the handshake. A slow connection needs a second.
-const PATIENCE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most warnings in one period, so that callers cannot fill the log.
 const WARNINGS: (usize, Duration) = (32, Duration::from_secs(60));
 /// First byte of a TLS connection.
@@ -34,29 +34,29 @@ const PLAIN_REFUSED: &[u8] =
 
 /// The other side of a connection.
 #[derive(Clone, Debug)]
-pub struct Peer {
-    pub(super) visit: Arc<Visit>,
-    pub certificate: Option<Presented>,
+pub struct ConnectionPeer {
+    pub(super) visit: Arc<ConnectionPermit>,
+    pub certificate: Option<CertificateStatus>,
 }
 
 /// Accepts plain connections, and encrypted ones once this member has a certificate.
-pub struct Door {
+pub struct Acceptor {
     listener: Box<dyn Listener>,
     keys: Keys,
-    inside: Inside,
+    inside: Alpn,
     /// Whether plain connections are accepted now.
     takes_plain: Arc<dyn Fn() -> bool + Send + Sync>,
-    handshakes: JoinSet<(IpAddr, io::Result<Served>)>,
-    visitors: Visitors,
+    handshakes: JoinSet<(IpAddr, io::Result<AcceptedConnection>)>,
+    visitors: ConnectionLimiter,
     /// What was logged in the period that began at this time.
     warned: (Instant, BTreeSet<String>),
 }
 
-impl Door {
+impl Acceptor {
     pub fn new(
         listener: Box<dyn Listener>,
         keys: Keys,
-        inside: Inside,
+        inside: Alpn,
         takes_plain: Arc<dyn Fn() -> bool + Send + Sync>,
     ) -> Self {
         let (handshakes, visitors) = Default::default();
@@ -72,7 +72,7 @@ impl Door {
     }
 
     /// The next connection that is ready for requests. Cancel-safe.
-    pub async fn next(&mut self) -> Served {
+    pub async fn next(&mut self) -> AcceptedConnection {
         loop {
             let has_room = self.visitors.make_room();
             tokio::select! {
@@ -90,15 +90,18 @@ impl Door {
     }
 
     /// Begins the handshake. Returns the connection if it needs none.
-    fn enter(&mut self, io: Io, address: IpAddr) -> Option<Served> {
+    fn enter(&mut self, io: Io, address: IpAddr) -> Option<AcceptedConnection> {
         let visit = Arc::new(self.visitors.enter(address)?);
         let socket = Socket { first: None, io, visit: visit.clone() };
         if !self.keys.can_serve() {
-            return Some(Served { io: Box::new(socket), peer: Peer { visit, certificate: None } });
+            return Some(AcceptedConnection {
+                io: Box::new(socket),
+                peer: ConnectionPeer { visit, certificate: None },
+            });
         }
         let greeting = greet(socket, self.keys.clone(), self.inside, (self.takes_plain)());
         self.handshakes.spawn(async move {
-            let greeted = tokio::time::timeout(PATIENCE, greeting).await;
+            let greeted = tokio::time::timeout(HANDSHAKE_TIMEOUT, greeting).await;
             (address, greeted.unwrap_or_else(|late| Err(late.into())))
         });
         None
@@ -117,7 +120,11 @@ impl Door {
     }
 
     /// Logs why either side rejected the other.
-    fn review(&mut self, address: IpAddr, greeted: io::Result<Served>) -> Option<Served> {
+    fn review(
+        &mut self,
+        address: IpAddr,
+        greeted: io::Result<AcceptedConnection>,
+    ) -> Option<AcceptedConnection> {
         let fault = match &greeted {
             Ok(served) => served.peer.certificate.clone().and_then(|presented| presented.valid().err()),
             Err(error) => {
@@ -139,13 +146,18 @@ impl Door {
     }
 }
 
-impl fmt::Debug for Door {
+impl fmt::Debug for Acceptor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Door").field("inside", &self.inside).finish_non_exhaustive()
     }
 }
 
-async fn greet(mut io: Socket, keys: Keys, inside: Inside, takes_plain: bool) -> io::Result<Served> {
+async fn greet(
+    mut io: Socket,
+    keys: Keys,
+    inside: Alpn,
+    takes_plain: bool,
+) -> io::Result<AcceptedConnection> {
     let first = io.read_u8().await?;
     let is_plain = first != HANDSHAKE;
     if is_plain && !takes_plain {
@@ -158,10 +170,10 @@ async fn greet(mut io: Socket, keys: Keys, inside: Inside, takes_plain: bool) ->
     let visit = io.visit.clone();
     let io: Io = Box::new(Socket { first: Some(first), ..io });
     let (io, certificate) = if is_plain { (io, None) } else { keys.accept(io, inside).await? };
-    if matches!(certificate, Some(Presented::Valid(_))) {
+    if matches!(certificate, Some(CertificateStatus::Valid(_))) {
         visit.recognise();
     }
-    Ok(Served { io, peer: Peer { visit, certificate } })
+    Ok(AcceptedConnection { io, peer: ConnectionPeer { visit, certificate } })
 }
 
 /// A connection below TLS. It fails once it is evicted.
@@ -169,7 +181,7 @@ struct Socket {
     /// The first byte, if it was read already.
     first: Option<u8>,
     io: Io,
-    visit: Arc<Visit>,
+    visit: Arc<ConnectionPermit>,
 }
 
 impl Socket {
@@ -232,21 +244,21 @@ macro_rules! write_through {
     };
 }
 write_through!(Socket);
-write_through!(Served);
+write_through!(AcceptedConnection);
 
 /// A connection that is ready for requests.
-pub struct Served {
+pub struct AcceptedConnection {
     io: Io,
-    pub peer: Peer,
+    pub peer: ConnectionPeer,
 }
 
-impl Served {
+impl AcceptedConnection {
     fn io(&mut self, _: &Context<'_>) -> io::Result<Pin<&mut Io>> {
         Ok(Pin::new(&mut self.io))
     }
 }
 
-impl AsyncRead for Served {
+impl AsyncRead for AcceptedConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -256,15 +268,15 @@ impl AsyncRead for Served {
     }
 }
 
-impl Connected for Served {
-    type ConnectInfo = Peer;
+impl Connected for AcceptedConnection {
+    type ConnectInfo = ConnectionPeer;
 
-    fn connect_info(&self) -> Peer {
+    fn connect_info(&self) -> ConnectionPeer {
         self.peer.clone()
     }
 }
 
-impl fmt::Debug for Served {
+impl fmt::Debug for AcceptedConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Served").field("address", &self.peer.visit.address).finish_non_exhaustive()
     }

@@ -6,8 +6,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{ClusterView, Condition, ExpiryView};
 use kctl_shared::time::Timestamp;
 
-use crate::membership::keeper::Known;
-use crate::state::access::{Access, Purpose, Token};
+use crate::membership::keeper::HoldingsByMember;
+use crate::state::access::{Access, TokenPurpose, TokenRecord};
 
 /// A company may take weeks to issue an authority.
 const AUTHORITY_NOTICE_MS: u64 = 90 * DAY_MS;
@@ -22,7 +22,7 @@ pub fn describe(
     view: &mut ClusterView,
     access: &Access,
     authority: Option<Validity>,
-    members: &Known,
+    members: &HoldingsByMember,
     now: Timestamp,
 ) {
     let mut add = |kind: &str, subject: String, validity: Validity, warning: Option<Condition>| {
@@ -58,14 +58,14 @@ pub fn describe(
     }
 }
 
-fn validity(token: &Token) -> Validity {
+fn validity(token: &TokenRecord) -> Validity {
     Validity { from: token.created_at, until: token.expires_at }
 }
 
 /// The long-lived tokens of people and scripts that expire next.
-fn next_tokens(access: &Access, now: Timestamp) -> Vec<(&String, &Token)> {
-    let is_long_lived = |token: &Token| {
-        matches!(token.purpose, Purpose::Requests { .. }) && validity(token).length_ms() >= LONG_LIVED_MS
+fn next_tokens(access: &Access, now: Timestamp) -> Vec<(&String, &TokenRecord)> {
+    let is_long_lived = |token: &TokenRecord| {
+        matches!(token.purpose, TokenPurpose::Requests { .. }) && validity(token).length_ms() >= LONG_LIVED_MS
     };
     let mut tokens: Vec<_> =
         access.tokens.iter().filter(|(_, t)| t.is_valid(now) && is_long_lived(t)).collect();

@@ -6,8 +6,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use http::{HeaderMap, HeaderValue, Request, Response};
-use kctl_net::network::{Patience, REDIRECT_UNLESS};
-use kctl_net::tls::Presented;
+use kctl_net::network::{REDIRECT_UNLESS, Timeouts};
+use kctl_net::tls::CertificateStatus;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -16,26 +16,26 @@ use tonic::body::Body;
 use tonic::codegen::Service as _;
 use tonic::transport::Channel;
 
-use super::table::Row;
-use super::{Caller, Peer};
-use crate::hub::Hub;
-use crate::raft::PATIENCE;
+use super::table::AccessRule;
+use super::{Caller, ConnectionPeer};
+use crate::hub::StatusPublisher;
+use crate::raft::PEER_TIMEOUTS;
 
 /// The header of a forwarded request: Base64 of the JSON of `Option<Presented>`.
 pub const FORWARDED: &str = "kctl-forwarded";
 /// A busy leader may answer pings late. Clients and agents wait as long.
-const TIMEOUTS: Patience = Patience { keepalive: std::time::Duration::from_secs(5), ..PATIENCE };
+const TIMEOUTS: Timeouts = Timeouts { keepalive: std::time::Duration::from_secs(5), ..PEER_TIMEOUTS };
 
 #[derive(Clone, Debug)]
 pub struct Forwarder {
-    pub hub: Hub,
+    pub hub: StatusPublisher,
     /// Ends forwarded streams.
     pub shutdown: CancellationToken,
 }
 
 impl Forwarder {
     /// The leader's URL, if the request should go there.
-    pub(super) fn target(&self, row: &Row, caller: &Caller, headers: &HeaderMap) -> Option<String> {
+    pub(super) fn target(&self, row: &AccessRule, caller: &Caller, headers: &HeaderMap) -> Option<String> {
         // Members reach each other, and a request that is forwarded only once cannot circle.
         let is_member = caller.certificate().is_some() && caller.node().is_none();
         if row.local || self.hub.leads() || is_member || headers.contains_key(FORWARDED) {
@@ -62,7 +62,7 @@ impl Forwarder {
 
 /// Sends the request to the leader, and returns its answer as it begins.
 pub(super) async fn pass(mut leader: Channel, mut request: Request<Body>) -> Response<Body> {
-    let presented = request.extensions().get::<Peer>().and_then(|peer| peer.certificate.as_ref());
+    let presented = request.extensions().get::<ConnectionPeer>().and_then(|peer| peer.certificate.as_ref());
     let text = BASE64.encode(serde_json::to_vec(&presented).unwrap_or_default());
     request
         .headers_mut()
@@ -84,7 +84,7 @@ pub(super) async fn pass(mut leader: Channel, mut request: Request<Body>) -> Res
 }
 
 /// The certificate that the original caller presented.
-pub(super) fn presented(header: &HeaderValue) -> Result<Option<Presented>, Fault> {
+pub(super) fn presented(header: &HeaderValue) -> Result<Option<CertificateStatus>, Fault> {
     let read = BASE64.decode(header).ok().and_then(|json| serde_json::from_slice(&json).ok());
     read.ok_or_else(|| Fault::new(Code::NOT_ALLOWED, format!("the header {FORWARDED} is not valid")))
 }

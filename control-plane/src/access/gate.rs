@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
-use kctl_net::tls::{Presented, Token};
+use kctl_net::tls::{CertificateStatus, Token};
 use kctl_shared::audit::CLIENT;
 use kctl_shared::certificate::{DAY_MS, Subject};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
 
-use super::caller::{Caller, Right, outside, too_low};
-use super::door::Peer;
+use super::caller::{Caller, Privilege, outside, too_low};
+use super::door::ConnectionPeer;
 use super::forward::{self, FORWARDED};
-use super::table::Row;
+use super::table::AccessRule;
 use crate::config::Config;
 use crate::raft::Consensus;
-use crate::state::access::{Purpose, Role, check_holder};
+use crate::state::access::{Role, TokenPurpose, check_holder};
 use crate::state::{CONTROL_PLANE, ClusterState};
 
 /// Characters of the name that a client gives itself; longer ones are truncated.
@@ -44,20 +44,25 @@ const CHECK: Duration = Duration::from_secs(1);
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Gate {
+pub struct Authorizer {
     consensus: Consensus,
     /// The configuration asks for encryption, even if the replicated state does not say so yet.
     encrypted: bool,
     /// For how long after its end a node's certificate is good for a renewal.
     renew_expired_ms: u64,
-    callers: Callers,
+    callers: RequestCounts,
 }
 
-impl Gate {
+impl Authorizer {
     pub fn new(consensus: Consensus, config: &Config) -> Self {
         let renew_expired_ms =
             u64::from(config.tls.renew_expired_days.unwrap_or(RENEW_EXPIRED_DAYS)) * DAY_MS;
-        Self { consensus, encrypted: config.is_encrypted(), renew_expired_ms, callers: Callers::default() }
+        Self {
+            consensus,
+            encrypted: config.is_encrypted(),
+            renew_expired_ms,
+            callers: RequestCounts::default(),
+        }
     }
 
     /// Whether requests need credentials.
@@ -71,8 +76,8 @@ impl Gate {
     /// `CREDENTIALS_REQUIRED`, `ROLE_TOO_LOW`, `NOT_ALLOWED`, `TOO_MANY_REQUESTS`, and those of tokens and certificates.
     pub fn admit(
         &self,
-        row: &Row,
-        peer: Option<&Peer>,
+        row: &AccessRule,
+        peer: Option<&ConnectionPeer>,
         headers: &HeaderMap,
         token: Option<&str>,
     ) -> Result<(Caller, Option<Permit>), Fault> {
@@ -81,8 +86,8 @@ impl Gate {
         if !self.is_closed() {
             recognise();
             let right = match certificate {
-                Some(Presented::Valid(shown)) => Right::Machine(shown),
-                _ => Right::All,
+                Some(CertificateStatus::Valid(shown)) => Privilege::Machine(shown),
+                _ => Privilege::All,
             };
             return Ok((Caller { name: claimed(headers), right }, None));
         }
@@ -100,11 +105,11 @@ impl Gate {
             }
         };
         let caller = match known {
-            Err(_) if row.open => Caller { name: claimed(headers), right: Right::Open },
+            Err(_) if row.open => Caller { name: claimed(headers), right: Privilege::Open },
             known => known?,
         };
         let permit = match (&caller.right, peer) {
-            (Right::Open, Some(Peer { visit, .. })) => self
+            (Privilege::Open, Some(ConnectionPeer { visit, .. })) => self
                 .callers
                 .enter(format!("connection {} from {}", visit.number, visit.address), ANONYMOUS_AT_ONCE)?,
             _ => {
@@ -116,7 +121,11 @@ impl Gate {
     }
 
     /// The caller's certificate. It comes from the connection, or from a header if a member forwards the request.
-    fn certificate(&self, peer: Option<&Peer>, headers: &HeaderMap) -> Result<Option<Presented>, Fault> {
+    fn certificate(
+        &self,
+        peer: Option<&ConnectionPeer>,
+        headers: &HeaderMap,
+    ) -> Result<Option<CertificateStatus>, Fault> {
         let own = peer.and_then(|peer| peer.certificate.clone());
         let Some(forwarded) = headers.get(FORWARDED) else { return Ok(own) };
         if self.is_closed() {
@@ -129,7 +138,7 @@ impl Gate {
         forward::presented(forwarded)
     }
 
-    fn person(&self, row: &Row, token: &str) -> Result<Caller, Fault> {
+    fn person(&self, row: &AccessRule, token: &str) -> Result<Caller, Fault> {
         let token: Token = token.parse()?;
         let (id, hash) = (token.id(), token.hash());
         // Asked before the state is read, so that a replay that ends in between cannot make a token look unknown.
@@ -143,16 +152,16 @@ impl Gate {
 
             let found = s.access.find(&id, &hash, Timestamp::now())?;
             match &found.purpose {
-                Purpose::Requests { once: true, .. } if !LOGIN.contains(&row.what) => Err(Fault::new(
+                TokenPurpose::Requests { once: true, .. } if !LOGIN.contains(&row.what) => Err(Fault::new(
                     Code::TOKEN_WRONG_PURPOSE,
                     format!("the token {id} is only for one login"),
                 )
                 .hint("kctl auth login URL --token TOKEN; then make others: kctl auth token create")),
-                Purpose::Requests { role, group, .. } => Ok(Caller {
+                TokenPurpose::Requests { role, group, .. } => Ok(Caller {
                     name: format!("{} ({id})", found.name),
-                    right: Right::Person { role: *role, group: group.clone(), token: (id, hash) },
+                    right: Privilege::Person { role: *role, group: group.clone(), token: (id, hash) },
                 }),
-                Purpose::Nodes { .. } | Purpose::Members { .. } => Err(Fault::new(
+                TokenPurpose::Nodes { .. } | TokenPurpose::Members { .. } => Err(Fault::new(
                     Code::TOKEN_WRONG_PURPOSE,
                     format!("the token {id} only lets a machine join, and answers no requests"),
                 )
@@ -161,9 +170,9 @@ impl Gate {
         })
     }
 
-    fn machine(&self, row: &Row, certificate: Presented) -> Result<Caller, Fault> {
+    fn machine(&self, row: &AccessRule, certificate: CertificateStatus) -> Result<Caller, Fault> {
         let shown = match certificate {
-            Presented::Expired { shown, at, .. }
+            CertificateStatus::Expired { shown, at, .. }
                 if row.what == RENEW
                     && matches!(shown.holder.subject, Subject::Node(_))
                     && Timestamp::now().since(at) < self.renew_expired_ms =>
@@ -175,12 +184,12 @@ impl Gate {
         if !TELL_THE_REVOKED.contains(&row.what) {
             self.consensus.with_state(|s| check_holder(s, &shown.holder))?;
         }
-        Ok(Caller { name: shown.holder.subject.to_string(), right: Right::Machine(shown) })
+        Ok(Caller { name: shown.holder.subject.to_string(), right: Privilege::Machine(shown) })
     }
 
     /// Returns once the caller's token does not count any more.
     pub async fn revoked(&self, caller: &Caller) -> Fault {
-        let Right::Person { token: (id, hash), .. } = &caller.right else {
+        let Privilege::Person { token: (id, hash), .. } = &caller.right else {
             return std::future::pending().await;
         };
         loop {
@@ -203,18 +212,18 @@ fn claimed(headers: &HeaderMap) -> String {
     claim.chars().take(NAME).collect()
 }
 
-fn check(row: &Row, caller: Caller) -> Result<Caller, Fault> {
+fn check(row: &AccessRule, caller: Caller) -> Result<Caller, Fault> {
     let what = row.what.rsplit('.').next().unwrap_or_default();
     let is_allowed = match &caller.right {
-        Right::Person { role, group, .. } => match (row.role, group) {
+        Privilege::Person { role, group, .. } => match (row.role, group) {
             (Some(needed), _) if *role < needed => return Err(too_low(&caller.name, *role, needed, what)),
             // What needs an administrator concerns the whole cluster: a backup has the secrets of all groups.
             (Some(Role::Admin), Some(group)) => return Err(outside(&caller.name, group)),
             (needed, _) => needed.is_some(),
         },
-        Right::Machine(_) if caller.node().is_some() => row.nodes,
-        Right::Machine(_) => row.members,
-        Right::All | Right::Open => false,
+        Privilege::Machine(_) if caller.node().is_some() => row.nodes,
+        Privilege::Machine(_) => row.members,
+        Privilege::All | Privilege::Open => false,
     };
     if is_allowed || row.open {
         return Ok(caller);
@@ -225,16 +234,16 @@ fn check(row: &Row, caller: Caller) -> Result<Caller, Fault> {
 
 /// Counts the requests of each caller.
 #[derive(Clone, Debug, Default)]
-struct Callers(Arc<Mutex<BTreeMap<String, usize>>>);
+struct RequestCounts(Arc<Mutex<BTreeMap<String, usize>>>);
 
 /// Lets one request run; ends with the answer.
 #[derive(Debug)]
 pub struct Permit {
     who: String,
-    callers: Callers,
+    callers: RequestCounts,
 }
 
-impl Callers {
+impl RequestCounts {
     fn enter(&self, who: String, limit: usize) -> Result<Permit, Fault> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry(who.clone()).or_default();

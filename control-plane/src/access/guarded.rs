@@ -15,42 +15,42 @@ use tonic::codegen::Service;
 use tonic::server::NamedService;
 
 use super::Caller;
-use super::door::Peer;
+use super::door::ConnectionPeer;
 use super::forward::{self, Forwarder};
-use super::gate::{Gate, Permit};
+use super::gate::{Authorizer, Permit};
 use super::table;
 
 /// A service that only callers with the right to do so can use. Its handlers learn who calls from [`super::caller`].
 #[derive(Clone, Debug)]
-pub struct Guarded<S> {
+pub struct AuthorizedService<S> {
     pub service: S,
-    pub gate: Gate,
+    pub gate: Authorizer,
     pub forwarder: Forwarder,
 }
 
-impl<S: NamedService> NamedService for Guarded<S> {
+impl<S: NamedService> NamedService for AuthorizedService<S> {
     const NAME: &'static str = S::NAME;
 }
 
-type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
-impl<S> Service<Request<Body>> for Guarded<S>
+impl<S> Service<Request<Body>> for AuthorizedService<S>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
     S::Future: Send + 'static,
 {
     type Response = S::Response;
     type Error = S::Error;
-    type Future = Answer;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         self.service.poll_ready(context)
     }
 
-    fn call(&mut self, request: Request<Body>) -> Answer {
+    fn call(&mut self, request: Request<Body>) -> ResponseFuture {
         let unlisted = || Fault::new(Code::NOT_ALLOWED, "the control plane offers no such method");
         let row = table::find(request.uri().path().trim_start_matches('/')).ok_or_else(unlisted);
-        let peer = request.extensions().get::<Peer>();
+        let peer = request.extensions().get::<ConnectionPeer>();
         let admitted = row.and_then(|row| Ok((row, self.gate.admit(row, peer, request.headers(), None)?)));
         let (row, (caller, permit)) = match admitted {
             Ok(admitted) => admitted,
@@ -71,7 +71,7 @@ where
     }
 }
 
-impl<S> Guarded<S>
+impl<S> AuthorizedService<S>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
 {
@@ -102,18 +102,18 @@ fn supervised(
     ended: impl Future<Output = Fault> + Send + 'static,
     permit: Option<Permit>,
 ) -> Response<Body> {
-    answer.map(|body| Body::new(Supervised { body, revoked: Some(Box::pin(ended)), _permit: permit }))
+    answer.map(|body| Body::new(RevocableBody { body, revoked: Some(Box::pin(ended)), _permit: permit }))
 }
 
 /// The body of an answer. It ends early if the caller's token is revoked, or the member that forwards it shuts down.
-struct Supervised {
+struct RevocableBody {
     body: Body,
     /// Absent after the end.
     revoked: Option<Pin<Box<dyn Future<Output = Fault> + Send>>>,
     _permit: Option<Permit>,
 }
 
-impl hyper::body::Body for Supervised {
+impl hyper::body::Body for RevocableBody {
     type Data = Bytes;
     type Error = Status;
 

@@ -23,12 +23,12 @@ use kctl_shared::level::Level;
 use kctl_shared::time::Timestamp;
 use tokio_util::sync::CancellationToken;
 
-use super::Names;
+use super::CertificateNames;
 use crate::config::{Config, TlsFiles};
 use crate::membership::levels::Levels;
 use crate::raft::Consensus;
 use crate::state::Command;
-use crate::state::access::{AccessChange, Purpose, Role, SealedAuthority, Token as Record};
+use crate::state::access::{AccessChange, Role, SealedAuthority, TokenPurpose, TokenRecord as Record};
 use crate::vault::Vault;
 
 /// In the data directory: the member's certificate and key.
@@ -47,7 +47,7 @@ const CHOSEN_MS: u64 = 365 * 86_400_000;
 const ABOUT: &str = "certificate authority";
 
 #[derive(Clone, Debug)]
-pub struct Identity {
+pub struct MemberIdentity {
     pub config: Arc<Config>,
     pub consensus: Consensus,
     pub vault: Vault,
@@ -78,7 +78,7 @@ fn certify_itself(
     trusted: String,
     always: bool,
 ) -> Result<Material, Fault> {
-    Ok(Material { trusted, always, ..Names::of(config)?.certify(config.id, authority)? })
+    Ok(Material { trusted, always, ..CertificateNames::of(config)?.certify(config.id, authority)? })
 }
 
 /// Gets the first certificate of a new member of an encrypted cluster.
@@ -101,7 +101,7 @@ pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> R
             )
             .hint("on a machine with kctl: kctl cluster token create; then set KCTL_JOIN_TOKEN here"));
         };
-        let names = Names::of(config)?;
+        let names = CertificateNames::of(config)?;
         let material =
             tls::certify(network, &token, &Subject::Member(config.id), names.all(), String::new()).await?;
         names.check(&material)?;
@@ -136,7 +136,7 @@ fn founding(config: &Config) -> Result<Authority, Fault> {
     Ok(authority)
 }
 
-impl Identity {
+impl MemberIdentity {
     fn file(&self, name: &str) -> PathBuf {
         self.config.data_dir.join(name)
     }
@@ -161,8 +161,8 @@ impl Identity {
     /// # Errors
     /// `NOT_SECURED` if only the configuration asks for encryption, `SEALING_KEY_WRONG`, `CERTIFICATE_INVALID`.
     pub fn catch_up(&self) -> Result<(), Fault> {
-        let has_names =
-            self.config.tls.cert_file.is_some() || Names::of(&self.config)?.fit(&self.keys.material());
+        let has_names = self.config.tls.cert_file.is_some()
+            || CertificateNames::of(&self.config)?.fit(&self.keys.material());
         if has_names && self.keys.can_serve() && self.keys.expired_at().is_none() {
             return Ok(());
         }
@@ -228,7 +228,8 @@ impl Identity {
         let now = Timestamp::now();
         let (is_required, has_admin) = self.consensus.with_state(|s| {
             let is_admin = |token: &Record| {
-                let admin = matches!(token.purpose, Purpose::Requests { role: Role::Admin, group: None, .. });
+                let admin =
+                    matches!(token.purpose, TokenPurpose::Requests { role: Role::Admin, group: None, .. });
                 admin && token.is_valid(now)
             };
             (s.access.required, s.access.tokens.values().any(is_admin))
@@ -262,7 +263,7 @@ impl Identity {
         let now = self.keys.material();
         let is_current =
             self.consensus.with_state(|s| s.access.issuer().is_some_and(|own| now.chain.ends_with(own)));
-        if !is_current || self.keys.are_old() || !Names::of(&self.config)?.fit(&now) {
+        if !is_current || self.keys.are_old() || !CertificateNames::of(&self.config)?.fit(&now) {
             if let Some(authority) = self.authority()? {
                 self.certify_itself(&authority, trusted)?;
                 tracing::info!("renewed this member's certificate");
@@ -294,7 +295,7 @@ impl Identity {
             None => Token::new(rand::random(), pin, Vec::new()),
         };
         let (once, lasts) = if chosen.is_some() { (false, CHOSEN_MS) } else { (true, FIRST_LOGIN_MS) };
-        let purpose = Purpose::Requests { role: Role::Admin, group: None, once };
+        let purpose = TokenPurpose::Requests { role: Role::Admin, group: None, once };
         let record =
             Record::new(token.hash(), purpose, "first administrator".into(), Timestamp::now(), lasts);
         let id = token.id();

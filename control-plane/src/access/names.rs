@@ -13,7 +13,7 @@ use crate::config::Config;
 use crate::raft::MemberAddress;
 
 #[derive(Clone, Debug)]
-pub struct Names {
+pub struct CertificateNames {
     /// Those of its addresses and of `names` in `[tls]`. Clients use them.
     pub configured: BTreeSet<String>,
     /// Loopback and the addresses that it listens on. An authority with name constraints may leave them out.
@@ -25,7 +25,7 @@ fn canonical(host: &str) -> String {
     host.parse::<IpAddr>().map_or_else(|_| host.to_ascii_lowercase(), |address| address.to_string())
 }
 
-impl Names {
+impl CertificateNames {
     /// The hosts of these addresses alone.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use crate::state::access::Role;
 
 /// Who may make a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Row {
+pub struct AccessRule {
     /// `package.Service/Method`, or HTTP method and route.
     pub what: &'static str,
     /// Needs no credentials.
@@ -23,34 +23,41 @@ pub struct Row {
     pub local: bool,
 }
 
-const NOBODY: Row =
-    Row { what: "", open: false, role: None, nodes: false, members: false, browsers: false, local: false };
+const NOBODY: AccessRule = AccessRule {
+    what: "",
+    open: false,
+    role: None,
+    nodes: false,
+    members: false,
+    browsers: false,
+    local: false,
+};
 
-const fn open(what: &'static str) -> Row {
-    Row { what, open: true, ..NOBODY }
+const fn open(what: &'static str) -> AccessRule {
+    AccessRule { what, open: true, ..NOBODY }
 }
 
-const fn viewer(what: &'static str) -> Row {
-    Row { what, role: Some(Role::Viewer), ..NOBODY }
+const fn viewer(what: &'static str) -> AccessRule {
+    AccessRule { what, role: Some(Role::Viewer), ..NOBODY }
 }
 
-const fn operator(what: &'static str) -> Row {
-    Row { what, role: Some(Role::Operator), ..NOBODY }
+const fn operator(what: &'static str) -> AccessRule {
+    AccessRule { what, role: Some(Role::Operator), ..NOBODY }
 }
 
-const fn admin(what: &'static str) -> Row {
-    Row { what, role: Some(Role::Admin), ..NOBODY }
+const fn admin(what: &'static str) -> AccessRule {
+    AccessRule { what, role: Some(Role::Admin), ..NOBODY }
 }
 
-const fn nodes(what: &'static str) -> Row {
-    Row { what, nodes: true, ..NOBODY }
+const fn nodes(what: &'static str) -> AccessRule {
+    AccessRule { what, nodes: true, ..NOBODY }
 }
 
-const fn members(what: &'static str) -> Row {
-    Row { what, members: true, local: true, ..NOBODY }
+const fn members(what: &'static str) -> AccessRule {
+    AccessRule { what, members: true, local: true, ..NOBODY }
 }
 
-impl Row {
+impl AccessRule {
     const fn and_nodes(self) -> Self {
         Self { nodes: true, ..self }
     }
@@ -68,7 +75,7 @@ impl Row {
     }
 }
 
-pub const TABLE: &[Row] = &[
+pub const TABLE: &[AccessRule] = &[
     operator("kctl.v1.PluginService/Install"),
     operator("kctl.v1.PluginService/Remove"),
     operator("kctl.v1.PluginService/InstallBatch"),
@@ -169,7 +176,7 @@ pub const TABLE: &[Row] = &[
 ];
 
 /// The row of a method or route.
-pub fn find(what: &str) -> Option<&'static Row> {
+pub fn find(what: &str) -> Option<&'static AccessRule> {
     TABLE.iter().find(|row| row.what == what)
 }
 

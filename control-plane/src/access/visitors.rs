@@ -28,23 +28,23 @@ const GRACE: Duration = Duration::from_millis(400);
 const RUSH: (usize, Duration) = (32, Duration::from_millis(500));
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Visitors(Arc<Mutex<Book>>);
+pub(super) struct ConnectionLimiter(Arc<Mutex<ConnectionTable>>);
 
 #[derive(Debug, Default)]
-struct Book {
+struct ConnectionTable {
     /// The number of the next connection.
     next: u64,
     open: usize,
     open_from: BTreeMap<IpAddr, usize>,
     anonymous: usize,
     /// By address and number, so the oldest connection of an address comes first.
-    places: BTreeMap<IpAddr, BTreeMap<u64, Place>>,
+    places: BTreeMap<IpAddr, BTreeMap<u64, AnonymousSlot>>,
     /// When the latest connections showed credentials, oldest first.
     recognised: VecDeque<Instant>,
 }
 
 #[derive(Debug)]
-struct Place {
+struct AnonymousSlot {
     since: Instant,
     eviction: Arc<Eviction>,
 }
@@ -57,20 +57,20 @@ struct Eviction {
 
 /// One open connection.
 #[derive(Debug)]
-pub(super) struct Visit {
+pub(super) struct ConnectionPermit {
     pub address: IpAddr,
     /// Unique on its listener.
     pub number: u64,
     eviction: Arc<Eviction>,
-    visitors: Visitors,
+    visitors: ConnectionLimiter,
 }
 
-impl Book {
+impl ConnectionTable {
     fn is_rush(&self) -> bool {
         self.recognised.len() == RUSH.0 && self.recognised.front().is_some_and(|at| at.elapsed() < RUSH.1)
     }
 
-    fn vacate(&mut self, address: IpAddr, number: u64) -> Option<Place> {
+    fn vacate(&mut self, address: IpAddr, number: u64) -> Option<AnonymousSlot> {
         let places = self.places.get_mut(&address)?;
         let place = places.remove(&number)?;
         if places.is_empty() {
@@ -81,8 +81,8 @@ impl Book {
     }
 }
 
-impl Visitors {
-    fn book(&self) -> MutexGuard<'_, Book> {
+impl ConnectionLimiter {
+    fn book(&self) -> MutexGuard<'_, ConnectionTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -109,7 +109,7 @@ impl Visitors {
     }
 
     /// Registers a new, anonymous connection; `None` if there are too many connections.
-    pub fn enter(&self, address: IpAddr) -> Option<Visit> {
+    pub fn enter(&self, address: IpAddr) -> Option<ConnectionPermit> {
         let mut book = self.book();
         if book.open >= CONNECTIONS || book.open_from.get(&address) >= Some(&FROM_ONE_ADDRESS) {
             return None;
@@ -119,13 +119,13 @@ impl Visitors {
         book.open += 1;
         book.anonymous += 1;
         *book.open_from.entry(address).or_default() += 1;
-        let place = Place { since: Instant::now(), eviction: eviction.clone() };
+        let place = AnonymousSlot { since: Instant::now(), eviction: eviction.clone() };
         book.places.entry(address).or_default().insert(number, place);
-        Some(Visit { address, number, eviction, visitors: self.clone() })
+        Some(ConnectionPermit { address, number, eviction, visitors: self.clone() })
     }
 }
 
-impl Visit {
+impl ConnectionPermit {
     /// Records that the connection showed valid credentials. No other connection displaces it from now on.
     pub fn recognise(&self) {
         let mut book = self.visitors.book();
@@ -144,7 +144,7 @@ impl Visit {
     }
 }
 
-impl Drop for Visit {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut book = self.visitors.book();
         book.vacate(self.address, self.number);
@@ -161,11 +161,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_handshakes_keep_their_places_while_many_succeed() {
-        let visitors = Visitors::default();
+        let visitors = ConnectionLimiter::default();
         let enter = |_| visitors.enter([10, 0, 0, 1].into()).unwrap();
-        let agents: Vec<Visit> = (0..ANONYMOUS + RUSH.0).map(enter).collect();
+        let agents: Vec<ConnectionPermit> = (0..ANONYMOUS + RUSH.0).map(enter).collect();
         tokio::time::advance(GRACE).await;
-        agents[..RUSH.0].iter().for_each(Visit::recognise);
+        agents[..RUSH.0].iter().for_each(ConnectionPermit::recognise);
         assert!(!visitors.make_room());
         tokio::time::advance(RUSH.1).await;
         assert!(visitors.make_room());
@@ -173,11 +173,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_flood_displaces_only_its_own_anonymous_connections() {
-        let visitors = Visitors::default();
+        let visitors = ConnectionLimiter::default();
         let enter = |host: u8| visitors.enter([10, 0, 0, host].into()).unwrap();
         let (elsewhere, known) = (enter(1), enter(2));
         known.recognise();
-        let flood: Vec<Visit> = (1..ANONYMOUS).map(|_| enter(2)).collect();
+        let flood: Vec<ConnectionPermit> = (1..ANONYMOUS).map(|_| enter(2)).collect();
         assert!(!visitors.make_room(), "all are too young");
         tokio::time::advance(GRACE).await;
         assert!(visitors.make_room() && visitors.make_room());

@@ -9,14 +9,14 @@ use kctl_shared::name::GroupName;
 use kctl_shared::spec::Stage;
 
 use crate::state::configs::is_suspended;
-use crate::views::Sources;
+use crate::views::ViewSources;
 
 /// Rejects a plugin that kctl manages and that some node of the group does not load: with a configuration of it, that node
 /// could not reload or start any more.
 ///
 /// # Errors
 /// `CONFIG_PLUGIN_NOT_EVERYWHERE`, `GROUP_NOT_FOUND`.
-pub(crate) fn check(s: Sources<'_>, group: &GroupName, plugins: &BTreeSet<String>) -> Result<(), Fault> {
+pub(crate) fn check(s: ViewSources<'_>, group: &GroupName, plugins: &BTreeSet<String>) -> Result<(), Fault> {
     let Some(record) = s.state.groups.get(group) else {
         let message = format!("there is no group {group}");
         return Err(Fault::new(Code::GROUP_NOT_FOUND, message).hint("kctl group list"));
@@ -43,7 +43,7 @@ pub(crate) fn check(s: Sources<'_>, group: &GroupName, plugins: &BTreeSet<String
 ///
 /// # Errors
 /// `CONFIG_UNSUPPORTED`.
-pub(crate) fn can_write(s: Sources<'_>, group: &GroupName) -> Result<(), Fault> {
+pub(crate) fn can_write(s: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
     let in_files = s.state.configures_files(group);
     let mut nodes = s.state.staying_in(group).peekable();
     let without_database = nodes.peek().is_some() && nodes.all(|(_, node)| node.facts.datastore.is_empty());
@@ -62,7 +62,7 @@ pub(crate) fn can_write(s: Sources<'_>, group: &GroupName) -> Result<(), Fault> 
 /// # Errors
 /// `PLUGIN_BUSY`.
 pub(crate) fn not_busy<'a>(
-    s: Sources<'_>,
+    s: ViewSources<'_>,
     group: &GroupName,
     plugins: impl Iterator<Item = &'a str>,
 ) -> Result<(), Fault> {

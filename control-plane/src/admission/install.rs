@@ -10,15 +10,15 @@ use kctl_shared::method::Method;
 use kctl_shared::proto::v1;
 use kctl_shared::version;
 
-use super::{Decision, Wish, order, ownership, request, wish};
+use super::{Decision, OperationRequest, order, ownership, request, wish};
 use crate::rollout::runbook;
-use crate::state::installed::Installed;
+use crate::state::installed::InstalledRelease;
 use crate::state::model::{ClusterState, Plugin, Target};
 use crate::state::operation::OperationKind;
 use crate::state::{is_signed, no_conflict, not_pinned, same_content};
-use crate::views::Sources;
+use crate::views::ViewSources;
 
-pub(crate) fn install(s: Sources<'_>, r: &v1::InstallRequest) -> Result<Decision, Fault> {
+pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Decision, Fault> {
     let state = s.state;
     let mut wish = wish!(OperationKind::Install, r);
     if let Some(known) = wish.known(state)? {
@@ -38,7 +38,7 @@ pub(crate) fn install(s: Sources<'_>, r: &v1::InstallRequest) -> Result<Decision
     let before = present.and_then(Plugin::installed);
     let method = method(r, before, &digest)?;
     let set_nginx = r.set_nginx.unwrap_or(before.is_some_and(|b| b.set_nginx));
-    let wanted = Installed { release: digest, method: &method, set_nginx };
+    let wanted = InstalledRelease { release: digest, method: &method, set_nginx };
     wish.adopt = r.adopt;
     wish.allow_downgrade = r.allow_downgrade;
     wish.force_config = r.force_config;
@@ -62,7 +62,7 @@ pub(crate) fn install(s: Sources<'_>, r: &v1::InstallRequest) -> Result<Decision
 /// The version of the release to install. A dry run may name a release that is not uploaded yet.
 fn version_of(
     state: &ClusterState,
-    wish: &Wish,
+    wish: &OperationRequest,
     digest: &Digest,
     r: &v1::InstallRequest,
 ) -> Result<String, Fault> {
@@ -81,7 +81,11 @@ fn version_of(
 }
 
 /// The requested method. Without one, a plugin keeps the method with which it is installed.
-fn method(r: &v1::InstallRequest, before: Option<Installed<'_>>, release: &Digest) -> Result<Method, Fault> {
+fn method(
+    r: &v1::InstallRequest,
+    before: Option<InstalledRelease<'_>>,
+    release: &Digest,
+) -> Result<Method, Fault> {
     match (r.method.as_str(), r.place.as_str(), r.make) {
         ("", "", false) => Ok(match before {
             // Files that were already on the nodes belong to one release; kctl has to bring any other release itself.
@@ -97,7 +101,7 @@ fn method(r: &v1::InstallRequest, before: Option<Installed<'_>>, release: &Diges
 
 fn check_upgrade(
     state: &ClusterState,
-    wish: &Wish,
+    wish: &OperationRequest,
     present: &Plugin,
     installed: &str,
     version: &str,

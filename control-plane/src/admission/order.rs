@@ -9,10 +9,10 @@ use kctl_shared::spec::KongState;
 use crate::rollout::fleet::Liveness;
 use crate::rollout::{runbook, traffic};
 use crate::state::operation::{Operation, TrafficCheck};
-use crate::views::Sources;
+use crate::views::ViewSources;
 
 /// Nodes that can show whether a release works come first: those with traffic, then those with a Kong that runs.
-pub(super) fn canaries_first(s: Sources<'_>, nodes: &[NodeId]) -> Vec<NodeId> {
+pub(super) fn canaries_first(s: ViewSources<'_>, nodes: &[NodeId]) -> Vec<NodeId> {
     let mut order = nodes.to_vec();
     order.sort_by_cached_key(|node| {
         let status = s.fleet.status(node);
@@ -27,7 +27,7 @@ pub(super) fn canaries_first(s: Sources<'_>, nodes: &[NodeId]) -> Vec<NodeId> {
 /// Lets an undo reach all nodes that throw in its first wave, unless the request has waves or a limit of its own. Errors
 /// never take such an undo back, because that would restore the release that throws.
 pub(super) fn throwing_first(
-    s: Sources<'_>,
+    s: ViewSources<'_>,
     operation: &mut Operation,
     asked: Option<&v1::RolloutPolicy>,
 ) -> Result<(), Fault> {

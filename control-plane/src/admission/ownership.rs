@@ -6,11 +6,11 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::{NodeId, comes_with};
 
 use crate::state::operation::Operation;
-use crate::views::Sources;
+use crate::views::ViewSources;
 
 /// # Errors
 /// `PLUGIN_BUNDLED`, `PLUGIN_NOT_OURS`.
-pub(super) fn check(s: Sources<'_>, operation: &Operation) -> Result<(), Fault> {
+pub(super) fn check(s: ViewSources<'_>, operation: &Operation) -> Result<(), Fault> {
     let plugin = &operation.plugin;
     let nodes = operation.nodes();
     let bundled = nodes.iter().find_map(|node| {

@@ -55,7 +55,7 @@ pub(super) fn policy(
     let is_unchecked = policy.no_traffic_check || kind == OperationKind::Remove;
     Ok(Policy {
         preflight,
-        max_parallel: waves::parallel(parallel, nodes)?,
+        max_parallel: waves::max_parallel(parallel, nodes)?,
         max_failures: policy.max_failures as usize,
         node_deadline_ms: deadline,
         bake_ms: policy.bake_ms,

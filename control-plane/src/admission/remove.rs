@@ -7,9 +7,9 @@ use kctl_shared::proto::v1;
 use super::{Decision, policy, request, wish};
 use crate::rollout::runbook;
 use crate::state::operation::OperationKind;
-use crate::views::Sources;
+use crate::views::ViewSources;
 
-pub(crate) fn remove(s: Sources<'_>, r: &v1::RemoveRequest) -> Result<Decision, Fault> {
+pub(crate) fn remove(s: ViewSources<'_>, r: &v1::RemoveRequest) -> Result<Decision, Fault> {
     let state = s.state;
     let mut wish = wish!(OperationKind::Remove, r);
     if let Some(known) = wish.known(state)? {

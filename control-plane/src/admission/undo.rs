@@ -8,7 +8,7 @@ use super::{Decision, install, order, repeated, request};
 use crate::state::history::{Revision, taken_away};
 use crate::state::model::{ClusterState, Group, Target};
 use crate::state::operation::{Operation, Step, StepKind};
-use crate::views::Sources;
+use crate::views::ViewSources;
 
 /// The revision with number `to`; with 0, the one before the newest. A removal's own revision holds what it removed.
 fn meant<'a>(history: &'a [Revision], plugin: &str, to: u32) -> Result<&'a Revision, Fault> {
@@ -38,7 +38,7 @@ fn meant<'a>(history: &'a [Revision], plugin: &str, to: u32) -> Result<&'a Revis
     Ok(found)
 }
 
-pub(crate) fn undo(s: Sources<'_>, r: &v1::UndoRequest) -> Result<Decision, Fault> {
+pub(crate) fn undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Decision, Fault> {
     let state = s.state;
     let body = request::body_hash(r);
     let id = request::request_id(&r.request_id)?;

@@ -24,12 +24,12 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Api;
 use super::entities::Chunks;
-use super::references::Questions;
+use super::references::ReferenceQueries;
 use crate::access::{Caller, FORWARDED, caller, speaks_for};
 use crate::desired::node_spec;
-use crate::inventory::{Ask, Ticket};
+use crate::inventory::{AgentRequest, SessionHandle};
 use crate::rollout::detach::LEASE_MS;
-use crate::rollout::fleet::{Build, Fleet, Refused, Why};
+use crate::rollout::fleet::{AgentBuild, Fleet, RejectReason, RejectedAgent};
 use crate::rollout::migrations::may_finish;
 use crate::state::access::check_agent;
 use crate::state::{ClusterState, presented};
@@ -91,7 +91,7 @@ impl AgentService for AgentApi {
         r: Request<Streaming<pb::AgentMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let (out, stream) = mpsc::channel(QUEUE);
-        let session = Session {
+        let session = AgentStream {
             api: self.0.clone(),
             caller: caller(),
             out,
@@ -102,7 +102,7 @@ impl AgentService for AgentApi {
     }
 }
 
-struct Session {
+struct AgentStream {
     api: Api,
     caller: Caller,
     out: Outgoing,
@@ -110,7 +110,7 @@ struct Session {
     is_forwarded: bool,
 }
 
-impl Session {
+impl AgentStream {
     async fn send(&self, body: Down) -> Result<(), ()> {
         self.out.send(Box::new(pb::ControlMessage { body: Some(body) })).await.map_err(|_| ())
     }
@@ -138,16 +138,16 @@ impl Session {
                 self.serve(peer, incoming).await;
                 tracing::info!(%node, "agent disconnected");
             }
-            Err(Refusal::Fault(fault)) => {
+            Err(SessionError::Fault(fault)) => {
                 tracing::warn!(%fault, "agent rejected");
                 let refused = pb::Refused { code: fault.code.into(), message: fault.message };
                 let _gone = self.send(Down::Refused(refused)).await;
             }
-            Err(Refusal::NotLeader) => self.not_leader().await,
+            Err(SessionError::NotLeader) => self.not_leader().await,
         }
     }
 
-    async fn welcome(&self, hello: pb::Hello) -> Result<Peer, Refusal> {
+    async fn welcome(&self, hello: pb::Hello) -> Result<ConnectedAgent, SessionError> {
         let invalid = |e: kctl_shared::name::NameError| Fault::new(e.code, e.message);
         let node = NodeId::parse(&hello.node).map_err(invalid)?;
         let group = GroupName::parse(&hello.group).map_err(invalid)?;
@@ -167,8 +167,8 @@ impl Session {
             .with_state(|s| (s.epoch, s.generation, s.approved.get(&node) == Some(&hello.epoch)));
         // Epoch 0: the agent never belonged to a cluster, so it joins this one.
         if hello.epoch != 0 && hello.epoch != epoch && !approved {
-            self.api.hub.inventory.refuse(&node, asks(Why::Epoch, &hello, group));
-            return Err(Refusal::Fault(Fault::new(
+            self.api.hub.inventory.refuse(&node, asks(RejectReason::Epoch, &hello, group));
+            return Err(SessionError::Fault(Fault::new(
                 Code::EPOCH_CHANGED,
                 format!(
                     "node {node} belongs to the cluster of epoch {}, but this cluster has epoch {epoch}: it was restored from a backup. \
@@ -178,7 +178,7 @@ impl Session {
             )));
         }
         if hello.epoch == epoch && hello.generation > generation {
-            return Err(Refusal::Fault(Fault::new(
+            return Err(SessionError::Fault(Fault::new(
                 Code::AGENT_AHEAD,
                 format!(
                     "node {node} has already seen generation {} of epoch {}, but this cluster \
@@ -189,7 +189,7 @@ impl Session {
         }
         if let Some((why, fault)) = self.api.stranger(&node, &hello) {
             self.api.hub.inventory.refuse(&node, asks(why, &hello, group));
-            return Err(Refusal::Fault(fault));
+            return Err(SessionError::Fault(fault));
         }
         self.api.hub.inventory.check_clone(&node, hello.boot_counter, hello.instance, Timestamp::now())?;
         let identity = Identity { group, nonce: hello.install_nonce, boot: hello.boot_counter };
@@ -199,16 +199,16 @@ impl Session {
         let node = self.api.hub.consensus.with_state(known).unwrap_or(node);
         let now = Timestamp::now();
         let level = Level::reported(hello.feature_level).or(shown.map(|_| Level::TWO));
-        let build = Build { version: hello.agent_version.into(), level };
+        let build = AgentBuild { version: hello.agent_version.into(), level };
         let (ticket, asks) =
             self.api.hub.inventory.open(node, hello.boot_counter, hello.instance, build, now)?;
         self.api.hub.inventory.certify(&ticket.node, shown.map(|shown| shown.authority));
         self.api.hub.inventory.ingest(&ticket, status, now);
-        Ok(Peer { identity, ticket, asks, questions: Questions::default() })
+        Ok(ConnectedAgent { identity, ticket, asks, questions: ReferenceQueries::default() })
     }
 
     /// Commits the node's registration, if it is new or changed.
-    async fn register(&self, node: &NodeId, who: &Identity, status: &NodeStatus) -> Result<(), Refusal> {
+    async fn register(&self, node: &NodeId, who: &Identity, status: &NodeStatus) -> Result<(), SessionError> {
         let command = self
             .api
             .hub
@@ -218,16 +218,16 @@ impl Session {
             self.api.propose(command).await.map_err(|status| {
                 let (fault, _) = Fault::from_status(&status);
                 if matches!(fault.code, Code::NOT_LEADER | Code::NO_QUORUM) {
-                    Refusal::NotLeader
+                    SessionError::NotLeader
                 } else {
-                    Refusal::Fault(fault)
+                    SessionError::Fault(fault)
                 }
             })?;
         }
         Ok(())
     }
 
-    async fn serve(&self, mut peer: Peer, mut incoming: Streaming<pb::AgentMessage>) {
+    async fn serve(&self, mut peer: ConnectedAgent, mut incoming: Streaming<pb::AgentMessage>) {
         let hub = &self.api.hub;
         let node = peer.ticket.node.clone();
         let (epoch, term) = (hub.consensus.with_state(|s| s.epoch), hub.consensus.term());
@@ -356,7 +356,7 @@ impl Session {
     }
 
     /// Whether the node has migrations to finish, and may do so now.
-    fn can_finish(&self, peer: &Peer) -> bool {
+    fn can_finish(&self, peer: &ConnectedAgent) -> bool {
         let began = |fleet: &Fleet| {
             let status = fleet.status(&peer.ticket.node);
             status.is_some_and(|s| s.conditions.iter().any(|c| c.code == Code::MIGRATIONS_UNFINISHED))
@@ -365,7 +365,7 @@ impl Session {
         hub.inventory.with(began) && hub.view(|s| may_finish(s.state, s.fleet, &peer.ticket.node, s.now))
     }
 
-    async fn take(&self, peer: &Peer, body: Up) -> Result<(), ()> {
+    async fn take(&self, peer: &ConnectedAgent, body: Up) -> Result<(), ()> {
         let now = Timestamp::now();
         match body {
             Up::Heartbeat(beat) => {
@@ -398,8 +398,8 @@ impl Session {
 }
 
 /// The record of an agent that is rejected until a person approves it.
-fn asks(why: Why, hello: &pb::Hello, group: GroupName) -> Refused {
-    Refused {
+fn asks(why: RejectReason, hello: &pb::Hello, group: GroupName) -> RejectedAgent {
+    RejectedAgent {
         why,
         epoch: hello.epoch,
         nonce: hello.install_nonce.clone(),
@@ -415,11 +415,11 @@ fn heartbeat_ms(agents: usize) -> u32 {
     all.clamp(HEARTBEAT_MS.0, HEARTBEAT_MS.1)
 }
 
-struct Peer {
+struct ConnectedAgent {
     identity: Identity,
-    ticket: Ticket,
-    asks: mpsc::Receiver<Ask>,
-    questions: Questions,
+    ticket: SessionHandle,
+    asks: mpsc::Receiver<AgentRequest>,
+    questions: ReferenceQueries,
 }
 
 /// The agent's identity, besides its node id.
@@ -429,12 +429,12 @@ struct Identity {
     boot: u64,
 }
 
-enum Refusal {
+enum SessionError {
     Fault(Fault),
     NotLeader,
 }
 
-impl From<Fault> for Refusal {
+impl From<Fault> for SessionError {
     fn from(fault: Fault) -> Self {
         Self::Fault(fault)
     }

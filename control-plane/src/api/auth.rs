@@ -14,8 +14,8 @@ use kctl_shared::time::Timestamp;
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
-use crate::access::{Caller, Right, caller};
-use crate::state::access::{AccessChange, Purpose, Role, Token as Record, not_secured};
+use crate::access::{Caller, Privilege, caller};
+use crate::state::access::{AccessChange, Role, TokenPurpose, TokenRecord as Record, not_secured};
 use crate::state::{ClusterState, Command};
 
 /// How long the token of a login counts: as long as nodes may be off, so that its owner still gets in when they return.
@@ -38,15 +38,15 @@ impl Api {
     /// Creates a token and answers with its secret. `replaces`: the id of a token that ends with that.
     async fn mint(
         &self,
-        purpose: Purpose,
+        purpose: TokenPurpose,
         name: String,
         ttl_ms: u64,
         replaces: Option<String>,
         reason: &str,
     ) -> Result<v1::NewToken, Status> {
         let members = match purpose {
-            Purpose::Requests { .. } => Vec::new(),
-            Purpose::Nodes { .. } | Purpose::Members { .. } => {
+            TokenPurpose::Requests { .. } => Vec::new(),
+            TokenPurpose::Nodes { .. } | TokenPurpose::Members { .. } => {
                 self.authority()?;
                 let members = self.hub.consensus.members();
                 // The leader first: it answers at once.
@@ -110,7 +110,7 @@ fn name_of(text: &str) -> Result<String, Fault> {
     Ok(text.to_owned())
 }
 
-fn purpose(r: &v1::CreateTokenRequest) -> Result<Purpose, Fault> {
+fn purpose(r: &v1::CreateTokenRequest) -> Result<TokenPurpose, Fault> {
     let uses = r.uses.max(1);
     if uses > MAX_USES {
         return Err(Fault::new(
@@ -121,18 +121,18 @@ fn purpose(r: &v1::CreateTokenRequest) -> Result<Purpose, Fault> {
     }
     let group = if r.group.is_empty() { None } else { Some(request::group(&r.group)?) };
     Ok(match r.role.as_str() {
-        "node" => Purpose::Nodes { group: group.map_or_else(|| request::group(""), Ok)?, uses },
-        "member" => Purpose::Members { uses },
-        role => Purpose::Requests { role: role.parse()?, group, once: false },
+        "node" => TokenPurpose::Nodes { group: group.map_or_else(|| request::group(""), Ok)?, uses },
+        "member" => TokenPurpose::Members { uses },
+        role => TokenPurpose::Requests { role: role.parse()?, group, once: false },
     })
 }
 
 fn view(id: &str, token: &Record, now: Timestamp) -> v1::TokenView {
     let used = u32::try_from(token.keys.len()).unwrap_or(u32::MAX);
     let (role, group, uses) = match &token.purpose {
-        Purpose::Requests { role, group, .. } => (role.as_str(), group.as_ref(), 0),
-        Purpose::Nodes { group, uses } => ("node", Some(group), *uses),
-        Purpose::Members { uses } => ("member", None, *uses),
+        TokenPurpose::Requests { role, group, .. } => (role.as_str(), group.as_ref(), 0),
+        TokenPurpose::Nodes { group, uses } => ("node", Some(group), *uses),
+        TokenPurpose::Members { uses } => ("member", None, *uses),
     };
     let state = match token {
         token if token.revoked => "revoked",
@@ -157,20 +157,20 @@ fn view(id: &str, token: &Record, now: Timestamp) -> v1::TokenView {
 impl AuthService for Api {
     async fn login(&self, _: Request<v1::LoginRequest>) -> Result<Response<v1::NewToken>, Status> {
         self.as_leader().await?;
-        let Right::Person { token: (id, _), .. } = caller().right else {
+        let Privilege::Person { token: (id, _), .. } = caller().right else {
             return Ok(Response::new(v1::NewToken::default()));
         };
         let purpose = self.hub.consensus.with_state(|s| s.access.tokens.get(&id).map(|t| t.purpose.clone()));
-        let Some(Purpose::Requests { role, group, once: true }) = purpose else {
+        let Some(TokenPurpose::Requests { role, group, once: true }) = purpose else {
             return Ok(Response::new(v1::NewToken::default()));
         };
-        let purpose = Purpose::Requests { role, group, once: false };
+        let purpose = TokenPurpose::Requests { role, group, once: false };
         self.mint(purpose, "administrator".into(), LOGIN_MS, Some(id), "").await.map(Response::new)
     }
 
     async fn logout(&self, _: Request<v1::LogoutRequest>) -> Result<Response<v1::LogoutResponse>, Status> {
         self.as_leader().await?;
-        if let Right::Person { token: (id, _), .. } = caller().right {
+        if let Privilege::Person { token: (id, _), .. } = caller().right {
             self.change_access(AccessChange::RevokeToken { id }, "").await?;
         }
         Ok(Response::new(v1::LogoutResponse {}))
@@ -179,11 +179,11 @@ impl AuthService for Api {
     async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> Result<Response<v1::CallerView>, Status> {
         let Caller { name, right } = caller();
         let view = match right {
-            Right::All | Right::Open => {
+            Privilege::All | Privilege::Open => {
                 v1::CallerView { name: "anonymous".into(), role: "admin".into(), ..v1::CallerView::default() }
             }
-            Right::Machine(_) => v1::CallerView { name, ..v1::CallerView::default() },
-            Right::Person { role, group, token: (id, _) } => v1::CallerView {
+            Privilege::Machine(_) => v1::CallerView { name, ..v1::CallerView::default() },
+            Privilege::Person { role, group, token: (id, _) } => v1::CallerView {
                 name,
                 role: role.as_str().into(),
                 group: group.map(|g| g.to_string()).unwrap_or_default(),
@@ -273,7 +273,7 @@ impl AuthService for Api {
         let node = match caller.node() {
             Some(node) => node.clone(),
             // While encryption is being turned on, agents have no certificates yet.
-            None if caller.right == Right::All => {
+            None if caller.right == Privilege::All => {
                 NodeId::parse(&r.node).map_err(|e| self.fail(&Fault::new(e.code, e.message)))?
             }
             None => {
@@ -321,7 +321,7 @@ impl AuthService for Api {
             let authority = Authority::new(None).map_err(|f| self.fail(&f))?;
             let pin = fingerprint(&authority.certificate).map_err(|f| self.fail(&f))?;
             let first = Token::new(rand::random(), Some(pin), Vec::new());
-            let purpose = Purpose::Requests { role: Role::Admin, group: None, once: false };
+            let purpose = TokenPurpose::Requests { role: Role::Admin, group: None, once: false };
             let now = Timestamp::now();
             let record = Record::new(first.hash(), purpose, "administrator".into(), now, LOGIN_MS);
             let authority = Some(self.identity.seal(authority).await.map_err(|f| self.fail(&f))?);

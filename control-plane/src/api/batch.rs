@@ -126,7 +126,7 @@ impl Api {
         let planned = operations.clone();
         let command = Command::StartBatch { operations };
         if dry_run && !planned.is_empty() {
-            self.try_out(vec![command], |_| ()).await?;
+            self.dry_run(vec![command], |_| ()).await?;
         } else if !planned.is_empty() {
             self.propose(command).await?;
         }

@@ -12,10 +12,10 @@ use kctl_shared::spec::KongRole;
 use super::Api;
 use crate::state::model::{Node, NodeFacts};
 use crate::state::operation::{Operation, OperationKind};
-use crate::views::Sources;
+use crate::views::ViewSources;
 
 /// Other groups with nodes of `role` in the hybrid cluster of `group`.
-fn others(s: &Sources<'_>, group: &GroupName, role: &KongRole) -> BTreeSet<GroupName> {
+fn others(s: &ViewSources<'_>, group: &GroupName, role: &KongRole) -> BTreeSet<GroupName> {
     let kong = |node| s.fleet.status(node).map(|status| &status.kong);
     let own = s.state.nodes_of(group).filter_map(|(node, _)| kong(node));
     let clusters: BTreeSet<&str> = own.map(|kong| kong.cluster.as_str()).filter(|c| !c.is_empty()).collect();
@@ -27,7 +27,7 @@ fn others(s: &Sources<'_>, group: &GroupName, role: &KongRole) -> BTreeSet<Group
 }
 
 /// Nodes that use the same database as the operation's nodes but will lack its plugin.
-fn without<'a>(s: &'a Sources<'_>, operation: &Operation) -> Vec<&'a str> {
+fn without<'a>(s: &'a ViewSources<'_>, operation: &Operation) -> Vec<&'a str> {
     let Operation { plugin, group, target, .. } = operation;
     let staying = || s.state.nodes.iter().filter(|(_, node)| node.leaving.is_none());
     let has = |(id, node): &(&NodeId, &Node)| {

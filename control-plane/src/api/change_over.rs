@@ -14,9 +14,9 @@ use kctl_shared::proto::v1::RotateAuthorityRequest;
 use kctl_shared::time::Timestamp;
 
 use super::Api;
-use crate::access::Names;
+use crate::access::CertificateNames;
 use crate::access::identity::CHECK;
-use crate::raft::PATIENCE;
+use crate::raft::PEER_TIMEOUTS;
 
 /// How long members and connected agents need to follow a new authority.
 const CHANGE_OVER: Duration = Duration::from_secs(10);
@@ -39,7 +39,7 @@ impl Api {
         // A member that cannot get a certificate, or misses the change, would be locked out for good.
         let (members, answering) = (self.hub.consensus.members(), self.artifacts.holdings().await);
         for (id, member) in &members {
-            Names::at(&member.address)?.certify(*id, &next)?;
+            CertificateNames::at(&member.address)?.certify(*id, &next)?;
             if r.force && !answering.contains_key(id) {
                 return Err(Fault::new(Code::AUTHORITY_IN_USE, format!("member {id} does not answer"))
                     .hint("start it, or remove it"));
@@ -75,7 +75,7 @@ impl Api {
         let dialer =
             &self.hub.dialer.clone().with_keys(Keys::new(Material { trusted, ..Material::default() })?);
         let members = self.hub.consensus.members().into_iter().map(|(id, member)| async move {
-            let reached = dialer.connect(&member.address.encrypted().grpc, PATIENCE).await;
+            let reached = dialer.connect(&member.address.encrypted().grpc, PEER_TIMEOUTS).await;
             reached.is_err().then_some(Subject::Member(id))
         });
         let members = join_all(members).await.into_iter().flatten();

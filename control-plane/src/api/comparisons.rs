@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use kctl_kong_config::exchange::{Answer, Question, Set};
+use kctl_kong_config::exchange::{Answer, ConfigSet, Question};
 use kctl_net::network::MAX_MESSAGE;
 use kctl_shared::codec::pieces;
 use kctl_shared::codes::Code;
@@ -24,7 +24,7 @@ use tonic::{Response, Status, Streaming};
 use super::Api;
 use super::entities::Chunks;
 use crate::access::{caller, may_use, speaks_for};
-use crate::inventory::Ask;
+use crate::inventory::AgentRequest;
 
 /// A little longer than an agent takes at most.
 const ANSWER: Duration = Duration::from_secs(60);
@@ -35,28 +35,28 @@ const CHECKED_AT_ONCE: usize = 32;
 
 /// Questions that agents are answering.
 #[derive(Debug, Default)]
-pub struct Comparisons(Mutex<Open>);
+pub struct Comparisons(Mutex<OpenComparisons>);
 
 #[derive(Debug, Default)]
-struct Open {
+struct OpenComparisons {
     last: u64,
-    questions: BTreeMap<u64, Asked>,
+    questions: BTreeMap<u64, PendingComparison>,
 }
 
 #[derive(Debug)]
-struct Asked {
+struct PendingComparison {
     node: NodeId,
     question: Bytes,
     answer: oneshot::Sender<Result<Answer, Fault>>,
 }
 
 impl Comparisons {
-    fn lock(&self) -> MutexGuard<'_, Open> {
+    fn lock(&self) -> MutexGuard<'_, OpenComparisons> {
         // No code panics while it holds the lock, so a poisoned lock is usable.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn put(&self, asked: Asked) -> u64 {
+    fn put(&self, asked: PendingComparison) -> u64 {
         let mut open = self.lock();
         // Drop questions whose callers stopped waiting.
         open.questions.retain(|_, asked| !asked.answer.is_closed());
@@ -156,8 +156,8 @@ impl Api {
 
     async fn ask_node(&self, node: NodeId, question: Bytes) -> Result<Answer, Fault> {
         let (answer, answered) = oneshot::channel();
-        let question = self.comparisons.put(Asked { node: node.clone(), question, answer });
-        self.ask_agent(&node, Ask::Configs { question })?;
+        let question = self.comparisons.put(PendingComparison { node: node.clone(), question, answer });
+        self.ask_agent(&node, AgentRequest::Configs { question })?;
 
         let Ok(Ok(answer)) = tokio::time::timeout(ANSWER, answered).await else {
             let message = format!("the agent of node {node} did not answer");
@@ -235,9 +235,9 @@ impl Api {
         &self,
         group: &GroupName,
         set: Option<kctl_shared::digest::Digest>,
-    ) -> Result<Set, Fault> {
+    ) -> Result<ConfigSet, Fault> {
         may_use(group)?;
-        let Some(set) = set else { return Ok(Set::default()) };
+        let Some(set) = set else { return Ok(ConfigSet::default()) };
         let bytes = self.vault.open(&about(group), &set).await?;
         serde_json::from_slice(&bytes).map_err(internal)
     }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use kctl_kong_config::compare::{Action, Change, Comparison};
-use kctl_kong_config::exchange::{self, Answer, Listed, Listing, Question, Set, State};
-use kctl_kong_config::problem::Problem;
+use kctl_kong_config::exchange::{self, Answer, ConfigSet, ListedConfig, Listing, Question, State};
+use kctl_kong_config::problem::EntryProblem;
 use kctl_kong_config::{Entry, Scope};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -26,15 +26,15 @@ use crate::state::configs::{ConfigRevision, is_outdated, is_suspended};
 use crate::state::operation::RequestKey;
 
 /// What a request changes, read and compared.
-struct Considered {
+struct ComparedRequest {
     group: GroupName,
     /// Number of the newest revision.
     base: u32,
-    stored: Set,
+    stored: ConfigSet,
     answer: Answer,
 }
 
-impl Considered {
+impl ComparedRequest {
     /// Covers secret values too, so it would let its reader check guesses.
     fn fingerprint(&self) -> String {
         let Answer { comparison, digest, .. } = &self.answer;
@@ -67,7 +67,7 @@ const TRIES: usize = 8;
 
 /// An accepted change, before it is stored.
 #[derive(Clone)]
-struct Wish {
+struct ConfigUpdate {
     group: GroupName,
     request: exchange::Request,
     key: RequestKey,
@@ -85,7 +85,7 @@ impl Api {
         group: GroupName,
         request: exchange::Request,
         list: Option<Listing>,
-    ) -> Result<Considered, Fault> {
+    ) -> Result<ComparedRequest, Fault> {
         let plugins: BTreeSet<String> = request.entries.iter().map(|e| e.name.clone()).collect();
         let (only_shown, in_files) = self.hub.view(|s| {
             admission::configs::check(s, &group, &plugins)?;
@@ -124,7 +124,7 @@ impl Api {
             set.entries.extend(aside.iter().cloned());
             set.owned.extend(ids.iter().cloned());
         }
-        Ok(Considered {
+        Ok(ComparedRequest {
             group,
             base: newest.map_or(0, |(number, ..)| number),
             stored: question.stored,
@@ -133,7 +133,7 @@ impl Api {
     }
 
     /// Tries again if another request comes first, unless the user insists on the state of Kong.
-    async fn apply_configs(&self, wish: Wish) -> Result<v1::ConfigsAccepted, Status> {
+    async fn apply_configs(&self, wish: ConfigUpdate) -> Result<v1::ConfigsAccepted, Status> {
         for _ in 1..TRIES {
             match self.try_apply(wish.clone()).await {
                 Err(status)
@@ -145,7 +145,7 @@ impl Api {
         self.try_apply(wish).await
     }
 
-    async fn try_apply(&self, wish: Wish) -> Result<v1::ConfigsAccepted, Status> {
+    async fn try_apply(&self, wish: ConfigUpdate) -> Result<v1::ConfigsAccepted, Status> {
         let fail = |fault: Fault| self.fail(&fault);
         if let Some(known) = self.known_revision(&wish.group, &wish.key) {
             return Ok(v1::ConfigsAccepted { comparison: None, revision: known });
@@ -228,7 +228,7 @@ impl Api {
     }
 
     /// The plugins of the set whose configurations kctl leaves alone now.
-    fn suspended(&self, group: &GroupName, set: &Set) -> BTreeSet<String> {
+    fn suspended(&self, group: &GroupName, set: &ConfigSet) -> BTreeSet<String> {
         self.hub.consensus.with_state(|s| {
             let Some(record) = s.groups.get(group) else { return BTreeSet::new() };
             let plugins = set.entries.iter().map(|e| &e.name).collect::<BTreeSet<_>>().into_iter();
@@ -267,8 +267,8 @@ impl ConfigService for Api {
         let r = r.into_inner();
         let body = request::body_hash(&r);
         let configs = r.configs.unwrap_or_default();
-        let wish = || -> Result<Wish, Fault> {
-            Ok(Wish {
+        let wish = || -> Result<ConfigUpdate, Fault> {
+            Ok(ConfigUpdate {
                 request: read(&configs)?,
                 key: RequestKey { id: request::request_id(&r.request_id)?, body },
                 reason: request::reason(&r.reason)?,
@@ -343,13 +343,13 @@ impl ConfigService for Api {
     ) -> Result<Response<v1::ConfigsAccepted>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();
-        let wish = self.undone(&r).await.map_err(|f| self.fail(&f))?;
+        let wish = self.change_for_undo(&r).await.map_err(|f| self.fail(&f))?;
         self.apply_configs(wish).await.map(Response::new)
     }
 }
 
 impl Api {
-    async fn undone(&self, r: &v1::UndoConfigsRequest) -> Result<Wish, Fault> {
+    async fn change_for_undo(&self, r: &v1::UndoConfigsRequest) -> Result<ConfigUpdate, Fault> {
         let key = RequestKey { id: request::request_id(&r.request_id)?, body: request::body_hash(r) };
         let (group, reason) = (own_group(&r.group)?, request::reason(&r.reason)?);
         let found = self.hub.consensus.with_state(|s| {
@@ -395,7 +395,7 @@ impl Api {
             ..exchange::Request::default()
         };
         let (undo_to, dry_run) = (Some(number), r.dry_run);
-        Ok(Wish { group, request, key, reason, undo_to, dry_run, fingerprint: String::new() })
+        Ok(ConfigUpdate { group, request, key, reason, undo_to, dry_run, fingerprint: String::new() })
     }
 }
 
@@ -422,8 +422,8 @@ fn read(r: &v1::ConfigsRequest) -> Result<exchange::Request, Fault> {
 }
 
 /// `changed`: ids of the configurations that Kong does not have as the newest revision changes them.
-fn view(listed: Listed, suspended: &BTreeSet<String>, changed: &BTreeSet<String>) -> v1::ConfigView {
-    let Listed { entry, state, effective } = listed;
+fn view(listed: ListedConfig, suspended: &BTreeSet<String>, changed: &BTreeSet<String>) -> v1::ConfigView {
+    let ListedConfig { entry, state, effective } = listed;
     let managed = state != State::Foreign;
     let waits = entry.id.as_ref().is_some_and(|id| changed.contains(id));
     let word = match state {
@@ -458,7 +458,7 @@ fn change(c: &Change) -> v1::ConfigChange {
     }
 }
 
-fn problem(p: &Problem) -> v1::ConfigProblem {
+fn problem(p: &EntryProblem) -> v1::ConfigProblem {
     v1::ConfigProblem {
         code: p.code.to_string(),
         message: p.message.clone(),

@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Api, request};
 use crate::access::require;
-use crate::rollout::fleet::{Refused, Why, stranger};
+use crate::rollout::fleet::{RejectReason, RejectedAgent, stranger};
 use crate::state::Command;
 use crate::state::access::Role;
 use crate::state::maintenance::{GroupChange, NodeChange, unknown};
@@ -18,17 +18,17 @@ use crate::state::window::Window;
 
 impl Api {
     /// Why an agent is not accepted as the registered agent of its node, if so.
-    pub(super) fn stranger(&self, node: &NodeId, hello: &pb::Hello) -> Option<(Why, Fault)> {
+    pub(super) fn stranger(&self, node: &NodeId, hello: &pb::Hello) -> Option<(RejectReason, Fault)> {
         let (connected, heard) = (self.hub.inventory.is_connected(node), self.hub.inventory.followed(node));
         self.hub.consensus.with_state(|s| {
             let (nonce, boot) = (&hello.install_nonce, hello.boot_counter);
             let why = stranger(s, node, nonce, boot, hello.generation, heard, connected)?;
             let message = match why {
-                Why::Decommissioned => format!("node {node} was decommissioned"),
-                Why::RolledBack => format!(
+                RejectReason::Decommissioned => format!("node {node} was decommissioned"),
+                RejectReason::RolledBack => format!(
                     "the agent of node {node} has an older state than the control plane has seen: its disk was rolled back"
                 ),
-                Why::Installation | Why::Epoch => {
+                RejectReason::Installation | RejectReason::Epoch => {
                     format!("node {node} is registered with another installation of its agent")
                 }
             };
@@ -38,7 +38,12 @@ impl Api {
     }
 
     /// The command that accepts a rejected agent.
-    pub(super) fn admission(&self, node: NodeId, asks: Refused, reason: String) -> Result<Command, Fault> {
+    pub(super) fn admission(
+        &self,
+        node: NodeId,
+        asks: RejectedAgent,
+        reason: String,
+    ) -> Result<Command, Fault> {
         let connected = self.hub.inventory.is_connected(&node);
         self.hub.consensus.with_state(|s| asks.admission(s, node, connected, reason))
     }
@@ -68,7 +73,7 @@ impl Api {
         let names = nodes.iter().map(ToString::to_string).collect();
         let command = |node| Command::ChangeNode { node, change: change.clone(), reason: reason.clone() };
         if dry_run {
-            self.try_out(nodes.into_iter().map(command).collect(), |_| ()).await?;
+            self.dry_run(nodes.into_iter().map(command).collect(), |_| ()).await?;
         } else {
             for node in nodes {
                 self.propose(command(node)).await?;
@@ -209,7 +214,7 @@ impl GroupService for Api {
         self.check_secret_fields(&group, &r.secret_fields).await.map_err(|f| self.fail(&f))?;
         let command = |change| Command::ChangeGroup { group: group.clone(), change, reason: reason.clone() };
         if r.dry_run {
-            let view = self.try_out(changes.into_iter().map(command).collect(), |s| s.group(&group)).await?;
+            let view = self.dry_run(changes.into_iter().map(command).collect(), |s| s.group(&group)).await?;
             return view.map(Response::new).ok_or_else(missing);
         }
         for change in changes {

@@ -15,8 +15,8 @@ use kctl_shared::proto::v1::{
 use tonic::Status;
 
 use super::{Api, request};
-use crate::membership::{View, keeps_quorum, levels, successor};
-use crate::raft::{MemberInfo, PATIENCE};
+use crate::membership::{MembershipView, keeps_quorum, levels, successor};
+use crate::raft::{MemberInfo, PEER_TIMEOUTS};
 use crate::state::members::{Member, MemberAddress};
 use crate::state::{ClusterState, Command};
 
@@ -27,12 +27,12 @@ const TRANSFER: Duration = Duration::from_secs(10);
 
 impl Api {
     /// Runs `read` on the data that membership decisions need.
-    fn with_members<R>(&self, read: impl FnOnce(View<'_>) -> R) -> R {
+    fn with_members<R>(&self, read: impl FnOnce(MembershipView<'_>) -> R) -> R {
         let consensus = &self.hub.consensus;
         let wanted: BTreeMap<u64, Member> = consensus.with_state(|s| s.members.clone());
         let actual: BTreeMap<u64, MemberInfo> = consensus.members();
         let holdings = self.hub.holdings.borrow().clone();
-        read(View {
+        read(MembershipView {
             level: consensus.with_state(ClusterState::level),
             me: consensus.id(),
             applied_index: consensus.applied_index(),
@@ -43,7 +43,7 @@ impl Api {
     }
 
     async fn identify(&self, url: &str) -> Result<IdentifyResponse, Fault> {
-        let mut client = ClusterServiceClient::new(self.hub.dialer.channel(url, PATIENCE)?);
+        let mut client = ClusterServiceClient::new(self.hub.dialer.channel(url, PEER_TIMEOUTS)?);
         let asked = tokio::time::timeout(IDENTIFY, client.identify(IdentifyRequest {})).await;
         let unreachable = |why: String| {
             Fault::new(Code::MEMBER_UNREACHABLE, format!("nobody answers as a member at {url}: {why}"))
@@ -125,7 +125,7 @@ impl Api {
         dry_run: bool,
     ) -> Result<MemberChange, Status> {
         if dry_run {
-            self.try_out(vec![command], |_| ()).await?;
+            self.dry_run(vec![command], |_| ()).await?;
         } else {
             self.propose(command).await?;
         }

@@ -11,8 +11,8 @@ use kctl_shared::proto::v1::{self, node_service_server::NodeService};
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
-use crate::inventory::Ask;
-use crate::rollout::fleet::{Refused, Why};
+use crate::inventory::AgentRequest;
+use crate::rollout::fleet::{RejectReason, RejectedAgent};
 use crate::state::maintenance::unknown;
 
 /// Time limit for an agent to pack and send a plugin.
@@ -20,7 +20,7 @@ const COLLECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Api {
     /// The rejected nodes that the request selects, and why each was rejected.
-    fn asking(&self, r: &v1::ApproveRequest) -> Result<Vec<(NodeId, Refused)>, Fault> {
+    fn asking(&self, r: &v1::ApproveRequest) -> Result<Vec<(NodeId, RejectedAgent)>, Fault> {
         let named: Vec<NodeId> = r.nodes.iter().map(|n| request::node(n)).collect::<Result<_, _>>()?;
         if named.is_empty() != r.all_nodes {
             return Err(Fault::new(Code::TARGET_REQUIRED, "name nodes or use --all-nodes, not both")
@@ -28,7 +28,7 @@ impl Api {
         }
         let refused = self.hub.inventory.with(|fleet| fleet.refused.clone());
         if r.all_nodes {
-            return Ok(refused.into_iter().filter(|(_, r)| r.why == Why::Epoch).collect());
+            return Ok(refused.into_iter().filter(|(_, r)| r.why == RejectReason::Epoch).collect());
         }
         let one = |node: NodeId| match refused.get(&node) {
             Some(r) => Ok((node, r.clone())),
@@ -80,7 +80,7 @@ impl Api {
         }
         let known = || self.hub.consensus.with_state(|s| s.releases.get(&digest).map(|r| r.version.clone()));
         if known().is_none() {
-            self.ask_agent(&node, Ask::Collect { plugin: plugin.clone(), digest })?;
+            self.ask_agent(&node, AgentRequest::Collect { plugin: plugin.clone(), digest })?;
         }
         let mut applied = self.hub.consensus.watch_applied();
         let arrived = async {
@@ -147,7 +147,7 @@ impl NodeService for Api {
         for (node, asks) in asking {
             let command = self.admission(node.clone(), asks, reason.clone()).map_err(|f| self.fail(&f))?;
             if r.dry_run {
-                self.try_out(vec![command], |_| ()).await?;
+                self.dry_run(vec![command], |_| ()).await?;
             } else {
                 self.propose(command).await?;
                 self.hub.inventory.admit(&node);

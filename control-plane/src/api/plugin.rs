@@ -10,7 +10,7 @@ use crate::admission::{self, Decision};
 use crate::state::command::{Command, Event};
 use crate::state::is_signed;
 use crate::state::operation::Operation;
-use crate::views::Sources;
+use crate::views::ViewSources;
 
 impl Api {
     async fn act(
@@ -27,12 +27,12 @@ impl Api {
             Decision::Start(operation) if dry_run => {
                 // A dry run uploads neither a release nor its signature. Without them, the operation cannot be tried out.
                 let Operation { group, plugin, release, .. } = &*operation;
-                let is_there = |s: Sources<'_>| {
+                let is_there = |s: ViewSources<'_>| {
                     s.state.releases.contains_key(release)
                         && is_signed(s.state, group, plugin, release, "").is_ok()
                 };
                 if self.hub.view(is_there) {
-                    self.try_out(vec![Command::StartOperation { operation: operation.clone() }], |_| ())
+                    self.dry_run(vec![Command::StartOperation { operation: operation.clone() }], |_| ())
                         .await?;
                 }
                 let mut view = self.hub.view(|s| s.operation(&operation));
@@ -125,7 +125,7 @@ impl PluginService for Api {
         let r = r.into_inner();
         let command = self.hub.view(|s| admission::pin(s.state, &r)).map_err(|f| self.fail(&f))?;
         let view = if r.dry_run {
-            self.try_out(vec![command], |s| plugin_view(s, &r.group, &r.name)).await?
+            self.dry_run(vec![command], |s| plugin_view(s, &r.group, &r.name)).await?
         } else {
             self.propose(command).await?;
             self.hub.view(|s| plugin_view(s, &r.group, &r.name))
@@ -184,7 +184,7 @@ impl PluginService for Api {
     }
 }
 
-fn plugin_view(s: Sources<'_>, group: &str, name: &str) -> Result<v1::PluginView, Fault> {
+fn plugin_view(s: ViewSources<'_>, group: &str, name: &str) -> Result<v1::PluginView, Fault> {
     let (group, name) = (request::group(group)?, request::plugin(name)?);
     s.state.plugin(&group, &name).map(|plugin| s.plugin(&group, &name, plugin)).ok_or_else(|| {
         Fault::new(Code::PLUGIN_NOT_INSTALLED, format!("{name} is not installed in group {group}"))

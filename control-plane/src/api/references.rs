@@ -14,7 +14,7 @@ use kctl_shared::time::Timestamp;
 use tokio::sync::oneshot;
 
 use super::Api;
-use crate::inventory::Ask;
+use crate::inventory::AgentRequest;
 use crate::state::operation::Operation;
 
 /// An agent answers within four seconds, also if it could not look.
@@ -28,20 +28,20 @@ const LISTED: usize = 1_000;
 
 /// Open questions to one agent.
 #[derive(Debug, Default)]
-pub(super) struct Questions {
+pub(super) struct ReferenceQueries {
     next: u64,
     open: BTreeMap<u64, oneshot::Sender<pb::References>>,
 }
 
-impl Questions {
+impl ReferenceQueries {
     /// Registers a request and returns the message for it.
-    pub(super) fn put(&mut self, ask: Ask) -> Down {
+    pub(super) fn put(&mut self, ask: AgentRequest) -> Down {
         match ask {
-            Ask::Collect { plugin, digest } => {
+            AgentRequest::Collect { plugin, digest } => {
                 Down::Collect(pb::Collect { plugin: plugin.to_string(), digest: digest.to_string() })
             }
-            Ask::Configs { question } => Down::CompareConfigs(pb::CompareConfigs { question }),
-            Ask::References { plugin, answer } => {
+            AgentRequest::Configs { question } => Down::CompareConfigs(pb::CompareConfigs { question }),
+            AgentRequest::References { plugin, answer } => {
                 // Drop questions whose callers stopped waiting.
                 self.open.retain(|_, answer| !answer.is_closed());
                 self.next += 1;
@@ -125,7 +125,7 @@ impl Api {
 
     async fn ask(&self, node: &NodeId, operation: &Operation) -> Result<pb::References, Fault> {
         let (answer, answered) = oneshot::channel();
-        self.ask_agent(node, Ask::References { plugin: operation.plugin.clone(), answer })?;
+        self.ask_agent(node, AgentRequest::References { plugin: operation.plugin.clone(), answer })?;
         let Ok(Ok(found)) = tokio::time::timeout(ANSWER, answered).await else {
             let message = format!("the agent of node {node} did not answer");
             return Err(Fault::new(Code::AGENT_UNREACHABLE, message));

@@ -16,7 +16,7 @@ use crate::state::{ClusterState, Command, batch};
 const TRIES: usize = 5;
 
 /// A request before its expansion.
-pub(super) enum Wish {
+pub(super) enum InterventionRequest {
     Pause,
     Resume,
     Promote,
@@ -25,7 +25,7 @@ pub(super) enum Wish {
     Abort,
 }
 
-impl Wish {
+impl InterventionRequest {
     fn expand(
         &self,
         state: &ClusterState,
@@ -67,7 +67,7 @@ impl Api {
     pub(super) async fn step_in(
         &self,
         asked: v1::StepInRequest,
-        wish: Wish,
+        wish: InterventionRequest,
     ) -> Result<Response<v1::OperationView>, Status> {
         self.as_leader().await?;
         let batch: Vec<String> = self
@@ -95,7 +95,7 @@ impl Api {
     async fn step_into(
         &self,
         asked: v1::StepInRequest,
-        wish: &Wish,
+        wish: &InterventionRequest,
     ) -> Result<Response<v1::OperationView>, Status> {
         let reason = request::reason(&asked.reason).map_err(|f| self.fail(&f))?;
         let id = request::request_id(&asked.request_id).map_err(|f| self.fail(&f))?;
@@ -111,7 +111,7 @@ impl Api {
             let command = command.map_err(|f: Fault| self.fail(&f))?;
             if asked.dry_run {
                 let view = self
-                    .try_out(vec![command], |s| s.state.operation(&target).map(|o| s.operation(o)))
+                    .dry_run(vec![command], |s| s.state.operation(&target).map(|o| s.operation(o)))
                     .await?;
                 return view.map(Response::new).map_err(|f| self.fail(&f));
             }

@@ -18,15 +18,15 @@ use kctl_shared::proto::raft::{self as pb, peer_service_server::PeerService};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::store::{self, FileStore};
-use crate::raft::{Consensus, PATIENCE};
-use crate::state::members::Standing;
+use crate::raft::{Consensus, PEER_TIMEOUTS};
+use crate::state::members::MemberState;
 
 fn limit() -> usize {
     usize::try_from(Limits::default().max_artifact()).unwrap_or(usize::MAX)
 }
 
 pub(super) async fn send(url: &str, dialer: &Dialer, digest: Digest, bytes: Bytes) -> Result<(), Fault> {
-    let mut client = PeerServiceClient::new(dialer.channel(url, PATIENCE)?);
+    let mut client = PeerServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
     let size = bytes.len() as u64;
     let part = move |data: Bytes| pb::ArtifactPart { digest: digest.to_string(), size, data: data.to_vec() };
     let parts: Vec<_> = pieces(&bytes).map(part).collect();
@@ -40,7 +40,7 @@ pub(super) async fn send(url: &str, dialer: &Dialer, digest: Digest, bytes: Byte
 }
 
 pub(super) async fn fetch(url: &str, dialer: &Dialer, digest: &Digest) -> Result<Bytes, Fault> {
-    let mut client = PeerServiceClient::new(dialer.channel(url, PATIENCE)?);
+    let mut client = PeerServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
     let request = pb::FetchArtifactRequest { digest: digest.to_string() };
     let stream = client.fetch_artifact(request).await.map_err(|s| Fault::from_status(&s).0)?;
     let mut stream = stream.into_inner();
@@ -62,14 +62,14 @@ pub(super) async fn holdings(
     dialer: &Dialer,
     asked: pb::HoldingsRequest,
 ) -> Result<pb::HoldingsResponse, Fault> {
-    let mut client = PeerServiceClient::new(dialer.channel(url, PATIENCE)?);
+    let mut client = PeerServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
     let answer = client.holdings(asked).await;
     answer.map(Response::into_inner).map_err(|s| Fault::from_status(&s).0)
 }
 
 /// The keys that a member reports on to the leader.
 #[derive(Clone, Debug)]
-pub struct Credentials {
+pub struct MemberKeys {
     pub keys: Keys,
     /// Public ids.
     pub sealing_keys: Vec<String>,
@@ -79,11 +79,11 @@ pub struct Credentials {
 pub struct PeerRpc {
     store: Arc<FileStore>,
     consensus: Consensus,
-    own: Credentials,
+    own: MemberKeys,
 }
 
 impl PeerRpc {
-    pub(super) fn new(store: Arc<FileStore>, consensus: Consensus, own: Credentials) -> Self {
+    pub(super) fn new(store: Arc<FileStore>, consensus: Consensus, own: MemberKeys) -> Self {
         Self { store, consensus, own }
     }
 
@@ -159,7 +159,7 @@ impl PeerService for PeerRpc {
         r: Request<pb::HoldingsRequest>,
     ) -> Result<Response<pb::HoldingsResponse>, Status> {
         let pb::HoldingsRequest { member: asks, artifacts } = r.into_inner();
-        let removed = |m: &crate::state::members::Member| m.standing == Standing::Removed;
+        let removed = |m: &crate::state::members::Member| m.standing == MemberState::Removed;
         let removed = self.consensus.with_state(|s| s.members.get(&asks).is_some_and(removed));
         Ok(Response::new(pb::HoldingsResponse { removed, ..self.report(artifacts) }))
     }

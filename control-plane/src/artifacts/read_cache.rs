@@ -14,15 +14,15 @@ use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 const SENT_AT_ONCE: usize = 256;
 
 /// Artifacts that are being read or sent. They are dropped after their last transfer.
-type Shelf = BTreeMap<Digest, Weak<OnceCell<Bytes>>>;
+type CacheEntries = BTreeMap<Digest, Weak<OnceCell<Bytes>>>;
 
 #[derive(Debug)]
-pub(super) struct Lent {
-    shelf: Mutex<Shelf>,
+pub(super) struct ReadCache {
+    shelf: Mutex<CacheEntries>,
     turns: Arc<Semaphore>,
 }
 
-impl Default for Lent {
+impl Default for ReadCache {
     fn default() -> Self {
         Self { shelf: Mutex::default(), turns: Arc::new(Semaphore::new(SENT_AT_ONCE)) }
     }
@@ -30,14 +30,14 @@ impl Default for Lent {
 
 /// An artifact for one receiver. Dropping it frees the slot for the next receiver.
 #[derive(Debug)]
-pub struct Loan {
+pub struct CachedArtifact {
     pub bytes: Bytes,
     /// Keeps the bytes cached for receivers that ask meanwhile.
     _cell: Arc<OnceCell<Bytes>>,
     _turn: Option<OwnedSemaphorePermit>,
 }
 
-impl Loan {
+impl CachedArtifact {
     /// The bytes in pieces; the slot is freed with the last of them.
     pub fn pieces(self) -> impl Iterator<Item = Bytes> + Send + 'static {
         let pieces: Vec<_> = pieces(&self.bytes).collect();
@@ -47,13 +47,13 @@ impl Loan {
     }
 }
 
-impl Lent {
+impl ReadCache {
     /// Waits for a free slot. Then returns the cached bytes, or reads them with `read`.
     pub(super) async fn lend(
         &self,
         digest: &Digest,
         read: impl Future<Output = Result<Bytes, Fault>>,
-    ) -> Result<Loan, Fault> {
+    ) -> Result<CachedArtifact, Fault> {
         // The semaphore is never closed.
         let turn = self.turns.clone().acquire_owned().await.ok();
         let cell = {
@@ -67,7 +67,7 @@ impl Lent {
             })
         };
         let bytes = cell.get_or_try_init(|| read).await?.clone();
-        Ok(Loan { bytes, _cell: cell, _turn: turn })
+        Ok(CachedArtifact { bytes, _cell: cell, _turn: turn })
     }
 }
 
@@ -81,7 +81,7 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_transfers_share_one_read() {
-        let (lent, reads) = (Lent::default(), AtomicUsize::new(0));
+        let (lent, reads) = (ReadCache::default(), AtomicUsize::new(0));
         let digest = Digest::of(b"a");
         let read = || async {
             reads.fetch_add(1, Ordering::Relaxed);
@@ -101,7 +101,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_read_is_retried() {
-        let (lent, digest) = (Lent::default(), Digest::of(b"a"));
+        let (lent, digest) = (ReadCache::default(), Digest::of(b"a"));
         let failed = lent.lend(&digest, async { Err(Fault::new(Code::ARTIFACT_STORE, "no")) }).await;
         assert_eq!(failed.unwrap_err().code, Code::ARTIFACT_STORE);
         assert_eq!(lent.lend(&digest, async { Ok(Bytes::from_static(b"x")) }).await.unwrap().bytes, "x");

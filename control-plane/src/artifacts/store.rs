@@ -12,7 +12,7 @@ use kctl_package::{Limits, Package};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::simulated::aside;
+use kctl_shared::simulated::spawn_blocking;
 
 use super::sealed::is_sealed;
 use crate::raft::Consensus;
@@ -136,7 +136,7 @@ pub(crate) fn check(digest: &Digest, bytes: &[u8]) -> Result<(), Fault> {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, Fault> {
-    aside(work).await.unwrap_or_else(|e| Err(Fault::new(Code::INTERNAL, e.to_string())))
+    spawn_blocking(work).await.unwrap_or_else(|e| Err(Fault::new(Code::INTERNAL, e.to_string())))
 }
 
 pub(super) async fn put(store: Arc<FileStore>, digest: Digest, bytes: Bytes) -> Result<(), Fault> {

@@ -10,7 +10,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 
-use super::{ARTIFACTS, FORMAT, MANIFEST, MARK, Manifest, Mark, Part, SEAL, STATE};
+use super::{ARTIFACTS, FORMAT, FormatMarker, MANIFEST, MARK, Manifest, Part, SEAL, STATE};
 use crate::artifacts::{check, file_name};
 use crate::state::ClusterState;
 
@@ -21,7 +21,7 @@ const MAX_MARK: u64 = 4 * 1024;
 
 /// A backup that was read completely and has correct checksums.
 #[derive(Clone, Debug)]
-pub struct Whole {
+pub struct VerifiedBackup {
     pub manifest: Manifest,
     pub state: ClusterState,
 }
@@ -44,7 +44,7 @@ fn foreign(path: &Path, why: impl std::fmt::Display) -> Fault {
 pub fn read(
     path: &Path,
     mut artifact: impl FnMut(&Digest, &[u8]) -> Result<(), Fault>,
-) -> Result<Whole, Fault> {
+) -> Result<VerifiedBackup, Fault> {
     let file = File::open(path).map_err(|e| {
         Fault::new(Code::BACKUP_NOT_FOUND, format!("cannot read {}: {e}", path.display()))
             .hint("check the path")
@@ -83,7 +83,7 @@ pub fn read(
         }
         match name.as_str() {
             MARK if !marked => {
-                let mark: Mark = serde_json::from_slice(&bytes).map_err(|e| foreign(path, e))?;
+                let mark: FormatMarker = serde_json::from_slice(&bytes).map_err(|e| foreign(path, e))?;
                 if mark.format != FORMAT {
                     let message = format!("it has format {}, written by kctl {}", mark.format, mark.kctl);
                     return Err(Fault::new(Code::BACKUP_FORMAT, format!("{}: {message}", path.display()))
@@ -144,13 +144,13 @@ pub fn read(
     if let Some(lost) = state.artifacts().difference(&present).next() {
         return Err(damaged(path, format!("the artifact {lost} is missing")));
     }
-    Ok(Whole { manifest, state })
+    Ok(VerifiedBackup { manifest, state })
 }
 
 /// Verifies a backup and returns its content.
 ///
 /// # Errors
 /// As [`read`].
-pub fn inspect(path: &Path) -> Result<Whole, Fault> {
+pub fn inspect(path: &Path) -> Result<VerifiedBackup, Fault> {
     read(path, |_, _| Ok(()))
 }

@@ -27,7 +27,7 @@ const GAP: u64 = 1_000_000_000;
 
 /// Configuration of the restored member.
 #[derive(Clone, Debug)]
-pub struct Wish {
+pub struct RestoreOptions {
     pub id: u64,
     pub data_dir: PathBuf,
     /// All members of the new cluster, including this one.
@@ -37,7 +37,7 @@ pub struct Wish {
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Restored {
+pub struct RestoreSummary {
     pub data_dir: PathBuf,
     pub member: u64,
     pub epoch: u64,
@@ -52,7 +52,7 @@ pub struct Restored {
 /// # Errors
 /// Those of [`read`]; `RESTORE_NOT_EMPTY`, `EPOCH_USED`, `RESTORE_FAILED`. An error leaves nothing in the data
 /// directory.
-pub fn restore(file: &Path, wish: &Wish) -> Result<Restored, Fault> {
+pub fn restore(file: &Path, wish: &RestoreOptions) -> Result<RestoreSummary, Fault> {
     let dir = &wish.data_dir;
     let failed = |e: io::Error| {
         Fault::new(Code::RESTORE_FAILED, format!("{}: {e}", dir.display()))
@@ -100,7 +100,7 @@ pub fn restore(file: &Path, wish: &Wish) -> Result<Restored, Fault> {
         return Err(failed(e));
     }
     File::open(parent).and_then(|d| d.sync_all()).map_err(failed)?;
-    Ok(Restored {
+    Ok(RestoreSummary {
         data_dir: dir.clone(),
         member: wish.id,
         epoch,

@@ -5,10 +5,10 @@ use kctl_package::{Limits, Package};
 use kctl_shared::codes::Code;
 
 use super::read::inspect;
-use super::restore::{Wish, restore};
+use super::restore::{RestoreOptions, restore};
 use super::write::Writer;
 use super::*;
-use crate::raft::Captured;
+use crate::raft::StateAtIndex;
 use crate::state::ClusterState;
 use crate::state::members::MemberAddress;
 use crate::state::model::Release;
@@ -42,7 +42,7 @@ fn backup(dir: &Path) -> PathBuf {
         releases: BTreeMap::from([(release.digest, release)]),
         ..ClusterState::default()
     };
-    let (mut writer, mut bytes) = Writer::begin(&Captured { index: 40, state }, Timestamp(9)).unwrap();
+    let (mut writer, mut bytes) = Writer::begin(&StateAtIndex { index: 40, state }, Timestamp(9)).unwrap();
     bytes.extend(writer.artifact(&package.digest(), &package.to_artifact()).unwrap());
     bytes.extend(writer.end().unwrap());
     let path = dir.join("backup");
@@ -50,9 +50,9 @@ fn backup(dir: &Path) -> PathBuf {
     path
 }
 
-fn wish(dir: &Path) -> Wish {
+fn wish(dir: &Path) -> RestoreOptions {
     let members = BTreeMap::from([(5, MemberAddress::default())]);
-    Wish { id: 5, data_dir: dir.join("data"), members, epoch: None }
+    RestoreOptions { id: 5, data_dir: dir.join("data"), members, epoch: None }
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn a_changed_or_truncated_backup_is_rejected() {
 fn a_restore_needs_an_empty_directory_and_a_new_epoch() {
     let dir = tempfile::tempdir().unwrap();
     let path = backup(dir.path());
-    let used = restore(&path, &Wish { epoch: Some(3), ..wish(dir.path()) }).unwrap_err();
+    let used = restore(&path, &RestoreOptions { epoch: Some(3), ..wish(dir.path()) }).unwrap_err();
     assert_eq!(used.code, Code::EPOCH_USED);
     let done = restore(&path, &wish(dir.path())).unwrap();
     assert!(done.epoch > 3 && done.former_epoch == 3 && done.index > 40);

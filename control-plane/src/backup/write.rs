@@ -8,9 +8,9 @@ use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
 use tar::Header;
 
-use super::{ARTIFACTS, FORMAT, MANIFEST, MARK, Manifest, Mark, Part, SEAL, STATE};
+use super::{ARTIFACTS, FORMAT, FormatMarker, MANIFEST, MARK, Manifest, Part, SEAL, STATE};
 use crate::artifacts::{Artifacts, file_name};
-use crate::raft::Captured;
+use crate::raft::StateAtIndex;
 
 const BLOCK: usize = 512;
 
@@ -21,9 +21,9 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Starts a backup; returns the bytes of the mark and of the state, which come first.
-    pub(super) fn begin(captured: &Captured, at: Timestamp) -> Result<(Self, Vec<u8>), Fault> {
+    pub(super) fn begin(captured: &StateAtIndex, at: Timestamp) -> Result<(Self, Vec<u8>), Fault> {
         let mut writer = Self { manifest: Manifest::of(&captured.state, captured.index, at) };
-        let mark = Mark { format: FORMAT, kctl: writer.manifest.kctl.clone() };
+        let mark = FormatMarker { format: FORMAT, kctl: writer.manifest.kctl.clone() };
         let mut bytes = entry(MARK, &json(&mark)?)?;
         bytes.extend(writer.part(STATE, &captured.encoded()?)?);
         Ok((writer, bytes))
@@ -72,7 +72,7 @@ fn entry(name: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
 ///
 /// # Errors
 /// In the stream: `ARTIFACT_NOT_FOUND` if no reachable member has an artifact. A backup must contain all of them.
-pub fn stream(captured: Captured, artifacts: Artifacts) -> impl Stream<Item = Result<Bytes, Fault>> {
+pub fn stream(captured: StateAtIndex, artifacts: Artifacts) -> impl Stream<Item = Result<Bytes, Fault>> {
     async_stream::try_stream! {
         let (mut writer, first) = Writer::begin(&captured, Timestamp::now())?;
         yield Bytes::from(first);

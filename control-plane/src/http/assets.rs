@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use sha2::{Digest as _, Sha256};
 
-use super::{Shared, no_such_path};
+use super::{HandlerState, no_such_path};
 
 const SCRIPT: &str = include_str!("../../assets/live.js");
 const STYLE: &str = include_str!("../../assets/style.css");
@@ -68,7 +68,7 @@ impl Assets {
 }
 
 pub(super) async fn serve(
-    State(shared): State<Arc<Shared>>,
+    State(shared): State<Arc<HandlerState>>,
     Path(name): Path<String>,
     headers: HeaderMap,
 ) -> Response {

@@ -18,7 +18,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::StatusView;
 
 use super::session::Viewer;
-use super::{Context, Shared, page, refuse};
+use super::{Context, HandlerState, page, refuse};
 
 /// Most event streams that one member serves at the same time.
 pub(super) const MAX_STREAMS: usize = 256;
@@ -50,7 +50,7 @@ fn heartbeat() -> Event {
 }
 
 fn changes(
-    shared: Arc<Shared>,
+    shared: Arc<HandlerState>,
     viewer: Viewer,
     permit: tokio::sync::OwnedSemaphorePermit,
 ) -> impl Stream<Item = Result<Event, Infallible>> + Send + 'static {
@@ -79,7 +79,7 @@ fn changes(
     }
 }
 
-fn events(shared: &Shared, view: &StatusView, viewer: &Viewer) -> [Event; 2] {
+fn events(shared: &HandlerState, view: &StatusView, viewer: &Viewer) -> [Event; 2] {
     // Views contain only strings and numbers, so neither call fails.
     let status = serde_json::to_string(view).unwrap_or_default();
     let fragment = page::fragment(shared, view, viewer).unwrap_or_default();

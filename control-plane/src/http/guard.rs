@@ -15,7 +15,7 @@ use axum::response::Response;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::{Shared, refuse};
+use super::{HandlerState, refuse};
 
 /// Allows no inline code and nothing from other hosts, so that injected markup cannot run even if escaping fails.
 const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; \
@@ -54,7 +54,11 @@ pub fn hosts_for(listen: SocketAddr, own: impl IntoIterator<Item = String>) -> O
     })
 }
 
-pub(super) async fn check_host(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
+pub(super) async fn check_host(
+    State(shared): State<Arc<HandlerState>>,
+    request: Request,
+    next: Next,
+) -> Response {
     if let Some(allowed) = &shared.state.allowed_hosts
         && !addressed_to(request.uri(), request.headers())
             .is_some_and(|h| allowed.iter().any(|a| h.eq_ignore_ascii_case(a)))

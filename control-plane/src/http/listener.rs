@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::codegen::Service as _;
 
-use crate::access::{Door, Served};
+use crate::access::{AcceptedConnection, Acceptor};
 
 /// Largest head of a request, as in nginx. Every connection without credentials can occupy this much.
 const MAX_HEAD: usize = 32 << 10;
@@ -20,7 +20,7 @@ const MAX_HEAD: usize = 32 << 10;
 const IDLE: Duration = Duration::from_secs(75);
 
 /// Runs until `shutdown`, and then finishes the requests that have begun.
-pub async fn serve(router: Router, mut door: Door, shutdown: CancellationToken) {
+pub async fn serve(router: Router, mut door: Acceptor, shutdown: CancellationToken) {
     let connections = TaskTracker::new();
     while let Some(served) = shutdown.run_until_cancelled(door.next()).await {
         connections.spawn(answer(router.clone(), served, shutdown.clone()));
@@ -30,7 +30,7 @@ pub async fn serve(router: Router, mut door: Door, shutdown: CancellationToken) 
     connections.wait().await;
 }
 
-async fn answer(router: Router, served: Served, shutdown: CancellationToken) {
+async fn answer(router: Router, served: AcceptedConnection, shutdown: CancellationToken) {
     let peer = served.peer.clone();
     let service = service_fn(move |mut request: http::Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());

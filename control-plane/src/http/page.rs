@@ -29,7 +29,7 @@ use self::quorum::Quorum;
 use self::summary::Summary;
 use super::assets::Assets;
 use super::session::Viewer;
-use super::{Context, Shared, refuse};
+use super::{Context, HandlerState, refuse};
 
 /// Ended operations that are shown under the running ones.
 const RECENT: usize = 5;
@@ -41,13 +41,13 @@ struct Page<'a> {
     member: u64,
     version: &'a str,
     viewer: &'a Viewer,
-    live: Live<'a>,
+    live: LiveSection<'a>,
 }
 
 /// Everything that changes.
 #[derive(Template)]
 #[template(path = "live.html")]
-struct Live<'a> {
+struct LiveSection<'a> {
     /// Changes with each build of script and style; the page then reloads itself.
     edition: String,
     summary: Summary,
@@ -64,18 +64,23 @@ macro_rules! markup {
     ($($template:ty),+ $(,)?) => { $(impl askama::filters::HtmlSafe for $template {})+ };
 }
 markup!(
-    Live<'_>,
+    LiveSection<'_>,
     Quorum<'_>,
     OperationCard<'_>,
     Matrix<'_>,
     Attention<'_>,
     Catalogue<'_>,
-    word::Word<'_>,
+    word::StateBadge<'_>,
     moment::Moment
 );
 
-impl<'a> Live<'a> {
-    fn new(shared: &Shared, view: &'a StatusView, ended: &'a [OperationView], viewer: &'a Viewer) -> Self {
+impl<'a> LiveSection<'a> {
+    fn new(
+        shared: &HandlerState,
+        view: &'a StatusView,
+        ended: &'a [OperationView],
+        viewer: &'a Viewer,
+    ) -> Self {
         let (over, running): (Vec<_>, Vec<_>) = view.operations.iter().partition(|o| o.finished_at.is_some());
         // The view and the state are read at different moments, so an operation may have ended in only one of them.
         let unknown = over.into_iter().filter(|o| ended.iter().all(|e| e.id != o.id));
@@ -103,7 +108,7 @@ pub(super) async fn show(State(shared): Context, viewer: Option<Extension<Viewer
         member: shared.state.member,
         version: shared.state.version,
         viewer: &viewer,
-        live: Live::new(&shared, &view, &ended, &viewer),
+        live: LiveSection::new(&shared, &view, &ended, &viewer),
     };
     match page.render() {
         Ok(html) => Html(html).into_response(),
@@ -116,7 +121,7 @@ pub(super) async fn show(State(shared): Context, viewer: Option<Extension<Viewer
 }
 
 /// Renders only the live part.
-pub(super) fn fragment(shared: &Shared, view: &StatusView, viewer: &Viewer) -> askama::Result<String> {
+pub(super) fn fragment(shared: &HandlerState, view: &StatusView, viewer: &Viewer) -> askama::Result<String> {
     let ended = (shared.state.ended)(RECENT);
-    Live::new(shared, view, &ended, viewer).render()
+    LiveSection::new(shared, view, &ended, viewer).render()
 }

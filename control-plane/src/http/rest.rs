@@ -17,18 +17,18 @@ use kctl_shared::proto::v1::{
 };
 use serde::Deserialize;
 
-use super::{Context, Shared, refuse};
+use super::{Context, HandlerState, refuse};
 
 /// Most ended operations in a list; older ones can be read by id.
 const LISTED: usize = 50;
 
 /// Limits an answer to one group. Required for a plugin that is installed in several groups.
 #[derive(Debug, Deserialize)]
-struct InGroup {
+struct GroupQuery {
     group: Option<String>,
 }
 
-impl InGroup {
+impl GroupQuery {
     fn covers(&self, group: &str) -> bool {
         self.group.as_deref().is_none_or(|g| g == group)
     }
@@ -36,13 +36,13 @@ impl InGroup {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Audited {
+struct AuditQuery {
     plugin: String,
     operation: String,
     since_ms: u64,
 }
 
-pub(super) fn routes() -> Router<Arc<Shared>> {
+pub(super) fn routes() -> Router<Arc<HandlerState>> {
     Router::new()
         .route("/status", get(status))
         .route("/cluster", get(cluster))
@@ -66,7 +66,7 @@ async fn cluster(State(shared): Context) -> Response {
     Json(view.cluster.clone().unwrap_or_default()).into_response()
 }
 
-async fn nodes(State(shared): Context, Query(within): Query<InGroup>) -> Response {
+async fn nodes(State(shared): Context, Query(within): Query<GroupQuery>) -> Response {
     let view = shared.state.views.borrow().clone();
     let nodes = view.nodes.iter().filter(|n| within.covers(&n.group)).cloned().collect();
     Json(ListNodesResponse { nodes }).into_response()
@@ -80,13 +80,17 @@ async fn node(State(shared): Context, Path(id): Path<String>) -> Response {
     }
 }
 
-async fn plugins(State(shared): Context, Query(within): Query<InGroup>) -> Response {
+async fn plugins(State(shared): Context, Query(within): Query<GroupQuery>) -> Response {
     let view = shared.state.views.borrow().clone();
     let plugins = view.plugins.iter().filter(|p| within.covers(&p.group)).cloned().collect();
     Json(ListPluginsResponse { plugins }).into_response()
 }
 
-async fn plugin(State(shared): Context, Path(name): Path<String>, Query(within): Query<InGroup>) -> Response {
+async fn plugin(
+    State(shared): Context,
+    Path(name): Path<String>,
+    Query(within): Query<GroupQuery>,
+) -> Response {
     let view = shared.state.views.borrow().clone();
     let mut found = view.plugins.iter().filter(|p| p.name == name && within.covers(&p.group));
     match (found.next(), found.next()) {
@@ -105,7 +109,7 @@ async fn plugin(State(shared): Context, Path(name): Path<String>, Query(within):
 async fn history(
     State(shared): Context,
     Path(name): Path<String>,
-    Query(within): Query<InGroup>,
+    Query(within): Query<GroupQuery>,
 ) -> Response {
     let revisions = (shared.state.history)(within.group.as_deref(), &name);
     if revisions.is_empty() {
@@ -114,7 +118,7 @@ async fn history(
     Json(HistoryResponse { revisions }).into_response()
 }
 
-async fn operations(State(shared): Context, Query(within): Query<InGroup>) -> Response {
+async fn operations(State(shared): Context, Query(within): Query<GroupQuery>) -> Response {
     let view = shared.state.views.borrow().clone();
     let mut operations = view.operations.clone();
     // The view and the state are read at different moments: an operation that just ended may be in both.
@@ -126,8 +130,8 @@ async fn operations(State(shared): Context, Query(within): Query<InGroup>) -> Re
 }
 
 /// Audit records that this member has. `?plugin=` and `?operation=` filter them, `?since_ms=` limits their age.
-async fn audit(State(shared): Context, Query(asked): Query<Audited>) -> Response {
-    let Audited { plugin, operation, since_ms } = asked;
+async fn audit(State(shared): Context, Query(asked): Query<AuditQuery>) -> Response {
+    let AuditQuery { plugin, operation, since_ms } = asked;
     Json((shared.state.audit)(&AuditRequest { plugin, operation, since_ms })).into_response()
 }
 

@@ -19,8 +19,8 @@ use kctl_shared::fault::Fault;
 use serde::Deserialize;
 
 use super::assets::Assets;
-use super::{Context, Shared, refuse};
-use crate::access::{Caller, Peer, Right, table};
+use super::{Context, HandlerState, refuse};
+use crate::access::{Caller, ConnectionPeer, Privilege, table};
 use crate::state::access::Role;
 
 /// Holds the session of a person who logged in.
@@ -48,7 +48,7 @@ fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 /// The token behind the browser's session.
-fn token(shared: &Shared, headers: &HeaderMap) -> Option<String> {
+fn token(shared: &HandlerState, headers: &HeaderMap) -> Option<String> {
     shared.sessions.as_ref()?.token(cookie(headers, SESSION)?)
 }
 
@@ -65,7 +65,11 @@ fn check_form(headers: &HeaderMap, name: &str, value: &str) -> Result<(), Fault>
     }
 }
 
-pub(super) async fn admit(State(shared): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
+pub(super) async fn admit(
+    State(shared): State<Arc<HandlerState>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let (Some(gate), Some(path)) = (&shared.state.gate, request.extensions().get::<MatchedPath>()) else {
         return next.run(request).await;
     };
@@ -79,15 +83,15 @@ pub(super) async fn admit(State(shared): State<Arc<Shared>>, mut request: Reques
             &Fault::new(Code::NOT_ALLOWED, "this path is closed to all callers"),
         );
     };
-    let peer = request.extensions().get::<Peer>().cloned();
+    let peer = request.extensions().get::<ConnectionPeer>().cloned();
     let session = cookie(request.headers(), SESSION).map(str::to_owned);
     let token = token(&shared, request.headers()).filter(|_| row.browsers);
     let has_header = request.headers().contains_key(header::AUTHORIZATION);
     match gate.admit(row, peer.as_ref(), request.headers(), token.as_deref()) {
         Ok((caller, permit)) => {
-            let operates = matches!(caller.right, Right::Person { role, .. } if role >= Role::Operator);
+            let operates = matches!(caller.right, Privilege::Person { role, .. } if role >= Role::Operator);
             let session =
-                session.filter(|_| !has_header).filter(|_| matches!(caller.right, Right::Person { .. }));
+                session.filter(|_| !has_header).filter(|_| matches!(caller.right, Privilege::Person { .. }));
             if let Some(session) = session {
                 let viewer = Viewer { name: caller.name.clone(), form: form_value(&session), operates };
                 request.extensions_mut().insert(viewer);
@@ -190,7 +194,7 @@ pub(super) async fn login(State(shared): Context, headers: HeaderMap, Form(given
 }
 
 #[derive(Deserialize)]
-pub(super) struct Action {
+pub(super) struct InterventionForm {
     form: String,
     #[serde(default)]
     reason: String,
@@ -199,7 +203,7 @@ pub(super) struct Action {
 pub(super) async fn logout(
     State(shared): Context,
     headers: HeaderMap,
-    Form(given): Form<Action>,
+    Form(given): Form<InterventionForm>,
 ) -> Response {
     match check_form(&headers, SESSION, &given.form) {
         Ok(()) => {
@@ -219,14 +223,14 @@ pub(super) async fn step_in(
     Path((operation, verb)): Path<(String, String)>,
     caller: Option<axum::Extension<Caller>>,
     headers: HeaderMap,
-    Form(given): Form<Action>,
+    Form(given): Form<InterventionForm>,
 ) -> Response {
     let done = async {
         check_form(&headers, SESSION, &given.form)?;
         let token = token(&shared, &headers).unwrap_or_default();
         let name = caller.map(|caller| caller.0.name).unwrap_or_default();
         tracing::info!(%operation, %verb, %name, "asked for on the dashboard");
-        (shared.state.step_in)(StepIn { token, operation, verb, reason: given.reason }).await
+        (shared.state.step_in)(InterventionCall { token, operation, verb, reason: given.reason }).await
     };
     match done.await {
         Ok(()) => Redirect::to("/").into_response(),
@@ -236,7 +240,7 @@ pub(super) async fn step_in(
 
 /// A person's decision about an operation.
 #[derive(Debug)]
-pub struct StepIn {
+pub struct InterventionCall {
     pub token: String,
     pub operation: String,
     pub verb: String,

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::artifacts::Artifacts;
 use crate::raft::Consensus;
-use crate::state::members::Standing;
+use crate::state::members::MemberState;
 
 /// Longer than an election takes. Asking is cheap.
 const SILENCE: Duration = Duration::from_secs(3);
@@ -32,7 +32,7 @@ pub async fn watch(
         applied.mark_unchanged();
         let me = consensus.id();
         let standing = consensus.with_state(|s| s.members.get(&me).map(|m| m.standing));
-        if standing == Some(Standing::Removed) {
+        if standing == Some(MemberState::Removed) {
             return Err(consensus.mark_removed());
         }
         let leads = leadership.borrow_and_update().is_leader;

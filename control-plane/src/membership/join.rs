@@ -9,7 +9,7 @@ use kctl_shared::proto::v1::JoinRequest;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use tokio_util::sync::CancellationToken;
 
-use crate::raft::{Consensus, PATIENCE};
+use crate::raft::{Consensus, PEER_TIMEOUTS};
 
 const PAUSE: Duration = Duration::from_secs(1);
 /// Rejections that a retry cannot fix.
@@ -35,7 +35,7 @@ pub async fn run(
         turn += 1;
         let request = JoinRequest { address: me.clone(), ..JoinRequest::default() };
         let asked = async {
-            let mut client = ClusterServiceClient::new(dialer.channel(&url, PATIENCE)?);
+            let mut client = ClusterServiceClient::new(dialer.channel(&url, PEER_TIMEOUTS)?);
             client.join(request).await.map(drop).map_err(|s| {
                 let (fault, leader) = Fault::from_status(&s);
                 hint = leader.filter(|l| *l != url);

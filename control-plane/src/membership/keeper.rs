@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{Change, Holdings, View, levels, next};
+use super::{Holdings, MembershipChange, MembershipView, levels, next};
 use crate::artifacts::Artifacts;
 use crate::raft::Consensus;
-use crate::state::members::{Member, Standing};
+use crate::state::members::{Member, MemberState};
 use crate::vault::Vault;
 
 /// How often members are asked: while one is joining or leaving, and otherwise.
@@ -18,14 +18,14 @@ const SOON: Duration = Duration::from_millis(500);
 const IDLE: Duration = Duration::from_secs(3);
 
 /// What each reachable member has stored; empty on a member that does not lead.
-pub type Known = BTreeMap<u64, Holdings>;
+pub type HoldingsByMember = BTreeMap<u64, Holdings>;
 
 /// Runs until `shutdown`; idle while this member does not lead.
 pub async fn run(
     consensus: Consensus,
     artifacts: Artifacts,
     vault: Vault,
-    known: watch::Sender<Known>,
+    known: watch::Sender<HoldingsByMember>,
     shutdown: CancellationToken,
 ) {
     let mut leadership = consensus.watch_leadership();
@@ -40,11 +40,16 @@ pub async fn run(
             () = consensus.deposed() => {}
             () = keep(&consensus, &artifacts, &vault, &known) => {}
         }
-        known.send_replace(Known::new());
+        known.send_replace(HoldingsByMember::new());
     }
 }
 
-async fn keep(consensus: &Consensus, artifacts: &Artifacts, vault: &Vault, known: &watch::Sender<Known>) {
+async fn keep(
+    consensus: &Consensus,
+    artifacts: &Artifacts,
+    vault: &Vault,
+    known: &watch::Sender<HoldingsByMember>,
+) {
     let mut applied = consensus.watch_applied();
     loop {
         let holdings = artifacts.holdings().await;
@@ -62,20 +67,27 @@ async fn keep(consensus: &Consensus, artifacts: &Artifacts, vault: &Vault, known
 
         let (wanted, level) = consensus.with_state(|s| (s.members.clone(), s.level()));
         let (me, applied_index, actual) = (consensus.id(), consensus.applied_index(), consensus.members());
-        let view = View { me, applied_index, level, wanted: &wanted, actual: &actual, holdings: &holdings };
+        let view = MembershipView {
+            me,
+            applied_index,
+            level,
+            wanted: &wanted,
+            actual: &actual,
+            holdings: &holdings,
+        };
         if let Some(change) = next(view) {
             tracing::info!(?change, "changing the membership");
             let done = match change {
-                Change::AddLearner(id, address) => consensus.add_learner(id, address).await,
-                Change::Promote(id) => consensus.promote(id).await,
-                Change::HandOver(to) => consensus.hand_over(to).await,
-                Change::TakeOut(id) => consensus.take_out(id).await,
+                MembershipChange::AddLearner(id, address) => consensus.add_learner(id, address).await,
+                MembershipChange::Promote(id) => consensus.promote(id).await,
+                MembershipChange::HandOver(to) => consensus.hand_over(to).await,
+                MembershipChange::TakeOut(id) => consensus.take_out(id).await,
             };
             if let Err(fault) = done {
                 tracing::warn!(%fault, "cannot change the membership; retrying");
             }
         }
-        let settled = |m: &Member| matches!(m.standing, Standing::Voter | Standing::Removed);
+        let settled = |m: &Member| matches!(m.standing, MemberState::Voter | MemberState::Removed);
         let pause = if wanted.values().all(settled) { IDLE } else { SOON };
         // Wake early if the replicated state names other members.
         let decided = applied.wait_for(|_| consensus.with_state(|s| s.members != wanted));

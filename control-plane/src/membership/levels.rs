@@ -7,10 +7,10 @@ use kctl_shared::level::Level;
 use kctl_shared::proto::v1::WhoAmIRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 
-use super::keeper::Known;
+use super::keeper::HoldingsByMember;
 use super::supports;
 use crate::artifacts::Artifacts;
-use crate::raft::{Consensus, PATIENCE};
+use crate::raft::{Consensus, PEER_TIMEOUTS};
 use crate::state::Command;
 
 /// Cheap to clone.
@@ -44,7 +44,7 @@ impl Levels {
 ///
 /// # Errors
 /// `NO_QUORUM`.
-pub(super) async fn raise(consensus: &Consensus, holdings: &Known) -> Result<(), Fault> {
+pub(super) async fn raise(consensus: &Consensus, holdings: &HoldingsByMember) -> Result<(), Fault> {
     let level = Level::SUPPORTED;
     let is_due = || consensus.with_state(|s| s.feature_level < level && supports(s, holdings, level).is_ok());
     // A leader that has not applied its whole log yet may take the cluster for a new one, or miss a member.
@@ -64,7 +64,7 @@ pub const UNREPORTED: &str = "0.1.0";
 
 /// The level of the member at the gRPC URL `url`, which reports none. Only the second build of 0.1.0 has `AuthService`.
 pub async fn probe(dialer: &Dialer, url: &str) -> Option<Level> {
-    let mut client = AuthServiceClient::new(dialer.channel(url, PATIENCE).ok()?);
+    let mut client = AuthServiceClient::new(dialer.channel(url, PEER_TIMEOUTS).ok()?);
     match client.who_am_i(WhoAmIRequest {}).await {
         Ok(_) => Some(Level::TWO),
         Err(status) => (status.code() == tonic::Code::Unimplemented).then_some(Level::ONE),

@@ -1,6 +1,6 @@
 use super::*;
 
-fn member(standing: Standing) -> Member {
+fn member(standing: MemberState) -> Member {
     Member { address: MemberAddress::default(), standing }
 }
 
@@ -24,14 +24,14 @@ impl World {
     fn new() -> Self {
         let all = 1..=3;
         Self {
-            wanted: all.clone().map(|id| (id, member(Standing::Voter))).collect(),
+            wanted: all.clone().map(|id| (id, member(MemberState::Voter))).collect(),
             actual: all.map(|id| (id, info(true, 900 + id, true))).collect(),
             holdings: BTreeMap::new(),
         }
     }
 
-    fn view(&self) -> View<'_> {
-        View {
+    fn view(&self) -> MembershipView<'_> {
+        MembershipView {
             me: 1,
             applied_index: 1_000,
             level: Level::TWO,
@@ -46,8 +46,8 @@ impl World {
 fn a_learner_is_promoted_only_with_log_and_artifacts() {
     let mut world = World::new();
     assert_eq!(next(world.view()), None);
-    world.wanted.insert(4, member(Standing::Joining));
-    assert_eq!(next(world.view()), Some(Change::AddLearner(4, MemberAddress::default())));
+    world.wanted.insert(4, member(MemberState::Joining));
+    assert_eq!(next(world.view()), Some(MembershipChange::AddLearner(4, MemberAddress::default())));
     world.actual.insert(4, info(false, 10, true));
     assert_eq!(next(world.view()), None, "its holdings are unknown");
     for (matched, applied_index, artifacts_missing, ready) in
@@ -55,7 +55,11 @@ fn a_learner_is_promoted_only_with_log_and_artifacts() {
     {
         world.actual.insert(4, info(false, matched, true));
         world.holdings.insert(4, Holdings { applied_index, artifacts_missing, ..of_level(Level::TWO) });
-        assert_eq!(next(world.view()) == Some(Change::Promote(4)), ready, "{matched} {artifacts_missing}");
+        assert_eq!(
+            next(world.view()) == Some(MembershipChange::Promote(4)),
+            ready,
+            "{matched} {artifacts_missing}"
+        );
     }
     world.holdings.insert(4, Holdings { applied_index: 999, ..of_level(Level::ONE) });
     assert_eq!(next(world.view()), None, "it could not follow the log");
@@ -77,19 +81,19 @@ fn a_level_needs_every_member_that_is_not_removed() {
     assert_eq!(why(&state, &holdings), None, "a majority starts a cluster");
     state.audit.count = 1;
     assert!(why(&state, &holdings).unwrap().contains("member 3 does not answer"));
-    state.members.insert(3, member(Standing::Removed));
+    state.members.insert(3, member(MemberState::Removed));
     assert_eq!(why(&state, &holdings), None);
 }
 
 #[test]
 fn a_leaving_leader_hands_over_first() {
     let mut world = World::new();
-    world.wanted.insert(1, member(Standing::Leaving));
-    assert_eq!(next(world.view()), Some(Change::HandOver(3)), "the one with the longest log");
+    world.wanted.insert(1, member(MemberState::Leaving));
+    assert_eq!(next(world.view()), Some(MembershipChange::HandOver(3)), "the one with the longest log");
     world.actual.insert(3, info(true, 903, false));
-    assert_eq!(next(world.view()), Some(Change::HandOver(2)), "a reachable one");
-    world.wanted.insert(2, member(Standing::Leaving));
-    assert_eq!(next(world.view()), Some(Change::TakeOut(2)));
+    assert_eq!(next(world.view()), Some(MembershipChange::HandOver(2)), "a reachable one");
+    world.wanted.insert(2, member(MemberState::Leaving));
+    assert_eq!(next(world.view()), Some(MembershipChange::TakeOut(2)));
     world.actual.remove(&2);
     assert_eq!(next(world.view()), None, "no member can take over");
 }
@@ -101,6 +105,6 @@ fn a_removal_that_leaves_no_reachable_majority_is_rejected() {
     world.actual.insert(3, info(true, 0, false));
     assert_eq!(keeps_quorum(world.view(), 2).unwrap_err().code, Code::MEMBER_QUORUM);
     assert!(keeps_quorum(world.view(), 3).is_ok(), "the unreachable member may be removed");
-    world.wanted.insert(3, member(Standing::Leaving));
+    world.wanted.insert(3, member(MemberState::Leaving));
     assert!(keeps_quorum(world.view(), 2).is_ok(), "the only voter left reaches itself");
 }

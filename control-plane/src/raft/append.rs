@@ -19,8 +19,8 @@ use super::types::{FORMAT, TypeConfig, decode, encode};
 const KIND: &str = "append";
 
 /// The result of one request.
-pub(super) type Appended = StreamAppendResult<TypeConfig>;
-pub(super) type Answers = Pin<Box<dyn Stream<Item = Result<pb::Envelope, Status>> + Send>>;
+pub(super) type AppendResult = StreamAppendResult<TypeConfig>;
+pub(super) type ResponseStream = Pin<Box<dyn Stream<Item = Result<pb::Envelope, Status>> + Send>>;
 
 fn envelope(payload: Vec<u8>, epoch: u64) -> pb::Envelope {
     pb::Envelope { kind: KIND.into(), version: FORMAT.into(), payload, epoch }
@@ -32,7 +32,7 @@ pub(super) async fn stream(
     epoch: u64,
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
     patience: Duration,
-) -> Result<BoxStream<'static, Result<Appended, Status>>, Status> {
+) -> Result<BoxStream<'static, Result<AppendResult, Status>>, Status> {
     // A request that cannot be encoded ends the stream, because later ones must not be sent without it.
     let sent = requests
         .map(move |request| encode(&request).map(|payload| envelope(payload, epoch)))
@@ -48,7 +48,7 @@ pub(super) async fn stream(
 }
 
 /// The receiving side.
-pub(super) fn answers(rpc: RaftRpc, incoming: Streaming<pb::Envelope>) -> Answers {
+pub(super) fn answers(rpc: RaftRpc, incoming: Streaming<pb::Envelope>) -> ResponseStream {
     // The reason why no more requests are accepted.
     let refused: Arc<Mutex<Option<Status>>> = Arc::default();
     let raft = rpc.raft.clone();

@@ -94,14 +94,14 @@ impl Serialize for CommandBatch {
 
 impl<'de> Deserialize<'de> for CommandBatch {
     fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
-        d.deserialize_any(Either)
+        d.deserialize_any(BatchVisitor)
     }
 }
 
 /// Accepts encoded bytes, or the commands themselves as older logs contain them.
-struct Either;
+struct BatchVisitor;
 
-impl<'de> Visitor<'de> for Either {
+impl<'de> Visitor<'de> for BatchVisitor {
     type Value = CommandBatch;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

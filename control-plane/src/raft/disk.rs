@@ -31,7 +31,7 @@ const CHUNK: usize = 32 * 1024;
 /// The port through which log and snapshots are written. Tests can replace it with an unreliable disk.
 pub trait Disk: Send + Sync + 'static {
     /// Applies the changes in order; returns once they are on disk.
-    fn write(&self, changes: Vec<Change>) -> io::Result<()>;
+    fn write(&self, changes: Vec<DiskWrite>) -> io::Result<()>;
     /// All records whose key starts with `prefix`, in key order. Verifies their checksums.
     fn scan(&self, prefix: &[u8]) -> io::Result<Vec<Record>>;
     /// Duration of a write to the log in a simulation, where a task waits for it. `None`: a thread waits for the real
@@ -74,7 +74,7 @@ impl Disks for Sled {
 pub type Record = (Vec<u8>, Vec<u8>);
 
 #[derive(Clone, Debug)]
-pub enum Change {
+pub enum DiskWrite {
     Put(Vec<u8>, Vec<u8>),
     Delete(Vec<u8>),
 }
@@ -172,12 +172,12 @@ impl SledDisk {
 }
 
 impl Disk for SledDisk {
-    fn write(&self, changes: Vec<Change>) -> io::Result<()> {
+    fn write(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
         let mut batch = sled::Batch::default();
         for change in changes {
             match change {
-                Change::Delete(key) => batch.remove(key),
-                Change::Put(key, value) => {
+                DiskWrite::Delete(key) => batch.remove(key),
+                DiskWrite::Put(key, value) => {
                     let mut record = crc(&key, &value).to_be_bytes().to_vec();
                     record.extend_from_slice(&value);
                     batch.insert(key, record);
@@ -219,9 +219,9 @@ fn crc(key: &[u8], value: &[u8]) -> u32 {
 }
 
 /// Splits a large value over several keys below `prefix`.
-pub(super) fn put_large(prefix: &[u8], value: &[u8]) -> Vec<Change> {
+pub(super) fn put_large(prefix: &[u8], value: &[u8]) -> Vec<DiskWrite> {
     let key = |n: usize| [prefix, &(n as u32).to_be_bytes()].concat();
-    value.chunks(CHUNK).enumerate().map(|(n, chunk)| Change::Put(key(n), chunk.to_vec())).collect()
+    value.chunks(CHUNK).enumerate().map(|(n, chunk)| DiskWrite::Put(key(n), chunk.to_vec())).collect()
 }
 
 /// Joins a split value.
@@ -243,7 +243,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let disk = SledDisk::open(temp.path()).unwrap();
         let large = vec![7; 1 << 20];
-        disk.write(vec![Change::Put(b"large".to_vec(), large.clone())]).unwrap();
+        disk.write(vec![DiskWrite::Put(b"large".to_vec(), large.clone())]).unwrap();
         let synced = disk.blobs.lock().unwrap().clone();
         assert!(!synced.is_empty(), "sled did not use a separate file: {:?}", temp.path());
         assert!(synced.iter().all(|name| temp.path().join("blobs").join(name).exists()));

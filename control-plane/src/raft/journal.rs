@@ -22,11 +22,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use kctl_shared::fault::Fault;
 use kctl_shared::mutant::Mutant;
 
-use super::disk::{Change, Disk, Record, SledDisk, corrupt};
+use super::disk::{Disk, DiskWrite, Record, SledDisk, corrupt};
 
 mod settler;
 
-use settler::Settler;
+use settler::Checkpointer;
 
 /// Bytes of each half: room for thousands of entries with one small command each. Both are read in full when a member
 /// starts.
@@ -42,33 +42,33 @@ const GRID: usize = 64;
 const PASS: &[u8] = b"m/journal";
 
 /// The net result of records; `None`: deleted.
-type Net = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+type NetChanges = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 pub struct Journal {
     sled: Arc<SledDisk>,
     file: File,
     half: usize,
-    present: Mutex<Present>,
+    present: Mutex<JournalHead>,
     /// Writes the previous pass to sled.
-    settler: Settler,
+    settler: Checkpointer,
 }
 
 #[derive(Default)]
-struct Present {
+struct JournalHead {
     pass: u64,
     /// Whether the pass is in the second half, and the position of the next record in it.
     second: bool,
     end: usize,
     /// Number of the next record; continues across passes.
     number: u32,
-    net: Net,
+    net: NetChanges,
 }
 
-impl Present {
-    fn keep(&mut self, changes: Vec<Change>) {
+impl JournalHead {
+    fn keep(&mut self, changes: Vec<DiskWrite>) {
         self.net.extend(changes.into_iter().map(|change| match change {
-            Change::Put(key, value) => (key, Some(value)),
-            Change::Delete(key) => (key, None),
+            DiskWrite::Put(key, value) => (key, Some(value)),
+            DiskWrite::Delete(key) => (key, None),
         }));
     }
 }
@@ -91,7 +91,7 @@ impl Journal {
         let unusable = |e: io::Error| corrupt(path, e);
         let name = path.join("journal");
         let known = sled.scan(PASS).map_err(unusable)?.into_iter().next();
-        let mut present = Present::default();
+        let mut present = JournalHead::default();
         let file = if let Some((_, id)) = known {
             let id = id.try_into().map_err(|_| corrupt(path, "the journal's pass is not a number"))?;
             let file = File::options().read(true).write(true).open(&name).map_err(unusable)?;
@@ -110,7 +110,7 @@ impl Journal {
             present.pass = rand::random();
             create(&name, path, 2 * half).map_err(unusable)?
         };
-        let settler = Settler::start(sled.clone()).map_err(unusable)?;
+        let settler = Checkpointer::start(sled.clone()).map_err(unusable)?;
         let journal = Self { sled, file, half, present: Mutex::new(present), settler };
         let mut present = journal.present.lock().unwrap_or_else(PoisonError::into_inner);
         journal.settle(&mut present).map_err(unusable)?;
@@ -119,31 +119,31 @@ impl Journal {
     }
 
     /// Starts the next pass in the other half. Returns the changes that sled has to store first.
-    fn turn(present: &mut Present) -> Vec<Change> {
+    fn turn(present: &mut JournalHead) -> Vec<DiskWrite> {
         let net = std::mem::take(&mut present.net).into_iter().map(|(key, value)| match value {
-            Some(value) => Change::Put(key, value),
-            None => Change::Delete(key),
+            Some(value) => DiskWrite::Put(key, value),
+            None => DiskWrite::Delete(key),
         });
         present.pass = present.pass.wrapping_add(1);
         (present.second, present.end) = (!present.second, 0);
-        net.chain([Change::Put(PASS.to_vec(), present.pass.to_be_bytes().to_vec())]).collect()
+        net.chain([DiskWrite::Put(PASS.to_vec(), present.pass.to_be_bytes().to_vec())]).collect()
     }
 
     /// Writes everything to sled and waits for it.
-    fn settle(&self, present: &mut Present) -> io::Result<()> {
+    fn settle(&self, present: &mut JournalHead) -> io::Result<()> {
         self.settler.settled()?;
         self.sled.write(Self::turn(present))
     }
 
     /// Like [`Self::settle`], but in the background. It first waits until the half for the next records is free.
-    fn settle_aside(&self, present: &mut Present) -> io::Result<()> {
+    fn settle_aside(&self, present: &mut JournalHead) -> io::Result<()> {
         self.settler.settled()?;
         self.settler.begin(Self::turn(present))
     }
 }
 
 impl Disk for Journal {
-    fn write(&self, changes: Vec<Change>) -> io::Result<()> {
+    fn write(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
         let mut guard = self.present.lock().unwrap_or_else(PoisonError::into_inner);
         let present = &mut *guard;
         let mut record = encode(&changes);
@@ -196,10 +196,10 @@ fn create(name: &Path, dir: &Path, size: usize) -> io::Result<File> {
 }
 
 /// Encodes a record; [`seal`] fills in its header.
-fn encode(changes: &[Change]) -> Vec<u8> {
-    let size = |change: &Change| match change {
-        Change::Put(key, value) => 2 * 4 + key.len() + 1 + value.len(),
-        Change::Delete(key) => 2 * 4 + key.len(),
+fn encode(changes: &[DiskWrite]) -> Vec<u8> {
+    let size = |change: &DiskWrite| match change {
+        DiskWrite::Put(key, value) => 2 * 4 + key.len() + 1 + value.len(),
+        DiskWrite::Delete(key) => 2 * 4 + key.len(),
     };
     let mut record = Vec::with_capacity(HEADER + changes.iter().map(size).sum::<usize>());
     record.resize(HEADER, 0);
@@ -211,12 +211,12 @@ fn encode(changes: &[Change]) -> Vec<u8> {
     };
     for change in changes {
         match change {
-            Change::Put(key, value) => {
+            DiskWrite::Put(key, value) => {
                 part(key, &[]);
                 // Marks an empty value, which would otherwise look like a deletion.
                 part(&[1], value);
             }
-            Change::Delete(key) => {
+            DiskWrite::Delete(key) => {
                 part(key, &[]);
                 part(&[], &[]);
             }
@@ -225,7 +225,7 @@ fn encode(changes: &[Change]) -> Vec<u8> {
     record
 }
 
-fn decode(mut body: &[u8]) -> Option<Vec<Change>> {
+fn decode(mut body: &[u8]) -> Option<Vec<DiskWrite>> {
     fn part<'a>(body: &mut &'a [u8]) -> Option<&'a [u8]> {
         let (length, rest) = body.split_first_chunk::<4>()?;
         let (part, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
@@ -236,8 +236,8 @@ fn decode(mut body: &[u8]) -> Option<Vec<Change>> {
     while !body.is_empty() {
         let key = part(&mut body)?.to_vec();
         changes.push(match part(&mut body)?.split_first() {
-            Some((_, value)) => Change::Put(key, value.to_vec()),
-            None => Change::Delete(key),
+            Some((_, value)) => DiskWrite::Put(key, value.to_vec()),
+            None => DiskWrite::Delete(key),
         });
     }
     Some(changes)
@@ -280,7 +280,7 @@ fn damaged(what: &str) -> io::Error {
 }
 
 /// The changes of each record of `pass` and of the next pass, which is in the other half.
-fn read_both(halves: [&[u8]; 2], pass: u64) -> io::Result<Vec<Vec<Change>>> {
+fn read_both(halves: [&[u8]; 2], pass: u64) -> io::Result<Vec<Vec<DiskWrite>>> {
     let next = pass.wrapping_add(1);
     let begins = |half: &&[u8]| open(half, pass).is_some();
     let (Some(here), there) = (halves.iter().find(|h| begins(h)), halves.iter().find(|h| !begins(h))) else {
@@ -304,7 +304,7 @@ fn read_both(halves: [&[u8]; 2], pass: u64) -> io::Result<Vec<Vec<Change>>> {
 
 /// The changes of each record of `pass`, starting with `number`. Leaves the number of the record after them in
 /// `number`.
-fn read(bytes: &[u8], pass: u64, number: &mut u32) -> io::Result<Vec<Vec<Change>>> {
+fn read(bytes: &[u8], pass: u64, number: &mut u32) -> io::Result<Vec<Vec<DiskWrite>>> {
     let (mut at, mut all) = (0, Vec::new());
     while let Some((stands, body)) = open(&bytes[at.min(bytes.len())..], pass)
         && stands == *number
@@ -332,8 +332,8 @@ mod tests {
 
     use super::*;
 
-    fn put(n: u32) -> Change {
-        Change::Put(n.to_be_bytes().to_vec(), vec![7; 100 + n as usize % 50])
+    fn put(n: u32) -> DiskWrite {
+        DiskWrite::Put(n.to_be_bytes().to_vec(), vec![7; 100 + n as usize % 50])
     }
 
     fn small(path: &Path) -> Journal {
@@ -364,7 +364,7 @@ mod tests {
         let journal = small(temp.path());
         // Like a log: new entries arrive, and those covered by a snapshot are deleted.
         for n in 0..1_000_u32 {
-            let gone = n.checked_sub(100).map(|old| Change::Delete(old.to_be_bytes().to_vec()));
+            let gone = n.checked_sub(100).map(|old| DiskWrite::Delete(old.to_be_bytes().to_vec()));
             journal.write([put(n)].into_iter().chain(gone).collect()).unwrap();
         }
         assert!(journal.present.lock().unwrap().net.len() < 200, "there were many passes");
@@ -446,7 +446,7 @@ mod tests {
             journal.write(vec![put(n)]).unwrap();
         }
         assert_eq!(keys(&journal).len(), 10);
-        journal.write(vec![Change::Delete(3_u32.to_be_bytes().to_vec())]).unwrap();
+        journal.write(vec![DiskWrite::Delete(3_u32.to_be_bytes().to_vec())]).unwrap();
         drop(journal);
         assert_eq!(keys(&Journal::open(temp.path()).unwrap()), [0, 1, 2, 4, 5, 6, 7, 8, 9]);
     }
@@ -455,8 +455,8 @@ mod tests {
     fn a_record_too_large_for_the_journal_goes_to_sled() {
         let temp = tempfile::tempdir().unwrap();
         let journal = Journal::open(temp.path()).unwrap();
-        let large = Change::Put(vec![1], vec![5; HALF]);
-        journal.write(vec![Change::Put(vec![0], vec![1]), large]).unwrap();
+        let large = DiskWrite::Put(vec![1], vec![5; HALF]);
+        journal.write(vec![DiskWrite::Put(vec![0], vec![1]), large]).unwrap();
         drop(journal);
         let records = Journal::open(temp.path()).unwrap().scan(b"").unwrap();
         assert_eq!(records.iter().map(|(_, value)| value.len()).collect::<Vec<_>>(), [1, HALF]);

@@ -21,7 +21,7 @@ use openraft::type_config::alias;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
-use super::disk::{Change, Disk, unreadable};
+use super::disk::{Disk, DiskWrite, unreadable};
 use super::types::{Entry, LogId, TypeConfig, Vote, check_level, decode, encode};
 
 const ENTRY: &[u8] = b"e";
@@ -33,25 +33,25 @@ const COMMITTED: &[u8] = b"m/committed";
 const GROUP: usize = 1_024;
 
 #[derive(Debug, Default)]
-struct Memory {
+struct InMemoryLog {
     entries: BTreeMap<u64, Entry>,
     vote: Option<Vote>,
     purged: Option<LogId>,
     committed: Option<LogId>,
 }
 
-enum Done {
+enum WriteWaiter {
     Flushed(IOFlushed<TypeConfig>),
     Answer(oneshot::Sender<()>),
     Nobody,
 }
 
 /// Changes to write, and the caller that waits for them.
-type Request = (Vec<Change>, Done);
+type Request = (Vec<DiskWrite>, WriteWaiter);
 
 #[derive(Clone, Debug)]
 pub(super) struct LogStore {
-    memory: Arc<RwLock<Memory>>,
+    memory: Arc<RwLock<InMemoryLog>>,
     writer: UnboundedSender<Request>,
 }
 
@@ -83,33 +83,33 @@ impl LogStore {
         self.read().entries.last_key_value().map_or(0, |(index, _)| *index)
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Memory> {
+    fn read(&self) -> RwLockReadGuard<'_, InMemoryLog> {
         self.memory.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn edit(&self) -> RwLockWriteGuard<'_, Memory> {
+    fn edit(&self) -> RwLockWriteGuard<'_, InMemoryLog> {
         self.memory.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn submit(&self, changes: Vec<Change>, done: Done) -> io::Result<()> {
+    fn submit(&self, changes: Vec<DiskWrite>, done: WriteWaiter) -> io::Result<()> {
         self.writer.send((changes, done)).map_err(|_| io::Error::other("the log writer has ended"))
     }
 
-    async fn durable(&self, changes: Vec<Change>) -> io::Result<()> {
+    async fn durable(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
         let (tx, rx) = oneshot::channel();
-        self.submit(changes, Done::Answer(tx))?;
+        self.submit(changes, WriteWaiter::Answer(tx))?;
         rx.await.map_err(|_| io::Error::other("the log writer has ended"))
     }
 }
 
 /// Records of an empty log that starts after `purged`.
-pub(super) fn begin(purged: LogId, vote: Vote) -> io::Result<Vec<Change>> {
-    let purged = Change::Put(PURGED.to_vec(), encode(&purged)?);
-    Ok(vec![purged, Change::Put(VOTE.to_vec(), encode(&vote)?)])
+pub(super) fn begin(purged: LogId, vote: Vote) -> io::Result<Vec<DiskWrite>> {
+    let purged = DiskWrite::Put(PURGED.to_vec(), encode(&purged)?);
+    Ok(vec![purged, DiskWrite::Put(VOTE.to_vec(), encode(&vote)?)])
 }
 
-fn load(disk: &dyn Disk) -> io::Result<Memory> {
-    let mut memory = Memory::default();
+fn load(disk: &dyn Disk) -> io::Result<InMemoryLog> {
+    let mut memory = InMemoryLog::default();
     for (key, value) in disk.scan(b"m/")? {
         match key.as_slice() {
             VOTE => memory.vote = Some(decode(&value)?),
@@ -133,7 +133,7 @@ fn load(disk: &dyn Disk) -> io::Result<Memory> {
 }
 
 fn write_loop(disk: &dyn Disk, mut queue: UnboundedReceiver<Request>) {
-    let mut group = Group::default();
+    let mut group = WriteGroup::default();
     while let Some(first) = queue.blocking_recv() {
         if group.gather(first, &mut queue) {
             group.write(disk);
@@ -143,7 +143,7 @@ fn write_loop(disk: &dyn Disk, mut queue: UnboundedReceiver<Request>) {
 
 /// Like [`write_loop`], for simulations.
 async fn write_task(disk: Arc<dyn Disk>, mut queue: UnboundedReceiver<Request>, latency: Duration) {
-    let mut group = Group::default();
+    let mut group = WriteGroup::default();
     while let Some(first) = queue.recv().await {
         if group.gather(first, &mut queue) {
             tokio::time::sleep(latency).await;
@@ -154,12 +154,12 @@ async fn write_task(disk: Arc<dyn Disk>, mut queue: UnboundedReceiver<Request>, 
 
 /// The changes of one durable write.
 #[derive(Default)]
-struct Group {
-    changes: Vec<Change>,
-    waiting: Vec<Done>,
+struct WriteGroup {
+    changes: Vec<DiskWrite>,
+    waiting: Vec<WriteWaiter>,
 }
 
-impl Group {
+impl WriteGroup {
     /// Adds all queued requests. Returns whether the group should be written now.
     fn gather(&mut self, (first, done): Request, queue: &mut UnboundedReceiver<Request>) -> bool {
         self.changes.extend(first);
@@ -172,7 +172,7 @@ impl Group {
         }
         // Writes without a waiting caller are batched with the next durable write; a separate sync would delay that
         // one.
-        self.waiting.retain(|done| !matches!(done, Done::Nobody));
+        self.waiting.retain(|done| !matches!(done, WriteWaiter::Nobody));
         !self.waiting.is_empty() || self.changes.len() >= GROUP
     }
 
@@ -183,10 +183,10 @@ impl Group {
         }
         for done in self.waiting.drain(..) {
             match done {
-                Done::Flushed(callback) => callback.io_completed(Ok(())),
+                WriteWaiter::Flushed(callback) => callback.io_completed(Ok(())),
                 // The receiver may have been dropped with its task.
-                Done::Answer(tx) => drop(tx.send(())),
-                Done::Nobody => {}
+                WriteWaiter::Answer(tx) => drop(tx.send(())),
+                WriteWaiter::Nobody => {}
             }
         }
     }
@@ -220,15 +220,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &alias::VoteOf<TypeConfig>) -> Result<(), io::Error> {
         self.edit().vote = Some(*vote);
-        self.durable(vec![Change::Put(VOTE.to_vec(), encode(vote)?)]).await
+        self.durable(vec![DiskWrite::Put(VOTE.to_vec(), encode(vote)?)]).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.edit().committed = committed;
         let Some(committed) = committed else { return Ok(()) };
         // Not needed for correctness, it only saves work after a restart. So it is batched with the next durable write.
-        let change = Change::Put(COMMITTED.to_vec(), encode(&committed)?);
-        self.submit(vec![change], Done::Nobody)
+        let change = DiskWrite::Put(COMMITTED.to_vec(), encode(&committed)?);
+        self.submit(vec![change], WriteWaiter::Nobody)
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
@@ -243,17 +243,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let mut changes = Vec::with_capacity(entries.len());
         for entry in &entries {
-            changes.push(Change::Put(key(entry.index()), encode(entry)?));
+            changes.push(DiskWrite::Put(key(entry.index()), encode(entry)?));
         }
         self.edit().entries.extend(entries.into_iter().map(|e| (e.index(), e)));
-        self.submit(changes, Done::Flushed(callback))
+        self.submit(changes, WriteWaiter::Flushed(callback))
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let from = last.map_or(0, |id| id.index + 1);
         let gone = self.edit().entries.split_off(&from);
         // Delete from the end, so that a partial deletion leaves no gap.
-        self.durable(gone.into_keys().rev().map(|index| Change::Delete(key(index))).collect()).await
+        self.durable(gone.into_keys().rev().map(|index| DiskWrite::Delete(key(index))).collect()).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
@@ -263,8 +263,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             memory.purged = Some(upto);
             std::mem::replace(&mut memory.entries, kept)
         };
-        let mut changes = vec![Change::Put(PURGED.to_vec(), encode(&upto)?)];
-        changes.extend(gone.into_keys().map(|index| Change::Delete(key(index))));
+        let mut changes = vec![DiskWrite::Put(PURGED.to_vec(), encode(&upto)?)];
+        changes.extend(gone.into_keys().map(|index| DiskWrite::Delete(key(index))));
         self.durable(changes).await
     }
 }
@@ -280,7 +280,7 @@ mod tests {
     struct Counted(Mutex<Vec<usize>>);
 
     impl Disk for Counted {
-        fn write(&self, changes: Vec<Change>) -> io::Result<()> {
+        fn write(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
             self.0.lock().unwrap().push(changes.len());
             Ok(())
         }

@@ -10,13 +10,13 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use futures_util::{Stream, StreamExt as _};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::simulated::aside;
+use kctl_shared::simulated::spawn_blocking;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 
-use super::Captured;
-use super::disk::{Change, Disk, corrupt, join_large, put_large, unreadable};
+use super::StateAtIndex;
+use super::disk::{Disk, DiskWrite, corrupt, join_large, put_large, unreadable};
 use super::types::{
     LogId, Outcome, Outcomes, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, decode, encode,
 };
@@ -47,12 +47,12 @@ pub(super) struct StateMachine {
     /// Held while a snapshot is written or read, because building, receiving and sending one may overlap.
     snapshot: Arc<Mutex<()>>,
     applied: watch::Sender<u64>,
-    decided: watch::Sender<Decided>,
+    decided: watch::Sender<AgentUpdates>,
 }
 
 /// Changes that may concern agents. Not every entry does, and there are thousands of agents to wake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Decided {
+pub struct AgentUpdates {
     /// Raised by every entry that may change the spec of an existing node.
     pub turn: u64,
     /// gRPC URLs of all members.
@@ -61,7 +61,7 @@ pub struct Decided {
     pub trusted: Arc<str>,
 }
 
-impl Decided {
+impl AgentUpdates {
     fn new(turn: u64, state: &ClusterState, membership: &StoredMembership) -> Self {
         let nodes = membership.membership().nodes().map(|(_, node)| node.clone());
         // The cluster may have been encrypted after its members were configured.
@@ -95,9 +95,9 @@ fn apply_one(state: &mut ClusterState, at: LogStamp, who: Option<&str>, command:
 /// Reads the epoch of a machine without keeping the machine or its disk open, because a connection may outlive the
 /// member.
 #[derive(Clone)]
-pub(super) struct Epoch(Weak<RwLock<Machine>>);
+pub(super) struct EpochReader(Weak<RwLock<Machine>>);
 
-impl Epoch {
+impl EpochReader {
     /// Like [`StateMachine::epoch`]; 0 if the machine was dropped.
     pub(super) fn now(&self) -> u64 {
         self.0.upgrade().map_or(0, |machine| epoch(&machine))
@@ -117,7 +117,7 @@ impl std::fmt::Debug for StateMachine {
 
 /// Names the valid one of the two snapshot slots, and describes its snapshot.
 #[derive(serde::Serialize, serde::Deserialize)]
-struct Head {
+struct SnapshotHead {
     slot: u8,
     bytes: u64,
     checksum: u32,
@@ -136,7 +136,7 @@ impl StateMachine {
             machine.membership = head.meta.last_membership;
         }
         let index = machine.applied.map_or(0, |id| id.index);
-        let decided = Decided::new(index, &machine.state, &machine.membership);
+        let decided = AgentUpdates::new(index, &machine.state, &machine.membership);
         let (applied, decided) = (watch::Sender::new(index), watch::Sender::new(decided));
         Ok(Self { machine: Arc::new(RwLock::new(machine)), disk, snapshot: Arc::default(), applied, decided })
     }
@@ -145,9 +145,9 @@ impl StateMachine {
         read(&self.machine.read().unwrap_or_else(PoisonError::into_inner).state)
     }
 
-    pub(super) fn capture(&self) -> Captured {
+    pub(super) fn capture(&self) -> StateAtIndex {
         let machine = self.machine.read().unwrap_or_else(PoisonError::into_inner);
-        Captured { index: machine.applied.map_or(0, |id| id.index), state: machine.state.clone() }
+        StateAtIndex { index: machine.applied.map_or(0, |id| id.index), state: machine.state.clone() }
     }
 
     /// Epoch of the cluster that this member belongs to; 0 if it belongs to none.
@@ -155,8 +155,8 @@ impl StateMachine {
         epoch(&self.machine)
     }
 
-    pub(super) fn epoch_only(&self) -> Epoch {
-        Epoch(Arc::downgrade(&self.machine))
+    pub(super) fn epoch_only(&self) -> EpochReader {
+        EpochReader(Arc::downgrade(&self.machine))
     }
 
     /// # Errors
@@ -168,7 +168,7 @@ impl StateMachine {
 
     /// Records permanently that this member was removed from its cluster.
     pub(super) fn mark_removed(&self) -> Fault {
-        if let Err(error) = self.disk.write(vec![Change::Put(REMOVED.to_vec(), vec![1])]) {
+        if let Err(error) = self.disk.write(vec![DiskWrite::Put(REMOVED.to_vec(), vec![1])]) {
             tracing::warn!(%error, "cannot record that this member was removed; it will find out again after the next start");
         }
         removed_fault()
@@ -178,7 +178,7 @@ impl StateMachine {
         self.applied.subscribe()
     }
 
-    pub(super) fn watch_decided(&self) -> watch::Receiver<Decided> {
+    pub(super) fn watch_decided(&self) -> watch::Receiver<AgentUpdates> {
         self.decided.subscribe()
     }
 
@@ -194,16 +194,20 @@ impl StateMachine {
             return Ok(());
         }
         let slot = before.as_ref().map_or(0, |h| 1 - h.slot);
-        let head =
-            Head { slot, bytes: body.len() as u64, checksum: crc32fast::hash(body), meta: meta.clone() };
-        let stale = |slot: u8| -> io::Result<Vec<Change>> {
-            Ok(self.disk.scan(&prefix(slot))?.into_iter().map(|(key, _)| Change::Delete(key)).collect())
+        let head = SnapshotHead {
+            slot,
+            bytes: body.len() as u64,
+            checksum: crc32fast::hash(body),
+            meta: meta.clone(),
+        };
+        let stale = |slot: u8| -> io::Result<Vec<DiskWrite>> {
+            Ok(self.disk.scan(&prefix(slot))?.into_iter().map(|(key, _)| DiskWrite::Delete(key)).collect())
         };
         // The new body is complete on disk before the head names it. The old one is deleted last.
         let mut changes = stale(slot)?;
         changes.extend(put_large(&prefix(slot), body));
         self.disk.write(changes)?;
-        self.disk.write(vec![Change::Put(HEAD.to_vec(), encode(&head)?)])?;
+        self.disk.write(vec![DiskWrite::Put(HEAD.to_vec(), encode(&head)?)])?;
         self.disk.write(stale(1 - slot)?)
     }
 }
@@ -212,11 +216,11 @@ fn prefix(slot: u8) -> Vec<u8> {
     [BODY, &[slot], b"/"].concat()
 }
 
-fn load_head(disk: &dyn Disk) -> io::Result<Option<Head>> {
+fn load_head(disk: &dyn Disk) -> io::Result<Option<SnapshotHead>> {
     disk.scan(HEAD)?.into_iter().next().map(|(_, value)| decode(&value)).transpose()
 }
 
-fn load(disk: &dyn Disk) -> io::Result<Option<(Head, Vec<u8>)>> {
+fn load(disk: &dyn Disk) -> io::Result<Option<(SnapshotHead, Vec<u8>)>> {
     let Some(head) = load_head(disk)? else { return Ok(None) };
     let body = join_large(disk.scan(&prefix(head.slot))?);
     if body.len() as u64 != head.bytes || crc32fast::hash(&body) != head.checksum {
@@ -280,7 +284,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             self.applied.send_replace(index);
             if concerns {
-                let now = self.with(|m| Decided::new(index, &m.state, &m.membership));
+                let now = self.with(|m| AgentUpdates::new(index, &m.state, &m.membership));
                 self.decided.send_modify(|decided| decided.follow(now));
             }
         }
@@ -299,7 +303,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         });
         let index = meta.last_log_id.map_or(0, |id| id.index);
         self.applied.send_replace(index);
-        let now = self.with(|m| Decided::new(index, &m.state, &m.membership));
+        let now = self.with(|m| AgentUpdates::new(index, &m.state, &m.membership));
         self.decided.send_replace(now);
         Ok(())
     }
@@ -321,7 +325,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
             (meta, m.state.clone())
         };
         let this = self.clone();
-        let built = aside(move || {
+        let built = spawn_blocking(move || {
             let body = state.encoded()?;
             this.save(&meta, &body)?;
             Ok(Snapshot { meta, snapshot: body })

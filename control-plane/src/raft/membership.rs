@@ -10,7 +10,7 @@ use openraft::ChangeMembers;
 use super::{Consensus, MemberAddress};
 
 /// Time limit for a change. If one takes longer, the next check finds it done or not.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Consensus {
     /// Adds a member as a learner: it receives the log but does not vote.
@@ -40,7 +40,7 @@ impl Consensus {
 
     async fn change(&self, change: ChangeMembers<u64, MemberAddress>, retain: bool) -> Result<(), Fault> {
         let failed = |why: String| Fault::new(Code::MEMBERSHIP_CHANGE, why).hint("kctl cluster members");
-        match tokio::time::timeout(PATIENCE, self.raft.change_membership(change, retain)).await {
+        match tokio::time::timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, retain)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(e)) => Err(failed(e.to_string())),
             Err(_) => Err(failed("no quorum confirmed the change in time".into())),

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _};
-use kctl_net::network::{Dialer, Patience};
+use kctl_net::network::{Dialer, Timeouts};
 use kctl_shared::proto::raft as pb;
 use kctl_shared::proto::raft::raft_service_client::RaftServiceClient;
 use openraft::base::{BoxFuture, BoxStream};
@@ -19,7 +19,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::transport::Channel;
 
-use super::append::{self, Appended};
+use super::append::{self, AppendResult};
 use super::machine::StateMachine;
 use super::types::{FORMAT, MemberAddress, Snapshot, TypeConfig, Vote, decode, encode};
 
@@ -28,8 +28,8 @@ const PIECE: usize = 256 * 1024;
 /// Largest message with entries. Entries are small, see `max_payload_entries`.
 pub(super) const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 /// Timeouts between members: after a partition heals, a dead connection is detected and replaced within two seconds.
-pub(crate) const PATIENCE: Patience =
-    Patience { connect: Duration::from_secs(1), keepalive: Duration::from_secs(1) };
+pub(crate) const PEER_TIMEOUTS: Timeouts =
+    Timeouts { connect: Duration::from_secs(1), keepalive: Duration::from_secs(1) };
 
 /// Pause before the next attempt to open a stream to a peer.
 const REST: Duration = Duration::from_millis(100);
@@ -44,7 +44,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, _target: u64, node: &MemberAddress) -> Peer {
-        let client = self.dialer.channel(&node.raft, PATIENCE).map(|c| {
+        let client = self.dialer.channel(&node.raft, PEER_TIMEOUTS).map(|c| {
             RaftServiceClient::new(c)
                 .max_decoding_message_size(MAX_MESSAGE)
                 .max_encoding_message_size(MAX_MESSAGE)
@@ -103,7 +103,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<Appended, RPCError<TypeConfig>>>, RPCError<TypeConfig>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, RPCError<TypeConfig>>>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {

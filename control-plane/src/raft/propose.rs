@@ -31,10 +31,10 @@ pub enum ProposeError {
     ShuttingDown,
 }
 
-type Answer = oneshot::Sender<Result<Vec<Outcome>, ProposeError>>;
+type OutcomeSender = oneshot::Sender<Result<Vec<Outcome>, ProposeError>>;
 
 /// The commands of one caller, the caller's identity, and the channel for the outcomes.
-type Proposal = (Vec<Command>, String, Answer);
+type Proposal = (Vec<Command>, String, OutcomeSender);
 
 #[derive(Clone, Debug)]
 pub(super) struct Proposals {

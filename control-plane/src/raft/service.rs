@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::append::{self, Answers};
-use super::machine::{Epoch, StateMachine};
+use super::append::{self, ResponseStream};
+use super::machine::{EpochReader, StateMachine};
 use super::types::{FORMAT, Snapshot, SnapshotMeta, TypeConfig, Vote, check_level, decode, encode};
 use crate::state::ClusterState;
 
@@ -24,7 +24,7 @@ const MAX_SNAPSHOT: usize = 512 * 1024 * 1024;
 #[derive(Clone)]
 pub struct RaftRpc {
     pub(super) raft: Raft<TypeConfig, StateMachine>,
-    pub(super) epoch: Epoch,
+    pub(super) epoch: EpochReader,
     /// Notified when a stream of entries breaks.
     pub(super) lost: Arc<Notify>,
     /// Cancelled when the member shuts down. Otherwise a stream of entries would keep its stores open until the leader
@@ -89,9 +89,9 @@ impl RaftService for RaftRpc {
         }
     }
 
-    type AppendStream = Answers;
+    type AppendStream = ResponseStream;
 
-    async fn append(&self, r: Request<Streaming<pb::Envelope>>) -> Result<Response<Answers>, Status> {
+    async fn append(&self, r: Request<Streaming<pb::Envelope>>) -> Result<Response<ResponseStream>, Status> {
         Ok(Response::new(append::answers(self.clone(), r.into_inner())))
     }
 

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::machine::StateMachine;
-use super::network::PATIENCE;
+use super::network::PEER_TIMEOUTS;
 use super::types::{MemberAddress, TypeConfig, Vote};
 
 /// A process that ends may close its connections before its listener, so one attempt is not enough.
@@ -24,7 +24,7 @@ const BETWEEN_TRIES: Duration = Duration::from_millis(50);
 /// Delay between followers. If all asked for votes at once, the votes would be split.
 const TURN: Duration = Duration::from_millis(150);
 
-pub(super) struct Succession {
+pub(super) struct Failover {
     pub raft: Raft<TypeConfig, StateMachine>,
     pub dialer: Dialer,
     /// A stream of entries from the leader broke.
@@ -33,7 +33,7 @@ pub(super) struct Succession {
 }
 
 /// The leader that this member follows.
-struct Followed {
+struct CurrentLeader {
     me: u64,
     vote: Vote,
     address: MemberAddress,
@@ -41,7 +41,7 @@ struct Followed {
     turn: u32,
 }
 
-impl Succession {
+impl Failover {
     /// Runs until the member ends.
     pub async fn watch(self) {
         self.ended.run_until_cancelled(self.replace_lost()).await;
@@ -63,7 +63,7 @@ impl Succession {
         }
     }
 
-    fn followed(&self) -> Option<Followed> {
+    fn followed(&self) -> Option<CurrentLeader> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let (me, members) = (metrics.id, metrics.membership_config.membership());
@@ -71,12 +71,12 @@ impl Succession {
         members.voter_ids().find(|id| *id == me)?;
         let before = members.voter_ids().filter(|id| *id < me && *id != leader).count();
         let address = members.get_node(&leader)?.clone();
-        Some(Followed { me, vote: metrics.vote, address, turn: u32::try_from(before).ok()? })
+        Some(CurrentLeader { me, vote: metrics.vote, address, turn: u32::try_from(before).ok()? })
     }
 
     async fn is_gone(&self, leader: &MemberAddress) -> bool {
         for _ in 0..TRIES {
-            if self.dialer.is_refused(&leader.raft, PATIENCE).await {
+            if self.dialer.is_refused(&leader.raft, PEER_TIMEOUTS).await {
                 return true;
             }
             tokio::time::sleep(BETWEEN_TRIES).await;

@@ -8,9 +8,9 @@ use kctl_shared::level::Level;
 use kctl_shared::proto::v1::Condition;
 
 use crate::artifacts::sealed::{id_of, lacks_key, sealed_with};
-use crate::membership::keeper::Known;
+use crate::membership::keeper::HoldingsByMember;
 use crate::state::ClusterState;
-use crate::state::members::Standing;
+use crate::state::members::MemberState;
 
 /// The id of the key that seals. Until one is recorded, the authority or the cluster's own key tell it.
 pub fn in_use(state: &ClusterState) -> Option<String> {
@@ -37,22 +37,22 @@ pub fn check(needed: Option<&str>, who: &str, own: &[String]) -> Result<(), Faul
 }
 
 /// The members whose files do not begin with the key `id`, or that do not answer.
-fn without(state: &ClusterState, members: &Known, id: &str) -> Vec<String> {
+fn without(state: &ClusterState, members: &HoldingsByMember, id: &str) -> Vec<String> {
     let has =
         |member: &u64| members.get(member).and_then(|m| m.sealing_keys.first()).is_some_and(|own| own == id);
-    let all = state.members.iter().filter(|(_, member)| member.standing != Standing::Removed);
+    let all = state.members.iter().filter(|(_, member)| member.standing != MemberState::Removed);
     all.filter(|(member, _)| !has(member)).map(|(member, _)| member.to_string()).collect()
 }
 
 /// Whether the cluster should change to the key `id`: every member has it first in its file.
-pub fn is_due(state: &ClusterState, members: &Known, id: &str) -> bool {
+pub fn is_due(state: &ClusterState, members: &HoldingsByMember, id: &str) -> bool {
     state.feature_level >= Level::THREE
         && state.sealing.as_ref().is_none_or(|sealing| sealing.key != id)
         && without(state, members, id).is_empty()
 }
 
 /// Members that lack the cluster's key, and a change of the key that is not complete.
-pub fn conditions(state: &ClusterState, members: &Known) -> Vec<Condition> {
+pub fn conditions(state: &ClusterState, members: &HoldingsByMember) -> Vec<Condition> {
     let (in_use, needed) = (in_use(state), needed(state));
     let reporting = || members.iter().filter(|(_, member)| member.level >= Level::THREE);
     let lacking = reporting()

@@ -8,7 +8,7 @@ use kctl_shared::proto::v1::StatusView;
 use crate::fixture::{Server, node, view};
 
 /// Fails a test that would otherwise hang.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Reader {
     answer: reqwest::Response,
@@ -40,7 +40,7 @@ impl Reader {
                 self.text = rest.to_owned();
                 return Some(received);
             }
-            let chunk = tokio::time::timeout(PATIENCE, self.answer.chunk()).await.expect("an event in time");
+            let chunk = tokio::time::timeout(TIMEOUT, self.answer.chunk()).await.expect("an event in time");
             self.text.push_str(std::str::from_utf8(&chunk.ok()??).unwrap());
         }
     }

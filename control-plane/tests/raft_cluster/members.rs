@@ -1,7 +1,7 @@
 //! Changes of membership and leadership.
 
 use kctl_control_plane::raft::seed;
-use kctl_control_plane::state::members::Standing;
+use kctl_control_plane::state::members::MemberState;
 use kctl_control_plane::state::restored;
 use kctl_shared::codes::Code;
 
@@ -73,7 +73,7 @@ impl Cluster {
     }
 }
 
-fn standing(consensus: &Consensus, id: u64) -> Option<Standing> {
+fn standing(consensus: &Consensus, id: u64) -> Option<MemberState> {
     consensus.with_state(|s| s.members.get(&id).map(|m| m.standing))
 }
 
@@ -102,8 +102,8 @@ async fn a_new_member_catches_up_by_snapshot_and_replaces_another() {
         all.all(|state| state == first).then_some(())
     })
     .await;
-    assert_eq!(standing(&fresh, 4), Some(Standing::Voter));
-    assert_eq!(standing(&fresh, old), Some(Standing::Removed));
+    assert_eq!(standing(&fresh, 4), Some(MemberState::Voter));
+    assert_eq!(standing(&fresh, old), Some(MemberState::Removed));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -60,11 +60,11 @@ pub struct TokenArgs {
     #[arg(long, default_value = "", hide_default_value = true)]
     pub name: String,
     #[command(flatten)]
-    pub life: LifeArgs,
+    pub life: TtlArgs,
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct LifeArgs {
+pub struct TtlArgs {
     /// How long it counts.
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1h")]
     pub ttl: Duration,
@@ -87,7 +87,7 @@ pub struct JoinTokenArgs {
     #[arg(long, default_value_t = 1)]
     pub uses: u32,
     #[command(flatten)]
-    pub life: LifeArgs,
+    pub life: TtlArgs,
 }
 
 #[derive(Debug, Subcommand)]

@@ -5,7 +5,7 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use kctl_shared::proto::v1::SecretFields;
 use kctl_shared::signature;
 
-use super::node::WhyArgs;
+use super::node::ImmediateArgs;
 
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
@@ -25,7 +25,7 @@ pub struct GroupArgs {
     #[arg(default_value = "default")]
     pub group: String,
     #[command(flatten)]
-    pub why: WhyArgs,
+    pub why: ImmediateArgs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -109,5 +109,5 @@ pub struct SetGroupArgs {
     #[arg(long, group = "what")]
     pub no_signed_by: bool,
     #[command(flatten)]
-    pub why: WhyArgs,
+    pub why: ImmediateArgs,
 }

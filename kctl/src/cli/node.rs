@@ -51,12 +51,12 @@ pub struct NodesArgs {
     #[arg(required = true)]
     pub nodes: Vec<String>,
     #[command(flatten)]
-    pub why: WhyArgs,
+    pub why: ImmediateArgs,
 }
 
 /// Arguments of changes that take effect at once.
 #[derive(Clone, Debug, Args)]
-pub struct WhyArgs {
+pub struct ImmediateArgs {
     /// Reason, recorded in the audit log.
     #[arg(
         short = 'm',
@@ -87,7 +87,7 @@ pub struct DecommissionArgs {
     #[arg(long, conflicts_with_all = ["attest", "keep_plugins"])]
     pub cancel: bool,
     #[command(flatten)]
-    pub why: WhyArgs,
+    pub why: ImmediateArgs,
     /// Return at once; do not wait for the node.
     #[arg(long)]
     pub detach: bool,

@@ -37,7 +37,7 @@ pub enum OperationCommand {
         node: Option<String>,
     },
     /// Start no further nodes; nodes at work finish their step.
-    Pause(StepInArgs),
+    Pause(InterventionArgs),
     /// Continue a paused operation and watch it.
     Resume(FollowArgs),
     /// Start the next wave now, without waiting for the end of --bake or --pause-after.
@@ -57,7 +57,7 @@ pub enum OperationCommand {
     /// The operation ends as partial (exit code 3). The node catches up when it is back.
     Excuse {
         #[command(flatten)]
-        step_in: StepInArgs,
+        step_in: InterventionArgs,
         /// Node to leave out.
         #[arg(long, value_name = "NODE")]
         node: String,
@@ -69,7 +69,7 @@ pub enum OperationCommand {
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct StepInArgs {
+pub struct InterventionArgs {
     /// Id of an operation or a batch.
     pub id: String,
     /// Reason, recorded in the audit log.
@@ -92,7 +92,7 @@ pub struct StepInArgs {
 #[derive(Clone, Debug, Args)]
 pub struct FollowArgs {
     #[command(flatten)]
-    pub step_in: StepInArgs,
+    pub step_in: InterventionArgs,
     /// Return at once; do not watch the operation.
     #[arg(long)]
     pub detach: bool,

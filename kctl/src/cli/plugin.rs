@@ -8,7 +8,7 @@ use kctl_shared::nginx::NginxSetting;
 
 use super::change::{FlowArgs, RolloutArgs, TargetArgs};
 use super::undo::{HistoryArgs, PinArgs, UndoArgs};
-use crate::lint::{Policy, Target, policy};
+use crate::lint::{KongTarget, Policy, policy};
 
 #[derive(Debug, Subcommand)]
 pub enum PluginCommand {
@@ -101,7 +101,7 @@ pub struct PackArgs {
     #[command(flatten)]
     pub source: SourceArgs,
     #[command(flatten)]
-    pub judge: JudgeArgs,
+    pub judge: LintPolicyArgs,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -173,10 +173,10 @@ pub struct SourceArgs {
 /// How the linter checks a plugin before kctl uses it.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Linter")]
-pub struct JudgeArgs {
+pub struct LintPolicyArgs {
     /// Version of Kong to check for, e.g. 3.9, 3.x or 2.8.
-    #[arg(long, value_name = "VERSION", value_parser = Target::parse)]
-    pub kong: Option<Target>,
+    #[arg(long, value_name = "VERSION", value_parser = KongTarget::parse)]
+    pub kong: Option<KongTarget>,
     /// Change the level of a rule to error, warning, note or off; repeatable.
     #[arg(long, value_name = "RULE=LEVEL", value_parser = policy, value_delimiter = ',')]
     pub policy: Vec<Policy>,
@@ -190,7 +190,7 @@ pub struct LintArgs {
     #[command(flatten)]
     pub source: SourceArgs,
     #[command(flatten)]
-    pub judge: JudgeArgs,
+    pub judge: LintPolicyArgs,
     /// Show notes too.
     #[arg(long)]
     pub notes: bool,
@@ -216,7 +216,7 @@ pub struct InstallArgs {
     #[arg(long)]
     pub force_config: bool,
     #[command(flatten)]
-    pub judge: JudgeArgs,
+    pub judge: LintPolicyArgs,
     #[command(flatten)]
     pub method: MethodArgs,
     /// Replace copies that were put on nodes without kctl.

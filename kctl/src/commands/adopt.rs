@@ -4,13 +4,13 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{CollectRequest, GetNodeRequest, InstallRequest, OperationView, Target};
 
-use super::Verb;
+use super::CommandContext;
 use super::change::{ask, finish, request_id, took};
 use crate::cli::AdoptArgs;
 use crate::client;
 use crate::fail::Outcome;
 
-pub async fn run(verb: &Verb, args: AdoptArgs) -> Outcome {
+pub async fn run(verb: &CommandContext, args: AdoptArgs) -> Outcome {
     let id = args.node.clone();
     let node = verb
         .client
@@ -37,7 +37,7 @@ pub async fn run(verb: &Verb, args: AdoptArgs) -> Outcome {
     Ok(())
 }
 
-async fn adopt(verb: &Verb, args: &AdoptArgs, plugin: String) -> Outcome {
+async fn adopt(verb: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcome {
     let wish = CollectRequest { node: args.node.clone(), plugin: plugin.clone() };
     let collected = verb
         .client

@@ -4,16 +4,16 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::ApproveRequest;
 
-use super::Verb;
+use super::CommandContext;
 use crate::cli::ApproveArgs;
 use crate::client;
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 
-pub async fn run(verb: &Verb, args: ApproveArgs) -> Outcome {
+pub async fn run(verb: &CommandContext, args: ApproveArgs) -> Outcome {
     if args.nodes.is_empty() != args.all_nodes {
         let fault = Fault::new(Code::TARGET_REQUIRED, "no nodes to approve were named")
             .hint("kctl node approve NODE, or --all-nodes");
-        return Err(Fail::Usage(fault));
+        return Err(CliError::Usage(fault));
     }
     let request = ApproveRequest {
         nodes: args.nodes,

@@ -8,7 +8,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{AuditRecord, AuditRequest, AuditResponse};
 use serde::Serialize;
 
-use super::Verb;
+use super::CommandContext;
 use crate::cli::{AuditArgs, AuditCommand};
 use crate::client;
 use crate::fail::Outcome;
@@ -16,7 +16,7 @@ use crate::output::{Printer, Table, time};
 
 /// The result of `verify`: `{"records","first","last","head"}`.
 #[derive(Serialize)]
-struct Holds {
+struct VerifyOutput {
     records: usize,
     /// Numbers of the first and the last verified record.
     first: u64,
@@ -25,7 +25,7 @@ struct Holds {
     head: String,
 }
 
-pub async fn run(verb: &Verb, args: AuditArgs) -> Outcome {
+pub async fn run(verb: &CommandContext, args: AuditArgs) -> Outcome {
     if let Some(AuditCommand::Verify { .. }) = args.command {
         let answer = ask(verb, AuditRequest::default()).await?;
         return prove(&verb.printer, answer.records, Some((answer.count, answer.head)));
@@ -36,7 +36,7 @@ pub async fn run(verb: &Verb, args: AuditArgs) -> Outcome {
     verb.printer.many(&records, |r| format!("record/{}", r.seq), |wide| table(&records, wide))
 }
 
-async fn ask(verb: &Verb, request: AuditRequest) -> Outcome<AuditResponse> {
+async fn ask(verb: &CommandContext, request: AuditRequest) -> Outcome<AuditResponse> {
     let answer = verb.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::cluster(channel).audit(request).await?.into_inner()) }
@@ -83,7 +83,7 @@ fn prove(printer: &Printer, records: Vec<AuditRecord>, newest: Option<(u64, Stri
     {
         return Err(broken(format!("record {last} is not the control plane's newest record, {count}")).into());
     }
-    let holds = Holds { records: records.len(), first, last, head };
+    let holds = VerifyOutput { records: records.len(), first, last, head };
     printer.one(&holds, &format!("record/{last}"), || {
         format!("✔ {} records verified, {first} to {last}\n  head {}\n", holds.records, holds.head)
     })

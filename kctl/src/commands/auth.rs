@@ -13,14 +13,18 @@ use kctl_shared::proto::v1::{
 };
 use serde_json::json;
 
-use super::Verb;
+use super::CommandContext;
 use crate::cli::{AuthCommand, CaCommand, Global, JoinTokenArgs, LoginArgs, RotateArgs, TokenCommand};
 use crate::client::{self, Client};
 use crate::context::{self, Context};
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 use crate::output::{Table, time};
 
-pub async fn run(global: &Global, verb: impl FnOnce() -> Outcome<Verb>, command: AuthCommand) -> Outcome {
+pub async fn run(
+    global: &Global,
+    verb: impl FnOnce() -> Outcome<CommandContext>,
+    command: AuthCommand,
+) -> Outcome {
     match command {
         AuthCommand::Login(args) => login(global, args).await,
         AuthCommand::Logout => logout(global, &verb()?).await,
@@ -72,7 +76,7 @@ async fn login(global: &Global, args: LoginArgs) -> Outcome {
         (None, true) => known.map(|known| known.endpoints).unwrap_or_default(),
     };
     if endpoints.is_empty() {
-        return Err(Fail::usage(
+        return Err(CliError::usage(
             Code::TARGET_REQUIRED,
             "login needs the URL of a member",
             "kctl auth login https://HOST:7101",
@@ -108,7 +112,7 @@ async fn login(global: &Global, args: LoginArgs) -> Outcome {
     Ok(())
 }
 
-async fn logout(global: &Global, verb: &Verb) -> Outcome {
+async fn logout(global: &Global, verb: &CommandContext) -> Outcome {
     let call =
         |channel| async move { Ok(client::auth(channel).logout(LogoutRequest {}).await?.into_inner()) };
     let revoked = verb.client.call(call).await;
@@ -121,7 +125,7 @@ async fn logout(global: &Global, verb: &Verb) -> Outcome {
     Ok(())
 }
 
-async fn create(verb: &Verb, request: CreateTokenRequest) -> Result<NewToken, Fault> {
+async fn create(verb: &CommandContext, request: CreateTokenRequest) -> Result<NewToken, Fault> {
     // A retry after a lost answer leaves a token over. Its secret is lost with the answer, and it expires.
     let call = |channel| {
         let request = request.clone();
@@ -134,7 +138,7 @@ fn milliseconds(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-async fn token(verb: &Verb, command: TokenCommand) -> Outcome {
+async fn token(verb: &CommandContext, command: TokenCommand) -> Outcome {
     match command {
         TokenCommand::Create(args) => {
             let request = CreateTokenRequest {
@@ -188,7 +192,7 @@ fn table(tokens: &[TokenView]) -> Table {
 }
 
 /// Prints the command that lets machines join. `role`: "node" or "member".
-pub async fn join_token(verb: &Verb, role: &str, args: JoinTokenArgs) -> Outcome {
+pub async fn join_token(verb: &CommandContext, role: &str, args: JoinTokenArgs) -> Outcome {
     let request = CreateTokenRequest {
         role: role.into(),
         group: args.group,
@@ -205,7 +209,7 @@ pub async fn join_token(verb: &Verb, role: &str, args: JoinTokenArgs) -> Outcome
     verb.printer.one(&new, &format!("token/{}", new.id), || format!("{daemon} --join-token {}\n", new.token))
 }
 
-pub async fn ca(verb: &Verb, command: CaCommand) -> Outcome {
+pub async fn ca(verb: &CommandContext, command: CaCommand) -> Outcome {
     let RotateArgs { retire, ca_file, ca_key_file, force, why } = match command {
         CaCommand::Show => return verb.printer.text(&who_am_i(&verb.client).await?.trusted),
         CaCommand::Rotate(args) => args,
@@ -238,7 +242,7 @@ pub async fn ca(verb: &Verb, command: CaCommand) -> Outcome {
 /// Turns on encryption: the first call creates the authority, later ones wait until all machines use it.
 pub async fn encrypt(
     global: &Global,
-    verb: &Verb,
+    verb: &CommandContext,
     reason: String,
     force: bool,
     timeout: std::time::Duration,
@@ -275,7 +279,7 @@ pub async fn encrypt(
         }
         if tokio::time::Instant::now() > deadline {
             eprintln!("plain connections are still accepted; to continue: kctl cluster encrypt [--force]");
-            return Err(Fail::Unfinished);
+            return Err(CliError::Unfinished);
         }
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kctl_shared::proto::v1::{BatchAccepted, OperationAccepted, OperationView};
 use serde_json::json;
 
-use super::{Verb, preview};
+use super::{CommandContext, preview};
 use crate::cli::FlowArgs;
 use crate::fail::Outcome;
 use crate::progress;
@@ -16,7 +16,7 @@ use crate::progress;
 /// `line` formats the result of a successful operation with what is left to do. It gets `None` if there was nothing to
 /// do.
 pub async fn finish(
-    verb: &Verb,
+    verb: &CommandContext,
     accepted: BatchAccepted,
     flow: &FlowArgs,
     plugins: &[String],
@@ -63,7 +63,7 @@ pub async fn finish(
 }
 
 fn plan(
-    verb: &Verb,
+    verb: &CommandContext,
     accepted: &BatchAccepted,
     plugins: &[String],
     line: impl Fn(&str, Option<&OperationView>, &str) -> String,

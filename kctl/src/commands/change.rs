@@ -12,11 +12,11 @@ use kctl_shared::proto::v1::{
     InstallRequest, OperationAccepted, OperationView, Probe, RolloutPolicy, Target,
 };
 
-use super::Verb;
+use super::CommandContext;
 use super::read::all_nodes;
 use crate::cli::{FlowArgs, RolloutArgs, TargetArgs};
 use crate::client;
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 use crate::progress;
 
 /// The target nodes and the group. A change without a target is an error, so that nothing changes everywhere by accident.
@@ -25,7 +25,7 @@ pub fn target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
     match (args.all_nodes || (args.group.is_some() && args.nodes.is_empty()), args.nodes.is_empty()) {
         (true, true) => Ok((Target { all_nodes: true, nodes: Vec::new() }, group)),
         (false, false) => Ok((Target { all_nodes: false, nodes: args.nodes.clone() }, group)),
-        _ => Err(Fail::usage(
+        _ => Err(CliError::usage(
             Code::TARGET_REQUIRED,
             "a change needs one target: --all-nodes, --group GROUP or --node NODE",
             format!("for example: {example}"),
@@ -35,7 +35,7 @@ pub fn target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
 
 /// # Errors
 /// `FEATURE_LEVEL` for probes that an older leader would not send.
-pub async fn policy(verb: &Verb, args: &RolloutArgs) -> Result<RolloutPolicy, Fault> {
+pub async fn policy(verb: &CommandContext, args: &RolloutArgs) -> Result<RolloutPolicy, Fault> {
     if !args.probe.is_empty() {
         verb.client.require_level(Level::THREE, "--probe").await?;
     }
@@ -72,7 +72,7 @@ pub fn parse_request_id(given: Option<&str>) -> Outcome<String> {
         None => Ok(uuid::Uuid::now_v7().to_string()),
         Some(id) => match uuid::Uuid::parse_str(id) {
             Ok(id) => Ok(id.to_string()),
-            Err(_) => Err(Fail::usage(
+            Err(_) => Err(CliError::usage(
                 Code::INVALID_REQUEST_ID,
                 format!("{id:?} is not a UUID"),
                 "leave --request-id out",
@@ -82,7 +82,7 @@ pub fn parse_request_id(given: Option<&str>) -> Outcome<String> {
 }
 
 /// Sends the request to the leader.
-pub async fn ask(verb: &Verb, request: InstallRequest) -> Result<OperationAccepted, Fault> {
+pub async fn ask(verb: &CommandContext, request: InstallRequest) -> Result<OperationAccepted, Fault> {
     let sent = verb.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::plugins(channel).install(request).await?.into_inner()) }
@@ -92,7 +92,7 @@ pub async fn ask(verb: &Verb, request: InstallRequest) -> Result<OperationAccept
 
 /// Ends a command: prints the plan of a dry run, the id with `--detach`, or follows the operation to its end.
 pub async fn finish(
-    verb: &Verb,
+    verb: &CommandContext,
     accepted: OperationAccepted,
     flow: &FlowArgs,
     name: &str,
@@ -122,7 +122,7 @@ pub async fn finish(
 }
 
 /// Prints what may keep the next start of a changed node's Kong from loading the plugins.
-pub async fn warn_of_next_start(verb: &Verb, ended: &[OperationView]) {
+pub async fn warn_of_next_start(verb: &CommandContext, ended: &[OperationView]) {
     const CODES: [Code; 4] = [
         Code::START_UNSEEN,
         Code::START_ENVIRONMENT_HIDDEN,

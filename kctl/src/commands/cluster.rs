@@ -7,7 +7,7 @@ use crate::cli::{ClusterCommand, Global, JoinTokenCommand};
 use crate::fail::Outcome;
 use crate::output::Printer;
 
-use super::{Verb, auth, read};
+use super::{CommandContext, auth, read};
 
 /// Runs the commands that need no control plane.
 pub fn offline(printer: &Printer, command: &ClusterCommand) -> Option<Outcome> {
@@ -18,7 +18,7 @@ pub fn offline(printer: &Printer, command: &ClusterCommand) -> Option<Outcome> {
     }
 }
 
-pub async fn run(global: &Global, verb: &Verb, command: ClusterCommand) -> Outcome {
+pub async fn run(global: &Global, verb: &CommandContext, command: ClusterCommand) -> Outcome {
     match command {
         ClusterCommand::Status => read::cluster(verb).await,
         ClusterCommand::Members => members::list(verb).await,

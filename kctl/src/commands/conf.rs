@@ -6,7 +6,7 @@ mod unread;
 use std::path::Path;
 
 use kctl_node_agent::gateway::conf::file::ConfFile;
-use kctl_node_agent::gateway::conf::kong_conf::{Change, ConfError, NoKongConf, OurPath};
+use kctl_node_agent::gateway::conf::kong_conf::{ConfChange, ConfError, ManagedLuaPath, NoKongConf};
 use kctl_node_agent::gateway::conf::node_conf::NodeConf;
 use kctl_node_agent::gateway::dialect::{Dialect, Grammar, YmlKey};
 use kctl_shared::codes::Code;
@@ -14,14 +14,14 @@ use kctl_shared::fault::Fault;
 use serde::Serialize;
 
 use crate::cli::{ConfCommand, ConfEditArgs, ConfFileArgs};
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 use crate::output::Printer;
 
 /// How many lines `diff` looks ahead for the next line that both texts have.
 const AHEAD: usize = 200;
 
 #[derive(Serialize)]
-struct Listed {
+struct ConfListOutput {
     conf: String,
     key: &'static str,
     /// `bundled` stands for all plugins that come with Kong.
@@ -31,7 +31,7 @@ struct Listed {
 }
 
 #[derive(Serialize)]
-struct Edited {
+struct ConfEditOutput {
     conf: String,
     key: &'static str,
     plugins: Vec<String>,
@@ -46,11 +46,13 @@ pub fn run(printer: &Printer, command: &ConfCommand) -> Outcome {
     match command {
         ConfCommand::Get { file } => get(printer, file),
         ConfCommand::Add(args) => {
-            edit(printer, args, Change { add: names::checked("add", args)?, ..Change::default() })
+            edit(printer, args, ConfChange { add: names::checked("add", args)?, ..ConfChange::default() })
         }
-        ConfCommand::Remove(args) => {
-            edit(printer, args, Change { remove: names::checked("remove", args)?, ..Change::default() })
-        }
+        ConfCommand::Remove(args) => edit(
+            printer,
+            args,
+            ConfChange { remove: names::checked("remove", args)?, ..ConfChange::default() },
+        ),
     }
 }
 
@@ -59,13 +61,14 @@ fn get(printer: &Printer, args: &ConfFileArgs) -> Outcome {
     let file = read(args, grammar, "get")?;
     let plugins = file.conf.plugins().map_err(|e| fault(e, &args.conf))?;
     let warnings = unread::warnings(&file.conf, key(grammar));
-    let listed = Listed { conf: args.conf.display().to_string(), key: key(grammar), plugins, warnings };
+    let listed =
+        ConfListOutput { conf: args.conf.display().to_string(), key: key(grammar), plugins, warnings };
     tell(&listed.warnings);
     let names = listed.plugins.join("\n");
     printer.one(&listed, &names, || listed.plugins.iter().map(|name| format!("{name}\n")).collect())
 }
 
-fn edit(printer: &Printer, edit: &ConfEditArgs, change: Change) -> Outcome {
+fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
     let (args, dry_run) = (&edit.file, edit.dry_run);
     let grammar = grammar(args)?;
     let failed = |e: ConfError| fault(e, &args.conf);
@@ -73,9 +76,9 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: Change) -> Outcome {
     let file = read(args, grammar, &format!("{verb} {}", edit.names.join(" ")))?;
     unread::refuse(args, &file.conf, key(grammar))?;
     names::refuse_bundled(args, &file.conf, &change.remove)?;
-    let ours = OurPath::new(Path::new("/opt/kctl"));
+    let ours = ManagedLuaPath::new(Path::new("/opt/kctl"));
     // Keep the agent's entry in the Lua path.
-    let change = Change { generation: file.conf.generation(&ours), ..change };
+    let change = ConfChange { generation: file.conf.generation(&ours), ..change };
     let text = file.conf.edit(&change, &ours).map_err(failed)?;
     let changed = text != file.text;
     if changed && !dry_run {
@@ -85,7 +88,7 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: Change) -> Outcome {
     let mut warnings = unread::warnings(&after, key(grammar));
     warnings.extend(unread::rendered(&args.conf));
     warnings.extend(names::still_loaded(args, &after, &change.remove));
-    let edited = Edited {
+    let edited = ConfEditOutput {
         conf: args.conf.display().to_string(),
         key: key(grammar),
         plugins: after.plugins().map_err(failed)?,
@@ -109,7 +112,7 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: Change) -> Outcome {
 fn grammar(args: &ConfFileArgs) -> Outcome<Grammar> {
     if let Some(version) = &args.kong {
         return Dialect::grammar_of(version).map_err(|failure| {
-            Fail::usage(
+            CliError::usage(
                 failure.code,
                 failure.message,
                 "pass the version as `kong version` prints it, for example --kong 3.9",
@@ -118,7 +121,7 @@ fn grammar(args: &ConfFileArgs) -> Outcome<Grammar> {
     }
     let yaml = args.conf.extension().is_some_and(|end| end == "yml" || end == "yaml");
     if yaml {
-        return Err(Fail::usage(
+        return Err(CliError::usage(
             Code::KONG_VERSION_NEEDED,
             "Kong before 0.9 reads kong.yml differently in each version",
             "add the version, for example --kong 0.8.3",
@@ -160,7 +163,7 @@ fn flags(args: &ConfFileArgs) -> String {
     format!("--conf {}{version}", args.conf.display())
 }
 
-fn fault(error: ConfError, conf: &Path) -> Fail {
+fn fault(error: ConfError, conf: &Path) -> CliError {
     let file = error.code.as_str().starts_with("CONF_")
         && !matches!(error.code, Code::CONF_EDIT_UNSAFE | Code::CONF_YAML_UNSAFE);
     let conf = conf.display();
@@ -169,7 +172,7 @@ fn fault(error: ConfError, conf: &Path) -> Fail {
     } else {
         format!("nothing was changed; kctl conf get --conf {conf}")
     };
-    Fail::Fault(Fault::new(error.code, error.message).hint(hint))
+    CliError::Fault(Fault::new(error.code, error.message).hint(hint))
 }
 
 /// `12 - old`, `12 + new`: the lines that differ, with their numbers.

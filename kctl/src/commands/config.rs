@@ -15,16 +15,16 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ApplyConfigsRequest, ConfigComparison, ConfigsRequest};
 
 use super::change::parse_request_id;
-use super::{Verb, consent, install};
+use super::{CommandContext, consent, install};
 use crate::cli::{ApplyArgs, ConfigCommand, DiffArgs, FilesArgs, FlowArgs, Format, InstallArgs};
 use crate::client;
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 use files::Files;
 use plugins::Install;
-use report::Report;
-use unfolded::Unfolded;
+use report::DiffOutput;
+use unfolded::InlineJson;
 
-pub async fn run(verb: &Verb, command: ConfigCommand) -> Outcome {
+pub async fn run(verb: &CommandContext, command: ConfigCommand) -> Outcome {
     match command {
         ConfigCommand::List(args) => show::list(verb, args).await,
         ConfigCommand::Get(args) => show::get(verb, args).await,
@@ -39,29 +39,29 @@ pub async fn run(verb: &Verb, command: ConfigCommand) -> Outcome {
     }
 }
 
-pub async fn diff(verb: &Verb, args: DiffArgs) -> Outcome {
+pub async fn diff(verb: &CommandContext, args: DiffArgs) -> Outcome {
     with_error(verb, show_differences(verb, args).await)
 }
 
-pub async fn apply(verb: &Verb, args: ApplyArgs) -> Outcome {
+pub async fn apply(verb: &CommandContext, args: ApplyArgs) -> Outcome {
     with_error(verb, apply_files(verb, args).await)
 }
 
 /// Prints an error to standard output too, as a problem like those in files, because scripts read it there.
-fn with_error(verb: &Verb, outcome: Outcome) -> Outcome {
+fn with_error(verb: &CommandContext, outcome: Outcome) -> Outcome {
     let is_data = !matches!(verb.printer.format, Format::Table | Format::Wide | Format::Name);
-    if let Err(Fail::Fault(fault) | Fail::Usage(fault)) = &outcome
+    if let Err(CliError::Fault(fault) | CliError::Usage(fault)) = &outcome
         && is_data
     {
-        let report = Report::of_problems(vec![fault.clone().into()]);
-        verb.printer.one(&Unfolded(&report), "config", String::new)?;
+        let report = DiffOutput::of_problems(vec![fault.clone().into()]);
+        verb.printer.one(&InlineJson(&report), "config", String::new)?;
     }
     outcome
 }
 
-async fn show_differences(verb: &Verb, args: DiffArgs) -> Outcome {
+async fn show_differences(verb: &CommandContext, args: DiffArgs) -> Outcome {
     if args.files.files.is_empty() {
-        return Err(Fail::usage(Code::TARGET_REQUIRED, "diff needs a file", "kctl diff -f kong.yaml"));
+        return Err(CliError::usage(Code::TARGET_REQUIRED, "diff needs a file", "kctl diff -f kong.yaml"));
     }
     let files = match Files::read(&args.files) {
         Ok(files) => files,
@@ -76,7 +76,7 @@ async fn show_differences(verb: &Verb, args: DiffArgs) -> Outcome {
     if let Some(path) = &args.plan_out {
         if let Some(install) = installs.first() {
             let message = format!("a plan cannot install plugins, and {} is missing", install.plugin);
-            return Err(Fail::usage(
+            return Err(CliError::usage(
                 Code::CONFIG_PLAN_INVALID,
                 message,
                 "install it first: kctl plugin install PATH",
@@ -84,13 +84,13 @@ async fn show_differences(verb: &Verb, args: DiffArgs) -> Outcome {
         }
         plan::save(path, &files, &comparison)?;
     }
-    let report = Report { installs, after_installs, ..Report::new(comparison, Some(&files)) };
+    let report = DiffOutput { installs, after_installs, ..DiffOutput::new(comparison, Some(&files)) };
     let differs = !report.changes.is_empty() || !report.installs.is_empty();
     report.print(verb)?;
-    if args.exit_code && differs { Err(Fail::Found { errors: false }) } else { Ok(()) }
+    if args.exit_code && differs { Err(CliError::Found { errors: false }) } else { Ok(()) }
 }
 
-async fn apply_files(verb: &Verb, args: ApplyArgs) -> Outcome {
+async fn apply_files(verb: &CommandContext, args: ApplyArgs) -> Outcome {
     if let Some(path) = &args.plan {
         let plan = plan::load(path)?;
         let files = Files {
@@ -111,7 +111,7 @@ async fn apply_files(verb: &Verb, args: ApplyArgs) -> Outcome {
         let now = files.only(|plugin| !is_among(&installs, plugin));
         let comparison = compare(verb, &now.request).await?;
         let after_installs = files.request.configs.len() - now.request.configs.len();
-        let report = Report { installs, after_installs, ..Report::new(comparison, Some(&now)) };
+        let report = DiffOutput { installs, after_installs, ..DiffOutput::new(comparison, Some(&now)) };
         if args.flow.dry_run || !report.problems.is_empty() {
             return report.print(verb);
         }
@@ -127,7 +127,7 @@ fn is_among(installs: &[Install], plugin: &str) -> bool {
 }
 
 /// Checks configurations of plugins that are not installed yet, as far as that is possible without their schemas.
-async fn check_ahead(verb: &Verb, files: &Files) -> Outcome {
+async fn check_ahead(verb: &CommandContext, files: &Files) -> Outcome {
     const POSSIBLE: [Code; 5] = [
         Code::CONFIG_REFERENCE_UNKNOWN,
         Code::CONFIG_REFERENCE_AMBIGUOUS,
@@ -139,13 +139,13 @@ async fn check_ahead(verb: &Verb, files: &Files) -> Outcome {
         return Ok(());
     }
     let request = ConfigsRequest { prune: false, ..files.request.clone() };
-    let mut report = Report::new(compare(verb, &request).await?, Some(files));
+    let mut report = DiffOutput::new(compare(verb, &request).await?, Some(files));
     report.problems.retain(|problem| POSSIBLE.contains(&problem.code));
     if report.problems.is_empty() { Ok(()) } else { report.print(verb) }
 }
 
 /// `kctl plugin install --config`: applies the files once every node has the plugin.
-pub async fn install_and_apply(verb: &Verb, args: InstallArgs) -> Outcome {
+pub async fn install_and_apply(verb: &CommandContext, args: InstallArgs) -> Outcome {
     let files = match Files::read(&FilesArgs::only(&args.config, args.target.group.as_deref())) {
         Ok(files) => files,
         Err(report) => return report.print(verb),
@@ -163,7 +163,7 @@ pub async fn install_and_apply(verb: &Verb, args: InstallArgs) -> Outcome {
 }
 
 /// Shows the differences and asks for confirmation.
-fn agree(report: &Report, flow: &FlowArgs) -> Outcome {
+fn agree(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
     if flow.yes {
         return Ok(());
     }
@@ -172,7 +172,7 @@ fn agree(report: &Report, flow: &FlowArgs) -> Outcome {
     consent::typed("yes", "yes")
 }
 
-async fn compare(verb: &Verb, request: &ConfigsRequest) -> Result<ConfigComparison, Fault> {
+async fn compare(verb: &CommandContext, request: &ConfigsRequest) -> Result<ConfigComparison, Fault> {
     let answer = verb.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::configs(channel).compare(request).await?.into_inner()) }
@@ -182,7 +182,7 @@ async fn compare(verb: &Verb, request: &ConfigsRequest) -> Result<ConfigComparis
 
 /// Shows the differences, asks for confirmation, applies exactly these differences, and waits until Kong has them.
 async fn change(
-    verb: &Verb,
+    verb: &CommandContext,
     request: ConfigsRequest,
     files: Option<&Files>,
     flow: &FlowArgs,
@@ -202,7 +202,7 @@ async fn change(
     // Only who has seen the differences can insist on them. Others get a merge with what changed in the meantime.
     let seen = !flow.yes || planned;
     let fingerprint = if seen { comparison.fingerprint.clone() } else { String::new() };
-    let report = Report::new(comparison, files);
+    let report = DiffOutput::new(comparison, files);
     if flow.dry_run || !report.problems.is_empty() {
         return report.print(verb);
     }

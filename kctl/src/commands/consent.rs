@@ -4,7 +4,7 @@ use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 use kctl_shared::codes::Code;
 
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 
 /// # Errors
 /// `CONSENT_REQUIRED` if standard input is no terminal.
@@ -13,7 +13,7 @@ pub fn can_ask(what: &str) -> Outcome {
         return Ok(());
     }
     let message = format!("{what} needs confirmation, but there is no terminal");
-    Err(Fail::usage(Code::CONSENT_REQUIRED, message, "add --yes"))
+    Err(CliError::usage(Code::CONSENT_REQUIRED, message, "add --yes"))
 }
 
 /// Asks the user to type `word`, which the prompt calls `name`.
@@ -29,7 +29,7 @@ pub fn typed(name: &str, word: &str) -> Outcome {
     if line.trim() == word {
         return Ok(());
     }
-    Err(Fail::usage(
+    Err(CliError::usage(
         Code::CONSENT_REFUSED,
         format!("that is not {name}; nothing was changed"),
         "run it again",

@@ -12,7 +12,7 @@ use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::{DevArgs, DevCommand};
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 
 const SAMPLE: &str = "hello-kctl";
 const SAMPLE_FILES: [(&str, &str); 2] = [
@@ -20,7 +20,7 @@ const SAMPLE_FILES: [(&str, &str); 2] = [
     ("schema.lua", include_str!("../../../sandbox/sample/kong/plugins/hello-kctl/schema.lua")),
 ];
 /// How long the start of all processes may take.
-const PATIENCE: Duration = Duration::from_secs(90);
+const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a new plugin configuration may take to have an effect: Kong's own limit and a margin.
 const EFFECT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -83,7 +83,7 @@ async fn detach(args: &DevArgs) -> Outcome {
     let mut command = Command::new(executable()?);
     command.args(["dev", "supervise", "--dir"]).arg(&plan.dir).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn()?;
-    if let Err(fault) = health::wait(&plan, PATIENCE).await {
+    if let Err(fault) = health::wait(&plan, START_TIMEOUT).await {
         drop(down(&plan.dir).await);
         return Err(fault.into());
     }
@@ -137,7 +137,7 @@ async fn foreground(args: &DevArgs) -> Outcome {
     let outcome = tokio::select! {
         outcome = use_it(&plan, once) => outcome,
         _ = term.recv() => Ok(()),
-        _ = tokio::signal::ctrl_c() => if once { Err(Fail::Interrupted) } else { Ok(()) },
+        _ = tokio::signal::ctrl_c() => if once { Err(CliError::Interrupted) } else { Ok(()) },
     };
     eprintln!("stopping");
     shutdown.cancel();
@@ -158,7 +158,7 @@ fn hints(plan: &Plan) {
 }
 
 async fn use_it(plan: &Plan, once: bool) -> Outcome {
-    health::wait(plan, PATIENCE).await?;
+    health::wait(plan, START_TIMEOUT).await?;
     eprintln!("✔ up: {} members, {} nodes", plan.members.len(), plan.nodes.len());
     let sample = plan.dir.join("sample");
     let lua = sample.join("kong/plugins").join(SAMPLE);
@@ -192,7 +192,7 @@ async fn use_it(plan: &Plan, once: bool) -> Outcome {
     Ok(())
 }
 
-fn unproven(what: String) -> Fail {
+fn unproven(what: String) -> CliError {
     Fault::new(Code::NOT_PROVEN, what).hint("see the log directory").into()
 }
 
@@ -236,6 +236,6 @@ async fn kctl(plan: &Plan, args: &[&str]) -> Outcome {
     command.args(args).env("KCTL_CONFIG", plan.dir.join("kctl.toml")).stdin(Stdio::null());
     match command.kill_on_drop(true).status().await?.code() {
         Some(0) => Ok(()),
-        _ => Err(Fail::Operation),
+        _ => Err(CliError::Operation),
     }
 }

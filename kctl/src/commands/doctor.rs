@@ -9,13 +9,13 @@ use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use kctl_node_agent::doctor::{Finding, Severity};
 use kctl_shared::codes::Code;
 
-use super::Verb;
+use super::CommandContext;
 use crate::cli::DoctorArgs;
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 use crate::output::Printer;
 
 /// Checks the cluster through the control plane.
-pub async fn cluster(verb: &Verb, args: &DoctorArgs) -> Outcome {
+pub async fn cluster(verb: &CommandContext, args: &DoctorArgs) -> Outcome {
     cluster::run(verb, args).await
 }
 
@@ -28,8 +28,8 @@ pub async fn local(printer: &Printer, args: &DoctorArgs) -> Outcome {
 fn verdict(findings: &[Finding]) -> Outcome {
     match findings.iter().map(|f| f.severity).min() {
         None => Ok(()),
-        Some(Severity::Error) => Err(Fail::Found { errors: true }),
-        Some(Severity::Warning) => Err(Fail::Found { errors: false }),
+        Some(Severity::Error) => Err(CliError::Found { errors: true }),
+        Some(Severity::Warning) => Err(CliError::Found { errors: false }),
     }
 }
 
@@ -51,7 +51,7 @@ fn permitted(findings: Vec<Finding>, yes: bool) -> Outcome<Vec<Finding>> {
         let codes = asking.iter().map(|f| f.code.as_str()).collect::<Vec<_>>().join(", ");
         let message =
             format!("fixing {codes} removes something or may not be what you want; nothing was changed");
-        return Err(Fail::usage(
+        return Err(CliError::usage(
             Code::CONSENT_REQUIRED,
             message,
             "add --yes, or follow the fix lines by hand",

@@ -7,15 +7,15 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{InstallRequest, NodeView, OperationView, PluginView, StepInRequest, Target};
 
-use super::Verb;
+use super::CommandContext;
 use super::change::{ask, finish, is_loaded, request_id};
-use super::operation::{call_off, describe, get};
+use super::operation::{describe, get, send_abort};
 use super::read::{all_nodes as all_nodes_of, get_plugin};
 use crate::cli::{EnableArgs, FlowArgs};
 use crate::fail::Outcome;
 use crate::progress;
 
-pub async fn run(verb: &Verb, args: EnableArgs) -> Outcome {
+pub async fn run(verb: &CommandContext, args: EnableArgs) -> Outcome {
     let EnableArgs { name, group, all_nodes, nodes, flow } = args;
     let plugin = get_plugin(verb, &name, &group).await?;
     let shown = format!("plugin/{name}");
@@ -33,7 +33,7 @@ pub async fn run(verb: &Verb, args: EnableArgs) -> Outcome {
         reason: flow.reason.clone(),
         dry_run: flow.dry_run,
     };
-    let view = call_off(verb, request).await?;
+    let view = send_abort(verb, request).await?;
     if flow.dry_run {
         return verb.printer.one(&view, &shown, || describe(&view));
     }
@@ -55,7 +55,7 @@ pub async fn run(verb: &Verb, args: EnableArgs) -> Outcome {
 
 /// Installs on more nodes the release that some nodes already have.
 async fn extend(
-    verb: &Verb,
+    verb: &CommandContext,
     plugin: PluginView,
     all_nodes: bool,
     mut nodes: Vec<String>,

@@ -2,13 +2,13 @@
 
 use kctl_shared::proto::v1::{GroupView, ListGroupsRequest, SetGroupRequest};
 
-use super::Verb;
+use super::CommandContext;
 use crate::cli::{GroupArgs, GroupCommand};
 use crate::client;
 use crate::fail::Outcome;
 use crate::output::{Table, render, time};
 
-pub async fn run(verb: &Verb, command: GroupCommand) -> Outcome {
+pub async fn run(verb: &CommandContext, command: GroupCommand) -> Outcome {
     let hold = |args: GroupArgs, hold: &str| SetGroupRequest {
         group: args.group,
         hold: hold.into(),
@@ -42,7 +42,7 @@ pub async fn run(verb: &Verb, command: GroupCommand) -> Outcome {
     }
 }
 
-async fn list(verb: &Verb) -> Outcome {
+async fn list(verb: &CommandContext) -> Outcome {
     let answer = verb.client.call(|channel| async move {
         Ok(client::groups(channel).list(ListGroupsRequest::default()).await?.into_inner())
     });
@@ -50,7 +50,7 @@ async fn list(verb: &Verb) -> Outcome {
     verb.printer.many(&answer.groups, |g| format!("group/{}", g.name), |_| table(&answer.groups))
 }
 
-async fn set(verb: &Verb, request: SetGroupRequest) -> Outcome {
+async fn set(verb: &CommandContext, request: SetGroupRequest) -> Outcome {
     let view = verb.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::groups(channel).set(request).await?.into_inner()) }

@@ -18,7 +18,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{BatchAccepted, InstallBatchRequest, InstallRequest, OperationAccepted};
 
 use super::change::{ask, finish, is_loaded};
-use super::{Verb, batch};
+use super::{CommandContext, batch};
 use crate::cli::{FlowArgs, InstallArgs};
 use crate::client;
 use crate::fail::Outcome;
@@ -32,14 +32,18 @@ enum Accepted {
     Batch(BatchAccepted),
 }
 
-pub async fn run(verb: &Verb, args: InstallArgs) -> Outcome {
+pub async fn run(verb: &CommandContext, args: InstallArgs) -> Outcome {
     let options = InstallOptions::of(verb, &args).await?;
     let plugins = resolve(args.source.clone(), options::for_one_plugin(&args)).await?;
     roll_out(verb, plugins, &options).await
 }
 
 /// The steps after [`resolve`].
-pub async fn roll_out(verb: &Verb, plugins: Vec<ResolvedPlugin>, options: &InstallOptions) -> Outcome {
+pub async fn roll_out(
+    verb: &CommandContext,
+    plugins: Vec<ResolvedPlugin>,
+    options: &InstallOptions,
+) -> Outcome {
     let plugins = check(verb, plugins, options).await?;
     if !options.flow.dry_run {
         upload(verb, &plugins).await?;
@@ -48,7 +52,7 @@ pub async fn roll_out(verb: &Verb, plugins: Vec<ResolvedPlugin>, options: &Insta
     follow(verb, accepted, &plugins, &options.flow).await
 }
 
-async fn upload(verb: &Verb, plugins: &[CheckedPlugin]) -> Result<(), Fault> {
+async fn upload(verb: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), Fault> {
     for CheckedPlugin { package, signature } in plugins {
         let messages = messages(package, &Bytes::from(package.to_artifact()), signature);
         let stored = verb.client.call(|channel| {
@@ -60,7 +64,11 @@ async fn upload(verb: &Verb, plugins: &[CheckedPlugin]) -> Result<(), Fault> {
     Ok(())
 }
 
-async fn start(verb: &Verb, plugins: &[CheckedPlugin], options: &InstallOptions) -> Result<Accepted, Fault> {
+async fn start(
+    verb: &CommandContext,
+    plugins: &[CheckedPlugin],
+    options: &InstallOptions,
+) -> Result<Accepted, Fault> {
     let request = |CheckedPlugin { package, signature }: &CheckedPlugin| InstallRequest {
         plugin: package.plugin.to_string(),
         digest: package.digest().to_string(),
@@ -84,7 +92,12 @@ async fn start(verb: &Verb, plugins: &[CheckedPlugin], options: &InstallOptions)
     Ok(Accepted::Batch(accepted.await?))
 }
 
-async fn follow(verb: &Verb, accepted: Accepted, plugins: &[CheckedPlugin], flow: &FlowArgs) -> Outcome {
+async fn follow(
+    verb: &CommandContext,
+    accepted: Accepted,
+    plugins: &[CheckedPlugin],
+    flow: &FlowArgs,
+) -> Outcome {
     let names: Vec<String> = plugins.iter().map(|plugin| plugin.package.plugin.to_string()).collect();
     match accepted {
         Accepted::Batch(accepted) => batch::finish(verb, accepted, flow, &names, is_loaded).await,

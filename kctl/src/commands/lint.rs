@@ -1,6 +1,6 @@
 //! `kctl plugin lint`.
 
-use kctl_package::{LoadOptions, Loaded, Package, PackageError};
+use kctl_package::{LoadOptions, LoadedPackage, Package, PackageError};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
@@ -9,8 +9,8 @@ use super::read::all_plugins;
 use super::source::{options, read, with_more};
 use crate::cli::{Format, LintArgs, SourceArgs};
 use crate::client::Client;
-use crate::fail::{Fail, Outcome};
-use crate::lint::{self, Others, Policy, Report, Target};
+use crate::fail::{CliError, Outcome};
+use crate::lint::{self, KongTarget, LintReport, OtherRelease, Policy};
 use crate::output::Printer;
 
 /// With a `client`, also compares the plugins with those installed in the cluster.
@@ -18,15 +18,16 @@ pub async fn run(printer: &Printer, client: Option<&Client>, args: &LintArgs) ->
     let options = options(&args.source)?;
     let kong = args.judge.kong.unwrap_or_default();
     let judged = reports(&args.source, &options, kong, &args.judge.policy)?;
-    let mut others: Vec<Others> = judged.iter().filter_map(|(_, p)| p.as_ref()).map(Others::from).collect();
+    let mut others: Vec<OtherRelease> =
+        judged.iter().filter_map(|(_, p)| p.as_ref()).map(OtherRelease::from).collect();
     if let Some(client) = client {
-        others.extend(all_plugins(client).await?.iter().map(Others::from));
+        others.extend(all_plugins(client).await?.iter().map(OtherRelease::from));
     }
     let compared = judged.into_iter().map(|(report, package)| match package {
         Some(package) => report.with_clashes(&lint::clashes(&package, &others), &args.judge.policy),
         None => report,
     });
-    let reports: Vec<Report> = compared.collect();
+    let reports: Vec<LintReport> = compared.collect();
     match printer.format {
         Format::Sarif => printer.text(&format!("{:#}\n", lint::sarif(&reports)))?,
         Format::Table | Format::Wide => {
@@ -34,39 +35,40 @@ pub async fn run(printer: &Printer, client: Option<&Client>, args: &LintArgs) ->
         }
         _ => printer.many(&reports, |r| r.plugin.clone(), |_| Vec::new())?,
     }
-    if reports.iter().any(|r| r.errors > 0) { Err(Fail::Findings) } else { Ok(()) }
+    if reports.iter().any(|r| r.errors > 0) { Err(CliError::Findings) } else { Ok(()) }
 }
 
 /// One report per plugin of the source, with the package if the plugin can be packed.
 fn reports(
     source: &SourceArgs,
     options: &LoadOptions,
-    kong: Target,
+    kong: KongTarget,
     policy: &[Policy],
-) -> Outcome<Vec<(Report, Option<Package>)>> {
+) -> Outcome<Vec<(LintReport, Option<Package>)>> {
     let one = |options: &LoadOptions| with_more(source, options, read(source, options));
-    let report = |loaded: Result<Loaded, PackageError>, name: &str| -> Outcome<(Report, Option<Package>)> {
-        match loaded {
-            Ok(loaded) => {
-                let judged = lint::judge(&loaded, kong, policy)?;
-                Ok(match kong.allows(&loaded.package.plugin) {
-                    Ok(()) => (judged, Some(loaded.package)),
-                    Err(e) => (Report::unpacked(&e, judged), None),
-                })
-            }
-            Err(e) => {
-                // Kong does not read rockspecs, so lint the files even if the rockspec is broken.
-                let named = PluginName::parse(name).ok().or_else(|| options.name.clone());
-                let bare = LoadOptions { name: named, ignore_rockspec: true, ..options.clone() };
-                match one(&bare) {
-                    Ok(loaded) if e.code.as_str().starts_with("ROCKSPEC_") => {
-                        Ok((Report::unpacked(&e, lint::judge(&loaded, kong, policy)?), None))
+    let report =
+        |loaded: Result<LoadedPackage, PackageError>, name: &str| -> Outcome<(LintReport, Option<Package>)> {
+            match loaded {
+                Ok(loaded) => {
+                    let judged = lint::judge(&loaded, kong, policy)?;
+                    Ok(match kong.allows(&loaded.package.plugin) {
+                        Ok(()) => (judged, Some(loaded.package)),
+                        Err(e) => (LintReport::unpacked(&e, judged), None),
+                    })
+                }
+                Err(e) => {
+                    // Kong does not read rockspecs, so lint the files even if the rockspec is broken.
+                    let named = PluginName::parse(name).ok().or_else(|| options.name.clone());
+                    let bare = LoadOptions { name: named, ignore_rockspec: true, ..options.clone() };
+                    match one(&bare) {
+                        Ok(loaded) if e.code.as_str().starts_with("ROCKSPEC_") => {
+                            Ok((LintReport::unpacked(&e, lint::judge(&loaded, kong, policy)?), None))
+                        }
+                        _ => Ok((LintReport::refused(&e, name, kong), None)),
                     }
-                    _ => Ok((Report::refused(&e, name, kong), None)),
                 }
             }
-        }
-    };
+        };
     match one(options) {
         Err(e) if e.code == Code::MULTIPLE_PLUGINS => {
             let named = |name: &String| {

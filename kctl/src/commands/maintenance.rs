@@ -10,10 +10,10 @@ use kctl_shared::proto::v1::{
     DecommissionRequest, GetNodeRequest, HoldNodesRequest, NodeView, NodesResponse, ReconcileRequest,
 };
 
-use super::{Verb, consent};
+use super::{CommandContext, consent};
 use crate::cli::{DecommissionArgs, NodesArgs};
 use crate::client;
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 
 /// Pause between two looks at a node.
 const LOOK: Duration = Duration::from_millis(500);
@@ -22,18 +22,18 @@ const DRAINING: Duration = Duration::from_secs(30);
 const KEPT: &str = "is decommissioned and keeps its plugins; stop its agent, but keep its lua_dir, from which Kong loads them\n  \
                     if it shares a database with other nodes, it needs every plugin that they configure from now on";
 
-fn told(verb: &Verb, done: &NodesResponse, dry_run: bool, says: &str) -> Outcome {
+fn told(verb: &CommandContext, done: &NodesResponse, dry_run: bool, says: &str) -> Outcome {
     let would = if dry_run { "would be: " } else { "" };
     verb.printer.one(done, "nodes", || done.nodes.iter().map(|n| format!("✔ {n} {would}{says}\n")).collect())
 }
 
-pub async fn hold(verb: &Verb, args: NodesArgs, what: &str, says: &str) -> Outcome {
+pub async fn hold(verb: &CommandContext, args: NodesArgs, what: &str, says: &str) -> Outcome {
     let dry_run = args.why.dry_run;
     told(verb, &held(verb, args, what).await?, dry_run, says)
 }
 
 /// Holds nodes and prints the results of their agents' drain commands.
-pub async fn drain(verb: &Verb, args: NodesArgs) -> Outcome {
+pub async fn drain(verb: &CommandContext, args: NodesArgs) -> Outcome {
     if args.why.dry_run {
         return hold(verb, args, "drain", "held, and drained by its agent's command").await;
     }
@@ -45,7 +45,7 @@ pub async fn drain(verb: &Verb, args: NodesArgs) -> Outcome {
     verb.printer.one(&done, "nodes", || lines)
 }
 
-async fn get(verb: &Verb, node: &str) -> Result<NodeView, Fault> {
+async fn get(verb: &CommandContext, node: &str) -> Result<NodeView, Fault> {
     let seen = verb.client.call(|channel| {
         let request = GetNodeRequest { id: node.to_owned() };
         async move { Ok(client::nodes(channel).get(request).await?.into_inner()) }
@@ -53,7 +53,7 @@ async fn get(verb: &Verb, node: &str) -> Result<NodeView, Fault> {
     seen.await
 }
 
-async fn drained(verb: &Verb, node: &str) -> Outcome<String> {
+async fn drained(verb: &CommandContext, node: &str) -> Outcome<String> {
     let begun = Instant::now();
     loop {
         let view = get(verb, node).await?;
@@ -77,7 +77,7 @@ async fn drained(verb: &Verb, node: &str) -> Outcome<String> {
     }
 }
 
-async fn held(verb: &Verb, args: NodesArgs, what: &str) -> Result<NodesResponse, Fault> {
+async fn held(verb: &CommandContext, args: NodesArgs, what: &str) -> Result<NodesResponse, Fault> {
     let request = HoldNodesRequest {
         nodes: args.nodes,
         what: what.into(),
@@ -91,7 +91,7 @@ async fn held(verb: &Verb, args: NodesArgs, what: &str) -> Result<NodesResponse,
     done.await
 }
 
-pub async fn reconcile(verb: &Verb, args: NodesArgs) -> Outcome {
+pub async fn reconcile(verb: &CommandContext, args: NodesArgs) -> Outcome {
     let request = ReconcileRequest { nodes: args.nodes, reason: args.why.reason, dry_run: args.why.dry_run };
     let done = verb.client.call(|channel| {
         let request = request.clone();
@@ -100,7 +100,7 @@ pub async fn reconcile(verb: &Verb, args: NodesArgs) -> Outcome {
     told(verb, &done.await?, request.dry_run, "asked to retry what failed; kctl node get shows the result")
 }
 
-pub async fn decommission(verb: &Verb, args: DecommissionArgs) -> Outcome {
+pub async fn decommission(verb: &CommandContext, args: DecommissionArgs) -> Outcome {
     let dry_run = args.why.dry_run;
     if !args.yes && !dry_run && !args.cancel {
         consent::can_ask("decommissioning a node")?;
@@ -153,7 +153,7 @@ pub async fn decommission(verb: &Verb, args: DecommissionArgs) -> Outcome {
 }
 
 /// Waits until the node is decommissioned, and prints what it waits for.
-async fn gone(verb: &Verb, args: &DecommissionArgs) -> Outcome {
+async fn gone(verb: &CommandContext, args: &DecommissionArgs) -> Outcome {
     let begun = Instant::now();
     let mut said = String::new();
     loop {
@@ -181,7 +181,7 @@ async fn gone(verb: &Verb, args: &DecommissionArgs) -> Outcome {
                 "{} is still being decommissioned; check again: kctl node get {}",
                 args.node, args.node
             );
-            return Err(Fail::Unfinished);
+            return Err(CliError::Unfinished);
         }
         tokio::time::sleep(LOOK).await;
     }

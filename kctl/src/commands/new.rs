@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::cli::NewArgs;
 use crate::fail::Outcome;
-use crate::lint::Target;
+use crate::lint::KongTarget;
 use crate::output::Printer;
 
 const HANDLER: &str = r#"local Handler = {
@@ -44,7 +44,7 @@ return {
 "#;
 
 #[derive(Serialize)]
-struct Made {
+struct NewPluginOutput {
     plugin: String,
     directory: PathBuf,
     files: Vec<String>,
@@ -52,7 +52,7 @@ struct Made {
 
 pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
     let name = PluginName::parse(&args.name).map_err(|e| Fault::new(e.code, e.message))?;
-    Target::default().allows(&name).map_err(|e| Fault::from(e).hint("give the plugin another name"))?;
+    KongTarget::default().allows(&name).map_err(|e| Fault::from(e).hint("give the plugin another name"))?;
     let root = args.directory.clone().unwrap_or_else(|| name.as_str().into());
     if root.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
         let message = format!("{} is not empty", root.display());
@@ -75,7 +75,7 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
         path.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
         fs::write(&path, text).map_err(failed)?;
     }
-    let made = Made {
+    let made = NewPluginOutput {
         plugin: name.to_string(),
         directory: root,
         files: written.into_iter().map(|(path, _)| path).collect(),

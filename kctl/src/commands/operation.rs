@@ -6,15 +6,15 @@ mod step_in;
 
 use kctl_shared::proto::v1::{GetOperationRequest, ListOperationsRequest, OperationView};
 
-use super::Verb;
+use super::CommandContext;
 use crate::cli::{OperationCommand, ProgressStyle};
 use crate::client;
 use crate::fail::Outcome;
 use crate::output::{render, symbol, time};
 use crate::progress;
-pub use step_in::call_off;
+pub use step_in::send_abort;
 
-pub async fn run(verb: &Verb, command: OperationCommand) -> Outcome {
+pub async fn run(verb: &CommandContext, command: OperationCommand) -> Outcome {
     match command {
         OperationCommand::List { limit, running } => list(verb, limit, running).await,
         OperationCommand::Status { id, watch: false, .. } => {
@@ -37,7 +37,7 @@ pub async fn run(verb: &Verb, command: OperationCommand) -> Outcome {
     }
 }
 
-pub async fn get(verb: &Verb, id: &str) -> Outcome<OperationView> {
+pub async fn get(verb: &CommandContext, id: &str) -> Outcome<OperationView> {
     let view = verb.client.call(|channel| {
         let request = GetOperationRequest { id: id.to_owned() };
         async move { Ok(client::operations(channel).get(request).await?.into_inner()) }
@@ -45,7 +45,7 @@ pub async fn get(verb: &Verb, id: &str) -> Outcome<OperationView> {
     Ok(view.await?)
 }
 
-async fn listed(verb: &Verb, request: ListOperationsRequest) -> Outcome<Vec<OperationView>> {
+async fn listed(verb: &CommandContext, request: ListOperationsRequest) -> Outcome<Vec<OperationView>> {
     let answer = verb.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::operations(channel).list(request).await?.into_inner()) }
@@ -53,7 +53,7 @@ async fn listed(verb: &Verb, request: ListOperationsRequest) -> Outcome<Vec<Oper
     Ok(answer.await?.operations)
 }
 
-async fn list(verb: &Verb, limit: u32, running: bool) -> Outcome {
+async fn list(verb: &CommandContext, limit: u32, running: bool) -> Outcome {
     let operations = listed(verb, ListOperationsRequest { limit, running, batch: String::new() }).await?;
     verb.printer.many(
         &operations,

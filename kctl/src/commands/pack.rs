@@ -13,7 +13,7 @@ use crate::fail::Outcome;
 use crate::output::Printer;
 
 #[derive(Serialize)]
-struct Packed {
+struct PackOutput {
     plugin: String,
     version: String,
     /// Digest of the release. It is the same for every format of the file.
@@ -58,8 +58,8 @@ pub fn run(printer: &Printer, args: &PackArgs) -> Outcome {
     })
 }
 
-fn describe(package: &Package, file: PathBuf, size: usize) -> Packed {
-    Packed {
+fn describe(package: &Package, file: PathBuf, size: usize) -> PackOutput {
+    PackOutput {
         plugin: package.plugin.to_string(),
         version: package.version.clone(),
         digest: package.digest().to_string(),

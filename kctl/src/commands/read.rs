@@ -7,7 +7,7 @@ use kctl_shared::proto::v1::{
     NodeView, PluginView,
 };
 
-use super::Verb;
+use super::CommandContext;
 use crate::client::{self, Client};
 use crate::fail::Outcome;
 use crate::output::{Table, render, symbol};
@@ -20,14 +20,14 @@ pub async fn all_plugins(client: &Client) -> Result<Vec<PluginView>, Fault> {
     Ok(list.await?.plugins)
 }
 
-pub async fn plugins(verb: &Verb) -> Outcome {
+pub async fn plugins(verb: &CommandContext) -> Outcome {
     let plugins = all_plugins(&verb.client).await?;
     verb.printer.many(&plugins, |p| format!("plugin/{}", p.name), |wide| plugin_table(&plugins, wide))
 }
 
 /// # Errors
 /// `PLUGIN_NOT_INSTALLED`, and those of the call.
-pub async fn get_plugin(verb: &Verb, name: &str, group: &str) -> Outcome<PluginView> {
+pub async fn get_plugin(verb: &CommandContext, name: &str, group: &str) -> Outcome<PluginView> {
     let view = verb.client.call(|channel| {
         let request = GetPluginRequest { name: name.to_owned(), group: group.to_owned() };
         async move { Ok(client::plugins(channel).get(request).await?.into_inner()) }
@@ -35,7 +35,7 @@ pub async fn get_plugin(verb: &Verb, name: &str, group: &str) -> Outcome<PluginV
     Ok(view.await?)
 }
 
-pub async fn plugin(verb: &Verb, name: String, group: String) -> Outcome {
+pub async fn plugin(verb: &CommandContext, name: String, group: String) -> Outcome {
     let view = get_plugin(verb, &name, &group).await?;
     verb.printer.one(&view, &format!("plugin/{}", view.name), || {
         let files = view.files.iter().map(|f| format!("  {} {} bytes\n", f.path, f.size)).collect::<String>();
@@ -66,19 +66,19 @@ pub fn plugin_table(plugins: &[PluginView], wide: bool) -> Table {
     std::iter::once(head).chain(plugins.iter().map(row)).collect()
 }
 
-pub async fn all_nodes(verb: &Verb) -> Result<Vec<NodeView>, Fault> {
+pub async fn all_nodes(verb: &CommandContext) -> Result<Vec<NodeView>, Fault> {
     let list = verb.client.call(|channel| async move {
         Ok(client::nodes(channel).list(ListNodesRequest::default()).await?.into_inner())
     });
     Ok(list.await?.nodes)
 }
 
-pub async fn nodes(verb: &Verb) -> Outcome {
+pub async fn nodes(verb: &CommandContext) -> Outcome {
     let nodes = all_nodes(verb).await?;
     verb.printer.many(&nodes, |n| format!("node/{}", n.id), |_| node_table(&nodes))
 }
 
-pub async fn node(verb: &Verb, id: String) -> Outcome {
+pub async fn node(verb: &CommandContext, id: String) -> Outcome {
     let view = verb
         .client
         .call(|channel| {
@@ -133,7 +133,7 @@ pub fn node_table(nodes: &[NodeView]) -> Table {
     std::iter::once(head).chain(nodes.iter().map(row)).collect()
 }
 
-pub async fn cluster(verb: &Verb) -> Outcome {
+pub async fn cluster(verb: &CommandContext) -> Outcome {
     let view =
         verb.client
             .call(|channel| async move {

@@ -5,12 +5,12 @@ use std::io::{self, Write as _};
 use kctl_shared::proto::v1::{OperationView, RemoveBatchRequest, RemovePreview, RemoveRequest};
 
 use super::change::{finish, policy, request_id, target, took, warn};
-use super::{Verb, batch, consent, preview};
+use super::{CommandContext, batch, consent, preview};
 use crate::cli::{RemovalArgs, RemoveStep, TargetArgs};
 use crate::client;
 use crate::fail::Outcome;
 
-pub async fn run(verb: &Verb, args: RemovalArgs, step: RemoveStep) -> Outcome {
+pub async fn run(verb: &CommandContext, args: RemovalArgs, step: RemoveStep) -> Outcome {
     let word = if matches!(step, RemoveStep::Disable) { "disable" } else { "remove" };
     let example = format!("kctl plugin {word} {} --all-nodes", args.names.join(" "));
     let (target, group) = target(&args.target, &example)?;
@@ -77,7 +77,7 @@ fn removed(name: &str, target: &TargetArgs, view: Option<&OperationView>, note: 
 }
 
 /// Prints a dry run: the steps, and what refers to the plugin now.
-fn show(verb: &Verb, preview: &RemovePreview, operation: Option<&OperationView>) -> Outcome {
+fn show(verb: &CommandContext, preview: &RemovePreview, operation: Option<&OperationView>) -> Outcome {
     let mut shown = serde_json::to_value(operation).unwrap_or_default();
     shown["preview"] = serde_json::to_value(preview).unwrap_or_default();
     verb.printer.one(&shown, &format!("plugin/{}", preview.plugin), || {
@@ -86,7 +86,7 @@ fn show(verb: &Verb, preview: &RemovePreview, operation: Option<&OperationView>)
 }
 
 /// Shows what the removals would do, and asks the user to type the names of the plugins.
-async fn ask(verb: &Verb, requests: &[RemoveRequest]) -> Outcome {
+async fn ask(verb: &CommandContext, requests: &[RemoveRequest]) -> Outcome {
     for request in requests {
         let preview = verb.client.call(|channel| {
             let request = request.clone();

@@ -23,14 +23,14 @@ use crate::output::Printer;
 const PASSWORD: &str = "KCTL_KEY_PASSWORD";
 
 #[derive(Serialize)]
-struct Keys {
+struct KeygenOutput {
     secret_key: PathBuf,
     public_key_file: PathBuf,
     public_key: String,
 }
 
 #[derive(Serialize)]
-struct Signed {
+struct SignOutput {
     plugin: String,
     version: String,
     digest: String,
@@ -61,10 +61,10 @@ pub fn keygen(printer: &Printer, args: &KeygenArgs) -> Outcome {
         Ok::<_, minisign::PError>((keys.sk.to_box(None)?.into_string(), keys.pk.to_box()?.into_string()))
     };
     let (secret, public) = made().map_err(|e| failed("cannot make a key", e))?;
-    let (secret_key, public_key_file) = (with(&args.file, ".key"), with(&args.file, ".pub"));
+    let (secret_key, public_key_file) = (with_suffix(&args.file, ".key"), with_suffix(&args.file, ".pub"));
     create(&secret_key, 0o600, &secret)?;
     create(&public_key_file, 0o644, &public)?;
-    let keys = Keys { secret_key, public_key_file, public_key: signature::public_key(&public)? };
+    let keys = KeygenOutput { secret_key, public_key_file, public_key: signature::public_key(&public)? };
     printer.one(&keys, &keys.public_key, || {
         format!(
             "✔ secret key {}   keep it where you sign; nodes do not need it\n✔ public key {}   {}\n  \
@@ -85,14 +85,14 @@ pub fn sign(printer: &Printer, args: &SignArgs) -> Outcome {
     let made = made.map_err(|e| failed("cannot sign", e))?;
     let file = args.file.clone().unwrap_or_else(|| beside(&args.source, &package));
     fs::write(&file, made.into_string()).map_err(|e| failed(&file.display().to_string(), e))?;
-    let signed = Signed {
+    let signed = SignOutput {
         plugin: package.plugin.to_string(),
         version: package.version.clone(),
         digest: package.digest().to_string(),
         signature: file,
     };
     printer.one(&signed, &signed.signature.display().to_string(), || {
-        let Signed { plugin, version, digest, signature } = &signed;
+        let SignOutput { plugin, version, digest, signature } = &signed;
         format!("✔ signed     {plugin} {version}   {digest}\n  {}\n", signature.display())
     })
 }
@@ -128,11 +128,11 @@ fn beside(SourceArgs { reference, downloaded, .. }: &SourceArgs, package: &Packa
     let clean: PathBuf = reference.components().collect();
     // `.` and `..` have no name.
     let named = if clean.file_name().is_some() { clean } else { reference.join(package.plugin.as_str()) };
-    with(&named, ".minisig")
+    with_suffix(&named, ".minisig")
 }
 
 /// Appends to the name, which can have a version with dots.
-fn with(path: &Path, ending: &str) -> PathBuf {
+fn with_suffix(path: &Path, ending: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(ending);
     name.into()

@@ -1,14 +1,14 @@
 //! Reads the plugin that a command names and lints it, before the command packs or installs it.
 
-use kctl_package::{LoadOptions, Loaded, PackageError, gather, load_all_about};
+use kctl_package::{LoadOptions, LoadedPackage, PackageError, gather, load_all_about};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
 use crate::build;
-use crate::cli::{JudgeArgs, SourceArgs};
+use crate::cli::{LintPolicyArgs, SourceArgs};
 use crate::fail::Outcome;
-use crate::lint::{self, Sandboxed, Target};
+use crate::lint::{self, KongTarget, SandboxEvaluator};
 
 /// The options for reading the plugin that the arguments describe.
 pub fn options(source: &SourceArgs) -> Result<LoadOptions, Fault> {
@@ -30,7 +30,7 @@ pub fn each_plugin(source: &SourceArgs) -> Outcome<Vec<SourceArgs>> {
     let one = |reference| SourceArgs { reference, dependencies: Vec::new(), ..source.clone() };
     let mut plugins = vec![one(source.reference.clone())];
     for path in &source.dependencies {
-        let is_plugin = match load_all_about(path, &bare, &Sandboxed) {
+        let is_plugin = match load_all_about(path, &bare, &SandboxEvaluator) {
             Ok(_) => true,
             Err(e) => matches!(e.code, Code::MULTIPLE_PLUGINS | Code::NAME_UNKNOWN),
         };
@@ -43,15 +43,15 @@ pub fn each_plugin(source: &SourceArgs) -> Outcome<Vec<SourceArgs>> {
 }
 
 /// Reads one plugin with its dependencies.
-pub fn take(source: &SourceArgs) -> Outcome<Loaded> {
+pub fn take(source: &SourceArgs) -> Outcome<LoadedPackage> {
     let options = options(source)?;
     let loaded = read(source, &options);
     Ok(with_more(source, &options, loaded).map_err(Fault::from)?)
 }
 
 /// Reads the sources; builds them first if the rockspec needs it and `--allow-build` permits it.
-pub fn read(source: &SourceArgs, options: &LoadOptions) -> Result<Loaded, PackageError> {
-    match load_all_about(&source.reference, options, &Sandboxed) {
+pub fn read(source: &SourceArgs, options: &LoadOptions) -> Result<LoadedPackage, PackageError> {
+    match load_all_about(&source.reference, options, &SandboxEvaluator) {
         Err(e) if e.code == Code::ROCKSPEC_BUILD_TYPE && source.allow_build => {
             build::built(&source.reference, options)
         }
@@ -63,11 +63,11 @@ pub fn read(source: &SourceArgs, options: &LoadOptions) -> Result<Loaded, Packag
 pub fn with_more(
     source: &SourceArgs,
     options: &LoadOptions,
-    loaded: Result<Loaded, PackageError>,
-) -> Result<Loaded, PackageError> {
+    loaded: Result<LoadedPackage, PackageError>,
+) -> Result<LoadedPackage, PackageError> {
     let mut loaded = loaded?;
     if !source.dependencies.is_empty() {
-        loaded.package = gather(loaded.package, &source.dependencies, options, &Sandboxed)?;
+        loaded.package = gather(loaded.package, &source.dependencies, options, &SandboxEvaluator)?;
     }
     loaded.package = loaded.package.with_nginx(&source.nginx, &options.limits)?;
     Ok(loaded)
@@ -77,7 +77,7 @@ pub fn with_more(
 ///
 /// # Errors
 /// The first error that the linter finds, with the code of its rule.
-pub fn check(loaded: &Loaded, args: &JudgeArgs, kongs: &[Target]) -> Outcome {
+pub fn check(loaded: &LoadedPackage, args: &LintPolicyArgs, kongs: &[KongTarget]) -> Outcome {
     if args.no_lint {
         return Ok(());
     }

@@ -1,14 +1,14 @@
 //! `kctl status`.
 
-use kctl_shared::attention::{self, ByHand, names};
+use kctl_shared::attention::{self, UnmanagedPlugin, names};
 use kctl_shared::proto::v1::{AttentionView, StatusRequest, StatusView};
 
-use super::{Verb, operation, read};
+use super::{CommandContext, operation, read};
 use crate::client;
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 use crate::output::render;
 
-pub async fn run(verb: &Verb, watch: bool) -> Outcome {
+pub async fn run(verb: &CommandContext, watch: bool) -> Outcome {
     if !watch {
         let view = verb
             .client
@@ -28,7 +28,7 @@ pub async fn run(verb: &Verb, watch: bool) -> Outcome {
         loop {
             // tonic keeps a partly read message when the other arm wins.
             tokio::select! {
-                _ = tokio::signal::ctrl_c() => return Err(Fail::Interrupted),
+                _ = tokio::signal::ctrl_c() => return Err(CliError::Interrupted),
                 view = stream.message() => match view {
                     Ok(Some(view)) => print(verb, &view)?,
                     Ok(None) | Err(_) => break,
@@ -38,7 +38,7 @@ pub async fn run(verb: &Verb, watch: bool) -> Outcome {
     }
 }
 
-fn print(verb: &Verb, view: &StatusView) -> Outcome {
+fn print(verb: &CommandContext, view: &StatusView) -> Outcome {
     // Older control planes leave the list out.
     let view = StatusView { attention: attention::list(view), ..view.clone() };
     verb.printer.one(&view, "status", || describe(&view))
@@ -56,7 +56,7 @@ fn attention(list: &[AttentionView]) -> String {
     format!("NEEDS ATTENTION\n{}\n", list.iter().map(one).collect::<String>())
 }
 
-fn by_hand(plugin: &ByHand<'_>) -> String {
+fn by_hand(plugin: &UnmanagedPlugin<'_>) -> String {
     let versions = plugin.versions.iter().copied().collect::<Vec<_>>().join(", ");
     let (name, nodes, loaded) = (plugin.name, plugin.places(), plugin.loaded);
     let count = plugin.nodes.len();

@@ -2,14 +2,14 @@
 
 use kctl_shared::proto::v1::{HistoryRequest, PinRequest, RevisionView, UndoRequest};
 
-use super::Verb;
+use super::CommandContext;
 use super::change::{checked, finish, policy, request_id, target, took};
 use crate::cli::{HistoryArgs, PinArgs, UndoArgs};
 use crate::client;
 use crate::fail::Outcome;
 use crate::output::{Table, time};
 
-pub async fn history(verb: &Verb, args: HistoryArgs) -> Outcome {
+pub async fn history(verb: &CommandContext, args: HistoryArgs) -> Outcome {
     let answer = verb.client.call(|channel| {
         let request = HistoryRequest { name: args.name.clone(), group: args.group.clone() };
         async move { Ok(client::plugins(channel).history(request).await?.into_inner()) }
@@ -42,7 +42,7 @@ fn table(revisions: &[RevisionView], wide: bool) -> Table {
     std::iter::once(head).chain(revisions.iter().map(row)).collect()
 }
 
-pub async fn undo(verb: &Verb, args: UndoArgs) -> Outcome {
+pub async fn undo(verb: &CommandContext, args: UndoArgs) -> Outcome {
     let (target, group) = target(&args.target, &format!("kctl plugin undo {} --all-nodes", args.name))?;
     let request = UndoRequest {
         request_id: request_id(&args.flow)?,
@@ -79,7 +79,7 @@ pub async fn undo(verb: &Verb, args: UndoArgs) -> Outcome {
     .await
 }
 
-pub async fn pin(verb: &Verb, args: PinArgs, version: Option<String>, unpin: bool) -> Outcome {
+pub async fn pin(verb: &CommandContext, args: PinArgs, version: Option<String>, unpin: bool) -> Outcome {
     let request = PinRequest {
         name: args.name.clone(),
         group: args.group.clone(),

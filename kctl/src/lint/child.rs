@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use super::job::{Job, Line};
+use super::job::{ChildMessage, Job};
 
 /// The hidden subcommand that runs the child.
 pub const VERB: &str = "lint-sandbox";
@@ -17,8 +17,8 @@ const MOST_OUTPUT: u64 = 4 << 20;
 
 /// The output of a child, and whether it is complete.
 #[derive(Debug, Default)]
-pub struct Told {
-    pub lines: Vec<Line>,
+pub struct ChildOutput {
+    pub lines: Vec<ChildMessage>,
     /// Why the output is incomplete; `None` if it is complete.
     pub death: Option<String>,
 }
@@ -27,7 +27,7 @@ pub struct Told {
 ///
 /// # Errors
 /// Those of starting a process.
-pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<Told> {
+pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
     let mut child = Command::new(std::env::current_exe()?)
         .arg(VERB)
         .env_clear()
@@ -55,10 +55,10 @@ pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<Told> {
     let text = reader.join().unwrap_or_default();
     let _closed = writer.join();
     let text = String::from_utf8_lossy(&text);
-    let mut lines: Vec<Line> = text.lines().filter_map(|l| serde_json::from_str(l).ok()).collect();
-    let whole = matches!(lines.last(), Some(Line::Done));
-    lines.retain(|l| !matches!(l, Line::Done));
-    Ok(Told { lines, death: (!whole).then_some(death) })
+    let mut lines: Vec<ChildMessage> = text.lines().filter_map(|l| serde_json::from_str(l).ok()).collect();
+    let whole = matches!(lines.last(), Some(ChildMessage::Done));
+    lines.retain(|l| !matches!(l, ChildMessage::Done));
+    Ok(ChildOutput { lines, death: (!whole).then_some(death) })
 }
 
 /// Waits for the child, or kills it if it is late, and describes its end. Only used if the output is incomplete.

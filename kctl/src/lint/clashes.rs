@@ -9,14 +9,14 @@ use kctl_shared::proto::v1::PluginView;
 
 /// A release to compare a plugin with: from the catalogue, or from the same command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Others {
+pub struct OtherRelease {
     pub plugin: String,
     pub version: String,
     /// (path below a Lua root, sha256) of its modules outside its own directory.
     pub modules: Vec<(String, String)>,
 }
 
-impl From<&Package> for Others {
+impl From<&Package> for OtherRelease {
     fn from(package: &Package) -> Self {
         let module = |f: &kctl_package::PackagedFile| (f.entry.path.clone(), f.entry.sha256.to_string());
         Self {
@@ -27,7 +27,7 @@ impl From<&Package> for Others {
     }
 }
 
-impl From<&PluginView> for Others {
+impl From<&PluginView> for OtherRelease {
     fn from(view: &PluginView) -> Self {
         Self {
             plugin: view.name.clone(),
@@ -54,9 +54,9 @@ impl fmt::Display for Clash {
 }
 
 /// The modules that differ between `package` and one of `others`, or that one has in the directory of the other.
-pub fn clashes(package: &Package, others: &[Others]) -> Vec<Clash> {
-    let mine = Others::from(package);
-    let inside = |release: &Others, plugin: &str| {
+pub fn clashes(package: &Package, others: &[OtherRelease]) -> Vec<Clash> {
+    let mine = OtherRelease::from(package);
+    let inside = |release: &OtherRelease, plugin: &str| {
         let own = format!("kong/plugins/{plugin}/");
         release
             .modules
@@ -65,7 +65,7 @@ pub fn clashes(package: &Package, others: &[Others]) -> Vec<Clash> {
             .map(|(p, _)| p.clone())
             .collect()
     };
-    let of = |other: &Others| -> Vec<Clash> {
+    let of = |other: &OtherRelease| -> Vec<Clash> {
         let mut paths: Vec<String> = inside(&mine, &other.plugin);
         paths.extend::<Vec<String>>(inside(other, &mine.plugin));
         let differs = |(path, sum): &&(String, String)| {
@@ -106,7 +106,7 @@ mod tests {
             package("mine", &[("resty/a.lua", "3")]),
             package("third", &[("kong/plugins/mine/extra.lua", "1")]),
         ];
-        let found = clashes(&mine, &others.each_ref().map(Others::from));
+        let found = clashes(&mine, &others.each_ref().map(OtherRelease::from));
         let found: Vec<_> = found.iter().map(|c| (c.path.as_str(), c.other.as_str())).collect();
         assert_eq!(found, [("resty/b.lua", "other"), ("kong/plugins/mine/extra.lua", "third")]);
     }

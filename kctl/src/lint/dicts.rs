@@ -1,7 +1,7 @@
 //! The shared dictionaries of each version of Kong. `ngx.shared.NAME` of any other is nil unless nginx is configured to
 //! create it.
 
-use super::target::Target;
+use super::target::KongTarget;
 
 /// (name, first version, last version), from Kong's `templates/nginx_kong.lua` at the first release of each minor
 /// version, 0.9 to 3.9, and the one that its `conf_loader` adds. Includes those that depend on the node's settings.
@@ -30,7 +30,7 @@ const DICTS: &[(&str, u32, u32)] = &[
 const NOW: u32 = u32::MAX;
 
 /// Whether that version of Kong has the dictionary.
-pub fn provides(name: &str, kong: Target) -> bool {
+pub fn provides(name: &str, kong: KongTarget) -> bool {
     DICTS.iter().any(|(n, from, to)| *n == name && (*from..=*to).contains(&kong.number()))
 }
 
@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn dictionaries_depend_on_the_version() {
-        let has = |name, version| provides(name, Target::parse(version).unwrap());
+        let has = |name, version| provides(name, KongTarget::parse(version).unwrap());
         assert!(has("kong_db_cache", "3.9") && has("kong_db_cache", "2.8"));
         assert!(has("kong_cassandra", "2.8") && !has("kong_cassandra", "3.9"));
         assert!(has("kong_secrets", "3.9") && !has("kong_secrets", "2.8"));

@@ -10,7 +10,7 @@ use std::io::{self, BufRead as _, Read as _, Write as _};
 use std::process::ExitCode;
 use std::rc::Rc;
 
-use super::job::{Job, Line};
+use super::job::{ChildMessage, Job};
 
 /// Bytes of all files of a job: more than a release may have.
 const MOST_INPUT: u64 = 64 << 20;
@@ -35,19 +35,19 @@ fn run() -> io::Result<()> {
     input.read_to_end(&mut rest)?;
     limits::set()?;
     obey(&job, &rest, Rc::new(|line| say(&line)));
-    say(&Line::Done);
+    say(&ChildMessage::Done);
     Ok(())
 }
 
 /// Takes each line at once, so that the output of a child that dies shows what it was doing.
-pub type Say = Rc<dyn Fn(Line)>;
+pub type LineSink = Rc<dyn Fn(ChildMessage)>;
 
 /// Runs the job in this process. `say` gets every line except `Line::Done`.
-pub fn obey(job: &Job, bytes: &[u8], say: Say) {
+pub fn obey(job: &Job, bytes: &[u8], say: LineSink) {
     match job {
         Job::Rockspec { name, .. } => say(match evaluate::rockspec(name, bytes) {
-            Ok(globals) => Line::Rockspec(globals),
-            Err((code, message)) => Line::Refused { code, message },
+            Ok(globals) => ChildMessage::Rockspec(globals),
+            Err((code, message)) => ChildMessage::Refused { code, message },
         }),
         Job::Plugin(job) => {
             let mut rest = bytes;
@@ -66,7 +66,7 @@ pub fn obey(job: &Job, bytes: &[u8], say: Say) {
 }
 
 /// Writes a line to standard output. Ignores errors: they mean that the parent is gone.
-fn say(line: &Line) {
+fn say(line: &ChildMessage) {
     let mut out = io::stdout().lock();
     let text = serde_json::to_string(line).unwrap_or_default();
     let _gone = writeln!(out, "{text}").and_then(|()| out.flush());

@@ -1,10 +1,10 @@
 //! The protocol between kctl and the process that runs foreign Lua: one job in, lines out.
 
-use kctl_package::Evaluated;
+use kctl_package::RockspecGlobals;
 use kctl_shared::codes::Code;
 use serde::{Deserialize, Serialize};
 
-use super::target::Target;
+use super::target::KongTarget;
 
 /// The first line on the child's standard input; the bytes of all files follow, in order.
 #[derive(Debug, Serialize, Deserialize)]
@@ -17,8 +17,8 @@ pub enum Job {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PluginJob {
     pub plugin: String,
-    pub kong: Target,
-    pub files: Vec<Head>,
+    pub kong: KongTarget,
+    pub files: Vec<FileHeader>,
     /// Modules that lie beside the plugin but are not part of the release: (module, file).
     pub beside: Vec<(String, String)>,
     /// Shared dictionaries that the plugin declares.
@@ -26,7 +26,7 @@ pub struct PluginJob {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Head {
+pub struct FileHeader {
     /// Path below the Lua root, e.g. `kong/plugins/x/handler.lua`.
     pub key: String,
     /// Name for Lua's messages: the path that the user knows.
@@ -37,17 +37,17 @@ pub struct Head {
 /// One line on the child's standard output.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Line {
+pub enum ChildMessage {
     /// The module that is loaded next. If the child dies, this module is the cause.
     Loading(String),
-    Found(Raw),
+    Found(RawFinding),
     /// A foreign module without which loading fails.
     Needs(String),
     Handler {
         priority: Option<f64>,
         version: Option<String>,
     },
-    Rockspec(Evaluated),
+    Rockspec(RockspecGlobals),
     Refused {
         code: Code,
         message: String,
@@ -58,7 +58,7 @@ pub enum Line {
 
 /// A finding before policies are applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Raw {
+pub struct RawFinding {
     pub rule: Code,
     /// A file's key or its name for Lua; may be empty.
     pub file: String,

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::OnceLock;
 
-use super::target::Target;
+use super::target::KongTarget;
 
 /// Lines `NAME FROM-[TO] …`, with the first and the last version. A name also stands for `NAME.init`.
 const TABLE: &str = include_str!("kong_modules.txt");
@@ -13,7 +13,7 @@ fn table() -> &'static HashMap<&'static str, Vec<(u32, u32)>> {
     TABLE_READ.get_or_init(|| {
         let range = |text: &str| {
             let (from, to) = text.split_once('-')?;
-            let number = |text| Target::parse(text).ok().map(|t| t.number());
+            let number = |text| KongTarget::parse(text).ok().map(|t| t.number());
             Some((number(from)?, number(to).unwrap_or(u32::MAX)))
         };
         let row = |line: &'static str| {
@@ -25,7 +25,7 @@ fn table() -> &'static HashMap<&'static str, Vec<(u32, u32)>> {
 }
 
 /// Whether that version has the module `kong` or `kong.…`. Versions older than the table count as its first one.
-pub fn provides(name: &str, target: Target) -> bool {
+pub fn provides(name: &str, target: KongTarget) -> bool {
     let number = target.number().max(FIRST);
     let found = table().get(name).or_else(|| table().get(name.strip_suffix(".init")?));
     found.is_some_and(|ranges| ranges.iter().any(|(from, to)| (*from..=*to).contains(&number)))
@@ -35,7 +35,7 @@ pub fn provides(name: &str, target: Target) -> bool {
 const FIRST: u32 = 14;
 
 /// Whether that version includes a plugin of that name.
-pub fn bundles(plugin: &str, target: Target) -> bool {
+pub fn bundles(plugin: &str, target: KongTarget) -> bool {
     provides(&format!("kong.plugins.{plugin}.handler"), target)
 }
 
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn modules_depend_on_the_version() {
-        let has = |name, version| provides(name, Target::parse(version).unwrap());
+        let has = |name, version| provides(name, KongTarget::parse(version).unwrap());
         for (name, version, there) in [
             ("kong.plugins.base_plugin", "2.8", true),
             ("kong.plugins.base_plugin", "3.0", false),
@@ -61,6 +61,6 @@ mod tests {
         ] {
             assert_eq!(has(name, version), there, "{name} {version}");
         }
-        assert!(bundles("key-auth", Target::default()) && !bundles("mine", Target::default()));
+        assert!(bundles("key-auth", KongTarget::default()) && !bundles("mine", KongTarget::default()));
     }
 }

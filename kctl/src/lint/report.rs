@@ -1,14 +1,14 @@
 //! Checks one plugin and collects the findings, with the severities that the policies set.
 
-use kctl_package::{Loaded, PackageError};
+use kctl_package::{LoadedPackage, PackageError};
 use kctl_shared::codes::Code;
 use serde::Serialize;
 
 use super::child;
 use super::clashes::Clash;
-use super::job::{Head, Job, Line, PluginJob, Raw};
+use super::job::{ChildMessage, FileHeader, Job, PluginJob, RawFinding};
 use super::rules::{self, Policy, Severity};
-use super::target::Target;
+use super::target::KongTarget;
 
 /// Limit for the findings of one rule in a report.
 const MOST_PER_RULE: usize = 20;
@@ -30,7 +30,7 @@ pub struct Finding {
 
 /// One plugin's findings, errors first.
 #[derive(Clone, Debug, Serialize)]
-pub struct Report {
+pub struct LintReport {
     /// Empty if there is none.
     pub plugin: String,
     pub version: String,
@@ -48,8 +48,8 @@ pub struct Report {
     pub findings: Vec<Finding>,
 }
 
-impl Report {
-    fn new(plugin: &str, version: &str, digest: String, kong: Target, findings: Vec<Finding>) -> Self {
+impl LintReport {
+    fn new(plugin: &str, version: &str, digest: String, kong: KongTarget, findings: Vec<Finding>) -> Self {
         let mut findings = findings;
         findings.sort_by_key(|f| std::cmp::Reverse(f.severity));
         let count = |severity| findings.iter().filter(|f| f.severity == severity).count();
@@ -68,7 +68,7 @@ impl Report {
     }
 
     /// The report for a plugin that could not be packed.
-    pub fn refused(error: &PackageError, name: &str, kong: Target) -> Self {
+    pub fn refused(error: &PackageError, name: &str, kong: KongTarget) -> Self {
         let finding = Finding {
             rule: error.code.clone(),
             severity: Severity::Error,
@@ -82,7 +82,7 @@ impl Report {
 
     /// The report for a plugin that is refused only for its rockspec or name: that error and the findings in its files.
     pub fn unpacked(error: &PackageError, judged: Self) -> Self {
-        let refused = Self::refused(error, &judged.plugin, Target::default());
+        let refused = Self::refused(error, &judged.plugin, KongTarget::default());
         let findings = refused.findings.into_iter().chain(judged.findings).collect();
         let (verdict, errors) = (refused.verdict, judged.errors + 1);
         Self { findings, verdict, errors, digest: String::new(), ..judged }
@@ -90,7 +90,7 @@ impl Report {
 
     /// Adds what was found by comparing with other releases.
     pub fn with_clashes(mut self, clashes: &[Clash], policies: &[Policy]) -> Self {
-        let raw = |clash: &Clash| Raw {
+        let raw = |clash: &Clash| RawFinding {
             rule: Code::MODULE_CLASH,
             file: clash.path.clone(),
             line: 0,
@@ -125,20 +125,20 @@ impl Report {
 ///
 /// # Errors
 /// Those of starting a process.
-pub fn judge(loaded: &Loaded, kong: Target, policies: &[Policy]) -> std::io::Result<Report> {
+pub fn judge(loaded: &LoadedPackage, kong: KongTarget, policies: &[Policy]) -> std::io::Result<LintReport> {
     let package = &loaded.package;
     let key = |path: &str| format!("kong/plugins/{}/{path}", package.plugin);
     let origin = |key: &str| {
         let known = loaded.origins.iter().find(|(to, _)| to == key);
         known.map_or_else(|| key.to_owned(), |(_, from)| from.clone())
     };
-    let files = package.files.iter().map(|f| Head {
+    let files = package.files.iter().map(|f| FileHeader {
         key: key(&f.entry.path),
         chunk: origin(&key(&f.entry.path)),
         size: f.bytes.len(),
     });
     // Modules that travel beside the plugin are found as Lua would find them.
-    let extras = package.extras.iter().map(|f| Head {
+    let extras = package.extras.iter().map(|f| FileHeader {
         key: f.entry.path.clone(),
         chunk: origin(&f.entry.path),
         size: f.bytes.len(),
@@ -157,10 +157,10 @@ pub fn judge(loaded: &Loaded, kong: Target, policies: &[Policy]) -> std::io::Res
     };
     let bytes: Vec<&[u8]> = package.files.iter().chain(&package.extras).map(|f| f.bytes.as_slice()).collect();
     let told = child::run(&Job::Plugin(job.clone()), &bytes)?;
-    let mut raws: Vec<Raw> = loaded
+    let mut raws: Vec<RawFinding> = loaded
         .oddities
         .iter()
-        .map(|(rule, message)| Raw {
+        .map(|(rule, message)| RawFinding {
             rule: rule.clone(),
             file: String::new(),
             line: 0,
@@ -170,25 +170,25 @@ pub fn judge(loaded: &Loaded, kong: Target, policies: &[Policy]) -> std::io::Res
     let (mut priority, mut loading, mut needs) = (None, String::new(), Vec::new());
     for line in told.lines {
         match line {
-            Line::Found(raw) => raws.push(raw),
-            Line::Needs(module) if !needs.contains(&module) => needs.push(module),
-            Line::Handler { priority: p, .. } => priority = p,
-            Line::Loading(module) => loading = module,
+            ChildMessage::Found(raw) => raws.push(raw),
+            ChildMessage::Needs(module) if !needs.contains(&module) => needs.push(module),
+            ChildMessage::Handler { priority: p, .. } => priority = p,
+            ChildMessage::Loading(module) => loading = module,
             _ => {}
         }
     }
     let file = format!("{}.lua", loading.replace('.', "/"));
     let file = if loading.is_empty() { String::new() } else { origin(&file) };
     // An error without a file belongs to the module that was being loaded.
-    let dying = |r: &&mut Raw| r.file.is_empty() && r.rule.as_str().starts_with("LOAD_");
+    let dying = |r: &&mut RawFinding| r.file.is_empty() && r.rule.as_str().starts_with("LOAD_");
     raws.iter_mut().filter(dying).for_each(|r| r.file.clone_from(&file));
     if let Some(death) = told.death {
         let rule = if death.contains("come to an end") { Code::LOAD_ENDLESS } else { Code::LOAD_CRASHED };
-        raws.push(Raw { rule, file, line: 0, message: format!("loading was stopped: {death}") });
+        raws.push(RawFinding { rule, file, line: 0, message: format!("loading was stopped: {death}") });
     }
     let findings = findings(raws, &job.files, policies);
     let digest = package.digest().to_string();
-    let mut report = Report::new(package.plugin.as_str(), &package.version, digest, kong, findings);
+    let mut report = LintReport::new(package.plugin.as_str(), &package.version, digest, kong, findings);
     report.priority = priority;
     let doubt =
         report.findings.iter().any(|f| matches!(f.rule, Code::LOAD_UNCERTAIN | Code::LOAD_NEEDS_NODE));
@@ -202,15 +202,15 @@ pub fn judge(loaded: &Loaded, kong: Target, policies: &[Policy]) -> std::io::Res
     Ok(report)
 }
 
-fn findings(raws: Vec<Raw>, heads: &[Head], policies: &[Policy]) -> Vec<Finding> {
+fn findings(raws: Vec<RawFinding>, heads: &[FileHeader], policies: &[Policy]) -> Vec<Finding> {
     let mut found: Vec<Finding> = Vec::new();
     for raw in raws {
         let Some(rule) = rules::find(&raw.rule) else { continue };
         let chosen = policies.iter().rev().find(|p| p.rule == rule.code);
         let Some(severity) = chosen.map_or(Some(rule.severity), |p| p.severity) else { continue };
         // Lua reports a file by its name, the scanner by its key.
-        let named = |h: &&Head| h.key == raw.file || h.chunk == raw.file;
-        let ending = |h: &&Head| !raw.file.is_empty() && h.chunk.ends_with(&format!("/{}", raw.file));
+        let named = |h: &&FileHeader| h.key == raw.file || h.chunk == raw.file;
+        let ending = |h: &&FileHeader| !raw.file.is_empty() && h.chunk.ends_with(&format!("/{}", raw.file));
         let head = heads.iter().find(named).or_else(|| heads.iter().find(ending));
         let finding = Finding {
             rule: raw.rule,

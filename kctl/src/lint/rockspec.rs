@@ -3,41 +3,43 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use kctl_package::{Evaluated, Evaluator, PackageError};
+use kctl_package::{Evaluator, PackageError, RockspecGlobals};
 use kctl_shared::codes::Code;
 
 use super::child;
-use super::job::{Job, Line};
+use super::job::{ChildMessage, Job};
 
 /// Results of earlier runs. For a repository of many plugins, packing evaluates all its rockspecs once for each plugin.
-static KNOWN: Mutex<BTreeMap<Source, Result<Evaluated, PackageError>>> = Mutex::new(BTreeMap::new());
+static KNOWN: Mutex<BTreeMap<Source, Result<RockspecGlobals, PackageError>>> = Mutex::new(BTreeMap::new());
 
 /// A rockspec's file name and text.
 type Source = (String, Vec<u8>);
 
 /// The evaluator that packing gets.
 #[derive(Clone, Copy, Debug)]
-pub struct Sandboxed;
+pub struct SandboxEvaluator;
 
-impl Evaluator for Sandboxed {
-    fn evaluate(&self, name: &str, source: &[u8]) -> Result<Evaluated, PackageError> {
+impl Evaluator for SandboxEvaluator {
+    fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, PackageError> {
         let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
         known.entry((name.to_owned(), source.to_vec())).or_insert_with(|| run(name, source)).clone()
     }
 }
 
-fn run(name: &str, source: &[u8]) -> Result<Evaluated, PackageError> {
+fn run(name: &str, source: &[u8]) -> Result<RockspecGlobals, PackageError> {
     let job = Job::Rockspec { name: name.to_owned(), size: source.len() };
     let endless = |why: &str| PackageError::new(Code::ROCKSPEC_ENDLESS, format!("{name}: {why}"));
     let told = child::run(&job, &[source])
         .map_err(|e| PackageError::new(Code::ROCKSPEC_INVALID, format!("{name} cannot be run: {e}")))?;
     for line in told.lines {
         match line {
-            Line::Rockspec(globals) => return Ok(globals),
-            Line::Refused { code: Code::ROCKSPEC_ENDLESS, message } => {
+            ChildMessage::Rockspec(globals) => return Ok(globals),
+            ChildMessage::Refused { code: Code::ROCKSPEC_ENDLESS, message } => {
                 return Err(PackageError::new(Code::ROCKSPEC_ENDLESS, message));
             }
-            Line::Refused { message, .. } => return Err(PackageError::new(Code::ROCKSPEC_INVALID, message)),
+            ChildMessage::Refused { message, .. } => {
+                return Err(PackageError::new(Code::ROCKSPEC_INVALID, message));
+            }
             _ => {}
         }
     }

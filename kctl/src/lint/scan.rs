@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_package::Scan;
 use kctl_shared::codes::Code;
 
-use super::job::{PluginJob, Raw};
+use super::job::{PluginJob, RawFinding};
 use super::{dicts, modules};
 
 /// Modules below `kong.plugins.NAME` that Kong or its worker loads by itself.
@@ -54,8 +54,8 @@ impl<'a> Sources<'a> {
     }
 
     /// All findings, without duplicates. `listed` tells whether Kong includes a module that is not its own.
-    pub fn findings(&self, listed: &dyn Fn(&str) -> bool) -> Vec<Raw> {
-        let mut found: Vec<Raw> = Vec::new();
+    pub fn findings(&self, listed: &dyn Fn(&str) -> bool) -> Vec<RawFinding> {
+        let mut found: Vec<RawFinding> = Vec::new();
         let mut seen = BTreeSet::new();
         let reachable = self.reachable();
         for (file, scan) in self.scans.iter().filter(|(file, _)| reachable.contains(*file)) {
@@ -168,6 +168,6 @@ fn meaning(name: &str) -> (Code, &'static str) {
     }
 }
 
-fn raw(rule: Code, file: &str, line: usize, message: String) -> Raw {
-    Raw { rule, file: file.to_owned(), line: u32::try_from(line).unwrap_or(0), message }
+fn raw(rule: Code, file: &str, line: usize, message: String) -> RawFinding {
+    RawFinding { rule, file: file.to_owned(), line: u32::try_from(line).unwrap_or(0), message }
 }

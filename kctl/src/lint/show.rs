@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::report::{Finding, Report};
+use super::report::{Finding, LintReport};
 use super::rules::{self, Severity};
 
 /// Lists the findings, each with what to do. Notes are only counted, unless `notes` is set.
-pub fn human(reports: &[Report], notes: bool) -> String {
+pub fn human(reports: &[LintReport], notes: bool) -> String {
     let mut out = String::new();
     for report in reports {
         let mark = match report.verdict {
@@ -51,7 +51,7 @@ fn plural(n: usize, what: &str) -> String {
 }
 
 /// One run over all plugins.
-pub fn sarif(reports: &[Report]) -> Value {
+pub fn sarif(reports: &[LintReport]) -> Value {
     let results = reports.iter().flat_map(|r| r.findings.iter().map(|f| result(f, &r.plugin)));
     let results: Vec<Value> = results.collect();
     let known = rules::RULES.iter().filter_map(|r| Some((r, r.entry()?))).map(|(r, entry)| {

@@ -10,18 +10,18 @@ const NEWEST: [(u32, u32); 4] = [(0, 14), (1, 5), (2, 8), (3, 9)];
 
 /// A minor version of Kong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Target {
+pub struct KongTarget {
     pub major: u32,
     pub minor: u32,
 }
 
-impl Default for Target {
+impl Default for KongTarget {
     fn default() -> Self {
         Self { major: 3, minor: 9 }
     }
 }
 
-impl Target {
+impl KongTarget {
     /// `3.9`, `3.9.1`, `3.x`, `3`.
     ///
     /// # Errors
@@ -60,7 +60,7 @@ impl Target {
     }
 }
 
-impl std::fmt::Display for Target {
+impl std::fmt::Display for KongTarget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}.{}", self.major, self.minor)
     }
@@ -75,10 +75,10 @@ mod tests {
         for (text, number) in
             [("3.9", 309), ("3.9.1", 309), ("3.x", 309), ("2", 208), ("0.14", 14), ("v2.1.x", 201)]
         {
-            assert_eq!(Target::parse(text).map(Target::number), Ok(number), "{text}");
+            assert_eq!(KongTarget::parse(text).map(KongTarget::number), Ok(number), "{text}");
         }
         for text in ["", "x", "3.", "3.a", "3.9.b", "7.x", "-1.0"] {
-            assert!(Target::parse(text).is_err(), "{text}");
+            assert!(KongTarget::parse(text).is_err(), "{text}");
         }
     }
 
@@ -92,7 +92,7 @@ mod tests {
             ("mine", "3.x", true),
         ] {
             let plugin = PluginName::parse(name).unwrap();
-            assert_eq!(Target::parse(kong).unwrap().allows(&plugin).is_ok(), free, "{name} {kong}");
+            assert_eq!(KongTarget::parse(kong).unwrap().allows(&plugin).is_ok(), free, "{name} {kong}");
         }
     }
 }

@@ -6,23 +6,23 @@ use std::sync::{Arc, Mutex};
 use kctl_shared::codes::Code;
 
 use super::isolated;
-use super::job::{Head, Job, Line, PluginJob};
+use super::job::{ChildMessage, FileHeader, Job, PluginJob};
 use super::rules::{self, Severity};
-use super::target::Target;
+use super::target::KongTarget;
 
 const SCHEMA: &str = "return { name = 'p', fields = { { config = { type = 'record', fields = {} } } } }";
 const HANDLER: &str = "return { PRIORITY = 7001, VERSION = '1.0.0' }";
 
 /// All findings about a plugin. This runs in the test's process; the limits are tested through the executable.
 fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<(String, String, u32, String)> {
-    let heads = files.iter().map(|(path, text)| Head {
+    let heads = files.iter().map(|(path, text)| FileHeader {
         key: format!("kong/plugins/p/{path}"),
         chunk: format!("src/{path}"),
         size: text.len(),
     });
     let job = Job::Plugin(PluginJob {
         plugin: "p".into(),
-        kong: Target::parse(kong).unwrap(),
+        kong: KongTarget::parse(kong).unwrap(),
         files: heads.collect(),
         beside: vec![("resty.beside".into(), "lib/resty/beside.lua".into())],
         dicts: vec!["declared".into()],
@@ -34,7 +34,7 @@ fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<(String, String, u32, String)
         &job,
         bytes.as_bytes(),
         Rc::new(move |line| {
-            if let Line::Found(raw) = line {
+            if let ChildMessage::Found(raw) = line {
                 heard.lock().unwrap().push((raw.rule.to_string(), raw.file, raw.line, raw.message));
             }
         }),

@@ -8,7 +8,7 @@ use kctl_shared::spec::{Failure, Grant};
 
 use super::Agent;
 use crate::hooks::{Hook, Hooks};
-use crate::ledger::Traffic;
+use crate::ledger::DrainState;
 
 /// Pause before a failed hook runs again.
 const REST: Duration = Duration::from_secs(5);
@@ -44,17 +44,17 @@ impl Balancer {
 impl Agent {
     /// Drains the node. If that fails, nothing is changed and the plugins keep waiting for their reload.
     pub(super) async fn drain(&mut self, plugins: &BTreeMap<PluginName, Grant>) {
-        self.ledger.update("ledger.draining", |r| r.traffic = Traffic::Unsure);
+        self.ledger.update("ledger.draining", |r| r.traffic = DrainState::Unsure);
         match self.balancer.run(Hook::Drain, self.ledger.record().node.as_ref()).await {
-            Ok(()) => self.ledger.update("ledger.drained", |r| r.traffic = Traffic::Out),
+            Ok(()) => self.ledger.update("ledger.drained", |r| r.traffic = DrainState::Out),
             Err(failure) => self.hold(plugins, &failure),
         }
     }
 
     pub(super) async fn undrain(&mut self) {
-        self.ledger.update("ledger.undraining", |r| r.traffic = Traffic::Unsure);
+        self.ledger.update("ledger.undraining", |r| r.traffic = DrainState::Unsure);
         if self.balancer.run(Hook::Undrain, self.ledger.record().node.as_ref()).await.is_ok() {
-            self.ledger.update("ledger.undrained", |r| r.traffic = Traffic::In);
+            self.ledger.update("ledger.undrained", |r| r.traffic = DrainState::In);
         }
     }
 }

@@ -9,18 +9,18 @@ use kctl_shared::spec::{Failure, Grant, NodeSpec, StepWord};
 use kctl_shared::time::Timestamp;
 
 use super::{Agent, may_pass, send};
-use crate::gateway::{EnactError, Wanted};
+use crate::gateway::{EnactError, WantedPlugins};
 use crate::packages::Links;
-use crate::reconcile::Observed;
+use crate::reconcile::NodeObservation;
 use crate::status;
 
 impl Agent {
     pub(super) async fn enact(
         &mut self,
         plugins: &BTreeMap<PluginName, Grant>,
-        wanted: Wanted,
+        wanted: WantedPlugins,
         spec: Option<&NodeSpec>,
-        observed: &Observed,
+        observed: &NodeObservation,
     ) {
         let wanted = match self.place(wanted, spec, observed).await {
             Ok(wanted) => wanted,
@@ -70,9 +70,9 @@ impl Agent {
         &mut self,
         plugin: &PluginName,
         grant: Grant,
-        wanted: Wanted,
+        wanted: WantedPlugins,
         spec: Option<&NodeSpec>,
-        observed: &Observed,
+        observed: &NodeObservation,
     ) {
         let wanted = match self.place(wanted, spec, observed).await {
             Ok(wanted) => wanted,
@@ -100,10 +100,10 @@ impl Agent {
     /// Puts the files of `wanted` where Kong can load them. Returns it with its generation.
     async fn place(
         &mut self,
-        mut wanted: Wanted,
+        mut wanted: WantedPlugins,
         spec: Option<&NodeSpec>,
-        observed: &Observed,
-    ) -> Result<Wanted, EnactError> {
+        observed: &NodeObservation,
+    ) -> Result<WantedPlugins, EnactError> {
         // Verify the files again right before they get onto the Lua path, not only when they are placed.
         for (name, release) in &wanted.listed {
             let runs = observed.proven.listed.get(name) == Some(release);
@@ -136,8 +136,8 @@ impl Agent {
     fn failed(&mut self, plugins: &BTreeMap<PluginName, Grant>, error: EnactError) {
         match error {
             EnactError::Waiting(failure) => self.hold(plugins, &failure),
-            EnactError::Refused(failure) | EnactError::PutBack(failure) => self.give_up(plugins, &failure),
-            EnactError::NotPutBack(failure) => {
+            EnactError::Refused(failure) | EnactError::RolledBack(failure) => self.give_up(plugins, &failure),
+            EnactError::RollbackPending(failure) => {
                 // What was only arranged may never load. Insisting on it would block the next fix.
                 self.ledger.update("ledger.put-back-due", |r| r.put_back_due = !r.next_start.is_awaited());
                 self.give_up(plugins, &failure);
@@ -157,7 +157,7 @@ impl Agent {
 
     /// Installs files into shared trees. A tree holds one release of a plugin: before a new one replaces the running
     /// one, the running configuration is linked to the agent's own copies, so that a rollback still finds its files.
-    async fn deploy(&mut self, wanted: &Wanted) -> Result<(), Failure> {
+    async fn deploy(&mut self, wanted: &WantedPlugins) -> Result<(), Failure> {
         let before = self.ledger.record().proven.clone();
         if self.packages.replaces(wanted, &before) {
             let kept = self.link(&before, Links::Kept)?;
@@ -170,14 +170,14 @@ impl Agent {
         deployed
     }
 
-    async fn deploy_again(&self, before: &Wanted) {
+    async fn deploy_again(&self, before: &WantedPlugins) {
         if let Err(failure) = self.packages.deploy(before).await {
             tracing::warn!(%failure, "could not put the previous release back into a shared tree yet");
         }
     }
 
     /// An existing generation that links exactly what is wanted.
-    fn reusable(&self, wanted: &Wanted, observed: &Observed) -> Option<PathBuf> {
+    fn reusable(&self, wanted: &WantedPlugins, observed: &NodeObservation) -> Option<PathBuf> {
         // Kong may have loaded changed files from it.
         if wanted.listed.keys().any(|plugin| observed.tainted.contains(plugin)) {
             return None;

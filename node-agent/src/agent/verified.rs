@@ -1,24 +1,24 @@
 //! Remembers which proof was checked in full, and for which Kong process.
 
-use crate::gateway::{Gateway, KongObserved, Wanted};
+use crate::gateway::{Gateway, KongObservation, WantedPlugins};
 
 /// The last full check. For the same Kong process and proof, comparing the loaded plugins is enough.
 #[derive(Default)]
-pub(super) struct Verified {
-    checked: Option<(u32, Wanted)>,
+pub(super) struct ProofCache {
+    checked: Option<(u32, WantedPlugins)>,
 }
 
-impl Verified {
+impl ProofCache {
     /// Records a proof that an enactment has just made. A restarted Kong is another process.
-    pub(super) fn just_proven(&mut self, before: &KongObserved, proven: Wanted) {
+    pub(super) fn just_proven(&mut self, before: &KongObservation, proven: WantedPlugins) {
         self.checked = Some((before.facts.master_pid, proven));
     }
 
     pub(super) async fn check(
         &mut self,
         gateway: &dyn Gateway,
-        proven: &Wanted,
-        kong: &KongObserved,
+        proven: &WantedPlugins,
+        kong: &KongObservation,
     ) -> bool {
         if proven.listed.is_empty() {
             return true;

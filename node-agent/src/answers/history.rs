@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use kctl_shared::served::{Answers, Served};
+use kctl_shared::served::{ReloadCounts, ResponseCounts};
 use kctl_shared::spec::Grant;
 
 /// How far back "before a reload" reaches.
@@ -18,16 +18,16 @@ const PIECES: usize = 64;
 const MAX_PIECE_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug)]
-struct Piece {
+struct SampleInterval {
     from: u64,
     to: u64,
-    answers: Answers,
+    answers: ResponseCounts,
 }
 
 #[derive(Debug, Default)]
 pub struct History {
-    last: Option<(u64, Answers)>,
-    pieces: VecDeque<Piece>,
+    last: Option<(u64, ResponseCounts)>,
+    pieces: VecDeque<SampleInterval>,
     reload: Option<Reload>,
 }
 
@@ -35,17 +35,17 @@ pub struct History {
 struct Reload {
     grants: BTreeSet<Grant>,
     /// Answers before the reload and their milliseconds; `None` if unknown.
-    before: Option<(Answers, u64)>,
+    before: Option<(ResponseCounts, u64)>,
     /// `None` while the reload is in progress.
     done: Option<u64>,
     /// Answers since the reload; `None` until there are samples.
-    since: Option<Answers>,
+    since: Option<ResponseCounts>,
 }
 
 impl History {
     /// Adds a sample of Kong's counters, requested at `at`; `None` if Kong returned none. If counters went backwards,
     /// Kong was restarted after the last sample and counts from zero again.
-    pub fn sample(&mut self, at: u64, counted: Option<Answers>) {
+    pub fn sample(&mut self, at: u64, counted: Option<ResponseCounts>) {
         if self.reload.as_ref().is_some_and(|r| r.done.is_none_or(|done| at < done)) {
             return;
         }
@@ -58,13 +58,13 @@ impl History {
             return;
         };
         let answers = match (now.all.checked_sub(was.all), now.failed.checked_sub(was.failed)) {
-            (Some(all), Some(failed)) if failed <= all => Answers { all, failed },
+            (Some(all), Some(failed)) if failed <= all => ResponseCounts { all, failed },
             _ => now,
         };
         if self.pieces.len() == PIECES {
             self.pieces.pop_front();
         }
-        self.pieces.push_back(Piece { from, to: at, answers });
+        self.pieces.push_back(SampleInterval { from, to: at, answers });
         if let Some(reload) = &mut self.reload {
             *reload.since.get_or_insert_default() += answers;
         }
@@ -73,7 +73,7 @@ impl History {
     /// Kong is about to be reloaded for these grants.
     pub fn begin(&mut self, at: u64, grants: BTreeSet<Grant>) {
         let oldest = at.saturating_sub(BEFORE_MS);
-        let mut before: Option<(Answers, u64)> = None;
+        let mut before: Option<(ResponseCounts, u64)> = None;
         for piece in self.pieces.iter().filter(|p| p.from >= oldest && p.to <= at) {
             let (answers, ms) = before.get_or_insert_default();
             *answers += piece.answers;
@@ -96,10 +96,10 @@ impl History {
     }
 
     /// The counts to report; `None` while either side of the reload is unknown.
-    pub fn served(&self) -> Option<Served> {
+    pub fn served(&self) -> Option<ReloadCounts> {
         let reload = self.reload.as_ref()?;
         let (before, before_ms) = reload.before?;
-        Some(Served { grants: reload.grants.clone(), before, before_ms, since: reload.since? })
+        Some(ReloadCounts { grants: reload.grants.clone(), before, before_ms, since: reload.since? })
     }
 }
 
@@ -108,7 +108,7 @@ const STEP: u64 = 5;
 
 /// Whether `now` differs enough from the reported `told` for another report. A count has to grow by a quarter, so that
 /// a busy node sends some dozens of reports during an operation and not one a second.
-pub fn matters(told: Option<&Served>, now: Option<&Served>) -> bool {
+pub fn matters(told: Option<&ReloadCounts>, now: Option<&ReloadCounts>) -> bool {
     let (Some(told), Some(now)) = (told, now) else { return told != now };
     let grown = |was: u64, is: u64| is >= was.saturating_add((was / 4).max(STEP));
     (&told.grants, told.before) != (&now.grants, now.before)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_shared::served::{Answers, Served};
+use kctl_shared::served::{ReloadCounts, ResponseCounts};
 use kctl_shared::spec::{Grant, NodeSpec};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -24,17 +24,17 @@ const SELDOM: Duration = Duration::from_secs(15);
 const SHARE: u32 = 10;
 
 /// Start, duration and result of a request.
-type Asked = (Instant, Duration, Option<Answers>);
+type ScrapeResult = (Instant, Duration, Option<ResponseCounts>);
 
 #[derive(Debug)]
 pub struct Meter {
     began: Instant,
     history: History,
     /// The request in progress; dropped with the agent.
-    asking: JoinSet<Asked>,
+    asking: JoinSet<ScrapeResult>,
     /// Start and duration of the last request, and whether Kong returned counters.
     asked: Option<(Instant, Duration, bool)>,
-    told: Option<Served>,
+    told: Option<ReloadCounts>,
     /// When an operation reached the node, or reloaded Kong; `None` without an operation.
     news: Option<Instant>,
 }
@@ -108,7 +108,7 @@ impl Meter {
     }
 
     /// The counts for the status report. They change rarely, to keep the number of reports low.
-    pub fn told(&self) -> Option<&Served> {
+    pub fn told(&self) -> Option<&ReloadCounts> {
         self.told.as_ref()
     }
 

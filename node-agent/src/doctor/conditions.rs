@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongState};
 
-use crate::gateway::KongObserved;
+use crate::gateway::KongObservation;
 
 /// The problems of a node that has nothing to do; the codes are those of [`super::diagnose`].
-pub fn of(kong: &KongObserved) -> Vec<Failure> {
+pub fn of(kong: &KongObservation) -> Vec<Failure> {
     let mut found = Vec::new();
     let mut say = |code: Code, message: String| found.push(Failure::new(code, message));
     let running = kong.facts.state == KongState::Running;

@@ -8,8 +8,8 @@ use kctl_shared::spec::Failure;
 use super::lines::Line;
 use crate::gateway::admin_api::{Readiness, Root};
 use crate::gateway::conf::kong_conf::KongConf;
-use crate::gateway::dialect::{Dialect, Takes};
-use crate::gateway::uncaught::Uncaught;
+use crate::gateway::dialect::{Dialect, ReloadMethod};
+use crate::gateway::uncaught::UncaughtError;
 
 /// `None` in an `Option<Result<…>>`: not checked, because something before it failed.
 #[derive(Clone, Debug, Default)]
@@ -24,25 +24,25 @@ pub struct Facts {
     pub version: Option<Result<String, Failure>>,
     pub conf: Option<Result<Conf, Failure>>,
     /// What `kong prepare` makes of the file in an empty environment.
-    pub rendered: Option<Result<Rendered, Failure>>,
+    pub rendered: Option<Result<RenderedKeys, Failure>>,
     /// `.kong_env`: what the next reload loads.
-    pub armed: Option<Result<Armed, Failure>>,
+    pub armed: Option<Result<PreparedConf, Failure>>,
     /// `KONG_…` variables of the processes and the unit that may have started Kong.
     pub environment: BTreeMap<String, String>,
     pub processes: Processes,
     pub api: Api,
-    pub log: Words,
+    pub log: LogMessages,
     /// By plugin.
-    pub thrown: BTreeMap<String, Thrown>,
+    pub thrown: BTreeMap<String, RecentLuaErrors>,
     /// The files of every plugin that is listed or in use and not bundled with Kong.
     pub plugins: BTreeMap<String, Files>,
     /// Plugin servers whose command cannot run.
-    pub servers: Vec<Server>,
+    pub servers: Vec<BrokenPluginServer>,
     /// Bundled plugins with another copy on the user's own Lua path.
     pub shadowed: BTreeMap<String, PathBuf>,
     /// Errors of a scratch Kong with the file's list, in order; each trial leaves out the plugins that failed before.
     /// `None`: there was no trial.
-    pub refused: Option<Vec<Refused>>,
+    pub refused: Option<Vec<LoadFailure>>,
     pub database: Database,
     /// Kong's error about the file with the declarative configuration.
     pub declarative: Option<Failure>,
@@ -70,7 +70,7 @@ pub struct Conf {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Rendered {
+pub struct RenderedKeys {
     /// Keys Kong knows.
     pub known: BTreeSet<String>,
     /// Keys whose running value differs from the one rendered from this file, without `plugins` and `lua_package_path`.
@@ -78,7 +78,7 @@ pub struct Rendered {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Armed {
+pub struct PreparedConf {
     pub names: Vec<String>,
     pub lua_path: String,
     pub owner: u32,
@@ -130,14 +130,14 @@ pub struct Api {
 
 /// The uncaught Lua errors of one plugin in the last minute.
 #[derive(Clone, Debug)]
-pub struct Thrown {
-    pub latest: Uncaught,
+pub struct RecentLuaErrors {
+    pub latest: UncaughtError,
     pub count: usize,
 }
 
 /// Kong's messages in its error log since it last loaded a configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Words {
+pub struct LogMessages {
     /// Why Kong rejected the last reload.
     pub refused: Option<String>,
     pub emergency: Option<String>,
@@ -161,7 +161,7 @@ pub struct Files {
     /// Its folder on the Lua path, when that lacks the handler, and the names in it.
     pub incomplete: Option<(PathBuf, Vec<String>)>,
     /// An installed plugin with a similar name.
-    pub alike: Option<Alike>,
+    pub alike: Option<SimilarName>,
     /// Files and folders that the workers may not read or enter.
     pub closed: Vec<PathBuf>,
     /// The user that the workers run as.
@@ -173,7 +173,7 @@ pub struct Files {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Alike {
+pub struct SimilarName {
     pub name: String,
     /// The same plugin in another spelling, such as the name of its rock. If false, it may be a different plugin.
     pub same: bool,
@@ -181,7 +181,7 @@ pub struct Alike {
 
 /// A setting whose command Kong cannot run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Server {
+pub struct BrokenPluginServer {
     pub name: String,
     pub key: String,
     /// Which file is the problem, and why.
@@ -189,7 +189,7 @@ pub struct Server {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct LoadFailure {
     pub plugin: Option<String>,
     pub failure: Failure,
 }
@@ -225,11 +225,11 @@ impl Facts {
         self.conf.as_ref()?.as_ref().ok()
     }
 
-    pub fn armed(&self) -> Option<&Armed> {
+    pub fn armed(&self) -> Option<&PreparedConf> {
         self.armed.as_ref()?.as_ref().ok()
     }
 
-    pub fn rendered(&self) -> Option<&Rendered> {
+    pub fn rendered(&self) -> Option<&RenderedKeys> {
         self.rendered.as_ref()?.as_ref().ok()
     }
 
@@ -288,8 +288,8 @@ impl Facts {
     pub fn load_command(&self) -> String {
         match self.dialect.takes {
             _ if self.processes.state == State::Down => format!("kong start {}", self.flags()),
-            Takes::Reload => format!("kong prepare {} && {}", self.flags(), self.reload_command()),
-            Takes::Restart => format!("kong restart {}", self.flags()),
+            ReloadMethod::Reload => format!("kong prepare {} && {}", self.flags(), self.reload_command()),
+            ReloadMethod::Restart => format!("kong restart {}", self.flags()),
         }
     }
 

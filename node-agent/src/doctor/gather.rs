@@ -19,7 +19,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
-use super::facts::{Api, Armed, Conf, Database, Disk, Facts, Processes, State};
+use super::facts::{Api, Conf, Database, Disk, Facts, PreparedConf, Processes, State};
 use super::{lines, log};
 use crate::durable;
 use crate::gateway::admin_api::{AdminApi, Credentials};
@@ -28,7 +28,7 @@ use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_conf::ConfError;
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::dialect::{Dialect, Grammar};
-use crate::gateway::process::{self, Tree};
+use crate::gateway::process::{self, ProcessTree};
 use crate::gateway::{locate, start_command, start_environment, working_directory};
 
 pub use subject::subject;
@@ -40,7 +40,7 @@ const HTTP: Duration = Duration::from_secs(5);
 
 /// The node to look at.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct KongLocation {
     pub conf: PathBuf,
     /// `None`: the prefix in kong.conf, or Kong's default.
     pub prefix: Option<PathBuf>,
@@ -52,10 +52,12 @@ pub struct Place {
     pub limit: Duration,
 }
 
-impl Place {
+impl KongLocation {
     pub(super) fn cli(&self, prefix: &Path, env: Option<&KongEnv>) -> Cli {
-        let path =
-            self.nginx_conf.clone().or_else(|| start_command::template(prefix, Tree::of(prefix).as_ref()));
+        let path = self
+            .nginx_conf
+            .clone()
+            .or_else(|| start_command::template(prefix, ProcessTree::of(prefix).as_ref()));
         let template = path.map(|path| Template { path, prefix: prefix.to_owned() });
         Cli { user: user(env), template, ..Cli::plain(&self.bin) }
     }
@@ -78,7 +80,7 @@ impl Place {
 }
 
 /// Collects all facts; `progress` is called with the name of each step.
-pub async fn gather(place: &Place, progress: &(dyn Fn(&str) + Sync)) -> Facts {
+pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> Facts {
     progress("kong version");
     let (version, dialect) = trials::version(place).await;
     let prefix = place.prefix(dialect.grammar);
@@ -91,7 +93,7 @@ pub async fn gather(place: &Place, progress: &(dyn Fn(&str) + Sync)) -> Facts {
     progress("kong.conf and the prefix");
     let file = ConfFile::read_named(&place.conf, dialect.grammar);
     let env = armed_env(file.as_ref(), &facts);
-    let tree = Tree::of(&facts.prefix);
+    let tree = ProcessTree::of(&facts.prefix);
     facts.processes = processes(&facts.prefix, tree.as_ref(), env.as_ref().ok());
     facts.directory = working_directory::of(&facts.prefix);
     facts.environment = start_environment::of(tree.as_ref());
@@ -158,7 +160,7 @@ pub(super) fn armed_env(file: Result<&ConfFile, &ConfError>, facts: &Facts) -> R
     }
 }
 
-fn conf(file: &ConfFile, env: Option<&KongEnv>, place: &Place, grammar: Grammar) -> Conf {
+fn conf(file: &ConfFile, env: Option<&KongEnv>, place: &KongLocation, grammar: Grammar) -> Conf {
     let names = file.conf.plugins();
     let values = file.conf.to_map();
     let others = match env {
@@ -239,11 +241,11 @@ fn others(path: &Path, values: &BTreeMap<String, String>, env: &KongEnv, grammar
     found
 }
 
-fn armed(env: &KongEnv, facts: &Facts) -> Armed {
+fn armed(env: &KongEnv, facts: &Facts) -> PreparedConf {
     let leaked = kong_env::stray_lua_path(&facts.prefix, env.lua_path());
     let master = facts.processes.user;
     let down = facts.processes.state == State::Down;
-    Armed {
+    PreparedConf {
         names: env.plugins().unwrap_or_default(),
         lua_path: env.lua_path().to_owned(),
         owner: env.owner.0,
@@ -258,7 +260,7 @@ fn armed(env: &KongEnv, facts: &Facts) -> Armed {
     }
 }
 
-fn processes(prefix: &Path, tree: Option<&Tree>, env: Option<&KongEnv>) -> Processes {
+fn processes(prefix: &Path, tree: Option<&ProcessTree>, env: Option<&KongEnv>) -> Processes {
     let pid = process::pid_file(prefix);
     let stale = |(path, pid): (PathBuf, i32)| (path, pid, process::describe(pid));
     let Some(tree) = tree else {
@@ -297,7 +299,7 @@ fn disk(prefix: &Path, processes: &Processes, runs: bool) -> Disk {
     Disk { full, closed }
 }
 
-async fn api(place: &Place, env: &KongEnv) -> Api {
+async fn api(place: &KongLocation, env: &KongEnv) -> Api {
     let mut api = Api::default();
     if let Some(admin) = place.admin_api(env) {
         api.root = Some(admin.root().await);
@@ -311,7 +313,7 @@ async fn api(place: &Place, env: &KongEnv) -> Api {
 
 /// What the configurations of each plugin are attached to.
 async fn uses(
-    place: &Place,
+    place: &KongLocation,
     env: &KongEnv,
     answers: bool,
     names: Vec<String>,
@@ -342,7 +344,7 @@ pub(super) fn custom<'a>(dialect: &Dialect, names: impl IntoIterator<Item = &'a 
 }
 
 /// Asks the running Kong whether it reaches its database.
-pub(super) async fn database_reachable(place: &Place, env: &KongEnv) -> Option<bool> {
+pub(super) async fn database_reachable(place: &KongLocation, env: &KongEnv) -> Option<bool> {
     place.admin_api(env)?.database_reachable().await.ok()?
 }
 

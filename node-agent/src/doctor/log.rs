@@ -4,16 +4,16 @@ use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use super::facts::Words;
-use crate::gateway::error_log::{self, Finding};
+use super::facts::LogMessages;
+use crate::gateway::error_log::{self, LoggedError};
 use crate::gateway::kong_messages;
 
 /// Bytes to read from the end of each file, where the newest entries are.
 const TAIL: u64 = 4 << 20;
 
 /// Merges the messages of all log files.
-pub fn read(paths: &[PathBuf]) -> Words {
-    let mut all = Words::default();
+pub fn read(paths: &[PathBuf]) -> LogMessages {
+    let mut all = LogMessages::default();
     for words in paths.iter().map(|path| of(&tail(path))) {
         all.refused = all.refused.or(words.refused);
         all.emergency = all.emergency.or(words.emergency);
@@ -38,15 +38,15 @@ pub fn tail(path: &Path) -> String {
 }
 
 /// Reads the log in order; each successful load discards the messages before it.
-fn of(text: &str) -> Words {
-    let mut said = Words::default();
+fn of(text: &str) -> LogMessages {
+    let mut said = LogMessages::default();
     // `kong` commands that test a configuration write to the same file. Only messages of the master are about a reload.
     let (mut reloading, told) = (None, text.contains("[notice]"));
     for entry in error_log::entries(text) {
         let says = |part: &str| entry.contains(part);
         // Kong writes this for a new set of workers, after a start or a successful reload.
         if says("[notice]") && says("start worker processes") {
-            said = Words::default();
+            said = LogMessages::default();
         } else if says("[notice]") && says(": reconfiguring") {
             (said.refused, said.emergency) = (None, None);
             reloading = process(entry);
@@ -58,20 +58,20 @@ fn of(text: &str) -> Words {
             )));
         } else {
             match error_log::finding(entry) {
-                Some(Finding::InitFailed(words)) => said.refused = Some(words),
-                Some(Finding::Emergency(_)) if told && process(entry) != reloading => {}
+                Some(LoggedError::InitFailed(words)) => said.refused = Some(words),
+                Some(LoggedError::Emergency(_)) if told && process(entry) != reloading => {}
                 // nginx retries the bind several times; keep the first message.
-                Some(Finding::Emergency(words)) if words.contains("still could not bind") => {
+                Some(LoggedError::Emergency(words)) if words.contains("still could not bind") => {
                     said.emergency.get_or_insert(words);
                 }
-                Some(Finding::Emergency(words)) => said.emergency = Some(words),
-                Some(Finding::WorkerInit(words) | Finding::Unsafe(words)) => {
+                Some(LoggedError::Emergency(words)) => said.emergency = Some(words),
+                Some(LoggedError::WorkerInit(words) | LoggedError::Unsafe(words)) => {
                     said.worker_init.get_or_insert(words);
                 }
-                Some(Finding::Runtime(words)) if !words.contains("loop or previous error") => {
+                Some(LoggedError::Runtime(words)) if !words.contains("loop or previous error") => {
                     said.runtime = Some(words);
                 }
-                Some(Finding::Runtime(_)) | None => {}
+                Some(LoggedError::Runtime(_)) | None => {}
             }
         }
     }
@@ -106,13 +106,13 @@ mod tests {
     fn messages_before_the_last_successful_load_are_ignored() {
         let refused = Some("error building initial plugins: x plugin is in use but not enabled".to_owned());
         assert_eq!(of(&format!("{STARTED}{HUP}{REFUSED}")).refused, refused);
-        assert_eq!(of(&format!("{HUP}{REFUSED}{HUP}{STARTED}")), Words::default());
+        assert_eq!(of(&format!("{HUP}{REFUSED}{HUP}{STARTED}")), LogMessages::default());
         let emerg = "2026/11/21 00:31:54 [emerg] 1#0: bind() to 127.0.0.1:80 failed\n";
         assert!(of(&format!("{STARTED}{HUP}{emerg}")).emergency.is_some());
         assert!(of(&format!("{STARTED}{HUP}{}", emerg.replace(" 1#0", " 9#0"))).emergency.is_none());
         let words = of(&format!("{STARTED}{STALE}{HUP}{REFUSED}"));
         assert_eq!(words.stale.as_deref(), Some("x plugin is in use but not enabled"));
         assert_eq!(words.refused, refused);
-        assert_eq!(of(&format!("{STARTED}{STALE}{HUP}{STARTED}")), Words::default());
+        assert_eq!(of(&format!("{STARTED}{STALE}{HUP}{STARTED}")), LogMessages::default());
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use super::facts::{Armed, Conf, Facts};
+use super::facts::{Conf, Facts, PreparedConf};
 
 /// If at least so many settings differ from the file, Kong was started with another file.
 const MANY: usize = 3;
@@ -57,7 +57,7 @@ pub fn difference(facts: &Facts) -> Difference {
     }
 }
 
-fn same_path(conf: &Conf, armed: &Armed) -> bool {
+fn same_path(conf: &Conf, armed: &PreparedConf) -> bool {
     conf.lua_path.contains("{vault://") || conf.lua_path == armed.lua_path
 }
 

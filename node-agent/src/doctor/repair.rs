@@ -13,22 +13,22 @@ use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal};
 
 use super::facts::Conf;
-use super::gather::{Place, armed_env, subject};
+use super::gather::{KongLocation, armed_env, subject};
 use super::origin::from_outside;
 use super::{Facts, Finding, Repair, checks, lines};
 use crate::gateway::Preflight;
 use crate::gateway::cli::Cli;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::conf::file::ConfFile;
-use crate::gateway::conf::kong_conf::{Change, OurPath};
+use crate::gateway::conf::kong_conf::{ConfChange, ManagedLuaPath};
 use crate::gateway::conf::node_conf::NodeConf;
-use crate::gateway::dialect::{Takes, Trials};
+use crate::gateway::dialect::{PreflightSupport, ReloadMethod};
 use crate::gateway::kong::Apply;
 use crate::gateway::kong::{Kong, KongConfig, Limits};
 use crate::gateway::migrations::{Migrations, custom_plugins};
 use crate::gateway::preflight::Trial;
-use crate::gateway::process::Tree;
-use crate::gateway::{Gateway as _, Wanted};
+use crate::gateway::process::ProcessTree;
+use crate::gateway::{Gateway as _, WantedPlugins};
 
 const TURNOVER: Duration = Duration::from_secs(6);
 const POLL: Duration = Duration::from_millis(100);
@@ -43,7 +43,7 @@ const MOST_LEFT_OUT: usize = 5;
 /// # Errors
 /// The first repair that failed; those before it are done.
 pub async fn repair(
-    place: &Place,
+    place: &KongLocation,
     facts: &Facts,
     findings: &[Finding],
     migrate: bool,
@@ -53,7 +53,7 @@ pub async fn repair(
     for repair in &repairs {
         at_once(repair)?;
     }
-    let shell = Shell::new(place, facts)?;
+    let shell = Repairer::new(place, facts)?;
     if migrate && repairs.contains(&&Repair::Migrate) {
         progress("kong migrations up");
         shell.migrate().await?;
@@ -65,7 +65,7 @@ pub async fn repair(
     let mut edited = shell.edited(&repairs)?;
     progress("the new kong.conf in a scratch Kong");
     let mut left_out = Vec::new();
-    while let Err(failure) = shell.try_out(&edited).await {
+    while let Err(failure) = shell.test_load(&edited).await {
         let less = (left_out.len() < MOST_LEFT_OUT).then(|| shell.without(&edited, &failure)).flatten();
         edited = less.ok_or_else(|| failure.clone())?;
         left_out.push(failure);
@@ -113,19 +113,19 @@ fn signal(pid: i32, signal: Signal) -> Result<(), Failure> {
     }
 }
 
-struct Shell<'a> {
-    place: &'a Place,
+struct Repairer<'a> {
+    place: &'a KongLocation,
     facts: &'a Facts,
     file: ConfFile,
     cli: Cli,
     environment: Environment,
-    ours: OurPath,
+    ours: ManagedLuaPath,
     /// A temporary state directory, because the Kong adapter needs one.
     state: tempfile::TempDir,
 }
 
-impl<'a> Shell<'a> {
-    fn new(place: &'a Place, facts: &'a Facts) -> Result<Self, Failure> {
+impl<'a> Repairer<'a> {
+    fn new(place: &'a KongLocation, facts: &'a Facts) -> Result<Self, Failure> {
         let file = ConfFile::read(&place.conf, facts.dialect.grammar)?;
         let env = armed_env(Ok(&file), facts).ok();
         // Keep the settings that come from outside the file; take all others from the file.
@@ -137,7 +137,7 @@ impl<'a> Shell<'a> {
             facts,
             cli: place.cli(&facts.prefix, env.as_ref()),
             environment,
-            ours: OurPath::new(&lua_dir),
+            ours: ManagedLuaPath::new(&lua_dir),
             state: tempfile::tempdir().map_err(|e| Failure::new(Code::SCRATCH_FAILED, e.to_string()))?,
             file,
         })
@@ -150,7 +150,8 @@ impl<'a> Shell<'a> {
     /// The file with the edits of all repairs.
     fn edited(&self, repairs: &[&Repair]) -> Result<Vec<u8>, Failure> {
         let mut edits = Vec::new();
-        let mut change = Change { generation: self.file.conf.generation(&self.ours), ..Change::default() };
+        let mut change =
+            ConfChange { generation: self.file.conf.generation(&self.ours), ..ConfChange::default() };
         for repair in repairs {
             match repair {
                 Repair::Lines(lines) => edits.extend(lines.iter().cloned()),
@@ -217,12 +218,12 @@ impl<'a> Shell<'a> {
             return None;
         }
         let generation = conf.generation(&self.ours);
-        let change = Change { remove: [name].into(), generation, ..Change::default() };
+        let change = ConfChange { remove: [name].into(), generation, ..ConfChange::default() };
         conf.edit(&change, &self.ours).ok()
     }
 
-    async fn try_out(&self, text: &[u8]) -> Result<(), Failure> {
-        if self.facts.dialect.trials == Trials::None {
+    async fn test_load(&self, text: &[u8]) -> Result<(), Failure> {
+        if self.facts.dialect.trials == PreflightSupport::None {
             return Ok(());
         }
         let prefix = self.facts.prefix.join("doctor");
@@ -266,7 +267,7 @@ impl<'a> Shell<'a> {
             self.file.replace_keeping(text, &backups)?;
         }
         let kong = self.kong();
-        if Tree::of(&self.facts.prefix).is_none() {
+        if ProcessTree::of(&self.facts.prefix).is_none() {
             // Starting Kong also prepares it.
             return Ok(());
         }
@@ -282,9 +283,9 @@ impl<'a> Shell<'a> {
             .and_then(|now| now.replace_keeping(&self.file.text, &backups).map_err(Failure::from));
         let back = match back {
             // After a failed restart no Kong runs.
-            Ok(()) if self.facts.dialect.takes == Takes::Restart => {
+            Ok(()) if self.facts.dialect.takes == ReloadMethod::Restart => {
                 let generation = self.file.conf.generation(&self.ours);
-                kong.put_back(&Wanted { generation, ..Wanted::default() }, &|_| {}).await
+                kong.roll_back(&WantedPlugins { generation, ..WantedPlugins::default() }, &|_| {}).await
             }
             Ok(()) => kong.arm(&self.environment).await,
             Err(failure) => Err(failure),
@@ -304,7 +305,8 @@ impl<'a> Shell<'a> {
     /// Waits for idle workers of the previous configuration, which exit within a few seconds.
     async fn turned_over(&self) {
         let deadline = tokio::time::Instant::now() + TURNOVER;
-        let lingers = || Tree::of(&self.facts.prefix).is_some_and(|tree| tree.draining().next().is_some());
+        let lingers =
+            || ProcessTree::of(&self.facts.prefix).is_some_and(|tree| tree.draining().next().is_some());
         while lingers() && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(POLL).await;
         }

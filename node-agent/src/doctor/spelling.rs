@@ -2,15 +2,15 @@
 //! or with `_` for `-`.
 #![deny(clippy::disallowed_methods)]
 
-use super::facts::Alike;
+use super::facts::SimilarName;
 
 /// Common prefixes in the names of plugin rocks.
 const ROCKS: [&str; 3] = ["kong-plugin-", "kong-", "lua-kong-"];
 
 /// The name in `names` that `written` most likely means.
-pub fn alike<'a>(written: &str, names: impl IntoIterator<Item = &'a String>) -> Option<Alike> {
+pub fn alike<'a>(written: &str, names: impl IntoIterator<Item = &'a String>) -> Option<SimilarName> {
     let names: Vec<&String> = names.into_iter().filter(|name| *name != written).collect();
-    let found = |name: &&String, same| Alike { name: (*name).clone(), same };
+    let found = |name: &&String, same| SimilarName { name: (*name).clone(), same };
     let plain = plain(written);
     if let Some(name) = names.iter().find(|name| self::plain(name) == plain) {
         return Some(found(name, true));
@@ -76,7 +76,7 @@ mod tests {
             ("stampp", "stamp", false),
             ("rate-limitting", "rate-limiting", false),
         ] {
-            assert_eq!(alike(written, &names), Some(Alike { name: name.into(), same }), "{written}");
+            assert_eq!(alike(written, &names), Some(SimilarName { name: name.into(), same }), "{written}");
         }
         for written in ["ghost", "ack", "kong-plugin-other", "stamp", "stamp-2"] {
             assert_ne!(alike(written, &names).map(|a| a.same), Some(true), "{written}");

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::REFUSED;
 use super::lease::{Lease, holds};
-use super::saved::Bodies;
+use super::saved::SavedEntities;
 use crate::gateway::Gateway;
 
 const SCAN_EVERY: Duration = Duration::from_secs(1);
@@ -26,13 +26,13 @@ const SCAN_SOON: Duration = Duration::from_millis(50);
 /// Runs until `shutdown`.
 pub async fn run(
     gateway: Arc<dyn Gateway>,
-    bodies: Arc<dyn Bodies>,
+    bodies: Arc<dyn SavedEntities>,
     mut accepted: watch::Receiver<Option<NodeSpec>>,
     lease: Lease,
     report: watch::Sender<Option<EntityReport>>,
     shutdown: CancellationToken,
 ) {
-    let mut worker = Worker { gateway, bodies, lease, saved: None, fetched: None };
+    let mut worker = EntityWorker { gateway, bodies, lease, saved: None, fetched: None };
     loop {
         let task = accepted.borrow_and_update().as_ref().and_then(|s| s.task.clone());
         let mut pause = SCAN_EVERY;
@@ -64,9 +64,9 @@ pub async fn run(
     }
 }
 
-struct Worker {
+struct EntityWorker {
     gateway: Arc<dyn Gateway>,
-    bodies: Arc<dyn Bodies>,
+    bodies: Arc<dyn SavedEntities>,
     lease: Lease,
     /// The entities that were saved last, with their digest, so that the next scan does not send them again.
     saved: Option<(Vec<Entity>, Digest)>,
@@ -74,7 +74,7 @@ struct Worker {
     fetched: Option<(EntityTask, BTreeMap<String, Entity>)>,
 }
 
-impl Worker {
+impl EntityWorker {
     fn check(&self) -> Result<(), Failure> {
         holds(&self.lease)
     }

@@ -22,7 +22,7 @@ use crate::entities::lease::Lease;
 use crate::gateway::Gateway;
 use exchange::Exchange;
 pub use question::Questions;
-use round::Worker;
+use round::ConfigWorker;
 
 /// Pause while Kong has everything. Every comparison reads all plugin entities.
 const WATCH_EVERY: Duration = Duration::from_secs(30);
@@ -52,7 +52,7 @@ pub async fn run(
     report: watch::Sender<Option<ConfigReport>>,
     shutdown: CancellationToken,
 ) {
-    let mut worker = Worker::new(gateway, exchange, lease);
+    let mut worker = ConfigWorker::new(gateway, exchange, lease);
     loop {
         let spec = accepted.borrow_and_update().clone();
         let task = spec.as_ref().and_then(|s| s.configs.clone());

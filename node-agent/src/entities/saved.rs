@@ -11,10 +11,10 @@ use kctl_shared::proto::agent::save_entities_message::Part;
 use kctl_shared::proto::agent::{EntityWork, SaveEntitiesHeader, SaveEntitiesMessage};
 use kctl_shared::spec::{Entity, EntityTask, Failure};
 
-use crate::leader::Leader;
+use crate::leader::LeaderClient;
 
 #[async_trait]
-pub trait Bodies: Send + Sync {
+pub trait SavedEntities: Send + Sync {
     /// Saves the entities. Returns once a majority of the members has them.
     async fn save(&self, task: &EntityTask, entities: &[Entity]) -> Result<Digest, Failure>;
 
@@ -22,7 +22,7 @@ pub trait Bodies: Send + Sync {
     async fn fetch(&self, task: &EntityTask) -> Result<Vec<Entity>, Failure>;
 }
 
-impl Leader {
+impl LeaderClient {
     fn work(&self, task: &EntityTask) -> EntityWork {
         EntityWork {
             node: self.node.to_string(),
@@ -32,7 +32,7 @@ impl Leader {
         }
     }
 
-    async fn hand_over(&self, task: &EntityTask, entities: &[Entity]) -> Result<Digest, Fault> {
+    async fn upload(&self, task: &EntityTask, entities: &[Entity]) -> Result<Digest, Fault> {
         let bytes: Bytes = encode(entities)?;
         let header = SaveEntitiesHeader { work: Some(self.work(task)), size: bytes.len() as u64 };
         let chunks = pieces(&bytes).map(|chunk| Part::Chunk(chunk.to_vec()));
@@ -43,7 +43,7 @@ impl Leader {
         digest.parse().map_err(|e| Fault::new(Code::BAD_MESSAGE, format!("digest: {e}")))
     }
 
-    async fn take_back(&self, task: &EntityTask) -> Result<Vec<Entity>, Fault> {
+    async fn download(&self, task: &EntityTask) -> Result<Vec<Entity>, Fault> {
         let fault = |status: tonic::Status| Fault::from_status(&status).0;
         let mut client = self.client().await?;
         let mut stream = client.fetch_entities(self.work(task)).await.map_err(fault)?.into_inner();
@@ -57,12 +57,12 @@ impl Leader {
 }
 
 #[async_trait]
-impl Bodies for Leader {
+impl SavedEntities for LeaderClient {
     async fn save(&self, task: &EntityTask, entities: &[Entity]) -> Result<Digest, Failure> {
-        self.hand_over(task, entities).await.map_err(|f| Failure::new(f.code, f.message))
+        self.upload(task, entities).await.map_err(|f| Failure::new(f.code, f.message))
     }
 
     async fn fetch(&self, task: &EntityTask) -> Result<Vec<Entity>, Failure> {
-        self.take_back(task).await.map_err(|f| Failure::new(f.code, f.message))
+        self.download(task).await.map_err(|f| Failure::new(f.code, f.message))
     }
 }

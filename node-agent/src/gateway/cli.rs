@@ -50,14 +50,14 @@ pub struct Cli {
 }
 
 #[derive(Clone, Debug)]
-pub struct Ended {
+pub struct CommandOutput {
     /// `None` when a signal ended the command.
     pub code: Option<i32>,
     pub stdout: String,
     pub stderr: String,
 }
 
-impl Ended {
+impl CommandOutput {
     pub fn succeeded(&self) -> bool {
         self.code == Some(0)
     }
@@ -79,9 +79,9 @@ impl Ended {
 }
 
 /// Kills the command's whole process group when the command is abandoned.
-struct Group(Option<Pid>);
+struct KongProcessGuard(Option<Pid>);
 
-impl Group {
+impl KongProcessGuard {
     fn end(&mut self) {
         if let Some(group) = self.0.take() {
             // An error means that the group is already empty.
@@ -90,7 +90,7 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for KongProcessGuard {
     fn drop(&mut self) {
         self.end();
     }
@@ -115,7 +115,7 @@ impl Cli {
         args: &[&str],
         environment: &BTreeMap<String, String>,
         limit: Duration,
-    ) -> Result<Ended, Failure> {
+    ) -> Result<CommandOutput, Failure> {
         self.run_in(Path::new("/"), args, environment, limit).await
     }
 
@@ -130,7 +130,7 @@ impl Cli {
         args: &[&str],
         environment: &BTreeMap<String, String>,
         limit: Duration,
-    ) -> Result<Ended, Failure> {
+    ) -> Result<CommandOutput, Failure> {
         self.raise_open_files()?;
         let mut command = Command::new(&self.bin);
         command
@@ -158,7 +158,7 @@ impl Cli {
             command.uid(user).gid(group);
         }
         let child = command.spawn().map_err(|error| self.not_started(&error))?;
-        let mut group = Group(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
+        let mut group = KongProcessGuard(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
         match tokio::time::timeout(limit, wait(child)).await {
             Ok(Ok(ended)) => {
                 // Its daemon, if it started one, is in a session of its own.
@@ -215,11 +215,11 @@ impl Cli {
     }
 }
 
-async fn wait(mut child: Child) -> io::Result<Ended> {
+async fn wait(mut child: Child) -> io::Result<CommandOutput> {
     let stdout = tokio::spawn(read(child.stdout.take()));
     let stderr = tokio::spawn(read(child.stderr.take()));
     let status = child.wait().await?;
-    Ok(Ended { code: status.code(), stdout: settle(stdout).await, stderr: settle(stderr).await })
+    Ok(CommandOutput { code: status.code(), stdout: settle(stdout).await, stderr: settle(stderr).await })
 }
 
 async fn settle(reader: tokio::task::JoinHandle<String>) -> String {

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use kctl_kong_config::declarative::{self, Entities};
-use kctl_kong_config::scope::Part;
+use kctl_kong_config::scope::ScopeKind;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Entity, Failure};
 
@@ -18,14 +18,14 @@ const MAX_BYTES: u64 = 256 << 20;
 
 /// The plugins in a declarative configuration, by name.
 #[derive(Debug, Default)]
-pub struct Declared {
+pub struct DeclarativePlugins {
     /// Where the configuration is, for messages.
     pub place: String,
     pub text: String,
     plugins: Vec<(String, Entity)>,
 }
 
-impl Declared {
+impl DeclarativePlugins {
     /// # Errors
     /// `DECLARATIVE_CONFIG_INVALID`.
     pub fn read(path: &Path) -> Result<Self, Failure> {
@@ -69,7 +69,7 @@ pub fn read_text(path: &Path) -> Result<String, Failure> {
 
 fn entity(all: &Entities, row: &declarative::Entity) -> Entity {
     let scope = all.scope(row);
-    let parts = Part::ALL.into_iter().filter_map(|part| Some((part.as_str(), scope.get(part)?)));
+    let parts = ScopeKind::ALL.into_iter().filter_map(|part| Some((part.as_str(), scope.get(part)?)));
     let (words, targets): (Vec<_>, Vec<_>) =
         parts.map(|(kind, name)| (kind, format!("{kind}={name}"))).unzip();
     Entity {
@@ -91,14 +91,14 @@ mod tests {
             services:\n- name: s\n  plugins:\n  - name: hello\n  routes:\n  - name: r\n    plugins:\n    - name: hello\n      config: {plugins: [{name: not-one}]}\n\
             consumers:\n- username: c\n  plugins:\n  - name: hello\n    route: r\n\
             plugins:\n- name: hello\n- name: cors\n  service: {id: some-id}\n";
-        let declared = Declared::parse(text.into(), String::new()).unwrap();
+        let declared = DeclarativePlugins::parse(text.into(), String::new()).unwrap();
         assert_eq!(declared.names(), ["cors", "hello"].map(str::to_owned).into());
         let hello = declared.of("hello");
         let targets: Vec<&str> = hello.iter().map(|entity| entity.target.as_str()).collect();
         assert_eq!(targets, ["service=s", "route=r", "route=r,consumer=c", ""]);
         assert_eq!(hello[2].scope, "route+consumer");
-        assert!(Declared::parse(String::new(), String::new()).unwrap().names().is_empty());
+        assert!(DeclarativePlugins::parse(String::new(), String::new()).unwrap().names().is_empty());
         let json = r#"{"plugins": [{"name": "hello", "route": "r"}]}"#;
-        assert_eq!(Declared::parse(json.into(), String::new()).unwrap().names().len(), 1);
+        assert_eq!(DeclarativePlugins::parse(json.into(), String::new()).unwrap().names().len(), 1);
     }
 }

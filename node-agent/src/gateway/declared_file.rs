@@ -14,7 +14,7 @@ use crate::durable;
 const STEP: &str = "declarative";
 
 /// A declarative file as it was read.
-pub struct DeclaredFile {
+pub struct DeclarativeFile {
     /// The path in Kong's configuration.
     path: PathBuf,
     /// The file itself, without symbolic links.
@@ -24,12 +24,12 @@ pub struct DeclaredFile {
 }
 
 /// New content beside the file. Dropping it deletes it.
-pub struct Staged<'a> {
-    file: &'a DeclaredFile,
+pub struct StagedFile<'a> {
+    file: &'a DeclarativeFile,
     temporary: PathBuf,
 }
 
-impl DeclaredFile {
+impl DeclarativeFile {
     /// # Errors
     /// `DECLARATIVE_CONFIG_INVALID`, also for a file that cannot be replaced.
     pub fn open(path: PathBuf) -> Result<Self, Failure> {
@@ -56,10 +56,10 @@ impl DeclaredFile {
     }
 
     /// Does everything for a replacement that can fail for lack of room or rights.
-    pub fn stage(&self, text: &str) -> Result<Staged<'_>, Failure> {
+    pub fn stage(&self, text: &str) -> Result<StagedFile<'_>, Failure> {
         let name = self.target.file_name().unwrap_or_default().to_string_lossy();
         let staged =
-            Staged { file: self, temporary: self.target.with_file_name(format!(".{name}.kctl-new")) };
+            StagedFile { file: self, temporary: self.target.with_file_name(format!(".{name}.kctl-new")) };
         let first = self.target.with_file_name(format!("{name}.before-kctl"));
 
         let written = || -> io::Result<()> {
@@ -84,7 +84,7 @@ impl DeclaredFile {
     }
 }
 
-impl Staged<'_> {
+impl StagedFile<'_> {
     /// Replaces the file, unless it has changed since it was read.
     pub fn commit(self) -> Result<(), Failure> {
         let file = self.file;
@@ -98,7 +98,7 @@ impl Staged<'_> {
     }
 }
 
-impl Drop for Staged<'_> {
+impl Drop for StagedFile<'_> {
     fn drop(&mut self) {
         // It is gone after a commit.
         let _ = fs::remove_file(&self.temporary);

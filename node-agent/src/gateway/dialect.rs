@@ -50,7 +50,7 @@ impl YmlKey {
 
 /// How a changed file reaches the workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Takes {
+pub enum ReloadMethod {
     /// `kong prepare`, then `kong reload`: no request is lost.
     Reload,
     /// Only `kong restart`: no command renders the file again while Kong runs.
@@ -59,7 +59,7 @@ pub enum Takes {
 
 /// How a list of plugins can be tested before the running Kong changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trials {
+pub enum PreflightSupport {
     /// `kong config parse`, and a Kong without database in a scratch prefix.
     ParseAndBoot,
     /// A Kong in a scratch prefix, on the node's own database, which it only reads.
@@ -73,8 +73,8 @@ pub enum Trials {
 pub struct Dialect {
     pub version: KongVersion,
     pub grammar: Grammar,
-    pub takes: Takes,
-    pub trials: Trials,
+    pub takes: ReloadMethod,
+    pub trials: PreflightSupport,
     /// File in the prefix with the settings in force; none before 0.9, where nginx reads the node's own file.
     pub armed: Option<&'static str>,
     /// First line of an empty declarative configuration.
@@ -151,13 +151,13 @@ impl Dialect {
         Self {
             version,
             grammar: grammar(version),
-            takes: if since(0, 11, 0) { Takes::Reload } else { Takes::Restart },
+            takes: if since(0, 11, 0) { ReloadMethod::Reload } else { ReloadMethod::Restart },
             trials: if since(1, 1, 0) {
-                Trials::ParseAndBoot
+                PreflightSupport::ParseAndBoot
             } else if since(0, 11, 0) {
-                Trials::BootOnDatabase
+                PreflightSupport::BootOnDatabase
             } else {
-                Trials::None
+                PreflightSupport::None
             },
             armed: if since(0, 10, 0) {
                 Some(".kong_env")

@@ -11,7 +11,7 @@ const MAX_READ: u64 = 8 << 20;
 
 /// An error in the log, with Kong's own message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub enum LoggedError {
     /// The master discarded the new configuration.
     InitFailed(String),
     /// nginx rejected its configuration.
@@ -53,7 +53,7 @@ impl ErrorLog {
     }
 
     /// The errors that were logged since the last call.
-    pub fn poll(&mut self) -> Vec<Finding> {
+    pub fn poll(&mut self) -> Vec<LoggedError> {
         self.files
             .iter_mut()
             .flat_map(|file| findings(&String::from_utf8_lossy(&file.read(MAX_READ))))
@@ -72,7 +72,7 @@ fn begins_entry(line: &str) -> bool {
         && line.get(20..21) == Some("[")
 }
 
-fn findings(text: &str) -> Vec<Finding> {
+fn findings(text: &str) -> Vec<LoggedError> {
     entries(text).filter_map(finding).collect()
 }
 
@@ -94,20 +94,20 @@ pub(crate) fn entries(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-pub(crate) fn finding(entry: &str) -> Option<Finding> {
+pub(crate) fn finding(entry: &str) -> Option<LoggedError> {
     let says = |part: &str| entry.contains(part);
     if says("init_by_lua error: ") {
-        Some(Finding::InitFailed(kong_messages::sentence(entry)))
+        Some(LoggedError::InitFailed(kong_messages::sentence(entry)))
     } else if says("worker initialization error: ") || says("init_worker_by_lua error: ") {
-        Some(Finding::WorkerInit(kong_messages::sentence(entry)))
+        Some(LoggedError::WorkerInit(kong_messages::sentence(entry)))
     } else if says("unsafe request processing due to earlier initialization errors") {
-        Some(Finding::Unsafe(in_brackets(entry)))
+        Some(LoggedError::Unsafe(in_brackets(entry)))
     } else if says(" [emerg] ") {
         let words =
             entry.split_once("#0: ").or_else(|| entry.split_once("[emerg] ")).map_or(entry, |(_, rest)| rest);
-        Some(Finding::Emergency(kong_messages::sentence(words)))
+        Some(LoggedError::Emergency(kong_messages::sentence(words)))
     } else if says("lua entry thread aborted: runtime error: ") {
-        Some(Finding::Runtime(kong_messages::sentence(entry)))
+        Some(LoggedError::Runtime(kong_messages::sentence(entry)))
     } else {
         None
     }
@@ -133,8 +133,8 @@ mod tests {
     const REFUSED: &str = "2026/11/21 00:42:05 [error] 9037#0: init_by_lua error: /k/kong/init.lua:708: error loading plugin schemas: on \
         plugin 'absent': absent plugin is enabled but not installed;\nno plugin found\nstack traceback:\n\t[C]: in function 'assert'\n";
 
-    fn words() -> Finding {
-        Finding::InitFailed(
+    fn words() -> LoggedError {
+        LoggedError::InitFailed(
             "error loading plugin schemas: on plugin 'absent': absent plugin is enabled but not installed; no plugin found".into(),
         )
     }
@@ -178,17 +178,20 @@ mod tests {
             \"broken\": /x/kong/plugins/broken/handler.lua:2: boom), client: 127.0.0.1, server: kong_admin, request: \"GET / HTTP/1.1\"\n";
         assert_eq!(
             findings(unsafe_line),
-            [Finding::Unsafe(
+            [LoggedError::Unsafe(
                 "failed to execute the \"init_worker\" handler for plugin \"broken\": /x/kong/plugins/broken/handler.lua:2: boom".into()
             )]
         );
         let emerg = "2026/11/21 02:27:17 [emerg] 12610#0: bind() to 127.0.0.1:80 failed (98: Address already in use)\n";
         assert_eq!(
             findings(emerg),
-            [Finding::Emergency("bind() to 127.0.0.1:80 failed (98: Address already in use)".into())]
+            [LoggedError::Emergency("bind() to 127.0.0.1:80 failed (98: Address already in use)".into())]
         );
         let thrown = "2026/11/21 02:27:17 [error] 12610#0: init_worker_by_lua error: /k/kong/db/dao/plugins.lua:84: attempt to compare \
             number with string\nstack traceback:\n\t[C]: in function 'sort'\n";
-        assert_eq!(findings(thrown), [Finding::WorkerInit("attempt to compare number with string".into())]);
+        assert_eq!(
+            findings(thrown),
+            [LoggedError::WorkerInit("attempt to compare number with string".into())]
+        );
     }
 }

@@ -12,7 +12,7 @@ use super::admin_api::DataPlane;
 
 /// By the id of the data plane.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Followers(BTreeMap<String, Baseline>);
+pub struct PlaneBaselines(BTreeMap<String, Baseline>);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Baseline {
@@ -21,7 +21,7 @@ struct Baseline {
     entities: Option<String>,
 }
 
-impl Followers {
+impl PlaneBaselines {
     fn baseline(&self, plane: &DataPlane) -> Option<&Baseline> {
         self.0.get(&plane.id).filter(|baseline| baseline.config_hash == plane.config_hash)
     }
@@ -74,13 +74,13 @@ mod tests {
         DataPlane { id, name, config_hash: hash.to_owned(), silent_for, incompatible }
     }
 
-    fn is_late(known: &Followers, plane: DataPlane, entities: &str) -> bool {
+    fn is_late(known: &PlaneBaselines, plane: DataPlane, entities: &str) -> bool {
         !known.late(vec![plane], entities.to_owned()).is_empty()
     }
 
     #[test]
     fn a_data_plane_is_late_until_it_moves_or_the_write_is_undone() {
-        let known = Followers::default().before_write(&[plane("1")], "old".into());
+        let known = PlaneBaselines::default().before_write(&[plane("1")], "old".into());
         assert!(is_late(&known, plane("1"), "new"));
         assert!(!is_late(&known, plane("2"), "new"));
 
@@ -94,10 +94,10 @@ mod tests {
         let refusing = DataPlane { incompatible: Some("plugin_set_incompatible".into()), ..plane("1") };
         let cut_off = DataPlane { silent_for: Duration::from_secs(75), ..plane("1") };
         for behind in [refusing.clone(), cut_off, plane("000")] {
-            assert!(is_late(&Followers::default(), behind, "new"));
+            assert!(is_late(&PlaneBaselines::default(), behind, "new"));
         }
 
-        let known = Followers::default().before_write(std::slice::from_ref(&refusing), "new".into());
+        let known = PlaneBaselines::default().before_write(std::slice::from_ref(&refusing), "new".into());
         assert!(is_late(&known, refusing, "old"));
         assert!(!is_late(&known, plane("1"), "old"));
     }

@@ -26,29 +26,30 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
-use kctl_kong_config::exchange::{Kong as Configuration, Needs};
+use kctl_kong_config::exchange::{KongSnapshot as Configuration, Needs};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
-use kctl_shared::served::Answers;
+use kctl_shared::served::ResponseCounts;
 use kctl_shared::spec::{Entity, Failure, LatePlane};
 use tokio::sync::Mutex;
 
 use super::admin_api::{AdminApi, Credentials};
 use super::cli::Cli;
-use super::conf::effective::Inferred;
+use super::conf::effective::EnvironmentCache;
 use super::conf::file::{self, ConfFile};
-use super::conf::kong_conf::{Change, OurPath};
+use super::conf::kong_conf::{ConfChange, ManagedLuaPath};
 use super::conf::kong_env::KongEnv;
-use super::dialect::Takes;
+use super::dialect::ReloadMethod;
 use super::locate;
-use super::preflight::Stored;
-use super::process::{self, Tree};
-use super::record::Record;
+use super::preflight::ExistingConfigs;
+use super::process::{self, ProcessTree};
+use super::record::AdapterStateFile;
 use super::working_directory;
 use super::{
-    Counting, EnactError, Gateway, KongObserved, Preflight, Progress, TrafficSample, Wanted, scratch,
+    CountPrecision, EnactError, Gateway, KongObservation, Preflight, Progress, TrafficSample, WantedPlugins,
+    scratch,
 };
 use detach::POSTED;
 
@@ -107,15 +108,15 @@ impl Default for Limits {
 pub struct Kong {
     config: KongConfig,
     limits: Limits,
-    ours: OurPath,
-    inferred: Inferred,
-    record: Record,
-    known: dialect::Known,
-    following: detach::Following,
-    readable: declare::Readable,
-    directory: working_directory::Remembered,
+    ours: ManagedLuaPath,
+    inferred: EnvironmentCache,
+    record: AdapterStateFile,
+    known: dialect::DialectCache,
+    following: detach::DetachWatches,
+    readable: declare::PluginNamesCache,
+    directory: working_directory::WorkingDirCache,
     sampler: Mutex<traffic::Sampler>,
-    migrating: migrate::Migrating,
+    migrating: migrate::MigrationCache,
     obstacle: down::Obstacle,
     /// The last change was the first on this node, and Kong's start command was not visible.
     start_unseen: AtomicBool,
@@ -136,19 +137,20 @@ impl Kong {
 
     /// For use beside an agent that may be working on the same node: does not delete that agent's temporary files.
     pub fn beside(config: KongConfig, limits: Limits) -> Self {
-        let (ours, record) = (OurPath::new(&config.lua_dir), Record::open(&config.state_dir));
+        let (ours, record) =
+            (ManagedLuaPath::new(&config.lua_dir), AdapterStateFile::open(&config.state_dir));
         Self {
             config,
             limits,
             ours,
-            inferred: Inferred::default(),
+            inferred: EnvironmentCache::default(),
             record,
-            known: dialect::Known::default(),
-            following: detach::Following::default(),
-            readable: declare::Readable::default(),
-            directory: working_directory::Remembered::default(),
+            known: dialect::DialectCache::default(),
+            following: detach::DetachWatches::default(),
+            readable: declare::PluginNamesCache::default(),
+            directory: working_directory::WorkingDirCache::default(),
             sampler: Mutex::default(),
-            migrating: migrate::Migrating::default(),
+            migrating: migrate::MigrationCache::default(),
             obstacle: down::Obstacle::default(),
             start_unseen: AtomicBool::default(),
             changing: Mutex::default(),
@@ -179,7 +181,7 @@ impl Kong {
             return KongEnv::of(&self.conf()?, self.prefix(), dialect);
         }
         KongEnv::read(self.prefix(), &dialect).or_else(|failure| match failure.code {
-            Code::NOT_PREPARED if Tree::of(self.prefix()).is_some() => {
+            Code::NOT_PREPARED if ProcessTree::of(self.prefix()).is_some() => {
                 KongEnv::from_file(self.record.kept_armed(), &dialect).map_err(|_| failure)
             }
             _ => Err(failure),
@@ -187,7 +189,7 @@ impl Kong {
     }
 
     /// Kong's command line, with the user and the limits that this prefix needs.
-    fn cli(&self, armed: Option<&KongEnv>, tree: Option<&Tree>) -> Result<Cli, Failure> {
+    fn cli(&self, armed: Option<&KongEnv>, tree: Option<&ProcessTree>) -> Result<Cli, Failure> {
         let me = rustix::process::geteuid().as_raw();
         let user = match armed {
             Some(armed) if armed.owner.0 != me && me == 0 => Some(armed.owner),
@@ -234,7 +236,7 @@ impl Kong {
     ///
     /// # Errors
     /// `NGINX_UNSUPPORTED`, and those of the editor.
-    fn edit(&self, conf: &ConfFile, change: &Change) -> Result<Vec<u8>, Failure> {
+    fn edit(&self, conf: &ConfFile, change: &ConfChange) -> Result<Vec<u8>, Failure> {
         let dialect = self.dialect();
         let first = change.nginx.iter().flatten().next();
         if let (false, Some(setting)) = (dialect.injects(), first) {
@@ -248,7 +250,7 @@ impl Kong {
     }
 
     /// nginx settings that kctl manages: wanted now, proven before, or in one of kctl's lines.
-    fn own_nginx(&self, conf: &ConfFile, wanted: &Wanted) -> BTreeSet<NginxSetting> {
+    fn own_nginx(&self, conf: &ConfFile, wanted: &WantedPlugins) -> BTreeSet<NginxSetting> {
         let mut ours: BTreeSet<_> = &conf.conf.nginx() - &conf.conf.users_nginx();
         ours.extend(wanted.nginx());
         ours.extend(self.record.memory().proof.map(|proof| proof.wanted.nginx()).unwrap_or_default());
@@ -257,14 +259,14 @@ impl Kong {
 
     /// Whether Kong restarts to load a change.
     fn restarts(&self) -> bool {
-        self.config.apply == Apply::Restart || self.dialect().takes == Takes::Restart
+        self.config.apply == Apply::Restart || self.dialect().takes == ReloadMethod::Restart
     }
 }
 
 /// The edit that makes the configuration file match `wanted`.
-fn change_for(wanted: &Wanted) -> Change {
+fn change_for(wanted: &WantedPlugins) -> ConfChange {
     let names = |set: &BTreeSet<PluginName>| set.iter().map(ToString::to_string).collect();
-    Change {
+    ConfChange {
         add: wanted.listed.keys().map(ToString::to_string).collect(),
         remove: names(&wanted.unlisted),
         generation: wanted.generation.clone(),
@@ -275,34 +277,36 @@ fn change_for(wanted: &Wanted) -> Change {
 #[async_trait]
 impl Gateway for Kong {
     fn old_workers(&self) -> u32 {
-        let count = Tree::of(self.prefix()).map_or(0, |tree| tree.draining().count());
+        let count = ProcessTree::of(self.prefix()).map_or(0, |tree| tree.draining().count());
         u32::try_from(count).unwrap_or(u32::MAX)
     }
 
-    async fn observe(&self) -> KongObserved {
+    async fn observe(&self) -> KongObservation {
         self.observed().await
     }
 
-    async fn proven(&self, wanted: &Wanted) -> Result<(), Failure> {
+    async fn proven(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         self.ask_version().await?;
         self.proven_now(wanted).await
     }
 
-    async fn preflight(&self, wanted: &Wanted, how: Preflight) -> Result<(), Failure> {
+    async fn preflight(&self, wanted: &WantedPlugins, how: Preflight) -> Result<(), Failure> {
         self.tried(wanted, how, None).await
     }
 
     async fn preflight_upgrade(
         &self,
-        wanted: &Wanted,
+        wanted: &WantedPlugins,
         how: Preflight,
         plugin: &PluginName,
         secrets: &BTreeSet<String>,
     ) -> Result<(), Failure> {
         let stored = match self.entities_api() {
-            Ok(api) if how.max(self.config.preflight) == Preflight::Boot => {
-                Some(Stored { entities: api.entities(plugin).await?, secrets: secrets.clone(), owner: api })
-            }
+            Ok(api) if how.max(self.config.preflight) == Preflight::Boot => Some(ExistingConfigs {
+                entities: api.entities(plugin).await?,
+                secrets: secrets.clone(),
+                owner: api,
+            }),
             _ => None,
         };
         self.tried(wanted, how, stored.as_ref()).await
@@ -310,21 +314,21 @@ impl Gateway for Kong {
 
     async fn preflight_start(
         &self,
-        wanted: &Wanted,
+        wanted: &WantedPlugins,
         how: Preflight,
         plugin: &PluginName,
     ) -> Result<(), Failure> {
         self.tried_for_start(wanted, plugin, how).await.map(drop)
     }
 
-    async fn arrange_start(&self, wanted: &Wanted, plugin: &PluginName) -> Result<(), Failure> {
+    async fn arrange_start(&self, wanted: &WantedPlugins, plugin: &PluginName) -> Result<(), Failure> {
         self.arrange_plugin(wanted, plugin).await
     }
 
     async fn enact(
         &self,
-        wanted: &Wanted,
-        before: &Wanted,
+        wanted: &WantedPlugins,
+        before: &WantedPlugins,
         progress: Progress<'_>,
     ) -> Result<(), EnactError> {
         let _one = self.changing.lock().await;
@@ -332,10 +336,10 @@ impl Gateway for Kong {
         self.enact_now(wanted, before, progress).await
     }
 
-    async fn put_back(&self, before: &Wanted, progress: Progress<'_>) -> Result<(), Failure> {
+    async fn roll_back(&self, before: &WantedPlugins, progress: Progress<'_>) -> Result<(), Failure> {
         let _one = self.changing.lock().await;
         self.ask_version().await?;
-        self.put_back_now(before, progress).await
+        self.roll_back_now(before, progress).await
     }
 
     async fn scan(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure> {
@@ -408,11 +412,11 @@ impl Gateway for Kong {
         self.entities_api()?.delete(id).await
     }
 
-    async fn answers(&self) -> Option<Answers> {
+    async fn answers(&self) -> Option<ResponseCounts> {
         self.counted().await
     }
 
-    async fn traffic(&self, counting: Counting) -> Option<TrafficSample> {
+    async fn traffic(&self, counting: CountPrecision) -> Option<TrafficSample> {
         self.sampled(counting).await
     }
 

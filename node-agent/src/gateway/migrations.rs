@@ -11,7 +11,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use tokio::time::Instant;
 
-use super::cli::{Cli, Ended};
+use super::cli::{Cli, CommandOutput};
 use super::conf::effective::Environment;
 use super::conf::node_conf::NodeConf;
 use super::dialect::Dialect;
@@ -29,14 +29,14 @@ type Names = BTreeMap<String, String>;
 
 /// What `kong migrations list` shows as left to do.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Outstanding {
+pub struct DueMigrations {
     /// `up` runs them. Until then, Kong neither starts nor reloads.
     new: Names,
     /// `finish` runs their second part.
     pending: Names,
 }
 
-impl Outstanding {
+impl DueMigrations {
     /// Reads the text, because the exit code hides new migrations if there are pending ones too.
     pub fn parse(listed: &str) -> Self {
         let section = |title: &str| {
@@ -133,18 +133,18 @@ impl Migrations<'_> {
     }
 
     /// Returns an error in the middle of an upgrade of Kong.
-    fn kong_is_migrated(&self, left: &Outstanding) -> Result<(), Failure> {
+    fn kong_is_migrated(&self, left: &DueMigrations) -> Result<(), Failure> {
         let custom = custom_plugins(self.conf, &self.dialect)?;
         let kongs = |names, verb| Some(not_ours(&named(names, |name| !custom.contains(name))?, verb));
         kongs(&left.pending, "finish").or_else(|| kongs(&left.new, "up")).map_or(Ok(()), Err)
     }
 
-    async fn list(&self) -> Result<Outstanding, Failure> {
+    async fn list(&self) -> Result<DueMigrations, Failure> {
         let ended = self.run("list", &self.environment).await?;
-        let left = Outstanding::parse(&ended.stdout);
+        let left = DueMigrations::parse(&ended.stdout);
         match ended.code {
             Some(0) => Ok(left),
-            Some(4 | 5) if left != Outstanding::default() => Ok(left),
+            Some(4 | 5) if left != DueMigrations::default() => Ok(left),
             _ => Err(failed(&ended)),
         }
     }
@@ -157,7 +157,7 @@ impl Migrations<'_> {
     }
 
     /// Uses a scratch prefix. In the real one, Kong would read the rendered settings instead of the file.
-    async fn run(&self, verb: &str, environment: &Environment) -> Result<Ended, Failure> {
+    async fn run(&self, verb: &str, environment: &Environment) -> Result<CommandOutput, Failure> {
         let scratch = Scratch::new(self.prefix, self.cli.user)?;
         let (conf, there) = (scratch.write("kong.conf", self.conf)?, scratch.prefix());
         let args = ["migrations", verb, "-c", &*conf.to_string_lossy(), "-p", &*there.to_string_lossy()];
@@ -173,7 +173,7 @@ fn not_ours(names: &str, verb: &str) -> Failure {
     Failure::new(NOT_OURS, message)
 }
 
-fn failed(ended: &Ended) -> Failure {
+fn failed(ended: &CommandOutput) -> Failure {
     let words = ended.words();
     // Kong reports faulty SQL as an error of its database too.
     let is_unreachable =

@@ -14,19 +14,19 @@ use std::time::Duration;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use stored::CONFIG_BREAKS;
-pub use stored::Stored;
+pub use stored::ExistingConfigs;
 
 use super::Preflight;
 use super::admin_api::AdminApi;
-use super::cli::{Cli, Ended, Template};
+use super::cli::{Cli, CommandOutput, Template};
 use super::conf::effective::Environment;
 use super::conf::node_conf::NodeConf;
-use super::dialect::{Dialect, Trials};
-use super::error_log::{ErrorLog, Finding};
+use super::dialect::{Dialect, PreflightSupport};
+use super::error_log::{ErrorLog, LoggedError};
 use super::isolation;
 use super::kong_messages::{self, quote};
 use super::listen::Endpoint;
-use super::process::Tree;
+use super::process::ProcessTree;
 use super::resolve;
 use super::scratch::{Scratch, free_ports};
 
@@ -53,7 +53,7 @@ pub struct Trial<'a> {
     /// The declarative configuration of a node without a database.
     pub declared: Option<&'a Path>,
     /// Configurations of the plugin that is being upgraded. A started scratch Kong checks them against its schema.
-    pub stored: Option<&'a Stored>,
+    pub stored: Option<&'a ExistingConfigs>,
 }
 
 impl Trial<'_> {
@@ -82,7 +82,7 @@ impl Trial<'_> {
     /// Kong's message, with a code that names the cause.
     pub async fn load(&self, conf: &[u8]) -> Result<(), Failure> {
         let environment = resolve::spelled_out(self.environment, conf, self.dialect.grammar, self.directory);
-        if self.dialect.trials == Trials::BootOnDatabase {
+        if self.dialect.trials == PreflightSupport::BootOnDatabase {
             return self.boot(conf, &environment).await;
         }
         let mut parsed = self.parse(conf, &environment, self.declared).await?;
@@ -179,7 +179,7 @@ impl Trial<'_> {
         let prefix = scratch.prefix();
         let ports @ [admin, status, proxy, stream] = free_ports()?;
         let mut environment = environment.clone();
-        if self.dialect.trials == Trials::BootOnDatabase {
+        if self.dialect.trials == PreflightSupport::BootOnDatabase {
             environment.extend(beside(proxy));
         } else {
             environment.extend(isolated());
@@ -243,7 +243,7 @@ impl Trial<'_> {
                 Ok(_) => return Ok(()),
                 Err(failure) if failure.code == Code::ADMIN_API_REFUSED => return Ok(()),
                 Err(failure) if failure.code != Code::ADMIN_API_UNREACHABLE => return Err(failure),
-                Err(_) if Tree::of(prefix).is_none() => {
+                Err(_) if ProcessTree::of(prefix).is_none() => {
                     let message =
                         "Kong exited without a message while it loaded this list; a plugin may call os.exit";
                     return Err(Failure::new(Code::PREFLIGHT_FAILED, message));
@@ -255,7 +255,7 @@ impl Trial<'_> {
     }
 }
 
-fn succeeded(ended: &Ended) -> Result<(), Failure> {
+fn succeeded(ended: &CommandOutput) -> Result<(), Failure> {
     if ended.succeeded() {
         return Ok(());
     }
@@ -266,13 +266,13 @@ fn succeeded(ended: &Ended) -> Result<(), Failure> {
 }
 
 /// The first error of a worker that failed to initialize, or of a master that rejected its configuration.
-pub fn crippled(findings: &[Finding]) -> Option<Failure> {
+pub fn crippled(findings: &[LoggedError]) -> Option<Failure> {
     findings.iter().find_map(|finding| match finding {
-        Finding::InitFailed(words) => {
+        LoggedError::InitFailed(words) => {
             Some(Failure::new(kong_messages::load_failure_code(words, Code::RELOAD_NOT_TAKEN), quote(words)))
         }
-        Finding::Emergency(words) => Some(Failure::new(Code::RELOAD_NOT_TAKEN, quote(words))),
-        Finding::WorkerInit(words) | Finding::Unsafe(words) => {
+        LoggedError::Emergency(words) => Some(Failure::new(Code::RELOAD_NOT_TAKEN, quote(words))),
+        LoggedError::WorkerInit(words) | LoggedError::Unsafe(words) => {
             let code = if words.contains("is in use but not enabled") {
                 Code::IN_USE_NOT_ENABLED
             } else {
@@ -280,15 +280,15 @@ pub fn crippled(findings: &[Finding]) -> Option<Failure> {
             };
             Some(Failure::new(code, quote(words)))
         }
-        Finding::Runtime(_) => None,
+        LoggedError::Runtime(_) => None,
     })
 }
 
 /// The cause when the Admin API answers 500. Later requests log only that loading failed before; those lines are
 /// skipped.
-pub fn runtime(finding: &Finding) -> Option<String> {
+pub fn runtime(finding: &LoggedError) -> Option<String> {
     match finding {
-        Finding::Runtime(words) if !words.contains("loop or previous error") => Some(words.clone()),
+        LoggedError::Runtime(words) if !words.contains("loop or previous error") => Some(words.clone()),
         _ => None,
     }
 }
@@ -326,7 +326,7 @@ fn alone(admin: u16, status: u16, dialect: &Dialect) -> Environment {
         ("ADMIN_ERROR_LOG", "logs/error.log"),
         ("STATUS_ERROR_LOG", "logs/error.log"),
     ]);
-    if dialect.trials != Trials::BootOnDatabase {
+    if dialect.trials != PreflightSupport::BootOnDatabase {
         environment.insert("KONG_PROXY_LISTEN".into(), "off".into());
     }
     environment.insert("KONG_ADMIN_LISTEN".into(), format!("127.0.0.1:{admin}"));

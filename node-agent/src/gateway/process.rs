@@ -32,7 +32,7 @@ pub struct Worker {
 
 /// A running master and its children.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tree {
+pub struct ProcessTree {
     pub master: ProcessId,
     /// Stopped by a signal or a tracer.
     pub stopped: bool,
@@ -41,7 +41,7 @@ pub struct Tree {
     pub starting: usize,
 }
 
-impl Tree {
+impl ProcessTree {
     /// The processes of the Kong that runs in `prefix`; `None` when no master runs.
     pub fn of(prefix: &Path) -> Option<Self> {
         let master = by_pid_file(prefix).or_else(|| by_title(prefix))?;

@@ -16,9 +16,9 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 use serde::{Deserialize, Serialize};
 
-use super::Wanted;
+use super::WantedPlugins;
 use super::error_log::LogMark;
-use super::process::{self, ProcessId, Tree};
+use super::process::{self, ProcessId, ProcessTree};
 use crate::durable::{Replacement, replace, replace_all};
 
 /// Number of reloads that are remembered. Older ones have no workers left in practice.
@@ -27,7 +27,7 @@ const MAX_LOADS: usize = 64;
 const KEEP: &str = "kong.keep-armed";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Memory {
+pub struct AdapterState {
     boot: String,
     master: Option<ProcessId>,
     /// In order. The first one is what the master had when the agent found it.
@@ -37,7 +37,7 @@ pub struct Memory {
     /// Where the error logs ended before the latest reload.
     log: Vec<LogMark>,
     /// An edit that is neither proven nor rolled back.
-    pub pending: Option<Pending>,
+    pub pending: Option<PendingEdit>,
     /// A restart was begun and nothing was proven since.
     #[serde(default)]
     restarting: bool,
@@ -63,13 +63,13 @@ struct Load {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Proof {
-    pub wanted: Wanted,
+    pub wanted: WantedPlugins,
     pub workers: BTreeSet<ProcessId>,
 }
 
 /// Names that an edit by the agent added to the directive or removed from it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Pending {
+pub struct PendingEdit {
     pub added: BTreeSet<String>,
     pub removed: BTreeSet<String>,
     /// The master that ran during the edit.
@@ -77,9 +77,9 @@ pub struct Pending {
     pub master: Option<ProcessId>,
 }
 
-impl Memory {
+impl AdapterState {
     /// Forgets everything about another master. The edit in progress stays, because files outlive processes.
-    fn about(&mut self, tree: &Tree, armed: Option<PathBuf>) {
+    fn about(&mut self, tree: &ProcessTree, armed: Option<PathBuf>) {
         let boot = process::boot_id();
         if self.boot != boot || self.master != Some(tree.master) {
             let loads = vec![Load { generation: armed, sent: 0, proven: Some(0) }];
@@ -101,37 +101,42 @@ impl Memory {
     }
 
     /// Where the logs of this master ended before its latest reload, or before its start.
-    pub fn log_of(&self, tree: &Tree) -> &[LogMark] {
+    pub fn log_of(&self, tree: &ProcessTree) -> &[LogMark] {
         if self.master == Some(tree.master) { &self.log } else { &self.start_log }
     }
 
     /// The template of the last reload or restart, unless others have started Kong since.
-    pub fn template(self, tree: Option<&Tree>) -> Option<PathBuf> {
+    pub fn template(self, tree: Option<&ProcessTree>) -> Option<PathBuf> {
         self.template.filter(|_| self.restarting || tree.is_none_or(|tree| self.master == Some(tree.master)))
     }
 
     /// Whether all workers that take new connections were proven to match `wanted`.
-    pub fn covers(&self, wanted: &Wanted, tree: &Tree) -> bool {
+    pub fn covers(&self, wanted: &WantedPlugins, tree: &ProcessTree) -> bool {
         self.proof_of(tree).is_some_and(|proof| proof.wanted == *wanted)
     }
 
     /// The release of a plugin that this master was last proven to have loaded from `generation`. Workers that replaced
     /// dead ones since then have loaded the same.
-    pub fn loaded(&self, plugin: &PluginName, generation: Option<&Path>, tree: &Tree) -> Option<Digest> {
+    pub fn loaded(
+        &self,
+        plugin: &PluginName,
+        generation: Option<&Path>,
+        tree: &ProcessTree,
+    ) -> Option<Digest> {
         let proof = self.proof.as_ref().filter(|_| self.master == Some(tree.master))?;
         let same_place = proof.wanted.generation.as_deref() == generation;
         proof.wanted.listed.get(plugin).filter(|_| same_place).map(|release| release.digest)
     }
 
     /// The last proof, if it covers all workers that take new connections.
-    pub fn proof_of(&self, tree: &Tree) -> Option<&Proof> {
+    pub fn proof_of(&self, tree: &ProcessTree) -> Option<&Proof> {
         let proof = self.proof.as_ref().filter(|_| self.master == Some(tree.master))?;
         tree.serving().all(|worker| proof.workers.contains(&worker)).then_some(proof)
     }
 
     /// Generations that the workers of `tree` may have loaded. For workers in the proof, this is the proven one. For
     /// others, it is the last one proven before their start, and every one sent between that proof and their start.
-    fn generations_of(&self, tree: &Tree) -> BTreeSet<PathBuf> {
+    fn generations_of(&self, tree: &ProcessTree) -> BTreeSet<PathBuf> {
         let mut found = BTreeSet::new();
         for worker in &tree.workers {
             if let Some(proof) = self.proof.as_ref().filter(|proof| proof.workers.contains(&worker.id)) {
@@ -148,15 +153,15 @@ impl Memory {
     }
 }
 
-/// [`Memory`] in a file that is replaced as a whole.
+/// [`AdapterState`] in a file that is replaced as a whole.
 #[derive(Debug)]
-pub struct Record {
+pub struct AdapterStateFile {
     path: PathBuf,
     armed: PathBuf,
-    memory: Mutex<Memory>,
+    memory: Mutex<AdapterState>,
 }
 
-impl Record {
+impl AdapterStateFile {
     /// Reads the record. Starts an empty one if it cannot be read.
     pub fn open(state_dir: &Path) -> Self {
         let path = state_dir.join("kong.json");
@@ -182,7 +187,7 @@ impl Record {
         &self.armed
     }
 
-    pub fn memory(&self) -> Memory {
+    pub fn memory(&self) -> AdapterState {
         self.lock().clone()
     }
 
@@ -190,7 +195,7 @@ impl Record {
     /// read from any of `everything`.
     pub fn old_generations(
         &self,
-        tree: &Tree,
+        tree: &ProcessTree,
         everything: impl Iterator<Item = PathBuf>,
     ) -> BTreeSet<PathBuf> {
         let memory = self.lock();
@@ -203,9 +208,9 @@ impl Record {
 
     /// Records an edit before it is made. Also copies what the edit and the `prepare` after it overwrite: the former
     /// text of the file (to the path in `backup`) and the `.kong_env` at `armed`.
-    pub fn intend(
+    pub fn record_intent(
         &self,
-        pending: Pending,
+        pending: PendingEdit,
         backup: Option<(&Path, &[u8])>,
         armed: Option<&Path>,
     ) -> Result<(), Failure> {
@@ -228,7 +233,7 @@ impl Record {
     /// Records a HUP with this configuration before it is sent.
     pub fn sending(
         &self,
-        tree: &Tree,
+        tree: &ProcessTree,
         before: Option<PathBuf>,
         generation: Option<PathBuf>,
         log: Vec<LogMark>,
@@ -257,14 +262,14 @@ impl Record {
             let boot = process::boot_id();
             if memory.boot != boot {
                 let (pending, migrating) = (memory.pending.take(), memory.migrating);
-                *memory = Memory { boot, pending, migrating, ..Memory::default() };
+                *memory = AdapterState { boot, pending, migrating, ..AdapterState::default() };
             }
             memory.restarting = true;
         })
     }
 
     /// Records that the running workers are proven to match `wanted`.
-    pub fn proven(&self, tree: &Tree, wanted: &Wanted) -> Result<(), Failure> {
+    pub fn proven(&self, tree: &ProcessTree, wanted: &WantedPlugins) -> Result<(), Failure> {
         let proof = Proof { wanted: wanted.clone(), workers: tree.serving().collect() };
         let memory = self.memory();
         if memory.proof.as_ref() == Some(&proof) && memory.pending.is_none() && !memory.restarting {
@@ -282,7 +287,7 @@ impl Record {
     }
 
     /// Records that the edit in progress was undone before the running Kong changed.
-    pub fn taken_back(&self) -> Result<(), Failure> {
+    pub fn edit_rolled_back(&self) -> Result<(), Failure> {
         self.change("kong.taken-back", |memory| memory.pending = None)
     }
 
@@ -291,7 +296,7 @@ impl Record {
         self.change("kong.migrating", |memory| memory.migrating = migrating)
     }
 
-    fn change(&self, step: &'static str, change: impl FnOnce(&mut Memory)) -> Result<(), Failure> {
+    fn change(&self, step: &'static str, change: impl FnOnce(&mut AdapterState)) -> Result<(), Failure> {
         self.change_beside(step, &[], change)
     }
 
@@ -299,7 +304,7 @@ impl Record {
         &self,
         step: &'static str,
         beside: &[Replacement<'_>],
-        change: impl FnOnce(&mut Memory),
+        change: impl FnOnce(&mut AdapterState),
     ) -> Result<(), Failure> {
         let mut memory = self.lock();
         change(&mut memory);
@@ -308,7 +313,7 @@ impl Record {
         replace_all(&[&[own], beside].concat()).map_err(|error| not_written(&self.path, &error))
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Memory> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, AdapterState> {
         self.memory.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
@@ -325,12 +330,12 @@ mod tests {
     use crate::gateway::process::Worker;
     use kctl_shared::spec::ReleaseRef;
 
-    fn tree(workers: &[(i32, u64, bool)]) -> Tree {
+    fn tree(workers: &[(i32, u64, bool)]) -> ProcessTree {
         let worker = |&(pid, started, draining): &(i32, u64, bool)| Worker {
             id: ProcessId { pid, started },
             draining,
         };
-        Tree {
+        ProcessTree {
             master: ProcessId { pid: 1, started: 5 },
             stopped: false,
             workers: workers.iter().map(worker).collect(),
@@ -341,14 +346,14 @@ mod tests {
     #[test]
     fn old_workers_keep_every_generation_that_they_may_have_loaded() {
         let load = |n: u64, sent, proven| Load { generation: Some(format!("/g/{n}").into()), sent, proven };
-        let memory = Memory {
+        let memory = AdapterState {
             loads: vec![
                 load(1, 0, Some(0)),
                 load(2, 100, Some(110)),
                 load(3, 200, None),
                 load(4, 300, Some(310)),
             ],
-            ..Memory::default()
+            ..AdapterState::default()
         };
         let of = |started| memory.generations_of(&tree(&[(2, started, true)]));
         let names =
@@ -363,28 +368,28 @@ mod tests {
     #[test]
     fn a_proof_covers_only_the_workers_in_it() {
         let dir = tempfile::tempdir().unwrap();
-        let record = Record::open(dir.path());
-        let (first, wanted) = (tree(&[(2, 50, false), (3, 50, false)]), Wanted::default());
-        let pending = Pending { added: BTreeSet::from(["a".into()]), ..Pending::default() };
-        record.intend(pending, None, None).unwrap();
+        let record = AdapterStateFile::open(dir.path());
+        let (first, wanted) = (tree(&[(2, 50, false), (3, 50, false)]), WantedPlugins::default());
+        let pending = PendingEdit { added: BTreeSet::from(["a".into()]), ..PendingEdit::default() };
+        record.record_intent(pending, None, None).unwrap();
         record.sending(&first, None, None, Vec::new(), None).unwrap();
         record.proven(&first, &wanted).unwrap();
-        let memory = Record::open(dir.path()).memory();
+        let memory = AdapterStateFile::open(dir.path()).memory();
         assert_eq!(memory.pending, None);
         assert!(memory.covers(&wanted, &first));
         assert!(memory.covers(&wanted, &tree(&[(3, 50, false), (9, 10, true)])));
         assert!(!memory.covers(&wanted, &tree(&[(3, 51, false)])));
-        assert!(!memory.covers(&Wanted { generation: Some("/g/1".into()), ..wanted }, &first));
+        assert!(!memory.covers(&WantedPlugins { generation: Some("/g/1".into()), ..wanted }, &first));
     }
 
     #[test]
     fn loaded_releases_are_known_until_the_next_reload() {
         let dir = tempfile::tempdir().unwrap();
-        let record = Record::open(dir.path());
+        let record = AdapterStateFile::open(dir.path());
         let tree = tree(&[(2, 50, false)]);
         let (plugin, digest) = (PluginName::parse("hello").unwrap(), Digest::of(b"1"));
         let listed = [(plugin.clone(), ReleaseRef::new("1.0.0", digest))].into();
-        let wanted = Wanted { listed, ..Wanted::default() };
+        let wanted = WantedPlugins { listed, ..WantedPlugins::default() };
         record.sending(&tree, None, None, Vec::new(), None).unwrap();
         record.proven(&tree, &wanted).unwrap();
         assert_eq!(record.memory().loaded(&plugin, None, &tree), Some(digest));

@@ -22,7 +22,7 @@ const MODULES: [&str; 2] = ["handler", "schema"];
 const LUA_PATH: &str = "KONG_LUA_PACKAGE_PATH";
 
 /// Effective user and all groups of Kong's workers.
-pub type Reader = (u32, Vec<u32>);
+pub type WorkerUser = (u32, Vec<u32>);
 
 /// The first file on `lua_path` for `module`, as Lua searches: entries in order, `?` replaced by the name with its dots
 /// turned into slashes. Relative entries start in `directory`, the working directory of Kong's master.
@@ -71,7 +71,7 @@ pub fn check(
     generation: Option<&Path>,
     plugin: &PluginName,
     release: &ReleaseRef,
-    reader: Option<&Reader>,
+    reader: Option<&WorkerUser>,
 ) -> Result<(), Failure> {
     let mut directory: Option<PathBuf> = None;
     for part in MODULES {
@@ -160,7 +160,7 @@ pub(super) fn extras_of(generation: &Path, plugin: &PluginName) -> Vec<String> {
 }
 
 /// Checks that `reader` can enter every directory on the way, links followed, and read the file itself.
-fn readable(path: &Path, reader: &Reader) -> Result<(), Failure> {
+fn readable(path: &Path, reader: &WorkerUser) -> Result<(), Failure> {
     let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
     for route in [path, &real] {
         for step in route.ancestors() {
@@ -185,7 +185,7 @@ fn readable(path: &Path, reader: &Reader) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) fn permits(metadata: &fs::Metadata, needed: u32, (user, groups): &Reader) -> bool {
+pub(crate) fn permits(metadata: &fs::Metadata, needed: u32, (user, groups): &WorkerUser) -> bool {
     let shift = if metadata.uid() == *user {
         6
     } else if groups.contains(&metadata.gid()) {
@@ -230,7 +230,7 @@ mod tests {
     #[test]
     fn shadowed_missing_changed_and_unreadable_files_have_their_own_codes() {
         let (dir, name, release, generation) = world();
-        let code = |path: &str, release: &ReleaseRef, reader: Option<&Reader>| {
+        let code = |path: &str, release: &ReleaseRef, reader: Option<&WorkerUser>| {
             check(path, dir.path(), Some(&generation), &name, release, reader).unwrap_err().code
         };
         let other = dir.path().join("other");

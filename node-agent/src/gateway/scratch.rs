@@ -20,7 +20,7 @@ use tempfile::TempDir;
 
 use super::cli::Cli;
 use super::isolation;
-use super::process::{self, Tree};
+use super::process::{self, ProcessTree};
 
 /// Time that a Kong gets to shut down.
 const STOP_GRACE: Duration = Duration::from_secs(3);
@@ -107,11 +107,11 @@ impl Scratch {
 
     /// Stops a Kong that runs in it with SIGTERM, and kills it if that takes too long.
     pub async fn stop(&self) {
-        let Some(tree) = Tree::of(&self.prefix()) else { return };
+        let Some(tree) = ProcessTree::of(&self.prefix()) else { return };
         signal(tree.master.pid, Signal::TERM);
         let deadline = tokio::time::Instant::now() + STOP_GRACE;
         while tokio::time::Instant::now() < deadline {
-            if Tree::of(&self.prefix()).is_none() {
+            if ProcessTree::of(&self.prefix()).is_none() {
                 return;
             }
             tokio::time::sleep(POLL).await;
@@ -148,7 +148,7 @@ fn kill_all(prefix: &Path) {
     if !fs::symlink_metadata(prefix).is_ok_and(|m| m.is_dir()) || !prefix.join("pids/nginx.pid").exists() {
         return;
     }
-    if let Some(tree) = Tree::of(prefix) {
+    if let Some(tree) = ProcessTree::of(prefix) {
         // List the children first, because they lose their parent when the master ends.
         let children = process::descendants(tree.master.pid);
         signal(tree.master.pid, Signal::KILL);

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::process::{self, Tree};
+use super::process::{self, ProcessTree};
 use super::unit::Unit;
 use super::working_directory;
 
@@ -13,14 +13,14 @@ pub const TEMPLATE: &str = "--nginx-conf";
 /// A copy of the pid file, with which the starter of that master states that it set no `KONG_…` variables.
 const PLAIN_START: &str = "pids/plain-start.pid";
 
-fn commands(prefix: &Path, tree: Option<&Tree>) -> Vec<Vec<String>> {
+fn commands(prefix: &Path, tree: Option<&ProcessTree>) -> Vec<Vec<String>> {
     let mut found = Unit::of(prefix, tree).map(|unit| unit.commands()).unwrap_or_default();
     found.extend(tree.into_iter().flat_map(|tree| process::commands_above(tree.master.pid)));
     found
 }
 
 /// The custom nginx template that Kong is started with, if its command is visible.
-pub fn template(prefix: &Path, tree: Option<&Tree>) -> Option<PathBuf> {
+pub fn template(prefix: &Path, tree: Option<&ProcessTree>) -> Option<PathBuf> {
     let commands = commands(prefix, tree);
     let named = commands.iter().filter_map(|words| template_in(words));
     named.map(|path| working_directory::of(prefix).join(path)).find(|path| path.is_file())
@@ -35,7 +35,7 @@ fn template_in(words: &[String]) -> Option<&str> {
 }
 
 /// Whether kctl sees the variables that Kong is started with. A script or a supervisor in between may set its own.
-pub fn is_visible(prefix: &Path, tree: Option<&Tree>) -> bool {
+pub fn is_visible(prefix: &Path, tree: Option<&ProcessTree>) -> bool {
     let runs_kong = |words: &Vec<String>| {
         let program = words.first().and_then(|path| path.rsplit('/').next());
         matches!(program, Some("kong" | "nginx"))

@@ -10,8 +10,8 @@ use std::path::Path;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use super::Wanted;
-use super::process::{self, Tree};
+use super::WantedPlugins;
+use super::process::{self, ProcessTree};
 use super::unit::Unit;
 
 pub type Variables = BTreeMap<String, String>;
@@ -34,7 +34,7 @@ pub fn own() -> Variables {
 }
 
 /// Variables that the master was started with, as far as its parent and its unit show them.
-fn started(tree: &Tree) -> impl Iterator<Item = (String, String)> {
+fn started(tree: &ProcessTree) -> impl Iterator<Item = (String, String)> {
     let pid = tree.master.pid;
     process::parent_environment(pid)
         .into_iter()
@@ -42,7 +42,7 @@ fn started(tree: &Tree) -> impl Iterator<Item = (String, String)> {
 }
 
 /// `KONG_…` variables of this process, of the master's parent and of its systemd unit.
-pub fn of(tree: Option<&Tree>) -> Variables {
+pub fn of(tree: Option<&ProcessTree>) -> Variables {
     let mut found = own();
     found.extend(tree.into_iter().flat_map(started).filter(|(key, _)| key.starts_with("KONG_")));
     found
@@ -72,7 +72,7 @@ pub fn to_restart_with(main_env: &str) -> Variables {
 ///
 /// # Errors
 /// `RESTART_LOSES_ENVIRONMENT`.
-pub fn can_restart(tree: Option<&Tree>, main_env: &str) -> Result<(), Failure> {
+pub fn can_restart(tree: Option<&ProcessTree>, main_env: &str) -> Result<(), Failure> {
     let read = tree.into_iter().flat_map(started).map(|(key, _)| key);
     let read = read.filter(|key| READ_BY_KONG.contains(&key.as_str()));
     let needed: BTreeSet<String> = handed_on(main_env).map(str::to_owned).chain(read).collect();
@@ -92,7 +92,7 @@ pub fn can_restart(tree: Option<&Tree>, main_env: &str) -> Result<(), Failure> {
 ///
 /// # Errors
 /// `ENV_OVERRIDES_CONF`.
-pub fn check(variables: &Variables, wanted: &Wanted) -> Result<(), Failure> {
+pub fn check(variables: &Variables, wanted: &WantedPlugins) -> Result<(), Failure> {
     let overrides = |message: String| Err(Failure::new(Code::ENV_OVERRIDES_CONF, message));
     let before = "is set in Kong's start environment and overrides kong.conf";
     if let Some(value) = variables.get("KONG_PLUGINS") {
@@ -133,14 +133,16 @@ mod tests {
     #[test]
     fn a_variable_that_would_drop_a_plugin_is_reported_with_its_fix() {
         let release = ReleaseRef::new("1.0.0", Digest::of(b""));
-        let wanted =
-            Wanted { listed: [(PluginName::parse("hello").unwrap(), release)].into(), ..Wanted::default() };
+        let wanted = WantedPlugins {
+            listed: [(PluginName::parse("hello").unwrap(), release)].into(),
+            ..WantedPlugins::default()
+        };
         let with = |key: &str, value: &str| Variables::from([(key.to_owned(), value.to_owned())]);
         let failure = check(&with("KONG_PLUGINS", "bundled"), &wanted).unwrap_err();
         assert!(failure.message.ends_with("KONG_PLUGINS=bundled,hello"), "{failure}");
         assert_eq!(check(&with("KONG_PLUGINS", "bundled, hello"), &wanted), Ok(()));
         assert!(check(&with("KONG_LUA_PACKAGE_PATH", "/x/?.lua"), &wanted).is_err());
-        assert_eq!(check(&with("KONG_LUA_PACKAGE_PATH", "/x/?.lua"), &Wanted::default()), Ok(()));
+        assert_eq!(check(&with("KONG_LUA_PACKAGE_PATH", "/x/?.lua"), &WantedPlugins::default()), Ok(()));
         assert_eq!(check(&with("KONG_PG_HOST", "db"), &wanted), Ok(()));
     }
 }

@@ -32,7 +32,7 @@ const LINES: [((u16, u16), u32, [u32; 2]); 11] = [
 const EARLIEST_ACCESS_LINE: u32 = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Uncaught {
+pub struct UncaughtError {
     /// The process that logged it.
     pub pid: i32,
     /// Empty for a timer of Kong 3 that fails outside the files of any plugin: its entry has no stack.
@@ -52,7 +52,7 @@ pub struct Module {
 
 /// The error in a log entry, if it is an uncaught one of a plugin. `modules` are needed for files outside a plugin's
 /// directory, and for long paths, of which Lua logs only the end.
-pub fn parse(entry: &str, kong: KongVersion, modules: &[Module]) -> Option<Uncaught> {
+pub fn parse(entry: &str, kong: KongVersion, modules: &[Module]) -> Option<UncaughtError> {
     let (process, text) = entry.get(20..)?.strip_prefix("[error] ")?.split_once(": ")?;
     let pid = process.split_once('#')?.0.parse().ok()?;
     let text = if text.starts_with('*') { text.split_once(' ')?.1 } else { text };
@@ -81,7 +81,7 @@ pub fn parse(entry: &str, kong: KongVersion, modules: &[Module]) -> Option<Uncau
     let (file, line) = own.or(raised.map(|at| (library(at.path), at.line))).unwrap_or_default();
 
     let words = scrub(raised.map_or(first, |at| at.rest), target, quoted(context, "host"));
-    Some(Uncaught { pid, plugin: plugin.into(), file: printable(file), line, words })
+    Some(UncaughtError { pid, plugin: plugin.into(), file: printable(file), line, words })
 }
 
 /// Plugin and error of the phases that Kong guards itself: `access` and `configure`.

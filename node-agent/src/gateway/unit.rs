@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::process::{self, Tree};
+use super::process::{self, ProcessTree};
 
 /// Units in Kong's packages.
 const PACKAGED: [&str; 2] = ["kong.service", "kong-enterprise-edition.service"];
@@ -17,7 +17,7 @@ pub struct Unit(String);
 
 impl Unit {
     /// The unit that the running master belongs to. For a stopped Kong, the packaged unit that starts `prefix`.
-    pub fn of(prefix: &Path, tree: Option<&Tree>) -> Option<Self> {
+    pub fn of(prefix: &Path, tree: Option<&ProcessTree>) -> Option<Self> {
         match tree {
             Some(tree) => Self::of_process(tree.master.pid),
             None => show(&PACKAGED).into_iter().find(|unit| unit.starts(prefix)),

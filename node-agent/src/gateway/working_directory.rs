@@ -19,9 +19,9 @@ fn of_next_start(prefix: &Path) -> PathBuf {
 
 /// As [`of`], but remembers the last running master's directory. A stopped Kong most likely starts there again.
 #[derive(Debug, Default)]
-pub struct Remembered(Mutex<Option<PathBuf>>);
+pub struct WorkingDirCache(Mutex<Option<PathBuf>>);
 
-impl Remembered {
+impl WorkingDirCache {
     pub fn of(&self, prefix: &Path) -> PathBuf {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(running) = process::master_directory(prefix) {
@@ -39,6 +39,6 @@ mod tests {
     fn a_kong_that_never_ran_starts_in_the_agents_directory() {
         let nowhere = Path::new("/nonexistent/prefix");
         assert_eq!(of(nowhere), std::env::current_dir().unwrap());
-        assert_eq!(Remembered::default().of(nowhere), std::env::current_dir().unwrap());
+        assert_eq!(WorkingDirCache::default().of(nowhere), std::env::current_dir().unwrap());
     }
 }

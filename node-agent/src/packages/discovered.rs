@@ -14,16 +14,16 @@ use kctl_shared::spec::{Failure, FoundPlugin};
 
 use super::intact::stamp;
 use super::{Packages, path_method};
-use crate::gateway::KongObserved;
-use crate::ledger::Record;
+use crate::gateway::KongObservation;
+use crate::ledger::LedgerState;
 
 /// Where a plugin was found, with a stamp of its files and its digest.
-pub(super) type Known = BTreeMap<PluginName, (PathBuf, u64, Option<Digest>)>;
+pub(super) type DiscoveryCache = BTreeMap<PluginName, (PathBuf, u64, Option<Digest>)>;
 
 impl Packages {
     /// Plugins that the node lists or has loaded, but that are neither bundled with Kong nor known to the control
     /// plane. Others installed them, or kctl did before the cluster was restored from an older backup.
-    pub fn found(&self, kong: &KongObserved, record: &Record) -> Vec<FoundPlugin> {
+    pub fn found(&self, kong: &KongObservation, record: &LedgerState) -> Vec<FoundPlugin> {
         let proven = &record.proven.listed;
         let known_there =
             |name: &PluginName| record.spec.as_ref().is_none_or(|s| s.plugins.contains_key(name));
@@ -93,7 +93,7 @@ impl Packages {
     }
 }
 
-fn digest(known: &mut Known, plugin: &PluginName, dir: &Path) -> Option<Digest> {
+fn digest(known: &mut DiscoveryCache, plugin: &PluginName, dir: &Path) -> Option<Digest> {
     let mut hasher = DefaultHasher::new();
     stamp(dir, &mut hasher);
     let now = hasher.finish();

@@ -14,7 +14,7 @@ use kctl_shared::spec::{Failure, Placement};
 use super::Packages;
 use super::disk::{failed, make_dirs, sync_dirs, write_new};
 use crate::durable;
-use crate::gateway::{Wanted, extras_list};
+use crate::gateway::{WantedPlugins, extras_list};
 
 /// The relative path from the directory of `path` in a generation to the Lua directory. Relative links still work if
 /// that is mounted elsewhere.
@@ -51,7 +51,12 @@ impl Packages {
     ///
     /// # Errors
     /// `DISK_FULL`, `PLACING_FAILED`, `FILES_MISSING`.
-    pub fn link(&self, number: u64, wanted: &Wanted, links: Links) -> Result<Option<PathBuf>, Failure> {
+    pub fn link(
+        &self,
+        number: u64,
+        wanted: &WantedPlugins,
+        links: Links,
+    ) -> Result<Option<PathBuf>, Failure> {
         if wanted.listed.values().all(|release| release.method.is_in_place()) {
             return Ok(None);
         }
@@ -65,7 +70,7 @@ impl Packages {
     pub fn link_without(
         &self,
         number: u64,
-        wanted: &Wanted,
+        wanted: &WantedPlugins,
         hidden: &PluginName,
         placement: &Placement,
     ) -> Result<PathBuf, Failure> {
@@ -88,7 +93,7 @@ impl Packages {
     ///
     /// # Errors
     /// `FILES_MISSING`, `MODULE_CONFLICT`.
-    fn plan(&self, wanted: &Wanted, links: Links) -> Result<BTreeMap<String, PathBuf>, Failure> {
+    fn plan(&self, wanted: &WantedPlugins, links: Links) -> Result<BTreeMap<String, PathBuf>, Failure> {
         let mut planned = BTreeMap::new();
         for (plugin, release) in wanted.listed.iter().filter(|(_, r)| !r.method.is_in_place()) {
             let placement = release.placement();
@@ -127,7 +132,7 @@ impl Packages {
     fn generation(
         &self,
         number: u64,
-        wanted: &Wanted,
+        wanted: &WantedPlugins,
         links: Links,
         files: &BTreeMap<String, String>,
     ) -> Result<PathBuf, Failure> {
@@ -168,7 +173,7 @@ impl Packages {
     }
 
     /// Whether `generation` links exactly what `wanted` lists.
-    pub fn links_exactly(&self, generation: &Path, wanted: &Wanted) -> bool {
+    pub fn links_exactly(&self, generation: &Path, wanted: &WantedPlugins) -> bool {
         let Ok(planned) = self.plan(wanted, Links::Placed) else { return false };
         let real = |path: &Path| fs::canonicalize(path).ok();
         let fits = |(path, to): (&String, &PathBuf)| {

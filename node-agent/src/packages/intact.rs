@@ -14,7 +14,7 @@ use kctl_shared::spec::Placement;
 use super::Packages;
 
 /// The last stamp of each placement's files, and whether they matched the release.
-pub(super) type Seen = BTreeMap<(PluginName, Placement), (u64, bool)>;
+pub(super) type IntegrityCache = BTreeMap<(PluginName, Placement), (u64, bool)>;
 
 impl Packages {
     /// Placements whose files no longer match the release.

@@ -46,7 +46,7 @@ impl Rock {
 
     /// The prefix that LuaRocks adds to the first directory of the rock's modules while another version occupies their
     /// place.
-    pub fn aside(&self) -> String {
+    pub fn versioned_prefix(&self) -> String {
         let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
         format!("{}_{}", self.name, self.version).chars().map(plain).chain(['-']).collect()
     }
@@ -238,7 +238,7 @@ impl Luarocks {
             Failure::new(Code::LUAROCKS_FAILED, format!("cannot run {} ({e})", bin.display()))
         };
         let child = command.spawn().map_err(not_run)?;
-        let group = Group(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
+        let group = RocksProcessGuard(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
         let what = args.first().unwrap_or(&"");
         let Ok(ended) = tokio::time::timeout(LIMIT, child.wait_with_output()).await else {
             let message = format!("`luarocks {what}` did not finish within {LIMIT:?} and was killed");
@@ -257,15 +257,15 @@ impl Luarocks {
 }
 
 /// Kills LuaRocks and its child processes when dropped before it has finished.
-struct Group(Option<Pid>);
+struct RocksProcessGuard(Option<Pid>);
 
-impl Group {
+impl RocksProcessGuard {
     fn ended(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Group {
+impl Drop for RocksProcessGuard {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
             // This fails if the group has no process left, which is fine.

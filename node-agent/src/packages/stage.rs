@@ -14,10 +14,10 @@ use kctl_shared::spec::{Failure, ReleaseRef};
 use super::disk::{failed, make_dirs, sync_all, sync_dir, sync_dirs, write_all_new};
 use super::luarocks;
 use super::slot::{Note, TREE_LUA};
-use super::tree::Tree;
+use super::tree::RockTree;
 use super::{Packages, blocking, path_method};
 use crate::durable;
-use crate::gateway::Wanted;
+use crate::gateway::WantedPlugins;
 
 /// Disk space of a file besides its bytes, rounded up: its last block and its name.
 const PER_FILE: u64 = 4096;
@@ -88,7 +88,7 @@ impl Packages {
                 }
             }
             Method::Luarocks { tree: Some(tree), .. } => {
-                Tree { extras, ..self.tree(plugin, Path::new(tree)) }.check(&work, &package).await?
+                RockTree { extras, ..self.tree(plugin, Path::new(tree)) }.check(&work, &package).await?
             }
             Method::Path { dir } => {
                 let found = path_method::find(plugin, dir.as_deref(), lua_path)?;
@@ -134,13 +134,13 @@ impl Packages {
     ///
     /// # Errors
     /// `FILES_CHANGED` and those of [`Self::stage`].
-    pub async fn deploy(&self, wanted: &Wanted) -> Result<(), Failure> {
+    pub async fn deploy(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         for (plugin, release) in &wanted.listed {
             let Some(tree) = release.method.shared_tree() else { continue };
             let staging = self.staging()?;
             let package = self.repack(plugin, release)?;
             let extras = package.extras.iter().map(|f| f.entry.path.clone()).collect();
-            let tree = Tree { extras, ..self.tree(plugin, tree) };
+            let tree = RockTree { extras, ..self.tree(plugin, tree) };
             tree.deploy(staging.path(), &package, release.method.makes()).await?;
         }
         Ok(())

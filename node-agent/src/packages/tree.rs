@@ -30,7 +30,7 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// What kctl installed of one plugin in a tree.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Claim {
+struct InstallRecord {
     version: String,
     digest: Digest,
     /// Lua directories of the agents that need it.
@@ -44,7 +44,7 @@ struct Claim {
 }
 
 /// One plugin in one tree, for one agent.
-pub(super) struct Tree<'a> {
+pub(super) struct RockTree<'a> {
     pub luarocks: &'a Luarocks,
     /// The agent's Lua directory.
     pub owner: &'a Path,
@@ -57,16 +57,16 @@ pub(super) struct Tree<'a> {
 /// The lock on the tree while it changes; released when the file is closed.
 struct Lock(#[expect(dead_code, reason = "dropping it releases the lock")] File);
 
-impl Tree<'_> {
+impl RockTree<'_> {
     fn claim_path(&self) -> PathBuf {
         self.tree.join("lib/luarocks/kctl").join(format!("{}.json", self.plugin))
     }
 
-    fn claim(&self) -> Option<Claim> {
+    fn claim(&self) -> Option<InstallRecord> {
         serde_json::from_slice(&fs::read(self.claim_path()).ok()?).ok()
     }
 
-    fn write_claim(&self, claim: &Claim) -> Result<(), Failure> {
+    fn write_claim(&self, claim: &InstallRecord) -> Result<(), Failure> {
         let path = self.claim_path();
         let bytes = serde_json::to_vec(claim).unwrap_or_default();
         disk::replace(&path, &bytes).map_err(|e| failed("cannot write", &path, &e))
@@ -127,7 +127,8 @@ impl Tree<'_> {
         let extras: BTreeSet<String> = self.extras.iter().cloned().collect();
         // The modules of the former release also belong to kctl until they are removed.
         let both = extras.union(&before).cloned().collect();
-        let mut claim = Claim { version: package.version.clone(), digest, owners, extras: both, former };
+        let mut claim =
+            InstallRecord { version: package.version.clone(), digest, owners, extras: both, former };
         self.write_claim(&claim)?;
         if known {
             return Ok(());
@@ -223,9 +224,9 @@ impl Tree<'_> {
     }
 
     /// Deletes the directories that LuaRocks moved aside if it was killed while it replaced a version.
-    fn sweep(&self, claim: &Claim) -> Result<(), Failure> {
+    fn sweep(&self, claim: &InstallRecord) -> Result<(), Failure> {
         let versions = claim.former.iter().chain([&claim.version]);
-        let aside: Vec<String> = versions.map(|v| Rock::of(self.plugin, v).aside()).collect();
+        let aside: Vec<String> = versions.map(|v| Rock::of(self.plugin, v).versioned_prefix()).collect();
         let root = self.tree.join(TREE_LUA);
         for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();

@@ -9,11 +9,11 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{KongState, Placement, PluginSpec, ReleaseRef};
 use kctl_shared::time::Timestamp;
 
-use super::{Observed, how, is_ready_to_start, undone};
+use super::{NodeObservation, how, is_ready_to_start, undone};
 use crate::action::Action;
 use crate::attempts::Attempts;
 use crate::gateway::Preflight;
-use crate::gateway::Wanted;
+use crate::gateway::WantedPlugins;
 
 /// The next step for one plugin.
 pub(super) enum Next {
@@ -29,15 +29,15 @@ impl Next {
 }
 
 /// The inputs for the decision about one plugin.
-pub(super) struct Round<'a> {
+pub(super) struct PluginRound<'a> {
     pub(super) plugin: &'a PluginName,
     pub(super) spec: &'a PluginSpec,
-    pub(super) observed: &'a Observed,
+    pub(super) observed: &'a NodeObservation,
     pub(super) attempts: &'a Attempts,
     pub(super) now: Timestamp,
 }
 
-impl Round<'_> {
+impl PluginRound<'_> {
     pub(super) fn next(&self) -> Option<Next> {
         if self.is_held() {
             // An operation may prepare another release, but the present state stays.
@@ -158,14 +158,14 @@ impl Round<'_> {
 
     /// The last proven configuration with only this plugin changed, so that a failure is attributed to the right
     /// plugin.
-    fn wanted(&self, release: Option<&ReleaseRef>) -> Wanted {
+    fn wanted(&self, release: Option<&ReleaseRef>) -> WantedPlugins {
         let mut wanted = self.observed.proven.clone();
         wanted.generation = None;
         self.change(&mut wanted, release);
         wanted
     }
 
-    pub(super) fn change(&self, wanted: &mut Wanted, release: Option<&ReleaseRef>) {
+    pub(super) fn change(&self, wanted: &mut WantedPlugins, release: Option<&ReleaseRef>) {
         wanted.unlisted.remove(self.plugin);
         match release {
             Some(release) => {

@@ -21,24 +21,24 @@ use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
 use tokio::sync::watch;
 
 use crate::agent::ArtifactSource;
-use crate::leader::{Home, PATIENCE};
+use crate::leader::{CurrentMember, TIMEOUTS};
 
 /// How long a download may stall. It is long because the member may serve thousands of agents at once.
 const STALL: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
 pub struct Downloads {
-    pub current: watch::Receiver<Home>,
+    pub current: watch::Receiver<CurrentMember>,
     pub dialer: Dialer,
 }
 
 /// The bytes received so far, up to the size limit of an artifact.
-struct Arrived {
+struct DownloadBuffer {
     bytes: Vec<u8>,
     limit: usize,
 }
 
-impl Arrived {
+impl DownloadBuffer {
     fn new() -> Self {
         let limit = usize::try_from(Limits::default().max_artifact()).unwrap_or(usize::MAX);
         Self { bytes: Vec::new(), limit }
@@ -68,7 +68,7 @@ impl Downloads {
             .map_err(|e| unreachable(url, e))?;
         let host = path.authority().map(|a| a.as_str().to_owned()).unwrap_or_default();
         let target = path.path().to_owned();
-        let io = self.dialer.open(url, PATIENCE).await?;
+        let io = self.dialer.open(url, TIMEOUTS).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(io)).await.map_err(failed)?;
         // The task ends with the sender and the body, so with this future.
         tokio::spawn(connection);
@@ -83,7 +83,7 @@ impl Downloads {
     }
 
     async fn read(&self, url: &str, mut body: Incoming) -> Result<Bytes, Fault> {
-        let mut arrived = Arrived::new();
+        let mut arrived = DownloadBuffer::new();
         loop {
             let next = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx));
             match tokio::time::timeout(STALL, next).await {
@@ -96,12 +96,12 @@ impl Downloads {
     }
 
     async fn over_grpc(&self, url: &str, digest: &Digest) -> Result<Bytes, Fault> {
-        let channel = self.dialer.connect(url, PATIENCE).await?;
+        let channel = self.dialer.connect(url, TIMEOUTS).await?;
         let request = DownloadRequest { digest: digest.to_string() };
         let fault = |status: tonic::Status| Fault::from_status(&status).0;
         let mut stream =
             ArtifactServiceClient::new(channel).download(request).await.map_err(fault)?.into_inner();
-        let mut arrived = Arrived::new();
+        let mut arrived = DownloadBuffer::new();
         while let Some(chunk) = stream.message().await.map_err(fault)? {
             arrived.take(&chunk.data)?;
         }

@@ -5,7 +5,7 @@
 #![deny(clippy::disallowed_methods)]
 
 #[derive(Debug)]
-pub(super) struct Search {
+pub(super) struct MemberSearch {
     /// Counts through all known members.
     turn: usize,
     next: Option<Next>,
@@ -23,7 +23,7 @@ enum Next {
     Entry(String),
 }
 
-impl Search {
+impl MemberSearch {
     pub(super) fn new(turn: usize, configured: String) -> Self {
         Self { turn, next: None, entry: Some(configured), leader: None, unreachable: None }
     }
@@ -70,7 +70,7 @@ mod tests {
     #[test]
     fn an_agent_that_reaches_one_address_gets_a_session_in_four_attempts() {
         for turn in 0..4 {
-            let mut search = Search::new(turn, "balancer".into());
+            let mut search = MemberSearch::new(turn, "balancer".into());
             let mut attempt = || {
                 let url = search.next(|turn| ["m1", "m2", "leader", "balancer"][turn % 4].into());
                 match url.as_str() {
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_follower_without_a_leader_does_not_keep_the_agent() {
-        let mut search = Search::new(0, "cut-off".into());
+        let mut search = MemberSearch::new(0, "cut-off".into());
         search.redirected("cut-off", String::new());
         assert_eq!(search.next(|_| "other".into()), "other");
     }

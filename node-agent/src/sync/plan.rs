@@ -3,21 +3,21 @@
 
 use kctl_shared::spec::NodeSpec;
 
-use crate::gateway::Wanted;
-use crate::ledger::Record;
+use crate::gateway::WantedPlugins;
+use crate::ledger::LedgerState;
 
 /// The configuration to start with, before it has a generation directory.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Plan {
-    pub wanted: Wanted,
+pub struct BootPlan {
+    pub wanted: WantedPlugins,
     /// Differences from the spec, one sentence each.
     pub notes: Vec<String>,
 }
 
 /// Follows the spec. Plugins that the spec does not name, and those that failed on this node, keep their last proven
 /// release.
-pub fn plan(spec: &NodeSpec, record: &Record, names: &[String]) -> Plan {
-    let mut plan = Plan::default();
+pub fn plan(spec: &NodeSpec, record: &LedgerState, names: &[String]) -> BootPlan {
+    let mut plan = BootPlan::default();
     let unnamed = record.proven.listed.iter().filter(|(plugin, _)| !spec.plugins.contains_key(*plugin));
     plan.wanted.listed.extend(unnamed.map(|(plugin, release)| (plugin.clone(), release.clone())));
     for (plugin, wanted) in &spec.plugins {
@@ -90,7 +90,7 @@ mod tests {
             watch: Default::default(),
             released: false,
         };
-        let mut record = Record::default();
+        let mut record = LedgerState::default();
         record.managed.extend([name("gone"), name("broken")]);
         record.proven.listed =
             [(name("kept"), release("3")), (name("broken"), release("1")), (name("gone"), release("1"))]

@@ -5,7 +5,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::LuaError;
 
-use crate::gateway::Uncaught;
+use crate::gateway::UncaughtError;
 
 /// Lines that are kept for one plugin, over all its releases, and for the node.
 const KEPT: (usize, usize) = (16, 64);
@@ -22,8 +22,8 @@ pub struct Tally {
 
 impl Tally {
     /// `now` is `None` for an error of unknown age.
-    pub fn record(&mut self, seen: &Uncaught, release: Option<Digest>, now: Option<Timestamp>) {
-        let Uncaught { plugin, file, line, words, .. } = seen.clone();
+    pub fn record(&mut self, seen: &UncaughtError, release: Option<Digest>, now: Option<Timestamp>) {
+        let UncaughtError { plugin, file, line, words, .. } = seen.clone();
         let ongoing = now.map(|now| (now, now));
         let mut error =
             LuaError { plugin, release, file, line, pattern: pattern(&words), words, count: 1, ongoing };
@@ -79,8 +79,8 @@ fn pattern(words: &str) -> String {
 mod tests {
     use super::*;
 
-    fn seen(plugin: &str, line: u32, words: &str) -> Uncaught {
-        Uncaught { pid: 1, plugin: plugin.into(), file: "handler.lua".into(), line, words: words.into() }
+    fn seen(plugin: &str, line: u32, words: &str) -> UncaughtError {
+        UncaughtError { pid: 1, plugin: plugin.into(), file: "handler.lua".into(), line, words: words.into() }
     }
 
     fn counted(line: u32, all: &[&str]) -> LuaError {

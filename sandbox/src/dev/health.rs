@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kctl_net::network::{Dialer, MAX_MESSAGE, Patience};
+use kctl_net::network::{Dialer, MAX_MESSAGE, Timeouts};
 use kctl_net::tls::Bearer;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -30,7 +30,7 @@ pub fn http() -> Result<reqwest::Client, Fault> {
 
 /// The view of the member, if it leads.
 async fn status(access: &(Dialer, Bearer), url: &str) -> Option<StatusView> {
-    let patience = Patience { connect: REQUEST, keepalive: REQUEST };
+    let patience = Timeouts { connect: REQUEST, keepalive: REQUEST };
     let channel = access.0.connect(url, patience).await.ok()?;
     let client = ClusterServiceClient::with_interceptor(channel, access.1.clone());
     let answer = client.max_decoding_message_size(MAX_MESSAGE).status(StatusRequest {}).await;

@@ -26,7 +26,7 @@ const GRACE: Duration = Duration::from_secs(5);
 
 /// The pids that `dev.json` shows.
 #[derive(Debug)]
-struct Board {
+struct PidBoard {
     plan: Plan,
     pids: Mutex<Pids>,
 }
@@ -38,7 +38,7 @@ struct Pids {
     kongs: Vec<u32>,
 }
 
-impl Board {
+impl PidBoard {
     fn set(&self, change: impl FnOnce(&mut Pids)) {
         let mut pids = self.pids.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut pids);
@@ -78,7 +78,7 @@ pub async fn run(plan: Plan, executable: PathBuf, shutdown: CancellationToken) -
         agents: vec![0; plan.nodes.len()],
         kongs: vec![0; plan.nodes.len()],
     };
-    let board = Arc::new(Board { pids: Mutex::new(pids), plan });
+    let board = Arc::new(PidBoard { pids: Mutex::new(pids), plan });
     bootstrap(&board.plan).await?;
     let mut tasks = JoinSet::new();
     for index in 0..board.plan.members.len() {
@@ -138,13 +138,13 @@ fn daemon(executable: &Path, verb: &str, config: &Path, log: File) -> io::Result
     command.process_group(0).kill_on_drop(true).current_dir("/").spawn()
 }
 
-async fn member(board: Arc<Board>, index: usize, executable: PathBuf, shutdown: CancellationToken) {
+async fn member(board: Arc<PidBoard>, index: usize, executable: PathBuf, shutdown: CancellationToken) {
     let Member { id, config, .. } = board.plan.members[index].clone();
     let set = |pid| board.set(|p| p.members[index] = pid);
     keep(&board.plan, &format!("member-{id}"), "control-plane", &executable, &config, set, shutdown).await;
 }
 
-async fn agent(board: Arc<Board>, index: usize, executable: PathBuf, shutdown: CancellationToken) {
+async fn agent(board: Arc<PidBoard>, index: usize, executable: PathBuf, shutdown: CancellationToken) {
     let Node { id, agent_config, .. } = board.plan.nodes[index].clone();
     let set = |pid| board.set(|p| p.agents[index] = pid);
     keep(&board.plan, &format!("agent-{id}"), "node-agent", &executable, &agent_config, set, shutdown).await;
@@ -201,7 +201,7 @@ fn master(prefix: &Path) -> Option<u32> {
     String::from_utf8_lossy(&title).starts_with("nginx: master").then_some(pid)
 }
 
-async fn kong(board: Arc<Board>, index: usize, shutdown: CancellationToken) {
+async fn kong(board: Arc<PidBoard>, index: usize, shutdown: CancellationToken) {
     let node = board.plan.nodes[index].clone();
     let mut known = 0;
     let mut next = None;

@@ -159,7 +159,7 @@ pub fn json_response(status: u16, body: &Value) -> Response {
     if !empty {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json; charset=utf-8"));
     }
-    if let Ok(server) = HeaderValue::try_from(format!("kong/{}", version::played())) {
+    if let Ok(server) = HeaderValue::try_from(format!("kong/{}", version::simulated())) {
         headers.insert(header::SERVER, server);
     }
     headers.insert("x-kong-admin-latency", HeaderValue::from_static("1"));

@@ -76,7 +76,7 @@ impl Output {
 
 /// How a command failed.
 #[derive(Debug)]
-pub enum Failure {
+pub enum CommandError {
     /// `Error: …` and the hint at `--v`.
     Error(String),
     /// Already reported, or text that goes to stderr unchanged.
@@ -85,19 +85,19 @@ pub enum Failure {
     Code(u8),
 }
 
-impl From<String> for Failure {
+impl From<String> for CommandError {
     fn from(message: String) -> Self {
         Self::Error(message)
     }
 }
 
-impl From<&str> for Failure {
+impl From<&str> for CommandError {
     fn from(message: &str) -> Self {
         Self::Error(message.to_owned())
     }
 }
 
-type Outcome = Result<(), Failure>;
+type Outcome = Result<(), CommandError>;
 
 /// Runs a command line without the program's name.
 pub fn main(words: Vec<String>) -> ExitCode {
@@ -148,12 +148,12 @@ pub fn main(words: Vec<String>) -> ExitCode {
     }
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Failure::Error(message)) => {
+        Err(CommandError::Error(message)) => {
             eprintln!("Error: {message}\n\n  Run with --v (verbose) or --vv (debug) for more details");
             ExitCode::FAILURE
         }
-        Err(Failure::Code(code)) => ExitCode::from(code),
-        Err(Failure::Plain(message)) => {
+        Err(CommandError::Code(code)) => ExitCode::from(code),
+        Err(CommandError::Plain(message)) => {
             eprint!("{message}");
             ExitCode::FAILURE
         }

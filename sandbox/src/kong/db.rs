@@ -23,7 +23,7 @@ use serde_json::Value;
 
 use crate::kong::conf::Conf;
 
-pub use declarative::{Failure, ParseError, parse as parse_declarative};
+pub use declarative::{EntityError, ParseError, parse as parse_declarative};
 pub use errors::ApiError;
 pub use operations::{PageQuery, Scope, name_field};
 
@@ -47,12 +47,12 @@ pub struct Data {
     /// Entities by kind and id; Kong pages through them in this order.
     pub entities: BTreeMap<String, BTreeMap<String, Value>>,
     #[serde(default)]
-    pub migrations: Migrated,
+    pub migrations: MigrationRecord,
 }
 
 /// Migrations of plugins that have run, and those of which a second part is left.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Migrated {
+pub struct MigrationRecord {
     pub executed: migrations::Names,
     pub pending: migrations::Names,
 }
@@ -63,7 +63,7 @@ impl Default for Data {
             version: 0,
             hash: EMPTY_HASH.to_owned(),
             entities: BTreeMap::new(),
-            migrations: Migrated::default(),
+            migrations: MigrationRecord::default(),
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::kong::conf::{Conf, bundled};
 use crate::kong::db::{Data, Store};
 use crate::kong::raw;
 
-pub use entities::{Given, Refusal, complete};
+pub use entities::{EntityInput, Refusal, complete};
 pub use sources::{KONG_LUA, find as source};
 
 /// Runs a chunk in a coroutine and returns its error with the traceback that nginx would print: without the frames of
@@ -101,7 +101,7 @@ pub struct Engine {
 
 /// How a coroutine of a phase stopped.
 #[derive(Debug)]
-pub enum Paused {
+pub enum CoroutineStop {
     /// It ran to its end.
     Finished(MultiValue),
     /// It ended the request.
@@ -114,7 +114,7 @@ pub enum Paused {
 
 impl Engine {
     /// Starts a VM. `search` are the module search paths as nginx or the command line would have them.
-    pub fn new(host: Rc<Host>, search: &paths::Search) -> mlua::Result<Self> {
+    pub fn new(host: Rc<Host>, search: &paths::SearchPaths) -> mlua::Result<Self> {
         let lua = raw::lua();
         let functions = host::functions(&lua, &host)?;
         let load_source = lua.create_function(|lua, name: String| {
@@ -231,27 +231,27 @@ impl Engine {
 }
 
 /// Runs a coroutine to its next stop.
-pub fn step(thread: &Thread, args: impl mlua::IntoLuaMulti) -> Paused {
+pub fn step(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
     let values: MultiValue = match thread.resume(args) {
         Ok(values) => values,
-        Err(error) => return Paused::Failed(error.to_string()),
+        Err(error) => return CoroutineStop::Failed(error.to_string()),
     };
     if !thread.is_resumable() {
-        return Paused::Finished(values);
+        return CoroutineStop::Finished(values);
     }
     let mut values = values.into_iter();
     match values.next().and_then(|kind| kind.as_string().map(mlua::LuaString::to_string_lossy)).as_deref() {
         Some("sleep") => {
-            Paused::Sleeping(values.next().and_then(|seconds| seconds.as_f64()).unwrap_or_default())
+            CoroutineStop::Sleeping(values.next().and_then(|seconds| seconds.as_f64()).unwrap_or_default())
         }
-        _ => Paused::Exited,
+        _ => CoroutineStop::Exited,
     }
 }
 
 /// Runs a coroutine to its end, sleeping where it sleeps.
-pub async fn drive(thread: &Thread, args: impl mlua::IntoLuaMulti) -> Paused {
+pub async fn drive(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
     let mut stop = step(thread, args);
-    while let Paused::Sleeping(seconds) = stop {
+    while let CoroutineStop::Sleeping(seconds) = stop {
         tokio::time::sleep(std::time::Duration::from_secs_f64(seconds.clamp(0.0, 86_400.0))).await;
         stop = step(thread, ());
     }

@@ -16,7 +16,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use crate::kong::conf::Conf;
 use crate::kong::{log, prefix, raw, shm, version};
-use cycle::{Cycle, Failure};
+use cycle::{Cycle, CycleError};
 use worker::Worker;
 
 pub use serve::{Incoming, Reply};
@@ -38,7 +38,7 @@ pub fn command(prefix: &std::path::Path) -> Command {
     let mut command = Command::new("/proc/self/exe");
     // The last argument only reserves space: the process title overwrites the arguments and must fit.
     command
-        .arg0(format!("kong-{}", version::played()))
+        .arg0(format!("kong-{}", version::simulated()))
         .arg(VERB)
         .arg(prefix)
         .arg("-".repeat(128))
@@ -89,10 +89,11 @@ fn start(prefix: &std::path::Path, title: Option<raw::Title>) -> Result<(), Stri
         format!("nginx: [alert] could not open error log file: {}: {error}\n", log_path.display())
     })?;
     log::open_access(prefix, conf.text("proxy_access_log"));
-    let shared = shm::Shared::new().map_err(|error| format!("nginx: [emerg] mmap() failed: {error}\n"))?;
+    let shared =
+        shm::SharedMemory::new().map_err(|error| format!("nginx: [emerg] mmap() failed: {error}\n"))?;
     let node_id = node_id(prefix, &conf)?;
     let mut cycle = Cycle::init(prefix, conf, shared, &node_id, true).map_err(|failure| match failure {
-        Failure::Lua(error) => {
+        CycleError::Lua(error) => {
             if version::is_ancient() {
                 log::write("error", &format!("[lua] kong.lua:141: init(): Startup error: {error}"));
                 return format!("nginx: [error] Startup error: {error}\n");
@@ -100,7 +101,7 @@ fn start(prefix: &std::path::Path, title: Option<raw::Title>) -> Result<(), Stri
             log::write("error", &format!("init_by_lua error: {error}"));
             format!("nginx: [error] init_by_lua error: {error}\n")
         }
-        Failure::Conf(error) => format!("nginx: [emerg] {error}\n"),
+        CycleError::Conf(error) => format!("nginx: [emerg] {error}\n"),
     })?;
     cycle.listeners = binds::open(&cycle.conf, &[], |line| eprintln!("nginx: [emerg] {line}"))
         .map_err(|()| "nginx: [emerg] still could not bind()\n".to_owned())?;

@@ -10,7 +10,7 @@ use crate::kong::db::{ApiError, Data, EMPTY_HASH, Store};
 use crate::kong::log;
 use crate::kong::lua::Engine;
 use crate::kong::proxy::Router;
-use crate::kong::shm::Shared;
+use crate::kong::shm::SharedMemory;
 
 /// Whether the Admin API's plugin routes were loaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct Node {
     /// The VM with the plugins.
     pub engine: Rc<Engine>,
     /// What the worker shares with the others.
-    pub shared: Shared,
+    pub shared: SharedMemory,
     /// Number of workers.
     pub workers: usize,
     /// Pid of the master.
@@ -53,7 +53,7 @@ pub struct Node {
 
 impl Node {
     /// A worker that has built nothing yet.
-    pub fn new(engine: Rc<Engine>, shared: Shared, workers: usize, master: i32) -> Self {
+    pub fn new(engine: Rc<Engine>, shared: SharedMemory, workers: usize, master: i32) -> Self {
         let empty = Rc::new(Data::default());
         Self {
             engine,

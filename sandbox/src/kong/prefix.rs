@@ -132,7 +132,7 @@ fn write_conf(conf: &Conf, prefix: &Path, custom: Option<String>) -> io::Result<
 }
 
 /// The search paths that were rendered into `nginx-kong.conf`.
-pub fn rendered_search(prefix: &Path) -> io::Result<paths::Search> {
+pub fn rendered_search(prefix: &Path) -> io::Result<paths::SearchPaths> {
     let name = if version::is_ancient() { "nginx.conf" } else { "nginx-kong.conf" };
     let text = fs::read_to_string(prefix.join(name))?;
     let quoted = |directive: &str| {

@@ -10,7 +10,7 @@ use axum::response::Response;
 use http::header::{HeaderValue, VIA};
 use serde_json::{Value, json};
 
-use crate::kong::lua::{Paused, drive};
+use crate::kong::lua::{CoroutineStop, drive};
 use crate::kong::nginx::{Incoming, Reply};
 use crate::kong::node::Node;
 use crate::kong::{log, version};
@@ -76,7 +76,7 @@ async fn answer(node: &Rc<Node>, incoming: Incoming) -> Reply {
 async fn access(node: &Node, request: &LuaRequest) -> Result<(), String> {
     let thread = node.engine.coroutine("access").map_err(|error| error.to_string())?;
     match drive(&thread, request.table()).await {
-        Paused::Failed(error) => Err(error),
+        CoroutineStop::Failed(error) => Err(error),
         _ => Ok(()),
     }
 }
@@ -113,7 +113,7 @@ async fn finish(node: &Rc<Node>, request: &LuaRequest, response: Option<Response
         body
     };
     let mut response = request.render(parts, body, needs_body);
-    if let Ok(via) = HeaderValue::try_from(format!("1.1 kong/{}", version::played())) {
+    if let Ok(via) = HeaderValue::try_from(format!("1.1 kong/{}", version::simulated())) {
         response.headers_mut().entry(VIA).or_insert(via);
     }
     if let Err(error) = node.engine.call::<()>("log", request.table()) {

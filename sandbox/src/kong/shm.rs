@@ -25,11 +25,11 @@ const COUNTERS: usize = PIDS + MAX_WORKERS;
 
 /// The shared cells of one node.
 #[derive(Debug, Clone, Copy)]
-pub struct Shared {
+pub struct SharedMemory {
     cells: &'static [AtomicU64],
 }
 
-impl Shared {
+impl SharedMemory {
     /// Memory for a new master, shared with all of its forks.
     pub fn new() -> std::io::Result<Self> {
         Ok(Self { cells: raw::shared_cells(COUNTERS + counters::CELLS)? })

@@ -11,7 +11,7 @@ pub struct Version(pub u16, pub u16, pub u16);
 /// The version of all recordings.
 const NEWEST: Version = Version(3, 9, 1);
 
-static PLAYED: OnceLock<Version> = OnceLock::new();
+static SIMULATED: OnceLock<Version> = OnceLock::new();
 
 impl Version {
     /// The version for the name of an executable; `None` if the executable is not called `kong`.
@@ -38,19 +38,19 @@ impl fmt::Display for Version {
 }
 
 /// Sets the version that this process simulates.
-pub fn play(version: Version) {
+pub fn set_simulated(version: Version) {
     // Once set, it stays.
-    let _ = PLAYED.set(version);
+    let _ = SIMULATED.set(version);
 }
 
 /// The version that this process simulates.
-pub fn played() -> Version {
-    PLAYED.get().copied().unwrap_or(NEWEST)
+pub fn simulated() -> Version {
+    SIMULATED.get().copied().unwrap_or(NEWEST)
 }
 
 /// Whether the simulated version is this one or a later one.
 pub fn since(major: u16, minor: u16, patch: u16) -> bool {
-    played() >= Version(major, minor, patch)
+    simulated() >= Version(major, minor, patch)
 }
 
 /// Whether the version is older than 0.9, which has another command line and a YAML file.

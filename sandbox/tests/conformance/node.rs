@@ -43,7 +43,7 @@ pub const DECLARATIVE: &str = "_format_version: \"3.0\"\nservices:\n- name: s1\n
     - name: r1\n    paths: [\"/a\"]\n";
 
 /// Deadline for every wait.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The result of a command.
 #[derive(Debug)]
@@ -339,7 +339,7 @@ impl Node {
 
     /// Polls until `done` returns true, or fails with `what`.
     pub fn until(&self, what: &str, mut done: impl FnMut() -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !done() {
             assert!(Instant::now() < deadline, "waited in vain until {what}; log:\n{}", self.log());
             std::thread::sleep(Duration::from_millis(10));
@@ -372,7 +372,7 @@ pub fn http(address: SocketAddr, method: &str, path: &str, body: Option<&str>) -
         "application/x-www-form-urlencoded"
     };
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let body = body.unwrap_or_default();
     // HTTP/1.0, so that the answer is neither chunked nor kept alive.
     write!(

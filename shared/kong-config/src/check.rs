@@ -5,7 +5,7 @@ use kctl_shared::codes::Code;
 use serde_json::{Map, Value};
 
 use crate::canonical::{canonical_field, is_unset};
-use crate::schema::{Alias, Field, Kind, Now, Record, Schema};
+use crate::schema::{Alias, AliasTarget, Field, Kind, Record, Schema};
 use crate::secret::{is_masked, is_vault_reference};
 
 /// What is wrong with one field.
@@ -65,9 +65,9 @@ impl Checker {
         path: &str,
     ) {
         let paths = match &alias.now {
-            Now::At(paths) => paths,
-            Now::Ignored => return,
-            Now::Unknown => {
+            AliasTarget::At(paths) => paths,
+            AliasTarget::Ignored => return,
+            AliasTarget::Unknown => {
                 let message = format!(
                     "`{path}` is an old name, and Kong does not say what replaced it; use the new name"
                 );

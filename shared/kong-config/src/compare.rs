@@ -20,9 +20,9 @@ pub use entity::{TAG, has_tag};
 pub use id::{derived as derived_id, named as named_id};
 pub use live::{Row, scope as live_scope};
 
-use crate::Packed;
+use crate::PackedJson;
 use crate::entry::{Entry, Scope};
-use crate::problem::Problem;
+use crate::problem::EntryProblem;
 use crate::schema::Schema;
 use crate::scope::{Index, Objects};
 
@@ -53,7 +53,7 @@ pub struct Comparison {
     /// How many entries Kong already has as described.
     pub unchanged: usize,
     /// Sorted by entry.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<EntryProblem>,
     /// By the number of the entry: the id that its entity has once the changes are applied.
     pub ids: BTreeMap<usize, String>,
 }
@@ -84,7 +84,7 @@ pub struct Change {
     /// The complete entity for `PUT /plugins/ID`, secrets included; `None` for a deletion. It can also be an element of
     /// `plugins` in a declarative configuration, even if the objects that it refers to have only names there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub body: Option<Packed>,
+    pub body: Option<PackedJson>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -104,7 +104,7 @@ pub fn compare(input: &Input) -> Comparison {
     let matches = matching::assign(input, &live, claims, &mut result.problems);
     let matches = matching::check_names(&live, matches, &mut result.problems);
 
-    let maker = change::Maker::new(input, &objects);
+    let maker = change::ChangeBuilder::new(input, &objects);
     for found in &matches.all {
         match maker.change(found) {
             Ok(change) => {

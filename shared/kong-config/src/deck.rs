@@ -28,16 +28,16 @@ pub(crate) mod yaml;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub use self::problem::{Place, Problem};
+pub use self::problem::{DeckProblem, FilePosition};
 pub use self::write::{plugin, write};
 
 use self::budget::Budget;
 use self::header::Header;
 use self::known::TOP;
-use self::lines::Lines;
+use self::lines::LineTree;
 use self::nested::Entities;
 use self::node::Node;
-use self::problem::{At, FILE_INVALID, Problems};
+use self::problem::{DeckProblems, FILE_INVALID, FileLine};
 use crate::Entry;
 
 /// One file as it is on disk: YAML or JSON.
@@ -50,50 +50,50 @@ pub struct Source<'a> {
 
 /// What a set of files says about plugins.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct File {
+pub struct DeckContents {
     /// In the order of the files.
-    pub entries: Vec<Located>,
+    pub entries: Vec<LocatedEntry>,
     /// Entities in Kong with all these tags belong to these files, so they limit a prune.
     pub select_tags: BTreeSet<String>,
     /// The files have different `select_tags`, so a prune must not use them.
-    pub prune_conflict: Option<Problem>,
+    pub prune_conflict: Option<DeckProblem>,
     pub workspace: Option<String>,
     /// How many entities of other kinds the files have; they are left to decK.
     pub left_alone: BTreeMap<String, usize>,
     /// The plugins that the entries need, from kctl's extension `_kctl`.
-    pub plugins: Vec<Wanted>,
+    pub plugins: Vec<PluginRequirement>,
 }
 
 /// A configuration and where it was found.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Located {
+pub struct LocatedEntry {
     pub entry: Entry,
-    pub place: Place,
-    lines: Lines,
+    pub place: FilePosition,
+    lines: LineTree,
     files: Arc<[String]>,
 }
 
-impl Located {
+impl LocatedEntry {
     /// The place of a field: `enabled`, `config.redis.host`, `config.paths[0]` or `config.paths.0`. The place of the
     /// nearest field around it if the file does not have it. Values from `_plugin_configs` are found there.
-    pub fn place_of(&self, field: &str) -> Place {
+    pub fn place_of(&self, field: &str) -> FilePosition {
         let at = self.lines.find(field);
         let file = self.files.get(at.file as usize).cloned().unwrap_or_default();
         let path =
             if field.is_empty() { self.place.path.clone() } else { format!("{}.{field}", self.place.path) };
-        Place { file, line: at.line as usize, path }
+        FilePosition { file, line: at.line as usize, path }
     }
 }
 
 /// A plugin that the files ask for in `_kctl: {plugins: [{name, version, source}]}`. decK rejects files with `_kctl`, so
 /// teams that use both keep it in a file of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct PluginRequirement {
     pub name: String,
     pub version: Option<String>,
     /// A path, relative to the file of `place`, or a URL.
     pub source: Option<String>,
-    pub place: Place,
+    pub place: FilePosition,
 }
 
 /// Reads a set of files as one configuration. `env` looks up environment variables.
@@ -103,8 +103,11 @@ pub struct Wanted {
 /// # Errors
 ///
 /// All problems that can be found in one go, in the order of the files. Their codes are the constants of [`problem`].
-pub fn read(files: &[Source<'_>], env: &dyn Fn(&str) -> Option<String>) -> Result<File, Vec<Problem>> {
-    let mut problems = Problems::new(files.iter().map(|source| source.name));
+pub fn read(
+    files: &[Source<'_>],
+    env: &dyn Fn(&str) -> Option<String>,
+) -> Result<DeckContents, Vec<DeckProblem>> {
+    let mut problems = DeckProblems::new(files.iter().map(|source| source.name));
     let mut budget = Budget::new();
     let roots: Vec<Node> = (0..)
         .zip(files)
@@ -133,12 +136,12 @@ pub fn read(files: &[Source<'_>], env: &dyn Fn(&str) -> Option<String>) -> Resul
         }
         let (entry, lines) = plugin::read(found, &header, &mut budget, &mut problems);
         let place = problems.place(found.node.at, &found.path);
-        entries.push(Located { entry, place, lines, files: names.clone() });
+        entries.push(LocatedEntry { entry, place, lines, files: names.clone() });
     }
     if !problems.is_empty() {
         return Err(problems.into_sorted());
     }
-    Ok(File {
+    Ok(DeckContents {
         entries,
         select_tags: header.selection.all(),
         prune_conflict: header.selection.conflict(&problems),
@@ -154,12 +157,12 @@ fn root(
     bytes: &[u8],
     env: &dyn Fn(&str) -> Option<String>,
     budget: &mut Budget,
-    problems: &mut Problems,
+    problems: &mut DeckProblems,
 ) -> Option<Node> {
     let text = match text::decode(bytes) {
         Ok(text) => text,
         Err((line, message, hint)) => {
-            problems.add(FILE_INVALID, At { file, line }, "", message, hint);
+            problems.add(FILE_INVALID, FileLine { file, line }, "", message, hint);
             return None;
         }
     };

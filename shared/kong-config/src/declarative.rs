@@ -19,12 +19,12 @@ use serde_json::Value;
 
 pub use edit::Edit;
 pub use entities::{Entities, Entity};
-pub use running::{Difference, How, Schemas, differences};
+pub use running::{Difference, DifferenceKind, Schemas, differences};
 
 /// Why a file cannot be read or edited. It never quotes a value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {message}; {hint}")]
-pub struct Refusal {
+pub struct DeclarativeError {
     /// Counted from 1.
     pub line: usize,
     pub message: String,
@@ -35,6 +35,6 @@ pub struct Refusal {
 ///
 /// # Errors
 /// The text is neither, or too large.
-pub fn read(text: &str) -> Result<Value, Refusal> {
+pub fn read(text: &str) -> Result<Value, DeclarativeError> {
     Ok(document::Document::parse(text)?.value)
 }

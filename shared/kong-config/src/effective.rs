@@ -8,7 +8,7 @@
 //! - Of several consumer groups of a consumer, the first one by name wins.
 
 use crate::entry::Scope;
-use crate::scope::Part;
+use crate::scope::ScopeKind;
 
 /// Ids of what a request belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,8 +29,8 @@ pub struct Effective {
 }
 
 /// Kong's precedence, the strongest first.
-const PRECEDENCE: [&[Part]; 12] = {
-    use Part::{Consumer, ConsumerGroup, Route, Service};
+const PRECEDENCE: [&[ScopeKind]; 12] = {
+    use ScopeKind::{Consumer, ConsumerGroup, Route, Service};
     [
         &[Service, Route, Consumer],
         &[Service, Route, ConsumerGroup],
@@ -67,7 +67,8 @@ fn rank(scope: &Scope, request: &Request) -> Option<(usize, Option<usize>)> {
     let does_match = matches(&scope.service, &request.service)
         && matches(&scope.route, &request.route)
         && matches(&scope.consumer, &request.consumer);
-    let parts: Vec<Part> = Part::ALL.into_iter().filter(|part| scope.get(*part).is_some()).collect();
+    let parts: Vec<ScopeKind> =
+        ScopeKind::ALL.into_iter().filter(|part| scope.get(*part).is_some()).collect();
     let rank = PRECEDENCE.iter().position(|combination| *combination == parts.as_slice())?;
     does_match.then_some((rank, group))
 }

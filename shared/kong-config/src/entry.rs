@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::Packed;
+use crate::PackedJson;
 
 /// One configured instance of a plugin.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ pub struct Entry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance_name: Option<String>,
     #[serde(default)]
-    pub config: Packed,
+    pub config: PackedJson,
     #[serde(default = "yes")]
     pub enabled: bool,
     /// `None`: Kong's default.

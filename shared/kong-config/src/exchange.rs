@@ -1,6 +1,6 @@
 //! What the control plane asks the agent that can reach a Kong, and the answer.
 //!
-//! The control plane stores a [`Set`] for each group. A [`Request`] changes it. Only the agent knows the objects that names
+//! The control plane stores a [`ConfigSet`] for each group. A [`Request`] changes it. Only the agent knows the objects that names
 //! refer to and the schemas, so the agent combines the two and compares the result with Kong.
 
 mod set;
@@ -12,18 +12,18 @@ use kctl_shared::codes::Code;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::Packed;
+use crate::PackedJson;
 use crate::canonical::minimal;
 use crate::compare::{Action, Change, Comparison, Input, Row, compare};
 use crate::effective;
 use crate::entry::{Entry, Scope};
 use crate::export::export;
-use crate::problem::Problem;
+use crate::problem::EntryProblem;
 use crate::schema::Schema;
 use crate::scope::{Index, Objects};
 use crate::secret::{Secrets, contains_mask};
 
-pub use set::{Parents, Set};
+pub use set::{ConfigSet, Parents};
 
 /// What a comparison needs from Kong besides its plugin entities.
 #[derive(Clone, Debug, Default)]
@@ -47,7 +47,7 @@ impl<'a> FromIterator<&'a Entry> for Needs {
 
 /// What a Kong has.
 #[derive(Clone, Debug, Default)]
-pub struct Kong {
+pub struct KongSnapshot {
     /// The rows of `GET /plugins`.
     pub rows: Vec<Row>,
     /// By plugin name.
@@ -66,7 +66,7 @@ pub fn row_digest(row: &Value) -> u64 {
     hasher.finish()
 }
 
-impl Kong {
+impl KongSnapshot {
     /// Adds a row of `GET /plugins` without what it has by default, which is most of it, and without its dates.
     pub fn add_row(&mut self, row: &Value) {
         self.digest = self.digest.wrapping_add(row_digest(row));
@@ -112,7 +112,7 @@ pub struct Request {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Question {
-    pub stored: Set,
+    pub stored: ConfigSet,
     pub request: Request,
     pub list: Option<Listing>,
     /// Paths of secret fields that the schemas do not mark, by plugin; see [`crate::secret`].
@@ -142,8 +142,8 @@ pub struct Answer {
     /// Entries of the request have their position as number; stored entries follow.
     pub comparison: Comparison,
     /// The set as the request changes it.
-    pub set: Set,
-    pub listed: Vec<Listed>,
+    pub set: ConfigSet,
+    pub listed: Vec<ListedConfig>,
     /// Secret fields of the question that their plugins do not have.
     #[serde(default)]
     pub unknown_secrets: Vec<String>,
@@ -157,7 +157,7 @@ pub struct Answer {
 
 /// One configuration, in Kong or only stored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Listed {
+pub struct ListedConfig {
     pub entry: Entry,
     pub state: State,
     /// Kong uses it for the request of the listing; `false`: another one of the same plugin overrides it.
@@ -183,9 +183,9 @@ pub fn compare_usable(
     mut wanted: Vec<(usize, &Entry)>,
     from: usize,
     owned: &BTreeSet<String>,
-    kong: &Kong,
+    kong: &KongSnapshot,
     adopt: bool,
-) -> (Comparison, BTreeMap<usize, Problem>) {
+) -> (Comparison, BTreeMap<usize, EntryProblem>) {
     let (mut owned, mut set_aside) = (owned.clone(), BTreeMap::new());
     loop {
         let comparison = compare(&Input {
@@ -198,7 +198,8 @@ pub fn compare_usable(
             delete: true,
         });
         let found = comparison.problems.iter().filter(|problem| problem.entry >= from);
-        let found: BTreeMap<usize, Problem> = found.map(|problem| (problem.entry, problem.clone())).collect();
+        let found: BTreeMap<usize, EntryProblem> =
+            found.map(|problem| (problem.entry, problem.clone())).collect();
         if found.is_empty() {
             return (comparison, set_aside);
         }
@@ -224,7 +225,7 @@ impl Question {
     }
 
     /// The first requested entry with a secret value, if the caller may not compare one: that would confirm a guess.
-    pub fn guess(&self, kong: &Kong) -> Option<&Entry> {
+    pub fn guess(&self, kong: &KongSnapshot) -> Option<&Entry> {
         self.request.entries.iter().filter(|_| self.blind).find(|entry| {
             let body = serde_json::json!({ "config": entry.config.to_value() });
             kong.schemas
@@ -233,7 +234,7 @@ impl Question {
         })
     }
 
-    pub fn answer(mut self, kong: &Kong) -> Answer {
+    pub fn answer(mut self, kong: &KongSnapshot) -> Answer {
         let index = Index::new(&kong.objects);
         self.locate(kong, &index);
 
@@ -285,7 +286,7 @@ impl Question {
     }
 
     /// Follows renamed objects, and gives up entries whose place others have taken.
-    fn locate(&mut self, kong: &Kong, index: &Index<'_>) {
+    fn locate(&mut self, kong: &KongSnapshot, index: &Index<'_>) {
         let located = self.stored.located(kong);
         let taken = &self.stored.owned - &located.owned;
         self.stored = located;
@@ -318,15 +319,21 @@ impl Question {
     }
 
     /// The set with the ids that the comparison gave, and with Kong's values in place of masks.
-    fn changed(&self, entries: &[&Entry], comparison: &Comparison, kong: &Kong, index: &Index<'_>) -> Set {
+    fn changed(
+        &self,
+        entries: &[&Entry],
+        comparison: &Comparison,
+        kong: &KongSnapshot,
+        index: &Index<'_>,
+    ) -> ConfigSet {
         let live: HashMap<&str, &Row> = kong.rows.iter().map(|row| (row.id.as_str(), row)).collect();
-        let written: HashMap<&str, &Packed> = comparison
+        let written: HashMap<&str, &PackedJson> = comparison
             .changes
             .iter()
             .filter_map(|change| Some((change.id.as_str(), change.body.as_ref()?)))
             .collect();
         let complete = Listing { with_secrets: true, request: None };
-        let mut set = Set { entries: Vec::with_capacity(entries.len()), ..self.stored.clone() };
+        let mut set = ConfigSet { entries: Vec::with_capacity(entries.len()), ..self.stored.clone() };
         for Change { id, action, .. } in &comparison.changes {
             set.changed.insert(id.clone());
             if *action == Action::Delete {
@@ -367,7 +374,7 @@ impl Question {
         set
     }
 
-    fn listed(&self, kong: &Kong, index: &Index<'_>, listing: &Listing) -> Vec<Listed> {
+    fn listed(&self, kong: &KongSnapshot, index: &Index<'_>, listing: &Listing) -> Vec<ListedConfig> {
         let stored =
             self.stored.entries.iter().enumerate().filter(|(_, e)| kong.schemas.contains_key(&e.name));
         let stored = compare(&Input {
@@ -397,7 +404,7 @@ impl Question {
                 (true, false) => State::InSync,
             };
             let Some(entry) = from_row(row, index, kong, listing) else { continue };
-            listed.push(Listed { entry, state, effective: used.get(id).copied() });
+            listed.push(ListedConfig { entry, state, effective: used.get(id).copied() });
         }
         let missing =
             self.stored.entries.iter().filter(|e| e.id.as_deref().is_none_or(|id| !there.contains(id)));
@@ -408,7 +415,7 @@ impl Question {
                 mask(&secrets, &mut config);
             }
             let config = config.as_object().cloned().unwrap_or_default().into();
-            Listed { entry: Entry { config, ..entry.clone() }, state: State::Missing, effective: None }
+            ListedConfig { entry: Entry { config, ..entry.clone() }, state: State::Missing, effective: None }
         }));
         listed.sort_by(|a, b| (&a.entry.name, &a.entry.scope).cmp(&(&b.entry.name, &b.entry.scope)));
         listed
@@ -416,7 +423,7 @@ impl Question {
 }
 
 /// For each entity that applies to the request, by id: whether Kong uses it, or a more specific one of the same plugin.
-fn used<'a>(kong: &'a Kong, index: &Index<'_>, request: &Scope) -> HashMap<&'a str, bool> {
+fn used<'a>(kong: &'a KongSnapshot, index: &Index<'_>, request: &Scope) -> HashMap<&'a str, bool> {
     let ids = index.resolved(request);
     let route = kong.objects.routes.iter().find(|route| Some(&route.id) == ids.route.as_ref());
     let request = effective::Request {
@@ -449,7 +456,7 @@ fn mask(secrets: &Secrets, config: &mut Value) {
 }
 
 /// Describes an entity as a user would, with its id.
-fn from_row(row: &Row, index: &Index<'_>, kong: &Kong, listing: &Listing) -> Option<Entry> {
+fn from_row(row: &Row, index: &Index<'_>, kong: &KongSnapshot, listing: &Listing) -> Option<Entry> {
     let schema = kong.schemas.get(&row.plugin);
     let secrets = if listing.with_secrets { Secrets::NONE } else { Secrets::new(schema) };
     let entry = export(&row.fields.unpack(), schema, &secrets, index)?;

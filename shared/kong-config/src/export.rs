@@ -8,7 +8,7 @@ use crate::canonical::minimal;
 use crate::compare::{TAG, live_scope};
 use crate::entry::{Entry, Scope};
 use crate::schema::Schema;
-use crate::scope::{Index, Part};
+use crate::scope::{Index, ScopeKind};
 use crate::secret::Secrets;
 
 /// The entry for a row of `GET /plugins`: with names instead of ids, without defaults, and with masked secrets. Applying
@@ -25,7 +25,7 @@ pub fn export(
     };
     let ids = live_scope(row);
     let mut scope = Scope::default();
-    for part in Part::ALL {
+    for part in ScopeKind::ALL {
         scope.set(part, ids.get(part).map(|id| objects.reference(part, id)));
     }
     let config = row.get("config").and_then(Value::as_object).cloned().unwrap_or_default();

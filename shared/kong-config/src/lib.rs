@@ -44,4 +44,4 @@ pub mod scope;
 pub mod secret;
 
 pub use entry::{Entry, Scope};
-pub use packed::Packed;
+pub use packed::PackedJson;

@@ -9,7 +9,7 @@
 
 use std::collections::HashMap;
 
-use crate::Packed;
+use crate::PackedJson;
 use crate::compare::{Action, Change};
 use crate::entry::Scope;
 
@@ -21,7 +21,7 @@ pub struct Write {
     /// `PUT` or `DELETE /plugins/ID`.
     pub id: String,
     /// The body for PUT; `None` for DELETE.
-    pub body: Option<Packed>,
+    pub body: Option<PackedJson>,
 }
 
 /// The requests that make `changes`, all from one comparison without problems.

@@ -13,9 +13,9 @@ use serde_json::{Map, Value};
 /// The bytes are MessagePack, which keeps every bit of a number. Parsing JSON text again may round, and cause a false difference.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(from = "Map<String, Value>", into = "Map<String, Value>")]
-pub struct Packed(Arc<[u8]>);
+pub struct PackedJson(Arc<[u8]>);
 
-impl Packed {
+impl PackedJson {
     pub fn unpack(&self) -> Map<String, Value> {
         rmp_serde::from_slice(&self.0).expect("these bytes were written from an object")
     }
@@ -25,32 +25,32 @@ impl Packed {
     }
 }
 
-impl From<Map<String, Value>> for Packed {
+impl From<Map<String, Value>> for PackedJson {
     fn from(object: Map<String, Value>) -> Self {
         Self(rmp_serde::to_vec(&object).expect("MessagePack can express all JSON").into())
     }
 }
 
-impl From<Packed> for Map<String, Value> {
-    fn from(packed: Packed) -> Self {
+impl From<PackedJson> for Map<String, Value> {
+    fn from(packed: PackedJson) -> Self {
         packed.unpack()
     }
 }
 
-impl Default for Packed {
+impl Default for PackedJson {
     fn default() -> Self {
         Map::new().into()
     }
 }
 
 /// The order of keys does not count.
-impl PartialEq for Packed {
+impl PartialEq for PackedJson {
     fn eq(&self, other: &Self) -> bool {
         self.0 == other.0 || self.unpack() == other.unpack()
     }
 }
 
-impl fmt::Debug for Packed {
+impl fmt::Debug for PackedJson {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.unpack().fmt(f)
     }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// A reason why Kong or kctl would reject a wanted entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Problem {
+pub struct EntryProblem {
     pub code: Code,
     /// The caller's number of the entry.
     pub entry: usize,

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-pub use alias::{Alias, Now};
+pub use alias::{Alias, AliasTarget};
 
-use crate::scope::Part;
+use crate::scope::ScopeKind;
 
 /// Protocols of an entity if neither the user nor the plugin names any.
 const PROTOCOLS: [&str; 4] = ["grpc", "grpcs", "http", "https"];
@@ -24,7 +24,7 @@ pub struct Schema {
     /// Protocols of an entity that names none.
     pub protocols: BTreeSet<String>,
     /// What the plugin cannot be limited to.
-    pub forbidden: BTreeSet<Part>,
+    pub forbidden: BTreeSet<ScopeKind>,
     /// Paths of secret fields that the schema does not mark, see [`crate::secret`].
     pub secrets: BTreeSet<String>,
 }
@@ -95,10 +95,10 @@ impl Schema {
             Some(names) => names.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
             None => PROTOCOLS.map(str::to_owned).into(),
         };
-        let is_forbidden = |part: &Part| {
+        let is_forbidden = |part: &ScopeKind| {
             fields.get(part.as_str()).and_then(|field| field.get("eq")).is_some_and(Value::is_null)
         };
-        let forbidden = Part::ALL.into_iter().filter(is_forbidden).collect();
+        let forbidden = ScopeKind::ALL.into_iter().filter(is_forbidden).collect();
         Ok(Self { config, protocols, forbidden, secrets: BTreeSet::new() })
     }
 

@@ -16,14 +16,14 @@ pub fn by_custom_id(custom_id: &str) -> String {
 /// One of the four things that a plugin can be limited to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Part {
+pub enum ScopeKind {
     Service,
     Route,
     Consumer,
     ConsumerGroup,
 }
 
-impl Part {
+impl ScopeKind {
     pub const ALL: [Self; 4] = [Self::Service, Self::Route, Self::Consumer, Self::ConsumerGroup];
 
     /// The name of the field in Kong.
@@ -43,17 +43,17 @@ impl Part {
 }
 
 impl Scope {
-    pub fn from_fn(of: impl FnMut(Part) -> Option<String>) -> Self {
-        let [service, route, consumer, consumer_group] = Part::ALL.map(of);
+    pub fn from_fn(of: impl FnMut(ScopeKind) -> Option<String>) -> Self {
+        let [service, route, consumer, consumer_group] = ScopeKind::ALL.map(of);
         Self { service, route, consumer, consumer_group }
     }
 
-    pub fn get(&self, part: Part) -> Option<&str> {
+    pub fn get(&self, part: ScopeKind) -> Option<&str> {
         match part {
-            Part::Service => self.service.as_deref(),
-            Part::Route => self.route.as_deref(),
-            Part::Consumer => self.consumer.as_deref(),
-            Part::ConsumerGroup => self.consumer_group.as_deref(),
+            ScopeKind::Service => self.service.as_deref(),
+            ScopeKind::Route => self.route.as_deref(),
+            ScopeKind::Consumer => self.consumer.as_deref(),
+            ScopeKind::ConsumerGroup => self.consumer_group.as_deref(),
         }
     }
 
@@ -68,18 +68,19 @@ impl Scope {
 
     /// For people: `route r-7, consumer ana`, or `global`.
     pub fn describe(&self) -> String {
-        let parts =
-            Part::ALL.into_iter().filter_map(|part| Some(format!("{} {}", part.readable(), self.get(part)?)));
+        let parts = ScopeKind::ALL
+            .into_iter()
+            .filter_map(|part| Some(format!("{} {}", part.readable(), self.get(part)?)));
         let parts: Vec<_> = parts.collect();
         if parts.is_empty() { "global".to_owned() } else { parts.join(", ") }
     }
 
-    pub fn set(&mut self, part: Part, value: Option<String>) {
+    pub fn set(&mut self, part: ScopeKind, value: Option<String>) {
         match part {
-            Part::Service => self.service = value,
-            Part::Route => self.route = value,
-            Part::Consumer => self.consumer = value,
-            Part::ConsumerGroup => self.consumer_group = value,
+            ScopeKind::Service => self.service = value,
+            ScopeKind::Route => self.route = value,
+            ScopeKind::Consumer => self.consumer = value,
+            ScopeKind::ConsumerGroup => self.consumer_group = value,
         }
     }
 }
@@ -130,7 +131,7 @@ pub struct Objects {
 /// Finds objects by id and name.
 #[derive(Debug)]
 pub struct Index<'a> {
-    parts: BTreeMap<Part, Names<'a>>,
+    parts: BTreeMap<ScopeKind, Names<'a>>,
     /// Consumers, with their custom ids as names.
     custom: Names<'a>,
     routes: HashMap<&'a str, &'a Route>,
@@ -148,7 +149,7 @@ struct Names<'a> {
 
 /// Why a reference does not mean exactly one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unresolved {
+pub enum ResolveError {
     Unknown,
     /// The ids of all objects with this name or id.
     Ambiguous(Vec<String>),
@@ -167,10 +168,10 @@ impl<'a> Index<'a> {
         }
         Self {
             parts: BTreeMap::from([
-                (Part::Service, names(&objects.services)),
-                (Part::Route, Names::new(routes)),
-                (Part::Consumer, names(&objects.consumers)),
-                (Part::ConsumerGroup, names(&objects.consumer_groups)),
+                (ScopeKind::Service, names(&objects.services)),
+                (ScopeKind::Route, Names::new(routes)),
+                (ScopeKind::Consumer, names(&objects.consumers)),
+                (ScopeKind::ConsumerGroup, names(&objects.consumer_groups)),
             ]),
             custom: Names::new(objects.consumers.iter().map(|c| (c.id.as_str(), c.custom_id.as_deref()))),
             routes: objects.routes.iter().map(|route| (route.id.as_str(), route)).collect(),
@@ -179,32 +180,32 @@ impl<'a> Index<'a> {
     }
 
     /// The id of the object that `text` means: a name or an id; for consumers a username, an id or a custom id.
-    pub fn find(&self, part: Part, text: &str) -> Result<&'a str, Unresolved> {
-        let Some(names) = self.parts.get(&part) else { return Err(Unresolved::Unknown) };
+    pub fn find(&self, part: ScopeKind, text: &str) -> Result<&'a str, ResolveError> {
+        let Some(names) = self.parts.get(&part) else { return Err(ResolveError::Unknown) };
         // Kong stores ids in lower case and accepts them in any.
         let by_id = names.ids.get_key_value(text.to_ascii_lowercase().as_str()).map(|(id, _)| *id);
         let by_name = names.names.get(text).into_iter().flatten().copied();
         let mut found: BTreeSet<&str> = by_name.chain(by_id).collect();
-        if found.is_empty() && part == Part::Consumer {
+        if found.is_empty() && part == ScopeKind::Consumer {
             found.extend(
                 self.custom.names.get(text.strip_prefix(CUSTOM_ID).unwrap_or(text)).into_iter().flatten(),
             );
         }
         match found.len() {
-            0 => Err(Unresolved::Unknown),
-            1 => found.first().copied().ok_or(Unresolved::Unknown),
-            _ => Err(Unresolved::Ambiguous(found.into_iter().map(str::to_owned).collect())),
+            0 => Err(ResolveError::Unknown),
+            1 => found.first().copied().ok_or(ResolveError::Unknown),
+            _ => Err(ResolveError::Ambiguous(found.into_iter().map(str::to_owned).collect())),
         }
     }
 
     /// The name of an object, or its id if it has none or is not known.
-    pub fn name(&self, part: Part, id: &str) -> String {
+    pub fn name(&self, part: ScopeKind, id: &str) -> String {
         let name = self.parts.get(&part).and_then(|names| *names.ids.get(id)?);
         name.unwrap_or(id).to_owned()
     }
 
     /// How a user refers to an object: by its name if that means only this object, else by its id.
-    pub fn reference(&self, part: Part, id: &str) -> String {
+    pub fn reference(&self, part: ScopeKind, id: &str) -> String {
         let name = self.name(part, id);
         if self.find(part, &name) == Ok(id) { name } else { id.to_owned() }
     }
@@ -219,7 +220,7 @@ impl<'a> Index<'a> {
         let ids = self.resolved(scope);
         Scope::from_fn(|part| {
             let reference = self.reference(part, ids.get(part)?);
-            let custom = self.custom.ids.get(reference.as_str()).filter(|_| part == Part::Consumer);
+            let custom = self.custom.ids.get(reference.as_str()).filter(|_| part == ScopeKind::Consumer);
             Some(custom.copied().flatten().map_or(reference, by_custom_id))
         })
     }
@@ -275,17 +276,17 @@ mod tests {
         let objects = objects();
         let index = Index::new(&objects);
         let id = "0ba375e1-915f-4d8a-90fd-c2ccd8bfa1b1";
-        assert_eq!(index.find(Part::Service, "s1"), Ok(id));
-        assert_eq!(index.find(Part::Service, &id.to_uppercase()), Ok(id));
-        assert_eq!(index.find(Part::Route, "s1"), Err(Unresolved::Unknown));
-        assert_eq!(index.find(Part::ConsumerGroup, "gold"), Err(Unresolved::Unknown));
+        assert_eq!(index.find(ScopeKind::Service, "s1"), Ok(id));
+        assert_eq!(index.find(ScopeKind::Service, &id.to_uppercase()), Ok(id));
+        assert_eq!(index.find(ScopeKind::Route, "s1"), Err(ResolveError::Unknown));
+        assert_eq!(index.find(ScopeKind::ConsumerGroup, "gold"), Err(ResolveError::Unknown));
     }
 
     #[test]
     fn a_name_that_is_the_id_of_another_object_is_ambiguous() {
         let objects = objects();
-        let found = Index::new(&objects).find(Part::Consumer, "ff881140-69f6-4ad7-b5d5-c200d8cb7f46");
-        assert!(matches!(found, Err(Unresolved::Ambiguous(ids)) if ids.len() == 2));
+        let found = Index::new(&objects).find(ScopeKind::Consumer, "ff881140-69f6-4ad7-b5d5-c200d8cb7f46");
+        assert!(matches!(found, Err(ResolveError::Ambiguous(ids)) if ids.len() == 2));
     }
 
     #[test]
@@ -298,9 +299,9 @@ mod tests {
             index.protocols(&scope)
         };
         let http = Some(BTreeSet::from(["http", "https"]));
-        assert_eq!(scope(Part::Route, "90f2a524-66a2-4ceb-93ea-c05dac1375b1"), http);
-        assert_eq!(scope(Part::Service, "0ba375e1-915f-4d8a-90fd-c2ccd8bfa1b1"), http);
-        assert_eq!(scope(Part::Service, "5ec26538-a870-4d97-a82e-0e6309075117"), None);
-        assert_eq!(scope(Part::Consumer, "ff881140-69f6-4ad7-b5d5-c200d8cb7f46"), None);
+        assert_eq!(scope(ScopeKind::Route, "90f2a524-66a2-4ceb-93ea-c05dac1375b1"), http);
+        assert_eq!(scope(ScopeKind::Service, "0ba375e1-915f-4d8a-90fd-c2ccd8bfa1b1"), http);
+        assert_eq!(scope(ScopeKind::Service, "5ec26538-a870-4d97-a82e-0e6309075117"), None);
+        assert_eq!(scope(ScopeKind::Consumer, "ff881140-69f6-4ad7-b5d5-c200d8cb7f46"), None);
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::schema::{Field, Kind, Now, Record, Schema};
+use crate::schema::{AliasTarget, Field, Kind, Record, Schema};
 
 /// Stands for a secret value. In a configuration that a user writes it means: keep the value that Kong has.
 pub const MASK: &str = "****";
@@ -65,8 +65,8 @@ impl Secrets {
     fn mark_old_names(&mut self, record: &Record, path: &mut Vec<String>) {
         for (name, alias) in &record.aliases {
             let is_secret = match &alias.now {
-                Now::At(new) => new.iter().any(|new| self.touches(&[path.as_slice(), new].concat())),
-                Now::Ignored | Now::Unknown => false,
+                AliasTarget::At(new) => new.iter().any(|new| self.touches(&[path.as_slice(), new].concat())),
+                AliasTarget::Ignored | AliasTarget::Unknown => false,
             };
             if is_secret || alias.field.is_secret() {
                 self.paths.push([path.as_slice(), std::slice::from_ref(name)].concat());

@@ -12,7 +12,7 @@ mod deck {
     mod templates;
     mod writing;
 
-    use kctl_kong_config::deck::{File, Problem, Source, read};
+    use kctl_kong_config::deck::{DeckContents, DeckProblem, Source, read};
     use proptest::prelude::ProptestConfig;
 
     /// Many more in release builds, for a thorough run.
@@ -34,23 +34,23 @@ mod deck {
         values.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
     }
 
-    pub fn read_all(files: &[(&str, &str)]) -> Result<File, Vec<Problem>> {
+    pub fn read_all(files: &[(&str, &str)]) -> Result<DeckContents, Vec<DeckProblem>> {
         let sources: Vec<Source> =
             files.iter().map(|(name, text)| Source { name, bytes: text.as_bytes() }).collect();
         read(&sources, &env)
     }
 
-    pub fn read_one(text: &str) -> Result<File, Vec<Problem>> {
+    pub fn read_one(text: &str) -> Result<DeckContents, Vec<DeckProblem>> {
         read_all(&[("kong.yml", text)])
     }
 
     /// Reads plugins in a list at the top, below the first line.
-    pub fn read_plugins(text: &str) -> Result<File, Vec<Problem>> {
+    pub fn read_plugins(text: &str) -> Result<DeckContents, Vec<DeckProblem>> {
         read_one(&format!("_format_version: \"3.0\"\nplugins:\n{text}"))
     }
 
     /// The code, place and message of each problem.
-    pub fn told(result: Result<File, Vec<Problem>>) -> Vec<String> {
+    pub fn told(result: Result<DeckContents, Vec<DeckProblem>>) -> Vec<String> {
         result.unwrap_err().iter().map(|problem| format!("{} {problem}", problem.code)).collect()
     }
 }

@@ -23,7 +23,7 @@ use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::endpoint;
-use crate::tls::{Inside, Keys};
+use crate::tls::{Alpn, Keys};
 
 /// Largest message that a member, an agent or a person's client takes: the view of 10,000 nodes with 50 plugins each has
 /// some 100 MiB.
@@ -48,18 +48,18 @@ impl Connected for Io {
 }
 
 /// The future that a port returns.
-pub type Promise<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
+pub type IoFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
 pub trait Network: fmt::Debug + Send + Sync + 'static {
     /// Connects to the host and port of `uri`; the caller sets the timeout.
-    fn connect(&self, uri: Uri) -> Promise<'static, Io>;
+    fn connect(&self, uri: Uri) -> IoFuture<'static, Io>;
 
-    fn listen(&self, address: SocketAddr) -> Promise<'static, Box<dyn Listener>>;
+    fn listen(&self, address: SocketAddr) -> IoFuture<'static, Box<dyn Listener>>;
 }
 
 pub trait Listener: Send + 'static {
     /// Cancel-safe.
-    fn accept(&mut self) -> Promise<'_, (Io, SocketAddr)>;
+    fn accept(&mut self) -> IoFuture<'_, (Io, SocketAddr)>;
 }
 
 /// The real network.
@@ -71,7 +71,7 @@ pub struct Tcp;
 const BACKLOG: u32 = 65_535;
 
 impl Network for Tcp {
-    fn connect(&self, uri: Uri) -> Promise<'static, Io> {
+    fn connect(&self, uri: Uri) -> IoFuture<'static, Io> {
         let mut connector = HttpConnector::new();
         connector.enforce_http(false);
         connector.set_nodelay(true);
@@ -81,7 +81,7 @@ impl Network for Tcp {
         })
     }
 
-    fn listen(&self, address: SocketAddr) -> Promise<'static, Box<dyn Listener>> {
+    fn listen(&self, address: SocketAddr) -> IoFuture<'static, Box<dyn Listener>> {
         Box::pin(async move {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
             socket.set_reuseaddr(true)?;
@@ -92,7 +92,7 @@ impl Network for Tcp {
 }
 
 impl Listener for TcpListener {
-    fn accept(&mut self) -> Promise<'_, (Io, SocketAddr)> {
+    fn accept(&mut self) -> IoFuture<'_, (Io, SocketAddr)> {
         Box::pin(async {
             let (stream, peer) = Self::accept(self).await?;
             // Peers exchange small messages and wait for each answer, so nothing may be delayed. This fails only if the
@@ -105,7 +105,7 @@ impl Listener for TcpListener {
 
 /// Timeouts for connections to members.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct Timeouts {
     /// How long connecting may take, without the TLS handshake.
     pub connect: Duration,
     /// Keepalive interval. A dead peer is detected within two of them. The handshake may take one: it waits in the member's queue
@@ -116,19 +116,19 @@ pub struct Patience {
 /// Dials members. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Dialer {
-    line: Line,
+    line: ConnectionFactory,
     insecure: bool,
 }
 
 /// Makes connections, encrypted ones where the address or the keys ask for it.
 #[derive(Clone, Debug)]
-struct Line {
+struct ConnectionFactory {
     network: Arc<dyn Network>,
     keys: Option<Keys>,
 }
 
-impl Line {
-    fn connect(&self, uri: Uri, inside: Inside, patience: Patience) -> Promise<'static, Io> {
+impl ConnectionFactory {
+    fn connect(&self, uri: Uri, inside: Alpn, patience: Timeouts) -> IoFuture<'static, Io> {
         let keys = self.keys.clone().filter(|keys| uri.scheme_str() == Some("https") || keys.always());
         let host = uri.host().unwrap_or_default().to_owned();
         let connecting = self.network.connect(uri);
@@ -147,7 +147,7 @@ impl Line {
 
 /// `insecure` permits addresses off loopback without encryption, see [`endpoint`].
 pub fn dialer(network: Arc<dyn Network>, insecure: bool) -> Dialer {
-    Dialer { line: Line { network, keys: None }, insecure }
+    Dialer { line: ConnectionFactory { network, keys: None }, insecure }
 }
 
 impl Dialer {
@@ -180,16 +180,16 @@ impl Dialer {
     ///
     /// # Errors
     /// `UNREACHABLE`, and those of [`endpoint::check_dial`].
-    pub async fn open(&self, url: &str, patience: Patience) -> Result<Io, Fault> {
+    pub async fn open(&self, url: &str, patience: Timeouts) -> Result<Io, Fault> {
         self.check(url)?;
         let failed = |why: &dyn fmt::Display| Fault::new(Code::UNREACHABLE, format!("{url}: {why}"));
         let uri: Uri = url.parse().map_err(|e| failed(&e))?;
-        let connected = self.line.connect(uri, Inside::Http, patience).await;
+        let connected = self.line.connect(uri, Alpn::Http, patience).await;
         connected.map_err(|e| cause(&e).unwrap_or_else(|| failed(&e)))
     }
 
     /// Whether the machine at `url` refuses connections: no process listens on that port.
-    pub async fn is_refused(&self, url: &str, patience: Patience) -> bool {
+    pub async fn is_refused(&self, url: &str, patience: Timeouts) -> bool {
         let Some(uri) = self.check(url).ok().and_then(|()| url.parse().ok()) else { return false };
         let connected = timeout(patience.connect, self.line.network.connect(uri)).await;
         matches!(connected, Ok(Err(error)) if is_refusal(&error))
@@ -199,7 +199,7 @@ impl Dialer {
     ///
     /// # Errors
     /// As [`endpoint::check_dial`].
-    pub fn channel(&self, url: &str, patience: Patience) -> Result<Channel, Fault> {
+    pub fn channel(&self, url: &str, patience: Timeouts) -> Result<Channel, Fault> {
         Ok(self.endpoint(url, patience)?.connect_with_connector_lazy(Connector(self.line.clone(), patience)))
     }
 
@@ -207,7 +207,7 @@ impl Dialer {
     ///
     /// # Errors
     /// `UNREACHABLE`, those of [`Self::check`], and those of certificates, see [`Keys::connect`].
-    pub async fn connect(&self, url: &str, patience: Patience) -> Result<Channel, Fault> {
+    pub async fn connect(&self, url: &str, patience: Timeouts) -> Result<Channel, Fault> {
         let connected = self
             .endpoint(url, patience)?
             .connect_with_connector(Connector(self.line.clone(), patience))
@@ -219,7 +219,7 @@ impl Dialer {
         })
     }
 
-    fn endpoint(&self, url: &str, patience: Patience) -> Result<Endpoint, Fault> {
+    fn endpoint(&self, url: &str, patience: Timeouts) -> Result<Endpoint, Fault> {
         self.check(url)?;
         endpoint::dial(url, self.is_insecure(), patience.keepalive)
     }
@@ -248,19 +248,19 @@ pub fn cause(error: &(dyn Error + 'static)) -> Option<Fault> {
     })
 }
 
-struct Connector(Line, Patience);
+struct Connector(ConnectionFactory, Timeouts);
 
 impl Service<Uri> for Connector {
     type Response = TokioIo<Io>;
     type Error = io::Error;
-    type Future = Promise<'static, TokioIo<Io>>;
+    type Future = IoFuture<'static, TokioIo<Io>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let connecting = self.0.connect(uri, Inside::Grpc, self.1);
+        let connecting = self.0.connect(uri, Alpn::Grpc, self.1);
         Box::pin(async move { Ok(TokioIo::new(connecting.await?)) })
     }
 }

@@ -41,7 +41,7 @@ use x509_parser::extensions::GeneralName;
 
 pub use authority::{Authority, LIFETIME, MEMBER, new_key};
 pub use join::{JOIN_TOKEN, certify, give_join_token, join_token};
-pub use presented::{Presented, Shown};
+pub use presented::{CertificateStatus, VerifiedCertificate};
 use refusal::{complaint, explained, refusal};
 pub use token::Token;
 
@@ -49,14 +49,14 @@ use crate::network::Io;
 
 /// The protocol that is spoken inside a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Inside {
+pub enum Alpn {
     /// HTTP/2, for gRPC.
     Grpc,
     /// HTTP/1.1.
     Http,
 }
 
-impl Inside {
+impl Alpn {
     fn names(self) -> Vec<Vec<u8>> {
         match self {
             Self::Grpc => vec![b"h2".to_vec()],
@@ -215,12 +215,12 @@ impl Interceptor for Bearer {
 /// The certificates that a process shows and trusts. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Keys {
-    held: Arc<RwLock<Arc<Held>>>,
+    held: Arc<RwLock<Arc<LoadedKeys>>>,
     /// Why the latest renewal failed.
     failure: Arc<RwLock<Option<String>>>,
 }
 
-struct Held {
+struct LoadedKeys {
     material: Material,
     client: Arc<ClientConfig>,
     /// Absent without an own certificate.
@@ -233,7 +233,7 @@ struct Held {
     authority: Option<Validity>,
 }
 
-impl fmt::Debug for Held {
+impl fmt::Debug for LoadedKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Held")
     }
@@ -252,7 +252,7 @@ pub fn fingerprint(pem: &str) -> Result<Digest, Fault> {
     last.map(|c| Digest::of(&c)).ok_or_else(|| invalid("there is no certificate in the text"))
 }
 
-impl Held {
+impl LoadedKeys {
     fn new(material: Material) -> Result<Self, Fault> {
         let provider = Arc::new(provider());
         let algorithms = provider.signature_verification_algorithms;
@@ -317,10 +317,13 @@ impl Keys {
     /// # Errors
     /// `CERTIFICATE_INVALID`.
     pub fn new(material: Material) -> Result<Self, Fault> {
-        Ok(Self { held: Arc::new(RwLock::new(Arc::new(Held::new(material)?))), failure: Arc::default() })
+        Ok(Self {
+            held: Arc::new(RwLock::new(Arc::new(LoadedKeys::new(material)?))),
+            failure: Arc::default(),
+        })
     }
 
-    fn held(&self) -> Arc<Held> {
+    fn held(&self) -> Arc<LoadedKeys> {
         self.held.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -332,7 +335,7 @@ impl Keys {
         if self.held().material == material {
             return Ok(());
         }
-        let held = Arc::new(Held::new(material)?);
+        let held = Arc::new(LoadedKeys::new(material)?);
         *self.held.write().unwrap_or_else(PoisonError::into_inner) = held;
         Ok(())
     }
@@ -394,7 +397,7 @@ impl Keys {
     /// # Errors
     /// The source of the error is a [`Fault`]: `CERTIFICATE_EXPIRED`, `CERTIFICATE_NOT_YET_VALID`, `CERTIFICATE_FOREIGN`,
     /// `NOT_ENCRYPTED`, …
-    pub async fn connect(&self, host: &str, io: Io, inside: Inside) -> io::Result<Io> {
+    pub async fn connect(&self, host: &str, io: Io, inside: Alpn) -> io::Result<Io> {
         let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let mut config = (*self.held().client).clone();
@@ -410,15 +413,16 @@ impl Keys {
     ///
     /// # Errors
     /// Those of the handshake. The source is a [`Fault`] if the client rejected this member's certificate.
-    pub async fn accept(&self, io: Io, inside: Inside) -> io::Result<(Io, Option<Presented>)> {
+    pub async fn accept(&self, io: Io, inside: Alpn) -> io::Result<(Io, Option<CertificateStatus>)> {
         let held = self.held();
         let server = held.server.as_ref().ok_or_else(|| io::Error::other("there is no certificate yet"))?;
         let mut config = (**server).clone();
         config.alpn_protocols = inside.names();
         let stream = tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(io).await;
         let stream = stream.map_err(|e| explained(e, complaint))?;
-        let identify =
-            |chain| Presented::of(chain, held.clients.as_deref()).unwrap_or_else(Presented::Rejected);
+        let identify = |chain| {
+            CertificateStatus::of(chain, held.clients.as_deref()).unwrap_or_else(CertificateStatus::Rejected)
+        };
         let shown = stream.get_ref().1.peer_certificates().map(identify);
         Ok((Box::new(stream), shown))
     }

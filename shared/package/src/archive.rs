@@ -30,7 +30,8 @@ pub(super) fn read<R: Read + Seek>(
             zip::read(&mut BufReader::new(input), tree, unpacked)
         }
         [0x1f, 0x8b, ..] => {
-            let mut bounded = Bounded { inner: MultiGzDecoder::new(BufReader::new(input)), left: unpacked };
+            let mut bounded =
+                BoundedReader { inner: MultiGzDecoder::new(BufReader::new(input)), left: unpacked };
             let mut first = [0; BLOCK];
             let n = fill(&mut bounded, &mut first).map_err(|e| unreadable(&e, ""))?;
             if n < BLOCK || !(tar::is_header(&first) || first == [0; BLOCK]) {
@@ -39,7 +40,7 @@ pub(super) fn read<R: Read + Seek>(
             tar::read(&mut first.chain(bounded), tree)
         }
         _ if n == BLOCK && tar::is_header(head) => {
-            tar::read(&mut Bounded { inner: BufReader::new(input), left: unpacked }, tree)
+            tar::read(&mut BoundedReader { inner: BufReader::new(input), left: unpacked }, tree)
         }
         _ => Err(not_an_archive(head)),
     }
@@ -79,12 +80,12 @@ pub(super) fn fill(input: &mut dyn Read, buffer: &mut [u8]) -> io::Result<usize>
 
 /// Yields at most `left` bytes; one more is an error of kind `FileTooLarge`.
 #[derive(Debug)]
-pub(super) struct Bounded<'a, R> {
+pub(super) struct BoundedReader<'a, R> {
     pub inner: R,
     pub left: &'a mut u64,
 }
 
-impl<R: Read> Read for Bounded<'_, R> {
+impl<R: Read> Read for BoundedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if *self.left == 0 {
             return match self.inner.read(&mut [0])? {

@@ -9,7 +9,7 @@ use super::archive;
 use super::error::PackageError;
 use super::layout::MARKS;
 use super::limits::Limits;
-use super::rockspec::{Evaluator, Found, Rockspec, version_key};
+use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
 
 /// How many directories are looked at, from the nearest up: `src/kong/plugins/NAME` is the deepest that is common.
 const MAX_ABOVE: usize = 5;
@@ -29,7 +29,7 @@ pub(super) fn named(
     rockspec: &Path,
     limits: &Limits,
     lua: &dyn Evaluator,
-) -> Result<(PathBuf, Found), PackageError> {
+) -> Result<(PathBuf, RockspecFile), PackageError> {
     let failed = |e| archive::unreadable(&e, &rockspec.to_string_lossy());
     let real = fs::canonicalize(rockspec).map_err(failed)?;
     let found = read(&real, limits.max_file_bytes, lua).map_err(failed)?;
@@ -38,10 +38,10 @@ pub(super) fn named(
     Ok((home.unwrap_or(own), found))
 }
 
-fn read(file: &Path, most: u64, lua: &dyn Evaluator) -> std::io::Result<Found> {
+fn read(file: &Path, most: u64, lua: &dyn Evaluator) -> std::io::Result<RockspecFile> {
     let mut bytes = Vec::new();
     File::open(file)?.take(most).read_to_end(&mut bytes)?;
-    Ok(Found::read(&file.file_name().unwrap_or_default().to_string_lossy(), &bytes, lua))
+    Ok(RockspecFile::read(&file.file_name().unwrap_or_default().to_string_lossy(), &bytes, lua))
 }
 
 /// The directory that a rockspec's paths are relative to. `luarocks make` uses the one it runs in: the repository's
@@ -67,14 +67,19 @@ fn marks(rockspec: &Rockspec) -> impl Iterator<Item = (String, &str)> {
 
 /// The name and version that a rockspec above a directory gives the plugin in it.
 #[derive(Debug)]
-pub(super) struct Above {
+pub(super) struct ParentRockspec {
     pub plugin: String,
     pub version: Option<String>,
 }
 
 /// Finds the nearest rockspec above `dir` that lists `file`, a plugin's handler. `placed` is the path under which Kong
 /// looks for the handler.
-pub(super) fn listed_above(dir: &Path, file: &Path, placed: &str, lua: &dyn Evaluator) -> Option<Above> {
+pub(super) fn listed_above(
+    dir: &Path,
+    file: &Path,
+    placed: &str,
+    lua: &dyn Evaluator,
+) -> Option<ParentRockspec> {
     let is_it =
         |folder: &Path, from: &str| fs::canonicalize(folder.join(from)).is_ok_and(|path| path == file);
     let listed = |folder: &Path, spec: &Rockspec| {
@@ -96,7 +101,7 @@ pub(super) fn listed_above(dir: &Path, file: &Path, placed: &str, lua: &dyn Eval
         let specs = files.filter_map(|f| read(&f, Limits::default().max_file_bytes, lua).ok()?.read.ok());
         let listing = specs.filter_map(|spec| Some((listed(folder, &spec)?, spec)));
         let (plugin, spec) = listing.max_by_key(|(_, spec)| version_key(&spec.version))?;
-        Some(Above { plugin, version: spec.release() })
+        Some(ParentRockspec { plugin, version: spec.release() })
     })
 }
 

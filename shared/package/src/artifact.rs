@@ -92,7 +92,7 @@ impl Package {
         let (plugin, files, extras) = layout::only_plugin(tree)?;
         let package = Self::new(plugin, files, limits)?;
         let package = if extras.is_empty() { package } else { package.with_extras(extras, limits)? };
-        let mut same = Same { expected: bytes };
+        let mut same = ComparingWriter { expected: bytes };
         if package.write_artifact(&mut same).is_ok() && same.expected.is_empty() {
             return Ok(package);
         }
@@ -106,11 +106,11 @@ pub(super) fn not_canonical(why: &str) -> PackageError {
 }
 
 /// A writer that fails at the first byte that is not `expected`, so that comparing needs no second copy.
-struct Same<'a> {
+struct ComparingWriter<'a> {
     expected: &'a [u8],
 }
 
-impl Write for Same<'_> {
+impl Write for ComparingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.expected = self.expected.strip_prefix(bytes).ok_or(io::ErrorKind::InvalidData)?;
         Ok(bytes.len())

@@ -10,15 +10,15 @@ use std::path::{Path, PathBuf};
 use kctl_shared::codes::Code;
 
 use super::error::{PackageError, shown};
-use super::links::{Target, Way};
+use super::links::{ResolvedPath, Target};
 use super::tree::{Tree, link_out};
 use super::{archive, path};
 
 /// Reads `dir`, without dot directories, tests and vendored trees. If `dir` is itself in a `kong/plugins`, the paths
 /// keep that prefix, so that users can give `kong/plugins/NAME` as well as a directory around it. Returns the prefix.
 pub(super) fn read(dir: &Path, tree: &mut Tree<'_>) -> Result<String, PackageError> {
-    let way = Way::from(dir).map_err(|e| archive::unreadable(&e, &dir.to_string_lossy()))?;
-    let prefix = outer(way.root());
+    let way = ResolvedPath::from(dir).map_err(|e| archive::unreadable(&e, &dir.to_string_lossy()))?;
+    let prefix = kong_path_prefix(way.root());
     let mut waiting = vec![(way.root().to_path_buf(), prefix.clone(), way)];
     while let Some((dir, prefix, way)) = waiting.pop() {
         if waiting.len() > tree.limits.max_entries {
@@ -32,7 +32,7 @@ pub(super) fn read(dir: &Path, tree: &mut Tree<'_>) -> Result<String, PackageErr
         for entry in entries {
             let raw = join(&prefix, &entry.file_name());
             let text = String::from_utf8_lossy(&raw);
-            if path::hidden(&text) || path::aside(&text) {
+            if path::hidden(&text) || path::is_in_ignored_dir(&text) {
                 continue;
             }
             let failed = |e| archive::unreadable(&e, &text);
@@ -108,7 +108,7 @@ fn join(prefix: &[u8], name: &OsStr) -> Vec<u8> {
 }
 
 /// `kong/plugins/NAME`, `kong/plugins` or `kong`, if the directory is one of those.
-fn outer(real: &Path) -> Vec<u8> {
+fn kong_path_prefix(real: &Path) -> Vec<u8> {
     let names: Vec<&OsStr> = real.iter().collect();
     let prefix = match names.as_slice() {
         [.., kong, plugins, _] if *kong == "kong" && *plugins == "plugins" => 3,
@@ -132,7 +132,7 @@ mod tests {
             ("/a/kong", ""),
             ("/", ""),
         ] {
-            assert_eq!(outer(Path::new(dir)), prefix.as_bytes(), "{dir}");
+            assert_eq!(kong_path_prefix(Path::new(dir)), prefix.as_bytes(), "{dir}");
         }
     }
 }

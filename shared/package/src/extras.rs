@@ -15,7 +15,7 @@ use kctl_shared::name::{PluginName, is_bundled};
 use super::error::{PackageError, shown};
 use super::layout::{MARKS, Search};
 use super::limits::Limits;
-use super::rockspec::{Evaluator, Found, Rockspec};
+use super::rockspec::{Evaluator, Rockspec, RockspecFile};
 use super::source::LoadOptions;
 use super::tree::{Body, Node, Tree};
 use super::{FileEntry, Package, PackagedFile, archive, artifact, check, directory, path};
@@ -58,7 +58,11 @@ pub(super) fn fits(plugin: &PluginName, file: &str, limits: &Limits) -> Result<(
         return invalid("is not a Lua module");
     }
     let own = file.starts_with(&format!("kong/plugins/{plugin}/"));
-    if own || path::aside(file) || path::hidden(file) || file.trim_end_matches(".lua").contains('.') {
+    if own
+        || path::is_in_ignored_dir(file)
+        || path::hidden(file)
+        || file.trim_end_matches(".lua").contains('.')
+    {
         return invalid("cannot be a module beside the plugin");
     }
     if let Some(place) = path::canonical(file).filter(|c| c.above.is_empty()) {
@@ -164,7 +168,7 @@ fn rockspec(tree: &Tree<'_>, archive: bool, lua: &dyn Evaluator) -> Result<Optio
     let mut newest: Option<Rockspec> = None;
     let mut failed = None;
     let all = Search::new(tree, archive).rockspecs(tree, lua);
-    let depth = |found: &Found| path::parts(&found.dir).count();
+    let depth = |found: &RockspecFile| path::parts(&found.dir).count();
     let nearest = all.first().map_or(0, depth);
     for found in all.into_iter().filter(|f| depth(f) == nearest) {
         match found.read {
@@ -185,7 +189,9 @@ fn is_rock(tree: &Tree<'_>) -> bool {
 }
 
 fn modules(tree: &Tree<'_>, archive: bool, spec: Option<Rockspec>) -> Result<Files, PackageError> {
-    let mark = |p: &&String| !path::aside(p) && path::canonical(p).is_some_and(|c| MARKS.contains(&c.rest));
+    let mark = |p: &&String| {
+        !path::is_in_ignored_dir(p) && path::canonical(p).is_some_and(|c| MARKS.contains(&c.rest))
+    };
     if let Some(path) = tree.nodes.keys().find(mark) {
         let message = format!("a dependency contains a plugin ({})", shown(path));
         return Err(PackageError::new(Code::NOT_A_DEPENDENCY, message)

@@ -9,7 +9,7 @@ use kctl_shared::name::PluginName;
 use sha2::{Digest as _, Sha256};
 
 use super::FileEntry;
-use super::links::{Target, Way};
+use super::links::{ResolvedPath, Target};
 
 /// Identifies the encoding below. Another encoding needs another value.
 const DOMAIN: &[u8] = b"kctl release 1\n";
@@ -92,12 +92,12 @@ pub fn hash_release(
 /// UTF-8.
 pub fn hash_tree(dir: &Path, plugin: &PluginName) -> io::Result<(Digest, Vec<FileEntry>)> {
     let mut files = Vec::new();
-    walk(&Way::from(dir)?, dir, "", &mut files)?;
+    walk(&ResolvedPath::from(dir)?, dir, "", &mut files)?;
     files.sort();
     Ok((digest_of(plugin, &files), files))
 }
 
-fn walk(way: &Way, dir: &Path, prefix: &str, files: &mut Vec<FileEntry>) -> io::Result<()> {
+fn walk(way: &ResolvedPath, dir: &Path, prefix: &str, files: &mut Vec<FileEntry>) -> io::Result<()> {
     let invalid = |what: &str, path: &Path| {
         Err(io::Error::new(io::ErrorKind::InvalidData, format!("{} {what}", path.display())))
     };

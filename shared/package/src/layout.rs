@@ -11,10 +11,10 @@ use kctl_shared::name::PluginName;
 
 use super::error::{PackageError, shown};
 use super::naming::{self, Clues};
-use super::rockspec::{Evaluator, Found, Rockspec};
+use super::rockspec::{Evaluator, Rockspec, RockspecFile};
 use super::tree::{Body, Node, Tree, link_inside};
 use super::{archive, artifact, path};
-use beside::Own;
+use beside::OwnFiles;
 use choose::{Layout, Sources};
 pub(super) use search::Search;
 
@@ -36,15 +36,15 @@ pub(super) struct Query<'a> {
     pub stem: &'a str,
     pub archive: bool,
     /// The only rockspec to use, if the user gave one.
-    pub rockspec: Option<Found>,
+    pub rockspec: Option<RockspecFile>,
     pub ignore_rockspec: bool,
     pub allow_shadow: bool,
     /// Rockspecs of the archive around this one.
-    pub outer: Vec<Found>,
+    pub outer: Vec<RockspecFile>,
 }
 
 #[derive(Debug)]
-pub(super) struct Chosen {
+pub(super) struct ChosenPlugin {
     pub plugin: PluginName,
     pub files: Files,
     /// Extra modules; paths below a Lua root.
@@ -62,12 +62,12 @@ pub(super) struct Chosen {
 
 #[derive(Debug)]
 pub(super) enum Outcome {
-    Plugin(Box<Chosen>),
+    Plugin(Box<ChosenPlugin>),
     /// No plugin, but one archive that may hold it.
     Inner {
         stem: String,
         bytes: Vec<u8>,
-        rockspecs: Vec<Found>,
+        rockspecs: Vec<RockspecFile>,
     },
 }
 
@@ -143,7 +143,7 @@ pub(super) fn find(
     }
     let root = if above.is_empty() { String::new() } else { format!("{above}/") };
     let root = (layout == Layout::Placed).then_some(root.as_str());
-    let own = Own { plugin: &plugin, list: &list, files: &files, root };
+    let own = OwnFiles { plugin: &plugin, list: &list, files: &files, root };
     let beside = beside::find(&tree, &search, &own, rockspec.as_ref(), query.allow_shadow);
     let taken = |path: &str| beside.listing.iter().any(|(_, from)| from == path);
     let bare = (layout == Layout::Bare).then_some(above.as_str());
@@ -162,7 +162,7 @@ pub(super) fn find(
     origins.extend(list.into_iter().map(|(rest, from)| (artifact::full_path(&plugin, &rest), from)));
     let beside = beside.files;
     let version = choose::version(&rockspecs, rockspec.as_ref(), plugin.as_str(), &above);
-    Ok(Outcome::Plugin(Box::new(Chosen {
+    Ok(Outcome::Plugin(Box::new(ChosenPlugin {
         plugin,
         files,
         beside,
@@ -211,7 +211,7 @@ pub(super) fn only_plugin(tree: Tree<'_>) -> Result<(PluginName, Files, Files), 
 /// All files below `root` except dotfiles; in a bare directory only Lua and libraries, without tests.
 fn below(tree: &Tree<'_>, root: &str, bare: bool) -> Listing {
     let below = search::below(&tree.nodes, root).filter(|(_, rest, node)| {
-        let skipped = path::hidden(rest) || bare && path::aside(rest);
+        let skipped = path::hidden(rest) || bare && path::is_in_ignored_dir(rest);
         let lua = rest.ends_with(".lua") || path::native(rest) || *rest == super::DECLARATION;
         !skipped && !matches!(node, Node::Directory) && (!bare || lua || matches!(node, Node::Link))
     });
@@ -245,7 +245,7 @@ fn take(tree: &mut Tree<'_>, path: &str) -> Result<Vec<u8>, PackageError> {
 }
 
 /// The only archive inside this one, which may contain the plugin.
-fn inner(mut tree: Tree<'_>, rockspecs: Vec<Found>, search: &Search) -> Result<Outcome, PackageError> {
+fn inner(mut tree: Tree<'_>, rockspecs: Vec<RockspecFile>, search: &Search) -> Result<Outcome, PackageError> {
     let files = tree.nodes.iter().filter(|(_, n)| matches!(n, Node::File(Body::Kept(_) | Body::Dropped(_))));
     let mut archives = files.map(|(p, _)| p).filter(|p| search.usable(p) && path::archive(p));
     let (Some(path), None) = (archives.next().cloned(), archives.next()) else { return Err(nothing(&tree)) };
@@ -268,7 +268,7 @@ fn worth_telling(path: &str, bare: Option<&str>) -> bool {
 
 /// The error for a tree without a plugin. It names what the tree seems to contain instead.
 fn nothing(tree: &Tree<'_>) -> PackageError {
-    let has = |end: &str| tree.nodes.keys().any(|p| p.ends_with(end) && !path::aside(p));
+    let has = |end: &str| tree.nodes.keys().any(|p| p.ends_with(end) && !path::is_in_ignored_dir(p));
     let server = [
         ("go.mod", "Go"),
         (".go", "Go"),

@@ -44,8 +44,8 @@ pub use hash::{digest_of, digest_with, hash_release, hash_tree};
 pub use limits::Limits;
 pub use lua::{Mention, Require, Scan, SharedDict};
 pub use naming::{MAX_VERSION, is_version};
-pub use rockspec::{Evaluated, Evaluator, Key, Unread, Value};
-pub use source::{LoadOptions, Loaded, load, load_all_about};
+pub use rockspec::{Evaluator, Key, NoEvaluator, RockspecGlobals, Value};
+pub use source::{LoadOptions, LoadedPackage, load, load_all_about};
 
 /// One file of a release with its content.
 #[derive(Clone, Debug, PartialEq, Eq)]

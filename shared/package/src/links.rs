@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// Directories from the root down to where a walk is, all links resolved.
 #[derive(Clone, Debug)]
-pub(super) struct Way(Vec<PathBuf>);
+pub(super) struct ResolvedPath(Vec<PathBuf>);
 
 /// Where a link leads.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(super) enum Target {
     Nowhere(PathBuf),
 }
 
-impl Way {
+impl ResolvedPath {
     /// # Errors
     /// That the directory cannot be found.
     pub fn from(root: &Path) -> io::Result<Self> {

@@ -5,7 +5,7 @@ use kctl_shared::codes::Code;
 use super::error::{PackageError, shown};
 
 /// Directories of a repository that never hold the plugin itself: tests and installed dependencies.
-const ASIDE: &[&str] = &["spec", "specs", "test", "tests", "t", "lua_modules", "node_modules"];
+const IGNORED_DIRS: &[&str] = &["spec", "specs", "test", "tests", "t", "lua_modules", "node_modules"];
 /// Directories that hold copies and examples of plugins.
 const EXAMPLES: &[&str] = &[
     "archive",
@@ -101,7 +101,7 @@ pub(super) fn leads_out(link: &str, target: &[u8]) -> bool {
 
 /// A path at or below `kong/plugins/NAME`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Canonical<'a> {
+pub(super) struct PluginPath<'a> {
     /// The path before `kong/plugins`, without the slash.
     pub above: &'a str,
     pub name: &'a str,
@@ -109,13 +109,13 @@ pub(super) struct Canonical<'a> {
     pub rest: &'a str,
 }
 
-pub(super) fn canonical(path: &str) -> Option<Canonical<'_>> {
+pub(super) fn canonical(path: &str) -> Option<PluginPath<'_>> {
     const ROOT: &str = "kong/plugins/";
     let mut start = 0;
     for _ in 0..=MAX_ABOVE {
         if let Some(inside) = path[start..].strip_prefix(ROOT) {
             let (name, rest) = inside.split_once('/').unwrap_or((inside, ""));
-            return Some(Canonical { above: path[..start].trim_end_matches('/'), name, rest });
+            return Some(PluginPath { above: path[..start].trim_end_matches('/'), name, rest });
         }
         start += path[start..].find('/')? + 1;
     }
@@ -132,9 +132,9 @@ pub(super) fn hidden(path: &str) -> bool {
 }
 
 /// Whether it is in a directory that never holds the plugin itself. Names at or below `kong/plugins/NAME` do not count.
-pub(super) fn aside(path: &str) -> bool {
+pub(super) fn is_in_ignored_dir(path: &str) -> bool {
     let outer = canonical(path).map_or(path, |c| c.above);
-    parts(outer).any(|p| ASIDE.contains(&p))
+    parts(outer).any(|p| IGNORED_DIRS.contains(&p))
 }
 
 /// Whether it is in a directory for examples, copies or the like, which are not meant to be installed.
@@ -203,7 +203,7 @@ mod tests {
         assert_eq!(at("1/2/3/4/kong/plugins/x/y"), Some(("1/2/3/4", "x", "y")));
         assert_eq!(at("1/2/3/4/5/kong/plugins/x/y"), None);
         assert_eq!(at("king-kong/plugins/x/y"), None);
-        assert!(aside("spec/fixtures/kong/plugins/x/handler.lua"));
-        assert!(!aside("kong/plugins/test/spec/handler.lua"));
+        assert!(is_in_ignored_dir("spec/fixtures/kong/plugins/x/handler.lua"));
+        assert!(!is_in_ignored_dir("kong/plugins/test/spec/handler.lua"));
     }
 }

@@ -11,7 +11,7 @@ use kctl_shared::codes::Code;
 
 use super::error::{PackageError, shown};
 use super::{naming, path};
-pub use value::{Evaluated, Key, Value};
+pub use value::{Key, RockspecGlobals, Value};
 
 /// Runs a rockspec in an empty environment, with limited time and memory.
 pub trait Evaluator {
@@ -19,15 +19,15 @@ pub trait Evaluator {
     ///
     /// # Errors
     /// `ROCKSPEC_INVALID` with Lua's message, `ROCKSPEC_ENDLESS` for one that does not end or takes too much memory.
-    fn evaluate(&self, name: &str, source: &[u8]) -> Result<Evaluated, PackageError>;
+    fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, PackageError>;
 }
 
 /// For processes without Lua: finds rockspecs but reads none.
 #[derive(Clone, Copy, Debug)]
-pub struct Unread;
+pub struct NoEvaluator;
 
-impl Evaluator for Unread {
-    fn evaluate(&self, _: &str, _: &[u8]) -> Result<Evaluated, PackageError> {
+impl Evaluator for NoEvaluator {
+    fn evaluate(&self, _: &str, _: &[u8]) -> Result<RockspecGlobals, PackageError> {
         Err(PackageError::new(Code::ROCKSPEC_UNREAD, "there is no Lua here to read it"))
     }
 }
@@ -58,13 +58,13 @@ pub(super) struct Rockspec {
 
 /// One rockspec of a tree: its contents, or why it could not be read.
 #[derive(Clone, Debug)]
-pub(super) struct Found {
+pub(super) struct RockspecFile {
     pub dir: String,
     pub stem: String,
     pub read: Result<Rockspec, PackageError>,
 }
 
-impl Found {
+impl RockspecFile {
     pub fn read(file: &str, source: &[u8], lua: &dyn Evaluator) -> Self {
         let (dir, name) = file.rsplit_once('/').unwrap_or(("", file));
         let stem = name.strip_suffix(".rockspec").unwrap_or(name).to_owned();
@@ -79,7 +79,7 @@ impl Found {
 }
 
 impl Rockspec {
-    fn of(dir: &str, stem: &str, globals: &Evaluated) -> Result<Self, PackageError> {
+    fn of(dir: &str, stem: &str, globals: &RockspecGlobals) -> Result<Self, PackageError> {
         check::fields(stem, globals)?;
         let text = |key: &str| globals.get(key).and_then(Value::text).unwrap_or_default().to_owned();
         let mut spec = Self {

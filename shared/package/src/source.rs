@@ -9,9 +9,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::version::compare;
 
-use super::around::Above;
+use super::around::ParentRockspec;
 use super::error::PackageError;
-use super::layout::{self, Chosen, Outcome, Query};
+use super::layout::{self, ChosenPlugin, Outcome, Query};
 use super::limits::Limits;
 use super::rockspec::Evaluator;
 use super::tree::Tree;
@@ -35,7 +35,7 @@ pub struct LoadOptions {
 
 /// A package, with information about its sources.
 #[derive(Clone, Debug)]
-pub struct Loaded {
+pub struct LoadedPackage {
     pub package: Package,
     /// (path below a Lua root, path within the directory or archive)
     pub origins: Vec<(String, String)>,
@@ -76,7 +76,7 @@ pub fn load_all_about(
     path: &Path,
     options: &LoadOptions,
     lua: &dyn Evaluator,
-) -> Result<Loaded, PackageError> {
+) -> Result<LoadedPackage, PackageError> {
     if let Some(version) = options.version.as_ref().filter(|v| !naming::is_version(v)) {
         return Err(PackageError::new(Code::VERSION_INVALID, format!("{version:?} is not a valid version")));
     }
@@ -102,7 +102,7 @@ pub fn load_all_about(
         rockspec.dir = directory::read(&sources, &mut tree)?;
         let mut query = query(&stem, false, Vec::new());
         query.rockspec = Some(rockspec).filter(|_| !options.ignore_rockspec);
-        return package(layout::find(tree, query, lua)?, Said::Rockspec, options);
+        return package(layout::find(tree, query, lua)?, VersionHints::Rockspec, options);
     }
     if found.is_dir() {
         let prefix = directory::read(path, &mut tree)?;
@@ -118,7 +118,7 @@ pub fn load_all_about(
             let named = LoadOptions { name: Some(PluginName::parse(&above.plugin)?), ..options.clone() };
             return load_all_about(path, &named, lua);
         }
-        return package(found, Said::Above(above.and_then(|a| a.version)), options);
+        return package(found, VersionHints::Above(above.and_then(|a| a.version)), options);
     }
     if !found.is_file() {
         return Err(PackageError::new(
@@ -140,14 +140,18 @@ pub fn load_all_about(
         Outcome::Inner { stem, bytes, rockspecs } => {
             let mut tree = Tree::new(limits);
             archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
-            package(layout::find(tree, query(&stem, true, rockspecs), lua)?, Said::Name(rock), options)
+            package(
+                layout::find(tree, query(&stem, true, rockspecs), lua)?,
+                VersionHints::Name(rock),
+                options,
+            )
         }
-        plugin => package(plugin, Said::Name(rock), options),
+        plugin => package(plugin, VersionHints::Name(rock), options),
     }
 }
 
 /// What is known about the version from outside the tree.
-enum Said {
+enum VersionHints {
     /// The user gave a rockspec. Its version counts, whatever the handler says.
     Rockspec,
     /// The version in a rockspec above the given directory.
@@ -157,7 +161,7 @@ enum Said {
 }
 
 /// The contents of a rockspec above the directory, unless one inside it lists the plugin.
-fn above(dir: &Path, prefix: &str, chosen: &Chosen, lua: &dyn Evaluator) -> Option<Above> {
+fn above(dir: &Path, prefix: &str, chosen: &ChosenPlugin, lua: &dyn Evaluator) -> Option<ParentRockspec> {
     if chosen.version.as_ref().is_some_and(|(_, lists)| *lists) {
         return None;
     }
@@ -171,11 +175,11 @@ fn above(dir: &Path, prefix: &str, chosen: &Chosen, lua: &dyn Evaluator) -> Opti
 }
 
 /// Chooses the version. If rockspec and handler differ, one of them was not updated, so the newer one counts.
-fn version(code: Option<String>, rockspec: Option<(String, bool)>, said: Said) -> Option<String> {
+fn version(code: Option<String>, rockspec: Option<(String, bool)>, said: VersionHints) -> Option<String> {
     let (is_named, rockspec, rock) = match said {
-        Said::Rockspec => (true, rockspec, None),
-        Said::Above(above) => (false, above.map(|version| (version, true)).or(rockspec), None),
-        Said::Name(rock) => (false, rockspec, rock),
+        VersionHints::Rockspec => (true, rockspec, None),
+        VersionHints::Above(above) => (false, above.map(|version| (version, true)).or(rockspec), None),
+        VersionHints::Name(rock) => (false, rockspec, rock),
     };
     match (code, rockspec) {
         (_, Some((rockspec, _))) if is_named => Some(rockspec),
@@ -187,7 +191,7 @@ fn version(code: Option<String>, rockspec: Option<(String, bool)>, said: Said) -
     }
 }
 
-fn package(found: Outcome, said: Said, options: &LoadOptions) -> Result<Loaded, PackageError> {
+fn package(found: Outcome, said: VersionHints, options: &LoadOptions) -> Result<LoadedPackage, PackageError> {
     let chosen = match found {
         Outcome::Plugin(chosen) => *chosen,
         Outcome::Inner { stem, .. } => {
@@ -209,7 +213,7 @@ fn package(found: Outcome, said: Said, options: &LoadOptions) -> Result<Loaded, 
         package.version = version;
     }
     let rockspec = chosen.rockspec;
-    Ok(Loaded {
+    Ok(LoadedPackage {
         dependencies: rockspec.iter().flat_map(|r| r.dependencies.clone()).collect(),
         oddities: rockspec.iter().flat_map(|r| r.oddities.clone()).collect(),
         origins: chosen.origins,

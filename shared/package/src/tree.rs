@@ -47,7 +47,9 @@ pub(super) struct Tree<'a> {
 fn budget(path: &str) -> Option<usize> {
     // The outermost directory of an archive may be called anything, `test` too.
     let inner = path.split_once('/').map_or("", |(_, inner)| inner);
-    if path::hidden(path) || path::aside(inner) && path::canonical(path).is_none_or(|c| path::aside(c.above))
+    if path::hidden(path)
+        || path::is_in_ignored_dir(inner)
+            && path::canonical(path).is_none_or(|c| path::is_in_ignored_dir(c.above))
     {
         None
     } else if path::canonical(path).is_some() {
@@ -97,7 +99,7 @@ impl<'a> Tree<'a> {
         if path::leads_out(&path, target) {
             return Err(link_out(&path, &String::from_utf8_lossy(target)));
         }
-        if path::canonical(&path).is_some_and(|c| !path::aside(c.above)) && !path::hidden(&path) {
+        if path::canonical(&path).is_some_and(|c| !path::is_in_ignored_dir(c.above)) && !path::hidden(&path) {
             return Err(link_inside(&path));
         }
         self.put(path, Node::Link)

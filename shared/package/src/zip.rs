@@ -245,7 +245,7 @@ fn content(
     link: bool,
     tree: &mut Tree<'_>,
 ) -> Result<(u64, u32), PackageError> {
-    let mut checked = Checked { inner: input, left: entry.size, crc: Crc::new() };
+    let mut checked = CrcReader { inner: input, left: entry.size, crc: Crc::new() };
     let read = if link {
         let mut target = Vec::new();
         checked.read_to_end(&mut target).map_err(|e| unreadable(&e, ""))?;
@@ -257,13 +257,13 @@ fn content(
     Ok((read, checked.crc.sum()))
 }
 
-struct Checked<'a> {
+struct CrcReader<'a> {
     inner: &'a mut dyn Read,
     left: u64,
     crc: Crc,
 }
 
-impl Read for Checked<'_> {
+impl Read for CrcReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let n = match self.inner.read(buffer) {
             // The decompressor's view of an entry that is cut short: the archive itself is whole.

@@ -1,6 +1,6 @@
 //! The command that fixes a problem, as exact as the overview allows.
 
-use super::Cure;
+use super::Remedy;
 use crate::codes::Code;
 use crate::node_state::NodeState;
 use crate::proto::v1::{NodeView, PluginView, StatusView};
@@ -8,13 +8,13 @@ use crate::proto::v1::{NodeView, PluginView, StatusView};
 /// Finds and fixes most problems of a node.
 const ON_NODE: &str = "on the node: kctl doctor --local --conf KONG.CONF --fix";
 
-impl From<&str> for Cure {
+impl From<&str> for Remedy {
     fn from(text: &str) -> Self {
         Self { text: text.into(), names_nodes: false }
     }
 }
 
-impl From<String> for Cure {
+impl From<String> for Remedy {
     fn from(text: String) -> Self {
         Self { text, names_nodes: false }
     }
@@ -29,9 +29,9 @@ pub fn silent(code: &Code) -> &'static str {
 }
 
 /// The fix for an operation that waits for `reason`.
-pub fn waiting(reason: &Code, operation: &str) -> Cure {
+pub fn waiting(reason: &Code, operation: &str) -> Remedy {
     match reason {
-        Code::NODE_HELD => Cure { text: "kctl node unhold".into(), names_nodes: true },
+        Code::NODE_HELD => Remedy { text: "kctl node unhold".into(), names_nodes: true },
         Code::CANARY_PAUSED | Code::WAVE_PAUSED => {
             format!("kctl operation promote {operation}, or roll back: kctl operation abort {operation}")
                 .into()
@@ -50,17 +50,17 @@ pub fn group_flag(group: &str) -> String {
 }
 
 /// Finds fixes with what the overview knows about the other nodes.
-pub struct Cures<'a> {
+pub struct RemedyFinder<'a> {
     plugins: &'a [PluginView],
 }
 
-impl<'a> Cures<'a> {
+impl<'a> RemedyFinder<'a> {
     pub fn new(view: &'a StatusView) -> Self {
         Self { plugins: &view.plugins }
     }
 
     /// The fix for a condition of `node`.
-    pub fn of(&self, node: &NodeView, code: &Code, message: &str) -> Cure {
+    pub fn of(&self, node: &NodeView, code: &Code, message: &str) -> Remedy {
         match code {
             Code::IN_USE_NOT_ENABLED | Code::STALE_ITERATOR => self.in_use(node, message),
             Code::KONG_DOWN => "on the node: systemctl start kong; if it does not start: kctl doctor --local --conf KONG.CONF".into(),
@@ -68,7 +68,7 @@ impl<'a> Cures<'a> {
             // With two running copies of an agent there is nothing to approve.
             Code::NODE_ID_IN_USE if node.state != NodeState::Refused => code.todo().into(),
             Code::EPOCH_CHANGED | Code::NODE_ID_IN_USE | Code::NODE_DECOMMISSIONED | Code::AGENT_ROLLED_BACK => {
-                Cure { text: "kctl node approve".into(), names_nodes: true }
+                Remedy { text: "kctl node approve".into(), names_nodes: true }
             }
             Code::CONFIG_DRIFT => format!(
                 "kctl config history{0}; restore them: kctl group set {1} --config-drift heal",
@@ -85,7 +85,7 @@ impl<'a> Cures<'a> {
     }
 
     /// The fix for a plugin that is in use but not enabled: every node of a database needs all plugins in use there.
-    fn in_use(&self, node: &NodeView, message: &str) -> Cure {
+    fn in_use(&self, node: &NodeView, message: &str) -> Remedy {
         let mut words = message.split(|c: char| c == ',' || c.is_whitespace());
         let named = |plugin: &PluginView| words.clone().any(|word| word == plugin.name);
         let kctls: Vec<&str> = self

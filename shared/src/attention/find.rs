@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cure::{self, Cures, group_flag};
-use super::{Cure, Trouble};
+use super::cure::{self, RemedyFinder, group_flag};
+use super::{AttentionItem, Remedy};
 use crate::codes::Code;
 use crate::node_state::NodeState;
 use crate::proto::v1::{
     ClusterView, GroupView, NodeView, OperationView, PluginErrorView, StatusView, WaitingOn,
 };
 
-impl Trouble {
-    fn new(grave: bool, code: Code, message: impl Into<String>, cure: impl Into<Cure>) -> Self {
+impl AttentionItem {
+    fn new(grave: bool, code: Code, message: impl Into<String>, cure: impl Into<Remedy>) -> Self {
         Self {
             grave,
             code,
@@ -29,34 +29,34 @@ impl Trouble {
 }
 
 /// All problems, node by node; errors come before warnings.
-pub fn found(view: &StatusView) -> Vec<Trouble> {
-    let mut found: Vec<Trouble> = view.cluster.iter().flat_map(members).collect();
+pub fn found(view: &StatusView) -> Vec<AttentionItem> {
+    let mut found: Vec<AttentionItem> = view.cluster.iter().flat_map(members).collect();
     found.extend(view.operations.iter().flat_map(waiting));
     found.extend(view.groups.iter().filter_map(configs_waiting));
     found.extend(kong_skew(view));
     found.extend(kctl_skew(view));
-    let cures = Cures::new(view);
+    let cures = RemedyFinder::new(view);
     found.extend(view.nodes.iter().flat_map(|n| node(n, &cures)));
     found.sort_by_key(|t| !t.grave);
     found
 }
 
 /// Problems of the control plane. Without a quorum, only these can be found.
-pub fn members(cluster: &ClusterView) -> Vec<Trouble> {
+pub fn members(cluster: &ClusterView) -> Vec<AttentionItem> {
     let mut found = Vec::new();
     if cluster.leader.is_none() {
         let message = "the control plane has no leader";
         let cure = "wait a few seconds; then start the members that are down";
-        found.push(Trouble::new(true, Code::NO_LEADER, message, cure));
+        found.push(AttentionItem::new(true, Code::NO_LEADER, message, cure));
     }
     for member in cluster.members.iter().filter(|m| m.state == "unreachable") {
         let message = format!("member {} ({}) does not answer", member.id, member.address);
         let cure = "on its machine: systemctl start kctl-control-plane";
-        found.push(Trouble::new(false, Code::MEMBER_UNREACHABLE, message, cure).about(member.id));
+        found.push(AttentionItem::new(false, Code::MEMBER_UNREACHABLE, message, cure).about(member.id));
     }
     for condition in &cluster.conditions {
         let code = Code::parse(&condition.code);
-        found.push(Trouble::new(!is_mild(&code), code.clone(), &condition.message, code.todo()));
+        found.push(AttentionItem::new(!is_mild(&code), code.clone(), &condition.message, code.todo()));
     }
     found
 }
@@ -66,16 +66,16 @@ fn is_work(reason: &str) -> bool {
     matches!(Code::parse(reason), Code::IN_PROGRESS | Code::BAKING | Code::WATCHING_TRAFFIC)
 }
 
-fn waiting(operation: &OperationView) -> impl Iterator<Item = Trouble> {
+fn waiting(operation: &OperationView) -> impl Iterator<Item = AttentionItem> {
     let stuck = operation.waiting_on.iter().filter(|w| !is_work(&w.reason));
     stuck.map(move |w: &WaitingOn| {
         let plugins = operation.plugins.join(", ");
         let why = if w.message.is_empty() { &w.reason } else { &w.message };
         let message = format!("{} of {plugins} waits: {why}", operation.kind);
-        Trouble {
+        AttentionItem {
             node: Some(w.node.clone()).filter(|node| !node.is_empty()),
             details: vec![format!("reason: {}", w.reason)],
-            ..Trouble::new(
+            ..AttentionItem::new(
                 false,
                 Code::OPERATION_WAITING,
                 message,
@@ -87,7 +87,7 @@ fn waiting(operation: &OperationView) -> impl Iterator<Item = Trouble> {
 }
 
 /// A revision of plugin configurations that does not get into Kong.
-fn configs_waiting(group: &GroupView) -> Option<Trouble> {
+fn configs_waiting(group: &GroupView) -> Option<AttentionItem> {
     let waiting = group.configs_waiting.as_ref().filter(|w| !is_work(&w.reason))?;
     let message = format!("plugin configurations wait: {}", waiting.message);
     let cure = match Code::parse(&waiting.reason) {
@@ -95,13 +95,13 @@ fn configs_waiting(group: &GroupView) -> Option<Trouble> {
         Code::NODE_HELD => format!("kctl node unhold {}", waiting.node),
         reason => format!("kctl explain {reason}; follow it: kctl config history{}", group_flag(&group.name)),
     };
-    Some(Trouble {
+    Some(AttentionItem {
         node: Some(waiting.node.clone()).filter(|node| !node.is_empty()),
-        ..Trouble::new(false, Code::CONFIG_WAITING, message, cure).about(&group.name)
+        ..AttentionItem::new(false, Code::CONFIG_WAITING, message, cure).about(&group.name)
     })
 }
 
-fn kong_skew(view: &StatusView) -> Vec<Trouble> {
+fn kong_skew(view: &StatusView) -> Vec<AttentionItem> {
     let mut groups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for node in view.nodes.iter().filter(|n| !n.kong_version.is_empty()) {
         groups.entry(&node.group).or_default().insert(&node.kong_version);
@@ -111,18 +111,18 @@ fn kong_skew(view: &StatusView) -> Vec<Trouble> {
         let list = versions.into_iter().collect::<Vec<_>>().join(", ");
         let message = format!("nodes of group {group} run different versions of Kong: {list}");
         let cure = "run one version on all of them; until then a plugin may load on some of them only";
-        Trouble::new(false, Code::VERSION_SKEW, message, cure).about(group)
+        AttentionItem::new(false, Code::VERSION_SKEW, message, cure).about(group)
     });
     of_group.collect()
 }
 
 /// Members of different versions, and agents of another version than the leader.
-fn kctl_skew(view: &StatusView) -> Vec<Trouble> {
+fn kctl_skew(view: &StatusView) -> Vec<AttentionItem> {
     let Some(cluster) = &view.cluster else { return Vec::new() };
     let known = || cluster.members.iter().filter(|member| !member.version.is_empty());
     let Some(leader) = known().find(|member| Some(member.id) == cluster.leader) else { return Vec::new() };
     let skew = |message: String| {
-        Trouble::new(
+        AttentionItem::new(
             false,
             Code::VERSION_SKEW,
             message,
@@ -140,7 +140,7 @@ fn kctl_skew(view: &StatusView) -> Vec<Trouble> {
     });
     let agents =
         view.nodes.iter().filter(|n| !n.agent_version.is_empty() && n.agent_version != leader.version);
-    let agents = agents.map(|node| Trouble {
+    let agents = agents.map(|node| AttentionItem {
         node: Some(node.id.clone()),
         ..skew(format!("its agent runs kctl {}, the leader {}", node.agent_version, leader.version))
     });
@@ -148,7 +148,7 @@ fn kctl_skew(view: &StatusView) -> Vec<Trouble> {
 }
 
 /// Problems of one node.
-fn node(view: &NodeView, cures: &Cures<'_>) -> Vec<Trouble> {
+fn node(view: &NodeView, cures: &RemedyFinder<'_>) -> Vec<AttentionItem> {
     let mut found = Vec::new();
     let silent = match NodeState::parse(&view.state) {
         NodeState::Lost => Some((
@@ -163,7 +163,9 @@ fn node(view: &NodeView, cures: &Cures<'_>) -> Vec<Trouble> {
         _ => None,
     };
     found.extend(
-        silent.map(|(grave, code, message)| Trouble::new(grave, code.clone(), message, cure::silent(&code))),
+        silent.map(|(grave, code, message)| {
+            AttentionItem::new(grave, code.clone(), message, cure::silent(&code))
+        }),
     );
     // Planned conditions and mere notes are no problem.
     let planned = |code: &str| {
@@ -190,19 +192,22 @@ fn node(view: &NodeView, cures: &Cures<'_>) -> Vec<Trouble> {
     if view.old_workers > 0 {
         let message =
             format!("{} worker(s) of an earlier configuration still serve requests", view.old_workers);
-        found.push(Trouble::new(false, Code::OLD_WORKERS, message, Code::OLD_WORKERS.todo()));
+        found.push(AttentionItem::new(false, Code::OLD_WORKERS, message, Code::OLD_WORKERS.todo()));
     }
     found.iter_mut().for_each(|trouble| trouble.node = Some(view.id.clone()));
     found
 }
 
 /// The message has no count, so that it is the same on all nodes.
-fn throws(error: &PluginErrorView) -> Trouble {
+fn throws(error: &PluginErrorView) -> AttentionItem {
     let release = format!("{} {}", error.plugin, error.version);
     let message = format!("{} throws errors: {}", release.trim_end(), error.message);
     let cure = if error.fix.is_empty() { Code::PLUGIN_THROWS.todo().to_owned() } else { error.fix.clone() };
     let details = vec![format!("errors at this line: {}", error.count)];
-    Trouble { details, ..Trouble::new(true, Code::PLUGIN_THROWS, message, cure).about(&error.plugin) }
+    AttentionItem {
+        details,
+        ..AttentionItem::new(true, Code::PLUGIN_THROWS, message, cure).about(&error.plugin)
+    }
 }
 
 /// Whether everything still works with this condition, also after a restart.
@@ -226,7 +231,10 @@ fn is_mild(code: &Code) -> bool {
         || code.as_str().ends_with("_EXPIRING")
 }
 
-fn condition_of(code: Code, message: &str, cure: Cure) -> Trouble {
+fn condition_of(code: Code, message: &str, cure: Remedy) -> AttentionItem {
     let todo = code.entry().map(|entry| entry.todo.to_owned());
-    Trouble { details: todo.into_iter().collect(), ..Trouble::new(!is_mild(&code), code, message, cure) }
+    AttentionItem {
+        details: todo.into_iter().collect(),
+        ..AttentionItem::new(!is_mild(&code), code, message, cure)
+    }
 }

@@ -26,34 +26,34 @@ pub fn act(setup: &Setup, machine: &mut Machine, admin: bool, in_use: bool) -> O
             machine.kong.armed = kong.conf;
             Doing::Prepared(wanted)
         }
-        Doing::Prepared(_) if refused(kong.armed) => Doing::Back,
+        Doing::Prepared(_) if refused(kong.armed) => Doing::RollingBack,
         Doing::Prepared(wanted) => {
             machine.kong.coming = Some(kong.armed);
             Doing::Reloading(wanted)
         }
-        Doing::Reloading(_) | Doing::ReloadingBack if kong.coming.is_some() => return None,
+        Doing::Reloading(_) | Doing::RollbackReloading if kong.coming.is_some() => return None,
         Doing::Reloading(wanted) if kong.loaded == wanted => {
             machine.disk.proven = wanted;
             Doing::Idle
         }
-        Doing::Reloading(_) => Doing::Back,
-        Doing::Back => {
+        Doing::Reloading(_) => Doing::RollingBack,
+        Doing::RollingBack => {
             machine.kong.conf = machine.disk.proven;
             if kong.conf && !machine.kong.conf {
                 fact = Fact::Unlisted { by_putting_back: true };
             }
-            Doing::WroteBack
+            Doing::RollbackWritten
         }
-        Doing::WroteBack => {
+        Doing::RollbackWritten => {
             machine.kong.armed = kong.conf;
-            Doing::PreparedBack
+            Doing::RollbackPrepared
         }
-        Doing::PreparedBack if refused(kong.armed) => return None,
-        Doing::PreparedBack => {
+        Doing::RollbackPrepared if refused(kong.armed) => return None,
+        Doing::RollbackPrepared => {
             machine.kong.coming = Some(kong.armed);
-            Doing::ReloadingBack
+            Doing::RollbackReloading
         }
-        Doing::ReloadingBack => {
+        Doing::RollbackReloading => {
             machine.disk.failed = spec.grant;
             Doing::Idle
         }

@@ -78,10 +78,10 @@ pub enum Doing {
     /// SIGHUP was sent, and Kong accepted the configuration.
     Reloading(bool),
     /// The verification failed, so the agent rolls back.
-    Back,
-    WroteBack,
-    PreparedBack,
-    ReloadingBack,
+    RollingBack,
+    RollbackWritten,
+    RollbackPrepared,
+    RollbackReloading,
 }
 
 /// A scan that has begun: the entities that it saw, and those that it still has to delete or re-create.

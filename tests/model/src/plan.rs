@@ -59,7 +59,7 @@ impl Round<'_> {
         }
         self.settle(id, operation, step).or_else(|| {
             if step.failed != 0 && operation.kind == Kind::Install && operation.phase == Phase::Progressing {
-                let steps = runbook::way_back(self.cluster, operation);
+                let steps = runbook::rollback(self.cluster, operation);
                 return Some(Command::Reroute { operation: id, from: operation.cursor, back: true, steps });
             }
             if step.open() == 0 {

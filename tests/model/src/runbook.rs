@@ -40,7 +40,7 @@ pub fn detach_again(setup: &Setup, cluster: &Cluster, operation: &Operation) -> 
 }
 
 /// The steps that restore the former state, in the reverse order of the changes.
-pub fn way_back(cluster: &Cluster, operation: &Operation) -> Vec<Step> {
+pub fn rollback(cluster: &Cluster, operation: &Operation) -> Vec<Step> {
     let here: Mask = nodes(cluster.staying()).map(bit).sum();
     match operation.kind {
         Kind::Install => {

@@ -114,7 +114,7 @@ pub enum Mutant {
     /// A node that joins after the point of no return gets the spec from before the removal.
     JoinerEnabledAfterB2,
     /// A rollback can leave out nodes that were dispatched, if its proposer did not know about them.
-    WayBackUnchecked,
+    RollbackUnchecked,
     /// A node counts as done when no worker has the plugin, although its directive still lists it.
     ListedCountsAsGone,
     /// A node keeps running a plugin that its directive no longer lists.

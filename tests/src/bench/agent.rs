@@ -14,7 +14,7 @@ use kctl_node_agent::gateway::kong::Apply;
 use kctl_node_agent::gateway::kong::{Kong, KongConfig};
 use kctl_node_agent::ledger::Ledger;
 use kctl_node_agent::packages::Packages;
-use kctl_package::{LoadOptions, Unread, load};
+use kctl_package::{LoadOptions, NoEvaluator, load};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -24,13 +24,13 @@ use kctl_shared::spec::{Grant, NodeSpec, NodeStatus, PluginSpec, ReleaseRef};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::bare::Bare;
+use super::bare::BaselineLoop;
 use super::commands::now;
 use super::node::Node;
 use super::plugin;
-use super::rounds::{Change, Measured, report};
+use super::rounds::{Change, Measurement, report};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Artifacts in memory, because the network is not part of this benchmark.
 struct AtHand(BTreeMap<Digest, Bytes>);
@@ -64,8 +64,8 @@ pub async fn run(kong: &Path, rounds: usize) -> bool {
         change.version().map(|version| plugin::write(sources.path(), version));
     }
     let mut driven = Driven::new(Node::start(kong).await, sources.path());
-    let mut bare = Bare::new(Node::start(kong).await, sources.path().to_owned());
-    let mut found: BTreeMap<usize, Vec<(Measured, Measured)>> = BTreeMap::new();
+    let mut bare = BaselineLoop::new(Node::start(kong).await, sources.path().to_owned());
+    let mut found: BTreeMap<usize, Vec<(Measurement, Measurement)>> = BTreeMap::new();
     // The first round does not count: in it the agent detects Kong's version and creates directories.
     for round in 0..=rounds {
         for (n, change) in Change::ALL.into_iter().enumerate() {
@@ -88,12 +88,12 @@ pub async fn run(kong: &Path, rounds: usize) -> bool {
     met
 }
 
-async fn measure_bare(bare: &mut Bare, change: Change) -> Measured {
+async fn measure_bare(bare: &mut BaselineLoop, change: Change) -> Measurement {
     let scratch = bare.scratch();
     bare.node.kong.take();
     let from = now();
     bare.go(change, &scratch).await;
-    let measured = Measured::new(from, now(), &bare.node.kong.take());
+    let measured = Measurement::new(from, now(), &bare.node.kong.take());
     bare.node.drained().await;
     std::fs::remove_dir_all(scratch).unwrap();
     measured
@@ -105,7 +105,7 @@ impl Driven {
         let mut releases = BTreeMap::new();
         for version in Change::ALL.into_iter().filter_map(Change::version) {
             let source = sources.join(format!("{}-{version}", plugin::NAME));
-            let package = load(&source, &LoadOptions::default(), &Unread).unwrap();
+            let package = load(&source, &LoadOptions::default(), &NoEvaluator).unwrap();
             artifacts.insert(package.digest(), Bytes::from(package.to_artifact()));
             releases.insert(version, ReleaseRef::new(version, package.digest()));
         }
@@ -134,7 +134,7 @@ impl Driven {
             entities,
             comparisons: watch::channel(None).1,
             accepted,
-            policy: kctl_node_agent::reconcile::Policy::default(),
+            policy: kctl_node_agent::reconcile::AgentPolicy::default(),
             signers: Default::default(),
             balancer: Balancer::default(),
             meter: Meter::default(),
@@ -152,7 +152,7 @@ impl Driven {
         Self { node, specs, status: reported, releases, generation: 0, shutdown, thread: Some(thread) }
     }
 
-    async fn measure(&mut self, change: Change) -> Measured {
+    async fn measure(&mut self, change: Change) -> Measurement {
         let spec = self.spec(change);
         let plugin = PluginName::parse(plugin::NAME).unwrap();
         let wanted = spec.plugins[&plugin].clone();
@@ -170,7 +170,7 @@ impl Driven {
             })
         })
         .await;
-        let measured = Measured::new(from, now(), &self.node.kong.take());
+        let measured = Measurement::new(from, now(), &self.node.kong.take());
         self.tidied_up(change).await;
         measured
     }
@@ -202,7 +202,7 @@ impl Driven {
     }
 
     async fn reported(&mut self, what: &str, done: impl Fn(&NodeStatus) -> bool) {
-        let waited = tokio::time::timeout(PATIENCE, self.status.wait_for(done)).await.is_ok();
+        let waited = tokio::time::timeout(TIMEOUT, self.status.wait_for(done)).await.is_ok();
         assert!(waited, "waited for {what}: {:#?}", self.status.borrow());
     }
 
@@ -214,7 +214,7 @@ impl Driven {
         while entries("gen") != usize::from(change.version().is_some())
             || entries("trash") + entries("staging") > 0
         {
-            assert!(start.elapsed() < PATIENCE, "directories of former configurations were not deleted");
+            assert!(start.elapsed() < TIMEOUT, "directories of former configurations were not deleted");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         self.node.drained().await;

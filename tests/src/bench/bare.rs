@@ -12,7 +12,7 @@ const ISOLATED: [(&str, &str); 3] =
     [("KONG_DATABASE", "off"), ("KONG_DECLARATIVE_CONFIG", ""), ("KONG_ANONYMOUS_REPORTS", "off")];
 
 #[derive(Debug)]
-pub struct Bare {
+pub struct BaselineLoop {
     pub node: Node,
     /// kong.conf without the plugin.
     plain: String,
@@ -20,7 +20,7 @@ pub struct Bare {
     round: usize,
 }
 
-impl Bare {
+impl BaselineLoop {
     pub fn new(node: Node, sources: PathBuf) -> Self {
         let plain = fs::read_to_string(node.conf()).unwrap();
         Self { node, plain, sources, round: 0 }

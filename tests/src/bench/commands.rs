@@ -31,7 +31,7 @@ pub enum Kind {
 
 /// A Kong command that ran, with its times.
 #[derive(Clone, Copy, Debug)]
-pub struct Ran {
+pub struct TimedCommand {
     pub kind: Kind,
     pub from: Duration,
     pub to: Duration,
@@ -39,13 +39,13 @@ pub struct Ran {
 
 /// A Kong whose commands are recorded.
 #[derive(Debug)]
-pub struct Recorded {
+pub struct RecordingKong {
     dir: PathBuf,
     /// The node's own prefix. Commands for other prefixes only test something.
     prefix: PathBuf,
 }
 
-impl Recorded {
+impl RecordingKong {
     pub fn new(kong: &Path, dir: PathBuf, prefix: PathBuf) -> Self {
         fs::create_dir(&dir).unwrap();
         Self::beside(kong, dir, prefix)
@@ -73,14 +73,14 @@ impl Recorded {
     }
 
     /// The commands that ran since the last call, in order.
-    pub fn take(&self) -> Vec<Ran> {
+    pub fn take(&self) -> Vec<TimedCommand> {
         let record = self.dir.join(RECORD);
         let text = fs::read_to_string(&record).unwrap_or_default();
         let _none = fs::remove_file(&record);
         text.lines().map(|line| self.ran(line)).collect()
     }
 
-    fn ran(&self, line: &str) -> Ran {
+    fn ran(&self, line: &str) -> TimedCommand {
         let words: Vec<&str> = line.split('\t').collect();
         let nanos = |at: usize| Duration::from_nanos(words[at].parse().unwrap());
         let own = words.iter().any(|word| Path::new(word) == self.prefix);
@@ -92,7 +92,7 @@ impl Recorded {
             "reload" => Kind::Reload,
             _ => Kind::Other,
         };
-        Ran { kind, from: nanos(0), to: nanos(1) }
+        TimedCommand { kind, from: nanos(0), to: nanos(1) }
     }
 }
 

@@ -7,7 +7,7 @@ pub mod members;
 
 use std::time::{Duration, Instant};
 
-use kctl_package::{LoadOptions, Package, Unread, load};
+use kctl_package::{LoadOptions, NoEvaluator, Package, load};
 
 use super::figures::{median, spread, verdict};
 use super::plugin;
@@ -105,5 +105,5 @@ async fn one(rounds: usize, count: usize, encrypted: bool) -> bool {
 }
 
 fn package(root: &std::path::Path, version: &str) -> Package {
-    load(&plugin::write(root, version), &LoadOptions::default(), &Unread).unwrap()
+    load(&plugin::write(root, version), &LoadOptions::default(), &NoEvaluator).unwrap()
 }

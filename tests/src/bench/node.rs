@@ -10,17 +10,17 @@ use procfs::process::Process;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::commands::Recorded;
+use super::commands::RecordingKong;
 use super::plugin;
 use crate::members::Members;
 
 const WORKERS: usize = 2;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub struct Node {
     pub temp: TempDir,
-    pub kong: Recorded,
+    pub kong: RecordingKong,
     admin: String,
     status: String,
     client: reqwest::Client,
@@ -38,7 +38,7 @@ impl Node {
     /// Starts a node with the Kong at `bin`, and records its commands.
     pub async fn start(bin: &Path) -> Self {
         let temp = super::directory("kctl-bench-");
-        let kong = Recorded::new(bin, temp.path().join("bin"), temp.path().join("p"));
+        let kong = RecordingKong::new(bin, temp.path().join("bin"), temp.path().join("p"));
         let ports = Members::free_addresses(3);
         let [proxy, admin, status] = [0, 1, 2].map(|n: usize| &ports[n]);
         let text = format!(
@@ -117,7 +117,7 @@ impl Node {
                 return;
             }
             assert!(
-                start.elapsed() < PATIENCE,
+                start.elapsed() < TIMEOUT,
                 "{workers:?}: workers were not replaced, see {}",
                 self.prefix().display()
             );
@@ -129,7 +129,7 @@ impl Node {
     pub async fn drained(&self) {
         let start = Instant::now();
         while self.workers().draining > 0 {
-            assert!(start.elapsed() < PATIENCE, "old workers did not end, see {}", self.prefix().display());
+            assert!(start.elapsed() < TIMEOUT, "old workers did not end, see {}", self.prefix().display());
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -161,7 +161,7 @@ impl Drop for Node {
         let Some(pid) = self.pid() else { return };
         let _ended = Command::new("kill").arg(pid.to_string()).status();
         let start = Instant::now();
-        while Path::new("/proc").join(pid.to_string()).exists() && start.elapsed() < PATIENCE {
+        while Path::new("/proc").join(pid.to_string()).exists() && start.elapsed() < TIMEOUT {
             std::thread::sleep(Duration::from_millis(10));
         }
     }

@@ -10,9 +10,9 @@ use procfs::process::Process;
 const OPEN_FILES: u64 = 65_536;
 
 #[derive(Debug)]
-pub struct Running(Child);
+pub struct ChildGuard(Child);
 
-impl Running {
+impl ChildGuard {
     pub fn start(command: &mut Command) -> Self {
         Self(command.spawn().unwrap())
     }
@@ -38,7 +38,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         self.kill();
     }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::commands::{Ran, Recorded, now};
+use super::commands::{RecordingKong, TimedCommand, now};
 use super::figures::{median, millis, spread, verdict};
 use crate::cluster::Cluster;
 use crate::plugins;
@@ -20,14 +20,14 @@ pub fn run(real: Option<(&Path, &str)>, rounds: usize) -> bool {
     let prefix = temp.path().to_owned();
     let (cluster, kong) = match real {
         Some((kong, postgres)) => {
-            let recorded = Recorded::new(kong, temp.path().join("bin"), prefix);
+            let recorded = RecordingKong::new(kong, temp.path().join("bin"), prefix);
             let bin = recorded.bin();
             let args = ["--kong", bin.to_str().unwrap(), "--pg", postgres];
             (Cluster::start_with(3, 3, &args), recorded)
         }
         None => {
             let cluster = Cluster::start(3, 3);
-            let recorded = Recorded::instead(cluster.dir.join("bin"), prefix);
+            let recorded = RecordingKong::instead(cluster.dir.join("bin"), prefix);
             (cluster, recorded)
         }
     };
@@ -58,7 +58,7 @@ pub fn run(real: Option<(&Path, &str)>, rounds: usize) -> bool {
 }
 
 /// Milliseconds that a user waits for the change, and those of the longest chain of Kong's commands in it.
-fn measure(kong: &Recorded, change: impl FnOnce()) -> (f64, f64) {
+fn measure(kong: &RecordingKong, change: impl FnOnce()) -> (f64, f64) {
     kong.take();
     let from = now();
     change();
@@ -73,7 +73,7 @@ fn report(what: &str, rounds: &[(f64, f64)]) -> bool {
 }
 
 /// The longest time spent in commands that ran one after the other, on one node or across nodes.
-fn longest_chain(ran: &[Ran]) -> Duration {
+fn longest_chain(ran: &[TimedCommand]) -> Duration {
     let mut sorted = ran.to_vec();
     sorted.sort_by_key(|ran| ran.to);
     let mut chains: Vec<(Duration, Duration)> = Vec::new();
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn commands_side_by_side_count_once() {
-        let ran = |from, to| Ran {
+        let ran = |from, to| TimedCommand {
             kind: Kind::Other,
             from: Duration::from_secs(from),
             to: Duration::from_secs(to),

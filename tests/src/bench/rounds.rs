@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::commands::{Kind, Ran};
+use super::commands::{Kind, TimedCommand};
 use super::figures::{median, millis, quantile, verdict};
 
 /// Median time that the agent may take longer than the bare loop, in milliseconds.
@@ -35,7 +35,7 @@ impl Change {
 
 /// One change, made by the agent or by the bare loop.
 #[derive(Clone, Debug)]
-pub struct Measured {
+pub struct Measurement {
     pub total: f64,
     /// Time in the commands that the bare loop runs too, in milliseconds.
     commands: f64,
@@ -44,10 +44,10 @@ pub struct Measured {
     more: Vec<Kind>,
 }
 
-impl Measured {
+impl Measurement {
     /// # Panics
     /// If a needed command did not run.
-    pub fn new(from: Duration, to: Duration, ran: &[Ran]) -> Self {
+    pub fn new(from: Duration, to: Duration, ran: &[TimedCommand]) -> Self {
         let mut gaps = [0.0; 4];
         let mut needed = NEEDED.iter().peekable();
         let (mut since, mut commands, mut more) = (from, 0.0, Vec::new());
@@ -73,9 +73,9 @@ impl Measured {
 }
 
 /// Prints the times of all rounds of one change. Returns whether the target is met.
-pub fn report(change: Change, rounds: &[(Measured, Measured)]) -> bool {
-    let all = |of: &dyn Fn(&(Measured, Measured)) -> f64| rounds.iter().map(of).collect::<Vec<_>>();
-    let middle = |of: &dyn Fn(&(Measured, Measured)) -> f64| median(&all(of));
+pub fn report(change: Change, rounds: &[(Measurement, Measurement)]) -> bool {
+    let all = |of: &dyn Fn(&(Measurement, Measurement)) -> f64| rounds.iter().map(of).collect::<Vec<_>>();
+    let middle = |of: &dyn Fn(&(Measurement, Measurement)) -> f64| median(&all(of));
     let beyond = all(&|(agent, bare)| agent.beyond() - bare.beyond());
     let met = median(&beyond) <= TARGET;
     println!("\n{change:?} ({} rounds), medians in ms            agent      bare      more", rounds.len());

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kctl_node_agent::packages::Packages;
-use kctl_package::{LoadOptions, Package, Unread, load, rock};
+use kctl_package::{LoadOptions, NoEvaluator, Package, load, rock};
 use kctl_shared::spec::ReleaseRef;
 
 use super::figures::{median, millis, verdict};
@@ -25,7 +25,7 @@ pub async fn run(rounds: usize) -> bool {
     }
     let sources = super::directory("kctl-bench-rock-");
     let directory = plugin::write(sources.path(), "1.0.0");
-    let package = load(&directory, &LoadOptions::default(), &Unread).unwrap();
+    let package = load(&directory, &LoadOptions::default(), &NoEvaluator).unwrap();
     let file = sources.path().join(format!("{}.all.rock", rock::stem(&package)));
     std::fs::write(&file, rock::rock(&package).unwrap()).unwrap();
     let met = compare("on disk", &file, &package, &std::env::temp_dir(), rounds).await;
@@ -57,7 +57,7 @@ async fn compare(place: &str, file: &Path, package: &Package, within: &Path, rou
 async fn placed(file: &Path, package: &Package, root: &Path) -> f64 {
     let packages = Packages::open(root, None).unwrap();
     let start = Instant::now();
-    let read = load(file, &LoadOptions::default(), &Unread).unwrap();
+    let read = load(file, &LoadOptions::default(), &NoEvaluator).unwrap();
     let release = ReleaseRef::new(package.version.as_str(), read.digest());
     packages.stage(&read.plugin, &release, Bytes::from(read.to_artifact()), None).await.unwrap();
     let took = millis(start.elapsed());

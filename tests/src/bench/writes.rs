@@ -9,7 +9,7 @@ mod ours;
 use std::time::Duration;
 
 use super::figures::{median, spread, verdict};
-use load::{Kind, Load, Ran};
+use load::{Kind, Load, LoadResult};
 
 /// etcd's v3 API, compiled from `proto/etcd.proto`.
 #[allow(missing_debug_implementations, clippy::all)]
@@ -41,7 +41,7 @@ pub fn run(rounds: usize, seconds: f64, only: &[usize]) -> bool {
     let runtime = super::runtime();
     let temp = super::directory("kctl-bench-writes-");
     let rounds = rounds.max(3);
-    let ours = ours::Ours::start(&temp.path().join("kctl"));
+    let ours = ours::KctlMembers::start(&temp.path().join("kctl"));
     let etcd = etcd::Etcd::start(&temp.path().join("etcd"));
     if etcd.is_none() {
         println!("\nwrites: there is no etcd to compare with: apt install etcd-server etcd-client");
@@ -69,9 +69,11 @@ pub fn run(rounds: usize, seconds: f64, only: &[usize]) -> bool {
     met.into_iter().all(|met| met)
 }
 
-fn report(load: &Load, target: Target, own: &[Ran], theirs: &[Ran]) -> bool {
-    let middle = |rounds: &[Ran], of: fn(&Ran) -> f64| median(&rounds.iter().map(of).collect::<Vec<_>>());
-    let (rate, p50) = (|ran: &Ran| ran.rate, |ran: &Ran| ran.p50);
+fn report(load: &Load, target: Target, own: &[LoadResult], theirs: &[LoadResult]) -> bool {
+    let middle = |rounds: &[LoadResult], of: fn(&LoadResult) -> f64| {
+        median(&rounds.iter().map(of).collect::<Vec<_>>())
+    };
+    let (rate, p50) = (|ran: &LoadResult| ran.rate, |ran: &LoadResult| ran.p50);
     println!(
         "\nwrites: {:?} by {} clients ({} rounds of {:?})",
         load.kind,
@@ -94,7 +96,8 @@ fn report(load: &Load, target: Target, own: &[Ran], theirs: &[Ran]) -> bool {
         middle(theirs, p50),
         middle(theirs, |r| r.p99)
     );
-    let ratios = |of: fn(&Ran) -> f64| own.iter().zip(theirs).map(|(a, b)| of(a) / of(b)).collect::<Vec<_>>();
+    let ratios =
+        |of: fn(&LoadResult) -> f64| own.iter().zip(theirs).map(|(a, b)| of(a) / of(b)).collect::<Vec<_>>();
     let (rates, latencies) = (ratios(rate), ratios(p50));
     let met = match target {
         Target::Rate(least) => median(&rates) >= least,

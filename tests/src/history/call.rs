@@ -31,7 +31,7 @@ pub enum Call {
 }
 
 /// The result that a client sees: `"accepted"`, the code of a rejection, or the value that it read.
-pub type Told = Value;
+pub type CallResult = Value;
 
 fn group() -> GroupName {
     GroupName::parse("default").unwrap()
@@ -63,7 +63,7 @@ impl Call {
     }
 
     /// The result of a read.
-    pub fn find(&self, state: &ClusterState) -> Told {
+    pub fn find(&self, state: &ClusterState) -> CallResult {
         match self {
             Self::Read { node } => json!(state.nodes.get(node).map(|n| n.boot)),
             Self::Holder { plugin } => {
@@ -74,7 +74,7 @@ impl Call {
     }
 
     /// Performs this call alone on `state` and returns the result.
-    pub fn perform(&self, state: &mut ClusterState) -> Told {
+    pub fn perform(&self, state: &mut ClusterState) -> CallResult {
         let Some(command) = self.command() else { return self.find(state) };
         // Clients do not see the position in the log, so any will do.
         let at = LogStamp { index: 1, offset: 0, proposed_at: Timestamp(1) };
@@ -87,7 +87,7 @@ impl Call {
 }
 
 /// The result of a proposal, as a client sees it.
-pub fn told<T>(outcome: &Result<T, Fault>) -> Told {
+pub fn told<T>(outcome: &Result<T, Fault>) -> CallResult {
     match outcome {
         Ok(_) => json!("accepted"),
         Err(fault) => json!(fault.code),

@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use kctl_control_plane::state::ClusterState;
 
-use super::call::{Call, Told};
+use super::call::{Call, CallResult};
 use super::events::{Event, Kind};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ struct Span {
     call: Call,
     begin: usize,
     /// Line of the end, and the result; `None` if it is unknown whether the call took effect.
-    end: Option<(usize, Told)>,
+    end: Option<(usize, CallResult)>,
 }
 
 /// # Errors
@@ -80,7 +80,7 @@ struct Search<'a> {
 }
 
 /// A point of the search: the current state, and the calls that can come next.
-struct Place {
+struct SearchFrame {
     state: ClusterState,
     hash: u64,
     candidates: Vec<usize>,
@@ -91,7 +91,7 @@ impl Search<'_> {
         let wanted = self.spans.iter().filter(|s| s.end.is_some()).count();
         let (mut order, mut done, mut told) = (Vec::new(), HashSet::new(), 0);
         let state = ClusterState::default();
-        let mut places = vec![Place { hash: hash(&state), state, candidates: self.next(&done) }];
+        let mut places = vec![SearchFrame { hash: hash(&state), state, candidates: self.next(&done) }];
         loop {
             if told == wanted {
                 return Some(order);
@@ -124,7 +124,7 @@ impl Search<'_> {
             if order.len() > self.longest.len() {
                 self.longest.clone_from(&order);
             }
-            places.push(Place { state, hash, candidates: self.next(&done) });
+            places.push(SearchFrame { state, hash, candidates: self.next(&done) });
         }
     }
 

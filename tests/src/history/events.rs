@@ -12,7 +12,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::call::{Call, Told};
+use super::call::{Call, CallResult};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
@@ -30,7 +30,7 @@ pub enum Kind {
     },
     Ok {
         #[serde(default)]
-        told: Told,
+        told: CallResult,
     },
     Fail,
     Info,

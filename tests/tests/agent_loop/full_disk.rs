@@ -5,11 +5,11 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use kctl_node_agent::reconcile::Policy;
+use kctl_node_agent::reconcile::AgentPolicy;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, ReleaseRef};
 use kctl_tests::plugins;
-use kctl_tests::small::Small;
+use kctl_tests::small::SmallFilesystem;
 
 use super::{World, agent};
 
@@ -19,7 +19,7 @@ const WAITS: i32 = 5;
 /// A node whose plugin files go to a small file system, and the state that a failed install must not change.
 struct Cramped {
     world: World,
-    disk: Small,
+    disk: SmallFilesystem,
     before: (String, Vec<String>, Vec<i64>),
     files: Vec<String>,
 }
@@ -28,7 +28,7 @@ impl Cramped {
     fn new(options: &str) -> Option<Self> {
         let world = World::new();
         let lua_dir = world.job.lua_dir();
-        let disk = Small::mount(&lua_dir, options)?;
+        let disk = SmallFilesystem::mount(&lua_dir, options)?;
         // Create the directories that the agent creates when it starts.
         let _opened = kctl_node_agent::packages::Packages::open(&lua_dir, None).unwrap();
         let (before, files) = (world.node.footprint(), listing(&lua_dir));
@@ -66,7 +66,7 @@ impl Cramped {
         let look = |status: &kctl_shared::spec::NodeStatus| {
             status.plugins.values().find_map(|p| p.waiting.as_ref()).and_then(&mut waiting)
         };
-        agent::run_watched(&self.world.job, Policy::default(), look).await
+        agent::run_watched(&self.world.job, AgentPolicy::default(), look).await
     }
 
     fn untouched(&self) {

@@ -13,7 +13,7 @@ use kctl_node_agent::gateway::kong::Apply;
 use kctl_node_agent::gateway::kong::{Kong, KongConfig};
 use kctl_node_agent::ledger::Ledger;
 use kctl_node_agent::packages::Packages;
-use kctl_node_agent::reconcile::Policy;
+use kctl_node_agent::reconcile::AgentPolicy;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -27,7 +27,7 @@ pub const VARIABLE: &str = "KCTL_TEST_AGENT_OF";
 pub const GIVEN_UP: i32 = 3;
 pub const TOO_LATE: i32 = 4;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The directory with all files of one node.
 #[derive(Clone, Debug)]
@@ -58,18 +58,22 @@ impl ArtifactSource for Directory {
 pub fn run_if_asked() {
     let Some(root) = std::env::var_os(VARIABLE) else { return };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let code = runtime.block_on(run(&Job { root: root.into() }, Policy::default()));
+    let code = runtime.block_on(run(&Job { root: root.into() }, AgentPolicy::default()));
     std::process::exit(code);
 }
 
 /// Runs an agent that follows the spec in `spec.json`. Returns its exit code, and writes its last conditions to
 /// `conditions.json`.
-pub async fn run(job: &Job, policy: Policy) -> i32 {
+pub async fn run(job: &Job, policy: AgentPolicy) -> i32 {
     run_watched(job, policy, |_| None).await
 }
 
 /// Like [`run`], but calls `look` with every report. A number from `look` ends the agent and is its exit code.
-pub async fn run_watched(job: &Job, policy: Policy, mut look: impl FnMut(&NodeStatus) -> Option<i32>) -> i32 {
+pub async fn run_watched(
+    job: &Job,
+    policy: AgentPolicy,
+    mut look: impl FnMut(&NodeStatus) -> Option<i32>,
+) -> i32 {
     let spec: NodeSpec = serde_json::from_slice(&std::fs::read(job.path("spec.json")).unwrap()).unwrap();
     let bin: PathBuf = std::fs::read_to_string(job.path("bin")).unwrap().into();
     let gateway = Arc::new(Kong::new(KongConfig {
@@ -123,7 +127,7 @@ pub async fn run_watched(job: &Job, policy: Policy, mut look: impl FnMut(&NodeSt
             eprintln!("given up: {failure}");
             break GIVEN_UP;
         }
-        if start.elapsed() > PATIENCE {
+        if start.elapsed() > TIMEOUT {
             eprintln!("not done: {status:#?}");
             break TOO_LATE;
         }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kctl_package::{LoadOptions, Unread, hash_tree, load};
+use kctl_package::{LoadOptions, NoEvaluator, hash_tree, load};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
@@ -57,9 +57,12 @@ impl Machine {
         fs::write(job.path("bin"), node.bin.as_os_str().as_encoded_bytes()).unwrap();
         fs::create_dir(job.path("artifacts")).unwrap();
         let releases = ["1.0.0", "2.0.0"].map(|version| {
-            let package =
-                load(&plugins::good(&job.path("sources"), PLUGIN, version), &LoadOptions::default(), &Unread)
-                    .unwrap();
+            let package = load(
+                &plugins::good(&job.path("sources"), PLUGIN, version),
+                &LoadOptions::default(),
+                &NoEvaluator,
+            )
+            .unwrap();
             let digest = package.digest();
             fs::write(job.path("artifacts").join(digest.hex()), package.to_artifact()).unwrap();
             ReleaseRef::new(version, digest)

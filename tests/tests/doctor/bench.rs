@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kctl_tests::cluster::{Ran, kctl_binary};
+use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use serde_json::{Value, json};
 
 use crate::node::{Node, SCHEMA, handler};
@@ -53,7 +53,7 @@ pub fn replace(node: &Node, from: &str, to: &str) {
     node.write_conf(&text.replace(from, to));
 }
 
-pub fn ran(node: &Node, args: &[&str]) -> Ran {
+pub fn ran(node: &Node, args: &[&str]) -> KctlOutput {
     command(node, &node.bin, args).output().unwrap().into()
 }
 
@@ -77,7 +77,7 @@ pub fn doctor(node: &Node, args: &[&str]) -> (i32, Value) {
 
 /// Like [`doctor`], with another Kong executable than the node's own.
 pub fn doctor_of(node: &Node, bin: &Path, args: &[&str]) -> (i32, Value) {
-    let ran: Ran = command(node, bin, &[args, &["-o", "json"]].concat()).output().unwrap().into();
+    let ran: KctlOutput = command(node, bin, &[args, &["-o", "json"]].concat()).output().unwrap().into();
     let report = serde_json::from_str(&ran.out).unwrap_or_else(|e| panic!("{e}: {ran:?}"));
     (ran.code, report)
 }

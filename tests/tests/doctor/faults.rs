@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::chown;
 
-use kctl_tests::small::Small;
+use kctl_tests::small::SmallFilesystem;
 use kctl_tests::{skip, until};
 use serde_json::json;
 
@@ -186,7 +186,7 @@ fn a_prefix_that_kong_cannot_write_is_reported() {
 #[test]
 fn a_full_disk_is_reported_before_its_consequences() {
     let node = with_plugins("plugins = bundled,foo", &["foo"]);
-    let Some(small) = Small::mount(&node.prefix(), "size=64m") else { return };
+    let Some(small) = SmallFilesystem::mount(&node.prefix(), "size=64m") else { return };
     node.start();
     assert_eq!(doctor(&node, &[]).0, 0);
     let ballast = small.fill(0);

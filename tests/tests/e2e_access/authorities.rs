@@ -4,19 +4,19 @@ use std::fs;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use kctl_tests::cluster::Ran;
-use kctl_tests::daemon::{Daemon, Desk, MemberFile, prepend};
+use kctl_tests::cluster::KctlOutput;
+use kctl_tests::daemon::{Daemon, MemberFile, Workstation, prepend};
 use kctl_tests::until;
 
 pub const EC: &str = "ecparam -name prime256v1 -genkey -out";
 const RSA: &str = "genrsa -traditional -out";
 
-fn openssl(desk: &Desk, words: &str) -> Ran {
+fn openssl(desk: &Workstation, words: &str) -> KctlOutput {
     Command::new("openssl").args(words.split_whitespace()).current_dir(desk.dir()).output().unwrap().into()
 }
 
 /// Writes `NAME.pem` and `NAME.key`. `key`: the command that makes the key. `more`: options of `openssl req`.
-pub fn authority(desk: &Desk, name: &str, key: &str, more: &str) {
+pub fn authority(desk: &Workstation, name: &str, key: &str, more: &str) {
     openssl(desk, &format!("{key} {name}.key")).ok();
     let subject = format!("/DC=com/DC=example/OU=a/OU=b/CN={name}");
     openssl(desk, &format!("req -x509 -key {name}.key -out {name}.pem -days 100 -subj {subject} {more}"))
@@ -24,7 +24,7 @@ pub fn authority(desk: &Desk, name: &str, key: &str, more: &str) {
 }
 
 /// An authority below `root` that may certify no other one. Its file ends with the root.
-fn intermediate(desk: &Desk, name: &str, root: &str) {
+fn intermediate(desk: &Workstation, name: &str, root: &str) {
     let more =
         format!("-CA {root}.pem -CAkey {root}.key -addext basicConstraints=critical,CA:true,pathlen:0");
     authority(desk, name, EC, &more);
@@ -32,14 +32,14 @@ fn intermediate(desk: &Desk, name: &str, root: &str) {
     fs::write(desk.dir().join(format!("{name}.pem")), read(name) + &read(root)).unwrap();
 }
 
-pub fn member_with(desk: &Desk, id: u64, name: &str) -> MemberFile {
+pub fn member_with(desk: &Workstation, id: u64, name: &str) -> MemberFile {
     let [certificate, key] = ["pem", "key"].map(|ending| desk.dir().join(format!("{name}.{ending}")));
     let keys = format!("tls.ca_file = {certificate:?}\ntls.ca_key_file = {key:?}");
     MemberFile::write(desk.dir(), id, "https", &keys)
 }
 
 /// Whether OpenSSL, which trusts only `root`, gets the member's health check. `more`: options of `openssl s_client`.
-fn is_healthy(desk: &Desk, member: &MemberFile, root: &str, host: &str, more: &str) -> bool {
+fn is_healthy(desk: &Workstation, member: &MemberFile, root: &str, host: &str, more: &str) -> bool {
     let address = member.http.trim_start_matches("https://");
     let words = format!("s_client -connect {address} -CAfile {root}.pem -verify_return_error -quiet {more}");
     let mut client = Command::new("openssl");
@@ -55,7 +55,7 @@ fn names_keys_and_constraints_of_other_tools_work() {
     let constrained =
         "-addext nameConstraints=critical,permitted;DNS:example.com,permitted;IP:127.0.0.0/255.0.0.0";
     for (key, more) in [(RSA, ""), (EC, constrained), ("genpkey -algorithm ed25519 -out", "")] {
-        let desk = Desk::default();
+        let desk = Workstation::default();
         authority(&desk, "ca", key, more);
         let member = member_with(&desk, 1, "ca");
         let _running = Daemon::member(&member.path);
@@ -76,7 +76,7 @@ fn an_authority_that_cannot_work_is_refused_with_the_reason() {
         ("", "genrsa -out ca.key", "does not belong"),
         ("", "genrsa -aes256 -passout pass:secret -out ca.key", "has a password"),
     ] {
-        let desk = Desk::default();
+        let desk = Workstation::default();
         authority(&desk, "ca", EC, more);
         openssl(&desk, then).ok();
         let member = member_with(&desk, 1, "ca");
@@ -87,7 +87,7 @@ fn an_authority_that_cannot_work_is_refused_with_the_reason() {
 
 #[test]
 fn an_intermediate_is_replaced_only_by_one_that_its_clients_accept() {
-    let desk = Desk::default();
+    let desk = Workstation::default();
     authority(&desk, "root", RSA, "");
     authority(&desk, "foreign", EC, "");
     ["first", "second"].iter().for_each(|name| intermediate(&desk, name, "root"));
@@ -114,7 +114,7 @@ fn an_intermediate_is_replaced_only_by_one_that_its_clients_accept() {
 
 #[test]
 fn a_new_name_counts_from_the_next_start_also_with_tls_1_2() {
-    let desk = Desk::default();
+    let desk = Workstation::default();
     authority(&desk, "ca", EC, "");
     let member = member_with(&desk, 1, "ca");
     let running = Daemon::member(&member.path);

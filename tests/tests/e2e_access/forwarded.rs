@@ -6,14 +6,14 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::StatusRequest;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_tests::cluster::Cluster;
-use kctl_tests::daemon::{Daemon, Desk};
+use kctl_tests::daemon::{Daemon, Workstation};
 use kctl_tests::net::{DESK, MEMBERS, NODES, Net};
 use kctl_tests::newcomer::new_node;
 use kctl_tests::relay::Relay;
 use kctl_tests::web::block_on;
 use kctl_tests::{plugins, until};
 
-use crate::{PATIENCE, authority, connections, token};
+use crate::{TIMEOUTS, authority, connections, token};
 
 #[test]
 fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
@@ -48,7 +48,7 @@ fn a_login_and_a_join_work_through_a_forwarded_port() {
     let relay =
         Relay::to(cluster.follower()["grpc"].as_str().unwrap().trim_start_matches("https://")).unwrap();
     let url = format!("https://{}", relay.address);
-    let desk = Desk::default();
+    let desk = Workstation::default();
     desk.kctl(&["auth", "login", &url, "--token", &token(&cluster, &["--role", "viewer"])]).ok();
 
     // The token names no address that the agent could use instead.
@@ -74,7 +74,7 @@ fn only_members_may_say_who_calls() {
         // `null` in Base64: a caller without a certificate.
         request.metadata_mut().insert("kctl-forwarded", "bnVsbA==".parse().unwrap());
         let answer = block_on(async {
-            ClusterServiceClient::new(dialer.connect(&url, PATIENCE).await.unwrap()).status(request).await
+            ClusterServiceClient::new(dialer.connect(&url, TIMEOUTS).await.unwrap()).status(request).await
         });
         Fault::from_status(&answer.unwrap_err()).0
     };

@@ -7,7 +7,7 @@ use kctl_control_plane::access::table::TABLE;
 use kctl_net::tls::LIFETIME;
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::{ConfigWork, Grant};
-use kctl_tests::cluster::{Cluster, Ran, request};
+use kctl_tests::cluster::{Cluster, KctlOutput, request};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::newcomer::new_node_in;
 use kctl_tests::shapes::reshape;
@@ -17,7 +17,7 @@ use serde_json::json;
 use tonic::codegen::Body as _;
 
 use crate::machines::grpc;
-use crate::{Caller, EMPTY, PATIENCE, authority, connections, send, token};
+use crate::{Caller, EMPTY, TIMEOUTS, authority, connections, send, token};
 
 const SET: [&str; 5] = ["config", "set", "request-termination", "message=opensesame", "-y"];
 
@@ -25,7 +25,7 @@ const SET: [&str; 5] = ["config", "set", "request-termination", "message=openses
 fn a_token_for_one_group_reads_no_configurations_of_another() {
     let cluster = Cluster::start(1, 1);
     assert_eq!(cluster.kctl(&SET).code, 0);
-    let run = |group, args: &[&str]| -> Ran {
+    let run = |group, args: &[&str]| -> KctlOutput {
         let token = token(&cluster, &["--role", "operator", "--group", group]);
         cluster.command(args).env("KCTL_TOKEN", token).output().unwrap().into()
     };
@@ -58,7 +58,7 @@ fn a_node_fetches_only_the_configurations_of_its_own_group() {
         block_on(async {
             let dialer = connections(&cluster, &authority(&cluster), Some(&format!("node/{node}")), LIFETIME);
             let mut client =
-                AgentServiceClient::new(dialer.connect(&grpc(&cluster), PATIENCE).await.unwrap());
+                AgentServiceClient::new(dialer.connect(&grpc(&cluster), TIMEOUTS).await.unwrap());
             for index in 0..60 {
                 let work = ConfigWork {
                     node: node.into(),
@@ -151,7 +151,7 @@ fn no_output_or_exit_code_for_another_caller_depends_on_a_secret() {
             format!("_format_version: \"3.0\"\nplugins:\n- name: request-termination\n  config: {config}\n");
         std::fs::write(&file, text).unwrap();
         let mut diff = cluster.command(&["diff", "--exit-code", "-o", "json", "-f", file.to_str().unwrap()]);
-        Ran::from(diff.env("KCTL_TOKEN", token).output().unwrap())
+        KctlOutput::from(diff.env("KCTL_TOKEN", token).output().unwrap())
     };
     // A guess; a change beside the secret, whose plan has a fingerprint; and one that Kong's validator rejects because of it.
     let configs = [

@@ -15,7 +15,7 @@ use kctl_tests::newcomer::agent_config;
 use kctl_tests::until;
 use kctl_tests::web::block_on;
 
-use crate::{Caller, PATIENCE, authority, call, connections};
+use crate::{Caller, TIMEOUTS, authority, call, connections};
 
 pub fn grpc(cluster: &Cluster) -> String {
     cluster.members()[0]["grpc"].as_str().unwrap().to_owned()
@@ -79,7 +79,7 @@ fn one_use_of_a_token_certifies_one_node() {
     let ask = |subject: &str, request: &[u8]| {
         let (token, subject, request) = (token.clone(), subject.to_owned(), request.to_vec());
         block_on(async {
-            let mut client = AuthServiceClient::new(dialer.connect(&grpc(&cluster), PATIENCE).await.unwrap());
+            let mut client = AuthServiceClient::new(dialer.connect(&grpc(&cluster), TIMEOUTS).await.unwrap());
             let answer =
                 client.certify(CertifyRequest { token, subject, request, ..CertifyRequest::default() }).await;
             answer.map(drop).map_err(|status| Fault::from_status(&status).0.code)

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use kctl_net::tls::LIFETIME;
 use kctl_sandbox::dev::access::administrator;
-use kctl_tests::cluster::{Cluster, Ran, signal};
+use kctl_tests::cluster::{Cluster, KctlOutput, signal};
 use kctl_tests::daemon::{Daemon, until_ended};
 use kctl_tests::newcomer::new_node;
 use kctl_tests::until;
@@ -27,7 +27,7 @@ fn an_empty_file_gets_a_token_for_exactly_one_login() {
         asked.status.success().then_some(token)
     });
     let mut create = cluster.command(&["auth", "token", "create", "--role", "admin"]);
-    let created = Ran::from(create.env("KCTL_TOKEN", &token).output().unwrap());
+    let created = KctlOutput::from(create.env("KCTL_TOKEN", &token).output().unwrap());
     assert!(created.err.contains("TOKEN_WRONG_PURPOSE"), "{created:?}");
 
     let logins = ["a", "b", "c", "d"].map(|name| {

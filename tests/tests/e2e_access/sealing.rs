@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kctl_net::tls::write_private;
 use kctl_tests::cluster::Cluster;
-use kctl_tests::daemon::{Daemon, Desk, MemberFile, prepend, stop};
+use kctl_tests::daemon::{Daemon, MemberFile, Workstation, prepend, stop};
 use kctl_tests::until;
 
 /// Writes a file with one key for each digit.
@@ -59,7 +59,7 @@ fn a_key_is_added_and_changed_member_by_member_without_losing_a_secret() {
 
 #[test]
 fn a_member_without_the_key_neither_joins_nor_starts() {
-    let desk = Desk::default();
+    let desk = Workstation::default();
     let (own, other) = (desk.dir().join("own.key"), desk.dir().join("other.key"));
     let first = MemberFile::write(desk.dir(), 1, "https", &write_keys(&own, "a"));
     let running = Daemon::member(&first.path);

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use kctl_tests::cluster::{Cluster, Ran, kctl_binary};
-use kctl_tests::daemon::{Daemon, Desk, stop};
+use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
+use kctl_tests::daemon::{Daemon, Workstation, stop};
 use kctl_tests::newcomer::agent_config;
 use kctl_tests::{plugins, until};
 
@@ -15,7 +15,7 @@ use crate::authorities::{EC, authority, member_with};
 fn after(days: u32) -> Command {
     let library = Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output().unwrap();
     let mut kctl = Command::new(kctl_binary());
-    kctl.env("LD_PRELOAD", Ran::from(library).ok().trim()).env("FAKETIME", format!("+{days}d"));
+    kctl.env("LD_PRELOAD", KctlOutput::from(library).ok().trim()).env("FAKETIME", format!("+{days}d"));
     kctl.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("NO_FAKE_STAT", "1");
     kctl
 }
@@ -45,7 +45,7 @@ fn after_a_month_registered_nodes_return_by_themselves_but_not_revoked_or_late_o
         .args(["plugin", "install", "--all-nodes"])
         .arg(source)
         .env("KCTL_CONFIG", cluster.dir.join("kctl.toml"));
-    Ran::from(install.output().unwrap()).ok();
+    KctlOutput::from(install.output().unwrap()).ok();
     assert_eq!(cluster.loaded_on("later"), [Some("1.0.0".into()), Some("1.0.0".into()), None]);
     running.1[2].until_said("CERTIFICATE_REVOKED");
     drop(running);
@@ -64,7 +64,7 @@ fn after_a_month_registered_nodes_return_by_themselves_but_not_revoked_or_late_o
 
 #[test]
 fn the_end_of_the_authority_and_of_a_login_is_announced() {
-    let desk = Desk::default();
+    let desk = Workstation::default();
     authority(&desk, "ca", EC, "");
     let member = member_with(&desk, 1, "ca");
     let running = Daemon::member(&member.path);

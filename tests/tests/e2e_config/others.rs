@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kctl_tests::cluster::{Cluster, Ran, request};
+use kctl_tests::cluster::{Cluster, KctlOutput, request};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -14,7 +14,7 @@ pub fn send(cluster: &Cluster, method: Method, path: &str, body: Value) -> Value
     answer
 }
 
-pub fn ok(cluster: &Cluster, command: &str) -> Ran {
+pub fn ok(cluster: &Cluster, command: &str) -> KctlOutput {
     let ran = cluster.kctl(&command.split(' ').collect::<Vec<_>>());
     assert_eq!(ran.code, 0, "{command}: {ran:?}");
     ran

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use kctl_tests::clients::Clients;
-use kctl_tests::cluster::{Cluster, Ran};
+use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::shapes::{attach, reshape, text, until_served, use_on_route};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
@@ -22,7 +22,7 @@ fn in_use(nodes: usize) -> Cluster {
     cluster
 }
 
-fn install(cluster: &Cluster, version: &str, code: &str, flags: &[&str]) -> Ran {
+fn install(cluster: &Cluster, version: &str, code: &str, flags: &[&str]) -> KctlOutput {
     let path = plugins::with_code(cluster.temp(), "moody", version, code);
     cluster.kctl(&[&["plugin", "install", path.to_str().unwrap(), "--all-nodes"], flags].concat())
 }

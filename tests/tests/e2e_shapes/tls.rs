@@ -4,7 +4,7 @@ use std::fs;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use kctl_tests::cluster::{Cluster, Ran, header, signal};
+use kctl_tests::cluster::{Cluster, KctlOutput, header, signal};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::newcomer::agent_config;
 use kctl_tests::shapes::{goes, reshape, text, until_served, use_on_route};
@@ -35,7 +35,7 @@ fn certificate(cluster: &Cluster, name: &str) -> [String; 2] {
     })
 }
 
-fn doctor(cluster: &Cluster, more: &[&str]) -> Ran {
+fn doctor(cluster: &Cluster, more: &[&str]) -> KctlOutput {
     let node = cluster.node("kong-1");
     let args =
         ["doctor", "--local", "--conf", text(&node, "conf"), "--kong", text(&node, "kong"), "-o", "json"];
@@ -43,7 +43,7 @@ fn doctor(cluster: &Cluster, more: &[&str]) -> Ran {
 }
 
 #[track_caller]
-fn succeeds(ran: Ran) {
+fn succeeds(ran: KctlOutput) {
     assert_eq!(ran.code, 0, "{ran:?}");
 }
 

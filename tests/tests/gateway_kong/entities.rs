@@ -5,7 +5,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::{KongState, StepWord};
 use serde_json::json;
 
-use crate::node::{Node, enact, put_back, waiting, without};
+use crate::node::{Node, enact, rolled_back, waiting, without};
 
 #[tokio::test]
 async fn a_change_waits_for_a_kong_that_is_down_or_frozen() {
@@ -124,7 +124,7 @@ async fn an_entity_created_just_before_the_reload_rolls_the_removal_back() {
             assert_eq!(node.send("POST", "/plugins", json!({"name": "hello"})).0, 201);
         }
     };
-    let failure = put_back(kong.enact(&without, &wanted, &progress).await);
+    let failure = rolled_back(kong.enact(&without, &wanted, &progress).await);
     assert_eq!(failure.code, Code::IN_USE_NOT_ENABLED, "{failure}");
     assert_eq!(node.read_conf(), conf);
     assert_eq!(node.ready().0, 200);

@@ -1,19 +1,21 @@
 //! Agents and edits that are interrupted at any point.
 
-use kctl_node_agent::gateway::{Gateway as _, Wanted};
+use kctl_node_agent::gateway::{Gateway as _, WantedPlugins};
 use kctl_shared::codes::Code;
 
-use crate::node::{Node, enact, put_back, without};
+use crate::node::{Node, enact, rolled_back, without};
 
 #[tokio::test]
 async fn a_rollback_removes_a_plugin_that_the_former_state_does_not_name() {
     let node = Node::started("plugins = bundled\n");
     let kong = node.gateway();
     let original = node.read_conf();
-    let (wanted, before) =
-        (node.plugin("hello", "1.0.0", "function H:init_worker() error('boom') end"), Wanted::default());
+    let (wanted, before) = (
+        node.plugin("hello", "1.0.0", "function H:init_worker() error('boom') end"),
+        WantedPlugins::default(),
+    );
     // `before` does not name the plugin, but the agent remembers that it added it.
-    assert_eq!(put_back(enact(&kong, &wanted, &before).await).code, Code::INIT_WORKER_FAILED);
+    assert_eq!(rolled_back(enact(&kong, &wanted, &before).await).code, Code::INIT_WORKER_FAILED);
     assert_eq!(node.read_conf(), original);
     assert_eq!(node.loaded("hello"), None);
 }

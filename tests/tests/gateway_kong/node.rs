@@ -11,7 +11,7 @@ use std::process::{Command, Output};
 use kctl_node_agent::gateway::Preflight;
 use kctl_node_agent::gateway::kong::Apply;
 use kctl_node_agent::gateway::kong::{Kong, KongConfig, Limits};
-use kctl_node_agent::gateway::{EnactError, Gateway as _, Wanted};
+use kctl_node_agent::gateway::{EnactError, Gateway as _, WantedPlugins};
 use kctl_package::hash_tree;
 use kctl_sandbox::dev::ports;
 use kctl_shared::name::PluginName;
@@ -374,11 +374,11 @@ impl Node {
     }
 
     /// Creates a generation with these plugins.
-    pub fn generation(&self, plugins: &[Plugin<'_>]) -> Wanted {
+    pub fn generation(&self, plugins: &[Plugin<'_>]) -> WantedPlugins {
         let number = self.next.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let generation = self.lua_dir().join("gen").join(number.to_string());
         fs::create_dir_all(&generation).unwrap();
-        let mut wanted = Wanted { generation: Some(generation.clone()), ..Wanted::default() };
+        let mut wanted = WantedPlugins { generation: Some(generation.clone()), ..WantedPlugins::default() };
         for (name, version, files) in plugins {
             let directory = generation.join("kong/plugins").join(name);
             fs::create_dir_all(&directory).unwrap();
@@ -393,7 +393,7 @@ impl Node {
     }
 
     /// Creates a generation with one plugin, whose handler contains `more`.
-    pub fn plugin(&self, name: &str, version: &str, more: &str) -> Wanted {
+    pub fn plugin(&self, name: &str, version: &str, more: &str) -> WantedPlugins {
         self.generation(&[(
             name,
             version,
@@ -437,18 +437,18 @@ fn request(method: &str, url: &str, body: Option<Value>) -> Result<(u16, Value),
         .unwrap()
 }
 
-pub fn without(name: &str, generation: Option<PathBuf>) -> Wanted {
+pub fn without(name: &str, generation: Option<PathBuf>) -> WantedPlugins {
     let unlisted = [PluginName::parse(name).unwrap()].into();
-    Wanted { unlisted, generation, ..Wanted::default() }
+    WantedPlugins { unlisted, generation, ..WantedPlugins::default() }
 }
 
-pub async fn enact(kong: &Kong, wanted: &Wanted, before: &Wanted) -> Result<(), EnactError> {
+pub async fn enact(kong: &Kong, wanted: &WantedPlugins, before: &WantedPlugins) -> Result<(), EnactError> {
     kong.enact(wanted, before, &|_| {}).await
 }
 
-pub fn put_back(result: Result<(), EnactError>) -> Failure {
+pub fn rolled_back(result: Result<(), EnactError>) -> Failure {
     match result {
-        Err(EnactError::PutBack(failure)) => failure,
+        Err(EnactError::RolledBack(failure)) => failure,
         other => panic!("not put back: {other:?}"),
     }
 }

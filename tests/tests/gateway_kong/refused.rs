@@ -4,7 +4,7 @@ use kctl_node_agent::gateway::Preflight;
 use kctl_node_agent::gateway::{EnactError, Gateway as _};
 use kctl_shared::codes::Code;
 
-use crate::node::{Node, SCHEMA, enact, handler, put_back, without};
+use crate::node::{Node, SCHEMA, enact, handler, rolled_back, without};
 
 #[tokio::test]
 async fn plugins_that_do_not_load_are_rejected_before_any_change() {
@@ -108,7 +108,7 @@ async fn a_failure_after_the_reload_rolls_the_upgrade_back() {
 
     let init = node.plugin("hello", "1.1.0", "function H:init_worker() error('boom in init_worker') end");
     assert_eq!(kong.preflight(&init, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()));
-    let failure = put_back(enact(&kong, &init, &good).await);
+    let failure = rolled_back(enact(&kong, &init, &good).await);
     assert_eq!(failure.code, Code::INIT_WORKER_FAILED, "{failure}");
     assert!(failure.message.contains("boom in init_worker"), "{failure}");
     assert_eq!((node.read_conf(), node.ready()), (conf.clone(), ready.clone()));
@@ -122,7 +122,7 @@ async fn a_failure_after_the_reload_rolls_the_upgrade_back() {
     let files: Vec<(&str, &str)> = files.iter().map(|(name, text)| (*name, text.as_str())).collect();
     let api = node.generation(&[("hello", "1.2.0", &files)]);
     assert_eq!(kong.preflight(&api, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()));
-    let failure = put_back(enact(&kong, &api, &good).await);
+    let failure = rolled_back(enact(&kong, &api, &good).await);
     assert_eq!(failure.code, Code::ADMIN_API_BROKEN, "{failure}");
     assert!(failure.message.contains("boom in api.lua"), "{failure}");
     assert_eq!((node.read_conf(), node.ready()), (conf, ready));
@@ -154,7 +154,7 @@ async fn a_configuration_that_kong_rejects_is_rolled_back() {
     )]);
     let before = without("hello", None);
     let ready = node.ready();
-    let failure = put_back(enact(&kong, &broken, &before).await);
+    let failure = rolled_back(enact(&kong, &broken, &before).await);
     assert_eq!(failure.code, Code::PLUGIN_SYNTAX_ERROR, "{failure}");
     assert_eq!((node.read_conf(), node.ready()), (conf, ready));
     assert_eq!(kong.proven(&before).await, Ok(()));
@@ -188,11 +188,11 @@ async fn a_plugin_that_ends_the_master_is_reported_and_kong_conf_is_restored() {
     // Without a preflight the plugin ends the running master.
     let before = without("hello", None);
     match enact(&kong, &wanted, &before).await {
-        Err(EnactError::NotPutBack(failure)) => assert_eq!(failure.code, Code::KONG_DOWN, "{failure}"),
+        Err(EnactError::RollbackPending(failure)) => assert_eq!(failure.code, Code::KONG_DOWN, "{failure}"),
         other => panic!("{other:?}"),
     }
     assert_eq!(node.read_conf(), original);
-    assert_eq!(kong.put_back(&before, &|_| {}).await.unwrap_err().code, Code::KONG_DOWN);
+    assert_eq!(kong.roll_back(&before, &|_| {}).await.unwrap_err().code, Code::KONG_DOWN);
     kctl_tests::until("the old workers to be gone", 30, || {
         node.kill_orphans();
         node.get("/").is_err().then_some(())
@@ -200,5 +200,5 @@ async fn a_plugin_that_ends_the_master_is_reported_and_kong_conf_is_restored() {
     // Kong takes a zombie master for a running one, so delete its pid file.
     std::fs::remove_file(node.prefix().join("pids/nginx.pid")).unwrap();
     node.start();
-    assert_eq!(kong.put_back(&before, &|_| {}).await, Ok(()));
+    assert_eq!(kong.roll_back(&before, &|_| {}).await, Ok(()));
 }

@@ -9,7 +9,7 @@ use kctl_node_agent::gateway::{EnactError, Gateway as _};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::KongState;
 
-use crate::node::{Node, enact, is_alive, put_back, waiting, without};
+use crate::node::{Node, enact, is_alive, rolled_back, waiting, without};
 use crate::versions::plugin;
 
 fn hups(node: &Node) -> usize {
@@ -74,7 +74,7 @@ async fn a_failed_change_is_rolled_back_by_another_restart() {
     let (original, before) = (node.read_conf(), without("hello", None));
     for (more, words) in [("error('boom')", "boom"), ("function H:init_worker() error('boom') end", "boom")] {
         let first = node.pid().unwrap();
-        let failure = put_back(enact(&kong, &node.plugin("hello", "1.0.0", more), &before).await);
+        let failure = rolled_back(enact(&kong, &node.plugin("hello", "1.0.0", more), &before).await);
         assert!(failure.message.contains(words), "{more}: {failure}");
         assert_ne!(node.pid(), Some(first), "{more}");
         assert_eq!(node.loaded("hello"), None);
@@ -115,7 +115,7 @@ async fn a_killed_agent_finishes_the_change() {
         while let Err(error) = enact(&kong, to, from).await {
             assert!(tries.next().is_some(), "step {step}: {error:?}");
             if kong.observe().await.stopped_by_us {
-                assert_eq!(kong.put_back(from, &|_| {}).await, Ok(()), "step {step}");
+                assert_eq!(kong.roll_back(from, &|_| {}).await, Ok(()), "step {step}");
                 started += 1;
             }
         }
@@ -155,7 +155,7 @@ async fn an_interrupted_restart_is_finished() {
     let kong = node.restarting();
     let seen = kong.observe().await;
     assert_eq!((seen.facts.state, seen.stopped_by_us), (KongState::Down, true));
-    kong.put_back(&without, &|_| {}).await.unwrap();
+    kong.roll_back(&without, &|_| {}).await.unwrap();
     assert!(node.is_up() && !node.has("hello"));
     assert!(!kong.observe().await.stopped_by_us);
     enact(&kong, &wanted, &without).await.unwrap();

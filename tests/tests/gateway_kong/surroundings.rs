@@ -6,7 +6,7 @@ use kctl_node_agent::gateway::kong::Limits;
 use kctl_shared::codes::Code;
 use kctl_tests::skip;
 
-use crate::node::{Node, enact, put_back, refused, without};
+use crate::node::{Node, enact, refused, rolled_back, without};
 
 #[tokio::test]
 async fn settings_from_the_environment_survive() {
@@ -198,7 +198,7 @@ async fn commands_run_as_the_user_who_owns_the_prefix() {
         matches!(failure.code.as_str(), "NO_SCHEMA" | "PLUGIN_SYNTAX_ERROR" | "PREFLIGHT_FAILED"),
         "{failure}"
     );
-    let failure = put_back(enact(&kong, &hidden, &wanted).await);
+    let failure = rolled_back(enact(&kong, &hidden, &wanted).await);
     eprintln!("{failure}");
     assert_eq!(kong.proven(&wanted).await, Ok(()));
 }

@@ -5,13 +5,13 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 
 use kctl_node_agent::gateway::kong::{Apply, Kong, KongConfig};
-use kctl_node_agent::gateway::{Gateway as _, Preflight, Wanted};
+use kctl_node_agent::gateway::{Gateway as _, Preflight, WantedPlugins};
 use kctl_sandbox::dev::ports;
 use kctl_shared::codes::Code;
-use kctl_tests::cluster::{Ran, kctl_binary};
+use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use kctl_tests::until;
 
-use crate::node::{Node, enact, put_back, refused, without};
+use crate::node::{Node, enact, refused, rolled_back, without};
 
 /// Starts a node with a template that adds a server on the returned port, and a dictionary from a file in the prefix.
 fn customized() -> (Node, PathBuf, u16) {
@@ -42,10 +42,10 @@ async fn a_template_survives_install_failed_upgrade_and_removal() {
         let kong = Kong::new(KongConfig { nginx_conf: Some(template), apply, ..node.config() });
         let first = node.plugin("hello", "1.0.0", "ngx.shared.mine:set('a', 1)");
         kong.preflight(&first, Preflight::Boot).await.unwrap();
-        enact(&kong, &first, &Wanted::default()).await.unwrap();
+        enact(&kong, &first, &WantedPlugins::default()).await.unwrap();
         assert_serves(&node, port);
 
-        let failure = put_back(enact(&kong, &node.plugin("hello", "2.0.0", "error('no')"), &first).await);
+        let failure = rolled_back(enact(&kong, &node.plugin("hello", "2.0.0", "error('no')"), &first).await);
         assert!(failure.message.starts_with("Kong said: "), "{failure}");
         assert_serves(&node, port);
 
@@ -69,7 +69,7 @@ async fn an_unknown_or_edited_template_stops_the_change() {
     let kong = Kong::new(KongConfig { nginx_conf: Some(template.clone()), ..node.config() });
     kong.preflight(&wanted, Preflight::Parse).await.unwrap();
     fs::write(&template, fs::read_to_string(&template).unwrap().replace("return 204", "return 403")).unwrap();
-    let failure = refused(enact(&kong, &wanted, &Wanted::default()).await);
+    let failure = refused(enact(&kong, &wanted, &WantedPlugins::default()).await);
     assert!(failure.message.contains("add `return 403`"), "{failure}");
     assert_eq!(node.footprint(), before);
 }
@@ -78,7 +78,7 @@ async fn an_unknown_or_edited_template_stops_the_change() {
 async fn an_edit_in_the_prefix_stops_a_later_change() {
     let node = Node::started("");
     let (kong, first) = (node.gateway(), node.plugin("hello", "1.0.0", ""));
-    enact(&kong, &first, &Wanted::default()).await.unwrap();
+    enact(&kong, &first, &WantedPlugins::default()).await.unwrap();
 
     let file = node.prefix().join("nginx-kong.conf");
     fs::write(&file, fs::read_to_string(&file).unwrap() + "\ngzip on;\n").unwrap();
@@ -90,7 +90,7 @@ async fn an_edit_in_the_prefix_stops_a_later_change() {
 fn the_doctor_repairs_only_with_the_template() {
     let (node, template, port) = customized();
     node.write_conf(&(node.read_conf() + "plugins = \"bundled\"\n"));
-    let fix = |more: &[&str]| -> Ran {
+    let fix = |more: &[&str]| -> KctlOutput {
         let mut doctor = std::process::Command::new(kctl_binary());
         doctor.args(["doctor", "--local", "--fix", "--yes", "--conf"]).arg(node.conf());
         doctor.arg("--kong").arg(&node.bin).args(more).output().unwrap().into()
@@ -116,6 +116,6 @@ async fn the_preflight_loads_the_stream_subsystem_where_the_node_has_one() {
 
     let good = node.plugin("hello", "2.0.0", "");
     kong.preflight(&good, Preflight::Boot).await.unwrap();
-    enact(&kong, &good, &Wanted::default()).await.unwrap();
+    enact(&kong, &good, &WantedPlugins::default()).await.unwrap();
     enact(&kong, &without("hello", None), &good).await.unwrap();
 }

@@ -3,11 +3,11 @@
 use std::fs;
 
 use kctl_node_agent::gateway::Gateway as _;
-use kctl_node_agent::gateway::Wanted;
+use kctl_node_agent::gateway::WantedPlugins;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::KongState;
 
-use crate::node::{Node, SCHEMA, enact, put_back, without};
+use crate::node::{Node, SCHEMA, enact, rolled_back, without};
 
 /// A handler in the form that all versions before 3.0 accept.
 const CLASS: &str = r#"local BasePlugin = require "kong.plugins.base_plugin"
@@ -22,7 +22,7 @@ return H
 
 const OLD_SCHEMA: &str = r#"return { fields = { value = { type = "string", default = "hi" } } }"#;
 
-pub fn plugin(node: &Node, release: &str, more: &str) -> Wanted {
+pub fn plugin(node: &Node, release: &str, more: &str) -> WantedPlugins {
     if node.since(3, 0) {
         return node.plugin("hello", release, more);
     }
@@ -96,7 +96,7 @@ async fn breaks(version: &str) {
             "{version}"
         );
         assert!(kong.observe().await.limits.iter().any(|l| l.code == Code::NO_PREFLIGHT), "{version}");
-        let failure = put_back(enact(&kong, &broken, &before).await);
+        let failure = rolled_back(enact(&kong, &broken, &before).await);
         assert!(failure.message.contains("boom"), "{version}: {failure}");
         assert_eq!(node.get("/").unwrap().0, 200, "{version}");
     }

@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kctl_node_agent::action::Action;
-use kctl_node_agent::gateway::Wanted;
-use kctl_node_agent::ledger::{Record, Traffic};
-use kctl_node_agent::reconcile::{Observed, Policy, reconcile};
+use kctl_node_agent::gateway::WantedPlugins;
+use kctl_node_agent::ledger::{DrainState, LedgerState};
+use kctl_node_agent::reconcile::{AgentPolicy, NodeObservation, reconcile};
 use kctl_node_agent::status;
 use kctl_shared::codes::Code;
 use kctl_shared::name::{NodeId, PluginName};
@@ -42,7 +42,7 @@ pub enum Fact {
     Reloaded {
         before: Workers,
         after: Workers,
-        proven: Wanted,
+        proven: WantedPlugins,
         asked: Option<Box<NodeSpec>>,
     },
     Deleted {
@@ -62,7 +62,7 @@ pub enum Fact {
     /// A complete scan found no entity of the plugin.
     FoundNone(PluginName),
     Conflict(String),
-    PutBack,
+    RolledBack,
     Refused,
     Fetched(PluginName),
     /// The agent began something although its node is held.
@@ -72,13 +72,13 @@ pub enum Fact {
 #[derive(Debug)]
 pub struct Agent {
     /// The state on disk.
-    pub record: Record,
+    pub record: LedgerState,
     pub process: Option<Process>,
 }
 
 #[derive(Debug, Default)]
 pub struct Process {
-    pub record: Record,
+    pub record: LedgerState,
     pub inbox: VecDeque<NodeSpec>,
     doing: Option<Doing>,
     pub scan: Option<Scan>,
@@ -90,7 +90,7 @@ pub struct Process {
     pub status: Option<NodeStatus>,
     pub told: Option<NodeStatus>,
     /// What was observed for the last status, and whether anything else in the status has changed since.
-    looked: Option<Observed>,
+    looked: Option<NodeObservation>,
     changed: bool,
 }
 
@@ -100,16 +100,16 @@ enum At {
     Prepare,
     Hup,
     Prove,
-    BackWrite,
-    BackPrepare,
-    BackHup,
+    RollbackWrite,
+    RollbackPrepare,
+    RollbackHup,
 }
 
 #[derive(Debug)]
 struct Doing {
     /// Empty if no plugin was requested and the agent restores the former state.
     plugins: BTreeMap<PluginName, Grant>,
-    wanted: Wanted,
+    wanted: WantedPlugins,
     at: At,
     unlucky: bool,
 }
@@ -118,7 +118,7 @@ impl Agent {
     /// Another installation of the agent. `serial` makes its nonce unique.
     pub fn new(node: &NodeId, serial: u64) -> Self {
         let nonce = format!("nonce-{node}-{serial}");
-        let record = Record { node: Some(node.clone()), nonce, ..Record::default() };
+        let record = LedgerState { node: Some(node.clone()), nonce, ..LedgerState::default() };
         let mut agent = Self { record, process: None };
         agent.start();
         agent
@@ -127,7 +127,7 @@ impl Agent {
     pub fn start(&mut self) {
         // Only the written state survives a restart.
         let written = serde_json::to_vec(&self.record).unwrap();
-        let mut record: Record = serde_json::from_slice(&written).unwrap();
+        let mut record: LedgerState = serde_json::from_slice(&written).unwrap();
         record.restart();
         self.record = record.clone();
         self.process = Some(Process { record, ..Process::default() });
@@ -174,7 +174,8 @@ impl Agent {
         });
         let acts = action.is_some();
         if spec.is_some_and(|s| s.hold.is_some()) {
-            let leaves = |a: &&Action| !matches!(a, Action::Drain { .. } | Action::Undrain | Action::PutBack);
+            let leaves =
+                |a: &&Action| !matches!(a, Action::Drain { .. } | Action::Undrain | Action::RollBack);
             around.facts.extend(action.iter().find(leaves).cloned().map(Fact::BegunWhileHeld));
         }
         if let Some(action) = action {
@@ -202,10 +203,10 @@ impl Process {
         self.record.generation
     }
 
-    fn observe(&self, machine: &Machine, in_use: &BTreeSet<PluginName>) -> Observed {
+    fn observe(&self, machine: &Machine, in_use: &BTreeSet<PluginName>) -> NodeObservation {
         let record = &self.record;
         let used = machine.used(&record.proven);
-        Observed {
+        NodeObservation {
             kong: machine.observe(in_use),
             stored: machine.stored.clone(),
             proven: record.proven.clone(),
@@ -216,16 +217,16 @@ impl Process {
             idle_generations: machine.generations.keys().any(|g| !used.contains(g)),
             tainted: record.tainted.clone(),
             last_reload: record.last_reload,
-            policy: Policy { reload_interval_ms: 300, drains: machine.drains, ..Policy::default() },
+            policy: AgentPolicy { reload_interval_ms: 300, drains: machine.drains, ..AgentPolicy::default() },
             traffic: record.traffic,
-            ..Observed::default()
+            ..NodeObservation::default()
         }
     }
 
     fn execute(
         &mut self,
         action: Action,
-        observed: &Observed,
+        observed: &NodeObservation,
         machine: &mut Machine,
         around: &mut Surroundings<'_>,
     ) {
@@ -274,11 +275,11 @@ impl Process {
                 (record.proven, record.put_back_due) = (wanted, false);
             }
             Action::Confirm => self.record.next_start.confirm(),
-            Action::PutBack => {
+            Action::RollBack => {
                 self.doing = Some(Doing {
                     plugins: BTreeMap::new(),
-                    wanted: self.way_back(),
-                    at: At::BackWrite,
+                    wanted: self.rollback_target(),
+                    at: At::RollbackWrite,
                     unlucky,
                 });
             }
@@ -294,9 +295,11 @@ impl Process {
                 around.facts.push(Fact::Deleted { plugin, placement });
             }
             Action::Drain { .. } => {
-                self.record.traffic = if unlucky { Traffic::Unsure } else { Traffic::Out }
+                self.record.traffic = if unlucky { DrainState::Unsure } else { DrainState::Out }
             }
-            Action::Undrain => self.record.traffic = if unlucky { Traffic::Unsure } else { Traffic::In },
+            Action::Undrain => {
+                self.record.traffic = if unlucky { DrainState::Unsure } else { DrainState::In }
+            }
             Action::CollectGenerations => {
                 let used = machine.used(&self.record.proven);
                 machine.generations.retain(|g, _| used.contains(g));
@@ -305,7 +308,7 @@ impl Process {
     }
 
     /// The configuration to roll back to: the verified plugins, and no others of kctl.
-    fn way_back(&self) -> Wanted {
+    fn rollback_target(&self) -> WantedPlugins {
         let mut back = self.record.proven.clone();
         let ours = self.record.managed.iter().filter(|n| !back.listed.contains_key(*n)).cloned();
         back.unlisted = ours.collect();
@@ -320,7 +323,7 @@ impl Process {
         around: &mut Surroundings<'_>,
     ) -> Option<Doing> {
         let used = in_use(around.entities);
-        let back = self.way_back();
+        let back = self.rollback_target();
         let wait = |this: &mut Self, doing: &Doing, code: &str| {
             for (plugin, grant) in &doing.plugins {
                 this.record.attempts.wait(
@@ -370,27 +373,27 @@ impl Process {
                 self.proven(doing);
                 return None;
             }
-            At::Prove => At::BackWrite,
-            At::BackWrite => {
+            At::Prove => At::RollbackWrite,
+            At::RollbackWrite => {
                 if machine.proves(&back) {
-                    around.facts.push(Fact::PutBack);
-                    return self.was_put_back(&doing);
+                    around.facts.push(Fact::RolledBack);
+                    return self.finish_rollback(&doing);
                 }
                 machine.conf.edit(&back);
-                At::BackPrepare
+                At::RollbackPrepare
             }
-            At::BackPrepare => {
+            At::RollbackPrepare => {
                 machine.armed = machine.conf.clone();
-                At::BackHup
+                At::RollbackHup
             }
-            At::BackHup => {
+            At::RollbackHup => {
                 let refused = machine.admin && !used.is_subset(&machine.armed.listed);
                 if !refused && machine.up {
                     self.hup(machine, &used, around);
                 }
                 if machine.proves(&back) {
-                    around.facts.push(Fact::PutBack);
-                    return self.was_put_back(&doing);
+                    around.facts.push(Fact::RolledBack);
+                    return self.finish_rollback(&doing);
                 }
                 self.record.put_back_due = !self.record.next_start.is_awaited();
                 self.give_up(&doing.plugins, "RELOAD_UNPROVEN");
@@ -409,7 +412,7 @@ impl Process {
         }
     }
 
-    fn was_put_back(&mut self, doing: &Doing) -> Option<Doing> {
+    fn finish_rollback(&mut self, doing: &Doing) -> Option<Doing> {
         self.record.put_back_due = false;
         self.give_up(&doing.plugins, "RELOAD_UNPROVEN");
         None

@@ -43,7 +43,7 @@ impl World {
         for round in 1..=ROUNDS {
             let late = self.truth.live_operations().any(Operation::is_past_return);
             if self.fickle && self.rng.random_bool(if late { 0.3 } else { 0.01 }) {
-                self.call_off(self.leader);
+                self.abort(self.leader);
             }
             let busy = self.calm_round()?;
             if !busy && self.truth.live_operations().next().is_none() && self.settled() {

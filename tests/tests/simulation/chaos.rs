@@ -122,7 +122,7 @@ impl World {
                 let member = self.somebody_leading();
                 // Abort most often when it is too late.
                 let late = self.truth.live_operations().any(Operation::is_past_return);
-                if self.rng.random_bool(if late { 0.9 } else { 0.3 }) && self.call_off(member) {
+                if self.rng.random_bool(if late { 0.9 } else { 0.3 }) && self.abort(member) {
                     return Ok(());
                 }
                 if self.request(member).is_some() {

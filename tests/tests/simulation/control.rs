@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use kctl_control_plane::desired::node_spec;
-use kctl_control_plane::inventory::{Inventory, Ticket};
+use kctl_control_plane::inventory::{Inventory, SessionHandle};
 use kctl_control_plane::rollout;
 use kctl_control_plane::rollout::detach::LEASE_MS;
-use kctl_control_plane::rollout::fleet::{Refused, Why, stranger};
+use kctl_control_plane::rollout::fleet::{RejectReason, RejectedAgent, stranger};
 use kctl_control_plane::state::{ClusterState, Command, LogStamp, apply, presented};
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::NodeStatus;
@@ -44,7 +44,7 @@ pub struct Member {
 #[derive(Debug)]
 pub struct Served {
     pub session: u64,
-    pub ticket: Ticket,
+    pub ticket: SessionHandle,
     pub sent: String,
 }
 
@@ -150,12 +150,12 @@ impl Member {
     }
 
     /// Why the agent is rejected, if it is. It then waits for approval.
-    pub fn refuses(&self, who: &Who, generation: u64, now: Timestamp) -> Option<Why> {
+    pub fn refuses(&self, who: &Who, generation: u64, now: Timestamp) -> Option<RejectReason> {
         let connected = self.inventory.is_connected(&who.node);
         let heard = self.inventory.followed(&who.node);
         let why = stranger(&self.state, &who.node, &who.nonce, who.boot, generation, heard, connected)?;
         let (nonce, boot, since) = (who.nonce.clone(), who.boot, self.clock(now));
-        let asks = Refused { why, epoch: self.state.epoch, nonce, boot, group: group(), since };
+        let asks = RejectedAgent { why, epoch: self.state.epoch, nonce, boot, group: group(), since };
         self.inventory.refuse(&who.node, asks);
         Some(why)
     }

@@ -260,7 +260,7 @@ impl Ghost {
                 }
                 Ok(())
             }
-            Fact::PutBack | Fact::Refused | Fact::Fetched(_) | Fact::BegunWhileHeld(_) => Ok(()),
+            Fact::RolledBack | Fact::Refused | Fact::Fetched(_) | Fact::BegunWhileHeld(_) => Ok(()),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use kctl_node_agent::gateway::{KongObserved, Wanted};
+use kctl_node_agent::gateway::{KongObservation, WantedPlugins};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{KongFacts, KongState, Placement, ReleaseRef};
@@ -22,7 +22,7 @@ pub struct Conf {
 
 impl Conf {
     /// Removes and adds names in the current file, like the agent.
-    pub fn edit(&mut self, wanted: &Wanted) {
+    pub fn edit(&mut self, wanted: &WantedPlugins) {
         self.listed.retain(|name| !wanted.unlisted.contains(name));
         self.listed.extend(wanted.listed.keys().cloned());
         self.generation.clone_from(&wanted.generation);
@@ -101,7 +101,7 @@ impl Machine {
     }
 
     /// Whether a scratch Kong loads `wanted`.
-    pub fn tries(&self, wanted: &Wanted) -> bool {
+    pub fn tries(&self, wanted: &WantedPlugins) -> bool {
         wanted.listed.iter().all(|(name, r)| self.has(name, r) && !self.broken.contains(&r.digest))
     }
 
@@ -127,7 +127,7 @@ impl Machine {
     }
 
     /// The agent's verification: the loaded, the prepared and the written configuration all match `wanted`.
-    pub fn proves(&self, wanted: &Wanted) -> bool {
+    pub fn proves(&self, wanted: &WantedPlugins) -> bool {
         let is_loaded = |(name, release): (&PluginName, &ReleaseRef)| {
             self.loaded.get(name).is_some_and(|l| l.as_ref() == Some(&release.placement()))
         };
@@ -139,7 +139,7 @@ impl Machine {
     }
 
     /// Whether the verified releases are still loaded.
-    pub fn still_runs(&self, proven: &Wanted) -> bool {
+    pub fn still_runs(&self, proven: &WantedPlugins) -> bool {
         proven.listed.is_empty()
             || (self.up
                 && proven.listed.iter().all(|(name, release)| {
@@ -152,7 +152,7 @@ impl Machine {
         self.loaded.contains_key(plugin) || self.old.iter().any(|w| w.contains_key(plugin))
     }
 
-    pub fn link(&mut self, number: u64, wanted: &Wanted) -> Option<PathBuf> {
+    pub fn link(&mut self, number: u64, wanted: &WantedPlugins) -> Option<PathBuf> {
         if wanted.listed.is_empty() {
             return None;
         }
@@ -161,12 +161,12 @@ impl Machine {
         Some(path)
     }
 
-    pub fn links_exactly(&self, generation: &PathBuf, wanted: &Wanted) -> bool {
+    pub fn links_exactly(&self, generation: &PathBuf, wanted: &WantedPlugins) -> bool {
         self.generations.get(generation).is_some_and(|there| *there == links(wanted))
     }
 
     /// Generation directories that something may still read.
-    pub fn used(&self, proven: &Wanted) -> BTreeSet<PathBuf> {
+    pub fn used(&self, proven: &WantedPlugins) -> BTreeSet<PathBuf> {
         [&self.conf.generation, &self.armed.generation, &proven.generation]
             .into_iter()
             .flatten()
@@ -174,9 +174,9 @@ impl Machine {
             .collect()
     }
 
-    pub fn observe(&self, in_use: &BTreeSet<PluginName>) -> KongObserved {
+    pub fn observe(&self, in_use: &BTreeSet<PluginName>) -> KongObservation {
         let names = |set: &BTreeSet<PluginName>| set.iter().map(ToString::to_string).collect();
-        KongObserved {
+        KongObservation {
             facts: KongFacts {
                 state: if self.up { KongState::Running } else { KongState::Down },
                 ready: self.up,
@@ -194,11 +194,11 @@ impl Machine {
             conf_nginx: Some(BTreeSet::new()),
             loaded: self.up.then(|| self.loaded.keys().map(|n| (n.to_string(), None)).collect()),
             enabled_in_cluster: (self.admin && self.up).then(|| names(in_use)),
-            ..KongObserved::default()
+            ..KongObservation::default()
         }
     }
 }
 
-fn links(wanted: &Wanted) -> BTreeMap<PluginName, Placement> {
+fn links(wanted: &WantedPlugins) -> BTreeMap<PluginName, Placement> {
     wanted.listed.iter().map(|(name, release)| (name.clone(), release.placement())).collect()
 }

@@ -45,7 +45,7 @@ impl World {
             9 => self.attest(member, true),
             10 => self.set_up_anew(&id),
             11 => self.remember(&id),
-            12 => self.set_back(&id),
+            12 => self.restore_image(&id),
             13.. => self.approve(member),
             _ => {}
         }
@@ -158,7 +158,7 @@ impl World {
     }
 
     /// Restores the machine from its image.
-    fn set_back(&mut self, id: &NodeId) {
+    fn restore_image(&mut self, id: &NodeId) {
         // A leaving node without plugins may already have reported that. Then it is forgotten for a good reason,
         // whatever happens to its disk.
         let leaves = self.truth.nodes.get(id).is_some_and(|n| n.leaving.is_some());

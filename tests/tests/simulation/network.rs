@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use kctl_control_plane::rollout::fleet::Why;
+use kctl_control_plane::rollout::fleet::RejectReason;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{NodeSpec, NodeStatus};
 use kctl_shared::time::Timestamp;
@@ -114,9 +114,9 @@ impl World {
             }
             Up::Hello(_, fence) if let Some(why) = member.refuses(&who, fence.1, now) => {
                 self.count(match why {
-                    Why::Installation => "another installation refused",
-                    Why::Decommissioned => "decommissioned one refused",
-                    Why::RolledBack | Why::Epoch => "one that was set back refused",
+                    RejectReason::Installation => "another installation refused",
+                    RejectReason::Decommissioned => "decommissioned one refused",
+                    RejectReason::RolledBack | RejectReason::Epoch => "one that was set back refused",
                 });
                 return self.hang_up(session);
             }

@@ -109,7 +109,7 @@ pub fn together(requests: impl IntoIterator<Item = Vec<Command>>, id: &str) -> V
 }
 
 /// Aborts a running removal, or an operation of a batch, however far it is.
-pub fn call_off(state: &ClusterState, serial: u64) -> Option<Command> {
+pub fn abort(state: &ClusterState, serial: u64) -> Option<Command> {
     let operation = state.live_operations().find(|o| o.kind == OperationKind::Remove || o.batch.is_some())?;
     let (from, steps) = (operation.cursor, runbook::abort(state, operation));
     Some(Command::Intervene {

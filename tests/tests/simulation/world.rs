@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kctl_control_plane::desired::node_spec;
 use kctl_control_plane::state::{ClusterState, Command, apply};
-use kctl_node_agent::ledger::Record;
+use kctl_node_agent::ledger::LedgerState;
 use kctl_node_agent::sync::plan::plan;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
@@ -27,7 +27,7 @@ pub struct Node {
     pub agent: Agent,
     pub session: Option<(u64, usize)>,
     /// An image of the machine, which can be restored.
-    pub memory: Option<Box<(Record, Machine)>>,
+    pub memory: Option<Box<(LedgerState, Machine)>>,
     pub beat_at: Timestamp,
 }
 
@@ -207,7 +207,7 @@ impl World {
                 self.shop.changed_by_others(id, None);
             }
             match &fact {
-                Fact::PutBack => self.count("put back"),
+                Fact::RolledBack => self.count("put back"),
                 Fact::Refused => self.count("stale spec refused"),
                 _ => self.say(|| match &fact {
                     Fact::Reloaded { before, after, .. } => {
@@ -392,10 +392,10 @@ impl World {
     }
 
     /// Aborts a removal.
-    pub fn call_off(&mut self, member: usize) -> bool {
+    pub fn abort(&mut self, member: usize) -> bool {
         let serial = self.serial();
         let state = &self.members[member].state;
-        let Some(command) = requests::call_off(state, serial) else { return false };
+        let Some(command) = requests::abort(state, serial) else { return false };
         self.propose(member, vec![command], None);
         self.count("removal called off");
         true

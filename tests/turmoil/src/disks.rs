@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kctl_control_plane::raft::{Change, Disk, Disks, Record};
+use kctl_control_plane::raft::{Disk, DiskWrite, Disks, Record};
 use kctl_shared::fault::Fault;
 
 /// All disks of one member, by directory.
@@ -38,12 +38,12 @@ struct MemoryDisk {
 }
 
 impl Disk for MemoryDisk {
-    fn write(&self, changes: Vec<Change>) -> io::Result<()> {
+    fn write(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
         let mut records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
         for change in changes {
             match change {
-                Change::Put(key, value) => records.insert(key, value),
-                Change::Delete(key) => records.remove(&key),
+                DiskWrite::Put(key, value) => records.insert(key, value),
+                DiskWrite::Delete(key) => records.remove(&key),
             };
         }
         Ok(())

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kctl_node_agent::gateway::Preflight;
-use kctl_node_agent::gateway::{EnactError, Gateway, KongObserved, Progress, Wanted};
+use kctl_node_agent::gateway::{EnactError, Gateway, KongObservation, Progress, WantedPlugins};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Entity, Failure, StepWord};
 use rand::RngExt as _;
 
 use crate::node::{Conf, Node};
-use crate::world::{Asked, Shared, World, lock, now_ms};
+use crate::world::{PluginRequest, Shared, World, lock, now_ms};
 
 /// How long workers of a former configuration keep serving, in milliseconds.
 const LINGER_MS: Range<u64> = 0..1_500;
@@ -64,7 +64,7 @@ impl Kong {
         Ok(())
     }
 
-    fn write(&self, wanted: &Wanted) {
+    fn write(&self, wanted: &WantedPlugins) {
         self.with(|node| {
             let conf = node.conf.edited(wanted);
             node.unproven.extend(node.conf.listed.symmetric_difference(&conf.listed).cloned());
@@ -93,14 +93,14 @@ impl Kong {
     }
 
     /// The last verified configuration, without the names of unfinished edits.
-    fn way_back(&self, before: &Wanted) -> Wanted {
+    fn rollback_target(&self, before: &WantedPlugins) -> WantedPlugins {
         let mut back = before.clone();
         let open: BTreeSet<PluginName> = self.with(|node| node.unproven.clone());
         back.unlisted.extend(open.into_iter().filter(|name| !before.listed.contains_key(name)));
         back
     }
 
-    fn proves(&self, wanted: &Wanted) -> bool {
+    fn proves(&self, wanted: &WantedPlugins) -> bool {
         self.with(|node| {
             let proves = node.proves(wanted);
             if proves {
@@ -113,7 +113,7 @@ impl Kong {
 
 #[async_trait]
 impl Gateway for Kong {
-    async fn observe(&self) -> KongObserved {
+    async fn observe(&self) -> KongObservation {
         let in_use = lock(&self.world).in_use();
         self.with(|node| node.observe(&in_use))
     }
@@ -122,18 +122,18 @@ impl Gateway for Kong {
         self.with(|node| u32::try_from(node.old.len()).unwrap_or(u32::MAX))
     }
 
-    async fn proven(&self, wanted: &Wanted) -> Result<(), Failure> {
+    async fn proven(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         let proves = self.with(|node| node.proves(wanted));
         proves.then_some(()).ok_or_else(|| Failure::new(Code::NOT_PROVEN, "something else runs"))
     }
 
-    async fn preflight(&self, wanted: &Wanted, _: Preflight) -> Result<(), Failure> {
+    async fn preflight(&self, wanted: &WantedPlugins, _: Preflight) -> Result<(), Failure> {
         self.pause(20..150).await;
         let loads = self.with(|node| node.tries(wanted));
         loads.then_some(()).ok_or_else(|| Failure::new(Code::PREFLIGHT_FAILED, "files are missing"))
     }
 
-    async fn arrange_start(&self, wanted: &Wanted, _: &PluginName) -> Result<(), Failure> {
+    async fn arrange_start(&self, wanted: &WantedPlugins, _: &PluginName) -> Result<(), Failure> {
         self.preflight(wanted, Preflight::Parse).await?;
         if self.with(|node| node.up) {
             return Err(Failure::new(Code::KONG_RUNNING, "Kong has started meanwhile"));
@@ -146,8 +146,8 @@ impl Gateway for Kong {
 
     async fn enact(
         &self,
-        wanted: &Wanted,
-        before: &Wanted,
+        wanted: &WantedPlugins,
+        before: &WantedPlugins,
         progress: Progress<'_>,
     ) -> Result<(), EnactError> {
         if self.proves(wanted) {
@@ -161,7 +161,7 @@ impl Gateway for Kong {
         self.prepare();
         self.pause(5..60).await;
         if let Err(failure) = self.in_the_way(&self.with(|node| node.armed.clone())) {
-            self.write(&self.way_back(before));
+            self.write(&self.rollback_target(before));
             self.prepare();
             return Err(EnactError::Waiting(failure));
         }
@@ -174,14 +174,14 @@ impl Gateway for Kong {
         }
         let failure = Failure::new(Code::parse("RELOAD_UNPROVEN"), "what was wanted does not run");
         progress(StepWord::RollingBack);
-        match self.put_back(before, progress).await {
-            Ok(()) => Err(EnactError::PutBack(failure)),
-            Err(_) => Err(EnactError::NotPutBack(failure)),
+        match self.roll_back(before, progress).await {
+            Ok(()) => Err(EnactError::RolledBack(failure)),
+            Err(_) => Err(EnactError::RollbackPending(failure)),
         }
     }
 
-    async fn put_back(&self, before: &Wanted, _: Progress<'_>) -> Result<(), Failure> {
-        let back = self.way_back(before);
+    async fn roll_back(&self, before: &WantedPlugins, _: Progress<'_>) -> Result<(), Failure> {
+        let back = self.rollback_target(before);
         if !self.proves(&back) {
             self.write(&back);
             self.pause(10..120).await;
@@ -214,7 +214,7 @@ impl Gateway for Kong {
         self.reachable()?;
         let mut world = lock(&self.world);
         let Some((plugin, _)) = world.entities.remove(id) else { return Ok(()) };
-        if !matches!(world.wish(&plugin).asked, Some(Asked::Remove(_))) {
+        if !matches!(world.wish(&plugin).asked, Some(PluginRequest::Remove(_))) {
             world.broken("I9", format!("{} deleted {id} of {plugin}, which is not being removed", self.node));
         }
         world.count("entities deleted");

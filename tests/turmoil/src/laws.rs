@@ -11,7 +11,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 
 use crate::node::FOREIGN;
-use crate::world::{Asked, World};
+use crate::world::{PluginRequest, World};
 
 /// The state at the last check.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ impl Ghost {
                 let stored = node.stored(plugin);
                 let key = (node.name.clone(), plugin.clone());
                 let former = self.stored.insert(key, stored.clone()).unwrap_or_default();
-                let Some(Asked::Remove(digest)) = wish.asked else { continue };
+                let Some(PluginRequest::Remove(digest)) = wish.asked else { continue };
                 if former.contains(&digest) && !stored.contains(&digest) {
                     let runs = |n: &&crate::node::Node| n.running().any(|r| r == (plugin, &digest));
                     if let Some(other) = world.nodes.values().find(runs) {
@@ -69,7 +69,8 @@ impl World {
         }
         for (plugin, digest) in loaded.iter().filter_map(|(p, d)| Some((p, d.as_ref()?))) {
             let Some(wish) = self.wishes.get(plugin) else { continue };
-            let stays = wish.present == Some(*digest) && !matches!(wish.asked, Some(Asked::Remove(_)));
+            let stays =
+                wish.present == Some(*digest) && !matches!(wish.asked, Some(PluginRequest::Remove(_)));
             if stays && !armed.listed.contains(plugin) {
                 self.broken("I2", format!("{name} drops {plugin}, which is not being removed"));
             }

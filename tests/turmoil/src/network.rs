@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use kctl_net::network::{Io, Listener, Network, Promise};
+use kctl_net::network::{Io, IoFuture, Listener, Network};
 use tonic::transport::Uri;
 use turmoil::net::{TcpListener, TcpStream};
 
@@ -11,7 +11,7 @@ use turmoil::net::{TcpListener, TcpStream};
 pub struct Simulated;
 
 impl Network for Simulated {
-    fn connect(&self, uri: Uri) -> Promise<'static, Io> {
+    fn connect(&self, uri: Uri) -> IoFuture<'static, Io> {
         Box::pin(async move {
             let nobody = || io::Error::new(io::ErrorKind::InvalidInput, "no host and port");
             let host = uri.host().ok_or_else(nobody)?.to_owned();
@@ -20,7 +20,7 @@ impl Network for Simulated {
         })
     }
 
-    fn listen(&self, address: SocketAddr) -> Promise<'static, Box<dyn Listener>> {
+    fn listen(&self, address: SocketAddr) -> IoFuture<'static, Box<dyn Listener>> {
         Box::pin(async move {
             let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await?;
             Ok(Box::new(Ear(listener)) as Box<dyn Listener>)
@@ -31,7 +31,7 @@ impl Network for Simulated {
 struct Ear(TcpListener);
 
 impl Listener for Ear {
-    fn accept(&mut self) -> Promise<'_, (Io, SocketAddr)> {
+    fn accept(&mut self) -> IoFuture<'_, (Io, SocketAddr)> {
         Box::pin(async {
             let (stream, peer) = self.0.accept().await?;
             Ok((Box::new(stream) as Io, peer))

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kctl_node_agent::gateway::{KongObserved, Wanted};
+use kctl_node_agent::gateway::{KongObservation, WantedPlugins};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{KongFacts, KongState, ReleaseRef};
@@ -26,7 +26,7 @@ pub struct Conf {
 impl Conf {
     /// The configuration after the agent removed and added names.
     #[must_use]
-    pub fn edited(&self, wanted: &Wanted) -> Self {
+    pub fn edited(&self, wanted: &WantedPlugins) -> Self {
         let kept = self.listed.iter().filter(|name| !wanted.unlisted.contains(*name));
         let listed = kept.chain(wanted.listed.keys()).cloned().collect();
         Self { listed, generation: wanted.generation.clone() }
@@ -113,7 +113,7 @@ impl Node {
     }
 
     /// Whether a scratch Kong loads `wanted`.
-    pub fn tries(&self, wanted: &Wanted) -> bool {
+    pub fn tries(&self, wanted: &WantedPlugins) -> bool {
         let links = |(name, release): (&PluginName, &ReleaseRef)| {
             let generation = wanted.generation.as_deref();
             generation.and_then(|g| linked(g, name)) == Some(release.digest)
@@ -145,7 +145,7 @@ impl Node {
     }
 
     /// The agent's verification: the loaded, the prepared and the written configuration all match `wanted`.
-    pub fn proves(&self, wanted: &Wanted) -> bool {
+    pub fn proves(&self, wanted: &WantedPlugins) -> bool {
         let is_loaded = |(name, release): (&PluginName, &ReleaseRef)| {
             self.loaded.get(name) == Some(&Some(release.digest))
         };
@@ -162,9 +162,9 @@ impl Node {
         all.flatten().filter_map(|(name, digest)| Some((name, digest.as_ref()?)))
     }
 
-    pub fn observe(&self, in_use: &BTreeSet<PluginName>) -> KongObserved {
+    pub fn observe(&self, in_use: &BTreeSet<PluginName>) -> KongObservation {
         let names = |set: &BTreeSet<PluginName>| set.iter().map(ToString::to_string).collect();
-        KongObserved {
+        KongObservation {
             facts: KongFacts {
                 version: "3.9.1".into(),
                 state: if self.up { KongState::Running } else { KongState::Down },
@@ -185,7 +185,7 @@ impl Node {
             loaded: self.up.then(|| self.loaded.keys().map(|n| (n.to_string(), None)).collect()),
             enabled_in_cluster: self.has_admin_api().then(|| names(in_use)),
             unproven: names(&self.unproven),
-            ..KongObserved::default()
+            ..KongObservation::default()
         }
     }
 }

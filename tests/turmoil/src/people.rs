@@ -21,7 +21,7 @@ use crate::chaos::{MEMBERS, NODES};
 use crate::network::Simulated;
 use crate::node::Node;
 use crate::run::url;
-use crate::world::{Asked, Shared, World, lock, now_ms};
+use crate::world::{PluginRequest, Shared, World, lock, now_ms};
 
 /// After the faults every request must be done within this time.
 const CALM_MS: u64 = 150_000;
@@ -115,12 +115,12 @@ impl Person {
         let request_id = uuid(self.rng.random());
         let (asked, id) = match present.filter(|_| self.rng.random_bool(0.5)) {
             Some(digest) => {
-                self.ask(Asked::Remove(digest));
-                (Asked::Remove(digest), self.remove(request_id).await?)
+                self.ask(PluginRequest::Remove(digest));
+                (PluginRequest::Remove(digest), self.remove(request_id).await?)
             }
             None => {
                 let package = self.package(calm);
-                let asked = Asked::Install(package.digest());
+                let asked = PluginRequest::Install(package.digest());
                 self.ask(asked);
                 (asked, self.install(&package, request_id, calm).await?)
             }
@@ -131,23 +131,26 @@ impl Person {
         };
         let view = self.until_ended(&id, asked, calm).await?;
         self.learn(asked, &view);
-        if view.phase == "Succeeded" && matches!(asked, Asked::Install(_)) && self.rng.random_bool(0.7) {
+        if view.phase == "Succeeded"
+            && matches!(asked, PluginRequest::Install(_))
+            && self.rng.random_bool(0.7)
+        {
             self.configure();
         }
         Ok(Some(view))
     }
 
-    fn ask(&self, asked: Asked) {
+    fn ask(&self, asked: PluginRequest) {
         let mut world = self.world();
         world.say(format!("{}: {asked:?}", self.plugin));
         let wish = world.wish(&self.plugin);
         wish.asked = Some(asked);
-        if let Asked::Install(digest) = asked {
+        if let PluginRequest::Install(digest) = asked {
             wish.tried.insert(digest);
         }
     }
 
-    fn learn(&self, asked: Asked, view: &OperationView) {
+    fn learn(&self, asked: PluginRequest, view: &OperationView) {
         let mut world = self.world();
         let why = view.error.as_ref().map(|e| e.code.clone()).unwrap_or_default();
         world.say(format!("{}: {} {} {why}", self.plugin, view.kind, view.phase));
@@ -155,19 +158,19 @@ impl Person {
         wish.asked = None;
         let configured = wish.configured.clone();
         let what = match (view.phase.as_str(), asked) {
-            ("Succeeded", Asked::Install(digest)) => {
+            ("Succeeded", PluginRequest::Install(digest)) => {
                 let upgraded = wish.present.replace(digest).is_some();
                 wish.tried.clear();
                 if upgraded { "upgrades succeeded" } else { "installs succeeded" }
             }
-            ("Succeeded", Asked::Remove(_)) => {
+            ("Succeeded", PluginRequest::Remove(_)) => {
                 wish.present = None;
                 wish.configured.clear();
                 wish.tried.clear();
                 "removals succeeded"
             }
-            (_, Asked::Install(_)) => "installs and upgrades rolled back",
-            (_, Asked::Remove(_)) => "removals called off",
+            (_, PluginRequest::Install(_)) => "installs and upgrades rolled back",
+            (_, PluginRequest::Remove(_)) => "removals called off",
         };
         world.count(what);
         // A successful removal deletes the entities. After any other result they must still exist.
@@ -210,9 +213,14 @@ impl Person {
         }
     }
 
-    async fn until_ended(&mut self, id: &str, asked: Asked, calm: bool) -> Result<OperationView, Broken> {
+    async fn until_ended(
+        &mut self,
+        id: &str,
+        asked: PluginRequest,
+        calm: bool,
+    ) -> Result<OperationView, Broken> {
         let since = now_ms();
-        let mut call_off = !calm && matches!(asked, Asked::Remove(_)) && self.rng.random_bool(0.2);
+        let mut call_off = !calm && matches!(asked, PluginRequest::Remove(_)) && self.rng.random_bool(0.2);
         loop {
             self.rest(200..600).await;
             let get = GetOperationRequest { id: id.to_owned() };
@@ -232,7 +240,7 @@ impl Person {
                 }
                 Ok(_) if call_off && self.rng.random_bool(0.3) => {
                     call_off = false;
-                    self.call_off(id).await;
+                    self.abort(id).await;
                 }
                 Ok(_) => {}
                 Err(fault) if fault.code.as_str().contains("NOT_FOUND") => {

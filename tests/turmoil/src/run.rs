@@ -79,7 +79,7 @@ fn clock() -> Timestamp {
 pub fn run(seed: u64) -> Outcome {
     remember_panics();
     let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(STACK);
-    let played = thread.spawn(move || play(seed)).expect("a thread").join();
+    let played = thread.spawn(move || run_seed(seed)).expect("a thread").join();
     played.unwrap_or_else(|_| Outcome {
         violated: Some("the simulation itself panicked".into()),
         trace: Vec::new(),
@@ -100,7 +100,7 @@ fn remember_panics() {
     });
 }
 
-fn play(seed: u64) -> Outcome {
+fn run_seed(seed: u64) -> Outcome {
     entropy::seed_thread(seed);
     simulated::enter(clock);
     let mut rng = SmallRng::seed_from_u64(seed);

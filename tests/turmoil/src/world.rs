@@ -16,7 +16,7 @@ pub const EPOCH_MS: u64 = 1_767_225_600_000;
 
 /// A user's requests for one plugin, and the results that the control plane reported.
 #[derive(Debug, Default)]
-pub struct Wish {
+pub struct PluginExpectation {
     /// The release that is installed after the last ended operation.
     pub present: Option<Digest>,
     /// Releases that were tried since then. A node that was unreachable may still load one of them.
@@ -24,11 +24,11 @@ pub struct Wish {
     /// Entities that the user created and has not removed.
     pub configured: BTreeSet<String>,
     /// The current request.
-    pub asked: Option<Asked>,
+    pub asked: Option<PluginRequest>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum PluginRequest {
     Install(Digest),
     Remove(Digest),
 }
@@ -39,7 +39,7 @@ pub struct World {
     pub nodes: BTreeMap<String, Node>,
     /// The group's entities by id.
     pub entities: BTreeMap<String, (PluginName, Entity)>,
-    pub wishes: BTreeMap<PluginName, Wish>,
+    pub wishes: BTreeMap<PluginName, PluginExpectation>,
     /// The handler of each release that was ever requested.
     pub releases: BTreeMap<Digest, Vec<u8>>,
     /// The faults have stopped.
@@ -97,7 +97,7 @@ impl World {
         self.entities.values().map(|(plugin, _)| plugin.clone()).collect()
     }
 
-    pub fn wish(&mut self, plugin: &PluginName) -> &mut Wish {
+    pub fn wish(&mut self, plugin: &PluginName) -> &mut PluginExpectation {
         self.wishes.entry(plugin.clone()).or_default()
     }
 

@@ -5,8 +5,8 @@ use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Grant, NodeStatus};
 
 use super::detach::{applier_report, busy_until, late_plane, waiting_on};
-use super::planes::{self, Until};
-use super::{Round, WaitingOn};
+use super::planes::{self, WaitUntil};
+use super::{PlanningRound, WaitingOn};
 use crate::desired::node_spec;
 use crate::state::command::Command;
 use crate::state::model::ClusterState;
@@ -16,7 +16,7 @@ const COMPLETE_SCANS: u64 = 2;
 /// How many refused entities are named one by one.
 const NAMED: usize = 20;
 
-pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
+pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     let operation = round.operation;
     let applier = operation.applier.as_ref()?.node.clone();
     let Some((task, _)) = applier_report(round) else {
@@ -46,7 +46,7 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
     }
 
     // Kong has the entities. The step still waits for data planes to load them, and for former appliers to stop.
-    if let Some(late) = planes::behind(round.state, round.fleet, round.now, &task.late, Until::Stopped) {
+    if let Some(late) = planes::behind(round.state, round.fleet, round.now, &task.late, WaitUntil::Stopped) {
         round.waiting.push(late_plane(round, late));
         return None;
     }
@@ -73,7 +73,7 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
 }
 
 /// A former applier that has not stopped yet. It could re-create entities that people delete after the operation.
-fn lingering(round: &Round<'_>) -> Option<NodeId> {
+fn lingering(round: &PlanningRound<'_>) -> Option<NodeId> {
     let applier = round.operation.applier.as_ref()?;
     let knows = |node: &NodeId, since: Grant| {
         round.heard(node).is_some_and(|r| follows(round.state, node, &r.status, since))

@@ -11,8 +11,8 @@ use kctl_shared::spec::{Failure, Grant, KongState, PluginStatus, ReleaseRef, Sta
 use kctl_shared::time::Timestamp;
 
 use super::fleet::{GRACE_MS, Liveness};
-use super::node_lookup::Place;
-use super::{Round, WaitingOn, clones, limits, next_start, unstage};
+use super::node_lookup::JoinedNode;
+use super::{PlanningRound, WaitingOn, clones, limits, next_start, unstage};
 use crate::state::fence;
 use crate::state::model::Target;
 use crate::state::operation::{NodeStep, Operation, OperationKind, RETRY_MS, Step, StepKind, Verdict};
@@ -23,10 +23,10 @@ pub(crate) enum Judgement {
 }
 
 pub(crate) fn judge(
-    round: &Round<'_>,
+    round: &PlanningRound<'_>,
     step: &Step,
-    proof: &Proof,
-    place: &Place<'_>,
+    proof: &RequiredProof,
+    place: &JoinedNode<'_>,
     grant: Grant,
 ) -> Judgement {
     let dispatched = place.entry.dispatched_at.unwrap_or(round.now);
@@ -74,15 +74,15 @@ pub(crate) fn judge(
 }
 
 /// What a node has to prove in a step. It is the same for all nodes of the step, so it is made once.
-pub(crate) struct Proof<'a> {
+pub(crate) struct RequiredProof<'a> {
     kind: StepKind,
     release: Option<ReleaseRef>,
     /// The release that nodes had before the operation, and which nodes had it.
     before: Option<(ReleaseRef, &'a Target)>,
 }
 
-impl<'a> Proof<'a> {
-    pub fn of(round: &Round<'a>, step: &Step) -> Self {
+impl<'a> RequiredProof<'a> {
+    pub fn of(round: &PlanningRound<'a>, step: &Step) -> Self {
         let (state, operation) = (round.state, round.operation);
         let release = state.release_ref(operation.subject());
         let before = state
@@ -124,8 +124,8 @@ impl<'a> Proof<'a> {
 }
 
 fn reason(
-    round: &Round<'_>,
-    place: &Place<'_>,
+    round: &PlanningRound<'_>,
+    place: &JoinedNode<'_>,
     answer: Option<&PluginStatus>,
     since: Timestamp,
 ) -> WaitingOn {
@@ -170,7 +170,7 @@ fn reason(
 }
 
 /// Nodes that failed in a step that must succeed, and that should try again now.
-pub(crate) fn dispatch_again(round: &Round<'_>, step: &Step) -> Vec<NodeId> {
+pub(crate) fn dispatch_again(round: &PlanningRound<'_>, step: &Step) -> Vec<NodeId> {
     if !step.kind.waits_for_ever() {
         return Vec::new();
     }
@@ -184,7 +184,7 @@ pub(crate) fn dispatch_again(round: &Round<'_>, step: &Step) -> Vec<NodeId> {
 
 /// What the barrier waits for besides the nodes' verdicts. Before files are deleted, all workers that may need them
 /// must have exited, and a scan made after the last node dropped the plugin must have found no entity.
-pub(crate) fn before_passing(round: &Round<'_>, step: &Step) -> Option<Vec<WaitingOn>> {
+pub(crate) fn before_passing(round: &PlanningRound<'_>, step: &Step) -> Option<Vec<WaitingOn>> {
     if step.kind != StepKind::Disable {
         return None;
     }

@@ -7,18 +7,18 @@ use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::spec::Failure;
 
-use super::{Round, WaitingOn, runbook};
+use super::{PlanningRound, WaitingOn, runbook};
 use crate::state::batch;
 use crate::state::command::Command;
 use crate::state::operation::{Operation, Phase, Step, StepKind};
 
 /// Rolls the operation back if another one of its batch does, whatever it waits for.
-pub(crate) fn follow(round: &Round<'_>) -> Option<Command> {
+pub(crate) fn follow(round: &PlanningRound<'_>) -> Option<Command> {
     let operation = round.operation;
     if operation.phase == Phase::RollingBack || Mutant::BatchInHalves.is_planted() {
         return None;
     }
-    let other = batch::gone_back(round.state, operation)?;
+    let other = batch::rolled_back_sibling(round.state, operation)?;
     let why = other.error.as_ref().map(|e| format!(": {} {}", e.code, e.message)).unwrap_or_default();
     let message = format!("{} is changed by the same command and rolls back{why}", other.plugin);
     Some(Command::Reroute {
@@ -31,7 +31,7 @@ pub(crate) fn follow(round: &Round<'_>) -> Option<Command> {
 }
 
 /// Why an install waits before its last step although all its nodes are done. After that step it cannot roll back.
-pub(crate) fn last_step(round: &Round<'_>) -> Option<WaitingOn> {
+pub(crate) fn last_step(round: &PlanningRound<'_>) -> Option<WaitingOn> {
     let other =
         batch::behind(round.state, round.operation).filter(|_| !Mutant::BatchInHalves.is_planted())?;
     let message = format!(
@@ -47,7 +47,7 @@ pub(super) fn waits(operation: &Operation, message: String) -> WaitingOn {
 
 /// Why a wave does not begin yet: another operation of the batch is behind. The one that is furthest behind never
 /// waits, so one always moves unless it is paused.
-pub(crate) fn behind(round: &Round<'_>, step: &Step) -> Option<WaitingOn> {
+pub(crate) fn behind(round: &PlanningRound<'_>, step: &Step) -> Option<WaitingOn> {
     let operation = round.operation;
     let begins = step.kind.in_waves() && step.nodes.values().all(|n| n.grant.is_none());
     let here = place(operation).filter(|_| begins && operation.phase == Phase::Progressing)?;
@@ -71,7 +71,7 @@ fn place(operation: &Operation) -> Option<u32> {
 
 /// Whether the operation may have to wait in line for its applier. A node works on one entity task at a time, and this
 /// one has a task of another operation too.
-fn stands_in_line(round: &Round<'_>, operation: &Operation) -> bool {
+fn stands_in_line(round: &PlanningRound<'_>, operation: &Operation) -> bool {
     let node = |o: &Operation| o.applier.as_ref().map(|a| a.node.clone());
     let detaches = operation.current().is_some_and(|s| s.kind == StepKind::Detach);
     detaches

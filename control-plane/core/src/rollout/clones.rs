@@ -3,7 +3,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 
-use super::{Round, WaitingOn};
+use super::{PlanningRound, WaitingOn};
 use crate::state::operation::Phase;
 
 pub const CODE: Code = Code::NODE_ID_IN_USE;
@@ -14,7 +14,7 @@ pub fn message(node: &NodeId) -> String {
     )
 }
 
-pub(super) fn waiting(round: &Round<'_>, node: &NodeId) -> Option<WaitingOn> {
+pub(super) fn waiting(round: &PlanningRound<'_>, node: &NodeId) -> Option<WaitingOn> {
     round.fleet.is_cloned(node, round.now).then(|| WaitingOn {
         node: Some(node.clone()),
         reason: CODE,
@@ -24,7 +24,7 @@ pub(super) fn waiting(round: &Round<'_>, node: &NodeId) -> Option<WaitingOn> {
 }
 
 /// Why the barrier waits although every node has its verdict: a clone may appear after its node was verified.
-pub(super) fn before_passing(round: &Round<'_>) -> Option<WaitingOn> {
+pub(super) fn before_passing(round: &PlanningRound<'_>) -> Option<WaitingOn> {
     let operation = round.operation;
     let takes_part = |node: &&NodeId| {
         operation.phase != Phase::RollingBack

@@ -1,13 +1,13 @@
 //! Decides which node writes the plugin configurations of a group, and when Kong has them all.
 
 use kctl_shared::codes::Code;
-use kctl_shared::configs::{ConfigReport, Healed};
+use kctl_shared::configs::{ConfigReport, HealReport};
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::time::Timestamp;
 
 use super::detach::{LEASE_MARGIN_MS, LEASE_MS};
 use super::fleet::{Fleet, Liveness};
-use super::planes::{self, Until};
+use super::planes::{self, WaitUntil};
 use super::{WaitingOn, node_lookup};
 use crate::state::command::Command;
 use crate::state::configs::{Configs, suspended};
@@ -33,7 +33,7 @@ fn healed<'a>(
 ) -> impl Iterator<Item = Command> {
     workers(state, group, configs).filter_map(move |node| {
         let report = report_of(state, fleet, configs, node)?;
-        let is_new = |healed: &&Healed| configs.healed.get(node).is_none_or(|known| *known < healed.at);
+        let is_new = |healed: &&HealReport| configs.healed.get(node).is_none_or(|known| *known < healed.at);
         let healed = report.healed.as_ref().filter(is_new)?.clone();
         Some(Command::RecordHealed { group: group.clone(), node: node.clone(), answer: report.grant, healed })
     })
@@ -55,7 +55,7 @@ fn next(
             let is_answer = |r: &&ConfigReport| {
                 r.is_done()
                     && r.except == except
-                    && planes::behind(state, fleet, now, &r.late, Until::Stopped).is_none()
+                    && planes::behind(state, fleet, now, &r.late, WaitUntil::Stopped).is_none()
             };
             let reports: Vec<&ConfigReport> = reports.map(|r| r.filter(is_answer)).collect::<Option<_>>()?;
             let refused = reports.iter().flat_map(|r| r.refused.clone()).collect();
@@ -150,7 +150,7 @@ pub fn waiting(
     let open = |node: &&NodeId| !report_of(state, fleet, configs, node).is_some_and(ConfigReport::is_done);
     let node = workers(state, group, configs).find(open).unwrap_or(node);
     let report = report_of(state, fleet, configs, node);
-    let late = report.and_then(|r| planes::behind(state, fleet, now, &r.late, Until::Stopped));
+    let late = report.and_then(|r| planes::behind(state, fleet, now, &r.late, WaitUntil::Stopped));
     if let Some(late) = late.filter(|_| report.is_some_and(ConfigReport::is_done)) {
         return Some(waiting(late.node, planes::BEHIND, late.message));
     }

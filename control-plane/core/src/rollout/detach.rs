@@ -8,9 +8,9 @@ use kctl_shared::name::NodeId;
 use kctl_shared::spec::{EntityReport, KongFacts, KongRole, Stage};
 use kctl_shared::time::Timestamp;
 
-use super::fleet::{Liveness, Report};
-use super::planes::{self, Behind, Until};
-use super::{Round, WaitingOn, limits, runbook};
+use super::fleet::{AgentReport, Liveness};
+use super::planes::{self, LaggingPlane, WaitUntil};
+use super::{PlanningRound, WaitingOn, limits, runbook};
 use crate::state::command::Command;
 use crate::state::operation::{EntityWork, Phase, Step, StepKind};
 
@@ -26,7 +26,11 @@ const MAX_RERECORDED: u32 = 3;
 /// Keeps an applier assigned, and returns the operation to the detach step if an entity appears after that barrier.
 ///
 /// `appliers`: nodes that work on entities for any operation.
-pub(crate) fn watch(round: &mut Round<'_>, step: &Step, appliers: &mut BTreeSet<NodeId>) -> Option<Command> {
+pub(crate) fn watch(
+    round: &mut PlanningRound<'_>,
+    step: &Step,
+    appliers: &mut BTreeSet<NodeId>,
+) -> Option<Command> {
     let operation = round.operation;
     let work = operation.entity_work()?;
     if copies(round) {
@@ -61,7 +65,7 @@ pub(crate) fn watch(round: &mut Round<'_>, step: &Step, appliers: &mut BTreeSet<
 }
 
 /// The detach step: records the entities that a scan found, has them deleted, and ends once scans find none.
-pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
+pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     let operation = round.operation;
 
     // A group of data planes has no entities to delete, and no Admin API for an applier.
@@ -97,7 +101,7 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
 
     // The scan covers only the applier's Kong.
     // Data planes and other nodes' declarative files may still have the plugin.
-    if let Some(late) = planes::behind(round.state, round.fleet, round.now, &task.late, Until::Gone) {
+    if let Some(late) = planes::behind(round.state, round.fleet, round.now, &task.late, WaitUntil::Gone) {
         round.waiting.push(late_plane(round, late));
         return None;
     }
@@ -184,7 +188,7 @@ pub(crate) fn plan(round: &mut Round<'_>) -> Option<Command> {
 
 /// Waits for the fence: a scan that began after the last node dropped the plugin, and found no entity. It has to answer
 /// the grant that was given at that moment. `None`: there is such a scan.
-pub(crate) fn fence(round: &Round<'_>, after: Timestamp) -> Option<WaitingOn> {
+pub(crate) fn fence(round: &PlanningRound<'_>, after: Timestamp) -> Option<WaitingOn> {
     match applier_report(round) {
         Some((task, _)) if task.entities.is_empty() && task.waiting.is_none() => None,
         _ if copies(round) => None,
@@ -198,7 +202,7 @@ pub(crate) fn fence(round: &Round<'_>, after: Timestamp) -> Option<WaitingOn> {
 
 /// Whether the group has only data planes. They run the configuration of another group, which had lost the plugin
 /// before this removal could begin.
-fn copies(round: &Round<'_>) -> bool {
+fn copies(round: &PlanningRound<'_>) -> bool {
     let mut nodes = round.state.nodes_of(&round.operation.group).peekable();
     nodes.peek().is_some()
         && nodes.all(|(id, node)| {
@@ -209,7 +213,7 @@ fn copies(round: &Round<'_>) -> bool {
 
 /// The applier's answer to its current grant, if it has finished a scan under it. The operation id is compared too: the
 /// node may work for two operations, and one decision may have given both the same grant for a new scan.
-pub(crate) fn applier_report<'a>(round: &Round<'a>) -> Option<(&'a EntityReport, &'a Report)> {
+pub(crate) fn applier_report<'a>(round: &PlanningRound<'a>) -> Option<(&'a EntityReport, &'a AgentReport)> {
     let applier = round.operation.applier.as_ref()?;
     let report = round.heard(&applier.node)?;
     let task = report.status.task.as_ref()?;
@@ -218,26 +222,26 @@ pub(crate) fn applier_report<'a>(round: &Round<'a>) -> Option<(&'a EntityReport,
 }
 
 /// Whether the node belongs to the cluster and can work on Kong's Admin API now.
-fn is_at_hand(round: &Round<'_>, node: &NodeId) -> bool {
+fn is_at_hand(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     round.state.nodes.contains_key(node) && round.fleet.can_apply(node, round.now)
 }
 
 /// Whether the node can do the operation's entity work. Entities can be re-created only on a node that has the plugin
 /// enabled.
-fn is_able(round: &Round<'_>, node: &NodeId) -> bool {
+fn is_able(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     let attaches = round.operation.entity_work() == Some(EntityWork::Attach);
     let stage = || Some(round.heard(node)?.status.plugins.get(&round.operation.plugin)?.stage);
     is_at_hand(round, node) && (!attaches || stage() == Some(Stage::Enabled))
 }
 
 /// Until when a node may still work on its former task.
-pub(crate) fn busy_until(round: &Round<'_>, node: &NodeId) -> Timestamp {
+pub(crate) fn busy_until(round: &PlanningRound<'_>, node: &NodeId) -> Timestamp {
     let report = round.fleet.reports.get(node);
     let lease = report.map_or(round.fleet.leader_since.plus_ms(LEASE_MS), |r| r.lease_until);
     lease.plus_ms(LEASE_MARGIN_MS)
 }
 
-fn keep_applier(round: &mut Round<'_>, appliers: &mut BTreeSet<NodeId>) -> Option<Command> {
+fn keep_applier(round: &mut PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) -> Option<Command> {
     let operation = round.operation;
 
     // Keep the current applier while it can work.
@@ -293,7 +297,7 @@ fn keep_applier(round: &mut Round<'_>, appliers: &mut BTreeSet<NodeId>) -> Optio
     }
 }
 
-fn lost_because(round: &Round<'_>, node: &NodeId) -> Code {
+fn lost_because(round: &PlanningRound<'_>, node: &NodeId) -> Code {
     if round.fleet.liveness(node, round.now) == Liveness::Live {
         Code::KONG_DOWN
     } else {
@@ -301,7 +305,7 @@ fn lost_because(round: &Round<'_>, node: &NodeId) -> Code {
     }
 }
 
-fn recreated(round: &Round<'_>, count: usize) -> WaitingOn {
+fn recreated(round: &PlanningRound<'_>, count: usize) -> WaitingOn {
     let message = format!(
         "{count} configurations of {} were created again and again; stop the tool or person that creates them, then delete them",
         round.operation.plugin
@@ -310,12 +314,17 @@ fn recreated(round: &Round<'_>, count: usize) -> WaitingOn {
     WaitingOn { node: None, reason: Code::ENTITY_RECREATED, message, since }
 }
 
-pub(crate) fn late_plane(round: &Round<'_>, late: Behind<'_>) -> WaitingOn {
+pub(crate) fn late_plane(round: &PlanningRound<'_>, late: LaggingPlane<'_>) -> WaitingOn {
     let since = round.operation.current().and_then(|s| s.started_at).unwrap_or(round.now);
     WaitingOn { node: late.node.cloned(), reason: planes::BEHIND, message: late.message, since }
 }
 
-pub(crate) fn waiting_on(round: &Round<'_>, node: &NodeId, reason: Code, message: String) -> WaitingOn {
+pub(crate) fn waiting_on(
+    round: &PlanningRound<'_>,
+    node: &NodeId,
+    reason: Code,
+    message: String,
+) -> WaitingOn {
     let since = match reason {
         Code::AGENT_UNREACHABLE => round.fleet.seen(node),
         _ => round.operation.current().and_then(|s| s.started_at).unwrap_or(round.now),

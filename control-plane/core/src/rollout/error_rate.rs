@@ -7,9 +7,9 @@ use std::fmt::Write as _;
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
-use kctl_shared::served::{Answers, Served};
+use kctl_shared::served::{ReloadCounts, ResponseCounts};
 
-use super::Round;
+use super::PlanningRound;
 use crate::state::operation::{NodeStep, Phase, Step, StepKind};
 
 pub(crate) const CODE: Code = Code::ERRORS_ROSE;
@@ -24,7 +24,12 @@ const CHANCE: f64 = 3.0;
 
 /// The figures, if the share of 5xx rose. `None`: it did not, or it is unknown. Never checked during a rollback, which
 /// continues whatever Kong answers.
-pub(crate) fn rose(round: &Round<'_>, step: &Step, node: &NodeId, entry: &NodeStep) -> Option<String> {
+pub(crate) fn rose(
+    round: &PlanningRound<'_>,
+    step: &Step,
+    node: &NodeId,
+    entry: &NodeStep,
+) -> Option<String> {
     let operation = round.operation;
     let forward = step.kind == StepKind::Enable && operation.phase == Phase::Progressing;
     if !forward || operation.policy.bake_ms == 0 {
@@ -38,12 +43,12 @@ pub(crate) fn rose(round: &Round<'_>, step: &Step, node: &NodeId, entry: &NodeSt
 
 /// At least [`MIN_FAILED`] answers failed since, and their share rose by more than [`MARGIN`] plus what chance
 /// explains. If there were no requests before, the share before and the deviation count as 0.
-fn is_worse(before: Answers, since: Answers) -> bool {
+fn is_worse(before: ResponseCounts, since: ResponseCounts) -> bool {
     since.failed >= MIN_FAILED && since.share() - before.share() > MARGIN + CHANCE * deviation(before, since)
 }
 
 /// Standard deviation of the difference of two shares, if both are samples of the same traffic.
-fn deviation(before: Answers, since: Answers) -> f64 {
+fn deviation(before: ResponseCounts, since: ResponseCounts) -> f64 {
     if before.all == 0 || since.all == 0 {
         return 0.0;
     }
@@ -53,8 +58,8 @@ fn deviation(before: Answers, since: Answers) -> f64 {
     (share * (1.0 - share) * (1.0 / before.all as f64 + 1.0 / since.all as f64)).sqrt()
 }
 
-fn words(served: &Served) -> String {
-    let Served { before, since, before_ms, .. } = served;
+fn words(served: &ReloadCounts) -> String {
+    let ReloadCounts { before, since, before_ms, .. } = served;
     let mut words = format!("{} of {} answers were 5xx since the reload, ", since.failed, since.all);
     // Writing to a string never fails.
     let _ = write!(words, "{} of {} in the {} s before", before.failed, before.all, before_ms.div_ceil(1000));
@@ -66,7 +71,7 @@ mod tests {
     use super::*;
 
     fn worse((was_failed, was): (u64, u64), (failed, all): (u64, u64)) -> bool {
-        is_worse(Answers { all: was, failed: was_failed }, Answers { all, failed })
+        is_worse(ResponseCounts { all: was, failed: was_failed }, ResponseCounts { all, failed })
     }
 
     #[test]

@@ -26,18 +26,18 @@ pub const GRACE_MS: u64 = 30_000;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Fleet {
-    pub reports: BTreeMap<NodeId, Report>,
+    pub reports: BTreeMap<NodeId, AgentReport>,
     /// When this leader took over. It knows no earlier reports.
     pub leader_since: Timestamp,
     /// Nodes whose agents are rejected until a person approves them.
-    pub refused: BTreeMap<NodeId, Refused>,
+    pub refused: BTreeMap<NodeId, RejectedAgent>,
     /// When a second copy of a connected agent last tried to connect, which it does every few seconds.
     pub clones: BTreeMap<NodeId, Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
-    pub why: Why,
+pub struct RejectedAgent {
+    pub why: RejectReason,
     /// Epoch of the cluster that the agent follows.
     pub epoch: u64,
     /// The agent's installation (`nonce`) and the number of its start (`boot`).
@@ -50,7 +50,7 @@ pub struct Refused {
 
 /// Why an agent is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Why {
+pub enum RejectReason {
     /// It follows a cluster of another epoch.
     Epoch,
     /// The node is registered with another installation of its agent.
@@ -61,7 +61,7 @@ pub enum Why {
     RolledBack,
 }
 
-impl Why {
+impl RejectReason {
     /// The error code that the agent gets.
     pub fn code(self) -> Code {
         match self {
@@ -87,14 +87,14 @@ pub fn stranger(
     generation: u64,
     heard: u64,
     connected: bool,
-) -> Option<Why> {
+) -> Option<RejectReason> {
     if let Some(gone) = state.gone.get(node).filter(|g| g.nonce == nonce) {
-        let Some(since) = gone.let_in else { return Some(Why::Decommissioned) };
-        return (since > boot).then_some(Why::RolledBack);
+        let Some(since) = gone.let_in else { return Some(RejectReason::Decommissioned) };
+        return (since > boot).then_some(RejectReason::RolledBack);
     }
     let known = state.nodes.get(node)?;
     if known.nonce != nonce {
-        return Some(Why::Installation);
+        return Some(RejectReason::Installation);
     }
     if connected {
         // The inventory makes the later start win.
@@ -102,10 +102,10 @@ pub fn stranger(
     }
     let forgot = heard > generation && heard > known.since.index;
     let behind = (forgot || is_behind(state, node, generation)) && !Mutant::OldStateAccepted.is_planted();
-    (known.boot > boot || behind).then_some(Why::RolledBack)
+    (known.boot > boot || behind).then_some(RejectReason::RolledBack)
 }
 
-impl Refused {
+impl RejectedAgent {
     /// The command that approves the agent. `connected`: the node has a stream.
     ///
     /// # Errors
@@ -117,10 +117,10 @@ impl Refused {
         connected: bool,
         reason: String,
     ) -> Result<Command, Fault> {
-        if self.why == Why::Epoch {
+        if self.why == RejectReason::Epoch {
             return Ok(Command::ApproveNode { node, epoch: self.epoch, reason });
         }
-        if self.why == Why::Installation && connected {
+        if self.why == RejectReason::Installation && connected {
             let message = format!("the agent that node {node} is registered with is connected");
             return Err(Fault::new(Code::NODE_ID_IN_USE, message)
                 .hint("stop that agent first, or give one of the two another node id"));
@@ -132,7 +132,7 @@ impl Refused {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Report {
+pub struct AgentReport {
     pub status: NodeStatus,
     /// Number of the agent start that sent the report.
     pub boot: u64,
@@ -144,20 +144,20 @@ pub struct Report {
     pub empty_since: Option<Timestamp>,
     /// Since when its Kong has not been running, or not been ready.
     pub troubled_since: Option<Timestamp>,
-    pub build: Build,
+    pub build: AgentBuild,
     pub certificate: Option<CertificateReport>,
 }
 
 /// The version of an agent, as it introduced itself.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Build {
+pub struct AgentBuild {
     /// Shared: thousands of agents have the same.
     pub version: Arc<str>,
     /// `None`: one of the two builds of 0.1.0.
     pub level: Option<Level>,
 }
 
-impl Report {
+impl AgentReport {
     /// The agent's feature level. The builds of 0.1.0 differ only in their reports, so it is unknown until their loop has sent one.
     pub fn level(&self) -> Option<Level> {
         let has_followed = !self.status.spec_hash.is_empty();
@@ -178,17 +178,17 @@ impl Report {
 
 /// Keeps one copy of equal plugin reports: in a large fleet, most nodes report the same at any time.
 #[derive(Debug, Default)]
-pub struct Alike(VecDeque<Weak<Reported>>);
+pub struct ReportInterner(VecDeque<Weak<PluginStatuses>>);
 
-type Reported = BTreeMap<PluginName, PluginStatus>;
+type PluginStatuses = BTreeMap<PluginName, PluginStatus>;
 
 /// How many different reports are kept for comparison; during a rollout, nodes differ in a few ways at once.
 const DIFFERENT: usize = 16;
 
-impl Alike {
+impl ReportInterner {
     /// The shared copy of an equal recent report if there is one, else the given report.
-    pub fn share(&mut self, said: Arc<Reported>) -> Arc<Reported> {
-        let known = |one: &Weak<Reported>| one.upgrade().filter(|one| *one == said);
+    pub fn share(&mut self, said: Arc<PluginStatuses>) -> Arc<PluginStatuses> {
+        let known = |one: &Weak<PluginStatuses>| one.upgrade().filter(|one| *one == said);
         if let Some((at, one)) = self.0.iter().enumerate().find_map(|(at, one)| Some((at, known(one)?))) {
             // The latest report is the most likely one to come again.
             self.0.swap(0, at);
@@ -226,7 +226,7 @@ impl Fleet {
     }
 
     /// Like [`Fleet::liveness`], for the node that sent this report.
-    pub fn liveness_of(&self, report: Option<&Report>, now: Timestamp) -> Liveness {
+    pub fn liveness_of(&self, report: Option<&AgentReport>, now: Timestamp) -> Liveness {
         match report {
             None if now.since(self.leader_since) < GRACE_MS => Liveness::Unknown,
             None => Liveness::Lost,
@@ -238,7 +238,7 @@ impl Fleet {
         }
     }
 
-    /// See [`Report::level`].
+    /// See [`AgentReport::level`].
     pub fn level(&self, node: &NodeId) -> Option<Level> {
         self.reports.get(node)?.level()
     }
@@ -263,7 +263,7 @@ impl Fleet {
     }
 
     /// Like [`Fleet::seen`], for the node that sent this report.
-    pub fn seen_of(&self, report: Option<&Report>) -> Timestamp {
+    pub fn seen_of(&self, report: Option<&AgentReport>) -> Timestamp {
         report.map_or(self.leader_since, |r| r.last_seen)
     }
 

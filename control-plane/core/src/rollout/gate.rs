@@ -10,26 +10,26 @@ use kctl_shared::spec::{Failure, KongState};
 use kctl_shared::time::Timestamp;
 
 use super::fleet::{GRACE_MS, Liveness};
-use super::{Round, WaitingOn, barrier, error_rate, limits};
+use super::{PlanningRound, WaitingOn, barrier, error_rate, limits};
 use crate::state::command::Command;
-use crate::state::operation::{Cause, Hold, NodeStep, Step, StepKind};
+use crate::state::operation::{NodeStep, OperationPause, PauseCause, Step, StepKind};
 
 /// How long a Kong may be unready while its wave bakes, for example because it reloads for another plugin. Without a
 /// bake, the node deadline applies.
 const UNREADY_MS: u64 = 10_000;
 
-pub(crate) enum Gate {
+pub(crate) enum WaveGate {
     Open,
     /// Closed, with the command to propose. Without a command, the report says what the operation waits for.
     Closed(Option<Command>),
 }
 
-pub(crate) fn gate(round: &mut Round<'_>, step: &Step) -> Gate {
+pub(crate) fn gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
     let operation = round.operation;
     let cursor = operation.cursor;
     let follows = cursor + 1 < operation.steps.len();
     if !step.kind.in_waves() || operation.interventions.promoted == Some(cursor) {
-        return Gate::Open;
+        return WaveGate::Open;
     }
 
     // A removal checks the health between its waves only if the policy asks for a bake.
@@ -37,7 +37,7 @@ pub(crate) fn gate(round: &mut Round<'_>, step: &Step) -> Gate {
         let health = health(round, step);
         if !health.failed.is_empty() && step.kind == StepKind::Enable {
             let (operation, failures) = (operation.id.clone(), health.failed);
-            return Gate::Closed(Some(Command::Relapse { operation, step: cursor, failures }));
+            return WaveGate::Closed(Some(Command::Relapse { operation, step: cursor, failures }));
         }
 
         let sick = !health.waiting.is_empty();
@@ -55,28 +55,28 @@ pub(crate) fn gate(round: &mut Round<'_>, step: &Step) -> Gate {
             });
         }
         if sick || baking.is_some() {
-            return Gate::Closed(None);
+            return WaveGate::Closed(None);
         }
     }
 
     // Ask for approval last, so that a person promotes only a wave that has passed the checks above.
     if let Some(cause) = operation.asks_after(cursor) {
         let operation = operation.id.clone();
-        return Gate::Closed(Some(Command::Hold { operation, from: cursor, cause }));
+        return WaveGate::Closed(Some(Command::Hold { operation, from: cursor, cause }));
     }
-    Gate::Open
+    WaveGate::Open
 }
 
 #[derive(Default)]
-struct Health {
+struct WaveHealth {
     failed: BTreeMap<NodeId, Failure>,
     waiting: Vec<WaitingOn>,
 }
 
 /// Whether the verified nodes of the wave are still in the proven state. Waits for nodes whose state is unknown.
-fn health(round: &Round<'_>, step: &Step) -> Health {
-    let mut health = Health::default();
-    let proof = barrier::Proof::of(round, step);
+fn health(round: &PlanningRound<'_>, step: &Step) -> WaveHealth {
+    let mut health = WaveHealth::default();
+    let proof = barrier::RequiredProof::of(round, step);
     for (node, entry) in step.verified_nodes().filter(|(node, _)| round.state.stays(node)) {
         let trouble = trouble(round, &proof, node, entry).or_else(|| {
             let figures = error_rate::rose(round, step, node, entry)?;
@@ -100,8 +100,8 @@ fn health(round: &Round<'_>, step: &Step) -> Health {
 
 /// What is wrong with a node, if anything: whether it has lasted too long, the code, the message, and since when.
 fn trouble(
-    round: &Round<'_>,
-    proof: &barrier::Proof<'_>,
+    round: &PlanningRound<'_>,
+    proof: &barrier::RequiredProof<'_>,
     node: &NodeId,
     entry: &NodeStep,
 ) -> Option<(bool, Code, String, Timestamp)> {
@@ -149,32 +149,32 @@ fn trouble(
 }
 
 /// What a paused operation waits for, and what can be done.
-pub(crate) fn held(id: &OperationId, hold: &Hold) -> WaitingOn {
+pub(crate) fn held(id: &OperationId, hold: &OperationPause) -> WaitingOn {
     let (reason, message) = match &hold.cause {
-        Cause::Person { reason } => {
+        PauseCause::Person { reason } => {
             let why = limits::because(reason);
             (Code::PAUSED, format!("paused by a person{why}; to continue: kctl operation resume {id}"))
         }
-        Cause::Wave(1) => (
+        PauseCause::Wave(1) => (
             Code::CANARY_PAUSED,
             format!(
                 "the first wave is done; to continue: kctl operation promote {id}; to undo it: kctl operation abort {id}"
             ),
         ),
-        Cause::Wave(wave) => (
+        PauseCause::Wave(wave) => (
             Code::WAVE_PAUSED,
             format!(
                 "wave {wave} is done; to continue: kctl operation promote {id}; to undo it: kctl operation abort {id}"
             ),
         ),
-        Cause::Step(kind) => (
+        PauseCause::Step(kind) => (
             Code::STEP_DONE,
             format!(
                 "the removal stops after {}, as requested; to continue: kctl operation resume {id}; to undo it: kctl operation abort {id}",
                 kind.as_str()
             ),
         ),
-        Cause::Failure(failure) => (
+        PauseCause::Failure(failure) => (
             Code::FAILURE_PAUSED,
             format!(
                 "paused because of {} {}; fix the cause, then kctl operation retry {id} --failed-only; to give up: kctl operation abort {id}",

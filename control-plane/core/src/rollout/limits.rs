@@ -7,7 +7,7 @@ use kctl_shared::spec::{Failure, Grant, KongState, NodeStatus, Stage};
 
 use super::fleet::Fleet;
 use super::node_lookup::present;
-use super::{Round, WaitingOn};
+use super::{PlanningRound, WaitingOn};
 use crate::desired::node_spec;
 use crate::state::command::Command;
 use crate::state::maintenance::NodeChange;
@@ -21,7 +21,7 @@ pub(crate) fn because(reason: &str) -> String {
 }
 
 /// Why nothing new may begin in the operation's group, if so. A rollback also continues outside of maintenance windows.
-pub(crate) fn closed(round: &Round<'_>, kind: StepKind) -> Option<WaitingOn> {
+pub(crate) fn closed(round: &PlanningRound<'_>, kind: StepKind) -> Option<WaitingOn> {
     let name = &round.operation.group;
     let group = round.state.groups.get(name)?;
     let waiting = |reason: Code, message, since| Some(WaitingOn { node: None, reason, message, since });

@@ -7,14 +7,19 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::PluginStatus;
 use kctl_shared::time::Timestamp;
 
-use super::Round;
+use super::PlanningRound;
 use crate::state::operation::{OperationKind, Step, StepKind, Verdict};
 
 /// How long an operation waits for the first such Kong, which its supervisor may be restarting.
 const RESTART_MS: u64 = 5_000;
 
 /// Whether the step ends without the node that was dispatched at `since` and gave `answer`.
-pub(crate) fn is_deferred(round: &Round<'_>, step: &Step, answer: &PluginStatus, since: Timestamp) -> bool {
+pub(crate) fn is_deferred(
+    round: &PlanningRound<'_>,
+    step: &Step,
+    answer: &PluginStatus,
+    since: Timestamp,
+) -> bool {
     let operation = round.operation;
     let Some(waiting) = answer.waiting.as_ref().filter(|_| operation.kind != OperationKind::Remove) else {
         return false;

@@ -11,8 +11,8 @@ use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{Grant, PluginStatus};
 
-use super::Round;
-use super::fleet::Report;
+use super::PlanningRound;
+use super::fleet::AgentReport;
 use crate::state::model::Node;
 use crate::state::operation::NodeStep;
 
@@ -21,22 +21,22 @@ const SPARSE: usize = 16;
 
 /// A node of a step, with its record and report.
 #[derive(Clone, Copy)]
-pub(crate) struct Place<'a> {
+pub(crate) struct JoinedNode<'a> {
     pub node: &'a NodeId,
     pub entry: &'a NodeStep,
     pub record: Option<&'a Node>,
     /// The latest report of its agent.
-    pub report: Option<&'a Report>,
+    pub report: Option<&'a AgentReport>,
     /// The report, if it came from the agent start that is currently registered. Earlier ones prove nothing.
-    heard: Option<&'a Report>,
+    heard: Option<&'a AgentReport>,
 }
 
-impl<'a> Place<'a> {
+impl<'a> JoinedNode<'a> {
     fn new(
         node: &'a NodeId,
         entry: &'a NodeStep,
         record: Option<&'a Node>,
-        report: Option<&'a Report>,
+        report: Option<&'a AgentReport>,
     ) -> Self {
         Self { node, entry, record, report, heard: present(record, report) }
     }
@@ -48,36 +48,36 @@ impl<'a> Place<'a> {
 }
 
 /// `report`, if it came from the agent start that is currently registered.
-pub(crate) fn present<'a>(record: Option<&Node>, report: Option<&'a Report>) -> Option<&'a Report> {
+pub(crate) fn present<'a>(record: Option<&Node>, report: Option<&'a AgentReport>) -> Option<&'a AgentReport> {
     let boot = record?.boot;
     report.filter(|r| r.boot == boot || Mutant::NoIncarnationCheck.is_planted())
 }
 
 /// Joins `entries`, which are in order of node ids, with records and reports. `of`: how many nodes the step has.
 pub(crate) fn walk<'a>(
-    round: &Round<'a>,
+    round: &PlanningRound<'a>,
     of: usize,
     entries: impl Iterator<Item = (&'a NodeId, &'a NodeStep)>,
-) -> impl Iterator<Item = Place<'a>> {
+) -> impl Iterator<Item = JoinedNode<'a>> {
     let (state, fleet) = (round.state, round.fleet);
     let sparse = of < state.nodes.len().max(fleet.reports.len()) / SPARSE;
-    let mut records = Seek { rest: state.nodes.iter().peekable() };
-    let mut reports = Seek { rest: fleet.reports.iter().peekable() };
+    let mut records = ForwardLookup { rest: state.nodes.iter().peekable() };
+    let mut reports = ForwardLookup { rest: fleet.reports.iter().peekable() };
     entries.map(move |(node, entry)| {
         if sparse {
-            Place::new(node, entry, state.nodes.get(node), fleet.reports.get(node))
+            JoinedNode::new(node, entry, state.nodes.get(node), fleet.reports.get(node))
         } else {
-            Place::new(node, entry, records.to(node), reports.to(node))
+            JoinedNode::new(node, entry, records.to(node), reports.to(node))
         }
     })
 }
 
 /// Finds nodes in one forward pass, so ask for them in order.
-struct Seek<'a, V> {
+struct ForwardLookup<'a, V> {
     rest: Peekable<btree_map::Iter<'a, NodeId, V>>,
 }
 
-impl<'a, V> Seek<'a, V> {
+impl<'a, V> ForwardLookup<'a, V> {
     fn to(&mut self, node: &NodeId) -> Option<&'a V> {
         loop {
             let (id, value) = *self.rest.peek()?;

@@ -4,14 +4,14 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::fleet::GRACE_MS;
-use super::{Round, runbook};
+use super::{PlanningRound, runbook};
 use crate::state::batch;
 use crate::state::command::Command;
-use crate::state::operation::{Cause, OnFailure, OperationKind, Phase, Step, Verdict};
+use crate::state::operation::{OnFailure, OperationKind, PauseCause, Phase, Step, Verdict};
 use crate::state::progress::settled;
 
 /// Stops the operation if too many nodes failed, or if no node made progress for too long.
-pub(crate) fn stop(round: &Round<'_>, step: &Step) -> Option<Command> {
+pub(crate) fn stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
     let operation = round.operation;
     if operation.phase != Phase::Progressing {
         return None;
@@ -29,7 +29,7 @@ pub(crate) fn stop(round: &Round<'_>, step: &Step) -> Option<Command> {
     settled(round.state, operation, verdicts)
 }
 
-pub(super) fn take(round: &Round<'_>, way: OnFailure, failure: Failure) -> Option<Command> {
+pub(super) fn take(round: &PlanningRound<'_>, way: OnFailure, failure: Failure) -> Option<Command> {
     let operation = round.operation;
     let (id, from) = (operation.id.clone(), operation.cursor);
     // A removal never rolls back by itself, and neither does an operation whose batch is past the point of no return.
@@ -37,7 +37,7 @@ pub(super) fn take(round: &Round<'_>, way: OnFailure, failure: Failure) -> Optio
     let forward =
         operation.kind == OperationKind::Remove || batch::past_return(round.state, operation).is_some();
     if way == OnFailure::Pause || forward {
-        return Some(Command::Hold { operation: id, from, cause: Cause::Failure(failure) });
+        return Some(Command::Hold { operation: id, from, cause: PauseCause::Failure(failure) });
     }
     Some(Command::Reroute {
         operation: id,
@@ -49,7 +49,7 @@ pub(super) fn take(round: &Round<'_>, way: OnFailure, failure: Failure) -> Optio
 }
 
 /// The failure when nodes act and none of them got a verdict within the progress deadline.
-fn stalled(round: &Round<'_>, step: &Step) -> Option<Failure> {
+fn stalled(round: &PlanningRound<'_>, step: &Step) -> Option<Failure> {
     let operation = round.operation;
     let deadline = operation.policy.progress_deadline_ms;
     let since = operation.progressed_at().max(round.fleet.leader_since.plus_ms(GRACE_MS));

@@ -11,7 +11,7 @@ use crate::state::model::ClusterState;
 pub(crate) const BEHIND: Code = Code::DATA_PLANE_BEHIND;
 
 /// A data plane to wait for.
-pub(crate) struct Behind<'a> {
+pub(crate) struct LaggingPlane<'a> {
     /// Its node, if kctl manages it.
     pub node: Option<&'a NodeId>,
     pub message: String,
@@ -19,7 +19,7 @@ pub(crate) struct Behind<'a> {
 
 /// Until when a late data plane counts.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Until {
+pub(crate) enum WaitUntil {
     /// As long as it serves requests.
     Stopped,
     /// As long as its node belongs to the cluster: a Kong that is started again loads its last configuration first.
@@ -33,8 +33,8 @@ pub(crate) fn behind<'a>(
     fleet: &'a Fleet,
     now: Timestamp,
     late: &[LatePlane],
-    until: Until,
-) -> Option<Behind<'a>> {
+    until: WaitUntil,
+) -> Option<LaggingPlane<'a>> {
     late.iter().find_map(|plane| {
         let is_it = |node: &&NodeId| fleet.status(node).is_some_and(|s| s.kong.plane == plane.id);
         let node = state.nodes.keys().filter(|_| !plane.id.is_empty()).find(is_it);
@@ -43,16 +43,16 @@ pub(crate) fn behind<'a>(
             let message = format!(
                 "data plane {name} still runs the former configuration; if this lasts, see its error log"
             );
-            return Some(Behind { node, message });
+            return Some(LaggingPlane { node, message });
         }
         let counts = |node: &NodeId| {
             let runs = || fleet.status(node).is_some_and(|s| s.kong.state == KongState::Running);
-            until == Until::Gone || fleet.liveness(node, now) == Liveness::Live && runs()
+            until == WaitUntil::Gone || fleet.liveness(node, now) == Liveness::Live && runs()
         };
         let node = node.filter(|node| counts(node))?;
         let message = format!(
             "data plane {name} has lost its control plane and keeps the former configuration until it is connected again"
         );
-        Some(Behind { node: Some(node), message })
+        Some(LaggingPlane { node: Some(node), message })
     })
 }

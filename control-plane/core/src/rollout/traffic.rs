@@ -13,7 +13,7 @@ use kctl_shared::spec::{Failure, NodeStatus};
 use kctl_shared::traffic::{LuaError, WATCH_MS, WATCH_REQUESTS, Watch};
 
 use super::fleet::{Fleet, Liveness};
-use super::{Round, WaitingOn, on_failure};
+use super::{PlanningRound, WaitingOn, on_failure};
 use crate::state::batch;
 use crate::state::command::Command;
 use crate::state::operation::{NodeStep, OnFailure, Phase, Step, StepKind, StepPhase, TrafficCheck};
@@ -49,7 +49,7 @@ fn names_plugin(error: &LuaError) -> bool {
 
 /// Whether the node reloads at once, whatever the limits: it throws, and the step takes that release away. Nodes that a
 /// change takes out of service keep to the limits, or the whole group would be out.
-pub(super) fn is_urgent(round: &Round<'_>, step: &Step, node: &NodeId) -> bool {
+pub(super) fn is_urgent(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> bool {
     let operation = round.operation;
     let interrupts =
         || round.fleet.status(node).and_then(|s| s.traffic.as_ref()).is_none_or(|t| t.interrupts);
@@ -59,7 +59,7 @@ pub(super) fn is_urgent(round: &Round<'_>, step: &Step, node: &NodeId) -> bool {
 }
 
 /// The command that reacts to new errors and failed probes, if there are any.
-pub(super) fn stop(round: &Round<'_>, step: &Step) -> Option<Command> {
+pub(super) fn stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
     let operation = round.operation;
     if !applies(round, step) {
         return None;
@@ -91,9 +91,9 @@ pub(super) fn stop(round: &Round<'_>, step: &Step) -> Option<Command> {
 
 /// Why the barrier of a wave waits for traffic. The operations of a batch wait for each other's watch, because none can
 /// roll back once one has ended.
-pub(super) fn watching(round: &Round<'_>, step: &Step) -> Option<WaitingOn> {
+pub(super) fn watching(round: &PlanningRound<'_>, step: &Step) -> Option<WaitingOn> {
     let of_other = |operation| {
-        let other = Round { operation, waiting: Vec::new(), ..*round };
+        let other = PlanningRound { operation, waiting: Vec::new(), ..*round };
         let step = other.operation.current().filter(|_| applies(round, step))?;
         let message = format!("{} is changed by the same command and fails", other.operation.plugin);
         let fails = || stop(&other, step).map(|_| super::batch::waits(round.operation, message));
@@ -102,24 +102,24 @@ pub(super) fn watching(round: &Round<'_>, step: &Step) -> Option<WaitingOn> {
     unwatched(round, step).or_else(|| batch::others(round.state, round.operation).find_map(of_other))
 }
 
-fn applies(round: &Round<'_>, step: &Step) -> bool {
+fn applies(round: &PlanningRound<'_>, step: &Step) -> bool {
     step.kind == StepKind::Enable
         && round.operation.phase == Phase::Progressing
         && round.operation.policy.watches()
 }
 
-fn passed_waves<'a>(round: &Round<'a>) -> impl Iterator<Item = &'a Step> + use<'a> {
+fn passed_waves<'a>(round: &PlanningRound<'a>) -> impl Iterator<Item = &'a Step> + use<'a> {
     round.operation.steps.iter().filter(|step| step.kind == StepKind::Enable && step.phase == StepPhase::Done)
 }
 
 /// The node's watch, if it answers the grant of `entry`.
-fn watch<'a>(round: &Round<'a>, node: &NodeId, entry: &NodeStep) -> Option<&'a Watch> {
+fn watch<'a>(round: &PlanningRound<'a>, node: &NodeId, entry: &NodeStep) -> Option<&'a Watch> {
     let traffic = round.heard(node)?.status.traffic.as_ref()?;
     traffic.watches.get(&round.operation.plugin).filter(|watch| Some(watch.grant) == entry.grant)
 }
 
 /// The verified nodes of a wave that have new errors or a failed probe.
-fn harmed(round: &Round<'_>, wave: &Step) -> BTreeMap<NodeId, Failure> {
+fn harmed(round: &PlanningRound<'_>, wave: &Step) -> BTreeMap<NodeId, Failure> {
     let operation = round.operation;
     let enforces = operation.policy.traffic == TrafficCheck::Enforce;
     let harm = |(node, entry): (&NodeId, &NodeStep)| {
@@ -139,7 +139,7 @@ fn harmed(round: &Round<'_>, wave: &Step) -> BTreeMap<NodeId, Failure> {
 }
 
 /// Whether no node of the group has seen this error in the former release.
-fn is_new(round: &Round<'_>, error: &LuaError) -> bool {
+fn is_new(round: &PlanningRound<'_>, error: &LuaError) -> bool {
     let operation = round.operation;
     // Without a former release of kctl's, this finds the errors of a copy that was installed by hand.
     !statuses(round)
@@ -147,13 +147,13 @@ fn is_new(round: &Round<'_>, error: &LuaError) -> bool {
         .any(|former| former.release == operation.previous && error.repeats(former))
 }
 
-fn statuses<'a>(round: &Round<'a>) -> impl Iterator<Item = &'a NodeStatus> + use<'a> {
+fn statuses<'a>(round: &PlanningRound<'a>) -> impl Iterator<Item = &'a NodeStatus> + use<'a> {
     let fleet = round.fleet;
     round.state.nodes_of(&round.operation.group).filter_map(move |(node, _)| fleet.status(node))
 }
 
 /// Whether Kong may have configurations of the plugin. For data planes, their control plane knows, in whatever group.
-fn is_in_use(round: &Round<'_>) -> bool {
+fn is_in_use(round: &PlanningRound<'_>) -> bool {
     let operation = round.operation;
     let cluster = statuses(round).map(|status| &status.kong.cluster).find(|cluster| !cluster.is_empty());
     let all = cluster.iter().flat_map(|_| round.fleet.reports.values()).map(|report| &report.status);
@@ -171,7 +171,7 @@ fn is_in_use(round: &Round<'_>) -> bool {
 }
 
 /// The first node of the wave whose watch is not complete.
-fn unwatched(round: &Round<'_>, wave: &Step) -> Option<WaitingOn> {
+fn unwatched(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
     let operation = round.operation;
     let is_promoted = operation.interventions.promoted == Some(operation.cursor);
     if !applies(round, wave)

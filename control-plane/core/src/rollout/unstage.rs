@@ -4,7 +4,7 @@
 use kctl_shared::name::NodeId;
 use kctl_shared::time::Timestamp;
 
-use super::Round;
+use super::PlanningRound;
 use super::fleet::Liveness;
 use crate::state::command::Command;
 use crate::state::operation::{Intervention, MAX_NOTES, RequestKey, Step, StepKind};
@@ -13,8 +13,13 @@ use crate::state::operation::{Intervention, MAX_NOTES, RequestKey, Step, StepKin
 const DEADLINE_MS: u64 = 30_000;
 
 /// Whether the rollback goes on without a node that was `dispatched` and has not deleted its files yet.
-pub(super) fn is_excused(round: &Round<'_>, step: &Step, node: &NodeId, dispatched: Timestamp) -> bool {
-    let Round { fleet, now, .. } = *round;
+pub(super) fn is_excused(
+    round: &PlanningRound<'_>,
+    step: &Step,
+    node: &NodeId,
+    dispatched: Timestamp,
+) -> bool {
+    let PlanningRound { fleet, now, .. } = *round;
     only_staged(round, step, node)
         && (matches!(fleet.liveness(node, now), Liveness::Suspect | Liveness::Lost)
             || fleet.is_cloned(node, now)
@@ -22,7 +27,7 @@ pub(super) fn is_excused(round: &Round<'_>, step: &Step, node: &NodeId, dispatch
 }
 
 /// Excuses a held node as a person would. It is never dispatched, so it can get no verdict.
-pub(super) fn excuse_held(round: &Round<'_>, step: &Step) -> Option<Command> {
+pub(super) fn excuse_held(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
     let operation = round.operation;
     if step.kind != StepKind::Unstage {
         return None;
@@ -40,7 +45,7 @@ pub(super) fn excuse_held(round: &Round<'_>, step: &Step) -> Option<Command> {
     })
 }
 
-fn only_staged(round: &Round<'_>, step: &Step, node: &NodeId) -> bool {
+fn only_staged(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> bool {
     let enabled =
         |s: &Step| s.kind == StepKind::Enable && s.nodes.get(node).is_some_and(|n| n.grant.is_some());
     step.kind == StepKind::Unstage && !round.operation.steps.iter().any(enabled)

@@ -87,7 +87,7 @@ pub fn after_canary(canary: String, mut waves: Vec<String>, total: usize) -> Res
 ///
 /// # Errors
 /// `INVALID_ROLLOUT`.
-pub fn parallel(text: &str, total: usize) -> Result<usize, Fault> {
+pub fn max_parallel(text: &str, total: usize) -> Result<usize, Fault> {
     if share(text, 100, |hundredths| hundredths)? == 0 {
         return Err(invalid(text));
     }
@@ -127,8 +127,8 @@ mod tests {
             let waves: Vec<_> = good.iter().map(ToString::to_string).collect();
             assert_eq!(check(&waves), Ok(()), "{good:?}");
         }
-        assert_eq!(parallel("0", 3).unwrap_err().code, Code::INVALID_ROLLOUT);
-        assert_eq!(parallel("25%", 3).unwrap(), 1);
-        assert_eq!(parallel("25%", 8).unwrap(), 2);
+        assert_eq!(max_parallel("0", 3).unwrap_err().code, Code::INVALID_ROLLOUT);
+        assert_eq!(max_parallel("25%", 3).unwrap(), 1);
+        assert_eq!(max_parallel("25%", 8).unwrap(), 2);
     }
 }

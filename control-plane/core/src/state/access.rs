@@ -38,7 +38,7 @@ pub struct Access {
     /// Oldest first. The newest one issues certificates, and those of all are accepted.
     pub authorities: Vec<SealedAuthority>,
     /// By their public id.
-    pub tokens: BTreeMap<String, Token>,
+    pub tokens: BTreeMap<String, TokenRecord>,
     /// The last join of each node.
     pub admitted: BTreeMap<NodeId, Admission>,
 }
@@ -103,7 +103,7 @@ impl FromStr for Role {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Purpose {
+pub enum TokenPurpose {
     /// Requests of a person or script. With a group, changes are limited to that group.
     Requests {
         role: Role,
@@ -118,10 +118,10 @@ pub enum Purpose {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Token {
+pub struct TokenRecord {
     /// Hash of the secret.
     pub hash: Digest,
-    pub purpose: Purpose,
+    pub purpose: TokenPurpose,
     /// What its creator calls it; the audit log shows it as the author of changes.
     pub name: String,
     pub created_at: Timestamp,
@@ -138,20 +138,20 @@ pub enum AccessChange {
     Secure {
         authority: Option<SealedAuthority>,
         id: String,
-        token: Token,
+        token: TokenRecord,
         required: bool,
     },
     /// Rejects plain connections and requests without credentials from now on.
     Require,
     CreateToken {
         id: String,
-        token: Token,
+        token: TokenRecord,
     },
     /// Revokes the token `used` and creates another, so that of two logins with it only one succeeds.
     ExchangeToken {
         used: String,
         id: String,
-        token: Token,
+        token: TokenRecord,
     },
     RevokeToken {
         id: String,
@@ -199,7 +199,7 @@ impl AccessChange {
     }
 }
 
-impl fmt::Display for Purpose {
+impl fmt::Display for TokenPurpose {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Requests { role, group: None, .. } => write!(f, "{role}"),
@@ -215,7 +215,7 @@ impl Access {
     ///
     /// # Errors
     /// `TOKEN_UNKNOWN`, `TOKEN_REVOKED`, `TOKEN_EXPIRED`.
-    pub fn find(&self, id: &str, hash: &Digest, now: Timestamp) -> Result<&Token, Fault> {
+    pub fn find(&self, id: &str, hash: &Digest, now: Timestamp) -> Result<&TokenRecord, Fault> {
         let Some(token) = self.tokens.get(id).filter(|token| token.hash == *hash) else {
             return Err(Fault::new(Code::TOKEN_UNKNOWN, format!("this cluster has no token {id}"))
                 .hint("check the address, or ask an administrator for: kctl auth token create"));
@@ -250,8 +250,14 @@ impl Access {
     }
 }
 
-impl Token {
-    pub fn new(hash: Digest, purpose: Purpose, name: String, created_at: Timestamp, ttl_ms: u64) -> Self {
+impl TokenRecord {
+    pub fn new(
+        hash: Digest,
+        purpose: TokenPurpose,
+        name: String,
+        created_at: Timestamp,
+        ttl_ms: u64,
+    ) -> Self {
         let expires_at = created_at.plus_ms(ttl_ms);
         Self { hash, purpose, name, created_at, expires_at, revoked: false, keys: BTreeSet::new() }
     }
@@ -265,7 +271,7 @@ impl Token {
     /// `TOKEN_WRONG_PURPOSE`, `TOKEN_USED`, `WRONG_GROUPING`.
     fn may_certify(&self, state: &ClusterState, subject: &Subject, key: &Digest) -> Result<(), Rejection> {
         let uses = match (&self.purpose, subject) {
-            (Purpose::Nodes { group, uses }, Subject::Node(node)) => {
+            (TokenPurpose::Nodes { group, uses }, Subject::Node(node)) => {
                 if let Some(known) = state.nodes.get(node).filter(|known| known.group != *group) {
                     let message = format!(
                         "the token is for group {group}, but node {node} is in group {}",
@@ -276,7 +282,7 @@ impl Token {
                 }
                 *uses
             }
-            (Purpose::Members { uses }, Subject::Member(_)) => *uses,
+            (TokenPurpose::Members { uses }, Subject::Member(_)) => *uses,
             _ => {
                 return Err(Rejection::new(
                     Code::TOKEN_WRONG_PURPOSE,
@@ -299,7 +305,7 @@ fn create(
     state: &mut ClusterState,
     at: LogStamp,
     id: String,
-    token: Token,
+    token: TokenRecord,
     limit: usize,
 ) -> Result<(), Rejection> {
     let now = at.proposed_at;
@@ -307,7 +313,7 @@ fn create(
     if tokens.contains_key(&id) {
         return Err(Rejection::new(Code::REQUEST_ID_REUSED, format!("there is a token {id} already")));
     }
-    let is_kept = |token: &Token| now.since(token.expires_at) < KEPT_MS;
+    let is_kept = |token: &TokenRecord| now.since(token.expires_at) < KEPT_MS;
     let is_full = match state.feature_level {
         Level::ONE | Level::TWO => tokens.values().filter(|token| is_kept(token)).count() >= MAX_TOKENS,
         _ => tokens.values().filter(|token| token.is_valid(now)).count() >= limit,
@@ -369,7 +375,7 @@ pub(super) fn change(
         }
         AccessChange::Require => state.access.required = true,
         AccessChange::CreateToken { id, token } => {
-            let is_login = matches!(token.purpose, Purpose::Requests { once: true, .. });
+            let is_login = matches!(token.purpose, TokenPurpose::Requests { once: true, .. });
             create(state, at, id, token, if is_login { MAX_TOKENS + RESERVED } else { MAX_TOKENS })?;
         }
         AccessChange::ExchangeToken { used, id, token } => {
@@ -395,7 +401,7 @@ pub(super) fn change(
             state.access.find(&id, &hash, at.proposed_at)?.may_certify(state, &subject, &key)?;
             let Some(token) = state.access.tokens.get_mut(&id) else { return Ok(vec![event]) };
             token.keys.insert(key);
-            if let (Purpose::Nodes { group, .. }, Subject::Node(node)) = (&token.purpose, subject) {
+            if let (TokenPurpose::Nodes { group, .. }, Subject::Node(node)) = (&token.purpose, subject) {
                 state.access.admitted.insert(node, Admission { group: group.clone(), installation });
             }
         }
@@ -415,8 +421,8 @@ mod tests {
     #[test]
     fn only_valid_tokens_count_and_an_administrator_can_always_log_in() {
         let token = |once, ttl_ms| {
-            let purpose = Purpose::Requests { role: Role::Admin, group: None, once };
-            Token::new(Digest([0; 32]), purpose, String::new(), Timestamp(0), ttl_ms)
+            let purpose = TokenPurpose::Requests { role: Role::Admin, group: None, once };
+            TokenRecord::new(Digest([0; 32]), purpose, String::new(), Timestamp(0), ttl_ms)
         };
         let create = |state: &mut ClusterState, id: &str, once| {
             let at = LogStamp { index: 1, offset: 0, proposed_at: Timestamp(10) };

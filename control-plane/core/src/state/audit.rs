@@ -44,7 +44,7 @@ impl Default for Audit {
 
 /// The content of a record without its position and time.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Draft {
+pub(super) struct AuditDraft {
     pub who: Option<String>,
     pub verb: &'static str,
     pub subject: Subject,
@@ -75,7 +75,7 @@ impl Audit {
         }
     }
 
-    pub(super) fn append(&mut self, at: LogStamp, who: &str, draft: Draft) {
+    pub(super) fn append(&mut self, at: LogStamp, who: &str, draft: AuditDraft) {
         self.count += 1;
         let mut record = Record {
             seq: self.count,
@@ -109,7 +109,7 @@ pub(super) fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
 }
 
 /// The records of a command, if it is accepted: one for each change, so one for each operation of a batch.
-pub(super) fn drafts(state: &ClusterState, command: &Command) -> Vec<Draft> {
+pub(super) fn drafts(state: &ClusterState, command: &Command) -> Vec<AuditDraft> {
     let Command::StartBatch { operations } = command else {
         return draft(state, command).into_iter().collect();
     };
@@ -129,7 +129,7 @@ pub fn is_within(state: &ClusterState, command: &Command, group: &GroupName) -> 
 }
 
 /// The record of a command that makes one change, if it is accepted. `None` for a repeated command.
-fn draft(state: &ClusterState, command: &Command) -> Option<Draft> {
+fn draft(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
     if is_repeated(state, command) {
         return None;
     }
@@ -171,8 +171,8 @@ fn is_repeated(state: &ClusterState, command: &Command) -> bool {
     }
 }
 
-fn started(o: &Operation) -> Draft {
-    Draft {
+fn started(o: &Operation) -> AuditDraft {
+    AuditDraft {
         verb: o.kind.as_str(),
         subject: Subject { group: o.group.to_string(), plugin: o.plugin.to_string(), ..on(&o.id) },
         reason: o.reason.clone(),
@@ -182,10 +182,10 @@ fn started(o: &Operation) -> Draft {
     }
 }
 
-fn of(command: &Command) -> Draft {
-    let plain = |verb, subject, detail: String| Draft { verb, subject, detail, ..Draft::default() };
+fn of(command: &Command) -> AuditDraft {
+    let plain = |verb, subject, detail: String| AuditDraft { verb, subject, detail, ..AuditDraft::default() };
     match command {
-        Command::RegisterNode { node, group, boot, .. } => Draft {
+        Command::RegisterNode { node, group, boot, .. } => AuditDraft {
             who: Some(["node/", node.as_str()].concat()),
             ..plain(
                 "node.register",
@@ -204,7 +204,7 @@ fn of(command: &Command) -> Draft {
         ),
         Command::StartOperation { operation } => started(operation),
         // Has one record for each operation: see `drafts`.
-        Command::StartBatch { .. } => Draft::default(),
+        Command::StartBatch { .. } => AuditDraft::default(),
         Command::Dispatch { operation, step, nodes } => {
             plain("operation.dispatch", on(operation), format!("step {step}: {}", list(nodes)))
         }
@@ -249,7 +249,7 @@ fn of(command: &Command) -> Draft {
         Command::Hold { operation, from, .. } => {
             plain("operation.hold", on(operation), format!("at step {from}"))
         }
-        Command::Intervene { operation, request, reason, what } => Draft {
+        Command::Intervene { operation, request, reason, what } => AuditDraft {
             verb: "operation.step-in",
             subject: Subject {
                 node: what.node().map(ToString::to_string).unwrap_or_default(),
@@ -271,16 +271,16 @@ fn of(command: &Command) -> Draft {
             String::new(),
         ),
         Command::AdmitMember { id, address, reason } => {
-            Draft { reason: reason.clone(), ..plain("member.admit", member(*id), address.grpc.clone()) }
+            AuditDraft { reason: reason.clone(), ..plain("member.admit", member(*id), address.grpc.clone()) }
         }
         Command::DismissMember { id, reason } => {
-            Draft { reason: reason.clone(), ..plain("member.dismiss", member(*id), String::new()) }
+            AuditDraft { reason: reason.clone(), ..plain("member.dismiss", member(*id), String::new()) }
         }
-        Command::ChangeNode { node, change, reason } => Draft {
+        Command::ChangeNode { node, change, reason } => AuditDraft {
             reason: reason.clone(),
             ..plain(change.verb(), Subject { node: node.to_string(), ..Subject::default() }, change.detail())
         },
-        Command::SetConfigs { group, revision } => Draft {
+        Command::SetConfigs { group, revision } => AuditDraft {
             reason: revision.reason.clone(),
             request_id: revision.request.id.clone(),
             ..plain(
@@ -302,7 +302,7 @@ fn of(command: &Command) -> Draft {
             Subject { node: node.to_string(), ..in_group(group) },
             healed.what.join("; "),
         ),
-        Command::ChangeGroup { group, change, reason } => Draft {
+        Command::ChangeGroup { group, change, reason } => AuditDraft {
             reason: reason.clone(),
             ..plain(
                 change.verb(),
@@ -311,12 +311,12 @@ fn of(command: &Command) -> Draft {
             )
         },
         Command::ChangeAccess { change, reason } => {
-            Draft { reason: reason.clone(), ..plain(change.verb(), Subject::default(), change.detail()) }
+            AuditDraft { reason: reason.clone(), ..plain(change.verb(), Subject::default(), change.detail()) }
         }
         Command::RaiseFeatureLevel { level } => {
             plain("cluster.feature-level", Subject::default(), level.to_string())
         }
-        Command::ApproveNode { node, epoch, reason } => Draft {
+        Command::ApproveNode { node, epoch, reason } => AuditDraft {
             reason: reason.clone(),
             ..plain(
                 "node.approve",

@@ -64,7 +64,7 @@ pub fn others<'a>(state: &'a ClusterState, operation: &'a Operation) -> impl Ite
 }
 
 /// Another operation of the same batch that rolls back or has rolled back. This one has to roll back too.
-pub fn gone_back<'a>(state: &'a ClusterState, operation: &'a Operation) -> Option<&'a Operation> {
+pub fn rolled_back_sibling<'a>(state: &'a ClusterState, operation: &'a Operation) -> Option<&'a Operation> {
     let back = [Phase::RollingBack, Phase::Failed, Phase::Aborted, Phase::Compensated];
     others(state, operation).find(|o| back.contains(&o.phase))
 }
@@ -103,7 +103,7 @@ pub(super) fn goes_on(state: &ClusterState, operation: &Operation) -> Result<(),
     if operation.phase == Phase::RollingBack || Mutant::BatchInHalves.is_planted() {
         return Ok(());
     }
-    match gone_back(state, operation) {
+    match rolled_back_sibling(state, operation) {
         None => Ok(()),
         Some(other) => {
             let message =
@@ -117,7 +117,7 @@ pub(super) fn goes_on(state: &ClusterState, operation: &Operation) -> Result<(),
 ///
 /// # Errors
 /// `PAST_POINT_OF_NO_RETURN` when another operation of the batch can no longer roll back.
-pub(super) fn may_go_back(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
+pub(super) fn check_may_roll_back(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
     let Some(other) = past_return(state, operation).filter(|_| !Mutant::BatchInHalves.is_planted()) else {
         return Ok(());
     };

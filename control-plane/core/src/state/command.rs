@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::configs::Healed;
+use kctl_shared::configs::HealReport;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -17,7 +17,7 @@ use super::configs::ConfigRevision;
 use super::maintenance::{GroupChange, NodeChange};
 use super::members::MemberAddress;
 use super::model::{NodeFacts, Release, SealingKey};
-use super::operation::{Cause, Intervention, Operation, Phase, RequestKey, Step, Verdict};
+use super::operation::{Intervention, Operation, PauseCause, Phase, RequestKey, Step, Verdict};
 use super::sealing::Sealing;
 
 /// The position of a command in the log, and the time at which it was proposed. `apply` never lets that time go back.
@@ -101,7 +101,7 @@ pub enum Command {
     /// Marks verified nodes of the current wave as failed, because they became unhealthy before the barrier was passed.
     Relapse { operation: OperationId, step: usize, failures: BTreeMap<NodeId, Failure> },
     /// The policy pauses the operation: after a wave, or because nodes failed.
-    Hold { operation: OperationId, from: usize, cause: Cause },
+    Hold { operation: OperationId, from: usize, cause: PauseCause },
     /// A person intervenes in the operation.
     Intervene { operation: OperationId, request: RequestKey, reason: String, what: Intervention },
     /// Forgets a leftover: the node has removed the plugin after the operation ended without it.
@@ -127,7 +127,7 @@ pub enum Command {
         except: BTreeSet<String>,
     },
     /// A node restored configurations that others had changed. It answered the grant `answer`.
-    RecordHealed { group: GroupName, node: NodeId, answer: Grant, healed: Healed },
+    RecordHealed { group: GroupName, node: NodeId, answer: Grant, healed: HealReport },
     /// A person changes the settings of a group.
     ChangeGroup { group: GroupName, change: GroupChange, reason: String },
     /// Changes who may use the control plane.

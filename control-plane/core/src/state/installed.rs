@@ -1,5 +1,5 @@
 //! A release together with the way it gets onto nodes. Operations, plugins and revisions store these three values as
-//! fields of their own; [`Installed`] is the one form in which the code passes them on.
+//! fields of their own; [`InstalledRelease`] is the one form in which the code passes them on.
 
 use kctl_shared::digest::Digest;
 use kctl_shared::method::Method;
@@ -10,7 +10,7 @@ use super::model::{ClusterState, Plugin};
 use super::operation::{Operation, OperationKind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Installed<'a> {
+pub struct InstalledRelease<'a> {
     pub release: Digest,
     pub method: &'a Method,
     /// Agents add the nginx settings that the release needs to kong.conf.
@@ -19,40 +19,46 @@ pub struct Installed<'a> {
 
 impl Plugin {
     /// `None` during the first install.
-    pub fn installed(&self) -> Option<Installed<'_>> {
-        self.release.map(|release| Installed { release, method: &self.method, set_nginx: self.set_nginx })
+    pub fn installed(&self) -> Option<InstalledRelease<'_>> {
+        self.release.map(|release| InstalledRelease {
+            release,
+            method: &self.method,
+            set_nginx: self.set_nginx,
+        })
     }
 }
 
 impl Revision {
-    pub fn installed(&self) -> Installed<'_> {
-        Installed { release: self.release, method: &self.method, set_nginx: self.set_nginx }
+    pub fn installed(&self) -> InstalledRelease<'_> {
+        InstalledRelease { release: self.release, method: &self.method, set_nginx: self.set_nginx }
     }
 }
 
 impl Operation {
     /// What the operation installs or removes.
-    pub fn subject(&self) -> Installed<'_> {
-        Installed { release: self.release, method: &self.method, set_nginx: self.set_nginx }
+    pub fn subject(&self) -> InstalledRelease<'_> {
+        InstalledRelease { release: self.release, method: &self.method, set_nginx: self.set_nginx }
     }
 
     /// What nodes had before the operation.
-    pub fn before(&self) -> Option<Installed<'_>> {
+    pub fn before(&self) -> Option<InstalledRelease<'_>> {
         match self.kind {
             OperationKind::Remove => Some(self.subject()),
-            OperationKind::Install | OperationKind::Upgrade => self.previous.map(|release| Installed {
-                release,
-                method: &self.previous_method,
-                set_nginx: self.previous_set_nginx,
-            }),
+            OperationKind::Install | OperationKind::Upgrade => {
+                self.previous.map(|release| InstalledRelease {
+                    release,
+                    method: &self.previous_method,
+                    set_nginx: self.previous_set_nginx,
+                })
+            }
         }
     }
 }
 
 impl ClusterState {
     /// The reference that agents get. `None` if the release is not registered.
-    pub fn release_ref(&self, installed: Installed<'_>) -> Option<ReleaseRef> {
-        let Installed { release, method, set_nginx } = installed;
+    pub fn release_ref(&self, installed: InstalledRelease<'_>) -> Option<ReleaseRef> {
+        let InstalledRelease { release, method, set_nginx } = installed;
         self.releases.get(&release).map(|found| ReleaseRef {
             version: found.version.clone(),
             digest: release,

@@ -9,11 +9,13 @@ mod retry;
 use kctl_shared::codes::Code;
 use kctl_shared::operation_id::OperationId;
 
-pub(super) use abort::call_off;
+pub(super) use abort::roll_back;
 
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, RequestRecord};
-use super::operation::{Cause, Hold, Intervention, MAX_NOTES, Note, Operation, Phase, RequestKey};
+use super::operation::{
+    Intervention, InterventionNote, MAX_NOTES, Operation, OperationPause, PauseCause, Phase, RequestKey,
+};
 use super::progress::at_step;
 
 pub(super) fn intervene(
@@ -54,7 +56,8 @@ pub(super) fn intervene(
         );
     }
 
-    let note = Note { at: at.proposed_at, verb, node: what.node().cloned(), reason: reason.clone() };
+    let note =
+        InterventionNote { at: at.proposed_at, verb, node: what.node().cloned(), reason: reason.clone() };
     let more = match what {
         Intervention::Pause => pace::pause(state, at, id, reason)?,
         Intervention::Resume => pace::resume(state, id)?,
@@ -78,25 +81,25 @@ pub(super) fn hold(
     at: LogStamp,
     id: &OperationId,
     from: usize,
-    cause: Cause,
+    cause: PauseCause,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = at_step(state, id, from)?;
     let fits = operation.phase == Phase::Progressing
         && match &cause {
-            Cause::Wave(_) | Cause::Step(_) => operation.asks_after(from).as_ref() == Some(&cause),
-            Cause::Failure(_) => true,
-            Cause::Person { .. } => false,
+            PauseCause::Wave(_) | PauseCause::Step(_) => operation.asks_after(from).as_ref() == Some(&cause),
+            PauseCause::Failure(_) => true,
+            PauseCause::Person { .. } => false,
         };
     if !fits {
         return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} has no reason to pause")));
     }
     let reason = match &cause {
-        Cause::Failure(failure) => format!("{} {}", failure.code, failure.message),
-        Cause::Wave(wave) => format!("after wave {wave}"),
-        Cause::Step(kind) => format!("after {}", kind.as_str()),
-        Cause::Person { reason } => reason.clone(),
+        PauseCause::Failure(failure) => format!("{} {}", failure.code, failure.message),
+        PauseCause::Wave(wave) => format!("after wave {wave}"),
+        PauseCause::Step(kind) => format!("after {}", kind.as_str()),
+        PauseCause::Person { reason } => reason.clone(),
     };
-    let note = Note { at: at.proposed_at, verb: "hold".into(), node: None, reason };
+    let note = InterventionNote { at: at.proposed_at, verb: "hold".into(), node: None, reason };
     if let Some(operation) = state.operations.get_mut(id) {
         put_on_hold(operation, at, cause);
         operation.interventions.notes.push(note);
@@ -104,9 +107,9 @@ pub(super) fn hold(
     Ok(vec![Event::Held { operation: id.to_owned(), step: from }])
 }
 
-fn put_on_hold(operation: &mut Operation, at: LogStamp, cause: Cause) {
+fn put_on_hold(operation: &mut Operation, at: LogStamp, cause: PauseCause) {
     operation.phase = Phase::Paused;
-    operation.interventions.hold = Some(Hold { cause, since: at.proposed_at });
+    operation.interventions.hold = Some(OperationPause { cause, since: at.proposed_at });
 }
 
 /// Lets a paused operation continue, whatever the cause was.

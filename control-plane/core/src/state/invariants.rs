@@ -49,7 +49,8 @@ pub fn check(state: &ClusterState) -> Vec<Violation> {
     }
 
     for operation in state.operations.values() {
-        let back = batch::gone_back(state, operation).filter(|_| batch::goes_only_forward(operation));
+        let back =
+            batch::rolled_back_sibling(state, operation).filter(|_| batch::goes_only_forward(operation));
         if let Some(back) = back {
             fail("a-batch-ends-as-one", format!("{} goes back, {} cannot", back.id, operation.id));
         }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::command::{Event, LogStamp, Rejection};
 use super::entities;
-use super::model::{ClusterState, Gone, Hold, Leaving};
+use super::model::{ClusterState, Decommissioning, Hold, NodeTombstone};
 use super::operation::{Operation, Phase, Verdict};
 use super::registration;
 use super::window::Window;
@@ -274,7 +274,8 @@ fn leave(state: &mut ClusterState, at: LogStamp, node: &NodeId, reason: String, 
     if let Some(record) = state.nodes.get_mut(node) {
         // A held node could neither remove its plugins nor return to its load balancer.
         record.hold = None;
-        record.leaving = Some(Leaving { grant: at.grant(), since: at.proposed_at, reason, keeps_plugins });
+        record.leaving =
+            Some(Decommissioning { grant: at.grant(), since: at.proposed_at, reason, keeps_plugins });
     }
     release_from_operations(state, at, node);
 }
@@ -334,7 +335,7 @@ fn remove(state: &mut ClusterState, at: LogStamp, node: &NodeId) {
             !nodes.is_empty()
         });
     }
-    state.gone.insert(node.clone(), Gone { nonce: record.nonce, at: at.proposed_at, let_in: None });
+    state.gone.insert(node.clone(), NodeTombstone { nonce: record.nonce, at: at.proposed_at, let_in: None });
 }
 
 /// The log entry since which the node has its current installation; zero for an unknown node.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_shared::codes::Code;
 use serde::{Deserialize, Serialize};
 
-use super::audit::{CONTROL_PLANE, Draft, list};
+use super::audit::{AuditDraft, CONTROL_PLANE, list};
 use super::command::{Event, LogStamp, Rejection};
 use super::model::ClusterState;
 
@@ -44,11 +44,11 @@ impl MemberAddress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     pub address: MemberAddress,
-    pub standing: Standing,
+    pub standing: MemberState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Standing {
+pub enum MemberState {
     /// Admitted; becomes a voter once it has the log and the artifacts.
     Joining,
     Voter,
@@ -60,7 +60,7 @@ pub enum Standing {
 
 impl Member {
     pub fn is_wanted(&self) -> bool {
-        matches!(self.standing, Standing::Joining | Standing::Voter)
+        matches!(self.standing, MemberState::Joining | MemberState::Voter)
     }
 }
 
@@ -76,7 +76,9 @@ pub(super) fn admit(
         Some(known) if known.address == address && known.is_wanted() => return Ok(vec![admitted]),
         Some(known) => {
             let message = match known.standing {
-                Standing::Removed => format!("member id {id} was used before, by a member that was removed"),
+                MemberState::Removed => {
+                    format!("member id {id} was used before, by a member that was removed")
+                }
                 _ => format!("member id {id} is in use, at {}", known.address.grpc),
             };
             return Err(Rejection::new(Code::MEMBER_ID_REUSED, message)
@@ -85,7 +87,7 @@ pub(super) fn admit(
         None => {}
     }
 
-    let others = || state.members.iter().filter(|(_, m)| m.standing != Standing::Removed);
+    let others = || state.members.iter().filter(|(_, m)| m.standing != MemberState::Removed);
     let same = |m: &MemberAddress| m.raft == address.raft || m.grpc == address.grpc;
     if let Some((other, _)) = others().find(|(_, m)| same(&m.address)) {
         return Err(Rejection::new(
@@ -102,7 +104,7 @@ pub(super) fn admit(
         .hint("kctl cluster remove ID"));
     }
 
-    state.members.insert(id, Member { address, standing: Standing::Joining });
+    state.members.insert(id, Member { address, standing: MemberState::Joining });
     Ok(vec![admitted])
 }
 
@@ -112,15 +114,18 @@ pub(super) fn dismiss(state: &mut ClusterState, id: u64) -> Result<Vec<Event>, R
             .hint("kctl cluster members"));
     };
     if known.is_wanted() {
-        let voters = |(other, m): (&u64, &Member)| *other != id && m.standing == Standing::Voter;
+        let voters = |(other, m): (&u64, &Member)| *other != id && m.standing == MemberState::Voter;
         if !state.members.iter().any(voters) {
             return Err(Rejection::new(Code::LAST_MEMBER, format!("member {id} is the last voting member"))
                 .hint("add another member first: kctl cluster join URL"));
         }
         if let Some(member) = state.members.get_mut(&id) {
             // A member that never voted is at most a learner, so it is removed at once.
-            member.standing =
-                if member.standing == Standing::Joining { Standing::Removed } else { Standing::Leaving };
+            member.standing = if member.standing == MemberState::Joining {
+                MemberState::Removed
+            } else {
+                MemberState::Leaving
+            };
         }
     }
     Ok(vec![Event::MemberDismissed { id }])
@@ -135,17 +140,17 @@ pub fn configured(
 ) {
     for (id, address) in nodes {
         let votes = voters.contains(id);
-        let now = if votes { Standing::Voter } else { Standing::Joining };
+        let now = if votes { MemberState::Voter } else { MemberState::Joining };
         let address = || MemberAddress { founding: false, ..address.clone() };
         let member = state.members.entry(*id).or_insert_with(|| Member { address: address(), standing: now });
-        if votes && member.standing == Standing::Joining {
-            member.standing = Standing::Voter;
+        if votes && member.standing == MemberState::Joining {
+            member.standing = MemberState::Voter;
         }
     }
     for (_, member) in state.members.iter_mut().filter(|(id, _)| !nodes.contains_key(id)) {
         // A joining member is not in the configuration yet.
-        if member.standing != Standing::Joining {
-            member.standing = Standing::Removed;
+        if member.standing != MemberState::Joining {
+            member.standing = MemberState::Removed;
         }
     }
     if state.audit.count > 0 || nodes.values().all(|address| !address.founding) {
@@ -156,7 +161,7 @@ pub fn configured(
 
 fn record(state: &mut ClusterState, at: LogStamp, voters: String, learners: String) {
     let detail = format!("voters {voters}; learners {learners}");
-    let draft = Draft { verb: "member.configure", detail, ..Draft::default() };
+    let draft = AuditDraft { verb: "member.configure", detail, ..AuditDraft::default() };
     state.audit.append(at, CONTROL_PLANE, draft);
 }
 
@@ -165,7 +170,7 @@ pub(super) fn record_founding(state: &mut ClusterState, at: LogStamp) {
     if state.audit.count == 0 && !state.members.is_empty() {
         let standing =
             |wanted| state.members.iter().filter(move |(_, m)| m.standing == wanted).map(|(id, _)| id);
-        let (voters, learners) = (list(standing(Standing::Voter)), list(standing(Standing::Joining)));
+        let (voters, learners) = (list(standing(MemberState::Voter)), list(standing(MemberState::Joining)));
         record(state, at, voters, learners);
     }
 }

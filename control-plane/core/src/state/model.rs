@@ -58,7 +58,7 @@ pub struct ClusterState {
     pub audit: Audit,
     /// Decommissioned nodes, so that their former agents cannot return without approval.
     #[serde(default)]
-    pub gone: BTreeMap<NodeId, Gone>,
+    pub gone: BTreeMap<NodeId, NodeTombstone>,
     #[serde(default)]
     pub access: Access,
     /// The recorded level; see [`Self::level`].
@@ -81,7 +81,7 @@ pub struct Hold {
 
 /// A node that is being decommissioned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Leaving {
+pub struct Decommissioning {
     /// The grant under which its agent removes everything that kctl put there.
     pub grant: Grant,
     pub since: Timestamp,
@@ -93,7 +93,7 @@ pub struct Leaving {
 
 /// A node that was decommissioned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Gone {
+pub struct NodeTombstone {
     /// The agent's installation that may not return without approval.
     pub nonce: String,
     pub at: Timestamp,
@@ -217,7 +217,7 @@ pub struct Node {
     #[serde(default)]
     pub hold: Option<Hold>,
     #[serde(default)]
-    pub leaving: Option<Leaving>,
+    pub leaving: Option<Decommissioning>,
     /// Under this grant, the agent tries again to reach the desired state, whatever failed before.
     #[serde(default)]
     pub anew: Option<Grant>,
@@ -251,7 +251,7 @@ impl Node {
         self.leaving.as_ref().is_some_and(|leaving| leaving.keeps_plugins)
     }
 
-    /// The grant under which a leaving node removes everything. It is newer than [`Leaving::grant`] if a person made
+    /// The grant under which a leaving node removes everything. It is newer than [`Decommissioning::grant`] if a person made
     /// the node try again. `None` if the node is not leaving.
     pub fn leaves_under(&self) -> Option<Grant> {
         let leaving = self.leaving.as_ref()?;

@@ -17,7 +17,9 @@ use serde::{Deserialize, Serialize};
 
 use super::model::Target;
 
-pub use intervention::{Cause, Excuse, Hold, Intervention, Interventions, MAX_NOTES, Note, RequestKey};
+pub use intervention::{
+    Excuse, Intervention, InterventionNote, Interventions, MAX_NOTES, OperationPause, PauseCause, RequestKey,
+};
 pub use policy::{OnFailure, Policy, Preflight, TrafficCheck};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -353,7 +355,7 @@ impl Operation {
 
     /// Whether `steps` undo everything that nodes were dispatched for, and nothing else. The leader may have expanded
     /// them before more nodes were dispatched.
-    pub fn is_way_back(&self, steps: &[Step]) -> bool {
+    pub fn is_valid_rollback(&self, steps: &[Step]) -> bool {
         let named = |kind: StepKind| -> BTreeSet<_> {
             steps.iter().filter(|s| s.kind == kind).flat_map(|s| s.nodes.keys().cloned()).collect()
         };

@@ -250,10 +250,10 @@ pub(super) fn reroute(
     let operation = at_step(state, id, from)?;
 
     // Following a batch's rollback takes the path of an abort, which also works for removals and paused operations.
-    let former = batch::gone_back(state, operation).filter(|_| phase == Phase::RollingBack);
+    let former = batch::rolled_back_sibling(state, operation).filter(|_| phase == Phase::RollingBack);
     if let (Some(former), Some(error)) = (former, &error) {
         let aborted = former.interventions.aborted;
-        return intervene::call_off(state, at, id, from, error.clone(), aborted, steps);
+        return intervene::roll_back(state, at, id, from, error.clone(), aborted, steps);
     }
 
     let allowed = match (operation.kind, phase) {
@@ -263,7 +263,7 @@ pub(super) fn reroute(
         (OperationKind::Install | OperationKind::Upgrade, Phase::RollingBack) => {
             operation.phase == Phase::Progressing
                 && !operation.has_begun_to_attach()
-                && operation.is_way_back(&steps)
+                && operation.is_valid_rollback(&steps)
         }
         _ => false,
     };
@@ -271,7 +271,7 @@ pub(super) fn reroute(
         return Err(superseded(id, "it cannot continue with these steps"));
     }
     if phase == Phase::RollingBack {
-        batch::may_go_back(state, operation)?;
+        batch::check_may_roll_back(state, operation)?;
     }
 
     // The leader expanded the steps from an earlier state. Fit them to the group's current nodes.

@@ -6,10 +6,10 @@ use kctl_shared::codes::Code;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::Failure;
 
-use super::audit::{CONTROL_PLANE, Draft};
+use super::audit::{AuditDraft, CONTROL_PLANE};
 use super::command::LogStamp;
 use super::lifecycle;
-use super::members::{Member, MemberAddress, Standing};
+use super::members::{Member, MemberAddress, MemberState};
 use super::model::ClusterState;
 use super::operation::Phase;
 
@@ -34,11 +34,11 @@ pub fn restored(
 
     // Former members stay in the state as removed, so that their ids are not reused.
     for member in state.members.values_mut() {
-        member.standing = Standing::Removed;
+        member.standing = MemberState::Removed;
     }
     let founders = members
         .iter()
-        .map(|(id, address)| (*id, Member { address: address.clone(), standing: Standing::Voter }));
+        .map(|(id, address)| (*id, Member { address: address.clone(), standing: MemberState::Voter }));
     state.members.extend(founders);
 
     (state.epoch, state.generation) = (epoch, at.index);
@@ -52,10 +52,10 @@ pub fn restored(
         }
     }
 
-    let draft = Draft {
+    let draft = AuditDraft {
         verb: "cluster.restore",
         detail: format!("of epoch {former}, up to log index {backup}"),
-        ..Draft::default()
+        ..AuditDraft::default()
     };
     state.audit.append(at, CONTROL_PLANE, draft);
     live

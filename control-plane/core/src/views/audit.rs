@@ -2,9 +2,9 @@
 
 use kctl_shared::proto::v1::{AuditRecord, AuditRequest, AuditResponse};
 
-use super::Sources;
+use super::ViewSources;
 
-impl Sources<'_> {
+impl ViewSources<'_> {
     /// Records that match the request, oldest first.
     pub fn audit(&self, asked: &AuditRequest) -> AuditResponse {
         let audit = &self.state.audit;

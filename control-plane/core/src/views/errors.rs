@@ -8,7 +8,7 @@ use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::LuaError;
 
-use super::Sources;
+use super::ViewSources;
 use crate::rollout::traffic::{self, THROWS, summary};
 use crate::state::model::{Group, Target};
 use crate::state::operation::{OperationKind, Phase};
@@ -18,7 +18,7 @@ const MARGIN_MS: u64 = 3_000;
 /// Agents report errors that go on more often than this many milliseconds.
 const REPORTED_MS: u64 = 8_000;
 
-impl Sources<'_> {
+impl ViewSources<'_> {
     /// Adds the errors of the releases that the node runs to its view.
     pub(super) fn add_errors(&self, group: &GroupName, status: &NodeStatus, view: &mut v1::NodeView) {
         let unreadable = status.traffic.as_ref().and_then(|traffic| traffic.unreadable.as_ref());

@@ -4,10 +4,10 @@ use kctl_shared::name::{GroupName, PluginName};
 use kctl_shared::proto::v1;
 use kctl_shared::time::Timestamp;
 
-use super::Sources;
+use super::ViewSources;
 use crate::state::history::Revision;
 
-impl Sources<'_> {
+impl ViewSources<'_> {
     /// Revisions of the plugin, oldest first.
     pub fn history(&self, group: &GroupName, plugin: &PluginName) -> Vec<v1::RevisionView> {
         let revisions = self.state.groups.get(group).and_then(|g| g.history.get(plugin));

@@ -7,13 +7,13 @@ use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::Condition;
 use kctl_shared::spec::{KongState, NodeStatus, Stage};
 
-use super::Sources;
+use super::ViewSources;
 
 /// Names of the plugins in use, by database.
-pub type Used<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+pub type PluginsInUse<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-pub fn by_database<'a>(s: &Sources<'a>) -> Used<'a> {
-    let mut used = Used::new();
+pub fn by_database<'a>(s: &ViewSources<'a>) -> PluginsInUse<'a> {
+    let mut used = PluginsInUse::new();
     for report in s.fleet.reports.values() {
         let kong = &report.status.kong;
         if !kong.in_use.is_empty() && !kong.datastore.is_empty() {
@@ -24,7 +24,7 @@ pub fn by_database<'a>(s: &Sources<'a>) -> Used<'a> {
 }
 
 /// The condition that the node's agent would report if it had an Admin API to ask.
-pub fn missing(used: &Used<'_>, status: &NodeStatus) -> Option<Condition> {
+pub fn missing(used: &PluginsInUse<'_>, status: &NodeStatus) -> Option<Condition> {
     let kong = &status.kong;
     let blind = kong.state == KongState::Running && !kong.has_admin_api;
     let used = used.get(kong.datastore.as_str()).filter(|_| blind)?;

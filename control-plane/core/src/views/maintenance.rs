@@ -6,8 +6,8 @@ use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1;
 use kctl_shared::time::Timestamp;
 
-use super::Sources;
-use crate::rollout::fleet::{Fleet, Liveness, Refused, Why};
+use super::ViewSources;
+use crate::rollout::fleet::{Fleet, Liveness, RejectReason, RejectedAgent};
 use crate::rollout::{configs, limits};
 use crate::state::model::{ClusterState, Hold, Node};
 use crate::state::{leftovers, window};
@@ -17,16 +17,16 @@ fn hold(hold: &Hold) -> v1::HoldView {
 }
 
 /// The state shown for a node whose agent is rejected.
-pub(super) fn refused(why: Why) -> NodeState {
-    if why == Why::RolledBack { NodeState::Quarantined } else { NodeState::Refused }
+pub(super) fn refused(why: RejectReason) -> NodeState {
+    if why == RejectReason::RolledBack { NodeState::Quarantined } else { NodeState::Refused }
 }
 
-pub(super) fn why_refused(id: &NodeId, refused: &Refused) -> v1::Condition {
+pub(super) fn why_refused(id: &NodeId, refused: &RejectedAgent) -> v1::Condition {
     let what = match refused.why {
-        Why::Epoch => format!("its agent belongs to another cluster, of epoch {}", refused.epoch),
-        Why::Installation => "the node is registered with another installation of its agent".into(),
-        Why::Decommissioned => "the node was decommissioned".into(),
-        Why::RolledBack => {
+        RejectReason::Epoch => format!("its agent belongs to another cluster, of epoch {}", refused.epoch),
+        RejectReason::Installation => "the node is registered with another installation of its agent".into(),
+        RejectReason::Decommissioned => "the node was decommissioned".into(),
+        RejectReason::RolledBack => {
             "its agent's state is older than what the node was verified with: an old copy was restored".into()
         }
     };
@@ -95,7 +95,7 @@ pub(super) fn left_over(state: &ClusterState, id: &NodeId, fleet: &Fleet) -> Vec
     left.chain(referring).collect()
 }
 
-impl Sources<'_> {
+impl ViewSources<'_> {
     pub fn groups(&self) -> Vec<v1::GroupView> {
         self.state.groups.keys().filter_map(|name| self.group(name)).collect()
     }

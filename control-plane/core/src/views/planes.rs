@@ -7,12 +7,12 @@ use kctl_shared::name::NodeId;
 use kctl_shared::proto::v1::Condition;
 use kctl_shared::spec::{KongFacts, KongState, LostPlane};
 
-use super::Sources;
+use super::ViewSources;
 use crate::rollout::fleet::Liveness;
 
 /// The conditions by node. A data plane without an agent is shown at its control plane.
-pub(super) fn lost<'a>(sources: &Sources<'a>) -> BTreeMap<&'a NodeId, Vec<Condition>> {
-    let Sources { state, fleet, now, .. } = *sources;
+pub(super) fn lost<'a>(sources: &ViewSources<'a>) -> BTreeMap<&'a NodeId, Vec<Condition>> {
+    let ViewSources { state, fleet, now, .. } = *sources;
     let kongs = || state.nodes.keys().filter_map(|node| Some((node, &fleet.status(node)?.kong)));
     let runs = |(node, kong): &(&NodeId, &KongFacts)| {
         kong.state == KongState::Running && fleet.liveness(node, now) == Liveness::Live

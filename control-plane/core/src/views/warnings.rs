@@ -5,12 +5,12 @@ use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
 
-use super::Sources;
+use super::ViewSources;
 use crate::rollout::clones;
 use crate::rollout::fleet::Liveness;
 use crate::state::operation::{Operation, OperationKind};
 
-impl Sources<'_> {
+impl ViewSources<'_> {
     /// A sentence about the nodes that the operation will wait for, one for each clone, and one if traffic cannot be checked.
     pub fn warnings(&self, operation: &Operation) -> Vec<String> {
         let mut nodes = operation.nodes();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_core::desired::node_spec;
 use kctl_core::rollout::configs::waiting;
 use kctl_core::rollout::detach::LEASE_MS;
-use kctl_core::rollout::fleet::{Fleet, Report};
+use kctl_core::rollout::fleet::{AgentReport, Fleet};
 use kctl_core::rollout::plan;
 use kctl_core::state::command::{Event, Rejection};
 use kctl_core::state::configs::ConfigRevision;
@@ -14,7 +14,7 @@ use kctl_core::state::model::NodeFacts;
 use kctl_core::state::operation::RequestKey;
 use kctl_core::state::{ClusterState, Command, LogStamp, apply, restored};
 use kctl_shared::codes::Code;
-use kctl_shared::configs::{ConfigReport, ConfigTask, Healed};
+use kctl_shared::configs::{ConfigReport, ConfigTask, HealReport};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Failure, KongState, LatePlane};
@@ -78,7 +78,7 @@ impl Group {
     }
 
     fn hear(&mut self, n: usize, configs: Option<ConfigReport>) {
-        let mut report = Report { boot: 1, last_seen: self.now, ..Report::default() };
+        let mut report = AgentReport { boot: 1, last_seen: self.now, ..AgentReport::default() };
         report.lease_until = self.now.plus_ms(LEASE_MS);
         report.status.configures = true;
         report.status.configs = configs;
@@ -159,7 +159,7 @@ fn what_an_agent_restored_is_recorded_once() {
     group.decide();
     group.finish(0, BTreeMap::new());
     group.decide();
-    let healed = |at| Some(Healed { at: Timestamp(at), what: vec!["cors differs".into()] });
+    let healed = |at| Some(HealReport { at: Timestamp(at), what: vec!["cors differs".into()] });
     for (at, records) in [(5, 1), (5, 0), (6, 1)] {
         let report =
             ConfigReport { scans: 1, healed: healed(at), ..ConfigReport::of(&group.task(0).unwrap()) };

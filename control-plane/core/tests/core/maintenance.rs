@@ -1,7 +1,7 @@
 //! Holds, windows, decommissioning and readmission of nodes while operations run.
 
 use kctl_core::desired::node_spec;
-use kctl_core::rollout::fleet::{Why, stranger};
+use kctl_core::rollout::fleet::{RejectReason, stranger};
 use kctl_core::state::Command;
 use kctl_core::state::maintenance::{GroupChange, NodeChange, is_behind};
 use kctl_core::state::model::Node;
@@ -430,7 +430,7 @@ fn an_agent_with_an_older_generation_than_it_reported_needs_approval() {
         stranger(&w.state, &node(0), &record.nonce, record.boot + 1, follows, heard, false)
     };
     assert_eq!(why(&world, heard), None);
-    assert_eq!(why(&world, heard - 1), Some(Why::RolledBack));
+    assert_eq!(why(&world, heard - 1), Some(RejectReason::RolledBack));
     let change = NodeChange::Readmit { nonce: record.nonce.clone(), boot: record.boot, since: None };
     world.change_node(&node(0), change).unwrap();
     assert_eq!(why(&world, heard - 1), None, "earlier reports do not count after the approval");

@@ -36,7 +36,7 @@ enum Way {
     Upgrade,
     Remove,
     /// A removal that is aborted after nodes have dropped the plugin.
-    CalledOff,
+    AbortedRemoval,
 }
 
 fn world(way: Way, on_failure: OnFailure, twice: bool) -> World {
@@ -56,7 +56,7 @@ fn begin(world: &mut World, way: Way) {
         Way::Install => world.install("1.0.0"),
         Way::Upgrade => world.install("2.0.0"),
         Way::Remove => world.remove(),
-        Way::CalledOff => {
+        Way::AbortedRemoval => {
             world.remove();
             world.run_until_disabling();
             world.abort().unwrap();
@@ -68,7 +68,7 @@ fn begin(world: &mut World, way: Way) {
 fn is_as_before(world: &World, way: Way) {
     match way {
         Way::Install => world.assert_gone(),
-        Way::Upgrade | Way::Remove | Way::CalledOff => world.assert_everywhere("1.0.0"),
+        Way::Upgrade | Way::Remove | Way::AbortedRemoval => world.assert_everywhere("1.0.0"),
     }
 }
 
@@ -77,7 +77,7 @@ fn is_done(world: &World, way: Way) {
         Way::Install => world.assert_everywhere("1.0.0"),
         Way::Upgrade => world.assert_everywhere("2.0.0"),
         Way::Remove => world.assert_gone(),
-        Way::CalledOff => {
+        Way::AbortedRemoval => {
             world.assert_everywhere("1.0.0");
             world.assert_attached();
         }
@@ -102,8 +102,8 @@ const TABLE: &[(Way, &[StepKind], Phase)] = &[
     (Way::Remove, &[StepKind::Disable], Phase::Succeeded),
     (Way::Remove, &[StepKind::Purge], Phase::Succeeded),
     (Way::Remove, &[StepKind::Disable, StepKind::Purge], Phase::Succeeded),
-    (Way::CalledOff, &[StepKind::Restore], Phase::Compensated),
-    (Way::CalledOff, &[StepKind::Restore, StepKind::Restore], Phase::Compensated),
+    (Way::AbortedRemoval, &[StepKind::Restore], Phase::Compensated),
+    (Way::AbortedRemoval, &[StepKind::Restore, StepKind::Restore], Phase::Compensated),
 ];
 
 #[test]
@@ -146,11 +146,11 @@ fn a_retry_succeeds_after_one_failure() {
 
 #[test]
 fn operations_end_the_same_if_everything_happens_twice() {
-    for way in [Way::Install, Way::Upgrade, Way::Remove, Way::CalledOff] {
+    for way in [Way::Install, Way::Upgrade, Way::Remove, Way::AbortedRemoval] {
         let mut world = world(way, OnFailure::Rollback, true);
         begin(&mut world, way);
         world.heal();
-        let phase = if matches!(way, Way::CalledOff) { Phase::Compensated } else { Phase::Succeeded };
+        let phase = if matches!(way, Way::AbortedRemoval) { Phase::Compensated } else { Phase::Succeeded };
         assert_eq!(world.phase(), phase, "{way:?}");
         is_done(&world, way);
     }
@@ -159,7 +159,7 @@ fn operations_end_the_same_if_everything_happens_twice() {
 /// The applier does the detach and attach steps. They fail only if the applier becomes unreachable.
 #[test]
 fn an_unreachable_applier_is_replaced() {
-    for way in [Way::Remove, Way::CalledOff] {
+    for way in [Way::Remove, Way::AbortedRemoval] {
         let mut world = world(way, OnFailure::Rollback, false);
         begin(&mut world, way);
         world.run(3);

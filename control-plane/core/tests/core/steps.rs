@@ -103,13 +103,13 @@ fn after_disable_the_removal_can_continue() {
 #[test]
 fn a_hold_after_a_step_that_the_policy_does_not_name_is_rejected() {
     use kctl_core::state::Command;
-    use kctl_core::state::operation::Cause;
+    use kctl_core::state::operation::PauseCause;
     let mut world = World::new(1, NODES);
     world.install("1.0.0");
     world.heal();
     world.remove();
     let (operation, from) = (world.operation().id.clone(), world.operation().cursor);
-    let hold = Command::Hold { operation, from, cause: Cause::Step(StepKind::Detach) };
+    let hold = Command::Hold { operation, from, cause: PauseCause::Step(StepKind::Detach) };
     assert_eq!(world.try_propose(hold).unwrap_err(), "SUPERSEDED");
 }
 

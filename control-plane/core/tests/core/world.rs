@@ -11,14 +11,14 @@ use kctl_core::state::maintenance::{GroupChange, NodeChange};
 use kctl_core::state::model::{NodeFacts, Release, Target};
 use kctl_core::state::operation::{Operation, OperationKind, Phase, Policy, Step, StepKind, StepPhase};
 use kctl_core::state::{ClusterState, Command, LogStamp, apply, invariants, no_conflict};
-use kctl_core::views::Sources;
+use kctl_core::views::ViewSources;
 use kctl_shared::audit::verify;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::served::{Answers, Served};
+use kctl_shared::served::{ReloadCounts, ResponseCounts};
 use kctl_shared::spec::{
     Entity, EntityReport, Failure, Grant, KongFacts, KongState, NodeSpec, NodeStatus, PluginStatus,
     ReleaseRef, Stage,
@@ -43,7 +43,7 @@ struct Agent {
     unready: bool,
     /// The grant of the latest reload, and the answers of its Kong before and since.
     reloaded: Option<Grant>,
-    answers: Option<(Answers, Answers)>,
+    answers: Option<(ResponseCounts, ResponseCounts)>,
     watch: Watch,
     /// The node has lost the plugin, and does not load it again until it gets another grant.
     lost: bool,
@@ -444,7 +444,7 @@ impl World {
     /// The conditions of all nodes: node and code.
     pub fn conditions(&self) -> BTreeSet<(String, String)> {
         let report = Default::default();
-        let sources = Sources { state: &self.state, fleet: &self.fleet, report: &report, now: self.now };
+        let sources = ViewSources { state: &self.state, fleet: &self.fleet, report: &report, now: self.now };
         let views = sources.node_ids().into_iter().map(|id| sources.node(&id));
         views.flat_map(|view| view.conditions.into_iter().map(move |c| (view.id.clone(), c.code))).collect()
     }
@@ -547,7 +547,7 @@ impl World {
 
     /// Sets the answers and 5xx that the node's Kong counted before and since its last reload.
     pub fn answers(&mut self, n: usize, before: (u64, u64), since: (u64, u64)) {
-        let [before, since] = [before, since].map(|(all, failed)| Answers { all, failed });
+        let [before, since] = [before, since].map(|(all, failed)| ResponseCounts { all, failed });
         self.agent(n).answers = Some((before, since));
     }
 
@@ -906,7 +906,7 @@ impl Agent {
                 ..KongFacts::default()
             },
             task: self.task.clone(),
-            served: self.answers.map(|(before, since)| Served {
+            served: self.answers.map(|(before, since)| ReloadCounts {
                 grants: self.reloaded.into_iter().collect(),
                 before,
                 before_ms: 60_000,

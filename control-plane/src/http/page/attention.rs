@@ -4,7 +4,7 @@ use askama::Template;
 use kctl_shared::attention::names;
 use kctl_shared::proto::v1::{AttentionView, StatusView};
 
-use super::word::{Tone, Word};
+use super::word::{StateBadge, Tone};
 
 #[derive(Debug, Template)]
 #[template(path = "attention.html")]
@@ -15,7 +15,7 @@ pub(super) struct Attention<'a> {
 #[derive(Debug)]
 struct Row<'a> {
     item: &'a AttentionView,
-    word: Word<'a>,
+    word: StateBadge<'a>,
     nodes: String,
 }
 
@@ -23,7 +23,7 @@ impl<'a> Attention<'a> {
     pub fn new(view: &'a StatusView) -> Self {
         let row = |item: &'a AttentionView| {
             let (tone, symbol) = mood(item);
-            Row { item, word: Word { tone, symbol, text: &item.severity }, nodes: names(&item.nodes) }
+            Row { item, word: StateBadge { tone, symbol, text: &item.severity }, nodes: names(&item.nodes) }
         };
         Self { rows: view.attention.iter().map(row).collect() }
     }

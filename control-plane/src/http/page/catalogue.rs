@@ -1,10 +1,10 @@
 //! Installed plugins with their progress, and plugins that were put on nodes without kctl.
 
 use askama::Template;
-use kctl_shared::attention::{self, ByHand};
+use kctl_shared::attention::{self, UnmanagedPlugin};
 use kctl_shared::proto::v1::{PluginView, StatusView};
 
-use super::word::Word;
+use super::word::StateBadge;
 
 /// Characters of a digest that are shown, enough to tell releases apart. The tooltip and the API have all of it.
 const DIGEST_CHARS: usize = 12;
@@ -13,13 +13,13 @@ const DIGEST_CHARS: usize = 12;
 #[template(path = "catalogue.html")]
 pub(super) struct Catalogue<'a> {
     rows: Vec<Row<'a>>,
-    by_hand: Vec<ByHand<'a>>,
+    by_hand: Vec<UnmanagedPlugin<'a>>,
 }
 
 #[derive(Debug)]
 struct Row<'a> {
     plugin: &'a PluginView,
-    stage: Word<'a>,
+    stage: StateBadge<'a>,
     digest: &'a str,
 }
 
@@ -29,7 +29,7 @@ impl<'a> Catalogue<'a> {
             let digest = plugin.digest.strip_prefix("sha256:").unwrap_or(&plugin.digest);
             Row {
                 plugin,
-                stage: Word::new(&plugin.stage),
+                stage: StateBadge::new(&plugin.stage),
                 digest: digest.get(..DIGEST_CHARS).unwrap_or(digest),
             }
         };

@@ -7,7 +7,7 @@ use kctl_shared::attention::would_restart;
 use kctl_shared::proto::v1::{NodePluginView, NodeView, PluginView, StatusView};
 
 use super::moment::Moment;
-use super::word::Word;
+use super::word::StateBadge;
 
 #[derive(Debug, Template)]
 #[template(path = "matrix.html")]
@@ -32,16 +32,16 @@ struct Group<'a> {
 #[derive(Debug)]
 struct Row<'a> {
     node: &'a NodeView,
-    agent: Word<'a>,
+    agent: StateBadge<'a>,
     /// Set if the agent is not connected.
     last_seen: Option<Moment>,
-    kong: Word<'a>,
+    kong: StateBadge<'a>,
     cells: Vec<Cell<'a>>,
 }
 
 #[derive(Debug)]
 struct Cell<'a> {
-    word: Word<'a>,
+    word: StateBadge<'a>,
     /// `None` if the plugin was never on the node.
     plugin: Option<&'a NodePluginView>,
 }
@@ -76,13 +76,13 @@ impl<'a> Row<'a> {
         };
         let cells = names.iter().map(|name| {
             let plugin = node.plugins.iter().find(|p| p.name == *name);
-            Cell { word: Word::new(plugin.map_or("absent", |p| &p.state)), plugin }
+            Cell { word: StateBadge::new(plugin.map_or("absent", |p| &p.state)), plugin }
         });
         Self {
             node,
-            agent: Word::new(&node.state),
+            agent: StateBadge::new(&node.state),
             last_seen: node.last_seen.as_ref().and_then(|t| Moment::new((t.seconds, t.nanos))),
-            kong: Word::new(kong),
+            kong: StateBadge::new(kong),
             cells: cells.collect(),
         }
     }

@@ -5,7 +5,7 @@ use kctl_shared::proto::v1::{NodeStepView, OperationView, StepView, WaitingOn};
 
 use super::moment::{Moment, Stamp, span};
 use super::summary::what;
-use super::word::{Tone, Word};
+use super::word::{StateBadge, Tone};
 use crate::http::session::Viewer;
 
 #[derive(Debug, Template)]
@@ -13,7 +13,7 @@ use crate::http::session::Viewer;
 pub(super) struct OperationCard<'a> {
     operation: &'a OperationView,
     title: String,
-    phase: Word<'a>,
+    phase: StateBadge<'a>,
     created: Option<Moment>,
     /// How long it took; empty while it runs.
     took: String,
@@ -37,7 +37,7 @@ struct Wait<'a> {
 #[derive(Debug)]
 struct Step<'a> {
     step: &'a StepView,
-    phase: Word<'a>,
+    phase: StateBadge<'a>,
     nodes: Vec<Node<'a>>,
     verified: usize,
     /// Includes nodes whose details were dropped.
@@ -50,7 +50,7 @@ struct Step<'a> {
 #[derive(Debug)]
 struct Node<'a> {
     node: &'a NodeStepView,
-    word: Word<'a>,
+    word: StateBadge<'a>,
     took: String,
 }
 
@@ -81,7 +81,7 @@ impl<'a> OperationCard<'a> {
         Self {
             operation,
             title: what(operation),
-            phase: Word::new(&operation.phase),
+            phase: StateBadge::new(&operation.phase),
             created: stamp!(operation.created_at).and_then(Moment::new),
             took: took(stamp!(operation.created_at), stamp!(operation.finished_at)),
             ended: operation.finished_at.is_some(),
@@ -99,7 +99,7 @@ impl<'a> Step<'a> {
     fn new(step: &'a StepView) -> Self {
         let nodes: Vec<_> = step.nodes.iter().map(Node::new).collect();
         Self {
-            phase: Word::new(&step.phase),
+            phase: StateBadge::new(&step.phase),
             verified: nodes.iter().filter(|n| n.node.status == "verified").count()
                 + if step.phase == "Done" { step.forgotten as usize } else { 0 },
             total: nodes.len() + step.forgotten as usize,
@@ -114,7 +114,7 @@ impl<'a> Step<'a> {
 impl<'a> Node<'a> {
     fn new(node: &'a NodeStepView) -> Self {
         Self {
-            word: Word::new(&node.status),
+            word: StateBadge::new(&node.status),
             took: took(stamp!(node.started_at), stamp!(node.finished_at)),
             node,
         }

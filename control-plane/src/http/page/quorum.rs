@@ -3,12 +3,12 @@
 use askama::Template;
 use kctl_shared::proto::v1::{ClusterView, MemberView};
 
-use super::word::{Tone, Word};
+use super::word::{StateBadge, Tone};
 
 #[derive(Debug, Template)]
 #[template(path = "quorum.html")]
 pub(super) struct Quorum<'a> {
-    verdict: Word<'static>,
+    verdict: StateBadge<'static>,
     explanation: String,
     term: u64,
     members: Vec<Row<'a>>,
@@ -17,7 +17,7 @@ pub(super) struct Quorum<'a> {
 #[derive(Debug)]
 struct Row<'a> {
     member: &'a MemberView,
-    state: Word<'a>,
+    state: StateBadge<'a>,
     /// Address of the member's dashboard, if it is an http or https URL.
     link: Option<&'a str>,
     answers: bool,
@@ -32,20 +32,20 @@ impl<'a> Quorum<'a> {
             voters.clone().filter(|m| m.state == "unreachable").map(|m| m.id.to_string()).collect();
         let (verdict, explanation) = match cluster.and_then(|c| c.leader) {
             None => (
-                Word { tone: Tone::Bad, symbol: "✖", text: "no leader" },
+                StateBadge { tone: Tone::Bad, symbol: "✖", text: "no leader" },
                 "The cluster accepts no changes until a majority of the voting members elects a leader. \
                  Kong nodes keep running unchanged."
                     .into(),
             ),
             Some(leader) if missing.is_empty() => (
-                Word { tone: Tone::Good, symbol: "✔", text: "quorum" },
+                StateBadge { tone: Tone::Good, symbol: "✔", text: "quorum" },
                 format!(
                     "Member {leader} leads; a change needs {needed} of {} voting members.",
                     voters.count()
                 ),
             ),
             Some(leader) => (
-                Word { tone: Tone::Warn, symbol: "▲", text: "quorum, members unreachable" },
+                StateBadge { tone: Tone::Warn, symbol: "▲", text: "quorum, members unreachable" },
                 format!(
                     "Member {leader} leads and cannot reach member {}; a change needs {needed} of {} voting members.",
                     missing.join(", "),
@@ -55,7 +55,7 @@ impl<'a> Quorum<'a> {
         };
         let rows = members.iter().map(|member| Row {
             member,
-            state: Word::new(&member.state),
+            state: StateBadge::new(&member.state),
             link: (member.http.starts_with("http://") || member.http.starts_with("https://"))
                 .then_some(member.http.as_str()),
             answers: member.id == answering,

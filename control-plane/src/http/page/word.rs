@@ -5,13 +5,13 @@ pub(super) use kctl_shared::word::Tone;
 
 #[derive(Clone, Copy, Debug, Template)]
 #[template(path = "word.html")]
-pub(super) struct Word<'a> {
+pub(super) struct StateBadge<'a> {
     pub tone: Tone,
     pub symbol: &'static str,
     pub text: &'a str,
 }
 
-impl<'a> Word<'a> {
+impl<'a> StateBadge<'a> {
     pub fn new(text: &'a str) -> Self {
         let (tone, symbol) = kctl_shared::word::mark(text);
         Self { tone, symbol, text }

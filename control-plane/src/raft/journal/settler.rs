@@ -6,15 +6,15 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
-use super::super::disk::{Change, Disk as _, SledDisk};
+use super::super::disk::{Disk as _, DiskWrite, SledDisk};
 
-pub(super) struct Settler {
+pub(super) struct Checkpointer {
     inner: Mutex<Inner>,
 }
 
 struct Inner {
     /// `None` once no more halves will follow.
-    halves: Option<Sender<Vec<Change>>>,
+    halves: Option<Sender<Vec<DiskWrite>>>,
     outcomes: Receiver<io::Result<()>>,
     is_busy: bool,
     thread: Option<JoinHandle<()>>,
@@ -24,11 +24,11 @@ fn ended() -> io::Error {
     io::Error::other("sled did not store the content of the journal")
 }
 
-impl Settler {
+impl Checkpointer {
     /// # Errors
     /// If the system cannot create a thread.
     pub fn start(sled: Arc<SledDisk>) -> io::Result<Self> {
-        let (halves, work) = channel::<Vec<Change>>();
+        let (halves, work) = channel::<Vec<DiskWrite>>();
         let (done, outcomes) = channel();
         let thread = std::thread::Builder::new().name("raft-journal".into()).spawn(move || {
             let settled = work.into_iter().map(|changes| sled.write(changes));
@@ -42,7 +42,7 @@ impl Settler {
     ///
     /// # Errors
     /// If the thread has ended.
-    pub fn begin(&self, changes: Vec<Change>) -> io::Result<()> {
+    pub fn begin(&self, changes: Vec<DiskWrite>) -> io::Result<()> {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.halves.as_ref().ok_or_else(ended)?.send(changes).map_err(|_| ended())?;
         inner.is_busy = true;
@@ -62,7 +62,7 @@ impl Settler {
     }
 }
 
-impl Drop for Settler {
+impl Drop for Checkpointer {
     fn drop(&mut self) {
         // The journal still has everything that sled did not store. Wait anyway: the next one to open the store needs
         // it released.

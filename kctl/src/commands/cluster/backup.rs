@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 
-use kctl_control_plane::backup::{Manifest, read, restore::Wish, restore::restore as make};
+use kctl_control_plane::backup::{Manifest, read, restore::RestoreOptions, restore::restore as make};
 use kctl_control_plane::config::Config;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -13,13 +13,13 @@ use serde::Serialize;
 
 use crate::cli::RestoreArgs;
 use crate::client;
-use crate::commands::Verb;
+use crate::commands::CommandContext;
 use crate::fail::Outcome;
 use crate::output::Printer;
 
 /// A backup in `-o json`: `{"file","bytes","manifest":{…}}`.
 #[derive(Serialize)]
-struct Told<'a> {
+struct BackupOutput<'a> {
     file: String,
     bytes: u64,
     manifest: &'a Manifest,
@@ -31,7 +31,7 @@ fn not_written(path: &Path, e: impl std::fmt::Display) -> Fault {
 }
 
 /// Writes the backup to a temporary file, verifies it, then renames it. So a file at `path` is always complete.
-pub async fn write(verb: &Verb, path: &Path, force: bool) -> Outcome {
+pub async fn write(verb: &CommandContext, path: &Path, force: bool) -> Outcome {
     if path.exists() && !force {
         return Err(Fault::new(Code::BACKUP_EXISTS, format!("{} already exists", path.display()))
             .hint("choose another name, or add --force to replace it")
@@ -65,7 +65,7 @@ pub fn inspect(printer: &Printer, path: &Path) -> Outcome {
 
 fn tell(printer: &Printer, path: &Path, manifest: &Manifest) -> Outcome {
     let bytes = std::fs::metadata(path)?.len();
-    let told = Told { file: path.display().to_string(), bytes, manifest };
+    let told = BackupOutput { file: path.display().to_string(), bytes, manifest };
     printer.one(&told, &format!("backup/{}", path.display()), || {
         let m = manifest;
         let mut out = format!(
@@ -90,7 +90,7 @@ fn tell(printer: &Printer, path: &Path, manifest: &Manifest) -> Outcome {
 
 pub fn restore(printer: &Printer, args: &RestoreArgs) -> Outcome {
     let config = Config::load(&args.config)?;
-    let wish = Wish {
+    let wish = RestoreOptions {
         id: config.id,
         data_dir: args.data_dir.clone().unwrap_or_else(|| config.data_dir.clone()),
         members: config.members()?,

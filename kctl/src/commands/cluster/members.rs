@@ -10,13 +10,13 @@ use tokio::time::Instant;
 
 use crate::cli::MemberArgs;
 use crate::client;
-use crate::commands::{Verb, consent, read};
-use crate::fail::{Fail, Outcome};
+use crate::commands::{CommandContext, consent, read};
+use crate::fail::{CliError, Outcome};
 
 const LOOK: Duration = Duration::from_millis(250);
 
 /// The cluster as the leader sees it; only the leader knows how far the other members are.
-async fn cluster(verb: &Verb) -> Outcome<ClusterView> {
+async fn cluster(verb: &CommandContext) -> Outcome<ClusterView> {
     let status =
         verb.client
             .call(|channel| async move {
@@ -26,12 +26,12 @@ async fn cluster(verb: &Verb) -> Outcome<ClusterView> {
     Ok(status.cluster.unwrap_or_default())
 }
 
-pub async fn list(verb: &Verb) -> Outcome {
+pub async fn list(verb: &CommandContext) -> Outcome {
     let view = cluster(verb).await?;
     verb.printer.many(&view.members, |m| format!("member/{}", m.id), |_| read::member_table(&view))
 }
 
-pub async fn join(verb: &Verb, address: String, args: MemberArgs) -> Outcome {
+pub async fn join(verb: &CommandContext, address: String, args: MemberArgs) -> Outcome {
     let request = JoinRequest { address, reason: args.reason.clone(), dry_run: args.dry_run };
     let change = verb
         .client
@@ -49,7 +49,7 @@ pub async fn join(verb: &Verb, address: String, args: MemberArgs) -> Outcome {
     settle(verb, &change, &args, votes, waits, "is a voter").await
 }
 
-pub async fn remove(verb: &Verb, id: u64, args: MemberArgs, yes: bool) -> Outcome {
+pub async fn remove(verb: &CommandContext, id: u64, args: MemberArgs, yes: bool) -> Outcome {
     if !yes && !args.dry_run {
         consent::can_ask("removing a member")?;
         eprintln!("Member {id} will be removed from the control plane. Its id cannot be used again.");
@@ -69,7 +69,7 @@ pub async fn remove(verb: &Verb, id: u64, args: MemberArgs, yes: bool) -> Outcom
 
 /// Waits until the change has taken effect, and prints its progress.
 async fn settle(
-    verb: &Verb,
+    verb: &CommandContext,
     change: &MemberChange,
     args: &MemberArgs,
     is_so: impl Fn(Option<&MemberView>) -> bool,
@@ -103,14 +103,14 @@ async fn settle(
         }
         if Instant::now() > deadline {
             eprintln!("  still in progress; check again: kctl cluster members");
-            return Err(Fail::Unfinished);
+            return Err(CliError::Unfinished);
         }
         tokio::time::sleep(LOOK).await;
     }
     verb.printer.one(change, &name, || format!("✔ member {id} {done}\n"))
 }
 
-pub async fn transfer(verb: &Verb, id: Option<u64>) -> Outcome {
+pub async fn transfer(verb: &CommandContext, id: Option<u64>) -> Outcome {
     let now = verb
         .client
         .call(|channel| async move {

@@ -9,7 +9,7 @@ use kctl_shared::fault::Fault;
 
 use super::fault;
 use crate::cli::ConfFileArgs;
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 
 const CUSTOM: &str = "custom_plugins";
 
@@ -36,7 +36,7 @@ pub fn refuse(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> Outcome {
     }
     match old_list(text, key).filter(|_| args.kong.is_none()) {
         None => Ok(()),
-        Some(names) => Err(Fail::usage(
+        Some(names) => Err(CliError::usage(
             Code::KONG_VERSION_NEEDED,
             format!("{path} lists plugins in `{CUSTOM}`, which Kong reads only before 1.0"),
             format!(

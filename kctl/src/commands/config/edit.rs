@@ -8,10 +8,10 @@ use serde_json::{Map, Value};
 use super::change;
 use super::show::{configs, is_meant, not_found};
 use crate::cli::{ConfigIdsArgs, ConfigSetArgs, ScopeArgs};
-use crate::commands::Verb;
-use crate::fail::{Fail, Outcome};
+use crate::commands::CommandContext;
+use crate::fail::{CliError, Outcome};
 
-pub async fn set(verb: &Verb, args: ConfigSetArgs) -> Outcome {
+pub async fn set(verb: &CommandContext, args: ConfigSetArgs) -> Outcome {
     let ScopeArgs { service, route, consumer, consumer_group } = args.scope;
     let text = Option::unwrap_or_default;
     let new = PluginConfig {
@@ -41,7 +41,7 @@ pub async fn set(verb: &Verb, args: ConfigSetArgs) -> Outcome {
         let value = serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
         insert(&mut values, path, value).map_err(|part| {
             let message = format!("{path}: {part} is not a record, so it has no fields");
-            Fail::usage(Code::CONFIG_FIELD_INVALID, message, "see kctl config get")
+            CliError::usage(Code::CONFIG_FIELD_INVALID, message, "see kctl config get")
         })?;
     }
     config.config = values.to_string();
@@ -67,7 +67,7 @@ fn insert<'a>(values: &mut Value, path: &'a str, new: Value) -> Result<(), &'a s
 }
 
 /// The configurations that the user names.
-async fn named(verb: &Verb, args: &ConfigIdsArgs) -> Outcome<Vec<ConfigView>> {
+async fn named(verb: &CommandContext, args: &ConfigIdsArgs) -> Outcome<Vec<ConfigView>> {
     let found = configs(verb, &args.group.group, false, None).await?;
     let mut named = Vec::new();
     for word in args.ids.iter().map(|word| word.strip_prefix("config/").unwrap_or(word)) {
@@ -80,7 +80,7 @@ async fn named(verb: &Verb, args: &ConfigIdsArgs) -> Outcome<Vec<ConfigView>> {
     Ok(named)
 }
 
-pub async fn delete(verb: &Verb, args: ConfigIdsArgs) -> Outcome {
+pub async fn delete(verb: &CommandContext, args: ConfigIdsArgs) -> Outcome {
     let named = named(verb, &args).await?;
     if let Some(foreign) = named.iter().find(|view| !view.managed) {
         let id = foreign.config.as_ref().map(|c| c.id.as_str()).unwrap_or_default();
@@ -98,7 +98,7 @@ pub async fn delete(verb: &Verb, args: ConfigIdsArgs) -> Outcome {
     change(verb, request, None, &args.flow, None).await
 }
 
-pub async fn adopt(verb: &Verb, args: ConfigIdsArgs) -> Outcome {
+pub async fn adopt(verb: &CommandContext, args: ConfigIdsArgs) -> Outcome {
     let named = named(verb, &args).await?;
     let configs = named.into_iter().filter_map(|view| view.config).collect();
     let request =

@@ -6,35 +6,35 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use kctl_control_plane::plugin_config::message;
-use kctl_kong_config::deck::{self, Located, Source, Wanted};
+use kctl_kong_config::deck::{self, LocatedEntry, PluginRequirement, Source};
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::ConfigsRequest;
 
 use super::environment::EnvValues;
-use super::report::{Problem, Report, UNCHANGED};
+use super::report::{DiffOutput, ProblemOutput, UNCHANGED};
 use crate::cli::FilesArgs;
 
 #[derive(Clone, Default)]
 pub struct Files {
     pub request: ConfigsRequest,
     pub left_alone: BTreeMap<String, usize>,
-    pub plugins: Vec<Wanted>,
+    pub plugins: Vec<PluginRequirement>,
     /// What problems in these files mean for the cluster, as a line of text.
     pub outcome: &'static str,
-    pub entries: Vec<Located>,
+    pub entries: Vec<LocatedEntry>,
     pub env_values: EnvValues,
     pub show_env_values: bool,
 }
 
 impl Files {
     /// Reads all files as one configuration. The error is a report that has only problems.
-    pub fn read(args: &FilesArgs) -> Result<Self, Box<Report>> {
+    pub fn read(args: &FilesArgs) -> Result<Self, Box<DiffOutput>> {
         if args.files.is_empty() {
             return Ok(Self::default());
         }
         let mut read = Vec::new();
         for given in &args.files {
-            let unreadable = |path: &Path, error| Report::unreadable(path.display().to_string(), &error);
+            let unreadable = |path: &Path, error| DiffOutput::unreadable(path.display().to_string(), &error);
             for path in files_of(given).map_err(|error| unreadable(given, error))? {
                 read.push((
                     path.display().to_string(),
@@ -47,13 +47,14 @@ impl Files {
         let used = RefCell::new(BTreeSet::new());
         let env =
             |name: &str| std::env::var(name).ok().inspect(|value| used.borrow_mut().extend([value.clone()]));
-        let found = deck::read(&sources, &env)
-            .map_err(|problems| Report::of_problems(problems.into_iter().map(Problem::from).collect()))?;
+        let found = deck::read(&sources, &env).map_err(|problems| {
+            DiffOutput::of_problems(problems.into_iter().map(ProblemOutput::from).collect())
+        })?;
         if let Some(conflict) = found.prune_conflict.filter(|_| args.prune) {
-            return Err(Report::of_problems(vec![conflict.into()]));
+            return Err(DiffOutput::of_problems(vec![conflict.into()]));
         }
         if let Some(workspace) = found.workspace.as_ref().filter(|name| *name != "default") {
-            return Err(Report::of_problems(vec![Problem {
+            return Err(DiffOutput::of_problems(vec![ProblemOutput {
                 code: Code::CONFIG_UNSUPPORTED,
                 message: format!(
                     "the file is for workspace {workspace}, but kctl manages only the default one"
@@ -86,7 +87,7 @@ impl Files {
     }
 
     /// File and line of a field of the configuration at this position of the request.
-    pub fn place(&self, index: u32, field: &str) -> Option<deck::Place> {
+    pub fn place(&self, index: u32, field: &str) -> Option<deck::FilePosition> {
         self.entries.get(index as usize).map(|located| located.place_of(field))
     }
 }

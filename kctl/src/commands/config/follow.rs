@@ -9,18 +9,18 @@ use kctl_shared::proto::v1::{
 };
 use tokio::time::Instant;
 
-use super::report::Report;
-use super::unfolded::Unfolded;
+use super::report::DiffOutput;
+use super::unfolded::InlineJson;
 use crate::cli::{ConfigUndoArgs, FlowArgs, ProgressStyle};
 use crate::client;
-use crate::commands::Verb;
+use crate::commands::CommandContext;
 use crate::commands::change::parse_request_id;
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 use crate::output::{Table, render, time};
 
 const POLL: Duration = Duration::from_millis(300);
 
-async fn revisions(verb: &Verb, group: &str) -> Result<ConfigHistoryResponse, Fault> {
+async fn revisions(verb: &CommandContext, group: &str) -> Result<ConfigHistoryResponse, Fault> {
     let answer = verb.client.call(|channel| {
         let request = ConfigHistoryRequest { group: group.to_owned() };
         async move { Ok(client::configs(channel).history(request).await?.into_inner()) }
@@ -30,10 +30,10 @@ async fn revisions(verb: &Verb, group: &str) -> Result<ConfigHistoryResponse, Fa
 
 /// Waits until Kong has the revision, and prints the result. Revision 0: nothing had to be changed.
 pub async fn until_applied(
-    verb: &Verb,
+    verb: &CommandContext,
     group: &str,
     revision: u32,
-    mut report: Report,
+    mut report: DiffOutput,
     flow: &FlowArgs,
 ) -> Outcome {
     if revision == 0 {
@@ -42,7 +42,7 @@ pub async fn until_applied(
     report.revision = Some(revision);
     let name = format!("config/{revision}");
     if flow.detach {
-        return verb.printer.one(&Unfolded(&report), &name, || format!("revision {revision}\n"));
+        return verb.printer.one(&InlineJson(&report), &name, || format!("revision {revision}\n"));
     }
     let deadline = flow.timeout.map(|timeout| Instant::now() + timeout);
     let mut told = String::new();
@@ -63,11 +63,11 @@ pub async fn until_applied(
         }
         if deadline.is_some_and(|deadline| Instant::now() > deadline) {
             eprintln!("still in progress; to see the state: kctl config history{}", group_flag(group));
-            return Err(Fail::Unfinished);
+            return Err(CliError::Unfinished);
         }
         tokio::time::sleep(POLL).await;
     };
-    verb.printer.one(&Unfolded(&report), &name, || {
+    verb.printer.one(&InlineJson(&report), &name, || {
         let mark = if applied.refused.is_empty() { "✔" } else { "▲" };
         let undo = format!("   undo: kctl config undo{}", group_flag(group));
         format!("{mark} Kong has revision {revision}: {}.{undo}\n", applied.summary)
@@ -75,10 +75,10 @@ pub async fn until_applied(
     for refused in &applied.refused {
         eprintln!("✖ Kong rejected {}\n    {}", report.hidden.hide(&refused.message), refused.code);
     }
-    if applied.refused.is_empty() { Ok(()) } else { Err(Fail::Operation) }
+    if applied.refused.is_empty() { Ok(()) } else { Err(CliError::Operation) }
 }
 
-pub async fn history(verb: &Verb, group: &str) -> Outcome {
+pub async fn history(verb: &CommandContext, group: &str) -> Outcome {
     let history = revisions(verb, group).await?;
     verb.printer.one(&history, "config", || {
         let mut text = render(&table(&history.revisions));
@@ -111,7 +111,7 @@ fn table(revisions: &[ConfigRevisionView]) -> Table {
     std::iter::once(head).chain(revisions.iter().map(row)).collect()
 }
 
-pub async fn undo(verb: &Verb, args: ConfigUndoArgs) -> Outcome {
+pub async fn undo(verb: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     let request = UndoConfigsRequest {
         group: args.group.group.clone(),
         to: args.to.unwrap_or_default(),
@@ -124,6 +124,6 @@ pub async fn undo(verb: &Verb, args: ConfigUndoArgs) -> Outcome {
         async move { Ok(client::configs(channel).undo(request).await?.into_inner()) }
     });
     let accepted = accepted.await?;
-    let report = Report::new(accepted.comparison.unwrap_or_default(), None);
+    let report = DiffOutput::new(accepted.comparison.unwrap_or_default(), None);
     until_applied(verb, &request.group, accepted.revision, report, &args.flow).await
 }

@@ -17,7 +17,7 @@ use crate::fail::Outcome;
 const FORMAT: u32 = 1;
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Plan {
+pub struct SavedPlan {
     /// Version of the file's format.
     kctl_plan: u32,
     pub fingerprint: String,
@@ -29,7 +29,7 @@ pub struct Plan {
 
 /// Only the user can read the file, because it has the secret values of the request.
 pub fn save(path: &Path, files: &Files, comparison: &ConfigComparison) -> Outcome {
-    let plan = Plan {
+    let plan = SavedPlan {
         kctl_plan: FORMAT,
         fingerprint: comparison.fingerprint.clone(),
         request: files.request.clone(),
@@ -46,13 +46,13 @@ pub fn save(path: &Path, files: &Files, comparison: &ConfigComparison) -> Outcom
 
 /// # Errors
 /// `CONFIG_PLAN_INVALID`.
-pub fn load(path: &Path) -> Result<Plan, Fault> {
+pub fn load(path: &Path) -> Result<SavedPlan, Fault> {
     let invalid = |why: String| {
         Fault::new(Code::CONFIG_PLAN_INVALID, format!("{}: {why}", path.display()))
             .hint("make a plan: kctl diff -f FILE --plan-out PLAN")
     };
     let text = std::fs::read(path).map_err(|e| invalid(e.to_string()))?;
-    let plan: Plan =
+    let plan: SavedPlan =
         serde_json::from_slice(&text).map_err(|e| invalid(format!("not a plan of kctl: {e}")))?;
     if plan.kctl_plan == FORMAT { Ok(plan) } else { Err(invalid("another version of kctl wrote it".into())) }
 }

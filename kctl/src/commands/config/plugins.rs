@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use kctl_kong_config::deck::Wanted;
+use kctl_kong_config::deck::PluginRequirement;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use serde::Serialize;
 
 use super::files::Files;
 use crate::cli::{FlowArgs, SourceArgs};
-use crate::commands::Verb;
+use crate::commands::CommandContext;
 use crate::commands::install::{InstallOptions, ResolvedPlugin, resolve, roll_out};
 use crate::commands::read::all_plugins;
 use crate::fail::Outcome;
@@ -43,7 +43,7 @@ fn group_of(files: &Files) -> &str {
 ///
 /// # Errors
 /// Those of packing; `CONFIG_PLUGIN_VERSION` if a source has another version than the file asks for.
-pub async fn missing(verb: &Verb, files: &Files) -> Outcome<(Vec<Install>, Vec<ResolvedPlugin>)> {
+pub async fn missing(verb: &CommandContext, files: &Files) -> Outcome<(Vec<Install>, Vec<ResolvedPlugin>)> {
     let (mut installs, mut resolved) = (Vec::new(), Vec::new());
     if files.plugins.is_empty() {
         return Ok((installs, resolved));
@@ -74,14 +74,14 @@ pub async fn missing(verb: &Verb, files: &Files) -> Outcome<(Vec<Install>, Vec<R
     Ok((installs, resolved))
 }
 
-fn check_version(wanted: &Wanted, found: &str) -> Result<(), Fault> {
+fn check_version(wanted: &PluginRequirement, found: &str) -> Result<(), Fault> {
     let Some(version) = wanted.version.as_ref().filter(|version| *version != found) else { return Ok(()) };
     let message =
         format!("{}: the source of {} has version {found}, not {version}", wanted.place, wanted.name);
     Err(Fault::new(Code::CONFIG_PLUGIN_VERSION, message).hint("correct the version or the source"))
 }
 
-fn source_of(wanted: &Wanted) -> Outcome<String> {
+fn source_of(wanted: &PluginRequirement) -> Outcome<String> {
     let Some(source) = &wanted.source else {
         let message =
             format!("{}: {} is not installed, and the file names no source", wanted.place, wanted.name);
@@ -97,7 +97,7 @@ fn source_of(wanted: &Wanted) -> Outcome<String> {
 
 /// Installs the plugins and waits for them: together, so that every node reloads once.
 pub async fn install(
-    verb: &Verb,
+    verb: &CommandContext,
     files: &Files,
     installs: &[Install],
     plugins: Vec<ResolvedPlugin>,

@@ -11,18 +11,18 @@ use serde::Serialize;
 use super::environment::EnvValues;
 use super::files::Files;
 use super::plugins::Install;
-use super::unfolded::Unfolded;
-use crate::commands::Verb;
-use crate::fail::{Fail, Outcome};
+use super::unfolded::InlineJson;
+use crate::commands::CommandContext;
+use crate::fail::{CliError, Outcome};
 
 #[derive(Debug, Default, Serialize)]
-pub struct Report {
+pub struct DiffOutput {
     /// Plugins that are installed first. Their configurations follow and are not among the changes.
     pub installs: Vec<Install>,
     /// How many configurations follow.
     pub after_installs: usize,
     pub changes: Vec<ConfigChange>,
-    pub problems: Vec<Problem>,
+    pub problems: Vec<ProblemOutput>,
     pub unchanged: u32,
     /// Identifies the compared state of Kong; empty when nothing was compared.
     pub fingerprint: String,
@@ -43,7 +43,7 @@ pub const ONLY_INSTALLED: &str =
     "the plugins are installed, but not configured; correct the file, then: kctl apply -f FILE\n";
 
 #[derive(Debug, Serialize)]
-pub struct Problem {
+pub struct ProblemOutput {
     pub code: Code,
     pub message: String,
     pub file: String,
@@ -53,20 +53,20 @@ pub struct Problem {
     pub hint: String,
 }
 
-impl From<deck::Problem> for Problem {
-    fn from(p: deck::Problem) -> Self {
-        let deck::Place { file, line, path } = p.place;
+impl From<deck::DeckProblem> for ProblemOutput {
+    fn from(p: deck::DeckProblem) -> Self {
+        let deck::FilePosition { file, line, path } = p.place;
         Self { code: p.code, message: p.message, file, line, path, hint: p.hint }
     }
 }
 
-impl From<Fault> for Problem {
+impl From<Fault> for ProblemOutput {
     fn from(Fault { code, message, hint }: Fault) -> Self {
         Self { code, message, hint, file: String::new(), line: 0, path: String::new() }
     }
 }
 
-impl Report {
+impl DiffOutput {
     pub fn new(mut comparison: ConfigComparison, files: Option<&Files>) -> Self {
         let hidden = match files {
             Some(files) if files.show_env_values => EnvValues::default(),
@@ -79,9 +79,9 @@ impl Report {
             let place = p.index.and_then(|index| files?.place(index, &p.path));
             let other = p.other.and_then(|other| files?.place(other, ""));
             let other = other.map(|place| format!("; see {}:{}", place.file, place.line)).unwrap_or_default();
-            let place = place.unwrap_or(deck::Place { file: String::new(), line: 0, path: p.path });
+            let place = place.unwrap_or(deck::FilePosition { file: String::new(), line: 0, path: p.path });
             let hint = Code::parse(&p.code).todo().to_owned();
-            Problem {
+            ProblemOutput {
                 code: Code::parse(&p.code),
                 message: p.message + &other,
                 file: place.file,
@@ -106,12 +106,12 @@ impl Report {
         }
     }
 
-    pub fn of_problems(problems: Vec<Problem>) -> Box<Self> {
+    pub fn of_problems(problems: Vec<ProblemOutput>) -> Box<Self> {
         Box::new(Self { problems, ..Self::default() })
     }
 
     pub fn unreadable(file: String, error: &std::io::Error) -> Box<Self> {
-        Self::of_problems(vec![Problem {
+        Self::of_problems(vec![ProblemOutput {
             code: Code::CONFIG_FILE_INVALID,
             message: format!("cannot read the file: {error}"),
             file,
@@ -122,9 +122,9 @@ impl Report {
     }
 
     /// Prints the report to standard output; ends with exit code 1 if there are problems.
-    pub fn print(&self, verb: &Verb) -> Outcome {
-        verb.printer.one(&Unfolded(self), "config", || self.text())?;
-        if self.problems.is_empty() { Ok(()) } else { Err(Fail::Findings) }
+    pub fn print(&self, verb: &CommandContext) -> Outcome {
+        verb.printer.one(&InlineJson(self), "config", || self.text())?;
+        if self.problems.is_empty() { Ok(()) } else { Err(CliError::Findings) }
     }
 
     pub fn text(&self) -> String {
@@ -164,7 +164,7 @@ impl Report {
     }
 }
 
-impl Problem {
+impl ProblemOutput {
     fn text(&self) -> String {
         let place = match (self.file.as_str(), self.line) {
             ("", _) => String::new(),

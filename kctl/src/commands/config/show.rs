@@ -5,16 +5,16 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ConfigScope, ConfigView, ListConfigsRequest, PluginConfig};
 
-use super::unfolded::Unfolded;
+use super::unfolded::InlineJson;
 use crate::cli::{ConfigExportArgs, ConfigGetArgs, ConfigListArgs, ScopeArgs};
 use crate::client;
-use crate::commands::Verb;
-use crate::fail::{Fail, Outcome};
+use crate::commands::CommandContext;
+use crate::fail::{CliError, Outcome};
 use crate::output::{Table, render, symbol};
 use kctl_control_plane::plugin_config::entry;
 
 pub async fn configs(
-    verb: &Verb,
+    verb: &CommandContext,
     group: &str,
     with_secrets: bool,
     request: Option<ConfigScope>,
@@ -30,7 +30,7 @@ fn name(view: &ConfigView) -> String {
     format!("config/{}", view.config.as_ref().map(|c| c.id.as_str()).unwrap_or_default())
 }
 
-pub async fn list(verb: &Verb, args: ConfigListArgs) -> Outcome {
+pub async fn list(verb: &CommandContext, args: ConfigListArgs) -> Outcome {
     let mut found = configs(verb, &args.group.group, false, None).await?;
     found.retain(|view| {
         let plugin = view.config.as_ref().map(|c| &c.plugin);
@@ -39,8 +39,8 @@ pub async fn list(verb: &Verb, args: ConfigListArgs) -> Outcome {
     print(verb, &found, || table(&found))
 }
 
-fn print(verb: &Verb, views: &[ConfigView], table: impl FnOnce() -> Table) -> Outcome {
-    let unfolded: Vec<_> = views.iter().map(Unfolded).collect();
+fn print(verb: &CommandContext, views: &[ConfigView], table: impl FnOnce() -> Table) -> Outcome {
+    let unfolded: Vec<_> = views.iter().map(InlineJson).collect();
     verb.printer.many(&unfolded, |view| name(view.0), |_| table())
 }
 
@@ -80,7 +80,7 @@ pub fn not_found(word: &str) -> Fault {
         .hint("kctl config list")
 }
 
-pub async fn get(verb: &Verb, args: ConfigGetArgs) -> Outcome {
+pub async fn get(verb: &CommandContext, args: ConfigGetArgs) -> Outcome {
     let ScopeArgs { service, route, consumer, consumer_group } = args.scope.clone();
     let wanted = [&service, &route, &consumer, &consumer_group].map(Clone::clone);
     let text = Option::unwrap_or_default;
@@ -92,7 +92,7 @@ pub async fn get(verb: &Verb, args: ConfigGetArgs) -> Outcome {
     });
     if request == Some(ConfigScope::default()) {
         let hint = "kctl config get --effective --route NAME";
-        return Err(Fail::usage(
+        return Err(CliError::usage(
             Code::TARGET_REQUIRED,
             "--effective needs a service, route or consumer",
             hint,
@@ -134,7 +134,7 @@ fn effective(views: &[ConfigView]) -> Table {
     std::iter::once(head).chain(views.iter().map(row)).collect()
 }
 
-pub async fn export(verb: &Verb, args: ConfigExportArgs) -> Outcome {
+pub async fn export(verb: &CommandContext, args: ConfigExportArgs) -> Outcome {
     let mut found = configs(verb, &args.group.group, args.with_secrets, None).await?;
     found.retain(|view| view.managed || args.all);
     let text = deck_file(&found);

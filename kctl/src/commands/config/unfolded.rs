@@ -6,9 +6,9 @@ use serde_json::Value;
 /// Fields that are JSON text wherever they are text at all.
 const FOLDED: [&str; 4] = ["config", "ordering", "old", "new"];
 
-pub struct Unfolded<'a, T>(pub &'a T);
+pub struct InlineJson<'a, T>(pub &'a T);
 
-impl<T: Serialize> Serialize for Unfolded<'_, T> {
+impl<T: Serialize> Serialize for InlineJson<'_, T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut value = serde_json::to_value(self.0).map_err(serde::ser::Error::custom)?;
         unfold(&mut value);
@@ -42,6 +42,6 @@ mod tests {
     fn json_text_becomes_json() {
         let view = json!({"config": {"plugin": "cors", "config": "{\"old\": \"1\"}", "ordering": ""}});
         let expected = json!({"config": {"plugin": "cors", "config": {"old": "1"}, "ordering": null}});
-        assert_eq!(serde_json::to_value(Unfolded(&view)).unwrap(), expected);
+        assert_eq!(serde_json::to_value(InlineJson(&view)).unwrap(), expected);
     }
 }

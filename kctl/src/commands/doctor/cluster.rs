@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use kctl_node_agent::doctor::Finding;
-use kctl_shared::attention::{self, Trouble};
+use kctl_shared::attention::{self, AttentionItem};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ClusterRequest, NodeView, StatusRequest, StatusView};
 use serde::Serialize;
 
-use super::{Verb, show, status, verdict};
+use super::{CommandContext, show, status, verdict};
 use crate::cli::DoctorArgs;
 use crate::client;
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 
 #[derive(Serialize)]
 struct Report {
@@ -23,7 +23,7 @@ struct Report {
     passed: Vec<String>,
 }
 
-pub async fn run(verb: &Verb, args: &DoctorArgs) -> Outcome {
+pub async fn run(verb: &CommandContext, args: &DoctorArgs) -> Outcome {
     let (findings, passed) = match overview(verb).await {
         Ok(view) => {
             if let Some(node) = args.node.iter().find(|name| view.nodes.iter().all(|n| n.id != **name)) {
@@ -51,14 +51,14 @@ pub async fn run(verb: &Verb, args: &DoctorArgs) -> Outcome {
     })?;
     if args.fix && !report.findings.is_empty() {
         let message = "--fix without --local repairs nothing: nodes are repaired on the nodes themselves";
-        return Err(Fail::Fault(
+        return Err(CliError::Fault(
             Fault::new(Code::FIX_ON_NODE, message).hint("run each fix line on its node"),
         ));
     }
     verdict(&report.findings)
 }
 
-async fn overview(verb: &Verb) -> Result<StatusView, Fault> {
+async fn overview(verb: &CommandContext) -> Result<StatusView, Fault> {
     verb.client
         .call(|channel| async move {
             Ok(client::cluster(channel).status(StatusRequest {}).await?.into_inner())
@@ -67,7 +67,7 @@ async fn overview(verb: &Verb) -> Result<StatusView, Fault> {
 }
 
 /// Findings without a leader. Every member reports the membership, even without a quorum.
-async fn leaderless(verb: &Verb, fault: &Fault) -> Vec<Finding> {
+async fn leaderless(verb: &CommandContext, fault: &Fault) -> Vec<Finding> {
     let first = Finding::error(fault.code.clone(), &fault.message)
         .detail("no change can be made; agents and Kong keep running unchanged")
         .fix("start members until a majority runs: systemctl start kctl-control-plane");
@@ -87,8 +87,8 @@ pub fn of(view: &StatusView) -> Vec<Finding> {
     found
 }
 
-fn finding(trouble: Trouble) -> Finding {
-    let Trouble { grave, code, node, subject, message, details, cure } = trouble;
+fn finding(trouble: AttentionItem) -> Finding {
+    let AttentionItem { grave, code, node, subject, message, details, cure } = trouble;
     let new = if grave { Finding::error } else { Finding::warning };
     let fix = cure.on(node.as_deref());
     Finding { node, subject, details, ..new(code, message).fix(fix) }

@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kctl_node_agent::doctor::gather::{Place, gather};
+use kctl_node_agent::doctor::gather::{KongLocation, gather};
 use kctl_node_agent::doctor::repair::repair;
 use kctl_node_agent::doctor::{Facts, Finding, Repair, diagnose, passed};
 use kctl_node_agent::gateway::{Credentials, locate};
@@ -40,7 +40,7 @@ struct Report {
 
 pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
     let conf = args.conf.clone().unwrap_or_else(|| locate::usual_confs()[0].clone());
-    let place = Place {
+    let place = KongLocation {
         conf: std::path::absolute(&conf).unwrap_or(conf),
         prefix: args.prefix.clone().map(|p| std::path::absolute(&p).unwrap_or(p)),
         nginx_conf: args.nginx_conf.clone().map(|p| std::path::absolute(&p).unwrap_or(p)),
@@ -97,7 +97,7 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
     verdict(&report.findings)
 }
 
-async fn look(place: &Place) -> (Facts, Vec<Finding>) {
+async fn look(place: &KongLocation) -> (Facts, Vec<Finding>) {
     let facts = gather(place, &tell).await;
     let findings = diagnose(&facts);
     (facts, findings)

@@ -7,9 +7,9 @@ use kctl_shared::proto::v1::PluginView;
 
 use super::{InstallOptions, ResolvedPlugin};
 use crate::commands::read::{all_nodes, all_plugins};
-use crate::commands::{Verb, sign, source};
+use crate::commands::{CommandContext, sign, source};
 use crate::fail::Outcome;
-use crate::lint::{Others, Target as Kong, clashes};
+use crate::lint::{KongTarget as Kong, OtherRelease, clashes};
 
 pub(super) struct CheckedPlugin {
     pub package: Package,
@@ -18,7 +18,7 @@ pub(super) struct CheckedPlugin {
 }
 
 pub(super) async fn check(
-    verb: &Verb,
+    verb: &CommandContext,
     plugins: Vec<ResolvedPlugin>,
     options: &InstallOptions,
 ) -> Outcome<Vec<CheckedPlugin>> {
@@ -76,7 +76,7 @@ fn print_contents(package: &Package) {
 
 /// Finds conflicts with installed plugins before the upload; the control plane would reject them after it.
 fn no_clash(package: &Package, installed: &[PluginView]) -> Result<(), Fault> {
-    let others: Vec<Others> = installed.iter().map(Others::from).collect();
+    let others: Vec<OtherRelease> = installed.iter().map(OtherRelease::from).collect();
     match clashes(package, &others).first() {
         None => Ok(()),
         Some(clash) => Err(Fault::new(Code::MODULE_CONFLICT, clash.to_string())
@@ -101,7 +101,7 @@ fn print_needs(package: &Package, set: bool) -> Result<(), Fault> {
 }
 
 /// The versions of Kong in the cluster; the newest known version if no node reports one.
-async fn kongs(verb: &Verb) -> Outcome<Vec<Kong>> {
+async fn kongs(verb: &CommandContext) -> Outcome<Vec<Kong>> {
     let mut found: Vec<Kong> =
         all_nodes(verb).await?.iter().filter_map(|n| Kong::parse(&n.kong_version).ok()).collect();
     found.sort_by_key(|k| k.number());

@@ -6,26 +6,26 @@ use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
 use kctl_shared::proto::v1::{InstallRequest, RolloutPolicy, Target};
 
-use crate::cli::{FlowArgs, InstallArgs, InstallMethod, JudgeArgs, MethodArgs};
-use crate::commands::Verb;
+use crate::cli::{FlowArgs, InstallArgs, InstallMethod, LintPolicyArgs, MethodArgs};
+use crate::commands::CommandContext;
 use crate::commands::change::{policy, request_id, target};
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 
 #[derive(Debug)]
 pub struct InstallOptions {
     /// What the requests of all plugins have in common.
     pub request: InstallRequest,
-    pub lint: JudgeArgs,
+    pub lint: LintPolicyArgs,
     pub signature: Option<PathBuf>,
     pub flow: FlowArgs,
 }
 
 impl InstallOptions {
-    pub(super) async fn of(verb: &Verb, args: &InstallArgs) -> Outcome<Self> {
+    pub(super) async fn of(verb: &CommandContext, args: &InstallArgs) -> Outcome<Self> {
         let (target, group) = target(&args.target, "kctl plugin install … --all-nodes")?;
         let (method, place) = method(&args.method)?;
         if args.method.method == Some(InstallMethod::Path) && !args.source.nginx.is_empty() {
-            return Err(Fail::usage(
+            return Err(CliError::usage(
                 Code::METHOD_INVALID,
                 "--nginx adds a file to the release, but --method path uses the files that are on the nodes",
                 "write the setting into kctl.toml beside handler.lua on the nodes, see kctl explain DECLARATION_INVALID",
@@ -55,7 +55,7 @@ impl InstallOptions {
 
     /// The defaults, for all nodes of a group.
     pub fn for_group(group: &str, flow: FlowArgs) -> Outcome<Self> {
-        Ok(Self { request: request(group, &flow)?, lint: JudgeArgs::default(), signature: None, flow })
+        Ok(Self { request: request(group, &flow)?, lint: LintPolicyArgs::default(), signature: None, flow })
     }
 }
 
@@ -100,7 +100,7 @@ fn method(args: &MethodArgs) -> Outcome<(String, String)> {
     if let (Some(name), Some(implied)) = (name, implied)
         && name != implied
     {
-        return Err(Fail::usage(
+        return Err(CliError::usage(
             Code::METHOD_INVALID,
             format!(
                 "--tree and --make are for --method luarocks, --path is for --method path, not for {name}"
@@ -112,6 +112,6 @@ fn method(args: &MethodArgs) -> Outcome<(String, String)> {
     let place = args.tree.as_ref().or(args.path.as_ref()).cloned().unwrap_or_default();
     match Method::parse(name, &place, args.make) {
         Ok(_) => Ok((name.to_owned(), place)),
-        Err(fault) => Err(Fail::usage(fault.code, fault.message, fault.hint)),
+        Err(fault) => Err(CliError::usage(fault.code, fault.message, fault.hint)),
     }
 }

@@ -1,19 +1,19 @@
 //! The first step of an install: turns paths and URLs into packed plugins.
 
-use kctl_package::Loaded;
+use kctl_package::LoadedPackage;
 use kctl_shared::codes::Code;
 
 use crate::cli::SourceArgs;
 use crate::commands::source;
 use crate::download;
-use crate::fail::{Fail, Outcome};
+use crate::fail::{CliError, Outcome};
 
 /// A packed plugin, held in memory.
 #[derive(Debug)]
 pub struct ResolvedPlugin {
     /// Where it came from. Its signature may be beside it.
     pub source: SourceArgs,
-    pub loaded: Loaded,
+    pub loaded: LoadedPackage,
 }
 
 /// Packs every plugin that `source` names. `for_one_plugin`: an option of the command that excludes several.
@@ -22,7 +22,7 @@ pub async fn resolve(mut source: SourceArgs, for_one_plugin: Option<&str>) -> Ou
 
     let sources = source::each_plugin(&source)?;
     if let Some(option) = for_one_plugin.filter(|_| sources.len() > 1) {
-        return Err(Fail::usage(
+        return Err(CliError::usage(
             Code::SEVERAL_PLUGINS,
             format!("{option} works with one plugin, but the command names several"),
             "install that plugin with a command of its own",

@@ -8,7 +8,7 @@ use super::cell;
 /// Arguments that commands share, by the name of their struct, with the heading of their table.
 pub(super) const SHARED: [(&str, &str); 5] = [
     ("SourceArgs", "Source options"),
-    ("JudgeArgs", "Linter options"),
+    ("LintPolicyArgs", "Linter options"),
     ("TargetArgs", "Target options"),
     ("RolloutArgs", "Rollout options"),
     ("FlowArgs", "Operation options"),

@@ -5,7 +5,7 @@ use prost_types::Timestamp;
 use serde::Serialize;
 
 use super::several;
-use crate::commands::Verb;
+use crate::commands::CommandContext;
 use crate::fail::Outcome;
 use crate::output::time;
 
@@ -23,7 +23,7 @@ struct Line {
     message: String,
 }
 
-pub async fn run(verb: &Verb, id: &str, node: Option<&str>) -> Outcome {
+pub async fn run(verb: &CommandContext, id: &str, node: Option<&str>) -> Outcome {
     let views = several::find(verb, id).await?;
     let mut lines: Vec<_> = views.iter().flat_map(|view| lines(view, views.len() > 1)).collect();
     lines.retain(|l| node.is_none_or(|n| l.node == n));

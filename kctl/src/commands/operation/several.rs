@@ -8,8 +8,8 @@ use serde_json::json;
 
 use super::{describe, get, listed};
 use crate::cli::ProgressStyle;
-use crate::commands::Verb;
-use crate::fail::{Fail, Outcome};
+use crate::commands::CommandContext;
+use crate::fail::{CliError, Outcome};
 use crate::progress;
 
 /// More than the operations of any batch.
@@ -19,11 +19,11 @@ const LIMIT: u32 = 100;
 ///
 /// # Errors
 /// `OPERATION_NOT_FOUND`.
-pub async fn find(verb: &Verb, id: &str) -> Outcome<Vec<OperationView>> {
+pub async fn find(verb: &CommandContext, id: &str) -> Outcome<Vec<OperationView>> {
     match get(verb, id).await {
-        Err(Fail::Fault(fault)) if fault.code == Code::OPERATION_NOT_FOUND => {
+        Err(CliError::Fault(fault)) if fault.code == Code::OPERATION_NOT_FOUND => {
             let found = of_batch(verb, id).await?;
-            if found.is_empty() { Err(Fail::Fault(fault)) } else { Ok(found) }
+            if found.is_empty() { Err(CliError::Fault(fault)) } else { Ok(found) }
         }
         found => Ok(vec![found?]),
     }
@@ -33,7 +33,7 @@ pub async fn find(verb: &Verb, id: &str) -> Outcome<Vec<OperationView>> {
 ///
 /// # Errors
 /// Those of the call.
-pub async fn of_batch(verb: &Verb, batch: &str) -> Outcome<Vec<OperationView>> {
+pub async fn of_batch(verb: &CommandContext, batch: &str) -> Outcome<Vec<OperationView>> {
     listed(verb, ListOperationsRequest { limit: LIMIT, running: false, batch: batch.to_owned() }).await
 }
 
@@ -42,7 +42,7 @@ pub async fn of_batch(verb: &Verb, batch: &str) -> Outcome<Vec<OperationView>> {
 /// # Errors
 /// Those of [`progress::follow_all`].
 pub async fn follow(
-    verb: &Verb,
+    verb: &CommandContext,
     views: &[OperationView],
     style: ProgressStyle,
     timeout: Option<Duration>,
@@ -57,7 +57,7 @@ pub async fn follow(
 ///
 /// # Errors
 /// Of standard output.
-pub fn show(verb: &Verb, id: &str, views: &[OperationView]) -> Outcome {
+pub fn show(verb: &CommandContext, id: &str, views: &[OperationView]) -> Outcome {
     match views {
         [view] => verb.printer.one(view, &view.id, || describe(view)),
         _ => {

@@ -8,16 +8,16 @@ use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInR
 use tonic::{Response, Status};
 
 use super::{describe, several};
-use crate::cli::{FollowArgs, StepInArgs};
+use crate::cli::{FollowArgs, InterventionArgs};
 use crate::client::Connection;
-use crate::commands::Verb;
+use crate::commands::CommandContext;
 use crate::commands::change::parse_request_id;
 use crate::fail::Outcome;
 use crate::progress;
 
 type Client = OperationServiceClient<Connection>;
 
-fn request(args: &StepInArgs) -> Outcome<StepInRequest> {
+fn request(args: &InterventionArgs) -> Outcome<StepInRequest> {
     Ok(StepInRequest {
         request_id: parse_request_id(args.request_id.as_deref())?,
         id: args.id.clone(),
@@ -26,7 +26,7 @@ fn request(args: &StepInArgs) -> Outcome<StepInRequest> {
     })
 }
 
-async fn ask<R, F>(verb: &Verb, request: R, call: impl Fn(Client, R) -> F) -> Outcome<OperationView>
+async fn ask<R, F>(verb: &CommandContext, request: R, call: impl Fn(Client, R) -> F) -> Outcome<OperationView>
 where
     R: Clone,
     F: Future<Output = Result<Response<OperationView>, Status>>,
@@ -38,12 +38,12 @@ where
     Ok(sent.await?)
 }
 
-pub async fn pause(verb: &Verb, args: StepInArgs) -> Outcome {
+pub async fn pause(verb: &CommandContext, args: InterventionArgs) -> Outcome {
     let view = ask(verb, request(&args)?, |mut c, r| async move { c.pause(r).await }).await?;
     told(verb, &view, &args, &format!("paused; continue: kctl operation resume {}", args.id))
 }
 
-pub async fn excuse(verb: &Verb, args: StepInArgs, node: String) -> Outcome {
+pub async fn excuse(verb: &CommandContext, args: InterventionArgs, node: String) -> Outcome {
     let wish = ExcuseRequest { step_in: Some(request(&args)?), node: node.clone() };
     let view = ask(verb, wish, |mut c, r| async move { c.excuse(r).await }).await?;
     let next = if view.phase == "Paused" {
@@ -54,45 +54,45 @@ pub async fn excuse(verb: &Verb, args: StepInArgs, node: String) -> Outcome {
     told(verb, &view, &args, &format!("continues without {node}{next}"))
 }
 
-pub async fn resume(verb: &Verb, args: FollowArgs) -> Outcome {
+pub async fn resume(verb: &CommandContext, args: FollowArgs) -> Outcome {
     let view = ask(verb, request(&args.step_in)?, |mut c, r| async move { c.resume(r).await }).await?;
     follow(verb, view, &args, "continues").await
 }
 
-pub async fn promote(verb: &Verb, args: FollowArgs) -> Outcome {
+pub async fn promote(verb: &CommandContext, args: FollowArgs) -> Outcome {
     let view = ask(verb, request(&args.step_in)?, |mut c, r| async move { c.promote(r).await }).await?;
     follow(verb, view, &args, "promoted").await
 }
 
-pub async fn retry(verb: &Verb, args: FollowArgs, failed_only: bool) -> Outcome {
+pub async fn retry(verb: &CommandContext, args: FollowArgs, failed_only: bool) -> Outcome {
     let wish = RetryRequest { step_in: Some(request(&args.step_in)?), failed_only };
     let view = ask(verb, wish, |mut c, r| async move { c.retry(r).await }).await?;
     follow(verb, view, &args, "is retried").await
 }
 
 /// Aborts an operation. Succeeds when everything is as it was before the operation.
-pub async fn abort(verb: &Verb, args: FollowArgs) -> Outcome {
-    let view = call_off(verb, request(&args.step_in)?).await?;
+pub async fn abort(verb: &CommandContext, args: FollowArgs) -> Outcome {
+    let view = send_abort(verb, request(&args.step_in)?).await?;
     follow(verb, view, &args, "called off").await
 }
 
-pub async fn call_off(verb: &Verb, request: StepInRequest) -> Outcome<OperationView> {
+pub async fn send_abort(verb: &CommandContext, request: StepInRequest) -> Outcome<OperationView> {
     ask(verb, request, |mut c, r| async move { c.abort(r).await }).await
 }
 
 /// The user named a batch, and `view` is the first of its operations.
-fn is_of_batch(view: &OperationView, args: &StepInArgs) -> bool {
+fn is_of_batch(view: &OperationView, args: &InterventionArgs) -> bool {
     view.batch == args.id
 }
 
-fn told(verb: &Verb, view: &OperationView, args: &StepInArgs, what: &str) -> Outcome {
+fn told(verb: &CommandContext, view: &OperationView, args: &InterventionArgs, what: &str) -> Outcome {
     verb.printer.one(view, &view.id, || {
         let named = if is_of_batch(view, args) { "batch" } else { "operation" };
         if args.dry_run { describe(view) } else { format!("{named} {} {what}\n", args.id) }
     })
 }
 
-async fn follow(verb: &Verb, view: OperationView, args: &FollowArgs, what: &str) -> Outcome {
+async fn follow(verb: &CommandContext, view: OperationView, args: &FollowArgs, what: &str) -> Outcome {
     if args.detach || args.step_in.dry_run {
         return told(verb, &view, &args.step_in, what);
     }

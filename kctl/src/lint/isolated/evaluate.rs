@@ -1,6 +1,6 @@
 //! Runs a rockspec as LuaRocks does: in an empty environment that only has the rockspec's own assignments.
 
-use kctl_package::{Evaluated, Key, Value};
+use kctl_package::{Key, RockspecGlobals, Value};
 use kctl_shared::codes::Code;
 use mlua::{Lua, StdLib, Table, Value as LuaValue};
 
@@ -16,7 +16,7 @@ const MOST_TEXT: usize = 1 << 20;
 
 /// # Errors
 /// (code, sentence): `ROCKSPEC_INVALID` or `ROCKSPEC_ENDLESS`.
-pub fn rockspec(name: &str, source: &[u8]) -> Result<Evaluated, (Code, String)> {
+pub fn rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (Code, String)> {
     let invalid = |why: String| (Code::ROCKSPEC_INVALID, why);
     let endless = |why: &str| (Code::ROCKSPEC_ENDLESS, format!("{name}: {why}"));
     let internal = |e: mlua::Error| invalid(format!("{name}: {e}"));
@@ -36,7 +36,7 @@ pub fn rockspec(name: &str, source: &[u8]) -> Result<Evaluated, (Code, String)> 
         Err(e) => return Err(invalid(first_line(&e.to_string()))),
     }
     let mut count = 0;
-    let mut found = Evaluated::default();
+    let mut found = RockspecGlobals::default();
     for entry in globals.pairs::<LuaValue, LuaValue>() {
         let (key, value) = entry.map_err(internal)?;
         let value = plain(&value, 0, &mut count).ok_or_else(|| endless("its values are too large"))?;

@@ -7,10 +7,10 @@ use std::rc::Rc;
 use kctl_shared::codes::Code;
 use mlua::{Function, Lua, MultiValue, StdLib, Table, Value as LuaValue};
 
-use super::super::job::{Line, PluginJob, Raw};
+use super::super::job::{ChildMessage, PluginJob, RawFinding};
 use super::super::modules;
 use super::super::scan::Sources;
-use super::Say;
+use super::LineSink;
 use super::vm::{self, Budget};
 
 /// Limit for each loaded module. Plugins need some thousands.
@@ -23,14 +23,14 @@ const JUDGE: &str = include_str!("../lua/judge.lua");
 const OWN: [(&str, &str); 1] = [("typedefs", include_str!("../lua/typedefs.lua"))];
 
 /// Reports all findings about the plugin.
-pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: Say) {
+pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: LineSink) {
     let sources = Sources::new(job, &files);
     let needed: BTreeSet<String> = sources.reachable().into_iter().map(str::to_owned).collect();
     let missing = Rc::new(RefCell::new(BTreeSet::new()));
-    let noted: Say = Rc::new({
+    let noted: LineSink = Rc::new({
         let (missing, say) = (Rc::clone(&missing), Rc::clone(&say));
         move |mut line| {
-            if let Line::Found(raw) = &mut line {
+            if let ChildMessage::Found(raw) = &mut line {
                 if raw.rule == Code::SYNTAX_ERROR_UNUSED && needed.contains(&raw.file) {
                     raw.rule = Code::SYNTAX_ERROR;
                 }
@@ -46,7 +46,7 @@ pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: Say) {
         Ok((_lua, listed)) => {
             let listed = |name: &str| listed.call::<bool>(name).unwrap_or(false);
             // Loading has already reported these missing modules.
-            let told = |raw: &Raw| {
+            let told = |raw: &RawFinding| {
                 matches!(raw.rule, Code::MODULE_NOT_PACKAGED | Code::MODULE_GONE)
                     && missing.borrow().iter().any(|m| raw.message.starts_with(&format!("{m} ")))
             };
@@ -54,7 +54,7 @@ pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: Say) {
                 .findings(&listed)
                 .into_iter()
                 .filter(|raw| !told(raw))
-                .for_each(|raw| say(Line::Found(raw)));
+                .for_each(|raw| say(ChildMessage::Found(raw)));
         }
         Err(e) => {
             say(found(Code::LOAD_CRASHED, "", 0, format!("Lua failed: {}", first_line(&e.to_string()))))
@@ -63,7 +63,7 @@ pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: Say) {
 }
 
 /// Loads the plugin. Returns a function that tells whether Kong includes a module.
-fn run(job: &PluginJob, files: &[Vec<u8>], say: &Say) -> mlua::Result<(Lua, Function)> {
+fn run(job: &PluginJob, files: &[Vec<u8>], say: &LineSink) -> mlua::Result<(Lua, Function)> {
     let libraries =
         StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::BIT | StdLib::PACKAGE | StdLib::OS;
     let (lua, budget) = vm::new(libraries)?;
@@ -81,7 +81,7 @@ fn run(job: &PluginJob, files: &[Vec<u8>], say: &Say) -> mlua::Result<(Lua, Func
         let (say, budget) = (Rc::clone(say), Rc::clone(&budget));
         move |_, module: String| {
             budget.renew(INSTRUCTIONS);
-            say(Line::Loading(module));
+            say(ChildMessage::Loading(module));
             Ok(())
         }
     })?;
@@ -150,7 +150,7 @@ fn sources(lua: &Lua, host: &Table, job: &PluginJob, files: &[Vec<u8>]) -> mlua:
 }
 
 /// The name of a file for Lua, short enough that Lua's messages do not cut it.
-fn chunk_name(head: &super::super::job::Head) -> String {
+fn chunk_name(head: &super::super::job::FileHeader) -> String {
     const MOST: usize = 55;
     let short =
         if head.chunk.len() <= MOST { &head.chunk } else { head.key.rsplit('/').next().unwrap_or("") };
@@ -168,7 +168,7 @@ fn prelude(lua: &Lua, name: &str) -> mlua::Result<Function> {
     lua.load(text).set_name(chunk).into_function()
 }
 
-fn reports(lua: &Lua, host: &Table, say: &Say, budget: &Rc<Budget>) -> mlua::Result<()> {
+fn reports(lua: &Lua, host: &Table, say: &LineSink, budget: &Rc<Budget>) -> mlua::Result<()> {
     let heard = Rc::clone(say);
     host.set(
         "found",
@@ -184,7 +184,7 @@ fn reports(lua: &Lua, host: &Table, say: &Say, budget: &Rc<Budget>) -> mlua::Res
     host.set(
         "handler",
         lua.create_function(move |_, (priority, version): (Option<f64>, Option<String>)| {
-            heard(Line::Handler { priority, version });
+            heard(ChildMessage::Handler { priority, version });
             Ok(())
         })?,
     )?;
@@ -195,7 +195,7 @@ fn reports(lua: &Lua, host: &Table, say: &Say, budget: &Rc<Budget>) -> mlua::Res
         "foreign",
         lua.create_function(move |_, (name, optional): (String, bool)| {
             if !optional {
-                heard(Line::Needs(name));
+                heard(ChildMessage::Needs(name));
             }
             Ok(())
         })?,
@@ -205,11 +205,11 @@ fn reports(lua: &Lua, host: &Table, say: &Say, budget: &Rc<Budget>) -> mlua::Res
     host.set("guarded", guarded)
 }
 
-fn found(rule: Code, file: &str, line: u32, message: String) -> Line {
+fn found(rule: Code, file: &str, line: u32, message: String) -> ChildMessage {
     const MOST: usize = 600;
     let cut: String = message.chars().take(MOST).collect();
     let message = if cut.len() < message.len() { format!("{cut}…") } else { cut };
-    Line::Found(Raw { rule, file: file.into(), line, message })
+    ChildMessage::Found(RawFinding { rule, file: file.into(), line, message })
 }
 
 fn first_line(text: &str) -> String {

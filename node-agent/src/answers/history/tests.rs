@@ -4,8 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn answers(all: u64, failed: u64) -> Option<Answers> {
-    Some(Answers { all, failed })
+fn answers(all: u64, failed: u64) -> Option<ResponseCounts> {
+    Some(ResponseCounts { all, failed })
 }
 
 fn grants(index: u64) -> BTreeSet<Grant> {
@@ -114,8 +114,13 @@ fn only_the_last_minute_counts_as_before() {
 #[test]
 fn busy_nodes_send_few_reports_but_all_important_ones() {
     let served = |all, failed| {
-        let before = Answers { all: 300, failed: 0 };
-        Some(Served { grants: grants(7), before, before_ms: 60_000, since: Answers { all, failed } })
+        let before = ResponseCounts { all: 300, failed: 0 };
+        Some(ReloadCounts {
+            grants: grants(7),
+            before,
+            before_ms: 60_000,
+            since: ResponseCounts { all, failed },
+        })
     };
     let mut messages = 0;
     let mut known = None;
@@ -132,7 +137,7 @@ fn busy_nodes_send_few_reports_but_all_important_ones() {
     assert!(
         matters(served(5, 0).as_ref(), None) && matters(None, served(0, 0).as_ref()) && !matters(None, None)
     );
-    let other = served(5, 0).map(|s| Served { grants: grants(8), ..s });
+    let other = served(5, 0).map(|s| ReloadCounts { grants: grants(8), ..s });
     assert!(matters(served(5, 0).as_ref(), other.as_ref()));
 }
 
@@ -141,10 +146,10 @@ proptest! {
     #[test]
     fn nothing_is_counted_twice(steps in prop::collection::vec((1..20_000_u64, 0..50_u64, 0..50_u64, 0..12_u8), 1..80)) {
         let (mut history, mut at) = (History::default(), 0);
-        let (mut kong, mut ever, mut after) = (Answers::default(), Answers::default(), Answers::default());
+        let (mut kong, mut ever, mut after) = (ResponseCounts::default(), ResponseCounts::default(), ResponseCounts::default());
         for (index, (pause, well, failed, event)) in steps.into_iter().enumerate() {
             at += pause;
-            let more = Answers { all: well + failed, failed };
+            let more = ResponseCounts { all: well + failed, failed };
             match event {
                 0 => kong = more,
                 _ => kong += more,
@@ -157,7 +162,7 @@ proptest! {
                     history.begin(at, grants(index as u64));
                     at += pause;
                     history.done(at);
-                    after = Answers::default();
+                    after = ResponseCounts::default();
                 }
                 3 => history.rest(),
                 _ => history.sample(at, Some(kong)),

@@ -92,7 +92,7 @@ fn endless_lines_are_not_buffered() {
         assert!(scrape.line.len() <= MAX_LINE + 1);
     }
     scrape.feed(b"\",code=\"500\"} 3\nkong_http_status{code=\"500\"} 2\n");
-    assert_eq!(scrape.end(), Some(Answers { all: 2, failed: 2 }));
+    assert_eq!(scrape.end(), Some(ResponseCounts { all: 2, failed: 2 }));
 }
 
 proptest! {
@@ -123,6 +123,6 @@ fn counters_without_requests_yet_are_zero() {
     for piece in 1..text.len() {
         let mut scrape = Scrape::default();
         text.as_bytes().chunks(piece).for_each(|bytes| scrape.feed(bytes));
-        assert_eq!(scrape.end(), Some(Answers::default()), "in pieces of {piece}");
+        assert_eq!(scrape.end(), Some(ResponseCounts::default()), "in pieces of {piece}");
     }
 }

@@ -2,11 +2,11 @@
 
 use kctl_shared::codes::Code;
 
-use crate::doctor::facts::Thrown;
+use crate::doctor::facts::RecentLuaErrors;
 use crate::doctor::{Facts, Finding, Repair};
 use crate::gateway::admin_api::Readiness;
 use crate::gateway::kong_messages;
-use crate::gateway::uncaught::Uncaught;
+use crate::gateway::uncaught::UncaughtError;
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -111,8 +111,8 @@ fn stale(facts: &Facts) -> Option<Finding> {
     })
 }
 
-fn throws(facts: &Facts, Thrown { latest, count }: &Thrown) -> Finding {
-    let Uncaught { plugin, file, line, words, .. } = latest;
+fn throws(facts: &Facts, RecentLuaErrors { latest, count }: &RecentLuaErrors) -> Finding {
+    let UncaughtError { plugin, file, line, words, .. } = latest;
     let errors = if *count == 1 { "error" } else { "errors" };
     let place = if file.is_empty() { String::new() } else { format!("{file}:{line}: ") };
     Finding::error(Code::PLUGIN_THROWS, format!("{plugin} threw {count} Lua {errors} in the last minute"))

@@ -138,7 +138,7 @@ fn misspelt(facts: &Facts, conf: &Conf, line: &Line, near: Option<String>) -> Fi
         return finding.fix(format!("delete line {}, or correct its key", line.number));
     };
     if near == facts.key() {
-        return super::listed::corrected(facts, conf, line, finding);
+        return super::listed::with_correction(facts, conf, line, finding);
     }
     let repair = Repair::Lines(vec![(line.number, Some(format!("{near} = {}", line.value)))]);
     let finding = finding.fix(format!(

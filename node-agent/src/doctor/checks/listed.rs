@@ -9,7 +9,7 @@ use crate::gateway::conf::kong_conf::names_without_custom_plugins;
 ///
 /// Plugins that Kong loads now stay enabled: `custom_plugins` only ever added to the bundled plugins, and with a
 /// misspelt `plugins` Kong loads the bundled ones.
-pub fn corrected(facts: &Facts, conf: &Conf, line: &Line, finding: Finding) -> Finding {
+pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding) -> Finding {
     let (key, path) = (facts.key(), facts.conf_path.display());
     let present = conf.lines.iter().rfind(|l| l.section.is_none() && l.key == key);
     let written = line.names();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kctl_shared::codes::Code;
 
 use super::near;
-use crate::doctor::facts::{Files, Refused};
+use crate::doctor::facts::{Files, LoadFailure};
 use crate::doctor::origin::{Origin, origin};
 use crate::doctor::{Facts, Finding, Repair, Severity};
 
@@ -44,7 +44,7 @@ fn listed(facts: &Facts) -> Option<BTreeSet<String>> {
     }
 }
 
-fn plugin(facts: &Facts, refused: &Refused) -> Finding {
+fn plugin(facts: &Facts, refused: &LoadFailure) -> Finding {
     let failure = &refused.failure;
     let name = refused.plugin.as_deref();
     let shown = name.unwrap_or("a plugin");

@@ -28,7 +28,7 @@ pub fn write(facts: &Facts, path: &str) -> String {
 
 fn miswritten(facts: &Facts) -> Option<Finding> {
     let path = Some(lua_path(facts)).filter(|path| !path.contains("{vault://"))?;
-    let (entry, (why, _)) = path.split(';').find_map(|entry| Some((entry, corrected(entry)?)))?;
+    let (entry, (why, _)) = path.split(';').find_map(|entry| Some((entry, diagnose_entry(entry)?)))?;
     let mended = mended(path);
     let message = format!("the entry `{entry}` of {} {why}", place(facts));
     let finding = Finding::warning(Code::LUA_PATH_MISWRITTEN, message)
@@ -50,12 +50,12 @@ pub fn mended(path: &str) -> String {
     if path.contains("{vault://") {
         return path.to_owned();
     }
-    let entries = path.split(';').map(|entry| corrected(entry).map_or(entry.to_owned(), |(_, new)| new));
+    let entries = path.split(';').map(|entry| diagnose_entry(entry).map_or(entry.to_owned(), |(_, new)| new));
     entries.collect::<Vec<_>>().join(";")
 }
 
 /// What is wrong with an entry, and its correct form.
-fn corrected(entry: &str) -> Option<(&'static str, String)> {
+fn diagnose_entry(entry: &str) -> Option<(&'static str, String)> {
     let plain = entry.trim().trim_matches(['"', '\'']);
     if plain.is_empty() {
         return (!entry.is_empty()).then(|| ("is empty", String::new()));
@@ -63,7 +63,7 @@ fn corrected(entry: &str) -> Option<(&'static str, String)> {
     let parts: Vec<&str> =
         plain.split([':', ',', ' ']).map(str::trim).filter(|part| !part.is_empty()).collect();
     if parts.len() > 1 && parts.iter().all(|part| part.starts_with(['/', '.'])) {
-        let parts = parts.iter().map(|part| corrected(part).map_or((*part).to_owned(), |(_, new)| new));
+        let parts = parts.iter().map(|part| diagnose_entry(part).map_or((*part).to_owned(), |(_, new)| new));
         return Some((
             "has several paths, which must be separated by `;`",
             parts.collect::<Vec<_>>().join(";"),
@@ -135,7 +135,7 @@ mod tests {
             ("?.lua", None),
             ("", None),
         ] {
-            assert_eq!(corrected(entry).map(|(_, new)| new).as_deref(), right, "{entry}");
+            assert_eq!(diagnose_entry(entry).map(|(_, new)| new).as_deref(), right, "{entry}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use kctl_shared::codes::Code;
 
 use crate::doctor::{Facts, Finding, Repair};
-use crate::gateway::dialect::Takes;
+use crate::gateway::dialect::ReloadMethod;
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -39,7 +39,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         Some(Err(failure)) if facts.conf().is_some() => {
             let finding = Finding::warning(failure.code.clone(), &failure.message).fix(format!(
                 "pass the prefix that Kong runs with (--prefix DIR), or: {}",
-                if facts.dialect.takes == Takes::Restart {
+                if facts.dialect.takes == ReloadMethod::Restart {
                     format!("kong start {}", facts.flags())
                 } else {
                     format!("kong prepare {}", facts.flags())

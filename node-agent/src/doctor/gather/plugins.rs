@@ -13,8 +13,8 @@ use crate::doctor::facts::{Facts, Files};
 use crate::doctor::origin::lua_path;
 use crate::doctor::spelling::alike;
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::process::{self, Tree};
-use crate::gateway::resolve::{self, Reader};
+use crate::gateway::process::{self, ProcessTree};
+use crate::gateway::resolve::{self, WorkerUser};
 
 /// How many files of one plugin are checked.
 const MOST_FILES: usize = 2000;
@@ -23,7 +23,7 @@ const MOST_DEPTH: usize = 16;
 const MOST_BYTES: usize = 1 << 20;
 
 /// The user and groups that workers read files with.
-pub fn reader(tree: Option<&Tree>, facts: &Facts, env: Option<&KongEnv>) -> Reader {
+pub fn reader(tree: Option<&ProcessTree>, facts: &Facts, env: Option<&KongEnv>) -> WorkerUser {
     let running = tree.and_then(|tree| process::credentials(tree.serving().next()?.pid));
     if let Some(running) = running {
         return running;
@@ -45,7 +45,7 @@ pub fn reader(tree: Option<&Tree>, facts: &Facts, env: Option<&KongEnv>) -> Read
     account(name).or_else(|| account("nobody")).unwrap_or((65534, vec![65534]))
 }
 
-fn account(name: &str) -> Option<Reader> {
+fn account(name: &str) -> Option<WorkerUser> {
     let text = fs::read_to_string("/etc/passwd").ok()?;
     let mut fields = text
         .lines()
@@ -65,7 +65,7 @@ pub fn may_write(path: &Path, user: u32) -> bool {
 }
 
 /// A user with its primary group only.
-fn identity(user: u32) -> Reader {
+fn identity(user: u32) -> WorkerUser {
     let text = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let fields = |line: &str| line.split(':').map(str::to_owned).collect::<Vec<_>>();
     let line = text.lines().map(fields).find(|f| f.get(2).is_some_and(|id| *id == user.to_string()));
@@ -73,7 +73,7 @@ fn identity(user: u32) -> Reader {
 }
 
 /// Fills in the facts about files.
-pub fn look(facts: &mut Facts, bin: &Path, reader: &Reader) {
+pub fn look(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
     let listed = facts.conf().map(|c| c.names.clone()).unwrap_or_default();
     let armed = facts.armed().map(|a| a.names.clone()).unwrap_or_default();
     let used: Vec<String> = facts.in_use().into_iter().flatten().cloned().collect();
@@ -82,7 +82,7 @@ pub fn look(facts: &mut Facts, bin: &Path, reader: &Reader) {
     let leaked = facts.armed().map(|a| a.leaked.join(";")).unwrap_or_default();
     let path = format!("{own};{leaked};{}", usual(bin));
     let directory = facts.directory.clone();
-    let place = Place { path: &path, directory: &directory, reader, modern: facts.dialect.is_modern() };
+    let place = LuaSearch { path: &path, directory: &directory, reader, modern: facts.dialect.is_modern() };
     let mut found: BTreeMap<String, Files> =
         names.into_iter().map(|name| (name.clone(), place.files(&name))).collect();
     let missing = |files: &Files| files.folders.is_empty() && files.handlers.is_empty();
@@ -133,14 +133,14 @@ fn usual(bin: &Path) -> String {
 }
 
 /// Where Lua searches, and the user that must be able to read the files.
-struct Place<'a> {
+struct LuaSearch<'a> {
     path: &'a str,
     directory: &'a Path,
-    reader: &'a Reader,
+    reader: &'a WorkerUser,
     modern: bool,
 }
 
-impl Place<'_> {
+impl LuaSearch<'_> {
     /// Each entry of the path with the file that it yields for a module of the plugin.
     fn candidates(&self, name: &str, part: &str) -> impl Iterator<Item = (&str, PathBuf)> + use<'_> {
         let module = format!("kong/plugins/{name}/{part}");
@@ -224,7 +224,7 @@ fn walk(directory: &Path, depth: usize, found: &mut Vec<PathBuf>) {
 }
 
 /// Files and folders on the way to `path` that the reader may not read or enter.
-fn closed_steps(path: &Path, reader: &Reader) -> Vec<PathBuf> {
+fn closed_steps(path: &Path, reader: &WorkerUser) -> Vec<PathBuf> {
     let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
     let is_closed = |step: &&Path| {
         fs::metadata(step).is_ok_and(|m| !resolve::permits(&m, if m.is_dir() { 0o1 } else { 0o4 }, reader))

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::doctor::facts::Server;
+use crate::doctor::facts::BrokenPluginServer;
 
 /// Settings that Kong passes to a shell; the query comes first.
 const COMMANDS: [&str; 2] = ["query_cmd", "start_cmd"];
@@ -17,7 +17,7 @@ pub fn broken(
     values: &BTreeMap<String, String>,
     environment: &BTreeMap<String, String>,
     directory: &Path,
-) -> Vec<Server> {
+) -> Vec<BrokenPluginServer> {
     let get =
         |key: &str| environment.get(&format!("KONG_{}", key.to_uppercase())).or_else(|| values.get(key));
     let names = get("pluginserver_names").map(String::as_str).unwrap_or_default();
@@ -28,7 +28,7 @@ pub fn broken(
             // Without a setting, Kong runs a program with the server's name.
             let own = || format!("/usr/local/bin/{name}");
             let text = get(&key).filter(|text| !text.is_empty()).cloned().unwrap_or_else(own);
-            Some(Server { name: name.to_owned(), why: trouble(&text, directory)?, key })
+            Some(BrokenPluginServer { name: name.to_owned(), why: trouble(&text, directory)?, key })
         })
     };
     names.filter_map(of).collect()
@@ -102,7 +102,7 @@ mod tests {
             ("pluginserver_js_start_cmd", "/bin/sh"),
         ]);
         let found = broken(&file, &BTreeMap::new(), Path::new("/"));
-        let expected = Server {
+        let expected = BrokenPluginServer {
             name: "snake".into(),
             key: "pluginserver_snake_query_cmd".into(),
             why: "/usr/local/bin/snake does not exist".into(),

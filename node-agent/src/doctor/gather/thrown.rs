@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use jiff::civil::DateTime;
 
-use crate::doctor::facts::Thrown;
+use crate::doctor::facts::RecentLuaErrors;
 use crate::doctor::log;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::error_log;
-use crate::gateway::process::Tree;
+use crate::gateway::process::ProcessTree;
 use crate::gateway::uncaught::{self, Module};
 
 const RECENT: Duration = Duration::from_secs(60);
 
 /// The errors by plugin.
-pub fn read(logs: &[PathBuf], env: &KongEnv, tree: &Tree) -> BTreeMap<String, Thrown> {
+pub fn read(logs: &[PathBuf], env: &KongEnv, tree: &ProcessTree) -> BTreeMap<String, RecentLuaErrors> {
     let handler = |plugin: String| Module { path: format!("kong/plugins/{plugin}/handler.lua"), plugin };
     let handlers: Vec<_> = env.plugins().unwrap_or_default().into_iter().map(handler).collect();
 
-    let mut found = BTreeMap::<String, Thrown>::new();
+    let mut found = BTreeMap::<String, RecentLuaErrors>::new();
     for path in logs {
         let text = log::tail(path);
         let idle = path.metadata().and_then(|file| file.modified()).ok().and_then(|at| at.elapsed().ok());
@@ -29,7 +29,7 @@ pub fn read(logs: &[PathBuf], env: &KongEnv, tree: &Tree) -> BTreeMap<String, Th
             .filter(|error| !error.plugin.is_empty() && tree.serving().any(|worker| worker.pid == error.pid));
         for latest in errors {
             let count = found.get(&latest.plugin).map_or(0, |thrown| thrown.count) + 1;
-            found.insert(latest.plugin.clone(), Thrown { latest, count });
+            found.insert(latest.plugin.clone(), RecentLuaErrors { latest, count });
         }
     }
     found

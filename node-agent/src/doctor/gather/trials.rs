@@ -6,19 +6,19 @@ use std::path::Path;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use super::Place;
-use crate::doctor::facts::{Facts, Refused, Rendered, State};
+use super::KongLocation;
+use crate::doctor::facts::{Facts, LoadFailure, RenderedKeys, State};
 use crate::doctor::origin::from_outside;
 use crate::gateway::Preflight;
-use crate::gateway::cli::{Cli, Ended};
+use crate::gateway::cli::{Cli, CommandOutput};
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::conf::file::ConfFile;
-use crate::gateway::conf::kong_conf::{Change, Lists, OurPath};
+use crate::gateway::conf::kong_conf::{ConfChange, Lists, ManagedLuaPath};
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::conf::node_conf::NodeConf;
-use crate::gateway::dialect::{Dialect, Grammar, Takes, Trials as Tries};
+use crate::gateway::dialect::{Dialect, Grammar, PreflightSupport as Tries, ReloadMethod};
 use crate::gateway::kong_messages::{self, SAID, quote};
-use crate::gateway::migrations::Outstanding;
+use crate::gateway::migrations::DueMigrations;
 use crate::gateway::preflight::Trial;
 use crate::gateway::resolve;
 use crate::gateway::scratch::Scratch;
@@ -32,14 +32,14 @@ const LISTS: [&str; 2] = ["KONG_PLUGINS", "KONG_CUSTOM_PLUGINS"];
 ///
 /// # Errors
 /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`, `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
-pub async fn version(place: &Place) -> (Result<String, Failure>, Dialect) {
+pub async fn version(place: &KongLocation) -> (Result<String, Failure>, Dialect) {
     match ask(place).await {
         Ok((words, dialect)) => (Ok(words), dialect),
         Err(failure) => (Err(failure), Dialect::default()),
     }
 }
 
-async fn ask(place: &Place) -> Result<(String, Dialect), Failure> {
+async fn ask(place: &KongLocation) -> Result<(String, Dialect), Failure> {
     // The command reads and writes no files, so any user may run it.
     let cli = Cli::plain(&place.bin);
     let ended = cli.run(&["version"], &Environment::new(), place.limit).await?;
@@ -56,7 +56,7 @@ async fn ask(place: &Place) -> Result<(String, Dialect), Failure> {
 }
 
 pub struct Trials<'a> {
-    pub place: &'a Place,
+    pub place: &'a KongLocation,
     pub cli: &'a Cli,
     pub file: &'a ConfFile,
     pub env: Option<&'a KongEnv>,
@@ -65,7 +65,7 @@ pub struct Trials<'a> {
 
 impl Trials<'_> {
     pub async fn run(&self, facts: &mut Facts) {
-        if facts.dialect.takes == Takes::Reload {
+        if facts.dialect.takes == ReloadMethod::Reload {
             (self.progress)("what Kong makes of kong.conf");
             facts.rendered = Some(self.rendered(facts).await);
             self.rendered_again(facts).await;
@@ -93,7 +93,8 @@ impl Trials<'_> {
 
     /// If the scratch Kong could not reach the node's database, its errors say nothing about plugins.
     fn without_database(&self, facts: &mut Facts) {
-        let about = |r: &Refused| r.plugin.is_none() && kong_messages::is_about_database(&r.failure.message);
+        let about =
+            |r: &LoadFailure| r.plugin.is_none() && kong_messages::is_about_database(&r.failure.message);
         if let Some(refused) = facts.refused.iter().flatten().find(|r| about(r)) {
             facts.database.trouble = Some(Failure::new(Code::DATABASE_UNREACHABLE, &refused.failure.message));
             facts.refused = None;
@@ -118,7 +119,7 @@ impl Trials<'_> {
         Ok((scratch, env))
     }
 
-    async fn rendered(&self, facts: &mut Facts) -> Result<Rendered, Failure> {
+    async fn rendered(&self, facts: &mut Facts) -> Result<RenderedKeys, Failure> {
         let (scratch, rendered) = self.prepare(facts, &self.file.text).await?;
         if let Some(Ok(armed)) = &mut facts.armed {
             // If Kong's executable is a script, it may always set its own `LUA_PATH`.
@@ -129,7 +130,7 @@ impl Trials<'_> {
             let here = env.get("prefix").map_or(facts.prefix.as_path(), Path::new);
             env.differences(here, &rendered, &scratch.prefix())
         });
-        Ok(Rendered {
+        Ok(RenderedKeys {
             known: rendered.keys().map(str::to_owned).collect(),
             differing: differing.unwrap_or_default(),
         })
@@ -159,7 +160,7 @@ impl Trials<'_> {
         resolve::spelled_out(&outside, &self.file.text, facts.dialect.grammar, &facts.directory)
     }
 
-    async fn load(&self, facts: &Facts, environment: &Environment) -> Option<Vec<Refused>> {
+    async fn load(&self, facts: &Facts, environment: &Environment) -> Option<Vec<LoadFailure>> {
         let conf = facts.conf()?;
         let mut refused = Vec::new();
         if conf.unmanaged.is_some()
@@ -188,7 +189,7 @@ impl Trials<'_> {
             // Leave this plugin out and try the others, which may fail too.
             let rest =
                 plugin.as_deref().and_then(|name| without(&environment, &text, name, facts.dialect.grammar));
-            refused.push(Refused { plugin: plugin.filter(|_| rest.is_some()), failure });
+            refused.push(LoadFailure { plugin: plugin.filter(|_| rest.is_some()), failure });
             let Some(rest) = rest else { break };
             (environment, text) = rest;
         }
@@ -201,7 +202,7 @@ impl Trials<'_> {
         facts: &Facts,
         args: &[&str],
         environment: &Environment,
-    ) -> Result<(Scratch, Ended), Failure> {
+    ) -> Result<(Scratch, CommandOutput), Failure> {
         let scratch = self.scratch(facts)?;
         let (conf, there) = (scratch.write("kong.conf", &self.file.text)?, scratch.prefix());
         let (conf, there) = (conf.to_string_lossy().into_owned(), there.to_string_lossy().into_owned());
@@ -236,7 +237,7 @@ impl Trials<'_> {
                 match ended.code {
                     Some(0) => {}
                     Some(3) => facts.database = super::trouble(Code::DATABASE_NEEDS_BOOTSTRAP, first(&words)),
-                    Some(4) if !Outstanding::parse(&ended.stdout).has_new() => {
+                    Some(4) if !DueMigrations::parse(&ended.stdout).has_new() => {
                         let left = left_to_do(&ended.stdout);
                         facts.database = super::trouble(Code::MIGRATIONS_UNFINISHED, first(left));
                     }
@@ -323,9 +324,9 @@ fn without(
     if names.iter().all(|n| n != name) {
         return None;
     }
-    let ours = OurPath::new(Path::new("/opt/kctl"));
+    let ours = ManagedLuaPath::new(Path::new("/opt/kctl"));
     let generation = conf.generation(&ours);
-    let change = Change { remove: [name.to_owned()].into(), generation, ..Change::default() };
+    let change = ConfChange { remove: [name.to_owned()].into(), generation, ..ConfChange::default() };
     match (conf.edit(&change, &ours), grammar) {
         (Ok(rest), _) => Some((environment, rest)),
         // The file cannot be edited automatically, or this was its only plugin.

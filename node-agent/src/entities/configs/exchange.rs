@@ -1,7 +1,7 @@
 //! Fetches plugin configurations from the leader and returns answers to its questions.
 
 use async_trait::async_trait;
-use kctl_kong_config::exchange::{Answer, Question, Set};
+use kctl_kong_config::exchange::{Answer, ConfigSet, Question};
 use kctl_shared::codec::pieces;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigTask;
@@ -12,12 +12,12 @@ use kctl_shared::spec::Failure;
 use serde::de::DeserializeOwned;
 use tonic::Streaming;
 
-use crate::leader::Leader;
+use crate::leader::LeaderClient;
 
 #[async_trait]
 pub trait Exchange: Send + Sync {
     /// The configurations that the task is about.
-    async fn set(&self, task: &ConfigTask) -> Result<Set, Failure>;
+    async fn set(&self, task: &ConfigTask) -> Result<ConfigSet, Failure>;
 
     /// Asks the leader whether this node still has the task.
     ///
@@ -30,7 +30,7 @@ pub trait Exchange: Send + Sync {
     async fn answer(&self, question: u64, answer: Result<Answer, Failure>) -> Result<(), Failure>;
 }
 
-impl Leader {
+impl LeaderClient {
     fn work_on(&self, task: &ConfigTask) -> ConfigWork {
         ConfigWork {
             node: self.node.to_string(),
@@ -75,8 +75,8 @@ impl Leader {
 }
 
 #[async_trait]
-impl Exchange for Leader {
-    async fn set(&self, task: &ConfigTask) -> Result<Set, Failure> {
+impl Exchange for LeaderClient {
+    async fn set(&self, task: &ConfigTask) -> Result<ConfigSet, Failure> {
         Ok(self.fetch_configs(self.work_on(task)).await?)
     }
 

@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 use kctl_kong_config::Entry;
 use kctl_kong_config::compare::Comparison;
 use kctl_kong_config::exchange::Answer;
-use kctl_kong_config::problem::Problem;
+use kctl_kong_config::problem::EntryProblem;
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::secret::{MASK, Secrets, contains_mask};
 use kctl_shared::codes::Code;
@@ -96,7 +96,7 @@ impl Questions {
         comparison: &Comparison,
         schemas: &BTreeMap<String, Schema>,
         unchecked: &[bool],
-    ) -> Result<Vec<Problem>, Failure> {
+    ) -> Result<Vec<EntryProblem>, Failure> {
         let mut bodies = Vec::new();
         let is_checked = |entry: usize| unchecked.get(entry) != Some(&true);
         for change in comparison.changes.iter().filter(|change| change.entry.is_none_or(is_checked)) {
@@ -121,7 +121,7 @@ impl Questions {
 
         let mut problems = Vec::new();
         for (entry, verdict) in verdicts {
-            problems.extend(verdict?.into_iter().map(|(field, message)| Problem {
+            problems.extend(verdict?.into_iter().map(|(field, message)| EntryProblem {
                 code: Code::CONFIG_REJECTED,
                 entry,
                 other: None,

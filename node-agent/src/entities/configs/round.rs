@@ -5,15 +5,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use kctl_kong_config::Packed;
+use kctl_kong_config::PackedJson;
 use kctl_kong_config::compare::{Action, Change};
 use kctl_kong_config::declarative::Edit;
-use kctl_kong_config::exchange::{Set, compare_usable};
+use kctl_kong_config::exchange::{ConfigSet, compare_usable};
 use kctl_kong_config::order::{Write, order};
-use kctl_kong_config::problem::Problem;
+use kctl_kong_config::problem::EntryProblem;
 use kctl_kong_config::secret::Secrets;
 use kctl_shared::codes::Code;
-use kctl_shared::configs::{ConfigReport, ConfigTask, Healed, SecretFields};
+use kctl_shared::configs::{ConfigReport, ConfigTask, HealReport, SecretFields};
 use kctl_shared::spec::{Entity, Failure, LatePlane};
 use kctl_shared::time::Timestamp;
 use serde_json::{Value, json};
@@ -33,13 +33,13 @@ const TRY_REFUSED_EVERY: Duration = Duration::from_secs(60);
 /// After this time, a complete comparison is made even if no entity changed: a plugin can get another schema.
 const COMPLETE_EVERY: Duration = Duration::from_secs(600);
 
-pub(super) struct Worker {
+pub(super) struct ConfigWorker {
     gateway: Arc<dyn Gateway>,
     exchange: Arc<dyn Exchange>,
     lease: Lease,
-    fetched: Option<(ConfigTask, Set)>,
+    fetched: Option<(ConfigTask, ConfigSet)>,
     /// Kong's entities when they were last found to be as the task wants them.
-    settled: Option<Settled>,
+    settled: Option<LastInSync>,
     /// The task for which this agent found that Kong has the revision. What differs from then on was changed by others.
     done: Option<ConfigTask>,
     /// When Kong last rejected a configuration.
@@ -47,7 +47,7 @@ pub(super) struct Worker {
 }
 
 /// The result of a comparison.
-struct Found {
+struct RoundDiff {
     /// How Kong differs.
     changes: Vec<Change>,
     /// Sentences about configurations that Kong cannot have as the set describes them.
@@ -62,13 +62,13 @@ struct Found {
     secrets: BTreeMap<String, Secrets>,
 }
 
-struct Settled {
+struct LastInSync {
     task: ConfigTask,
     digest: u64,
     since: Instant,
 }
 
-impl Worker {
+impl ConfigWorker {
     pub fn new(gateway: Arc<dyn Gateway>, exchange: Arc<dyn Exchange>, lease: Lease) -> Self {
         Self { gateway, exchange, lease, fetched: None, settled: None, done: None, refused_at: None }
     }
@@ -109,7 +109,7 @@ impl Worker {
         // Compare. Entries that Kong rejected a short time ago are not tried again yet.
         let tried = self.refused_at.is_some_and(|at| at.elapsed() < TRY_REFUSED_EVERY);
         let before = if tried { report.refused.clone() } else { BTreeMap::new() };
-        let Found { changes, conflicts, due, mut refused, edit, secrets } =
+        let RoundDiff { changes, conflicts, due, mut refused, edit, secrets } =
             self.compare(task, set, secrets, &before).await?;
         let open = order(&due);
         let wrote = !open.is_empty() && !task.held;
@@ -117,7 +117,7 @@ impl Worker {
         let edit = edit.filter(|_| (task.write || task.heal) && !task.held);
 
         // Note the lease before the leader confirms the task, so that a gap from then on stops the writes to entities.
-        let tenure = Tenure::new(&self.lease);
+        let tenure = WriteWindow::new(&self.lease);
         if super::asks_first(wrote || edit.is_some()) {
             self.exchange.confirm(task).await?;
         }
@@ -151,7 +151,7 @@ impl Worker {
             .map(|c| describe(c, DIFFERED))
             .collect();
         if !what.is_empty() {
-            report.healed = Some(Healed { at: Timestamp::now(), what });
+            report.healed = Some(HealReport { at: Timestamp::now(), what });
         }
         let differing = changes.iter().filter(|c| !refused.contains_key(&c.id));
         report.differing = u32::try_from(changes.len() + conflicts.len()).unwrap_or(u32::MAX);
@@ -167,7 +167,7 @@ impl Worker {
             self.done = Some(asked.clone());
         }
         if !wrote && report.refused.is_empty() {
-            self.settled = Some(Settled { task: asked.clone(), digest, since: Instant::now() });
+            self.settled = Some(LastInSync { task: asked.clone(), digest, since: Instant::now() });
             self.fetched = None;
         }
         Ok(wrote)
@@ -182,10 +182,10 @@ impl Worker {
     async fn compare(
         &self,
         task: &ConfigTask,
-        set: &Set,
+        set: &ConfigSet,
         secrets: &SecretFields,
         before: &BTreeMap<String, Failure>,
-    ) -> Result<Found, Failure> {
+    ) -> Result<RoundDiff, Failure> {
         let needs = set.entries.iter().filter(|e| !task.except.contains(&e.name)).collect();
         let mut kong = self.gateway.configuration(&needs).await?;
         kong.mark_secret(secrets);
@@ -199,7 +199,7 @@ impl Worker {
 
         let is_due = |id: &str| super::is_due(task, &set.changed, id);
         let (mut refused, mut conflicts) = (BTreeMap::new(), Vec::new());
-        for (number, Problem { code, message, .. }) in unusable {
+        for (number, EntryProblem { code, message, .. }) in unusable {
             let entry = &set.entries[number];
             let message = format!("{}: {message}", entry.scope.subject(&entry.name));
             match entry.id.clone() {
@@ -225,7 +225,7 @@ impl Worker {
         let edit = kong.declarative.then(|| set.edit(&kong, &task.except, is_usable));
         let secrets =
             kong.schemas.iter().map(|(plugin, schema)| (plugin.clone(), Secrets::new(Some(schema))));
-        Ok(Found { due, changes, conflicts, refused, edit, secrets: secrets.collect() })
+        Ok(RoundDiff { due, changes, conflicts, refused, edit, secrets: secrets.collect() })
     }
 
     /// Makes writes that cannot conflict with each other. Returns those that Kong rejects.
@@ -233,7 +233,7 @@ impl Worker {
         &self,
         batch: Vec<Write>,
         due: &[Change],
-        tenure: &Tenure<'_>,
+        tenure: &WriteWindow<'_>,
         secrets: &BTreeMap<String, Secrets>,
     ) -> Result<BTreeMap<String, Failure>, Failure> {
         let requests = batch.into_iter().map(|write| async move {
@@ -262,12 +262,12 @@ impl Worker {
 
 /// The time in which a node may write, which begins when the leader confirms its task. It ends with the first gap in the
 /// lease, even if the lease is renewed later: during the gap, another node can have got the task.
-struct Tenure<'a> {
+struct WriteWindow<'a> {
     lease: &'a Lease,
     until: Mutex<Option<Instant>>,
 }
 
-impl<'a> Tenure<'a> {
+impl<'a> WriteWindow<'a> {
     /// Call it before the leader is asked to confirm the task.
     fn new(lease: &'a Lease) -> Self {
         Self { lease, until: Mutex::new(*lease.borrow()) }
@@ -307,7 +307,7 @@ fn batches(writes: Vec<Write>, changes: &[Change]) -> Vec<Vec<Write>> {
     batches
 }
 
-fn entity(body: Packed) -> Entity {
+fn entity(body: PackedJson) -> Entity {
     let body = body.to_value();
     Entity {
         id: body["id"].as_str().unwrap_or_default().to_owned(),

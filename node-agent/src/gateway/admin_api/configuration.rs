@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::Scope;
 use kctl_kong_config::compare::live_scope;
-use kctl_kong_config::exchange::{Kong, Needs, row_digest};
+use kctl_kong_config::exchange::{KongSnapshot, Needs, row_digest};
 use kctl_kong_config::schema::Schema;
-use kctl_kong_config::scope::{Object, Objects, Part};
+use kctl_kong_config::scope::{Object, Objects, ScopeKind};
 use kctl_shared::spec::Failure;
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
@@ -20,10 +20,10 @@ impl AdminApi {
     ///
     /// # Errors
     /// As [`Self::root`].
-    pub async fn configuration(&self, needs: &Needs) -> Result<Kong, Failure> {
+    pub async fn configuration(&self, needs: &Needs) -> Result<KongSnapshot, Failure> {
         let plugins = &needs.plugins;
         let base = self.default_workspace().await?;
-        let mut kong = Kong::default();
+        let mut kong = KongSnapshot::default();
         self.add_schemas(&base, &mut kong, plugins.clone()).await?;
         let paths = ["plugins", "services", "routes", "consumer_groups"].map(|kind| format!("{base}/{kind}"));
         let [plugins_path, services, routes, groups] = &paths;
@@ -48,7 +48,7 @@ impl AdminApi {
     /// What a plugin entity is limited to, with names where they can be found.
     pub async fn scope_of(&self, entity: &Value) -> Scope {
         let mut scope = entity.as_object().map(live_scope).unwrap_or_default();
-        for part in Part::ALL {
+        for part in ScopeKind::ALL {
             if let Some(id) = scope.get(part)
                 && let Ok(Some(name)) = self.name_of("", part.as_str(), id).await
             {
@@ -61,7 +61,7 @@ impl AdminApi {
     async fn add_schemas(
         &self,
         base: &str,
-        kong: &mut Kong,
+        kong: &mut KongSnapshot,
         plugins: BTreeSet<String>,
     ) -> Result<(), Failure> {
         for plugin in plugins {

@@ -53,16 +53,16 @@ impl AdminApi {
             StatusCode::BAD_REQUEST => {
                 let value: Value = serde_json::from_slice(&answered).unwrap_or_default();
                 let errors = value.get("flattened_errors").and_then(Value::as_array);
-                let errors: Vec<Rejected> = errors.into_iter().flatten().filter_map(rejected).collect();
+                let errors: Vec<RejectedEntity> = errors.into_iter().flatten().filter_map(rejected).collect();
                 let others: Vec<_> =
-                    errors.iter().filter(|e| e.kind != "plugin").map(Rejected::text).collect();
+                    errors.iter().filter(|e| e.kind != "plugin").map(RejectedEntity::text).collect();
                 if !others.is_empty() {
                     return Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, others.join("; ")));
                 }
                 if errors.is_empty() {
                     return Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, shown(&answered)));
                 }
-                let refused = |e: Rejected| (e.id, Failure::new(Code::ENTITY_REFUSED, e.messages));
+                let refused = |e: RejectedEntity| (e.id, Failure::new(Code::ENTITY_REFUSED, e.messages));
                 Ok(errors.into_iter().map(refused).collect())
             }
             // Kong answers with all entities and their secrets, which must not get into a message.
@@ -73,7 +73,7 @@ impl AdminApi {
 }
 
 /// An entity that Kong rejects.
-struct Rejected {
+struct RejectedEntity {
     /// Such as "plugin".
     kind: String,
     id: String,
@@ -81,14 +81,14 @@ struct Rejected {
     messages: String,
 }
 
-impl Rejected {
+impl RejectedEntity {
     fn text(&self) -> String {
         let name = if self.name.is_empty() { &self.id } else { &self.name };
         format!("{} {name}: {}", self.kind, self.messages)
     }
 }
 
-fn rejected(error: &Value) -> Option<Rejected> {
+fn rejected(error: &Value) -> Option<RejectedEntity> {
     let part = |key: &str| error.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     let errors = error.get("errors").and_then(Value::as_array)?;
     let text = |error: &Value| {
@@ -99,5 +99,5 @@ fn rejected(error: &Value) -> Option<Rejected> {
     };
     let messages = errors.iter().map(text).collect::<Vec<_>>().join(", ");
     let (kind, id, name) = (part("entity_type"), part("entity_id"), part("entity_name"));
-    Some(Rejected { kind, id, name, messages })
+    Some(RejectedEntity { kind, id, name, messages })
 }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kctl_shared::served::Answers;
+use kctl_shared::served::ResponseCounts;
 use kctl_shared::spec::Failure;
 use reqwest::{Method, StatusCode};
 
@@ -34,7 +34,7 @@ impl AdminApi {
     ///
     /// # Errors
     /// As [`Self::root`]; `ADMIN_API_BAD_ANSWER` where the plugin is not loaded.
-    pub async fn answers(&self) -> Result<Option<Answers>, Failure> {
+    pub async fn answers(&self) -> Result<Option<ResponseCounts>, Failure> {
         let path = "/metrics";
         let response = self.answer_to(Method::GET, path, None).await?;
         if response.status() != StatusCode::OK {

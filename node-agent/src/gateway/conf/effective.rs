@@ -17,10 +17,10 @@ use kctl_shared::spec::Failure;
 use sha2::{Digest as _, Sha256};
 
 use super::file::ConfFile;
-use super::kong_conf::OurPath;
+use super::kong_conf::ManagedLuaPath;
 use super::kong_env::{self, KongEnv};
 use super::node_conf::NodeConf;
-use super::rendered::Rendered;
+use super::rendered::NginxFiles;
 use crate::gateway::cli::Cli;
 use crate::gateway::process::ProcessId;
 use crate::gateway::scratch::Scratch;
@@ -34,12 +34,12 @@ pub type Environment = BTreeMap<String, String>;
 
 /// The inferred environment. It is valid while the same master runs.
 #[derive(Debug, Default)]
-pub struct Inferred {
-    known: Mutex<Known>,
+pub struct EnvironmentCache {
+    known: Mutex<InferredEnvironment>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct InferredEnvironment {
     master: Option<ProcessId>,
     keys: BTreeSet<String>,
     /// Fingerprint of the settings that were last compared and found equal.
@@ -49,10 +49,10 @@ struct Known {
     /// Settings come from variables, and the agent can see none of them.
     hidden: bool,
     /// nginx's files for the settings of `fingerprint`.
-    rendered: Rendered,
+    rendered: NginxFiles,
 }
 
-impl Inferred {
+impl EnvironmentCache {
     /// Keys whose value in kong.conf is not the running one.
     pub fn overridden(&self) -> BTreeSet<String> {
         self.lock().overridden.clone()
@@ -71,11 +71,11 @@ impl Inferred {
     }
 
     /// nginx's files as the last [`Self::settle`] rendered them.
-    pub fn rendered(&self) -> Rendered {
+    pub fn rendered(&self) -> NginxFiles {
         self.lock().rendered.clone()
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Known> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, InferredEnvironment> {
         self.known.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
@@ -103,7 +103,7 @@ impl Inferred {
         let remembered = {
             let mut known = self.lock();
             if known.master != master {
-                *known = Known { master, ..Known::default() };
+                *known = InferredEnvironment { master, ..InferredEnvironment::default() };
             }
             if known.fingerprint == Some(fingerprint) {
                 return Ok(armed.as_environment(&known.keys));
@@ -170,7 +170,7 @@ impl Renderer<'_> {
         text: &[u8],
         environment: &Environment,
         armed: &KongEnv,
-    ) -> Result<(BTreeSet<String>, Rendered), Failure> {
+    ) -> Result<(BTreeSet<String>, NginxFiles), Failure> {
         let Self { cli, prefix, limit, ours } = *self;
         let scratch = Scratch::for_nginx(prefix, cli)?;
         let conf = scratch.write("kong.conf", text)?;
@@ -193,7 +193,7 @@ impl Renderer<'_> {
             differences.insert("LUA_PATH (environment)".into());
         }
 
-        let mut files = Rendered::read(&there, here);
+        let mut files = NginxFiles::read(&there, here);
         for key in ours {
             [armed.get(key), rendered.get(key)]
                 .into_iter()
@@ -212,7 +212,7 @@ impl Renderer<'_> {
 pub fn check_directives(
     conf: &ConfFile,
     armed: &KongEnv,
-    path: &OurPath,
+    path: &ManagedLuaPath,
     ours: &BTreeSet<String>,
 ) -> Result<(), Failure> {
     let younger = conf.modified > armed.modified;
@@ -291,7 +291,7 @@ mod tests {
 
     #[test]
     fn a_timeout_that_kong_start_sets_is_no_hidden_variable() {
-        let inferred = Inferred::default();
+        let inferred = EnvironmentCache::default();
         for (key, is_hidden) in [("pg_timeout", false), ("pg_host", true)] {
             inferred.lock().keys.insert(key.into());
             inferred.compare(&Variables::default());

@@ -21,12 +21,12 @@ use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
 
-pub use ignored::Ignored;
+pub use ignored::IgnoredSetting;
 pub use kind::NoKongConf;
 pub use list::MisreadList;
-pub use lua_path::OurPath;
+pub use lua_path::ManagedLuaPath;
 pub use names::{names_meant, names_without_custom_plugins};
-pub use repeated::{Repeated, Setting};
+pub use repeated::{DuplicateKey, Setting};
 pub use style::{Comments, Lists, Style};
 
 /// Largest kong.conf that is read, in bytes. Kong's own, with all its comments, has less than a tenth.
@@ -60,7 +60,7 @@ impl From<ConfError> for Failure {
 
 /// A change of the file. Names in neither set stay.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Change {
+pub struct ConfChange {
     pub add: BTreeSet<String>,
     pub remove: BTreeSet<String>,
     /// Our generation directory, first in `lua_package_path`; `None`: no entry of ours.
@@ -74,7 +74,7 @@ pub struct Change {
 pub struct KongConf {
     text: Vec<u8>,
     style: Style,
-    parsed: grammar::Parsed,
+    parsed: grammar::ParsedConf,
 }
 
 impl KongConf {
@@ -121,12 +121,12 @@ impl KongConf {
     }
 
     /// Our generation directory at the head of `lua_package_path`, if any of ours is in it.
-    pub fn generation(&self, ours: &OurPath) -> Option<PathBuf> {
+    pub fn generation(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {
         ours.generation_in(&self.get("lua_package_path").unwrap_or_default())
     }
 
     /// `lua_package_path` without our entries; Kong's default when the file has none.
-    pub fn users_lua_path(&self, ours: &OurPath) -> String {
+    pub fn users_lua_path(&self, ours: &ManagedLuaPath) -> String {
         ours.without(&self.get("lua_package_path").unwrap_or_else(|| self.style.lua_path.into()))
     }
 
@@ -160,7 +160,7 @@ impl KongConf {
     /// # Errors
     /// `NGINX_CONFLICT`, `UNMANAGED_VALUE`, `PLUGINS_OFF`, `PLUGINS_EMPTY`, `PLUGINS_QUOTED`, `PLUGINS_MALFORMED`,
     /// `PLUGINS_WOULD_BE_EMPTY`, `LUA_DIR_UNUSABLE`, `CONF_EDIT_UNSAFE`. In each case, the owner must edit the file.
-    pub fn edit(&self, change: &Change, ours: &OurPath) -> Result<Vec<u8>, ConfError> {
+    pub fn edit(&self, change: &ConfChange, ours: &ManagedLuaPath) -> Result<Vec<u8>, ConfError> {
         let expected = directive::expected(self, change)?;
         let listed = directive::edit(self, change)?;
         let mut edited = listed.again(lua_path::edit(&listed, change.generation.as_deref(), ours)?)?;

@@ -17,7 +17,7 @@ use kctl_shared::spec::{Failure, KongRole};
 use sha2::{Digest as _, Sha256};
 
 use super::file::ConfFile;
-use super::kong_conf::OurPath;
+use super::kong_conf::ManagedLuaPath;
 use super::kong_conf::{Comments, DEFAULT_LUA_PATH, Style};
 use super::node_conf::NodeConf;
 use crate::gateway::dialect::{Dialect, Grammar};
@@ -126,7 +126,7 @@ impl KongEnv {
         Ok(self.conf.plugins()?)
     }
 
-    pub fn generation(&self, ours: &OurPath) -> Option<PathBuf> {
+    pub fn generation(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {
         self.conf.generation(ours)
     }
 
@@ -135,7 +135,7 @@ impl KongEnv {
         self.conf.nginx()
     }
 
-    pub fn users_lua_path(&self, ours: &OurPath) -> String {
+    pub fn users_lua_path(&self, ours: &ManagedLuaPath) -> String {
         self.conf.users_lua_path(ours)
     }
 

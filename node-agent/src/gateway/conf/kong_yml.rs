@@ -15,9 +15,9 @@ use std::path::PathBuf;
 use kctl_shared::codes::Code;
 use serde_norway::{Mapping, Value};
 
-use super::kong_conf::{Change, ConfError, MARK, MAX_BYTES, OurPath, too_large};
+use super::kong_conf::{ConfChange, ConfError, MARK, MAX_BYTES, ManagedLuaPath, too_large};
 use crate::gateway::dialect::YmlKey;
-use lines::Place;
+use lines::ListNotation;
 
 /// A kong.yml as Kong reads it.
 #[derive(Clone, Debug)]
@@ -90,12 +90,12 @@ impl KongYml {
     }
 
     /// Our generation directory, if one is in the nginx configuration's `lua_package_path`.
-    pub fn generation(&self, ours: &OurPath) -> Option<PathBuf> {
+    pub fn generation(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {
         ours.generation_in(&self.lua_path())
     }
 
     /// `lua_package_path` without our entries.
-    pub fn users_lua_path(&self, ours: &OurPath) -> String {
+    pub fn users_lua_path(&self, ours: &ManagedLuaPath) -> String {
         ours.without(&self.lua_path())
     }
 
@@ -108,7 +108,7 @@ impl KongYml {
     ///
     /// # Errors
     /// `UNMANAGED_VALUE`, `CONF_YAML_UNSAFE`, `LUA_DIR_UNUSABLE`, `LUA_PATH_NOT_FOUND`.
-    pub fn edit(&self, change: &Change, ours: &OurPath) -> Result<Vec<u8>, ConfError> {
+    pub fn edit(&self, change: &ConfChange, ours: &ManagedLuaPath) -> Result<Vec<u8>, ConfError> {
         let listed = self.again(self.with_names(change)?)?;
         let edited = listed.again(nginx::edit(&listed.text, change.generation.as_deref(), ours)?)?;
         let expected: BTreeSet<String> = {
@@ -136,7 +136,7 @@ impl KongYml {
         Ok(edited.text.into_bytes())
     }
 
-    fn with_names(&self, change: &Change) -> Result<String, ConfError> {
+    fn with_names(&self, change: &ConfChange) -> Result<String, ConfError> {
         if change.add.is_empty() && change.remove.is_empty() {
             return Ok(self.text.clone());
         }
@@ -150,7 +150,7 @@ impl KongYml {
         // The lines and the YAML parser must agree.
         let seen: Vec<&str> = place.names();
         if seen != listed
-            || (matches!(place, Place::Absent { .. }) && self.values.contains_key(self.key.as_str()))
+            || (matches!(place, ListNotation::Absent { .. }) && self.values.contains_key(self.key.as_str()))
         {
             return Err(unsafe_yaml(&format!(
                 "`{}` is written in a way that kctl cannot edit",

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use kctl_shared::nginx::NginxSetting;
 
-use super::kong_conf::{Change, ConfError, KongConf, OurPath};
+use super::kong_conf::{ConfChange, ConfError, KongConf, ManagedLuaPath};
 use super::kong_yml::KongYml;
 use crate::gateway::dialect::Grammar;
 
@@ -61,7 +61,7 @@ impl NodeConf {
     }
 
     /// Our generation directory, if one is on the Lua path.
-    pub fn generation(&self, ours: &OurPath) -> Option<PathBuf> {
+    pub fn generation(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {
         match self {
             Self::Conf(conf) => conf.generation(ours),
             Self::Yml(yml) => yml.generation(ours),
@@ -69,7 +69,7 @@ impl NodeConf {
     }
 
     /// The Lua path without our entries.
-    pub fn users_lua_path(&self, ours: &OurPath) -> String {
+    pub fn users_lua_path(&self, ours: &ManagedLuaPath) -> String {
         match self {
             Self::Conf(conf) => conf.users_lua_path(ours),
             Self::Yml(yml) => yml.users_lua_path(ours),
@@ -104,7 +104,7 @@ impl NodeConf {
     ///
     /// # Errors
     /// As [`KongConf::edit`] and [`KongYml::edit`].
-    pub fn edit(&self, change: &Change, ours: &OurPath) -> Result<Vec<u8>, ConfError> {
+    pub fn edit(&self, change: &ConfChange, ours: &ManagedLuaPath) -> Result<Vec<u8>, ConfError> {
         match self {
             Self::Conf(conf) => conf.edit(change, ours),
             // Callers check the version before they ask for nginx settings.

@@ -28,13 +28,13 @@ const PUBLIC: [&str; 8] = [
 
 /// The nginx files of a scratch prefix, as they would read in the real one.
 #[derive(Clone, Debug, Default)]
-pub struct Rendered {
+pub struct NginxFiles {
     files: BTreeMap<String, String>,
     /// Directives that the plan adds or removes.
     planned: Vec<Directive>,
 }
 
-impl Rendered {
+impl NginxFiles {
     /// Reads the files in `scratch`. `prefix` is the real prefix, spelled as in Kong's own files.
     pub fn read(scratch: &Path, prefix: &Path) -> Self {
         let names = fs::read_dir(scratch).into_iter().flatten().flatten();
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn only_unplanned_directives_differ_and_values_stay_secret() {
-        let mut rendered = Rendered::default();
+        let mut rendered = NginxFiles::default();
         rendered.permit("nginx_http_lua_shared_dict", "a 1m; lua_shared_dict b 1m");
         let new = "http { gzip on; lua_shared_dict b 1m; lua_package_path '/gen/2'; etag off; }";
         assert_eq!(rendered.difference("# mine\nhttp {\n etag  'off';\n gzip on;\n}", new), None);

@@ -41,15 +41,21 @@ fn unsupported_versions_are_errors() {
 #[test]
 fn versions_map_to_their_features() {
     for (answer, key, takes, trials, armed) in [
-        ("0.5.4", "plugins_available", Takes::Restart, Trials::None, None),
-        ("0.8.3", "custom_plugins", Takes::Restart, Trials::None, None),
-        ("0.9.9", "custom_plugins", Takes::Restart, Trials::None, Some("kong.conf")),
-        ("0.10.4", "custom_plugins", Takes::Restart, Trials::None, Some(".kong_env")),
-        ("0.13.1", "custom_plugins", Takes::Reload, Trials::BootOnDatabase, Some(".kong_env")),
-        ("0.14.1", "plugins", Takes::Reload, Trials::BootOnDatabase, Some(".kong_env")),
-        ("1.0.3", "plugins", Takes::Reload, Trials::BootOnDatabase, Some(".kong_env")),
-        ("1.5.1", "plugins", Takes::Reload, Trials::ParseAndBoot, Some(".kong_env")),
-        ("3.9.1", "plugins", Takes::Reload, Trials::ParseAndBoot, Some(".kong_env")),
+        ("0.5.4", "plugins_available", ReloadMethod::Restart, PreflightSupport::None, None),
+        ("0.8.3", "custom_plugins", ReloadMethod::Restart, PreflightSupport::None, None),
+        ("0.9.9", "custom_plugins", ReloadMethod::Restart, PreflightSupport::None, Some("kong.conf")),
+        ("0.10.4", "custom_plugins", ReloadMethod::Restart, PreflightSupport::None, Some(".kong_env")),
+        (
+            "0.13.1",
+            "custom_plugins",
+            ReloadMethod::Reload,
+            PreflightSupport::BootOnDatabase,
+            Some(".kong_env"),
+        ),
+        ("0.14.1", "plugins", ReloadMethod::Reload, PreflightSupport::BootOnDatabase, Some(".kong_env")),
+        ("1.0.3", "plugins", ReloadMethod::Reload, PreflightSupport::BootOnDatabase, Some(".kong_env")),
+        ("1.5.1", "plugins", ReloadMethod::Reload, PreflightSupport::ParseAndBoot, Some(".kong_env")),
+        ("3.9.1", "plugins", ReloadMethod::Reload, PreflightSupport::ParseAndBoot, Some(".kong_env")),
     ] {
         let dialect = of(answer);
         assert_eq!(dialect.key(), key, "{answer}");

@@ -1,12 +1,12 @@
 //! Reads from Kong's own counters how many requests it answered.
 
-use kctl_shared::served::Answers;
+use kctl_shared::served::ResponseCounts;
 
 use super::Kong;
 
 impl Kong {
     /// `None` when Kong does not count requests or does not show the counters.
-    pub(super) async fn counted(&self) -> Option<Answers> {
+    pub(super) async fn counted(&self) -> Option<ResponseCounts> {
         let armed = self.armed().ok()?;
         // Without the plugin, Kong does not have the path.
         armed.plugins().ok()?.iter().find(|name| *name == "prometheus" || *name == "bundled")?;

@@ -15,14 +15,14 @@ use kctl_shared::spec::{Failure, KongRole};
 use super::{Kong, posted};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::declared::{INVALID, invalid};
-use crate::gateway::declared_file::DeclaredFile;
+use crate::gateway::declared_file::DeclarativeFile;
 
 /// The names of the plugins in the declarative file, or why it could not be read.
 type Names = Result<BTreeSet<String>, Failure>;
 
 /// [`Names`], with the file's age and size when it was read.
 #[derive(Debug, Default)]
-pub(super) struct Readable(Mutex<Option<(SystemTime, u64, Names)>>);
+pub(super) struct PluginNamesCache(Mutex<Option<(SystemTime, u64, Names)>>);
 
 impl Kong {
     /// The declarative file that the agent's next reload loads; `None` if the node has a database or no such file.
@@ -64,8 +64,8 @@ impl Kong {
         &self,
         edit: &Edit,
         differs: bool,
-    ) -> Result<Option<(DeclaredFile, String)>, Failure> {
-        let file = DeclaredFile::open(self.declarative_file()?)?;
+    ) -> Result<Option<(DeclarativeFile, String)>, Failure> {
+        let file = DeclarativeFile::open(self.declarative_file()?)?;
         let edited = edit.apply(&file.text);
         if edited.as_ref() == Ok(&file.text) && !differs {
             return Ok(None);

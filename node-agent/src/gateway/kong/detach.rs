@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::Kong;
 use crate::gateway::admin_api::DataPlane;
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::declared::Declared;
+use crate::gateway::declared::DeclarativePlugins;
 
 /// Scans further apart than this belong to different removals.
 const CONTINUOUS: Duration = Duration::from_secs(30);
@@ -25,7 +25,7 @@ pub(super) const POSTED: &str = "the configuration that was posted to this node'
 const BEHIND: Code = Code::DATA_PLANE_BEHIND;
 
 #[derive(Debug, Default)]
-pub(super) struct Following {
+pub(super) struct DetachWatches {
     watches: Mutex<BTreeMap<PluginName, Watch>>,
     /// Held while the record of the data planes is replaced.
     pub recording: tokio::sync::Mutex<()>,
@@ -38,7 +38,7 @@ struct Watch {
     looked: Instant,
 }
 
-impl Following {
+impl DetachWatches {
     /// Changes the record of a plugin. Starts with an empty record if the last scan was too long ago.
     fn with<R>(&self, plugin: &PluginName, change: impl FnOnce(&mut Watch) -> R) -> R {
         let now = Instant::now();
@@ -54,9 +54,9 @@ impl Following {
 impl Kong {
     /// The declarative configuration that the agent's next reload loads; `None` when it is in neither a file nor a
     /// setting.
-    pub(super) fn declared(&self, armed: &KongEnv) -> Result<Option<Declared>, Failure> {
+    pub(super) fn declared(&self, armed: &KongEnv) -> Result<Option<DeclarativePlugins>, Failure> {
         if let Some(file) = self.declared_file(armed) {
-            return Declared::read(&file).map(Some);
+            return DeclarativePlugins::read(&file).map(Some);
         }
         if armed.database() != "off" || armed.role() == KongRole::DataPlane {
             return Ok(None);
@@ -65,7 +65,7 @@ impl Kong {
         let Some(text) = text.or_else(|| armed.get("declarative_config_string").map(str::to_owned)) else {
             return Ok(None);
         };
-        Declared::parse(text, "declarative_config_string".into()).map(Some)
+        DeclarativePlugins::parse(text, "declarative_config_string".into()).map(Some)
     }
 
     pub(super) async fn check_detach(

@@ -10,16 +10,16 @@ use super::Kong;
 use crate::gateway::cli::Cli;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::dialect::Dialect;
-use crate::gateway::process::{ProcessId, Tree};
+use crate::gateway::process::{ProcessId, ProcessTree};
 
 /// Identifies the executable and the master that an answer is about.
 type Stamp = (Option<(u64, u64, i64, u64)>, Option<ProcessId>);
 
 /// The answer of `kong version`, with the stamp for which it is valid.
 #[derive(Debug, Default)]
-pub(super) struct Known(Mutex<Option<(Stamp, Dialect)>>);
+pub(super) struct DialectCache(Mutex<Option<(Stamp, Dialect)>>);
 
-impl Known {
+impl DialectCache {
     fn get(&self) -> Option<(Stamp, Dialect)> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -57,6 +57,6 @@ impl Kong {
     fn stamp(&self) -> Stamp {
         let file = std::fs::metadata(&self.config.bin).ok();
         let file = file.map(|m| (m.dev(), m.ino(), m.mtime_nsec() + m.mtime() * 1_000_000_000, m.len()));
-        (file, Tree::of(self.prefix()).map(|tree| tree.master))
+        (file, ProcessTree::of(self.prefix()).map(|tree| tree.master))
     }
 }

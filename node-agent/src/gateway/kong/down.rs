@@ -7,10 +7,10 @@ use kctl_shared::spec::Failure;
 
 use super::{Kong, change_for};
 use crate::gateway::conf::effective::Environment;
-use crate::gateway::dialect::Trials;
+use crate::gateway::dialect::PreflightSupport;
 use crate::gateway::error_log::ErrorLog;
 use crate::gateway::preflight::{ALREADY_BROKEN, DECLARED_INVALID, Trial};
-use crate::gateway::{Preflight, Wanted, migrations, start_environment};
+use crate::gateway::{Preflight, WantedPlugins, migrations, start_environment};
 
 /// What still keeps Kong from starting after the last fix.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ impl Kong {
     /// fails too, it is enough that the plugin loads beside Kong's own.
     pub(super) async fn tried_for_start(
         &self,
-        wanted: &Wanted,
+        wanted: &WantedPlugins,
         plugin: &PluginName,
         how: Preflight,
     ) -> Result<(Environment, Option<Failure>), Failure> {
@@ -38,7 +38,7 @@ impl Kong {
         start_environment::check(&started, wanted)?;
         let conf = self.conf()?;
         let edited = self.edit(&conf, &change_for(wanted))?;
-        if dialect.trials == Trials::None {
+        if dialect.trials == PreflightSupport::None {
             return Ok((Environment::new(), None));
         }
 
@@ -62,7 +62,11 @@ impl Kong {
     }
 
     /// Tests and migrates `plugin`, then writes kong.conf.
-    pub(super) async fn arrange_plugin(&self, wanted: &Wanted, plugin: &PluginName) -> Result<(), Failure> {
+    pub(super) async fn arrange_plugin(
+        &self,
+        wanted: &WantedPlugins,
+        plugin: &PluginName,
+    ) -> Result<(), Failure> {
         let armed = self.armed().ok();
         if wanted.listed.contains_key(plugin) {
             let (environment, other) = self.tried_for_start(wanted, plugin, Preflight::Parse).await?;

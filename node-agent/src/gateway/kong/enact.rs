@@ -6,26 +6,26 @@ use std::path::PathBuf;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, StepWord};
 
-use super::prove::Before;
+use super::prove::ReloadBaseline;
 use super::{Kong, change_for};
 use crate::durable::{self, ensure_room};
 use crate::gateway::cli::Cli;
 use crate::gateway::conf::effective::{self, Environment};
 use crate::gateway::conf::file::ConfFile;
-use crate::gateway::conf::kong_conf::Change;
+use crate::gateway::conf::kong_conf::ConfChange;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::conf::node_conf::NodeConf;
-use crate::gateway::dialect::Takes;
+use crate::gateway::dialect::ReloadMethod;
 use crate::gateway::error_log::ErrorLog;
-use crate::gateway::process::{self, Tree};
-use crate::gateway::record::Pending;
-use crate::gateway::{EnactError, Progress, Wanted, kong_messages};
+use crate::gateway::process::{self, ProcessTree};
+use crate::gateway::record::PendingEdit;
+use crate::gateway::{EnactError, Progress, WantedPlugins, kong_messages};
 
 /// How often an edit of kong.conf is tried while another program writes the file.
 const EDIT_TRIES: usize = 3;
 
 /// How an unproven reload ended.
-pub(super) enum Unproven {
+pub(super) enum ReloadFailure {
     /// No HUP was sent.
     NotSent(Failure),
     /// A HUP was sent, or may have been.
@@ -35,8 +35,8 @@ pub(super) enum Unproven {
 impl Kong {
     pub(super) async fn enact_now(
         &self,
-        wanted: &Wanted,
-        before: &Wanted,
+        wanted: &WantedPlugins,
+        before: &WantedPlugins,
         progress: Progress<'_>,
     ) -> Result<(), EnactError> {
         if self.proven_soon(wanted).await.is_ok() {
@@ -81,35 +81,39 @@ impl Kong {
         // After it, Kong may run the change and needs a full rollback.
         match self.reload(wanted, &cli, &environment, progress).await {
             Ok(()) => Ok(()),
-            Err(Unproven::NotSent(failure)) => {
+            Err(ReloadFailure::NotSent(failure)) => {
                 self.restore_files(before, &cli, &environment).await;
                 Err(unchanged(failure))
             }
-            Err(Unproven::Sent(failure)) => {
+            Err(ReloadFailure::Sent(failure)) => {
                 progress(StepWord::RollingBack);
-                match self.put_back_now(before, progress).await {
-                    Ok(()) => Err(EnactError::PutBack(failure)),
+                match self.roll_back_now(before, progress).await {
+                    Ok(()) => Err(EnactError::RolledBack(failure)),
                     Err(hindered) => {
                         let message = format!(
                             "the rollback is waiting ({hindered}); the change failed: {}",
                             failure.message
                         );
-                        Err(EnactError::NotPutBack(Failure { message, ..failure }))
+                        Err(EnactError::RollbackPending(Failure { message, ..failure }))
                     }
                 }
             }
         }
     }
 
-    pub(super) async fn put_back_now(&self, before: &Wanted, progress: Progress<'_>) -> Result<(), Failure> {
+    pub(super) async fn roll_back_now(
+        &self,
+        before: &WantedPlugins,
+        progress: Progress<'_>,
+    ) -> Result<(), Failure> {
         if self.proven_soon(before).await.is_ok() {
             return Ok(());
         }
 
         // Restore the files before requiring a running Kong, so that its next start uses the former configuration.
-        let change = self.way_back(before);
+        let change = self.rollback_change(before);
         let armed = self.armed()?;
-        let tree = Tree::of(self.prefix());
+        let tree = ProcessTree::of(self.prefix());
         let (_, edited) = self.edited(&change)?;
         let cli = self.cli(Some(&armed), tree.as_ref())?;
         let environment =
@@ -121,7 +125,7 @@ impl Kong {
             // The new configuration did not start, or the agent ended before it could. Start Kong with the former one.
             progress(StepWord::Reloading);
             let log = ErrorLog::from_now(&armed.error_logs(self.prefix()));
-            let mut down = Before::down(log);
+            let mut down = ReloadBaseline::down(log);
             self.record.restarting()?;
             self.restart(&cli, &armed, &environment).await?;
             progress(StepWord::Proving);
@@ -134,20 +138,20 @@ impl Kong {
         self.all_in_use_are_listed(&armed, &tree, &names).await?;
         match self.reload(before, &cli, &environment, progress).await {
             Ok(()) => Ok(()),
-            Err(Unproven::NotSent(failure) | Unproven::Sent(failure)) => Err(failure),
+            Err(ReloadFailure::NotSent(failure) | ReloadFailure::Sent(failure)) => Err(failure),
         }
     }
 
     /// Names that may differ between the running Kong and kong.conf: those in `wanted`, and those of an interrupted
     /// edit by the agent.
-    pub(super) fn explained(&self, wanted: &Wanted) -> BTreeSet<String> {
-        let Change { add, remove, .. } = change_for(wanted);
+    pub(super) fn explained(&self, wanted: &WantedPlugins) -> BTreeSet<String> {
+        let ConfChange { add, remove, .. } = change_for(wanted);
         let pending = self.record.memory().pending.unwrap_or_default();
         [add, remove, pending.added, pending.removed].into_iter().flatten().collect()
     }
 
-    pub(super) fn running(&self) -> Result<Tree, Failure> {
-        match Tree::of(self.prefix()) {
+    pub(super) fn running(&self) -> Result<ProcessTree, Failure> {
+        match ProcessTree::of(self.prefix()) {
             None => Err(Failure::new(Code::KONG_DOWN, "Kong is not running on this node; start it")),
             Some(tree) if tree.stopped => Err(Failure::new(
                 Code::KONG_STOPPED,
@@ -157,7 +161,7 @@ impl Kong {
         }
     }
 
-    fn edited(&self, change: &Change) -> Result<(ConfFile, Vec<u8>), Failure> {
+    fn edited(&self, change: &ConfChange) -> Result<(ConfFile, Vec<u8>), Failure> {
         let conf = self.conf()?;
         let edited = self.edit(&conf, change)?;
         Ok((conf, edited))
@@ -168,7 +172,7 @@ impl Kong {
     pub(super) async fn nothing_in_the_way(
         &self,
         armed: &KongEnv,
-        tree: &Tree,
+        tree: &ProcessTree,
         names: &[String],
     ) -> Result<(), Failure> {
         self.check_certificates(armed).await?;
@@ -205,7 +209,7 @@ impl Kong {
     async fn all_in_use_are_listed(
         &self,
         armed: &KongEnv,
-        tree: &Tree,
+        tree: &ProcessTree,
         names: &[String],
     ) -> Result<(), Failure> {
         if let Some(declared) = self.declared(armed)? {
@@ -236,7 +240,7 @@ impl Kong {
     }
 
     /// Applies the change to the current kong.conf.
-    pub(super) fn write(&self, change: &Change) -> Result<(), Failure> {
+    pub(super) fn write(&self, change: &ConfChange) -> Result<(), Failure> {
         let backups = self.config.state_dir.join("backup");
         for attempt in 1.. {
             let (conf, edited) = self.edited(change)?;
@@ -247,14 +251,18 @@ impl Kong {
             // Record the edit and the backup before replacing the file, so that both survive a crash in between.
             let names = |text: &[u8]| Ok::<BTreeSet<_>, Failure>(self.names(text)?.into_iter().collect());
             let (old, new) = (names(&conf.text)?, names(&edited)?);
-            let pending = Pending {
+            let pending = PendingEdit {
                 added: new.difference(&old).cloned().collect(),
                 removed: old.difference(&new).cloned().collect(),
-                master: Tree::of(self.prefix()).map(|tree| tree.master),
+                master: ProcessTree::of(self.prefix()).map(|tree| tree.master),
             };
             let copy = conf.backup(&backups).map_err(|error| conf.not_written(&error))?;
-            let armed = (self.dialect().takes != Takes::Restart).then(|| self.armed_path());
-            self.record.intend(pending, copy.as_deref().map(|p| (p, &*conf.text)), armed.as_deref())?;
+            let armed = (self.dialect().takes != ReloadMethod::Restart).then(|| self.armed_path());
+            self.record.record_intent(
+                pending,
+                copy.as_deref().map(|p| (p, &*conf.text)),
+                armed.as_deref(),
+            )?;
 
             match conf.replace(&edited) {
                 Ok(()) => return Ok(()),
@@ -275,7 +283,7 @@ impl Kong {
     }
 
     pub(super) async fn prepare(&self, cli: &Cli, environment: &Environment) -> Result<(), Failure> {
-        if self.dialect().takes == Takes::Restart {
+        if self.dialect().takes == ReloadMethod::Restart {
             return Ok(());
         }
         // Kong deletes the old `.kong_env` before it writes the new one.
@@ -291,13 +299,13 @@ impl Kong {
     /// Sends the HUP, or restarts Kong, and proves the result.
     pub(super) async fn reload(
         &self,
-        wanted: &Wanted,
+        wanted: &WantedPlugins,
         cli: &Cli,
         environment: &Environment,
         progress: Progress<'_>,
-    ) -> Result<(), Unproven> {
-        let armed = self.armed().map_err(Unproven::NotSent)?;
-        let tree = self.running().map_err(Unproven::NotSent)?;
+    ) -> Result<(), ReloadFailure> {
+        let armed = self.armed().map_err(ReloadFailure::NotSent)?;
+        let tree = self.running().map_err(ReloadFailure::NotSent)?;
 
         // Mark the log and record the reload before the signal.
         // The proof, even after a crash, reads only newer log lines.
@@ -306,8 +314,8 @@ impl Kong {
         let is_urgent = self.signal_suffices(&armed) && self.ends_errors(wanted).await;
         self.record
             .sending(&tree, earlier, wanted.generation.clone(), log.marks(), cli.template_path())
-            .map_err(Unproven::NotSent)?;
-        let mut before = Before {
+            .map_err(ReloadFailure::NotSent)?;
+        let mut before = ReloadBaseline {
             at: process::ticks_now(),
             readiness: self.readiness(&armed).await,
             tree,
@@ -319,16 +327,16 @@ impl Kong {
         if self.restarts() {
             before.restarts = true;
             // If this agent ends before Kong is up again, the next agent starts Kong.
-            self.record.restarting().map_err(Unproven::NotSent)?;
-            self.restart(cli, &armed, environment).await.map_err(Unproven::Sent)?;
+            self.record.restarting().map_err(ReloadFailure::NotSent)?;
+            self.restart(cli, &armed, environment).await.map_err(ReloadFailure::Sent)?;
             progress(StepWord::Proving);
-            return self.prove(wanted, &mut before).await.map_err(Unproven::Sent);
+            return self.prove(wanted, &mut before).await.map_err(ReloadFailure::Sent);
         }
 
         // While requests fail, seconds count: `kong reload` would render everything a second time.
         if is_urgent && before.tree.hang_up() {
             progress(StepWord::Proving);
-            return self.prove(wanted, &mut before).await.map_err(Unproven::Sent);
+            return self.prove(wanted, &mut before).await.map_err(ReloadFailure::Sent);
         }
 
         let prefix = self.prefix().to_string_lossy();
@@ -338,7 +346,7 @@ impl Kong {
             environment.insert("KONG_DECLARATIVE_CONFIG".into(), file.to_owned());
         }
 
-        passed("kong.reload", "before").map_err(Unproven::NotSent)?;
+        passed("kong.reload", "before").map_err(ReloadFailure::NotSent)?;
         match cli.run(&["reload", "-p", &prefix], &environment, self.limits.command).await {
             Ok(ended) if ended.succeeded() => {}
             Ok(ended) => {
@@ -350,19 +358,19 @@ impl Kong {
                 } else {
                     Code::RELOAD_FAILED
                 };
-                return Err(Unproven::NotSent(Failure::new(code, ended.quoted())));
+                return Err(ReloadFailure::NotSent(Failure::new(code, ended.quoted())));
             }
             // The command may have been stopped before or after it sent the signal. Only the processes show which.
             Err(failure) if failure.code == Code::KONG_HANGS => {
                 tracing::warn!(%failure, "checking whether `kong reload` sent the signal")
             }
-            Err(failure) => return Err(Unproven::NotSent(failure)),
+            Err(failure) => return Err(ReloadFailure::NotSent(failure)),
         }
 
         // The exit code is 0 even if Kong rejects the configuration, so only the proof decides.
-        passed("kong.reload", "done").map_err(Unproven::Sent)?;
+        passed("kong.reload", "done").map_err(ReloadFailure::Sent)?;
         progress(StepWord::Proving);
-        self.prove(wanted, &mut before).await.map_err(Unproven::Sent)
+        self.prove(wanted, &mut before).await.map_err(ReloadFailure::Sent)
     }
 
     /// Whether a HUP after `kong prepare` does all that `kong reload` does. That command also tests the database, which
@@ -375,19 +383,19 @@ impl Kong {
     }
 
     /// Restores the files after a failure without a HUP, so that any later reload loads the configuration that runs.
-    async fn restore_files(&self, before: &Wanted, cli: &Cli, environment: &Environment) {
-        let restored = match self.write(&self.way_back(before)) {
+    async fn restore_files(&self, before: &WantedPlugins, cli: &Cli, environment: &Environment) {
+        let restored = match self.write(&self.rollback_change(before)) {
             Ok(()) => self.prepare(cli, environment).await,
             Err(failure) => Err(failure),
         };
-        match restored.and_then(|()| self.record.taken_back()) {
+        match restored.and_then(|()| self.record.edit_rolled_back()) {
             Ok(()) => {}
             Err(failure) => tracing::warn!(%failure, "the files could not be restored yet"),
         }
     }
 
     /// The edit that restores `before`. It also reverts the names that an unproven edit by the agent changed.
-    fn way_back(&self, before: &Wanted) -> Change {
+    fn rollback_change(&self, before: &WantedPlugins) -> ConfChange {
         let mut change = change_for(before);
         let pending = self.record.memory().pending.unwrap_or_default();
         change.remove.extend(pending.added.into_iter().filter(|name| !change.add.contains(name)));

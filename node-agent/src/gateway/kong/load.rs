@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use super::enact::Unproven;
+use super::enact::ReloadFailure;
 use super::{Kong, change_for};
 use crate::durable::ensure_room;
-use crate::gateway::Wanted;
+use crate::gateway::WantedPlugins;
 use crate::gateway::conf::effective::Environment;
-use crate::gateway::process::Tree;
+use crate::gateway::process::ProcessTree;
 
 impl Kong {
     /// Loads the current kong.conf: prepare, reload, prove.
@@ -31,11 +31,12 @@ impl Kong {
             Err(_) | Ok(()) => {}
         }
         let cli = self.cli(Some(&armed), Some(&tree))?;
-        let wanted = Wanted { generation: conf.conf.generation(&self.ours), ..Wanted::default() };
+        let wanted =
+            WantedPlugins { generation: conf.conf.generation(&self.ours), ..WantedPlugins::default() };
         self.prepare(&cli, environment).await?;
         match self.reload(&wanted, &cli, environment, &|_| {}).await {
             Ok(()) => Ok(()),
-            Err(Unproven::NotSent(failure) | Unproven::Sent(failure)) => Err(failure),
+            Err(ReloadFailure::NotSent(failure) | ReloadFailure::Sent(failure)) => Err(failure),
         }
     }
 
@@ -46,7 +47,7 @@ impl Kong {
     pub async fn arm(&self, environment: &Environment) -> Result<(), Failure> {
         let _one = self.changing.lock().await;
         self.ask_version().await?;
-        let (armed, tree) = (self.armed().ok(), Tree::of(self.prefix()));
+        let (armed, tree) = (self.armed().ok(), ProcessTree::of(self.prefix()));
         let cli = self.cli(armed.as_ref(), tree.as_ref())?;
         self.prepare(&cli, environment).await
     }
@@ -65,9 +66,9 @@ impl Kong {
     ///
     /// # Errors
     /// `KONG_RUNNING`, and the codes of the file and its editor; the file is untouched after each.
-    pub async fn arrange(&self, wanted: &Wanted) -> Result<bool, Failure> {
+    pub async fn arrange(&self, wanted: &WantedPlugins) -> Result<bool, Failure> {
         let _one = self.changing.lock().await;
-        if let Some(tree) = Tree::of(self.prefix()) {
+        if let Some(tree) = ProcessTree::of(self.prefix()) {
             let message = format!(
                 "Kong already runs (process {}); its agent makes and proves this change",
                 tree.master.pid

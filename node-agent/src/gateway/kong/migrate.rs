@@ -11,7 +11,7 @@ use kctl_shared::spec::Failure;
 use tokio::time::Instant;
 
 use super::Kong;
-use crate::gateway::Wanted;
+use crate::gateway::WantedPlugins;
 use crate::gateway::cli::Cli;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::conf::node_conf::NodeConf;
@@ -25,17 +25,17 @@ const RETRY: Duration = Duration::from_secs(15);
 
 /// What earlier attempts found out about the database.
 #[derive(Debug, Default)]
-pub(super) struct Migrating(Mutex<Known>);
+pub(super) struct MigrationCache(Mutex<MigrationFacts>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct MigrationFacts {
     /// The fully migrated release that each plugin had before its last change. A rollback to it does not ask the database.
     former: BTreeMap<PluginName, Digest>,
     hindrance: Option<(Instant, Failure)>,
 }
 
-impl Migrating {
-    fn lock(&self) -> MutexGuard<'_, Known> {
+impl MigrationCache {
+    fn lock(&self) -> MutexGuard<'_, MigrationFacts> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -44,8 +44,8 @@ impl Kong {
     /// Runs the new migrations of the plugins that change from `before` to `wanted`. `conf` is the edited kong.conf.
     pub(super) async fn migrate(
         &self,
-        wanted: &Wanted,
-        before: &Wanted,
+        wanted: &WantedPlugins,
+        before: &WantedPlugins,
         conf: &[u8],
         cli: &Cli,
         environment: &Environment,
@@ -90,7 +90,7 @@ impl Kong {
         if finished? { self.record.migrating(false) } else { Ok(()) }
     }
 
-    async fn finish(&self, proven: &Wanted) -> Result<bool, Failure> {
+    async fn finish(&self, proven: &WantedPlugins) -> Result<bool, Failure> {
         let (conf, armed, tree) = (self.conf()?, self.armed()?, self.running()?);
         if conf.conf.generation(&self.ours) != proven.generation {
             // Others have edited the file, and Kong's command would find other releases.

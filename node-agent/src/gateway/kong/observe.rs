@@ -8,12 +8,12 @@ use kctl_shared::spec::{Failure, KongFacts, KongState};
 
 use super::Kong;
 use super::prove::took;
-use crate::gateway::KongObserved;
+use crate::gateway::KongObservation;
 use crate::gateway::admin_api::Readiness;
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::dialect::{Dialect, Trials};
+use crate::gateway::dialect::{Dialect, PreflightSupport};
 use crate::gateway::listen::{Listener, Server};
-use crate::gateway::process::Tree;
+use crate::gateway::process::ProcessTree;
 use crate::gateway::{resolve, start_command};
 
 /// Limitations of this Kong compared with newer versions.
@@ -25,7 +25,7 @@ fn limits(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
             format!("Kong {version} restarts for every change of its plugins, which cuts off its requests");
         limits.push(Failure::new(Code::APPLIED_BY_RESTART, message));
     }
-    if dialect.trials == Trials::None {
+    if dialect.trials == PreflightSupport::None {
         let message = format!(
             "Kong {version} cannot test a list of plugins in advance: a list that does not load fails at the restart and is rolled back"
         );
@@ -35,8 +35,8 @@ fn limits(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
 }
 
 impl Kong {
-    pub(super) async fn observed(&self) -> KongObserved {
-        let mut seen = KongObserved::default();
+    pub(super) async fn observed(&self) -> KongObservation {
+        let mut seen = KongObservation::default();
         match self.ask_version().await {
             Ok(dialect) => (seen.dialect, seen.limits) = (dialect, limits(&dialect, self.restarts())),
             // The format of the node's file is unknown, but the running Kong can still be observed.
@@ -56,7 +56,7 @@ impl Kong {
             }
             Err(failure) => seen.trouble = Some(failure),
         }
-        let tree = Tree::of(self.prefix());
+        let tree = ProcessTree::of(self.prefix());
         if tree.is_none() && seen.trouble.is_none() {
             // A fix is linted for the version that starts next.
             seen.facts.version = seen.dialect.version.to_string();
@@ -92,7 +92,7 @@ impl Kong {
     }
 
     /// Notes before a change whether it has to warn of Kong's start. Only the first one on a node does.
-    pub(super) fn note_start(&self, is_first: bool, tree: Option<&Tree>) {
+    pub(super) fn note_start(&self, is_first: bool, tree: Option<&ProcessTree>) {
         self.start_unseen
             .store(is_first && !start_command::is_visible(self.prefix(), tree), Ordering::Relaxed);
     }
@@ -117,7 +117,7 @@ impl Kong {
         ))
     }
 
-    async fn observe_armed(&self, armed: &KongEnv, seen: &mut KongObserved) {
+    async fn observe_armed(&self, armed: &KongEnv, seen: &mut KongObservation) {
         seen.armed_plugins = armed.plugins().ok();
         seen.armed_generation = armed.generation(&self.ours);
         seen.armed_nginx = armed.nginx();
@@ -194,7 +194,7 @@ impl Kong {
     /// The plugins that the workers of a node without an Admin API have loaded: those that were prepared before the
     /// workers started, or that were proven. `None` when neither is known.
     fn started_with(&self, armed: &KongEnv) -> Option<BTreeMap<String, Option<String>>> {
-        let tree = Tree::of(self.prefix())?;
+        let tree = ProcessTree::of(self.prefix())?;
         let mut names = armed.dialect.expanded(&armed.plugins().ok()?);
         let memory = self.record.memory();
         match memory.proof_of(&tree) {

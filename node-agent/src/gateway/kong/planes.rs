@@ -8,9 +8,9 @@ use kctl_shared::spec::{Failure, KongRole, LatePlane, LostPlane};
 
 use super::Kong;
 use crate::durable;
-use crate::gateway::KongObserved;
+use crate::gateway::KongObservation;
 use crate::gateway::admin_api::DataPlane;
-use crate::gateway::followers::Followers;
+use crate::gateway::followers::PlaneBaselines;
 
 /// See [`LostPlane::recent`].
 const RECENT: Duration = Duration::from_secs(15 * 60);
@@ -29,7 +29,7 @@ impl Kong {
         self.config.state_dir.join("data-planes.json")
     }
 
-    fn followers(&self) -> Followers {
+    fn followers(&self) -> PlaneBaselines {
         let bytes = std::fs::read(self.followers_file()).unwrap_or_default();
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
@@ -57,7 +57,7 @@ impl Kong {
     }
 
     /// Adds the data planes that get no configuration from this Kong.
-    pub(super) async fn observe_planes(&self, seen: &mut KongObserved) {
+    pub(super) async fn observe_planes(&self, seen: &mut KongObservation) {
         // Trouble with the Admin API is already reported.
         if seen.facts.role != KongRole::ControlPlane || seen.enabled_in_cluster.is_none() {
             return;

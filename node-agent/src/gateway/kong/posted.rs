@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_kong_config::declarative::{self, Difference, Edit, Entities, How};
+use kctl_kong_config::declarative::{self, Difference, DifferenceKind, Edit, Entities};
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 use md5::{Digest as _, Md5};
@@ -40,7 +40,7 @@ impl Kong {
         let mut found = differences(&api, &declared.place, &declared.text).await?;
         found.retain(|difference| {
             let is_removed = removed.iter().any(|name| Some(name.as_str()) == difference.plugin.as_deref());
-            matches!(difference.how, How::OnlyRunning | How::Changed(_)) && !is_removed
+            matches!(difference.how, DifferenceKind::OnlyRunning | DifferenceKind::Changed(_)) && !is_removed
         });
         refuse_any(&declared.place, &found)
     }

@@ -10,15 +10,15 @@ use kctl_shared::spec::{Failure, ReleaseRef};
 use tokio::time::Instant;
 
 use super::Kong;
-use crate::gateway::Wanted;
+use crate::gateway::WantedPlugins;
 use crate::gateway::admin_api::{AdminApi, Readiness, Root};
 use crate::gateway::conf::kong_env::{self, KongEnv};
-use crate::gateway::error_log::{ErrorLog, Finding};
+use crate::gateway::error_log::{ErrorLog, LoggedError};
 use crate::gateway::kong_messages::quote;
 use crate::gateway::preflight::{crippled, runtime};
-use crate::gateway::process::{self, ProcessId, Tree};
-use crate::gateway::record::Memory;
-use crate::gateway::resolve::{self, Reader};
+use crate::gateway::process::{self, ProcessId, ProcessTree};
+use crate::gateway::record::AdapterState;
+use crate::gateway::resolve::{self, WorkerUser};
 
 /// Time between two checks of the processes. One check takes less than a millisecond.
 const POLL: Duration = Duration::from_millis(5);
@@ -32,8 +32,8 @@ const READY_GRACE: Duration = Duration::from_secs(10);
 
 /// The running Kong just before a HUP.
 #[derive(Debug)]
-pub(super) struct Before {
-    pub tree: Tree,
+pub(super) struct ReloadBaseline {
+    pub tree: ProcessTree,
     /// Ticks since boot.
     pub at: u64,
     pub readiness: Option<Readiness>,
@@ -42,18 +42,18 @@ pub(super) struct Before {
     pub restarts: bool,
 }
 
-impl Before {
+impl ReloadBaseline {
     /// For a Kong that is down: all its processes will be new.
     pub fn down(log: ErrorLog) -> Self {
         let nobody = ProcessId { pid: 0, started: 0 };
-        let tree = Tree { master: nobody, stopped: false, workers: Vec::new(), starting: 0 };
+        let tree = ProcessTree { master: nobody, stopped: false, workers: Vec::new(), starting: 0 };
         Self { tree, at: process::ticks_now(), readiness: None, log, restarts: true }
     }
 }
 
 impl Kong {
     /// Proves that everything is already as wanted, without a HUP.
-    pub(super) async fn proven_now(&self, wanted: &Wanted) -> Result<(), Failure> {
+    pub(super) async fn proven_now(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         // Follow the configuration on its way into Kong, so that the error names the first place that differs:
         // kong.conf, the prepared configuration, the workers.
         let conf = self.conf()?;
@@ -113,10 +113,10 @@ impl Kong {
     /// when they started.
     fn loaded_since(
         &self,
-        wanted: &Wanted,
+        wanted: &WantedPlugins,
         armed: &KongEnv,
-        tree: &Tree,
-        memory: &Memory,
+        tree: &ProcessTree,
+        memory: &AdapterState,
     ) -> Result<(), Failure> {
         let oldest = tree.serving().map(|worker| worker.started).min().unwrap_or(u64::MAX);
         let path = self.searched(armed);
@@ -148,7 +148,7 @@ impl Kong {
     }
 
     /// As [`Self::proven_now`], but waits for workers that are still starting.
-    pub(super) async fn proven_soon(&self, wanted: &Wanted) -> Result<(), Failure> {
+    pub(super) async fn proven_soon(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         let deadline = Instant::now() + READY_GRACE;
         loop {
             match self.proven_now(wanted).await {
@@ -166,7 +166,7 @@ impl Kong {
 
     fn says(
         &self,
-        wanted: &Wanted,
+        wanted: &WantedPlugins,
         names: &[String],
         generation: Option<std::path::PathBuf>,
         code: Code,
@@ -190,7 +190,11 @@ impl Kong {
     /// # Errors
     /// `RELOAD_NOT_TAKEN` and the codes of a list that does not load, `WORKER_GENERATION_INCOMPLETE`,
     /// `INIT_WORKER_FAILED`, `ADMIN_API_BROKEN`, `IN_USE_NOT_ENABLED`, `NOT_READY`, `KONG_DOWN`, `FILES_…`.
-    pub(super) async fn prove(&self, wanted: &Wanted, before: &mut Before) -> Result<(), Failure> {
+    pub(super) async fn prove(
+        &self,
+        wanted: &WantedPlugins,
+        before: &mut ReloadBaseline,
+    ) -> Result<(), Failure> {
         let deadline = Instant::now() + self.limits.proof;
         let old: BTreeSet<ProcessId> = before.tree.workers.iter().map(|w| w.id).collect();
         let expected_if_auto = before.tree.serving().count().max(1);
@@ -223,7 +227,7 @@ impl Kong {
                 || broken_since.is_some_and(|since| since.elapsed() > BROKEN_AFTER)
                 || Instant::now() > deadline
             {
-                let late: Vec<Finding> = before.log.poll();
+                let late: Vec<LoggedError> = before.log.poll();
                 let words = runtime_words.or_else(|| late.iter().find_map(runtime));
                 return Err(match (crippled(&late), words) {
                     (Some(failure), _) => failure,
@@ -242,11 +246,11 @@ impl Kong {
     /// Checks once. The error says what is still missing, and whether all workers are already new.
     async fn stage(
         &self,
-        wanted: &Wanted,
-        before: &Before,
+        wanted: &WantedPlugins,
+        before: &ReloadBaseline,
         old: &BTreeSet<ProcessId>,
         expected_if_auto: usize,
-    ) -> Result<Tree, (Failure, bool)> {
+    ) -> Result<ProcessTree, (Failure, bool)> {
         let early = |failure| (failure, false);
         let tree = running(self.prefix()).map_err(early)?;
         if tree.master == before.tree.master && before.restarts {
@@ -286,7 +290,12 @@ impl Kong {
     }
 
     /// Asks several workers of the running Kong which plugins they have loaded.
-    async fn answers(&self, wanted: &Wanted, armed: &KongEnv, tree: &Tree) -> Result<(), Failure> {
+    async fn answers(
+        &self,
+        wanted: &WantedPlugins,
+        armed: &KongEnv,
+        tree: &ProcessTree,
+    ) -> Result<(), Failure> {
         let Some(api) = self.admin(armed) else { return Ok(()) };
         let count = (tree.serving().count() * 2).clamp(FEWEST_ANSWERS, MOST_ANSWERS);
         // Concurrent requests are more likely to reach several workers.
@@ -294,7 +303,7 @@ impl Kong {
         futures_util::future::try_join_all(asked).await.map(drop)
     }
 
-    async fn answer(&self, wanted: &Wanted, api: &AdminApi) -> Result<(), Failure> {
+    async fn answer(&self, wanted: &WantedPlugins, api: &AdminApi) -> Result<(), Failure> {
         let root = match api.root().await {
             // Kong answers 500 as well when it cannot ask its database.
             Err(failure)
@@ -327,7 +336,7 @@ impl Kong {
     }
 
     /// A worker that was started with another directory runs another release, whatever its version says.
-    fn same_generation(&self, wanted: &Wanted, root: &Root) -> Result<(), Failure> {
+    fn same_generation(&self, wanted: &WantedPlugins, root: &Root) -> Result<(), Failure> {
         let Some(path) = &root.lua_package_path else { return Ok(()) };
         if self.ours.generation_in(path) == wanted.generation {
             return Ok(());
@@ -337,9 +346,9 @@ impl Kong {
     }
 
     /// Checks that Lua finds the files of the expected releases, and that the workers can read them.
-    fn files(&self, wanted: &Wanted, armed: &KongEnv, tree: &Tree) -> Result<(), Failure> {
+    fn files(&self, wanted: &WantedPlugins, armed: &KongEnv, tree: &ProcessTree) -> Result<(), Failure> {
         let path = self.searched(armed);
-        let reader: Option<Reader> =
+        let reader: Option<WorkerUser> =
             tree.serving().next().and_then(|worker| process::credentials(worker.pid));
         wanted.listed.iter().try_for_each(|(plugin, release)| {
             resolve::check(
@@ -354,8 +363,8 @@ impl Kong {
     }
 }
 
-fn running(prefix: &std::path::Path) -> Result<Tree, Failure> {
-    match Tree::of(prefix) {
+fn running(prefix: &std::path::Path) -> Result<ProcessTree, Failure> {
+    match ProcessTree::of(prefix) {
         None => Err(Failure::new(Code::KONG_DOWN, format!("no Kong runs in {}", prefix.display()))),
         Some(tree) if tree.stopped => {
             Err(Failure::new(Code::KONG_STOPPED, "Kong's master process is stopped (SIGSTOP or a debugger)"))
@@ -365,7 +374,7 @@ fn running(prefix: &std::path::Path) -> Result<Tree, Failure> {
 }
 
 /// Checks that all workers started after `armed` was prepared, or are `remembered` to have loaded it.
-pub(super) fn took(armed: &KongEnv, tree: &Tree, remembered: bool) -> Result<(), Failure> {
+pub(super) fn took(armed: &KongEnv, tree: &ProcessTree, remembered: bool) -> Result<(), Failure> {
     let armed_at = process::ticks_of(armed.modified);
     // Rounding may move each of the two times by one clock tick.
     let is_new = |worker: ProcessId| remembered || worker.started + 2 >= armed_at;
@@ -373,7 +382,7 @@ pub(super) fn took(armed: &KongEnv, tree: &Tree, remembered: bool) -> Result<(),
 }
 
 /// Checks that all workers that take connections are new, and that none is missing or still starting.
-fn whole(tree: &Tree, expected: usize, is_new: impl Fn(ProcessId) -> bool) -> Result<(), Failure> {
+fn whole(tree: &ProcessTree, expected: usize, is_new: impl Fn(ProcessId) -> bool) -> Result<(), Failure> {
     let (new, old): (Vec<_>, Vec<_>) = tree.serving().partition(|worker| is_new(*worker));
     if new.is_empty() && tree.starting == 0 {
         let message = "Kong took the signal but kept its old workers; its error log gives no reason";

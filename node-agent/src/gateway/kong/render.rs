@@ -11,14 +11,14 @@ use crate::gateway::cli::{Cli, Template};
 use crate::gateway::conf::effective::{self, Environment};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::conf::node_conf::NodeConf;
-use crate::gateway::conf::rendered::Rendered;
-use crate::gateway::dialect::Takes;
-use crate::gateway::process::{ProcessId, Tree};
+use crate::gateway::conf::rendered::NginxFiles;
+use crate::gateway::dialect::ReloadMethod;
+use crate::gateway::process::{ProcessId, ProcessTree};
 use crate::gateway::scratch::Scratch;
-use crate::gateway::{Wanted, start_command};
+use crate::gateway::{WantedPlugins, start_command};
 
 impl Kong {
-    pub(super) fn template(&self, tree: Option<&Tree>) -> Option<Template> {
+    pub(super) fn template(&self, tree: Option<&ProcessTree>) -> Option<Template> {
         let found =
             || start_command::template(self.prefix(), tree).or_else(|| self.record.memory().template(tree));
         Some(Template {
@@ -31,7 +31,7 @@ impl Kong {
     ///
     /// # Errors
     /// `NGINX_CONF_DIFFERS`.
-    pub(super) fn keeps_nginx_conf(&self, cli: &Cli, tree: &Tree) -> Result<(), Failure> {
+    pub(super) fn keeps_nginx_conf(&self, cli: &Cli, tree: &ProcessTree) -> Result<(), Failure> {
         // The check passed before that edit. An interrupted `prepare` may have left incomplete files since.
         if self.record.memory().pending.is_some_and(|edit| edit.master == Some(tree.master)) {
             return Ok(());
@@ -46,9 +46,9 @@ impl Kong {
     /// # Errors
     /// `NGINX_CONF_DIFFERS`.
     pub async fn keeps_template(&self) -> Result<(), Failure> {
-        let renders = self.ask_version().await?.takes == Takes::Reload;
+        let renders = self.ask_version().await?.takes == ReloadMethod::Reload;
         let (true, Some(tree), Ok(armed), Ok(settings)) =
-            (renders, Tree::of(self.prefix()), self.armed(), fs::read(self.armed_path()))
+            (renders, ProcessTree::of(self.prefix()), self.armed(), fs::read(self.armed_path()))
         else {
             return Ok(());
         };
@@ -60,7 +60,7 @@ impl Kong {
         // Kong writes the files even if nginx then rejects them, which may be the fault to repair.
         cli.run(&args, &Environment::new(), self.limits.command).await?;
 
-        let rendered = Rendered::read(&there, armed.get("prefix").map_or(self.prefix(), Path::new));
+        let rendered = NginxFiles::read(&there, armed.get("prefix").map_or(self.prefix(), Path::new));
         rendered.main_only().check(
             self.prefix(),
             cli.template_path(),
@@ -74,10 +74,10 @@ impl Kong {
         cli: &Cli,
         text: &[u8],
         armed: &KongEnv,
-        wanted: &Wanted,
+        wanted: &WantedPlugins,
         master: Option<ProcessId>,
     ) -> Result<Environment, Failure> {
-        if self.dialect().takes == Takes::Restart {
+        if self.dialect().takes == ReloadMethod::Restart {
             // This Kong has no command to render with. The callers already checked where plugins and paths come from.
             return Ok(Environment::new());
         }
@@ -93,7 +93,7 @@ impl Kong {
     pub(super) fn nginx_keys(
         &self,
         text: &[u8],
-        wanted: &Wanted,
+        wanted: &WantedPlugins,
         armed: &KongEnv,
     ) -> Result<BTreeSet<String>, Failure> {
         let conf = NodeConf::parse(text, self.dialect().grammar)?;

@@ -7,7 +7,7 @@ use super::Kong;
 use crate::gateway::cli::Cli;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::process::Tree;
+use crate::gateway::process::ProcessTree;
 use crate::gateway::{kong_messages, start_environment};
 
 impl Kong {
@@ -16,7 +16,11 @@ impl Kong {
     ///
     /// # Errors
     /// `RESTART_IN_FOREGROUND`, `RESTART_LOSES_ENVIRONMENT`.
-    pub(super) fn can_be_restarted(&self, armed: &KongEnv, tree: Option<&Tree>) -> Result<(), Failure> {
+    pub(super) fn can_be_restarted(
+        &self,
+        armed: &KongEnv,
+        tree: Option<&ProcessTree>,
+    ) -> Result<(), Failure> {
         if !self.restarts() {
             return Ok(());
         }

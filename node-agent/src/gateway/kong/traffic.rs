@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use super::Kong;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::log_file::LogFile;
-use crate::gateway::process::{ProcessId, Tree};
+use crate::gateway::process::{ProcessId, ProcessTree};
 use crate::gateway::uncaught::{self, Module};
-use crate::gateway::{Counting, TrafficSample, Wanted, admin_api, error_log, resolve};
+use crate::gateway::{CountPrecision, TrafficSample, WantedPlugins, admin_api, error_log, resolve};
 
 /// Bytes of a log that are in memory at once. An agent that starts reads as many of the past.
 const CHUNK: u64 = 256 << 10;
@@ -41,8 +41,9 @@ pub(super) struct Sampler {
 }
 
 impl Kong {
-    pub(super) async fn sampled(&self, counting: Counting) -> Option<TrafficSample> {
-        let (armed, tree) = (self.armed().ok()?, Tree::of(self.prefix()).filter(|tree| !tree.stopped)?);
+    pub(super) async fn sampled(&self, counting: CountPrecision) -> Option<TrafficSample> {
+        let (armed, tree) =
+            (self.armed().ok()?, ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?);
         let mut sampler = self.sampler.lock().await;
         let workers: Vec<_> = tree.serving().collect();
         let is_backlog = sampler.error_logs.is_empty();
@@ -85,7 +86,7 @@ impl Kong {
     }
 
     /// Whether `wanted` takes away a release that throws errors.
-    pub(super) async fn ends_errors(&self, wanted: &Wanted) -> bool {
+    pub(super) async fn ends_errors(&self, wanted: &WantedPlugins) -> bool {
         let running = self.record.memory().proof.map(|proof| proof.wanted.listed).unwrap_or_default();
         let throwing = &self.sampler.lock().await.throwing;
         running.iter().any(|(plugin, release)| {
@@ -126,9 +127,9 @@ impl Kong {
         &self,
         last: &mut Option<(Instant, u64, u64)>,
         armed: &KongEnv,
-        counting: Counting,
+        counting: CountPrecision,
     ) -> Option<u64> {
-        let interval = if counting == Counting::Any { STATUS_INTERVAL } else { STATUS_INTERVAL / 4 };
+        let interval = if counting == CountPrecision::Any { STATUS_INTERVAL } else { STATUS_INTERVAL / 4 };
         if last.is_some_and(|(at, ..)| at.elapsed() < interval) {
             return Some(0);
         }
@@ -187,8 +188,8 @@ fn read_chunks(log: &mut LogFile, mut take: impl FnMut(&[u8])) -> u64 {
     skipped
 }
 
-fn count_lines(log: &mut LogFile, counting: Counting) -> u64 {
-    if counting == Counting::Any {
+fn count_lines(log: &mut LogFile, counting: CountPrecision) -> u64 {
+    if counting == CountPrecision::Any {
         return log.skip(0).min(1);
     }
     let mut lines = 0;

@@ -8,26 +8,26 @@ use super::{Kong, change_for};
 use crate::gateway::cli::Cli;
 use crate::gateway::conf::effective::{self, Environment};
 use crate::gateway::conf::file::ConfFile;
-use crate::gateway::dialect::Trials;
-use crate::gateway::preflight::{Stored, Trial};
-use crate::gateway::process::Tree;
-use crate::gateway::{Preflight, Wanted, start_environment};
+use crate::gateway::dialect::PreflightSupport;
+use crate::gateway::preflight::{ExistingConfigs, Trial};
+use crate::gateway::process::ProcessTree;
+use crate::gateway::{Preflight, WantedPlugins, start_environment};
 
 impl Kong {
     /// Loads the list of `wanted` in a scratch Kong, which also validates the `stored` entities if it is started.
     pub(super) async fn tried(
         &self,
-        wanted: &Wanted,
+        wanted: &WantedPlugins,
         how: Preflight,
-        stored: Option<&Stored>,
+        stored: Option<&ExistingConfigs>,
     ) -> Result<(), Failure> {
         let dialect = self.ask_version().await?;
         let conf = self.conf()?;
         let edited = self.edit(&conf, &change_for(wanted))?;
-        if dialect.trials == Trials::None {
+        if dialect.trials == PreflightSupport::None {
             return Ok(());
         }
-        let tree = Tree::of(self.prefix());
+        let tree = ProcessTree::of(self.prefix());
         let armed = self.armed().ok();
         let cli = self.cli(armed.as_ref(), tree.as_ref())?;
         let started = start_environment::of(tree.as_ref());
@@ -65,11 +65,11 @@ impl Kong {
     ///
     /// # Errors
     /// As [`crate::gateway::Gateway::preflight`].
-    pub async fn try_out(&self, wanted: &Wanted, own: &Environment) -> Result<(), Failure> {
+    pub async fn test_load(&self, wanted: &WantedPlugins, own: &Environment) -> Result<(), Failure> {
         let dialect = self.ask_version().await?;
         let conf = self.conf()?;
         let edited = self.edit(&conf, &change_for(wanted))?;
-        if dialect.trials == Trials::None {
+        if dialect.trials == PreflightSupport::None {
             return Ok(());
         }
         let armed = self.armed().ok();
@@ -83,7 +83,7 @@ impl Kong {
         &self,
         cli: &Cli,
         conf: &ConfFile,
-        wanted: &Wanted,
+        wanted: &WantedPlugins,
         own: &Environment,
     ) -> Result<Environment, Failure> {
         let Ok(armed) = self.armed() else { return Ok(own.clone()) };

@@ -17,7 +17,7 @@ const CHECKED_AT_ONCE: usize = 8;
 
 /// The configurations of a plugin in Kong.
 #[derive(Debug)]
-pub struct Stored {
+pub struct ExistingConfigs {
     pub entities: Vec<Entity>,
     /// Their secret fields, besides those that the schema marks.
     pub secrets: BTreeSet<String>,
@@ -25,7 +25,7 @@ pub struct Stored {
     pub owner: AdminApi,
 }
 
-impl Stored {
+impl ExistingConfigs {
     /// Checks that the new release accepts the plugin's configurations, whoever created them. Kong itself checks them only when
     /// somebody writes them again.
     pub(super) async fn check(&self, api: &AdminApi) -> Result<(), Failure> {

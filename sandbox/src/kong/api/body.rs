@@ -7,7 +7,7 @@ use crate::kong::nginx::Incoming;
 
 /// A decoded body.
 #[derive(Debug)]
-pub struct Decoded {
+pub struct DecodedBody {
     /// The fields.
     pub value: Value,
     /// Whether every value is text that the schema has to interpret.
@@ -15,20 +15,20 @@ pub struct Decoded {
 }
 
 /// Decodes a body by its content type.
-pub fn decode(request: &Incoming) -> Result<Decoded, ApiError> {
+pub fn decode(request: &Incoming) -> Result<DecodedBody, ApiError> {
     let kind = request.content_type();
     if request.body.is_empty() {
-        return Ok(Decoded { value: json!({}), textual: false });
+        return Ok(DecodedBody { value: json!({}), textual: false });
     }
     if kind.starts_with("application/json") || kind.is_empty() {
         let value: Value = serde_json::from_slice(&request.body)
             .map_err(|_| ApiError { status: 400, body: json!({"message": "Cannot parse JSON body"}) })?;
         // Lua has one kind of table, so an array is an object without named fields.
         let value = if value.is_object() { value } else { json!({}) };
-        return Ok(Decoded { value, textual: false });
+        return Ok(DecodedBody { value, textual: false });
     }
     if kind.starts_with("application/x-www-form-urlencoded") {
-        return Ok(Decoded { value: form(&String::from_utf8_lossy(&request.body)), textual: true });
+        return Ok(DecodedBody { value: form(&String::from_utf8_lossy(&request.body)), textual: true });
     }
     Err(ApiError { status: 415, body: json!({"message": "Unsupported Media Type"}) })
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{Answer, body};
 use crate::kong::db::{ApiError, Data, PageQuery, Scope, name_field};
-use crate::kong::lua::{Given, Refusal};
+use crate::kong::lua::{EntityInput, Refusal};
 use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
 
@@ -154,7 +154,7 @@ impl Target<'_> {
     }
 
     /// The decoded body, tied to the parent of the path.
-    fn fields(&self) -> Result<body::Decoded, ApiError> {
+    fn fields(&self) -> Result<body::DecodedBody, ApiError> {
         let mut decoded = body::decode(self.request)?;
         if let Some((field, id)) = &self.parent {
             decoded.value[*field] = json!({"id": id});
@@ -172,8 +172,8 @@ impl Target<'_> {
     }
 
     fn create(&self) -> Answer {
-        let body::Decoded { value, textual } = self.fields()?;
-        let given = Given { value: &value, is_text: textual, by_name: false };
+        let body::DecodedBody { value, textual } = self.fields()?;
+        let given = EntityInput { value: &value, is_text: textual, by_name: false };
         let entity = self.node.engine.insert(self.kind, &given).map_err(refused)?;
         self.writable("create", "")?;
         let entity = self.commit(|data| data.create(self.kind, entity))?;
@@ -188,7 +188,7 @@ impl Target<'_> {
                 let looked = self.parent.is_some() || self.kind == "plugins" && patch.value["name"].is_null();
                 return Err(if looked { ApiError::not_found() } else { self.missing(key) });
             };
-            let given = Given { value: &patch.value, is_text: patch.textual, by_name: !is_id(key) };
+            let given = EntityInput { value: &patch.value, is_text: patch.textual, by_name: !is_id(key) };
             let mut merged = self.node.engine.update(self.kind, stored, &given).map_err(refused)?;
             self.writable("update", key)?;
             if given.by_name {
@@ -218,7 +218,7 @@ impl Target<'_> {
             if let Some(stored) = stored {
                 fields.value["id"] = stored["id"].clone();
             }
-            let given = Given { value: &fields.value, is_text: fields.textual, by_name: !is_id(key) };
+            let given = EntityInput { value: &fields.value, is_text: fields.textual, by_name: !is_id(key) };
             let entity = self.node.engine.upsert(self.kind, &given).map_err(refused)?;
             self.writable("create or update", key)?;
             if given.by_name && !exists && data.has(self.kind, &entity["id"]) {

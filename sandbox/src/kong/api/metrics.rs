@@ -17,7 +17,7 @@ pub fn answer(node: &Node) -> Option<Response> {
     let mut response = Response::new(Body::from(text(node)));
     let kind = HeaderValue::from_static("text/plain; charset=UTF-8");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    if let Ok(server) = HeaderValue::try_from(format!("kong/{}", version::played())) {
+    if let Ok(server) = HeaderValue::try_from(format!("kong/{}", version::simulated())) {
         response.headers_mut().insert(header::SERVER, server);
     }
     Some(response)

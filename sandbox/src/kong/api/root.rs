@@ -10,7 +10,7 @@ use crate::kong::log;
 use crate::kong::lua::host::hostname;
 use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
-use crate::kong::version::{played, since};
+use crate::kong::version::{simulated, since};
 
 /// What a node reports about itself.
 pub fn root(node: &Rc<Node>, request: &Incoming) -> Answer {
@@ -50,7 +50,7 @@ pub fn root(node: &Rc<Node>, request: &Incoming) -> Answer {
     let available = if since(0, 9, 0) { Value::Object(available) } else { json!(names) };
     let mut shown = json!({
         "plugins": {"available_on_server": available, "enabled_in_cluster": data.plugin_names()},
-        "hostname": hostname(), "version": played().to_string(), "tagline": "Welcome to kong",
+        "hostname": hostname(), "version": simulated().to_string(), "tagline": "Welcome to kong",
         "lua_version": "LuaJIT 2.1-20231117",
     });
     if since(0, 6, 0) {

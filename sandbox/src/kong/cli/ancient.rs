@@ -16,7 +16,7 @@ const DEFAULT_FILE: &str = "/etc/kong/kong.yml";
 pub fn main(words: &[String]) -> ExitCode {
     let help = format!(
         "Usage: kong <command>\n\n  where <command> is one of:\n    start, restart, reload, stop, quit, version\n\nkong@{}",
-        version::played()
+        version::simulated()
     );
     let Some(verb) = words.first() else {
         println!("Missing <command>\n\n{help}");
@@ -24,7 +24,7 @@ pub fn main(words: &[String]) -> ExitCode {
     };
     let outcome = match verb.as_str() {
         "version" | "--version" => {
-            println!("Kong version: {}", version::played());
+            println!("Kong version: {}", version::simulated());
             return ExitCode::SUCCESS;
         }
         "start" => start(words),

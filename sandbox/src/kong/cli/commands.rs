@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::args::Args;
-use super::{Failure, Outcome, Output, loading, verbose};
+use super::{CommandError, Outcome, Output, loading, verbose};
 use crate::kong::conf::{Conf, DEFAULT_FILES, Sources};
 use crate::kong::{log, prefix, version};
 
@@ -15,10 +15,10 @@ pub fn version(args: &Args, output: &mut Output) -> Outcome {
     if args.all {
         output.say(format!(
             "Kong: {}\nngx_lua: 10026\nnginx: 1025003\nLua: LuaJIT 2.1-20231117",
-            version::played()
+            version::simulated()
         ));
     } else {
-        output.say(version::played().to_string());
+        output.say(version::simulated().to_string());
     }
     Ok(())
 }
@@ -29,7 +29,7 @@ pub fn check(args: &Args, output: &mut Output) -> Outcome {
     let complain = |errors: Vec<String>| {
         let lines: String =
             errors.iter().map(|error| format!("{} [error] {error}\n", log::timestamp())).collect();
-        Failure::Plain(lines)
+        CommandError::Plain(lines)
     };
     let text = Conf::read_file(&path).map_err(|error| complain(vec![error]))?;
     verbose::reading(args, &path);

@@ -3,7 +3,7 @@
 use std::io;
 
 use super::args::Args;
-use super::{Failure, Outcome, Output, loading};
+use super::{CommandError, Outcome, Output, loading};
 use crate::kong::conf::Conf;
 use crate::kong::db::migrations::{Names, State};
 use crate::kong::db::{Store, UNREACHABLE};
@@ -64,7 +64,7 @@ fn list(state: &State, output: &mut Output) -> Outcome {
         return Ok(());
     };
     output.say(format!("\n{then}"));
-    Err(Failure::Code(code))
+    Err(CommandError::Code(code))
 }
 
 fn migrated(conf: &Conf, done: &Names, waiting: &Names, output: &mut Output) {

@@ -24,7 +24,7 @@ pub fn debug(args: &Args, line: impl FnOnce() -> String) {
 
 /// Prints the versions.
 pub fn versions(args: &Args) {
-    verbose(args, || format!("Kong: {}", version::played()));
+    verbose(args, || format!("Kong: {}", version::simulated()));
     for line in ["ngx_lua: 10026", "nginx: 1025003", "Lua: LuaJIT 2.1-20231117"] {
         debug(args, || line.to_owned());
     }

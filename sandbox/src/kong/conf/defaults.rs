@@ -276,7 +276,7 @@ pub const DERIVED_PATHS: &[(&str, &str)] = &[
 
 /// The plugins that `bundled` stands for in the simulated version, in Kong's order.
 pub fn bundled() -> impl Iterator<Item = &'static str> {
-    let Version(major, minor, _) = version::played();
+    let Version(major, minor, _) = version::simulated();
     BUNDLED_PLUGINS.iter().copied().filter(move |name| comes_with(name, (major, minor)))
 }
 

@@ -55,7 +55,7 @@ impl ParseError {
 
 /// Why an entity is refused.
 #[derive(Debug)]
-pub enum Failure {
+pub enum EntityError {
     /// Errors by field.
     Fields(Value),
     /// The code itself failed.
@@ -63,7 +63,7 @@ pub enum Failure {
 }
 
 /// Completes one entity: kind and fields in, the whole entity out.
-pub type Complete<'a> = dyn FnMut(&str, &Value) -> Result<Value, Failure> + 'a;
+pub type CompleteEntityFn<'a> = dyn FnMut(&str, &Value) -> Result<Value, EntityError> + 'a;
 
 /// Top-level lists that Kong knows and the stand-in ignores.
 const OTHER_KINDS: [&str; 10] = [
@@ -80,7 +80,7 @@ const OTHER_KINDS: [&str; 10] = [
 ];
 
 /// Reads a configuration; `complete` applies the schemas.
-pub fn parse(text: &str, complete: &mut Complete<'_>) -> Result<Data, Box<ParseError>> {
+pub fn parse(text: &str, complete: &mut CompleteEntityFn<'_>) -> Result<Data, Box<ParseError>> {
     let root = first_document(text)
         .map_err(|error| ParseError::plain(format!("failed parsing declarative configuration: {error}")))?;
     if root.is_array() {

@@ -49,7 +49,7 @@ async fn ask(node: &Node, client: &reqwest::Client, url: &str) -> Option<String>
     let hello = Hello {
         id: host.node_id.clone(),
         hostname: hostname(),
-        version: version::played().to_string(),
+        version: version::simulated().to_string(),
         config_hash: node.store().read().ok()?.hash.clone(),
         labels: labels.split(',').filter_map(|pair| pair.split_once(':')).map(owned).collect(),
         plugins: loaded(node)?,

@@ -18,7 +18,7 @@ pub enum Refusal {
 
 /// The body of a request that writes an entity.
 #[derive(Debug)]
-pub struct Given<'a> {
+pub struct EntityInput<'a> {
     pub value: &'a Value,
     /// Whether all values came as text.
     pub is_text: bool,
@@ -62,16 +62,16 @@ impl Engine {
     }
 
     /// Validates and completes a new entity.
-    pub fn insert(&self, kind: &str, given: &Given<'_>) -> Result<Value, Refusal> {
+    pub fn insert(&self, kind: &str, given: &EntityInput<'_>) -> Result<Value, Refusal> {
         self.complete(kind, given, "insert")
     }
 
     /// Validates and completes an entity that replaces another, if there is one.
-    pub fn upsert(&self, kind: &str, given: &Given<'_>) -> Result<Value, Refusal> {
+    pub fn upsert(&self, kind: &str, given: &EntityInput<'_>) -> Result<Value, Refusal> {
         self.complete(kind, given, "upsert")
     }
 
-    fn complete(&self, kind: &str, given: &Given<'_>, context: &str) -> Result<Value, Refusal> {
+    fn complete(&self, kind: &str, given: &EntityInput<'_>, context: &str) -> Result<Value, Refusal> {
         let call = || {
             let value = json::to_lua(&self.lua, given.value)?;
             dao(&self.lua, "insert")?.call((kind, value, given.is_text, context, given.by_name))
@@ -80,7 +80,7 @@ impl Engine {
     }
 
     /// Validates `stored` changed by a request.
-    pub fn update(&self, kind: &str, stored: &Value, given: &Given<'_>) -> Result<Value, Refusal> {
+    pub fn update(&self, kind: &str, stored: &Value, given: &EntityInput<'_>) -> Result<Value, Refusal> {
         let call = || {
             let (stored, patch) = (json::to_lua(&self.lua, stored)?, json::to_lua(&self.lua, given.value)?);
             dao(&self.lua, "update")?.call((kind, stored, patch, given.is_text, given.by_name))

@@ -5,7 +5,7 @@ use crate::kong::conf::Conf;
 
 /// Search paths of a VM.
 #[derive(Debug, Clone)]
-pub struct Search {
+pub struct SearchPaths {
     /// `package.path`.
     pub path: String,
     /// `package.cpath`.
@@ -46,8 +46,8 @@ fn default_cpath() -> String {
 }
 
 /// Paths for nginx, from `lua_package_path` and `lua_package_cpath` as rendered; each `;;` stands for the defaults.
-pub fn nginx(package_path: &str, package_cpath: &str) -> Search {
-    Search {
+pub fn nginx(package_path: &str, package_cpath: &str) -> SearchPaths {
+    SearchPaths {
         path: package_path.replace(";;", &format!(";{};", default_path())),
         cpath: package_cpath.replace(";;", &format!(";{};", default_cpath())),
         user_path: user_part(package_path),
@@ -55,9 +55,9 @@ pub fn nginx(package_path: &str, package_cpath: &str) -> Search {
 }
 
 /// Paths for the command line, which looks into its working directory and never expands `;;`.
-pub fn command_line(conf: &Conf) -> Search {
+pub fn command_line(conf: &Conf) -> SearchPaths {
     let configured = conf.text("lua_package_path");
-    Search {
+    SearchPaths {
         path: format!("{configured};./?.lua;./?/init.lua;{}", default_path()),
         cpath: default_cpath(),
         user_path: user_part(configured),

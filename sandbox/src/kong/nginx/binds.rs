@@ -23,7 +23,7 @@ pub enum Server {
 
 /// An open listening socket.
 #[derive(Debug, Clone)]
-pub struct Bound {
+pub struct BoundSocket {
     /// The server that answers here.
     pub server: Server,
     /// Its address.
@@ -40,7 +40,11 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// Opens every listener of a configuration, taking over what `inherited` has open already. Complaints go to
 /// `complain`, line by line.
-pub fn open(conf: &Conf, inherited: &[Bound], mut complain: impl FnMut(&str)) -> Result<Vec<Bound>, ()> {
+pub fn open(
+    conf: &Conf,
+    inherited: &[BoundSocket],
+    mut complain: impl FnMut(&str),
+) -> Result<Vec<BoundSocket>, ()> {
     let mut wanted = Vec::new();
     let role = conf.text("role");
     for (server, key, open) in [
@@ -70,11 +74,11 @@ pub fn open(conf: &Conf, inherited: &[Bound], mut complain: impl FnMut(&str)) ->
         let mut taken = false;
         for (server, address, tls) in &wanted {
             if let Some(open) = inherited.iter().find(|open| open.address == *address) {
-                bound.push(Bound { server: *server, tls: tls.clone(), ..open.clone() });
+                bound.push(BoundSocket { server: *server, tls: tls.clone(), ..open.clone() });
                 continue;
             }
             match TcpListener::bind(address) {
-                Ok(socket) => bound.push(Bound {
+                Ok(socket) => bound.push(BoundSocket {
                     server: *server,
                     tls: tls.clone(),
                     address: *address,

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::binds::Bound;
+use super::binds::BoundSocket;
 use crate::kong::conf::{Conf, Sources};
 use crate::kong::db::Data;
 use crate::kong::lua::{Engine, Host, Phase};
-use crate::kong::shm::{MAX_WORKERS, Shared};
+use crate::kong::shm::{MAX_WORKERS, SharedMemory};
 use crate::kong::{prefix, version};
 
 /// Turns a fresh VM into one of the stream subsystem.
@@ -27,7 +27,7 @@ pub struct Cycle {
     /// The VM with all plugins loaded.
     pub engine: Rc<Engine>,
     /// Open sockets.
-    pub listeners: Vec<Bound>,
+    pub listeners: Vec<BoundSocket>,
     /// Number of workers.
     pub workers: usize,
     /// How long a draining worker may take; unlimited if absent.
@@ -36,7 +36,7 @@ pub struct Cycle {
 
 /// Why there is no new cycle.
 #[derive(Debug)]
-pub enum Failure {
+pub enum CycleError {
     /// nginx refused its configuration.
     Conf(String),
     /// Kong's init phase threw.
@@ -63,11 +63,11 @@ impl Cycle {
     pub fn init(
         prefix: &Path,
         conf: Conf,
-        shared: Shared,
+        shared: SharedMemory,
         node_id: &str,
         first: bool,
-    ) -> Result<Self, Failure> {
-        let search = prefix::rendered_search(prefix).map_err(|error| Failure::Conf(error.to_string()))?;
+    ) -> Result<Self, CycleError> {
+        let search = prefix::rendered_search(prefix).map_err(|error| CycleError::Conf(error.to_string()))?;
         let workers = worker_count(&conf);
         let shutdown_timeout = conf.get("nginx_main_worker_shutdown_timeout").and_then(duration);
         let host = Rc::new(Host::new(conf.clone(), node_id.to_owned(), Phase::Init, None));
@@ -75,19 +75,19 @@ impl Cycle {
         host.worker_count.set(workers);
         shared.flush();
         let engine =
-            Engine::new(Rc::clone(&host), &search).map_err(|error| Failure::Lua(error.to_string()))?;
-        engine.init_by_lua().map_err(Failure::Lua)?;
+            Engine::new(Rc::clone(&host), &search).map_err(|error| CycleError::Lua(error.to_string()))?;
+        engine.init_by_lua().map_err(CycleError::Lua)?;
         if !conf.listeners("stream_listen").is_empty() {
             // The stand-in proxies no streams, but loads the plugins for them in a second VM, as Kong does.
             let host = Rc::new(Host::new(conf.clone(), node_id.to_owned(), Phase::Init, None));
-            let stream = Engine::new(host, &search).map_err(|error| Failure::Lua(error.to_string()))?;
-            stream.lua().load(STREAM).exec().map_err(|error| Failure::Lua(error.to_string()))?;
-            stream.init_by_lua().map_err(Failure::Lua)?;
+            let stream = Engine::new(host, &search).map_err(|error| CycleError::Lua(error.to_string()))?;
+            stream.lua().load(STREAM).exec().map_err(|error| CycleError::Lua(error.to_string()))?;
+            stream.init_by_lua().map_err(CycleError::Lua)?;
         }
         if let Some(data) = host.declared.take() {
             host.store
                 .write(|stored| replace(stored, data))
-                .map_err(|error| Failure::Lua(error.to_string()))?;
+                .map_err(|error| CycleError::Lua(error.to_string()))?;
         }
         if host.store.is_shared() {
             shared.count_router_build();
@@ -95,7 +95,7 @@ impl Cycle {
         }
         let token = host.debug_token.take().unwrap_or_default();
         write_token(&prefix.join(".request_debug_token"), &token)
-            .map_err(|error| Failure::Conf(error.to_string()))?;
+            .map_err(|error| CycleError::Conf(error.to_string()))?;
         Ok(Self { conf, engine: Rc::new(engine), listeners: Vec::new(), workers, shutdown_timeout })
     }
 }

@@ -24,7 +24,7 @@ const FIRST_BYTE: Duration = Duration::from_secs(1);
 
 /// Accepts connections until the worker drains.
 #[derive(Debug)]
-pub struct Entrance {
+pub struct DrainingListener {
     listener: TcpListener,
     tls: Option<Tls>,
     handshakes: JoinSet<io::Result<(Connection, SocketAddr)>>,
@@ -32,7 +32,7 @@ pub struct Entrance {
     silent: watch::Sender<usize>,
 }
 
-impl Entrance {
+impl DrainingListener {
     pub fn new(listener: TcpListener, tls: Option<Tls>, draining: watch::Receiver<bool>) -> Self {
         Self { listener, tls, handshakes: JoinSet::new(), draining, silent: watch::Sender::new(0) }
     }
@@ -48,7 +48,7 @@ impl Entrance {
     }
 }
 
-impl Listener for Entrance {
+impl Listener for DrainingListener {
     type Io = Connection;
     type Addr = SocketAddr;
 
@@ -65,7 +65,7 @@ impl Listener for Entrance {
                     }
                 }
                 (stream, peer) = Listener::accept(&mut self.listener), if is_open => {
-                    let silence = Some(Silence::begin(&self.silent));
+                    let silence = Some(IdleGuard::begin(&self.silent));
                     let Some(tls) = self.tls.clone() else {
                         return (Connection { stream: Box::new(stream), transport: Transport::Plain, silence }, peer);
                     };
@@ -88,8 +88,8 @@ impl Listener for Entrance {
 #[derive(Clone, Copy, Debug)]
 pub struct Peer(pub SocketAddr, pub Transport);
 
-impl Connected<IncomingStream<'_, Entrance>> for Peer {
-    fn connect_info(stream: IncomingStream<'_, Entrance>) -> Self {
+impl Connected<IncomingStream<'_, DrainingListener>> for Peer {
+    fn connect_info(stream: IncomingStream<'_, DrainingListener>) -> Self {
         Self(*stream.remote_addr(), stream.io().transport)
     }
 }
@@ -98,20 +98,20 @@ impl Connected<IncomingStream<'_, Entrance>> for Peer {
 pub struct Connection {
     stream: Io,
     transport: Transport,
-    silence: Option<Silence>,
+    silence: Option<IdleGuard>,
 }
 
 /// Counts a connection as silent until it is dropped.
-struct Silence(watch::Sender<usize>);
+struct IdleGuard(watch::Sender<usize>);
 
-impl Silence {
+impl IdleGuard {
     fn begin(silent: &watch::Sender<usize>) -> Self {
         silent.send_modify(|count| *count += 1);
         Self(silent.clone())
     }
 }
 
-impl Drop for Silence {
+impl Drop for IdleGuard {
     fn drop(&mut self) {
         self.0.send_modify(|count| *count -= 1);
     }

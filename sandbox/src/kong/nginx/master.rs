@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-use super::{Cycle, Failure, Worker, binds, cycle};
-use crate::kong::shm::Shared;
+use super::{Cycle, CycleError, Worker, binds, cycle};
+use crate::kong::shm::SharedMemory;
 use crate::kong::{log, prefix, raw, version};
 
 /// Old workers are told to drain this long after the new ones started.
@@ -30,7 +30,7 @@ struct Master<'a> {
     prefix: &'a Path,
     title: Option<raw::Title>,
     cycle: Cycle,
-    shared: Shared,
+    shared: SharedMemory,
     node_id: &'a str,
     generation: u64,
     children: BTreeMap<i32, Child>,
@@ -46,7 +46,7 @@ struct Stop {
 }
 
 /// Serves until told to stop; returns when the last worker is gone.
-pub fn run(prefix: &Path, title: Option<raw::Title>, cycle: Cycle, shared: Shared, node_id: &str) {
+pub fn run(prefix: &Path, title: Option<raw::Title>, cycle: Cycle, shared: SharedMemory, node_id: &str) {
     let mut master = Master {
         prefix,
         title,
@@ -140,13 +140,15 @@ impl Master<'_> {
         let mut cycle = match Cycle::init(self.prefix, conf, self.shared, self.node_id, false) {
             Ok(cycle) => cycle,
             // Before 0.9, this error ended the master and orphaned its workers. Here they are stopped too.
-            Err(Failure::Lua(error)) if version::is_ancient() => {
+            Err(CycleError::Lua(error)) if version::is_ancient() => {
                 log::write("error", &format!("[lua] kong.lua:141: init(): Startup error: {error}"));
                 self.tell(Signal::TERM, |_| true);
                 std::process::exit(1);
             }
-            Err(Failure::Lua(error)) => return log::write("error", &format!("init_by_lua error: {error}")),
-            Err(Failure::Conf(error)) => return log::write("emerg", &error),
+            Err(CycleError::Lua(error)) => {
+                return log::write("error", &format!("init_by_lua error: {error}"));
+            }
+            Err(CycleError::Conf(error)) => return log::write("emerg", &error),
         };
         let complain = |line: &str| {
             log::write("emerg", line);

@@ -13,8 +13,8 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
-use super::binds::{Bound, Server};
-use super::fresh::{Entrance, Peer};
+use super::binds::{BoundSocket, Server};
+use super::fresh::{DrainingListener, Peer};
 use super::tls::Transport;
 use crate::kong::node::Node;
 use crate::kong::{api, proxy};
@@ -58,7 +58,7 @@ pub enum Reply {
 type Job = (Server, Incoming, oneshot::Sender<Reply>);
 
 #[derive(Debug, Clone)]
-struct Door {
+struct ListenerContext {
     server: Server,
     local: SocketAddr,
     jobs: mpsc::UnboundedSender<Job>,
@@ -67,7 +67,7 @@ struct Door {
 /// Starts answering on all sockets. The future ends when `draining` was set and the last request is over.
 pub fn start(
     node: &Rc<Node>,
-    listeners: &[Bound],
+    listeners: &[BoundSocket],
     draining: &watch::Receiver<bool>,
 ) -> std::io::Result<impl Future<Output = ()> + use<>> {
     // Unbounded on purpose: every job holds a connection, and those are bounded by the process's descriptors.
@@ -77,9 +77,9 @@ pub fn start(
         let socket = bound.socket.try_clone()?;
         socket.set_nonblocking(true)?;
         let listener = TcpListener::from_std(socket)?;
-        let door = Door { server: bound.server, local: bound.address, jobs: jobs.clone() };
+        let door = ListenerContext { server: bound.server, local: bound.address, jobs: jobs.clone() };
         let app = Router::new().fallback(enter).with_state(door);
-        let entrance = Entrance::new(listener, bound.tls.clone(), draining.clone());
+        let entrance = DrainingListener::new(listener, bound.tls.clone(), draining.clone());
         let closing = entrance.closing();
         servers.spawn(async move {
             let service = app.into_make_service_with_connect_info::<Peer>();
@@ -109,7 +109,7 @@ pub fn start(
 }
 
 async fn enter(
-    State(door): State<Door>,
+    State(door): State<ListenerContext>,
     ConnectInfo(Peer(peer, transport)): ConnectInfo<Peer>,
     request: Request,
 ) -> Response {

@@ -10,7 +10,7 @@ use tokio::task::LocalSet;
 use super::Cycle;
 use crate::kong::lua::Phase;
 use crate::kong::node::Node;
-use crate::kong::shm::Shared;
+use crate::kong::shm::SharedMemory;
 use crate::kong::{hybrid, log, raw};
 
 /// What a fork needs to become a worker.
@@ -21,7 +21,7 @@ pub struct Worker<'a> {
     /// The master's cycle at the moment of the fork.
     pub cycle: &'a Cycle,
     /// The node's shared memory.
-    pub shared: Shared,
+    pub shared: SharedMemory,
     /// The argv memory.
     pub title: Option<&'a raw::Title>,
     /// Pid of the master.

@@ -23,18 +23,19 @@ const HOP_BY_HOP: [&str; 7] =
 
 /// Why there is no answer from the upstream.
 #[derive(Debug)]
-pub struct Failure {
+pub struct UpstreamError {
     /// Status for the client.
     pub status: u16,
     /// Kong's message.
     pub message: &'static str,
 }
 
-const INVALID: Failure =
-    Failure { status: 502, message: "An invalid response was received from the upstream server" };
-const TIMED_OUT: Failure = Failure { status: 504, message: "The upstream server is timing out" };
-const UNRESOLVED: Failure = Failure { status: 503, message: "name resolution failed" };
-const NO_SERVICE: Failure = Failure { status: 503, message: "no Service found with those values" };
+const INVALID: UpstreamError =
+    UpstreamError { status: 502, message: "An invalid response was received from the upstream server" };
+const TIMED_OUT: UpstreamError = UpstreamError { status: 504, message: "The upstream server is timing out" };
+const UNRESOLVED: UpstreamError = UpstreamError { status: 503, message: "name resolution failed" };
+const NO_SERVICE: UpstreamError =
+    UpstreamError { status: 503, message: "no Service found with those values" };
 
 /// Two upgraded connections that are to be joined once the client has its answer.
 pub struct Tunnel {
@@ -75,7 +76,7 @@ pub async fn send(
     mut incoming: Incoming,
     matched: &Matched,
     request: &LuaRequest,
-) -> Result<(Response, Option<Tunnel>), Failure> {
+) -> Result<(Response, Option<Tunnel>), UpstreamError> {
     let service = &matched.service;
     if service.is_null() {
         return Err(NO_SERVICE);

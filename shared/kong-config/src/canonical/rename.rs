@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde_json::{Map, Value};
 
-use crate::schema::{Alias, Now, Record};
+use crate::schema::{Alias, AliasTarget, Record};
 
 /// The fields of a record under their present names. A value under the new name wins over the one under the old name.
 pub(super) fn renamed<'a>(record: &Record, given: &'a Map<String, Value>) -> Cow<'a, Map<String, Value>> {
@@ -22,7 +22,7 @@ pub(super) fn renamed<'a>(record: &Record, given: &'a Map<String, Value>) -> Cow
 }
 
 fn move_to_new_names(record: &Record, alias: &Alias, value: &Value, config: &mut Map<String, Value>) {
-    let Now::At(paths) = &alias.now else { return };
+    let AliasTarget::At(paths) = &alias.now else { return };
     // Enterprise's `redis.timeout` stands for three fields and has no effect if it is null.
     if value.is_null() && paths.len() > 1 {
         return;

@@ -10,11 +10,11 @@ use super::live::Row;
 use super::matching::Match;
 use super::{Action, Change, Input};
 use crate::canonical::writable;
-use crate::problem::Problem;
+use crate::problem::EntryProblem;
 use crate::scope::Index;
 use crate::secret::Secrets;
 
-pub(super) struct Maker<'a, 'b> {
+pub(super) struct ChangeBuilder<'a, 'b> {
     input: &'b Input<'a>,
     objects: &'b Index<'a>,
     /// By plugin.
@@ -23,20 +23,20 @@ pub(super) struct Maker<'a, 'b> {
     unknown: Secrets,
 }
 
-impl<'a, 'b> Maker<'a, 'b> {
+impl<'a, 'b> ChangeBuilder<'a, 'b> {
     pub fn new(input: &'b Input<'a>, objects: &'b Index<'a>) -> Self {
         let secrets = input.schemas.iter().map(|(name, schema)| (name.as_str(), Secrets::new(Some(schema))));
         Self { input, objects, secrets: secrets.collect(), unknown: Secrets::all() }
     }
 
     /// The change that gives an entry its entity. `None`: Kong has it as described.
-    pub fn change(&self, found: &Match) -> Result<Option<Change>, Vec<Problem>> {
+    pub fn change(&self, found: &Match) -> Result<Option<Change>, Vec<EntryProblem>> {
         let claim = &found.claim;
         let entry = claim.entry;
         let live = found.live.map(|row| row.fields.unpack());
         let live_config = live.as_ref().and_then(|fields| fields.get("config")?.as_object());
         let config = writable(claim.schema, &entry.config.unpack(), live_config).map_err(|paths| {
-            let problem = |field: String| Problem {
+            let problem = |field: String| EntryProblem {
                 code: Code::CONFIG_MASKED_VALUE,
                 entry: claim.index,
                 other: None,

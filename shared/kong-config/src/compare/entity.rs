@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::resolve::Claim;
+use super::resolve::ResolvedEntry;
 use crate::canonical::canonical;
 use crate::schema::Schema;
-use crate::scope::Part;
+use crate::scope::ScopeKind;
 
 /// The tag of all entities that kctl manages.
 pub const TAG: &str = "kctl";
@@ -39,7 +39,7 @@ const KNOWN: [&str; 16] = [
 /// The body for `PUT /plugins/ID`. PUT replaces the whole entity, so fields of `live` that an entry cannot describe
 /// (Enterprise's `partials` and `condition`) are kept.
 pub(super) fn body(
-    claim: &Claim,
+    claim: &ResolvedEntry,
     id: &str,
     config: Map<String, Value>,
     live: Option<&Map<String, Value>>,
@@ -52,7 +52,7 @@ pub(super) fn body(
     if let Some(name) = &entry.instance_name {
         set("instance_name", json!(name));
     }
-    for part in Part::ALL {
+    for part in ScopeKind::ALL {
         if let Some(id) = claim.scope.get(part) {
             set(part.as_str(), json!({ "id": id }));
         }

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 
 use serde_json::{Map, Value};
 
-use crate::Packed;
+use crate::PackedJson;
 use crate::entry::Scope;
-use crate::scope::Part;
+use crate::scope::ScopeKind;
 
 /// A row of `GET /plugins`.
 #[derive(Clone, Debug)]
@@ -17,7 +17,7 @@ pub struct Row {
     pub scope: Scope,
     pub instance_name: Option<String>,
     /// All fields, including those above.
-    pub fields: Packed,
+    pub fields: PackedJson,
 }
 
 impl Row {
@@ -63,7 +63,7 @@ impl<'a> Entities<'a> {
 /// configuration also as text.
 pub fn scope(row: &Map<String, Value>) -> Scope {
     let mut scope = Scope::default();
-    for part in Part::ALL {
+    for part in ScopeKind::ALL {
         let reference = row.get(part.as_str());
         let id = reference.and_then(|reference| reference.get("id").unwrap_or(reference).as_str());
         scope.set(part, id.map(str::to_owned));

@@ -5,22 +5,22 @@ use std::collections::{HashMap, HashSet};
 use kctl_shared::codes::Code;
 
 use super::live::{Entities, Row};
-use super::resolve::{Claim, resolve};
+use super::resolve::{ResolvedEntry, resolve};
 use super::{Input, derived_id};
 use crate::entry::Scope;
-use crate::problem::Problem;
+use crate::problem::EntryProblem;
 use crate::scope::Index;
 
 /// The entries without problems, one for each scope.
-pub(super) struct Claims<'a> {
-    all: Vec<Claim<'a>>,
+pub(super) struct ResolvedEntries<'a> {
+    all: Vec<ResolvedEntry<'a>>,
     /// Plugins with an entry whose scope is not certain. Their entities are not deleted: one of them could be meant.
     uncertain: HashSet<&'a str>,
 }
 
 /// An entry with the entity that it will have.
 pub(super) struct Match<'a> {
-    pub claim: Claim<'a>,
+    pub claim: ResolvedEntry<'a>,
     /// The live entity of the same scope.
     pub live: Option<&'a Row>,
     pub id: String,
@@ -39,10 +39,14 @@ impl Match<'_> {
     }
 }
 
-pub(super) fn claims<'a>(input: &Input<'a>, objects: &Index, problems: &mut Vec<Problem>) -> Claims<'a> {
+pub(super) fn claims<'a>(
+    input: &Input<'a>,
+    objects: &Index,
+    problems: &mut Vec<EntryProblem>,
+) -> ResolvedEntries<'a> {
     let mut wanted = input.wanted.clone();
     wanted.sort_by_key(|(index, _)| *index);
-    let mut claims = Claims { all: Vec::new(), uncertain: HashSet::new() };
+    let mut claims = ResolvedEntries { all: Vec::new(), uncertain: HashSet::new() };
     let mut scopes: HashMap<(&str, Scope), usize> = HashMap::new();
     let mut ids: HashMap<String, usize> = HashMap::new();
     for (index, entry) in wanted {
@@ -83,8 +87,8 @@ pub(super) fn claims<'a>(input: &Input<'a>, objects: &Index, problems: &mut Vec<
 pub(super) fn assign<'a>(
     input: &Input<'a>,
     live: &Entities<'a>,
-    claims: Claims<'a>,
-    problems: &mut Vec<Problem>,
+    claims: ResolvedEntries<'a>,
+    problems: &mut Vec<EntryProblem>,
 ) -> Matches<'a> {
     let is_owned = |live: &Row| input.owned.contains(live.id.as_str());
     let asked: HashSet<String> = claims.all.iter().filter_map(|claim| claim.id.clone()).collect();
@@ -93,7 +97,8 @@ pub(super) fn assign<'a>(
     for claim in claims.all {
         let found = live.by_scope(&claim.entry.name, &claim.scope);
         described.extend(found.map(|found| found.id.as_str()));
-        let mut problem = |code, field, message| problems.push(single(code, claim.index, field, message));
+        let mut problem =
+            |code, field, message| problems.push(entry_problem(code, claim.index, field, message));
         if let Some(found) = found.filter(|found| !is_owned(found) && !input.adopt) {
             let message = format!(
                 "Kong has a configuration of `{}` for this scope that kctl does not manage ({})",
@@ -136,7 +141,7 @@ pub(super) fn assign<'a>(
 pub(super) fn check_names<'a>(
     live: &Entities<'a>,
     mut matches: Matches<'a>,
-    problems: &mut Vec<Problem>,
+    problems: &mut Vec<EntryProblem>,
 ) -> Matches<'a> {
     let described: HashSet<&str> =
         matches.all.iter().filter_map(|found| Some(found.live?.id.as_str())).collect();
@@ -155,7 +160,7 @@ pub(super) fn check_names<'a>(
         let code = Code::CONFIG_INSTANCE_NAME_TAKEN;
         if let Some(id) = kept.get(name.as_str()) {
             let message = format!("another configuration in Kong has the instance name `{name}` ({id})");
-            problems.push(single(code, index, "instance_name", message));
+            problems.push(entry_problem(code, index, "instance_name", message));
             return false;
         }
         let first = *wanted.entry(name).or_insert(index);
@@ -168,10 +173,10 @@ pub(super) fn check_names<'a>(
     matches
 }
 
-fn single(code: Code, entry: usize, field: &str, message: String) -> Problem {
-    Problem { code, entry, other: None, field: field.to_owned(), message }
+fn entry_problem(code: Code, entry: usize, field: &str, message: String) -> EntryProblem {
+    EntryProblem { code, entry, other: None, field: field.to_owned(), message }
 }
 
-fn twice(code: Code, entry: usize, other: usize, field: &str, message: String) -> Problem {
-    Problem { other: Some(other), ..single(code, entry, field, message) }
+fn twice(code: Code, entry: usize, other: usize, field: &str, message: String) -> EntryProblem {
+    EntryProblem { other: Some(other), ..entry_problem(code, entry, field, message) }
 }

@@ -6,13 +6,13 @@ use uuid::Uuid;
 use super::Input;
 use crate::check::check;
 use crate::entry::{Entry, Scope};
-use crate::problem::Problem;
+use crate::problem::EntryProblem;
 use crate::schema::Schema;
-use crate::scope::{Index, Part, Unresolved};
+use crate::scope::{Index, ResolveError, ScopeKind};
 
 /// An entry without problems of its own.
 #[derive(Clone, Debug)]
-pub(super) struct Claim<'a> {
+pub(super) struct ResolvedEntry<'a> {
     pub index: usize,
     pub entry: &'a Entry,
     pub schema: &'a Schema,
@@ -23,14 +23,14 @@ pub(super) struct Claim<'a> {
 }
 
 /// Collects the problems of one entry.
-struct Report {
+struct ProblemCollector {
     entry: usize,
-    problems: Vec<Problem>,
+    problems: Vec<EntryProblem>,
 }
 
-impl Report {
+impl ProblemCollector {
     fn add(&mut self, code: Code, field: &str, message: String) {
-        self.problems.push(Problem {
+        self.problems.push(EntryProblem {
             code,
             entry: self.entry,
             other: None,
@@ -45,8 +45,8 @@ pub(super) fn resolve<'a>(
     objects: &Index,
     index: usize,
     entry: &'a Entry,
-) -> Result<Claim<'a>, Vec<Problem>> {
-    let mut report = Report { entry: index, problems: Vec::new() };
+) -> Result<ResolvedEntry<'a>, Vec<EntryProblem>> {
+    let mut report = ProblemCollector { entry: index, problems: Vec::new() };
     let scope = scope(entry, objects, &mut report);
     let id = id(entry, &mut report);
     instance_name(entry, &mut report);
@@ -56,7 +56,7 @@ pub(super) fn resolve<'a>(
         report.add(Code::CONFIG_PLUGIN_NOT_ENABLED, "", message);
         return Err(report.problems);
     };
-    for part in Part::ALL.into_iter().filter(|part| entry.scope.get(*part).is_some()) {
+    for part in ScopeKind::ALL.into_iter().filter(|part| entry.scope.get(*part).is_some()) {
         if schema.forbidden.contains(&part) {
             let message = format!("the plugin `{}` cannot be limited to a {}", entry.name, part.readable());
             report.add(Code::CONFIG_SCOPE_FORBIDDEN, part.as_str(), message);
@@ -69,23 +69,23 @@ pub(super) fn resolve<'a>(
         report.add(finding.code, &finding.path, finding.message);
     }
     if report.problems.is_empty() {
-        Ok(Claim { index, entry, schema, scope, id })
+        Ok(ResolvedEntry { index, entry, schema, scope, id })
     } else {
         Err(report.problems)
     }
 }
 
-fn scope(entry: &Entry, objects: &Index, report: &mut Report) -> Scope {
+fn scope(entry: &Entry, objects: &Index, report: &mut ProblemCollector) -> Scope {
     let mut scope = Scope::default();
-    for part in Part::ALL {
+    for part in ScopeKind::ALL {
         let Some(text) = entry.scope.get(part) else { continue };
         match objects.find(part, text) {
             Ok(id) => scope.set(part, Some(id.to_owned())),
-            Err(Unresolved::Unknown) => {
+            Err(ResolveError::Unknown) => {
                 let message = format!("Kong has no {} `{text}`", part.readable());
                 report.add(Code::CONFIG_REFERENCE_UNKNOWN, part.as_str(), message);
             }
-            Err(Unresolved::Ambiguous(ids)) => {
+            Err(ResolveError::Ambiguous(ids)) => {
                 let ids = ids.join(", ");
                 let message = format!("`{text}` means several {}s ({ids}); use an id", part.readable());
                 report.add(Code::CONFIG_REFERENCE_AMBIGUOUS, part.as_str(), message);
@@ -95,7 +95,7 @@ fn scope(entry: &Entry, objects: &Index, report: &mut Report) -> Scope {
     scope
 }
 
-fn id(entry: &Entry, report: &mut Report) -> Option<String> {
+fn id(entry: &Entry, report: &mut ProblemCollector) -> Option<String> {
     let text = entry.id.as_ref()?;
     match Uuid::try_parse(text) {
         Ok(id) if text.len() == id.hyphenated().to_string().len() => Some(id.hyphenated().to_string()),
@@ -106,7 +106,7 @@ fn id(entry: &Entry, report: &mut Report) -> Option<String> {
     }
 }
 
-fn instance_name(entry: &Entry, report: &mut Report) {
+fn instance_name(entry: &Entry, report: &mut ProblemCollector) {
     let is_valid = |c: char| c.is_ascii_alphanumeric() || ".-_~".contains(c) || !c.is_ascii();
     let Some(name) = &entry.instance_name else { return };
     if name.is_empty() || !name.chars().all(is_valid) {
@@ -116,7 +116,7 @@ fn instance_name(entry: &Entry, report: &mut Report) {
     }
 }
 
-fn tags(entry: &Entry, report: &mut Report) {
+fn tags(entry: &Entry, report: &mut ProblemCollector) {
     // Printable characters except `,` and `/`, which separate tags in Kong's queries.
     let is_valid = |c: char| (' '..='~').contains(&c) && !matches!(c, ',' | '/') || !c.is_ascii();
     for tag in entry.tags.iter().filter(|tag| tag.is_empty() || !tag.chars().all(is_valid)) {
@@ -127,7 +127,7 @@ fn tags(entry: &Entry, report: &mut Report) {
 
 /// Kong rejects a plugin whose protocols exclude its route, or all routes of its service. Its validation endpoint does
 /// not check this, and a write only if the entity names protocols.
-fn protocols(entry: &Entry, scope: &Scope, objects: &Index, report: &mut Report) {
+fn protocols(entry: &Entry, scope: &Scope, objects: &Index, report: &mut ProblemCollector) {
     let Some(own) = &entry.protocols else { return };
     let Some(reachable) = objects.protocols(scope).filter(|reachable| !reachable.is_empty()) else { return };
     if own.iter().all(|protocol| !reachable.contains(protocol.as_str())) {

@@ -1,6 +1,6 @@
 //! Bounds the memory that files can take, whatever they repeat.
 
-use super::problem::{Stop, stop};
+use super::problem::{FatalError, stop};
 
 /// Keys and values of all files together: about half a gigabyte in memory. Gateways with 100,000 routes have fewer.
 const MAX_VALUES: usize = 5_000_000;
@@ -29,7 +29,7 @@ impl Budget {
         Self { values: MAX_VALUES, copies: MAX_COPIES }
     }
 
-    pub fn read_one(&mut self) -> Result<(), Stop> {
+    pub fn read_one(&mut self) -> Result<(), FatalError> {
         match self.values.checked_sub(1) {
             Some(left) => self.values = left,
             None => {
@@ -39,7 +39,7 @@ impl Budget {
         Ok(())
     }
 
-    pub fn copy(&mut self, values: usize) -> Result<(), Stop> {
+    pub fn copy(&mut self, values: usize) -> Result<(), FatalError> {
         match self.copies.checked_sub(values) {
             Some(left) => self.copies = left,
             None => {

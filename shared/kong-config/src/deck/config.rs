@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use super::lines::Lines;
+use super::lines::LineTree;
 use super::node::{Key, Kind, Node};
-use super::problem::{FIELD_INVALID, Problems};
+use super::problem::{DeckProblems, FIELD_INVALID};
 use super::scalar::{Meaning, meaning};
 
 /// Adds the values of a shared configuration that the plugin's own one lacks, at every depth. Lists are not joined.
@@ -28,12 +28,12 @@ pub(super) fn add_shared(own: &mut Vec<(Key, Node)>, shared: &[(Key, Node)]) {
 pub(super) struct Converter<'a, 'b> {
     /// Where the next value is in the file.
     pub path: String,
-    pub problems: &'a mut Problems<'b>,
+    pub problems: &'a mut DeckProblems<'b>,
 }
 
 impl Converter<'_, '_> {
     /// The recursion ends with the depth of the file.
-    pub fn value(&mut self, node: &Node) -> (Value, Vec<Lines>) {
+    pub fn value(&mut self, node: &Node) -> (Value, Vec<LineTree>) {
         match &node.kind {
             Kind::Text(text) => (Value::String(text.clone()), Vec::new()),
             Kind::Plain(text) => match meaning(text) {
@@ -46,7 +46,7 @@ impl Converter<'_, '_> {
             Kind::List(elements) => {
                 let elements = elements.iter().enumerate().map(|(index, element)| {
                     let (value, below) = self.inside(&format!("[{index}]"), |inside| inside.value(element));
-                    (value, Lines { key: None, at: element.at, below })
+                    (value, LineTree { key: None, at: element.at, below })
                 });
                 let (values, lines) = elements.unzip();
                 (Value::Array(values), lines)
@@ -58,7 +58,7 @@ impl Converter<'_, '_> {
         }
     }
 
-    pub fn map(&mut self, entries: &[(Key, Node)]) -> (Map<String, Value>, Vec<Lines>) {
+    pub fn map(&mut self, entries: &[(Key, Node)]) -> (Map<String, Value>, Vec<LineTree>) {
         let entries = entries.iter().map(|(key, node)| {
             let (value, below) = self.inside(&format!(".{}", key.text), |inside| {
                 if key.plain && !means_itself(&key.text) {
@@ -70,7 +70,7 @@ impl Converter<'_, '_> {
                 }
                 inside.value(node)
             });
-            ((key.text.clone(), value), Lines { key: Some(key.text.clone()), at: node.at, below })
+            ((key.text.clone(), value), LineTree { key: Some(key.text.clone()), at: node.at, below })
         });
         entries.unzip()
     }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::node::{Kind, Node};
-use super::problem::{FIELD_INVALID, FIELD_TYPE, Problems};
+use super::problem::{DeckProblems, FIELD_INVALID, FIELD_TYPE};
 
 /// Text as it is written; `None` for `null` and after a problem. A key without a value is a problem: the value may have
 /// been forgotten, or a variable is empty, and a plugin without its service would apply to every request.
-pub(super) fn text(node: &Node, path: &str, problems: &mut Problems) -> Option<String> {
+pub(super) fn text(node: &Node, path: &str, problems: &mut DeckProblems) -> Option<String> {
     match node.written() {
         Some("") => {}
         Some(text) => return Some(text.to_owned()),
@@ -29,7 +29,7 @@ pub(super) fn text(node: &Node, path: &str, problems: &mut Problems) -> Option<S
 }
 
 /// A list of text; empty for `null`.
-pub(super) fn texts(node: &Node, path: &str, problems: &mut Problems) -> BTreeSet<String> {
+pub(super) fn texts(node: &Node, path: &str, problems: &mut DeckProblems) -> BTreeSet<String> {
     if !node.is_list() && !node.is_null() {
         expected("a list", node, path, problems);
     }
@@ -37,7 +37,7 @@ pub(super) fn texts(node: &Node, path: &str, problems: &mut Problems) -> BTreeSe
     elements.filter_map(|(index, element)| text(element, &format!("{path}[{index}]"), problems)).collect()
 }
 
-pub(super) fn expected(what: &str, node: &Node, path: &str, problems: &mut Problems) {
+pub(super) fn expected(what: &str, node: &Node, path: &str, problems: &mut DeckProblems) {
     let hint = match (what, &node.kind) {
         ("a list", Kind::Map(_)) => "begin each entry with `- `",
         ("a list", _) => "write it as a list: [value]",

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::Wanted;
+use super::PluginRequirement;
 use super::field::{self, expected};
 use super::known::{self, INFO};
 use super::node::Node;
 use super::problem::{
-    At, FIELD_INVALID, FIELD_UNKNOWN, FILE_INVALID, FILES_CONFLICT, Problems, TAG_INVALID, UNSUPPORTED,
+    DeckProblems, FIELD_INVALID, FIELD_UNKNOWN, FILE_INVALID, FILES_CONFLICT, FileLine, TAG_INVALID,
+    UNSUPPORTED,
 };
 use super::selection::Selection;
 
@@ -16,16 +17,16 @@ const VERSIONS: [&str; 3] = ["1.1", "2.1", "3.0"];
 #[derive(Debug, Default)]
 pub(super) struct Header<'a> {
     version: bool,
-    pub workspace: Option<(String, At)>,
+    pub workspace: Option<(String, FileLine)>,
     pub selection: Selection,
     /// `_plugin_configs` with the number of their values.
     pub configs: BTreeMap<&'a str, (&'a Node, usize)>,
-    pub plugins: Vec<Wanted>,
+    pub plugins: Vec<PluginRequirement>,
 }
 
 impl<'a> Header<'a> {
     /// Reads one of the fields [`known::TOP`].
-    pub fn read(&mut self, name: &str, node: &'a Node, problems: &mut Problems) {
+    pub fn read(&mut self, name: &str, node: &'a Node, problems: &mut DeckProblems) {
         match name {
             "_format_version" => match node.written() {
                 // Without quotes it is a number, but there is no doubt about what it means.
@@ -55,15 +56,15 @@ impl<'a> Header<'a> {
     }
 
     /// Without any version, the files are probably something else, and reading them as "no plugins" would be dangerous.
-    pub fn check(&self, problems: &mut Problems) {
+    pub fn check(&self, problems: &mut DeckProblems) {
         if !self.version && problems.is_empty() {
-            let at = At { file: 0, line: 1 };
+            let at = FileLine { file: 0, line: 1 };
             let hint = "add this line at the top if it is a decK file: _format_version: \"3.0\"";
             problems.add(FILE_INVALID, at, "", "no file has a _format_version", hint);
         }
     }
 
-    fn info(&mut self, node: &Node, problems: &mut Problems) {
+    fn info(&mut self, node: &Node, problems: &mut DeckProblems) {
         for (path, name, value) in fields(node, "_info", &INFO, problems) {
             if name == "select_tags" {
                 let tags = field::texts(value, &path, problems);
@@ -77,7 +78,7 @@ impl<'a> Header<'a> {
         }
     }
 
-    fn workspace(&mut self, node: &Node, problems: &mut Problems) {
+    fn workspace(&mut self, node: &Node, problems: &mut DeckProblems) {
         let Some(name) = field::text(node, "_workspace", problems) else { return };
         match &self.workspace {
             Some((other, at)) if *other != name => {
@@ -95,7 +96,7 @@ impl<'a> Header<'a> {
         }
     }
 
-    fn configs(&mut self, node: &'a Node, problems: &mut Problems) {
+    fn configs(&mut self, node: &'a Node, problems: &mut DeckProblems) {
         if !node.is_map() && !node.is_null() {
             expected("a map", node, "_plugin_configs", problems);
         }
@@ -113,7 +114,7 @@ impl<'a> Header<'a> {
     }
 
     /// Reads kctl's own extension: the plugins that the configurations need.
-    fn extension(&mut self, node: &Node, problems: &mut Problems) {
+    fn extension(&mut self, node: &Node, problems: &mut DeckProblems) {
         for (path, _, plugins) in fields(node, "_kctl", &["plugins"], problems) {
             if !plugins.is_list() && !plugins.is_null() {
                 expected("a list", plugins, &path, problems);
@@ -136,7 +137,7 @@ impl<'a> Header<'a> {
                     }
                     continue;
                 };
-                self.plugins.push(Wanted {
+                self.plugins.push(PluginRequirement {
                     name,
                     version: found.remove("version"),
                     source: found.remove("source"),
@@ -152,7 +153,7 @@ fn fields<'a>(
     node: &'a Node,
     path: &str,
     known: &[&str],
-    problems: &mut Problems,
+    problems: &mut DeckProblems,
 ) -> Vec<(String, &'a str, &'a Node)> {
     if !node.is_map() && !node.is_null() {
         expected("a map", node, path, problems);

@@ -1,13 +1,13 @@
 //! The names of fields and entities that decK and Kong know.
 
-use crate::scope::Part;
+use crate::scope::ScopeKind;
 
 /// Entities that can have plugins, and the field with their name.
-pub(super) const PARENTS: [(&str, Part, &str); 4] = [
-    ("services", Part::Service, "name"),
-    ("routes", Part::Route, "name"),
-    ("consumers", Part::Consumer, "username"),
-    ("consumer_groups", Part::ConsumerGroup, "name"),
+pub(super) const PARENTS: [(&str, ScopeKind, &str); 4] = [
+    ("services", ScopeKind::Service, "name"),
+    ("routes", ScopeKind::Route, "name"),
+    ("consumers", ScopeKind::Consumer, "username"),
+    ("consumer_groups", ScopeKind::ConsumerGroup, "name"),
 ];
 
 /// Entities that can be nested in others or contain others. Further lists in an entity are plain fields.

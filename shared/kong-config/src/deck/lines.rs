@@ -1,25 +1,25 @@
 //! The line of each field of a plugin, so that later checks can point at a value.
 
-use super::problem::At;
+use super::problem::FileLine;
 
 /// A field with everything below it. Hundreds of thousands can be in memory, so there are no paths in here.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Lines {
+pub(super) struct LineTree {
     /// The key in a map; `None` in a list.
     pub key: Option<String>,
-    pub at: At,
-    pub below: Vec<Lines>,
+    pub at: FileLine,
+    pub below: Vec<LineTree>,
 }
 
-impl Lines {
+impl LineTree {
     /// The line of a path such as `config.paths[0].name` or `config.paths.0.name`, or of the nearest field around it.
-    pub fn find(&self, path: &str) -> At {
+    pub fn find(&self, path: &str) -> FileLine {
         let path = path.strip_prefix('.').unwrap_or(path);
         self.below(path).map_or(self.at, |(field, rest)| field.find(rest))
     }
 
     /// The field that the path begins with, and the rest. A key may contain dots, so the longest one counts.
-    fn below<'a>(&self, path: &'a str) -> Option<(&Lines, &'a str)> {
+    fn below<'a>(&self, path: &'a str) -> Option<(&LineTree, &'a str)> {
         if self.below.first()?.key.is_none() {
             let digits = path.strip_prefix('[').unwrap_or(path);
             let end = digits.find(|c: char| !c.is_ascii_digit()).unwrap_or(digits.len());
@@ -41,8 +41,8 @@ impl Lines {
 mod tests {
     use super::*;
 
-    fn field(key: Option<&str>, line: u32, below: Vec<Lines>) -> Lines {
-        Lines { key: key.map(str::to_owned), at: At { file: 0, line }, below }
+    fn field(key: Option<&str>, line: u32, below: Vec<LineTree>) -> LineTree {
+        LineTree { key: key.map(str::to_owned), at: FileLine { file: 0, line }, below }
     }
 
     #[test]

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use super::field::expected;
 use super::known::{self, ENTITIES, PARENTS, TOP};
 use super::node::Node;
-use super::problem::{FIELD_INVALID, FIELD_UNKNOWN, Problems};
-use crate::scope::{Part, by_custom_id};
+use super::problem::{DeckProblems, FIELD_INVALID, FIELD_UNKNOWN};
+use crate::scope::{ScopeKind, by_custom_id};
 
 /// A plugin in the file.
 #[derive(Debug)]
-pub(super) struct Found<'a> {
+pub(super) struct PluginNode<'a> {
     pub node: &'a Node,
     pub path: String,
     /// The entity around the plugin.
@@ -20,14 +20,14 @@ pub(super) struct Found<'a> {
 /// The entities of all files.
 #[derive(Debug, Default)]
 pub(super) struct Entities<'a> {
-    pub plugins: Vec<Found<'a>>,
+    pub plugins: Vec<PluginNode<'a>>,
     /// How many there are of each other kind.
     pub others: BTreeMap<String, usize>,
 }
 
 impl<'a> Entities<'a> {
     /// Reads a field at the top of a file that is not one of [`TOP`].
-    pub fn read(&mut self, kind: &'a str, list: &'a Node, problems: &mut Problems) {
+    pub fn read(&mut self, kind: &'a str, list: &'a Node, problems: &mut DeckProblems) {
         if ENTITIES.contains(&kind) {
             return self.list(kind, list, kind, None, problems);
         }
@@ -58,7 +58,7 @@ impl<'a> Entities<'a> {
         list: &'a Node,
         path: &str,
         parent: Option<Parent<'a>>,
-        problems: &mut Problems,
+        problems: &mut DeckProblems,
     ) {
         if !list.is_list() && !list.is_null() {
             expected("a list", list, path, problems);
@@ -68,7 +68,7 @@ impl<'a> Entities<'a> {
             if !node.is_map() {
                 expected("a map", node, &path, problems);
             } else if kind == "plugins" {
-                self.plugins.push(Found { node, path, parent });
+                self.plugins.push(PluginNode { node, path, parent });
             } else {
                 self.count(kind, 1);
                 self.children(kind, node, &path, problems);
@@ -76,7 +76,7 @@ impl<'a> Entities<'a> {
         }
     }
 
-    fn children(&mut self, kind: &str, entity: &'a Node, path: &str, problems: &mut Problems) {
+    fn children(&mut self, kind: &str, entity: &'a Node, path: &str, problems: &mut DeckProblems) {
         for (key, value) in entity.entries() {
             let path = || format!("{path}.{}", key.text);
             match key.text.as_str() {
@@ -110,7 +110,7 @@ impl<'a> Entities<'a> {
 /// A service, route, consumer or consumer group with plugins in it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Parent<'a> {
-    pub part: Part,
+    pub part: ScopeKind,
     name: Option<&'a str>,
     id: Option<&'a str>,
     custom_id: Option<&'a str>,

@@ -1,13 +1,13 @@
 //! The contents of a file, with the line of every value.
 
 use super::budget::weight;
-use super::problem::At;
+use super::problem::FileLine;
 use super::scalar::{Meaning, meaning};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Node {
     /// In a map, the line of the key.
-    pub at: At,
+    pub at: FileLine,
     pub kind: Kind,
 }
 

@@ -7,21 +7,21 @@ use super::config::{Converter, add_shared};
 use super::field::{self, expected};
 use super::header::Header;
 use super::known::{self, IGNORED, PARENTS, PLUGIN, UNSUPPORTED};
-use super::lines::Lines;
-use super::nested::Found;
+use super::lines::LineTree;
+use super::nested::PluginNode;
 use super::node::{Key, Kind, Node};
-use super::problem::{self, At, FIELD_INVALID, FIELD_UNKNOWN, FILE_INVALID, Problems};
+use super::problem::{self, DeckProblems, FIELD_INVALID, FIELD_UNKNOWN, FILE_INVALID, FileLine};
 use super::scalar::{Meaning, meaning};
-use crate::scope::{Part, by_custom_id};
+use crate::scope::{ScopeKind, by_custom_id};
 use crate::{Entry, Scope};
 
 /// Reads a plugin, with the line of each of its fields. After a problem the entry may lack the field.
 pub(super) fn read(
-    found: &Found,
+    found: &PluginNode,
     header: &Header,
     budget: &mut Budget,
-    problems: &mut Problems,
-) -> (Entry, Lines) {
+    problems: &mut DeckProblems,
+) -> (Entry, LineTree) {
     let mut entry = Entry {
         name: String::new(),
         id: None,
@@ -33,7 +33,7 @@ pub(super) fn read(
         tags: header.selection.of(found.node.at.file).cloned().collect(),
         ordering: None,
     };
-    let mut lines = Lines { key: None, at: found.node.at, below: Vec::new() };
+    let mut lines = LineTree { key: None, at: found.node.at, below: Vec::new() };
     let (mut own, mut shared) = (None, None);
     for (key, node) in found.node.entries() {
         let (name, path) = (key.text.as_str(), format!("{}.{}", found.path, key.text));
@@ -54,12 +54,12 @@ pub(super) fn read(
             }
             "config" | "ordering" if !node.is_null() => expected("a map", node, &path, problems),
             "config" | "ordering" => {}
-            _ => match Part::ALL.into_iter().find(|part| part.as_str() == name) {
+            _ => match ScopeKind::ALL.into_iter().find(|part| part.as_str() == name) {
                 Some(part) => entry.scope.set(part, reference(part, found, node, &path, problems)),
                 None => unused(name, node, &path, problems),
             },
         }
-        lines.below.push(Lines { key: Some(name.to_owned()), at: node.at, below });
+        lines.below.push(LineTree { key: Some(name.to_owned()), at: node.at, below });
     }
     if found.node.get("name").is_none_or(|name| name.is_null() && !name.is_missing()) {
         problems.add(FIELD_INVALID, found.node.at, &found.path, "a plugin has no name", "add name: NAME");
@@ -73,7 +73,7 @@ pub(super) fn read(
     entry.config = config.into();
     match lines.below.iter_mut().find(|field| field.key.as_deref() == Some("config")) {
         Some(field) => field.below = below,
-        None => lines.below.push(Lines { key: Some("config".to_owned()), at: found.node.at, below }),
+        None => lines.below.push(LineTree { key: Some("config".to_owned()), at: found.node.at, below }),
     }
     (entry, lines)
 }
@@ -81,10 +81,10 @@ pub(super) fn read(
 /// The plugin's configuration with the values of `_config`; `None` if there are none to add.
 fn config(
     own: &[(Key, Node)],
-    shared: Option<(String, At, String)>,
+    shared: Option<(String, FileLine, String)>,
     header: &Header,
     budget: &mut Budget,
-    problems: &mut Problems,
+    problems: &mut DeckProblems,
 ) -> Option<Vec<(Key, Node)>> {
     let (name, at, path) = shared?;
     let Some((node, size)) = header.configs.get(name.as_str()) else {
@@ -101,7 +101,7 @@ fn config(
     Some(config)
 }
 
-fn boolean(node: &Node, path: &str, problems: &mut Problems) -> bool {
+fn boolean(node: &Node, path: &str, problems: &mut DeckProblems) -> bool {
     let plain = if let Kind::Plain(text) = &node.kind { Some(meaning(text)) } else { None };
     match plain {
         Some(Meaning::Plain(Value::Bool(value))) => return value,
@@ -113,7 +113,13 @@ fn boolean(node: &Node, path: &str, problems: &mut Problems) -> bool {
 }
 
 /// A name or an id, as text or as `{id: …}`, which the Admin API and Terraform use.
-fn reference(part: Part, found: &Found, node: &Node, path: &str, problems: &mut Problems) -> Option<String> {
+fn reference(
+    part: ScopeKind,
+    found: &PluginNode,
+    node: &Node,
+    path: &str,
+    problems: &mut DeckProblems,
+) -> Option<String> {
     let name = PARENTS.iter().find(|(_, known, _)| *known == part).map_or("name", |(.., name)| name);
     let reference = if !node.is_map() {
         field::text(node, path, problems)?
@@ -144,7 +150,7 @@ fn reference(part: Part, found: &Found, node: &Node, path: &str, problems: &mut 
 }
 
 /// Reports a field that has no effect here, unless it may be ignored.
-fn unused(name: &str, node: &Node, path: &str, problems: &mut Problems) {
+fn unused(name: &str, node: &Node, path: &str, problems: &mut DeckProblems) {
     let empty = node.is_null() || node.is_list() && node.elements().is_empty();
     // Kong 1 wrote this default into every plugin.
     let first = name == "run_on" && node.written() == Some("first");

@@ -28,7 +28,7 @@ const MAX_PROBLEMS: usize = 100;
 
 /// A position in one of the files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Place {
+pub struct FilePosition {
     /// The name that the caller gave the file.
     pub file: String,
     /// Counted from 1, in the file as it is on disk, before templates are evaluated.
@@ -37,7 +37,7 @@ pub struct Place {
     pub path: String,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for FilePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.file, self.line)?;
         if self.path.is_empty() { Ok(()) } else { write!(f, ": {}", self.path) }
@@ -47,10 +47,10 @@ impl fmt::Display for Place {
 /// One thing that the user has to correct. Messages never quote values of a configuration, which may be secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[error("{place}: {message}")]
-pub struct Problem {
+pub struct DeckProblem {
     /// Stable: one of the constants of this module.
     pub code: Code,
-    pub place: Place,
+    pub place: FilePosition,
     /// What is wrong and why, in lower case.
     pub message: String,
     /// What to do next.
@@ -59,52 +59,52 @@ pub struct Problem {
 
 /// A line of one of the files, small enough to be kept for every value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct At {
+pub(super) struct FileLine {
     pub file: u32,
     pub line: u32,
 }
 
 /// What ends the reading of a file: a message and a hint.
-pub(crate) type Stop = (String, &'static str);
+pub(crate) type FatalError = (String, &'static str);
 
-pub(crate) fn stop<T>(message: &str, hint: &'static str) -> Result<T, Stop> {
+pub(crate) fn stop<T>(message: &str, hint: &'static str) -> Result<T, FatalError> {
     Err((message.to_owned(), hint))
 }
 
 /// The problems found so far.
 #[derive(Debug)]
-pub(super) struct Problems<'a> {
+pub(super) struct DeckProblems<'a> {
     names: Vec<&'a str>,
-    found: Vec<(At, Problem)>,
-    muted: BTreeSet<At>,
+    found: Vec<(FileLine, DeckProblem)>,
+    muted: BTreeSet<FileLine>,
 }
 
-impl<'a> Problems<'a> {
+impl<'a> DeckProblems<'a> {
     pub fn new(names: impl Iterator<Item = &'a str>) -> Self {
         Self { names: names.collect(), found: Vec::new(), muted: BTreeSet::new() }
     }
 
-    pub fn place(&self, at: At, path: &str) -> Place {
+    pub fn place(&self, at: FileLine, path: &str) -> FilePosition {
         let file = self.names.get(at.file as usize).copied().unwrap_or_default();
-        Place { file: file.to_owned(), line: at.line as usize, path: path.to_owned() }
+        FilePosition { file: file.to_owned(), line: at.line as usize, path: path.to_owned() }
     }
 
     pub fn add(
         &mut self,
         code: Code,
-        at: At,
+        at: FileLine,
         path: &str,
         message: impl Into<String>,
         hint: impl Into<String>,
     ) {
         if self.found.len() < MAX_PROBLEMS && !self.muted.contains(&at) {
             let place = self.place(at, path);
-            self.found.push((at, Problem { code, place, message: message.into(), hint: hint.into() }));
+            self.found.push((at, DeckProblem { code, place, message: message.into(), hint: hint.into() }));
         }
     }
 
     /// Ignores later problems of lines whose value is unknown, because they would only be consequences.
-    pub fn mute(&mut self, lines: Vec<At>) {
+    pub fn mute(&mut self, lines: Vec<FileLine>) {
         self.muted.extend(lines);
     }
 
@@ -113,7 +113,7 @@ impl<'a> Problems<'a> {
     }
 
     /// All problems in the order of the files.
-    pub fn into_sorted(mut self) -> Vec<Problem> {
+    pub fn into_sorted(mut self) -> Vec<DeckProblem> {
         self.found.sort_by_key(|(at, _)| *at);
         self.found.into_iter().map(|(_, problem)| problem).collect()
     }

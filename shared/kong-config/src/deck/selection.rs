@@ -7,25 +7,30 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::known::TOP;
 use super::node::Node;
-use super::problem::{At, FILES_CONFLICT, Problem, Problems};
+use super::problem::{DeckProblem, DeckProblems, FILES_CONFLICT, FileLine};
 
 const PATH: &str = "_info.select_tags";
 
 #[derive(Debug, Default)]
 pub(super) struct Selection {
     /// By file.
-    tags: BTreeMap<u32, (BTreeSet<String>, At)>,
+    tags: BTreeMap<u32, (BTreeSet<String>, FileLine)>,
 }
 
 impl Selection {
-    pub fn add(&mut self, tags: BTreeSet<String>, at: At) {
+    pub fn add(&mut self, tags: BTreeSet<String>, at: FileLine) {
         if !tags.is_empty() {
             self.tags.insert(at.file, (tags, at));
         }
     }
 
     /// Completes the tags of the files that have these plugins.
-    pub fn lend(&mut self, roots: &[Node], plugins: impl Iterator<Item = At>, problems: &mut Problems) {
+    pub fn lend(
+        &mut self,
+        roots: &[Node],
+        plugins: impl Iterator<Item = FileLine>,
+        problems: &mut DeckProblems,
+    ) {
         let is_header = |root: &&Node| root.entries().iter().all(|(key, _)| TOP.contains(&key.text.as_str()));
         let lent: BTreeMap<_, _> =
             roots.iter().filter(is_header).filter_map(|root| self.tags.get(&root.at.file).cloned()).collect();
@@ -51,10 +56,10 @@ impl Selection {
     }
 
     /// Why the files cannot be pruned together.
-    pub fn conflict(&self, problems: &Problems) -> Option<Problem> {
+    pub fn conflict(&self, problems: &DeckProblems) -> Option<DeckProblem> {
         let (first, there) = self.tags.values().next()?;
         let (_, at) = self.tags.values().find(|(tags, _)| tags != first)?;
-        Some(Problem {
+        Some(DeckProblem {
             code: FILES_CONFLICT,
             place: problems.place(*at, PATH),
             message: format!(

@@ -1,13 +1,13 @@
 //! Evaluates `${{ … }}` in the text of a file, before YAML is parsed, as decK does.
 //!
-//! Expressions in comment lines stay as they are. A value may have several lines, so [`Rendered`] remembers which line of
+//! Expressions in comment lines stay as they are. A value may have several lines, so [`ExpandedText`] remembers which line of
 //! the file each line of the result came from.
 
 mod expression;
 
 use std::collections::BTreeSet;
 
-use super::problem::{At, Problems, TEMPLATE};
+use super::problem::{DeckProblems, FileLine, TEMPLATE};
 use super::text::unix_lines;
 
 pub(super) type Env<'a> = dyn Fn(&str) -> Option<String> + 'a;
@@ -23,7 +23,7 @@ const UNKNOWN: &str = "0";
 
 /// The text to parse.
 #[derive(Debug)]
-pub(super) struct Rendered {
+pub(super) struct ExpandedText {
     pub text: String,
     /// The line of the file for each line of `text`; empty if they are the same.
     lines: Vec<u32>,
@@ -31,7 +31,7 @@ pub(super) struct Rendered {
     inserted: BTreeSet<u32>,
 }
 
-impl Rendered {
+impl ExpandedText {
     /// The line of the file for a line of the text, both counted from 1.
     pub fn line(&self, line: usize) -> u32 {
         let last = self.lines.last().copied();
@@ -44,9 +44,9 @@ impl Rendered {
     }
 }
 
-pub(super) fn render(file: u32, text: String, env: &Env, problems: &mut Problems) -> Rendered {
+pub(super) fn render(file: u32, text: String, env: &Env, problems: &mut DeckProblems) -> ExpandedText {
     if !text.contains(OPEN) {
-        return Rendered { text, lines: Vec::new(), inserted: BTreeSet::new() };
+        return ExpandedText { text, lines: Vec::new(), inserted: BTreeSet::new() };
     }
     let mut out = Output { text: String::with_capacity(text.len()), lines: vec![1], line: 1, blank: true };
     let (mut rest, mut inserted, mut room) = (text.as_str(), BTreeSet::new(), MAX_INSERTED);
@@ -60,7 +60,7 @@ pub(super) fn render(file: u32, text: String, env: &Env, problems: &mut Problems
         }
         out.copy(&rest[..start]);
         rest = &rest[start + OPEN.len()..];
-        let at = At { file, line: out.line };
+        let at = FileLine { file, line: out.line };
         let value = match expression::evaluate(rest, env) {
             Ok((value, length)) => {
                 let (inside, after) = rest.split_at(length);
@@ -93,7 +93,7 @@ pub(super) fn render(file: u32, text: String, env: &Env, problems: &mut Problems
     }
     out.copy(rest);
     problems.mute(unknown);
-    Rendered { text: out.text, lines: out.lines, inserted }
+    ExpandedText { text: out.text, lines: out.lines, inserted }
 }
 
 struct Output {
@@ -155,8 +155,8 @@ mod tests {
         })
     }
 
-    fn rendered(text: &str) -> (Rendered, Vec<(usize, String)>) {
-        let mut problems = Problems::new(["f"].into_iter());
+    fn rendered(text: &str) -> (ExpandedText, Vec<(usize, String)>) {
+        let mut problems = DeckProblems::new(["f"].into_iter());
         let rendered = render(0, text.to_owned(), &env, &mut problems);
         let found = problems.into_sorted().into_iter().map(|p| (p.place.line, p.message)).collect();
         (rendered, found)

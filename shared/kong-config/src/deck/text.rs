@@ -4,10 +4,10 @@
 const MAX_BYTES: usize = 64 << 20;
 
 /// Why bytes are no text: the line, the message and the hint.
-pub(super) type Unreadable = (u32, &'static str, &'static str);
+pub(super) type DecodeError = (u32, &'static str, &'static str);
 
 /// Decodes UTF-8 and UTF-16, with or without a byte order mark, and turns every line end into `\n`.
-pub(super) fn decode(bytes: &[u8]) -> Result<String, Unreadable> {
+pub(super) fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
     if bytes.len() > MAX_BYTES {
         return Err((1, "the file is larger than 64 MiB", "split the file"));
     }
@@ -28,7 +28,7 @@ pub(super) fn unix_lines(text: String) -> String {
     if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text }
 }
 
-fn utf8(bytes: &[u8]) -> Result<String, Unreadable> {
+fn utf8(bytes: &[u8]) -> Result<String, DecodeError> {
     match std::str::from_utf8(bytes) {
         Ok(text) => Ok(text.to_owned()),
         Err(error) => {
@@ -40,7 +40,7 @@ fn utf8(bytes: &[u8]) -> Result<String, Unreadable> {
     }
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Unreadable> {
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
     let (pairs, odd) = bytes.as_chunks::<2>();
     let text = String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>());
     match text {

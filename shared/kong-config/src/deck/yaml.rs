@@ -10,8 +10,8 @@ use granit_parser::{Event, Parser, ScalarStyle, StrInput, Tag, options};
 use self::map::Map;
 use super::budget::Budget;
 use super::node::{Kind, Node};
-use super::problem::{At, FILE_INVALID, Problems, Stop, stop};
-use super::template::Rendered;
+use super::problem::{DeckProblems, FILE_INVALID, FatalError, FileLine, stop};
+use super::template::ExpandedText;
 
 /// Deeper values are rejected, because servers that receive them as JSON stop at 128 levels.
 pub(crate) const MAX_DEPTH: usize = 100;
@@ -31,20 +31,20 @@ pub(crate) fn parser(text: &str) -> Parser<'_, StrInput<'_>> {
 /// Reads the first document of a file; further ones are an error. `None` after a problem that leaves nothing to read.
 pub(super) fn parse(
     file: u32,
-    text: &Rendered,
+    text: &ExpandedText,
     budget: &mut Budget,
-    problems: &mut Problems,
+    problems: &mut DeckProblems,
 ) -> Option<Node> {
     let mut loader = Loader { open: Vec::new(), anchors: BTreeMap::new(), root: None, budget };
     for event in parser(&text.text) {
         let (at, result) = match event {
             Ok((event, span)) => {
-                let at = At { file, line: text.line(span.start.line()) };
+                let at = FileLine { file, line: text.line(span.start.line()) };
                 (at, loader.event(event, at, problems))
             }
             Err(error) => {
                 let invisible = reason::no_break_space(&text.text);
-                let at = At { file, line: text.line(invisible.unwrap_or(error.marker().line())) };
+                let at = FileLine { file, line: text.line(invisible.unwrap_or(error.marker().line())) };
                 let reason = match invisible {
                     Some(_) => {
                         stop("a no-break space is used instead of a space", "delete it and type a space")
@@ -71,7 +71,7 @@ enum Open {
 }
 
 struct Loader<'a> {
-    open: Vec<(At, usize, Open)>,
+    open: Vec<(FileLine, usize, Open)>,
     /// Values with an anchor, with their size and depth.
     anchors: BTreeMap<usize, (Node, (usize, usize))>,
     root: Option<Node>,
@@ -79,7 +79,7 @@ struct Loader<'a> {
 }
 
 impl Loader<'_> {
-    fn event(&mut self, event: Event, at: At, problems: &mut Problems) -> Result<(), Stop> {
+    fn event(&mut self, event: Event, at: FileLine, problems: &mut DeckProblems) -> Result<(), FatalError> {
         match event {
             Event::Scalar { value, style, anchor_id, tag, .. } => {
                 self.budget.read_one()?;
@@ -123,12 +123,12 @@ impl Loader<'_> {
 
     fn start(
         &mut self,
-        at: At,
+        at: FileLine,
         anchor: usize,
         tag: Option<&Tag>,
         expected: &str,
         open: Open,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), FatalError> {
         if tag.is_some_and(|tag| tag.core_suffix() != Some(expected)) {
             return unknown_tag();
         }
@@ -138,7 +138,7 @@ impl Loader<'_> {
     }
 
     /// Adds a complete value to the list or map around it.
-    fn add(&mut self, node: Node, anchor: usize, problems: &mut Problems) -> Result<(), Stop> {
+    fn add(&mut self, node: Node, anchor: usize, problems: &mut DeckProblems) -> Result<(), FatalError> {
         if anchor != 0 {
             let size = node.size();
             self.budget.copy(size.0)?;
@@ -161,7 +161,7 @@ impl Loader<'_> {
     }
 }
 
-fn unknown_tag<T>() -> Result<T, Stop> {
+fn unknown_tag<T>() -> Result<T, FatalError> {
     stop(
         "a value has a tag (`!…`) that neither decK nor Kong knows",
         "remove the tag, or put the value in quotes",

@@ -8,9 +8,9 @@ use std::ops::Range;
 use granit_parser::{Event, Marker, ScalarStyle, StructureStyle, Tag};
 use serde_json::{Map, Value};
 
-use super::Refusal;
+use super::DeclarativeError;
 use crate::deck::budget::{Budget, weight};
-use crate::deck::problem::{Stop, stop};
+use crate::deck::problem::{FatalError, stop};
 use crate::deck::scalar::{Meaning, meaning};
 use crate::deck::yaml::{MAX_DEPTH, parser, reason};
 
@@ -45,10 +45,10 @@ pub(super) enum Form {
 }
 
 impl<'a> Document<'a> {
-    pub fn parse(text: &'a str) -> Result<Self, Refusal> {
+    pub fn parse(text: &'a str) -> Result<Self, DeclarativeError> {
         let body = text.strip_prefix('\u{feff}').unwrap_or(text);
         let offset = |marker: Marker| text.len() - body.len() + marker.byte_offset().unwrap_or_default();
-        let refusal = |line, (message, hint): Stop| Refusal { line, message, hint };
+        let refusal = |line, (message, hint): FatalError| DeclarativeError { line, message, hint };
         let mut loader = Loader { text, open: Vec::new(), anchors: HashMap::new(), budget: Budget::new() };
 
         for event in parser(body) {
@@ -75,8 +75,12 @@ impl<'a> Document<'a> {
         })
     }
 
-    pub fn refusal(&self, at: &Layout, message: impl Into<String>, hint: &'static str) -> Refusal {
-        Refusal { line: self.text[..at.range.start].matches('\n').count() + 1, message: message.into(), hint }
+    pub fn refusal(&self, at: &Layout, message: impl Into<String>, hint: &'static str) -> DeclarativeError {
+        DeclarativeError {
+            line: self.text[..at.range.start].matches('\n').count() + 1,
+            message: message.into(),
+            hint,
+        }
     }
 }
 
@@ -96,7 +100,7 @@ struct Loader<'a> {
 
 impl Loader<'_> {
     /// Returns the document once it is complete.
-    fn event(&mut self, event: Event, range: Range<usize>) -> Result<Option<(Value, Layout)>, Stop> {
+    fn event(&mut self, event: Event, range: Range<usize>) -> Result<Option<(Value, Layout)>, FatalError> {
         let (value, layout, anchor) = match event {
             Event::Scalar { value, style, anchor_id, tag, .. } => {
                 let (value, range) = self.scalar(&value, style, tag.as_deref(), range);
@@ -155,7 +159,7 @@ impl Loader<'_> {
         }
     }
 
-    fn copy(&mut self, anchor: usize) -> Result<Value, Stop> {
+    fn copy(&mut self, anchor: usize) -> Result<Value, FatalError> {
         let Some(value) = self.anchors.get(&anchor) else {
             return stop("an anchor contains itself", "write the values out");
         };

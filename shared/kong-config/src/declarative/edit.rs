@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
-use super::Refusal;
+use super::DeclarativeError;
 use super::document::{Document, Form, Layout, Path};
 use super::entities::{Entities, Entity};
-use super::running::{Difference, How};
+use super::running::{Difference, DifferenceKind};
 use super::splice::{Patch, Side};
 use crate::compare::{TAG, has_tag};
 use crate::deck::plugin;
 use crate::entry::Entry;
-use crate::scope::Part;
+use crate::scope::ScopeKind;
 
 /// All that kctl may change in a declarative configuration.
 #[derive(Clone, Debug, Default)]
@@ -44,7 +44,7 @@ impl Edit {
     ///
     /// # Errors
     /// The file cannot be read, or cannot be edited without changing something else.
-    pub fn apply(&self, text: &str) -> Result<String, Refusal> {
+    pub fn apply(&self, text: &str) -> Result<String, DeclarativeError> {
         let before = Document::parse(text)?;
         if !before.value.is_object() {
             let hint = "begin it with _format_version: \"3.0\"";
@@ -68,13 +68,13 @@ impl Edit {
         let removed: BTreeSet<_> = self.withdraw.values().collect();
         differences.retain(|difference| {
             let Some(plugin) = &difference.plugin else { return true };
-            let is_removed = difference.how == How::OnlyRunning && removed.contains(plugin);
+            let is_removed = difference.how == DifferenceKind::OnlyRunning && removed.contains(plugin);
             !is_removed && difference.id.as_ref().is_none_or(|id| !named.contains(id))
         });
         differences
     }
 
-    fn steps(&self, document: &Document) -> Result<Steps, Refusal> {
+    fn steps(&self, document: &Document) -> Result<Steps, DeclarativeError> {
         let entities = Entities::new(&document.value);
         let mut steps = Steps::default();
         let put: BTreeSet<_> = self.put.iter().flat_map(|entry| &entry.id).collect();
@@ -138,8 +138,12 @@ impl Steps {
 }
 
 /// The entities of the file that an entry is limited to.
-fn parents<'a>(document: &Document, entities: &Entities, entry: &Entry) -> Result<Parents<'a>, Refusal> {
-    let find = |(part, text): (Part, &str)| {
+fn parents<'a>(
+    document: &Document,
+    entities: &Entities,
+    entry: &Entry,
+) -> Result<Parents<'a>, DeclarativeError> {
+    let find = |(part, text): (ScopeKind, &str)| {
         let found = entities.find(part.as_str(), text).map(|position| (part.as_str(), position));
         found.ok_or_else(|| {
             let kind = format!("{}s", part.as_str());
@@ -154,14 +158,14 @@ fn parents<'a>(document: &Document, entities: &Entities, entry: &Entry) -> Resul
             }
         })
     };
-    Part::ALL.into_iter().filter_map(|part| Some((part, entry.scope.get(part)?))).map(find).collect()
+    ScopeKind::ALL.into_iter().filter_map(|part| Some((part, entry.scope.get(part)?))).map(find).collect()
 }
 
 /// An entry as it is written inside the entity `around`, or at the top.
 fn row(entry: &Entry, entities: &Entities, parents: &Parents, around: Option<usize>) -> Value {
     let mut entry = entry.clone();
     entry.tags.insert(TAG.to_owned());
-    for part in Part::ALL {
+    for part in ScopeKind::ALL {
         let Some(&position) = parents.get(part.as_str()) else { continue };
         let parent = &entities.all[position];
         if Some(position) == around {
@@ -224,7 +228,7 @@ fn all_or_culprit<T>(
     document: &Document,
     lists: &BTreeMap<Path, T>,
     change: impl Fn(&[(&Path, &T)]) -> Option<String>,
-) -> Result<String, Refusal> {
+) -> Result<String, DeclarativeError> {
     let lists: Vec<_> = lists.iter().collect();
     if lists.is_empty() {
         return Ok(document.text.to_owned());

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use super::document::Path;
 use crate::compare::{derived_id, named_id};
 use crate::entry::Scope;
-use crate::scope::{Part, by_custom_id};
+use crate::scope::{ScopeKind, by_custom_id};
 
 /// Fields that name an entity, the best first. None of them is secret.
 const NAMES: [&str; 6] = ["prefix", "name", "username", "custom_id", "group", "kid"];
@@ -123,7 +123,7 @@ impl<'a> Entities<'a> {
 
         // Kong derives the id from the references as they are spelt.
         let mut spelt = Scope::default();
-        for part in Part::ALL {
+        for part in ScopeKind::ALL {
             let text = match (entity.fields.get(part.as_str()), entity.parents.get(part.as_str())) {
                 (Some(value), _) => value.as_str()?,
                 (None, Some(around)) => self.all[*around].id.as_deref()?,

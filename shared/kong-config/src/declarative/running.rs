@@ -29,7 +29,7 @@ pub struct Schemas {
 /// An entity that would change if Kong loaded the file. It shows no value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    pub how: How,
+    pub how: DifferenceKind,
     /// For people: `route pay of service billing`.
     pub subject: String,
     pub id: Option<String>,
@@ -38,7 +38,7 @@ pub struct Difference {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum How {
+pub enum DifferenceKind {
     OnlyRunning,
     /// These fields have other values.
     Changed(Vec<String>),
@@ -51,10 +51,10 @@ impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let subject = &self.subject;
         match &self.how {
-            How::OnlyRunning => write!(f, "{subject} is only in Kong"),
-            How::Changed(fields) => write!(f, "{subject} differs in {}", fields.join(", ")),
-            How::OnlyInFile => write!(f, "{subject} is only in the file"),
-            How::ForOtherRelease => write!(f, "{subject} does not fit the loaded plugin"),
+            DifferenceKind::OnlyRunning => write!(f, "{subject} is only in Kong"),
+            DifferenceKind::Changed(fields) => write!(f, "{subject} differs in {}", fields.join(", ")),
+            DifferenceKind::OnlyInFile => write!(f, "{subject} is only in the file"),
+            DifferenceKind::ForOtherRelease => write!(f, "{subject} does not fit the loaded plugin"),
         }
     }
 }
@@ -88,10 +88,10 @@ pub fn differences(file: &Entities, running: &Entities, schemas: &Schemas) -> Ve
                 Some(how) => add(written, how),
                 // Kong hides credentials that have expired.
                 None if written.fields.get("ttl").is_some_and(Value::is_number) => {}
-                None => add(written, How::OnlyInFile),
+                None => add(written, DifferenceKind::OnlyInFile),
             }
         }
-        loaded.into_iter().for_each(|loaded| add(loaded, How::OnlyRunning));
+        loaded.into_iter().for_each(|loaded| add(loaded, DifferenceKind::OnlyRunning));
     }
     found.sort_by(|a, b| a.how.cmp(&b.how));
     found
@@ -111,7 +111,7 @@ fn subject(entities: &Entities, entity: &Entity) -> String {
 }
 
 /// `None` if Kong makes `loaded` of `written`.
-fn compare(written: &Entity, loaded: &Entity, old_format: bool, schemas: &Schemas) -> Option<How> {
+fn compare(written: &Entity, loaded: &Entity, old_format: bool, schemas: &Schemas) -> Option<DifferenceKind> {
     let (mut ours, mut theirs) = (values(written), values(loaded));
     shorthand::expand(written.kind, &mut ours, loaded.fields, old_format);
     let config = |fields: &mut Map<String, Value>| {
@@ -130,7 +130,11 @@ fn compare(written: &Entity, loaded: &Entity, old_format: bool, schemas: &Schema
         fields.push("id".to_owned());
     }
 
-    (!fields.is_empty()).then_some(if misfits { How::ForOtherRelease } else { How::Changed(fields) })
+    (!fields.is_empty()).then_some(if misfits {
+        DifferenceKind::ForOtherRelease
+    } else {
+        DifferenceKind::Changed(fields)
+    })
 }
 
 /// The fields without references, nested entities and comments.

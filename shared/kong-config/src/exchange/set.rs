@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
 
-use super::Kong;
+use super::KongSnapshot;
 use crate::compare::has_tag;
 use crate::declarative::Edit;
 use crate::entry::{Entry, Scope};
-use crate::scope::{Index, Part};
+use crate::scope::{Index, ScopeKind};
 
 /// By the id of a configuration: the ids of the objects that it is limited to.
 pub type Parents = BTreeMap<String, Scope>;
 
 /// Every entry has an id.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Set {
+pub struct ConfigSet {
     pub entries: Vec<Entry>,
     /// Ids that kctl manages in Kong: those of the entries, and those of entities to delete.
     pub owned: BTreeSet<String>,
@@ -34,7 +34,7 @@ pub struct Set {
     pub parents: Parents,
 }
 
-impl Set {
+impl ConfigSet {
     /// Drops entries. Their entities in Kong stay as they are.
     pub fn forget(&mut self, is_gone: impl Fn(&Entry) -> bool) {
         for id in self.entries.extract_if(.., |entry| is_gone(entry)).filter_map(|entry| entry.id) {
@@ -55,7 +55,7 @@ impl Set {
     }
 
     /// The set as it applies to this Kong now. Every comparison starts with it, so that no write reaches an entity of others.
-    pub fn located(&self, kong: &Kong) -> Self {
+    pub fn located(&self, kong: &KongSnapshot) -> Self {
         let (mut set, index) = (self.clone(), Index::new(&kong.objects));
         follow_renames(&mut set.entries, &self.parents, kong, &index);
 
@@ -78,7 +78,12 @@ impl Set {
 
     /// The edit that gives a declarative file this set, without the plugins in `except`. Entries whose id is not usable stay as
     /// the file has them.
-    pub fn edit(&self, kong: &Kong, except: &BTreeSet<String>, is_usable: impl Fn(&str) -> bool) -> Edit {
+    pub fn edit(
+        &self,
+        kong: &KongSnapshot,
+        except: &BTreeSet<String>,
+        is_usable: impl Fn(&str) -> bool,
+    ) -> Edit {
         let index = Index::new(&kong.objects);
         let mut edit =
             Edit { created: self.created.clone(), delete: &self.owned - &self.ids(), ..Edit::default() };
@@ -99,11 +104,11 @@ impl Set {
 }
 
 /// Gives entries the present names of their objects.
-pub(super) fn follow_renames(entries: &mut [Entry], parents: &Parents, kong: &Kong, index: &Index) {
+pub(super) fn follow_renames(entries: &mut [Entry], parents: &Parents, kong: &KongSnapshot, index: &Index) {
     let rows: HashMap<_, _> = kong.rows.iter().map(|row| (&row.id, row)).collect();
     for entry in entries {
         let Some(id) = &entry.id else { continue };
-        for part in Part::ALL {
+        for part in ScopeKind::ALL {
             let Some(named) = entry.scope.get(part).map(|text| index.find(part, text).ok()) else { continue };
             let stored = parents.get(id).and_then(|scope| index.find(part, scope.get(part)?).ok());
             // Without a database, a renamed object can have a new id too.

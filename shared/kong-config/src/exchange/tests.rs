@@ -4,11 +4,11 @@ use serde_json::json;
 
 use super::*;
 
-fn kong() -> Kong {
+fn kong() -> KongSnapshot {
     let schema = json!({"fields": [{"config": {"type": "record", "fields": [{"x": {"type": "number"}}]}}]});
     let schemas = BTreeMap::from([("p".to_owned(), Schema::parse(&schema).unwrap())]);
     let objects = json!({"routes": [{"id": "a", "name": "ra"}, {"id": "b", "name": "rb"}]});
-    Kong { schemas, objects: serde_json::from_value(objects).unwrap(), ..Kong::default() }
+    KongSnapshot { schemas, objects: serde_json::from_value(objects).unwrap(), ..KongSnapshot::default() }
 }
 
 fn request(route: &str) -> Request {

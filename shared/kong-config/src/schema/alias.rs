@@ -15,12 +15,12 @@ use super::{Field, Kind, Record};
 pub struct Alias {
     /// Type of the value under the old name.
     pub field: Field,
-    pub now: Now,
+    pub now: AliasTarget,
 }
 
 /// Where the value of an old name belongs today.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Now {
+pub enum AliasTarget {
     /// Paths below the record that has the alias.
     At(Vec<Vec<String>>),
     /// Kong accepts the name and ignores the value.
@@ -67,9 +67,9 @@ impl Alias {
             now = renamed(name).filter(|path| record.at(path).is_some()).into_iter().collect();
         }
         let now = match now.is_empty() {
-            false => Now::At(now),
-            true if IGNORED.iter().any(|end| name.ends_with(end)) => Now::Ignored,
-            true => Now::Unknown,
+            false => AliasTarget::At(now),
+            true if IGNORED.iter().any(|end| name.ends_with(end)) => AliasTarget::Ignored,
+            true => AliasTarget::Unknown,
         };
         Self { field: Field::parse(value), now }
     }

@@ -6,7 +6,7 @@ fn record(config: Value) -> Record {
     Schema::parse(&json!({"fields": [{"config": config}]})).unwrap().config
 }
 
-fn alias(config: Value, name: &str) -> Now {
+fn alias(config: Value, name: &str) -> AliasTarget {
     record(config).aliases[name].now.clone()
 }
 
@@ -26,7 +26,7 @@ fn a_schema_tells_types_defaults_and_flags() {
         ]}}
     ], "entity_checks": []}))
     .unwrap();
-    assert_eq!(schema.forbidden, [Part::Consumer].into());
+    assert_eq!(schema.forbidden, [ScopeKind::Consumer].into());
     assert_eq!(schema.protocols, ["http", "https"].map(str::to_owned).into());
     let key_names = &schema.config.fields["key_names"];
     assert!(key_names.required);
@@ -52,7 +52,7 @@ fn kong_3_9_names_the_replacement_of_an_old_name() {
         "fields": [{"redis": {"type": "record", "fields": [{"host": {"type": "string"}}]}}],
         "shorthand_fields": [{"redis_host": {"type": "string", "deprecation": {
             "message": "deprecated", "replaced_with": [{"path": ["redis", "host"]}]}}}]});
-    assert_eq!(alias(config, "redis_host"), Now::At(vec![path(&["redis", "host"])]));
+    assert_eq!(alias(config, "redis_host"), AliasTarget::At(vec![path(&["redis", "host"])]));
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn kong_3_6_names_the_replacement_in_another_way() {
     let config = json!({"type": "record",
         "fields": [{"redis": {"type": "record", "fields": [{"host": {"type": "string"}}]}}],
         "shorthand_fields": [{"redis_host": {"type": "string", "translate_backwards": ["redis", "host"]}}]});
-    assert_eq!(alias(config, "redis_host"), Now::At(vec![path(&["redis", "host"])]));
+    assert_eq!(alias(config, "redis_host"), AliasTarget::At(vec![path(&["redis", "host"])]));
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn the_message_tells_the_replacement_if_nothing_else_does() {
     let config = json!({"type": "record", "fields": [{"traces_endpoint": {"type": "string"}}],
         "shorthand_fields": [{"endpoint": {"type": "string", "deprecation": {
             "message": "OpenTelemetry: config.endpoint is deprecated, please use config.traces_endpoint instead"}}}]});
-    assert_eq!(alias(config, "endpoint"), Now::At(vec![path(&["traces_endpoint"])]));
+    assert_eq!(alias(config, "endpoint"), AliasTarget::At(vec![path(&["traces_endpoint"])]));
     // The Redis settings of Enterprise.
     let field = |name: &str| json!({name: {"type": "integer"}});
     let config = json!({"type": "record",
@@ -77,14 +77,14 @@ fn the_message_tells_the_replacement_if_nothing_else_does() {
         "shorthand_fields": [{"timeout": {"type": "integer", "translate_backwards": ["connect_timeout"], "deprecation": {
             "message": "`timeout` is deprecated, use `connect_timeout`, `send_timeout` and `read_timeout`"}}}]});
     let all = ["connect_timeout", "send_timeout", "read_timeout"].map(|name| path(&[name]));
-    assert_eq!(alias(config, "timeout"), Now::At(all.into()));
+    assert_eq!(alias(config, "timeout"), AliasTarget::At(all.into()));
 }
 
 #[test]
 fn old_names_without_any_hint_are_known() {
     let field = |name: &str| json!([{name: {"type": "string"}}]);
     let config = |new, old| json!({"type": "record", "fields": field(new), "shorthand_fields": field(old)});
-    let now = |new: &str| Now::At(vec![path(&[new])]);
+    let now = |new: &str| AliasTarget::At(vec![path(&[new])]);
     assert_eq!(alias(config("deny", "blacklist"), "blacklist"), now("deny"));
     assert_eq!(
         alias(config("rolling_timeout", "cookie_lifetime"), "cookie_lifetime"),
@@ -92,8 +92,8 @@ fn old_names_without_any_hint_are_known() {
     );
     let old = "session_cookie_lifetime";
     assert_eq!(alias(config("session_rolling_timeout", old), old), now("session_rolling_timeout"));
-    assert_eq!(alias(config("secret", "cookie_renew"), "cookie_renew"), Now::Ignored);
-    assert_eq!(alias(config("secret", "something"), "something"), Now::Unknown);
+    assert_eq!(alias(config("secret", "cookie_renew"), "cookie_renew"), AliasTarget::Ignored);
+    assert_eq!(alias(config("secret", "something"), "something"), AliasTarget::Unknown);
 }
 
 #[test]

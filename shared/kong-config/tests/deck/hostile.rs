@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use kctl_kong_config::deck::{File, Problem, Source, read};
+use kctl_kong_config::deck::{DeckContents, DeckProblem, Source, read};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -11,7 +11,7 @@ use super::{cases, env};
 /// Far more than any of these needs on a busy machine, and far less than a reader takes that repeats its work.
 const QUICK: Duration = Duration::from_secs(60);
 
-fn quickly(bytes: &[u8]) -> Result<File, Vec<Problem>> {
+fn quickly(bytes: &[u8]) -> Result<DeckContents, Vec<DeckProblem>> {
     let start = Instant::now();
     let result = read(&[Source { name: "f", bytes }], &env);
     let beginning = String::from_utf8_lossy(&bytes[..bytes.len().min(40)]);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kctl_kong_config::deck::{Source, read, write};
-use kctl_kong_config::{Entry, Packed, Scope};
+use kctl_kong_config::{Entry, PackedJson, Scope};
 use proptest::collection::{btree_set, vec};
 use proptest::option::of;
 use proptest::prelude::*;
@@ -163,7 +163,7 @@ proptest! {
     #[test]
     fn packing_changes_neither_values_nor_their_text(mut config in map(), number: f64) {
         config.insert("number".into(), json!(number));
-        let packed = Packed::from(config.clone());
+        let packed = PackedJson::from(config.clone());
         prop_assert_eq!(serde_json::to_string(&packed).unwrap(), serde_json::to_string(&config).unwrap());
         prop_assert_eq!(packed.unpack(), config);
     }

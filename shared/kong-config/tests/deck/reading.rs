@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::Scope;
-use kctl_kong_config::deck::{File, Source, read};
+use kctl_kong_config::deck::{DeckContents, Source, read};
 use serde_json::{Value, json};
 
 use super::{env, read_all, read_one, read_plugins};
@@ -62,7 +62,7 @@ upstreams:
 - {name: billing.internal, targets: [{target: "10.0.0.1:80"}]}
 "#;
 
-fn scopes(file: &File) -> Vec<String> {
+fn scopes(file: &DeckContents) -> Vec<String> {
     let scope = |scope: &Scope| {
         let fields = [
             ("s", &scope.service),
@@ -221,6 +221,6 @@ fn a_file_without_plugins_is_fine() {
         "_format_version: 3.0\nplugins: []",
         "_format_version: 1.1\nplugins:\n",
     ] {
-        assert_eq!(read_one(text), Ok(File::default()));
+        assert_eq!(read_one(text), Ok(DeckContents::default()));
     }
 }

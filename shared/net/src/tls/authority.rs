@@ -254,12 +254,12 @@ pub fn new_key() -> Result<(String, Vec<u8>), Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::{Inside, Keys, Material, fingerprint};
+    use crate::tls::{Alpn, Keys, Material, fingerprint};
 
     async fn accepts(client: Material, member: &Keys) -> bool {
         let (client, (near, far)) = (Keys::new(client).unwrap(), tokio::io::duplex(1 << 16));
-        let connecting = client.connect("localhost", Box::new(near), Inside::Grpc);
-        tokio::join!(connecting, member.accept(Box::new(far), Inside::Grpc)).0.is_ok()
+        let connecting = client.connect("localhost", Box::new(near), Alpn::Grpc);
+        tokio::join!(connecting, member.accept(Box::new(far), Alpn::Grpc)).0.is_ok()
     }
 
     #[tokio::test]

@@ -10,9 +10,9 @@ use kctl_shared::proto::v1::CertifyRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 
 use super::{Keys, Material, Token, new_key};
-use crate::network::{Network, Patience, dialer};
+use crate::network::{Network, Timeouts, dialer};
 
-const PATIENCE: Patience = Patience { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
+const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
 const PAUSE: Duration = Duration::from_secs(1);
 /// Environment variable with the token.
 pub const JOIN_TOKEN: &str = "KCTL_JOIN_TOKEN";
@@ -64,7 +64,7 @@ pub async fn certify(
                 .hint("nodes: kctl node token create; members: kctl cluster token create"));
         };
         let asked = async {
-            let mut client = AuthServiceClient::new(dialer.connect(&url, PATIENCE).await?);
+            let mut client = AuthServiceClient::new(dialer.connect(&url, TIMEOUTS).await?);
             let answer = client.certify(request.clone()).await;
             answer.map_err(|status| {
                 let fault;

@@ -13,7 +13,7 @@ use super::{holder, invalid, parse, refusal, validity};
 
 /// A certificate of one of the cluster's authorities, whose key the client owns.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Shown {
+pub struct VerifiedCertificate {
     pub holder: Holder,
     /// The [`super::fingerprint`] of its chain. The client chooses the chain, so this shows the progress of a rotation and grants
     /// nothing.
@@ -21,18 +21,18 @@ pub struct Shown {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Presented {
-    Valid(Shown),
+pub enum CertificateStatus {
+    Valid(VerifiedCertificate),
     /// It was valid until `at`. It is good for its own renewal at most; `fault` rejects everything else.
     Expired {
-        shown: Shown,
+        shown: VerifiedCertificate,
         at: Timestamp,
         fault: Fault,
     },
     Rejected(Fault),
 }
 
-impl Presented {
+impl CertificateStatus {
     /// `clients` is absent without trusted authorities.
     pub(super) fn of(
         chain: &[CertificateDer<'_>],
@@ -40,7 +40,8 @@ impl Presented {
     ) -> Result<Self, Fault> {
         let (own, others) =
             chain.split_first().ok_or_else(|| invalid("the list of certificates is empty"))?;
-        let shown = Shown { holder: holder(own)?, authority: Digest::of(others.last().unwrap_or(own)) };
+        let shown =
+            VerifiedCertificate { holder: holder(own)?, authority: Digest::of(others.last().unwrap_or(own)) };
         let whose = shown.holder.subject.to_string();
         let verify = |time| match clients {
             Some(clients) => clients.verify_client_cert(own, others, time).map(drop),
@@ -63,7 +64,7 @@ impl Presented {
     ///
     /// # Errors
     /// `CERTIFICATE_EXPIRED`, `CERTIFICATE_FOREIGN` and the like.
-    pub fn valid(self) -> Result<Shown, Fault> {
+    pub fn valid(self) -> Result<VerifiedCertificate, Fault> {
         match self {
             Self::Valid(shown) => Ok(shown),
             Self::Expired { fault, .. } | Self::Rejected(fault) => Err(fault),

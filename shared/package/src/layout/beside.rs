@@ -16,7 +16,7 @@ use super::{Files, Listing, MARKS};
 
 /// The plugin's own files, already taken out of the tree.
 #[derive(Debug)]
-pub(super) struct Own<'a> {
+pub(super) struct OwnFiles<'a> {
     pub plugin: &'a PluginName,
     pub list: &'a Listing,
     pub files: &'a Files,
@@ -25,7 +25,7 @@ pub(super) struct Own<'a> {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Beside {
+pub(super) struct ExtraModules {
     pub files: Files,
     /// (path below a Lua root, path in the tree)
     pub listing: Listing,
@@ -36,14 +36,14 @@ pub(super) struct Beside {
 pub(super) fn find(
     tree: &Tree<'_>,
     search: &Search,
-    own: &Own<'_>,
+    own: &OwnFiles<'_>,
     spec: Option<&Rockspec>,
     allow_shadow: bool,
-) -> Beside {
+) -> ExtraModules {
     let source = Source { tree, own };
     let mut candidates = source.given(search, spec);
     let required = source.required(search, &mut candidates);
-    let mut beside = Beside::default();
+    let mut beside = ExtraModules::default();
     for (module, (from, bytes)) in candidates {
         let fits = extras::fits(own.plugin, &module, tree.limits).is_ok()
             && (allow_shadow || extras::shadows(&module).is_none())
@@ -65,7 +65,7 @@ type Candidates<'t> = BTreeMap<String, (String, &'t [u8])>;
 
 struct Source<'t> {
     tree: &'t Tree<'t>,
-    own: &'t Own<'t>,
+    own: &'t OwnFiles<'t>,
 }
 
 impl<'t> Source<'t> {

@@ -11,7 +11,7 @@ use kctl_shared::name::PluginName;
 use super::search::{Search, below, depth, over, parent, present, same};
 use super::{MARKS, choose};
 use crate::error::{PackageError, shown};
-use crate::rockspec::{Found, Rockspec, version_key};
+use crate::rockspec::{Rockspec, RockspecFile, version_key};
 use crate::tree::{Body, Node, Tree};
 use crate::{naming, path};
 
@@ -20,7 +20,7 @@ const MAX_BARE_DEPTH: usize = 4;
 
 /// Where a plugin's files are.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum PluginLocation {
     /// `…/kong/plugins/NAME`, with everything below it.
     Whole(String),
     /// The files that its rockspec lists, and the Lua beside them; this is the folder of its handler.
@@ -29,7 +29,7 @@ pub(super) enum Place {
     Bare(String),
 }
 
-impl Place {
+impl PluginLocation {
     pub fn folder(&self) -> &str {
         let (Self::Whole(folder) | Self::Listed(folder) | Self::Bare(folder)) = self;
         folder
@@ -40,7 +40,7 @@ impl Place {
 pub(super) struct Candidate {
     /// The name that Kong will look for. For a bare folder: a name that distinguishes it from others.
     pub name: String,
-    pub place: Place,
+    pub place: PluginLocation,
     /// Where its sources start.
     home: String,
     /// The rockspec that lists its handler or schema. Its paths are relative to its `dir`, wherever the rockspec itself
@@ -71,7 +71,7 @@ pub(super) fn all(
 pub(super) fn of_rockspec(
     tree: &Tree<'_>,
     search: &Search,
-    rockspec: &Found,
+    rockspec: &RockspecFile,
     wanted: Option<&PluginName>,
 ) -> Result<Vec<Candidate>, PackageError> {
     let rockspec = rockspec.read.as_ref().map_err(Clone::clone)?;
@@ -139,7 +139,7 @@ fn locate(tree: &Tree<'_>, search: &Search, rockspec: &Rockspec, name: &str) -> 
     let folder = folder.to_owned();
     Some(Candidate {
         name: name.to_owned(),
-        place: if whole { Place::Whole(folder) } else { Place::Listed(folder) },
+        place: if whole { PluginLocation::Whole(folder) } else { PluginLocation::Listed(folder) },
         home: base.clone(),
         rockspec: Some(Rockspec { dir: base.clone(), ..rockspec.clone() }),
     })
@@ -165,7 +165,7 @@ fn canonical(
         if !is_settled {
             found.entry(folder).or_insert_with(|| Candidate {
                 name: place.name.to_owned(),
-                place: Place::Whole(folder.to_owned()),
+                place: PluginLocation::Whole(folder.to_owned()),
                 home: place.above.to_owned(),
                 rockspec: None,
             });
@@ -212,7 +212,7 @@ fn bare(tree: &Tree<'_>, search: &Search, others: &[Candidate]) -> Vec<Candidate
     let taken = named.filter(|(folder, name)| others.is_empty() || apart(folder) && is_new(folder, name));
     let candidate = |(folder, name): (&str, &str)| Candidate {
         name: name.to_owned(),
-        place: Place::Bare(folder.to_owned()),
+        place: PluginLocation::Bare(folder.to_owned()),
         home: folder.to_owned(),
         rockspec: None,
     };
@@ -238,14 +238,18 @@ pub(super) fn pick(
     wanted: Option<&PluginName>,
 ) -> Result<Option<Candidate>, PackageError> {
     // A bare plugin can have any name.
-    if let [only @ Candidate { place: Place::Bare(_), .. }] = all {
+    if let [only @ Candidate { place: PluginLocation::Bare(_), .. }] = all {
         return Ok(Some(only.clone()));
     }
     let names: BTreeSet<&str> = all.iter().map(|c| c.name.as_str()).collect();
     let list = || names.iter().take(20).map(|n| shown(n)).collect::<Vec<_>>().join(", ");
     let is_meant = |c: &&Candidate| match (wanted, &c.place) {
         (None, _) => true,
-        (Some(wanted), Place::Bare(folder)) if folder.rsplit('/').next() == Some(wanted.as_str()) => true,
+        (Some(wanted), PluginLocation::Bare(folder))
+            if folder.rsplit('/').next() == Some(wanted.as_str()) =>
+        {
+            true
+        }
         (Some(wanted), _) => c.name == wanted.as_str(),
     };
     if let (2.., None) = (names.len(), wanted) {

@@ -5,9 +5,9 @@ use kctl_shared::codes::Code;
 use super::super::DECLARATION;
 use super::super::error::{PackageError, shown};
 use super::super::path;
-use super::super::rockspec::{Found, Rockspec};
+use super::super::rockspec::{Rockspec, RockspecFile};
 use super::super::tree::Tree;
-use super::candidates::{Candidate, Place};
+use super::candidates::{Candidate, PluginLocation};
 use super::search::{self, Search, over, parent};
 use super::{Listing, MARKS, below};
 
@@ -39,12 +39,12 @@ pub(super) enum Layout {
 pub(super) fn sources(
     tree: &Tree<'_>,
     search: &Search,
-    rockspecs: &[Found],
+    rockspecs: &[RockspecFile],
     chosen: Candidate,
 ) -> Result<Sources, PackageError> {
     let Candidate { name, place, rockspec, .. } = chosen;
     match (place, rockspec) {
-        (Place::Whole(folder), listing) => {
+        (PluginLocation::Whole(folder), listing) => {
             let above = path::canonical(&folder).map_or("", |c| c.above).to_owned();
             let rockspec = match listing {
                 Some(spec) => Some(spec),
@@ -56,11 +56,11 @@ pub(super) fn sources(
             }
             Ok(Sources { name: Some(name), list, rockspec, above, layout: Layout::Placed })
         }
-        (Place::Listed(above), Some(spec)) => {
+        (PluginLocation::Listed(above), Some(spec)) => {
             let list = listed(tree, search, &spec, &name)?;
             Ok(Sources { name: Some(name), list, rockspec: Some(spec), above, layout: Layout::Listed })
         }
-        (Place::Listed(above) | Place::Bare(above), _) => {
+        (PluginLocation::Listed(above) | PluginLocation::Bare(above), _) => {
             let (list, rockspec) = (below(tree, &above, true), fitting(rockspecs, "", &above)?.cloned());
             Ok(Sources { name: None, list, rockspec, above, layout: Layout::Bare })
         }
@@ -74,7 +74,7 @@ pub(super) fn sources(
 /// # Errors
 /// The error of an unreadable rockspec that may be the plugin's.
 fn fitting<'r>(
-    rockspecs: &'r [Found],
+    rockspecs: &'r [RockspecFile],
     plugin: &str,
     above: &str,
 ) -> Result<Option<&'r Rockspec>, PackageError> {
@@ -99,7 +99,7 @@ fn fitting<'r>(
 /// The version in the rockspecs, and whether it is from one that lists the plugin. Old rockspecs often stay beside the
 /// current one. If they list nothing, the version is clear only when there is a single one.
 pub(super) fn version(
-    rockspecs: &[Found],
+    rockspecs: &[RockspecFile],
     rockspec: Option<&Rockspec>,
     plugin: &str,
     above: &str,
@@ -107,7 +107,8 @@ pub(super) fn version(
     if let Some(spec) = rockspec.filter(|r| r.knows(plugin)) {
         return spec.release().map(|version| (version, true));
     }
-    let is_open = |f: &&Found| over(&f.dir, above) && f.read.as_ref().map_or(true, Rockspec::is_silent);
+    let is_open =
+        |f: &&RockspecFile| over(&f.dir, above) && f.read.as_ref().map_or(true, Rockspec::is_silent);
     let mut open = rockspecs.iter().filter(is_open);
     match (open.next(), open.next()) {
         (Some(one), None) => one.release().map(|version| (version, false)),
@@ -116,8 +117,8 @@ pub(super) fn version(
 }
 
 /// Why there may be no plugin: a rockspec that might list it cannot be read, or needs commands to make the files.
-pub(super) fn hidden(rockspecs: &[Found]) -> Option<PackageError> {
-    let why = |f: &Found| match &f.read {
+pub(super) fn hidden(rockspecs: &[RockspecFile]) -> Option<PackageError> {
+    let why = |f: &RockspecFile| match &f.read {
         Ok(spec) => spec.refusal.clone(),
         Err(error) => Some(error.clone()).filter(|e| e.code != Code::ROCKSPEC_UNREAD),
     };

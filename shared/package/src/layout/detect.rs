@@ -26,7 +26,7 @@ pub(super) fn modules(tree: &Tree<'_>, search: &Search, rockspec: &mut Rockspec)
         });
         let placed: Vec<_> = placed.filter(|(place, _)| place.rest.ends_with(".lua")).collect();
         if placed.iter().any(|(place, _)| MARKS.contains(&place.rest)) {
-            let module = |place: path::Canonical<'_>| {
+            let module = |place: path::PluginPath<'_>| {
                 let rest = place.rest.trim_end_matches(".lua").replace('/', ".");
                 format!("kong.plugins.{}.{rest}", place.name)
             };

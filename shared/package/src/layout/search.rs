@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use crate::path;
-use crate::rockspec::{Evaluator, Found, Rockspec, version_key};
+use crate::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
 use crate::tree::{Body, Node, Tree};
 
 /// How many rockspecs of a directory are run: the newest ones by name, since repositories keep those of old versions.
@@ -35,13 +35,16 @@ impl Search {
 
     /// Whether a path is neither hidden nor in tests or vendored trees. The wrapping directory may have any name.
     pub fn usable(&self, path: &str) -> bool {
-        let inside =
-            if path::aside(&self.wrapping) { path.split_once('/').map_or("", |(_, p)| p) } else { path };
-        !path::hidden(path) && !path::aside(inside)
+        let inside = if path::is_in_ignored_dir(&self.wrapping) {
+            path.split_once('/').map_or("", |(_, p)| p)
+        } else {
+            path
+        };
+        !path::hidden(path) && !path::is_in_ignored_dir(inside)
     }
 
     /// All rockspecs that may be a plugin's, those nearest to the root first.
-    pub fn rockspecs(&self, tree: &Tree<'_>, lua: &dyn Evaluator) -> Vec<Found> {
+    pub fn rockspecs(&self, tree: &Tree<'_>, lua: &dyn Evaluator) -> Vec<RockspecFile> {
         let mut folders: BTreeMap<(usize, &str), Vec<Text<'_>>> = BTreeMap::new();
         for (path, node) in &tree.nodes {
             if let Node::File(Body::Kept(bytes)) = node
@@ -56,7 +59,7 @@ impl Search {
             folder.drain(..folder.len().saturating_sub(MAX_ROCKSPECS));
         }
         let all = folders.into_values().flatten().take(MAX_ALL_ROCKSPECS);
-        all.map(|(path, bytes)| Found::read(path, bytes, lua)).collect()
+        all.map(|(path, bytes)| RockspecFile::read(path, bytes, lua)).collect()
     }
 
     /// All files that may be a plugin's.

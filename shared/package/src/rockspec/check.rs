@@ -1,6 +1,6 @@
 //! Checks that a rockspec has the fields that LuaRocks accepts in its format.
 
-use super::value::{Evaluated, Key, Value};
+use super::value::{Key, RockspecGlobals, Value};
 use crate::error::{PackageError, shown};
 
 /// What a field may hold.
@@ -72,7 +72,7 @@ const NEWEST: Format = (3, 1);
 
 /// # Errors
 /// `ROCKSPEC_INVALID`, in LuaRocks's terms.
-pub(super) fn fields(stem: &str, globals: &Evaluated) -> Result<(), PackageError> {
+pub(super) fn fields(stem: &str, globals: &RockspecGlobals) -> Result<(), PackageError> {
     let file = format!("{stem}.rockspec");
     let invalid = |why: String| PackageError::new(Code::ROCKSPEC_INVALID, format!("{}: {why}", shown(&file)));
     let format = match globals.get("rockspec_format") {

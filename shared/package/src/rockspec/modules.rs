@@ -3,14 +3,14 @@
 use kctl_shared::codes::Code;
 
 use super::Rockspec;
-use super::value::{Evaluated, Key, Value};
+use super::value::{Key, RockspecGlobals, Value};
 use crate::error::{PackageError, shown};
 use crate::path;
 
 /// Fields of a rockspec that people put into `build`, where LuaRocks ignores them.
 const MISPLACED: [&str; 4] = ["dependencies", "description", "source", "supported_platforms"];
 
-pub(super) fn read(spec: &mut Rockspec, globals: &Evaluated) {
+pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
     let empty = Value::Table(Vec::new());
     let build = globals.get("build").unwrap_or(&empty);
     let kind = build.get("type").and_then(Value::text).unwrap_or("builtin");

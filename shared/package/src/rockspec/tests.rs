@@ -13,7 +13,7 @@ fn list(items: &[&str]) -> Value {
 }
 
 /// A good rockspec with some globals replaced or added.
-fn globals(changes: &[(&str, Option<Value>)]) -> Evaluated {
+fn globals(changes: &[(&str, Option<Value>)]) -> RockspecGlobals {
     let mut globals = vec![
         ("package".to_owned(), text("kong-plugin-x")),
         ("version".to_owned(), text("1.0.0-1")),
@@ -24,7 +24,7 @@ fn globals(changes: &[(&str, Option<Value>)]) -> Evaluated {
         globals.retain(|(n, _)| n != name);
         globals.extend(value.clone().map(|v| ((*name).to_owned(), v)));
     }
-    Evaluated { globals, undefined: Vec::new() }
+    RockspecGlobals { globals, undefined: Vec::new() }
 }
 
 fn read(changes: &[(&str, Option<Value>)]) -> Result<Rockspec, PackageError> {
@@ -59,7 +59,7 @@ fn rockspecs_that_luarocks_rejects_are_rejected() {
         assert_eq!(error.code, Code::ROCKSPEC_INVALID, "{field}: {value:?}");
         assert!(!error.hint.is_empty());
     }
-    let undefined = Evaluated { undefined: vec!["os".into()], ..globals(&[]) };
+    let undefined = RockspecGlobals { undefined: vec!["os".into()], ..globals(&[]) };
     assert_eq!(
         Rockspec::of("", "kong-plugin-x-1.0.0-1", &undefined).unwrap_err().code,
         Code::ROCKSPEC_INVALID

@@ -24,13 +24,13 @@ pub enum Key {
 
 /// The globals of a rockspec that was run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Evaluated {
+pub struct RockspecGlobals {
     pub globals: Vec<(String, Value)>,
     /// Names that it read although nothing had assigned them.
     pub undefined: Vec<String>,
 }
 
-impl Evaluated {
+impl RockspecGlobals {
     pub fn get(&self, name: &str) -> Option<&Value> {
         self.globals.iter().find(|(n, _)| n == name).map(|(_, v)| v)
     }

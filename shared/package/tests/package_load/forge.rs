@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use kctl_package::{Evaluated, Evaluator, Key, LoadOptions, Package, PackageError, Value, load};
+use kctl_package::{Evaluator, Key, LoadOptions, Package, PackageError, RockspecGlobals, Value, load};
 use kctl_shared::codes::Code;
 
 pub const HANDLER: &str =
@@ -36,7 +36,7 @@ pub fn load_bytes(name: &str, bytes: &[u8], options: &LoadOptions) -> Result<Pac
 pub struct Lua;
 
 impl Evaluator for Lua {
-    fn evaluate(&self, name: &str, source: &[u8]) -> Result<Evaluated, PackageError> {
+    fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, PackageError> {
         let invalid = |e: mlua::Error| {
             PackageError::new(Code::ROCKSPEC_INVALID, format!("{name}: {e}").replace('\n', " "))
         };
@@ -52,7 +52,7 @@ impl Evaluator for Lua {
             Value::Table(entries) => entries.into_iter().filter_map(named).collect(),
             _ => Vec::new(),
         };
-        Ok(Evaluated { globals, undefined: Vec::new() })
+        Ok(RockspecGlobals { globals, undefined: Vec::new() })
     }
 }
 

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use kctl_package::{LoadOptions, Package, Unread, load};
+use kctl_package::{LoadOptions, NoEvaluator, Package, load};
 
 use crate::forge::{Header, Member, Tar, gz, zeros_gz, zip};
 
@@ -36,7 +36,7 @@ fn probe(path: &Path) -> (String, u64) {
 }
 
 fn load_and_tell(path: &Path) {
-    let code = match load(path, &LoadOptions::default(), &Unread) {
+    let code = match load(path, &LoadOptions::default(), &NoEvaluator) {
         Ok(package) => {
             let artifact = package.to_artifact();
             drop(package);

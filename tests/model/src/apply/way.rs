@@ -15,7 +15,7 @@ fn turn(operation: &mut Operation, from: usize, steps: &[Step]) {
 }
 
 /// Whether the rollback includes every node that was dispatched, even if its proposer did not know that yet.
-fn leads_back(setup: &Setup, here: Mask, operation: &Operation, steps: &[Step]) -> bool {
+fn is_valid_rollback(setup: &Setup, here: Mask, operation: &Operation, steps: &[Step]) -> bool {
     let named = |kind| steps.iter().filter(|s| s.kind == kind).fold(0, |all, s| all | s.members);
     let undone = |what: &[StepKind], by| operation.touched(what) & here & !named(by) == 0;
     let all = match operation.kind {
@@ -25,7 +25,7 @@ fn leads_back(setup: &Setup, here: Mask, operation: &Operation, steps: &[Step]) 
         }
         Kind::Remove => undone(&[StepKind::Disable], StepKind::Restore),
     };
-    all || setup.is(Mutant::WayBackUnchecked)
+    all || setup.is(Mutant::RollbackUnchecked)
 }
 
 pub(super) fn reroute(
@@ -41,7 +41,7 @@ pub(super) fn reroute(
     guard(operation.phase == Phase::Progressing && !steps.is_empty())?;
     match (operation.kind, back) {
         (Kind::Remove, false) => guard(!operation.is_past_return())?,
-        (Kind::Install, true) => guard(leads_back(setup, here, &operation, steps))?,
+        (Kind::Install, true) => guard(is_valid_rollback(setup, here, &operation, steps))?,
         _ => return Err(Rejected),
     }
     turn(&mut operation, from, steps);
@@ -61,7 +61,7 @@ pub(super) fn abort(setup: &Setup, cluster: &mut Cluster, id: usize, from: usize
     let mut operation = at_step(setup, cluster, id, from)?;
     guard(operation.phase == Phase::Progressing)?;
     guard(!operation.is_past_return() || setup.is(Mutant::AbortAfterB2))?;
-    guard(leads_back(setup, cluster.staying(), &operation, steps))?;
+    guard(is_valid_rollback(setup, cluster.staying(), &operation, steps))?;
     let nothing_done = operation.kind == Kind::Remove && operation.is_untouched();
     guard(nothing_done == steps.is_empty())?;
     cluster.generation += 1;

@@ -54,7 +54,7 @@ fn abort(world: &World) -> Option<Command> {
     let (operation, live) = world.cluster.live()?;
     let possible = live.phase == Phase::Progressing && live.current().is_some();
     possible.then(|| {
-        let steps = runbook::way_back(&world.cluster, live);
+        let steps = runbook::rollback(&world.cluster, live);
         Command::Abort { operation, from: live.cursor, steps }
     })
 }

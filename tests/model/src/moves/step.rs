@@ -101,7 +101,8 @@ pub(super) fn happen(setup: &Setup, world: &mut World, action: Action) -> bool {
             };
             laws::did(setup, world, node, fact, proven);
             let machine = &mut world.machines[node];
-            if world.budget.crashes == 0 && matches!(machine.doing, Doing::Wrote(_) | Doing::WroteBack) {
+            if world.budget.crashes == 0 && matches!(machine.doing, Doing::Wrote(_) | Doing::RollbackWritten)
+            {
                 // Without crashes nothing can happen between these two steps, so take both at once.
                 agent::act(setup, machine, admin, in_use);
             }
@@ -138,7 +139,7 @@ fn befall(setup: &Setup, world: &mut World, action: Action) -> bool {
         Action::Drain(node) => world.machines[node].kong.old = false,
         Action::Unproven(node) => {
             world.budget.unproven -= 1;
-            world.machines[node].doing = Doing::Back;
+            world.machines[node].doing = Doing::RollingBack;
         }
         Action::Crash(node) => {
             world.budget.crashes -= 1;

@@ -8,7 +8,7 @@ use std::time::Instant;
 use kctl_net::network::{Dialer, Tcp, dialer};
 use kctl_node_agent::agent::ArtifactSource as _;
 use kctl_node_agent::certificates::Certificates;
-use kctl_node_agent::leader::Home;
+use kctl_node_agent::leader::CurrentMember;
 use kctl_node_agent::packages::Packages;
 use kctl_node_agent::session::members::Members;
 use kctl_node_agent::session::{Downloads, Identity, Session};
@@ -47,7 +47,7 @@ pub fn answers(spec: &NodeSpec) -> BTreeMap<PluginName, PluginStatus> {
 
 /// A release that is about to be announced, and the agents' answers.
 #[derive(Debug)]
-pub struct Expected {
+pub struct ExpectedRelease {
     digest: Digest,
     fetching: bool,
     /// How many agents have reported that they have it, and the time of the latest report.
@@ -56,7 +56,7 @@ pub struct Expected {
     passed: Mutex<Option<Instant>>,
 }
 
-impl Expected {
+impl ExpectedRelease {
     fn answered(&self) {
         let mut answered = self.answered.lock().unwrap();
         *answered = (answered.0 + 1, Some(Instant::now()));
@@ -93,7 +93,7 @@ async fn poll<T>(mut probe: impl FnMut() -> Option<T>) -> T {
 
 #[derive(Debug, Default)]
 struct Shared {
-    expected: watch::Sender<Option<Arc<Expected>>>,
+    expected: watch::Sender<Option<Arc<ExpectedRelease>>>,
     /// The member that each agent is connected to.
     homes: Mutex<Vec<String>>,
 }
@@ -124,9 +124,13 @@ impl Agents {
         poll(|| self.shared.homes.lock().unwrap().iter().all(all).then_some(())).await;
     }
 
-    pub fn expect(&self, digest: &Digest, fetching: bool) -> Arc<Expected> {
-        let expected =
-            Expected { digest: *digest, fetching, answered: Mutex::default(), passed: Mutex::default() };
+    pub fn expect(&self, digest: &Digest, fetching: bool) -> Arc<ExpectedRelease> {
+        let expected = ExpectedRelease {
+            digest: *digest,
+            fetching,
+            answered: Mutex::default(),
+            passed: Mutex::default(),
+        };
         let expected = Arc::new(expected);
         self.shared.expected.send_replace(Some(expected.clone()));
         expected
@@ -143,7 +147,7 @@ struct Agent {
     specs: mpsc::Receiver<NodeSpec>,
     accepted: watch::Sender<Option<NodeSpec>>,
     status: watch::Sender<NodeStatus>,
-    current: watch::Receiver<Home>,
+    current: watch::Receiver<CurrentMember>,
     dialer: Dialer,
 }
 
@@ -163,7 +167,7 @@ impl Agent {
         let (specs, incoming) = mpsc::channel(4);
         let (accepted, accepts) = watch::channel(None);
         let (status, says) = watch::channel(NodeStatus { kong: kong(), ..NodeStatus::default() });
-        let (current, at) = watch::channel(Home::default());
+        let (current, at) = watch::channel(CurrentMember::default());
         let session = Session {
             identity: Identity { node, group: "default".into(), nonce: format!("{number:032x}"), boot: 1 },
             // These are all members, so no list of them is saved.
@@ -205,7 +209,7 @@ impl Agent {
         }
     }
 
-    async fn take(&self, spec: NodeSpec, expected: Option<Arc<Expected>>, had: &mut Option<Digest>) {
+    async fn take(&self, spec: NodeSpec, expected: Option<Arc<ExpectedRelease>>, had: &mut Option<Digest>) {
         let asked = expected.filter(|e| {
             e.passes(&spec);
             spec.plugins.values().any(|p| p.staged.iter().any(|r| r.digest == e.digest))

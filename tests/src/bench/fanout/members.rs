@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use kctl_net::network::Patience;
+use kctl_net::network::Timeouts;
 use kctl_net::tls::Bearer;
 use kctl_sandbox::dev::access::{Access, administrator};
 use kctl_shared::proto::v1::ClusterRequest;
@@ -14,12 +14,12 @@ use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
-use crate::bench::process::Running;
+use crate::bench::process::ChildGuard;
 use crate::cluster::kctl_binary;
 use crate::members::{self, until};
 
 const MEMBERS: usize = 3;
-const PATIENCE: Patience = Patience { connect: Duration::from_secs(5), keepalive: Duration::from_secs(5) };
+const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(5), keepalive: Duration::from_secs(5) };
 
 pub type Connection = InterceptedService<Channel, Bearer>;
 
@@ -29,7 +29,7 @@ fn free() -> Addresses {
 
 #[derive(Debug)]
 struct Member {
-    process: Running,
+    process: ChildGuard,
     page: String,
 }
 
@@ -71,7 +71,7 @@ impl Members {
     /// A connection as the administrator, who needs no credentials without encryption.
     pub async fn connect(&self, url: &str) -> Option<Connection> {
         let (dialer, bearer) = administrator(&self.dir).unwrap();
-        Some(InterceptedService::new(dialer.connect(url, PATIENCE).await.ok()?, bearer))
+        Some(InterceptedService::new(dialer.connect(url, TIMEOUTS).await.ok()?, bearer))
     }
 
     /// Starts another member, which joins the cluster, and waits until it votes.
@@ -97,7 +97,7 @@ impl Members {
         fs::write(&config, text).unwrap();
         let log = File::create(self.dir.join(format!("{id}.log"))).unwrap();
         let mut command = Command::new(kctl_binary());
-        let process = Running::start(command.args(["control-plane", "--config"]).arg(config).stderr(log));
+        let process = ChildGuard::start(command.args(["control-plane", "--config"]).arg(config).stderr(log));
         let (page, url) = (self.url(http), self.url(grpc));
         self.running.insert(url, Member { process, page });
     }
@@ -111,11 +111,11 @@ impl Members {
         self.running.keys().cloned().collect()
     }
 
-    pub fn get(&self, url: &str) -> &Running {
+    pub fn get(&self, url: &str) -> &ChildGuard {
         &self.running[url].process
     }
 
-    pub fn get_mut(&mut self, url: &str) -> &mut Running {
+    pub fn get_mut(&mut self, url: &str) -> &mut ChildGuard {
         &mut self.running.get_mut(url).unwrap().process
     }
 

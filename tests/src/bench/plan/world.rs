@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kctl_control_plane::desired::node_spec;
-use kctl_control_plane::rollout::fleet::{Alike, Fleet, Report};
+use kctl_control_plane::rollout::fleet::{AgentReport, Fleet, ReportInterner};
 use kctl_control_plane::rollout::runbook;
 use kctl_control_plane::state::model::{NodeFacts, Release, Target};
 use kctl_control_plane::state::operation::{Operation, OperationKind, Phase, Policy, StepKind, Verdict};
@@ -209,12 +209,12 @@ impl World {
 
     /// Every `nth` node reports that it matches its spec.
     pub fn answer(&mut self, nth: usize) {
-        let mut alike = Alike::default();
+        let mut alike = ReportInterner::default();
         for id in self.state.nodes.keys().step_by(nth) {
             let spec = node_spec(&self.state, id);
             let plugins = alike.share(answers(&spec).into());
             let status = NodeStatus { plugins, kong: kong(), ..NodeStatus::default() };
-            let report = Report { status, boot: 1, last_seen: self.now, ..Report::default() };
+            let report = AgentReport { status, boot: 1, last_seen: self.now, ..AgentReport::default() };
             self.fleet.reports.insert(id.clone(), report);
         }
     }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::bench::process::Running;
+use crate::bench::process::ChildGuard;
 use crate::members::Members;
 
 const MEMBERS: usize = 3;
@@ -11,7 +11,7 @@ const MEMBERS: usize = 3;
 #[derive(Debug)]
 pub struct Etcd {
     urls: Vec<String>,
-    _members: Vec<Running>,
+    _members: Vec<ChildGuard>,
 }
 
 impl Etcd {
@@ -33,7 +33,7 @@ impl Etcd {
             command.args(["--initial-cluster", &cluster, "--initial-cluster-state", "new"]);
             command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
             command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-            Running::start(command.stdout(Stdio::null()).stderr(Stdio::null()))
+            ChildGuard::start(command.stdout(Stdio::null()).stderr(Stdio::null()))
         };
         let members = (0..MEMBERS).map(start).collect();
         Some(Self { urls: clients.iter().map(url).collect(), _members: members })

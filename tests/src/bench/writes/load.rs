@@ -32,7 +32,7 @@ pub struct Load {
 
 /// The result of one round; latencies are in milliseconds.
 #[derive(Clone, Copy, Debug)]
-pub struct Ran {
+pub struct LoadResult {
     /// Operations a second.
     pub rate: f64,
     pub p50: f64,
@@ -44,7 +44,7 @@ impl Load {
     ///
     /// # Panics
     /// If a request fails.
-    pub async fn run(&self, urls: &[String]) -> Ran {
+    pub async fn run(&self, urls: &[String]) -> LoadResult {
         let leader = until("a leader that takes writes", || leader(urls)).await;
         let mut channels = Vec::new();
         for _ in 0..self.clients.min(CONNECTIONS) {
@@ -58,7 +58,7 @@ impl Load {
         }
         let latencies: Vec<f64> = clients.join_all().await.into_iter().flatten().collect();
         let rate = latencies.len() as f64 / start.elapsed().as_secs_f64();
-        Ran { rate, p50: quantile(&latencies, 0.5), p99: quantile(&latencies, 0.99) }
+        LoadResult { rate, p50: quantile(&latencies, 0.5), p99: quantile(&latencies, 0.99) }
     }
 }
 

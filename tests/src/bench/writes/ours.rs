@@ -4,18 +4,18 @@ use std::path::Path;
 use std::process::Command;
 
 use super::member::{ARGUMENT, MemberArgs};
-use crate::bench::process::Running;
+use crate::bench::process::ChildGuard;
 use crate::members::Members;
 
 const MEMBERS: u64 = 3;
 
 #[derive(Debug)]
-pub struct Ours {
+pub struct KctlMembers {
     urls: Vec<String>,
-    _members: Vec<Running>,
+    _members: Vec<ChildGuard>,
 }
 
-impl Ours {
+impl KctlMembers {
     pub fn start(dir: &Path) -> Self {
         let free = Members::free_addresses(2 * MEMBERS as usize);
         let (peers, clients) = free.split_at(MEMBERS as usize);
@@ -27,7 +27,7 @@ impl Ours {
                 listen: client.clone(),
             };
             let mut command = Command::new(std::env::current_exe().unwrap());
-            Running::start(command.arg(ARGUMENT).arg(serde_json::to_string(&args).unwrap()))
+            ChildGuard::start(command.arg(ARGUMENT).arg(serde_json::to_string(&args).unwrap()))
         };
         let members = (1..=MEMBERS).zip(clients).map(start).collect();
         Self { urls: clients.iter().map(|address| format!("http://{address}")).collect(), _members: members }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kctl_net::network::Patience;
+use kctl_net::network::Timeouts;
 use kctl_package::Package;
 use kctl_package::upload::messages;
 use kctl_shared::codes::Code;
@@ -20,7 +20,7 @@ use crate::chaos::MEMBERS;
 use crate::run::url;
 use crate::world::now_ms;
 
-const PATIENCE: Patience = Patience { connect: Duration::from_secs(1), keepalive: Duration::from_secs(2) };
+const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(1), keepalive: Duration::from_secs(2) };
 /// Timeout of one call.
 const CALL: Duration = Duration::from_secs(6);
 /// After so many rejections the user does something else.
@@ -34,7 +34,7 @@ impl Person {
     ) -> Result<T, Fault> {
         let leader = self.leader.clone();
         let answer = async {
-            let channel = self.dialer.connect(&leader, PATIENCE).await.map_err(|f| (f, None))?;
+            let channel = self.dialer.connect(&leader, TIMEOUTS).await.map_err(|f| (f, None))?;
             match tokio::time::timeout(CALL, call(channel)).await {
                 Ok(Ok(answer)) => Ok(answer.into_inner()),
                 Ok(Err(status)) => Err(Fault::from_status(&status)),
@@ -137,7 +137,7 @@ impl Person {
         self.world().count("operations tried again");
     }
 
-    pub(super) async fn call_off(&mut self, id: &str) {
+    pub(super) async fn abort(&mut self, id: &str) {
         let request = self.step_in(id);
         let answer = self.call(|c| async { OperationServiceClient::new(c).abort(request).await }).await;
         let told = answer.map_or_else(|f| f.code.into(), |v| v.phase);

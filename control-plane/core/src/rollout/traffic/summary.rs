@@ -8,7 +8,7 @@ use kctl_shared::name::NodeId;
 use kctl_shared::traffic::Watch;
 
 use super::{is_in_use, is_new, names_plugin, passed_waves, watch};
-use crate::rollout::Round;
+use crate::rollout::PlanningRound;
 use crate::rollout::fleet::Liveness;
 use crate::state::operation::{Operation, Step, StepKind, TrafficCheck};
 
@@ -22,11 +22,11 @@ pub fn of(operation: &Operation) -> &str {
 }
 
 /// The text to append to the summary of `step`.
-pub(crate) fn suffix(round: &Round<'_>, step: &Step) -> String {
+pub(crate) fn suffix(round: &PlanningRound<'_>, step: &Step) -> String {
     if step.kind != StepKind::Enable {
         return String::new();
     }
-    let mut nodes = Nodes::default();
+    let mut nodes = TrafficCoverage::default();
     for (node, entry) in passed_waves(round).chain([step]).flat_map(Step::verified_nodes) {
         nodes.add(round, node, watch(round, node, entry));
     }
@@ -47,7 +47,7 @@ pub(crate) fn suffix(round: &Round<'_>, step: &Step) -> String {
 }
 
 #[derive(Default)]
-struct Nodes<'a> {
+struct TrafficCoverage<'a> {
     watches: Vec<&'a Watch>,
     /// The watches of nodes with a readable error log.
     checked: Vec<&'a Watch>,
@@ -56,8 +56,8 @@ struct Nodes<'a> {
     unwatched: Vec<&'a str>,
 }
 
-impl<'a> Nodes<'a> {
-    fn add(&mut self, round: &Round<'a>, node: &'a NodeId, watch: Option<&'a Watch>) {
+impl<'a> TrafficCoverage<'a> {
+    fn add(&mut self, round: &PlanningRound<'a>, node: &'a NodeId, watch: Option<&'a Watch>) {
         let Some(watch) = watch.filter(|_| round.fleet.liveness(node, round.now) != Liveness::Lost) else {
             return self.unwatched.push(node.as_str());
         };
@@ -69,7 +69,7 @@ impl<'a> Nodes<'a> {
     }
 }
 
-fn traffic(round: &Round<'_>, nodes: &Nodes<'_>) -> Vec<String> {
+fn traffic(round: &PlanningRound<'_>, nodes: &TrafficCoverage<'_>) -> Vec<String> {
     let mut parts = Vec::new();
     if !nodes.checked.is_empty() {
         let requests: u64 = nodes.checked.iter().filter_map(|watch| watch.requests).sum();
@@ -105,7 +105,7 @@ fn traffic(round: &Round<'_>, nodes: &Nodes<'_>) -> Vec<String> {
 }
 
 /// The errors that did not stop the operation.
-fn errors(round: &Round<'_>, watches: &[&Watch]) -> Option<String> {
+fn errors(round: &PlanningRound<'_>, watches: &[&Watch]) -> Option<String> {
     let all = || watches.iter().flat_map(|watch| &watch.errors).filter(|error| names_plugin(error));
     let total = count(all().map(|error| error.count).reduce(u64::saturating_add)?, "error");
     Some(match all().find(|error| is_new(round, error)) {
@@ -114,7 +114,7 @@ fn errors(round: &Round<'_>, watches: &[&Watch]) -> Option<String> {
     })
 }
 
-fn probes(round: &Round<'_>, nodes: &Nodes<'_>) -> Option<String> {
+fn probes(round: &PlanningRound<'_>, nodes: &TrafficCoverage<'_>) -> Option<String> {
     round.operation.policy.probes.first()?;
     let passed = count(nodes.watches.iter().map(|watch| u64::from(watch.probes_passed)).sum(), "probe");
     Some(match nodes.watches.iter().filter(|watch| watch.probes_passed == 0).count() {
@@ -124,7 +124,7 @@ fn probes(round: &Round<'_>, nodes: &Nodes<'_>) -> Option<String> {
 }
 
 /// The part of `--bake` that was skipped.
-fn bake(round: &Round<'_>, step: &Step) -> Option<String> {
+fn bake(round: &PlanningRound<'_>, step: &Step) -> Option<String> {
     let operation = round.operation;
     if operation.policy.bake_ms == 0 {
         return None;

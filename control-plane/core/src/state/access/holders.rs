@@ -6,7 +6,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
 
-use crate::state::members::Standing;
+use crate::state::members::MemberState;
 use crate::state::model::ClusterState;
 
 fn revoked(node: &NodeId, why: &str) -> Fault {
@@ -20,7 +20,7 @@ fn revoked(node: &NodeId, why: &str) -> Fault {
 /// `CERTIFICATE_REVOKED`.
 pub fn check_holder(state: &ClusterState, holder: &Holder) -> Result<(), Fault> {
     match &holder.subject {
-        Subject::Member(id) if state.members.get(id).is_some_and(|m| m.standing == Standing::Removed) => {
+        Subject::Member(id) if state.members.get(id).is_some_and(|m| m.standing == MemberState::Removed) => {
             Err(Fault::new(Code::CERTIFICATE_REVOKED, format!("member {id} was removed from the cluster"))
                 .hint("let the machine join with a new id: kctl cluster token create"))
         }

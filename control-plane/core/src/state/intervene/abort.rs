@@ -25,11 +25,11 @@ pub(super) fn abort(
     steps: Vec<Step>,
 ) -> Result<Vec<Event>, Rejection> {
     let message = if reason.is_empty() { "called off".into() } else { format!("called off: {reason}") };
-    call_off(state, at, id, from, Failure::new(Code::ABORTED, message), true, steps)
+    roll_back(state, at, id, from, Failure::new(Code::ABORTED, message), true, steps)
 }
 
 /// Rolls an operation back because of `error`. `aborted`: a person asked for it, not a node's failure.
-pub(in crate::state) fn call_off(
+pub(in crate::state) fn roll_back(
     state: &mut ClusterState,
     at: LogStamp,
     id: &OperationId,
@@ -56,11 +56,11 @@ pub(in crate::state) fn call_off(
             group_flag(operation.group.as_str())
         )));
     }
-    batch::may_go_back(state, operation)?;
+    batch::check_may_roll_back(state, operation)?;
 
     // The leader expanded the steps from an earlier state, so check that they still undo the operation.
     let leads_back =
-        if removes { compensates(state, operation, &steps) } else { operation.is_way_back(&steps) };
+        if removes { compensates(state, operation, &steps) } else { operation.is_valid_rollback(&steps) };
     if !leads_back {
         return Err(Rejection::new(
             Code::SUPERSEDED,

@@ -6,7 +6,7 @@ use kctl_shared::operation_id::OperationId;
 use super::{put_on_hold, release, rolling_back};
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::model::ClusterState;
-use crate::state::operation::{Cause, Phase};
+use crate::state::operation::{PauseCause, Phase};
 use crate::state::progress::at_step;
 
 pub(super) fn pause(
@@ -24,7 +24,7 @@ pub(super) fn pause(
     // Fails if all steps are over: then only the end has to be recorded.
     at_step(state, id, operation.cursor)?;
     if let Some(operation) = state.operations.get_mut(id) {
-        put_on_hold(operation, at, Cause::Person { reason });
+        put_on_hold(operation, at, PauseCause::Person { reason });
     }
     Ok(Vec::new())
 }
@@ -43,7 +43,7 @@ pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<Vec<E
         )));
     }
     if let Some(operation) = state.operations.get_mut(id) {
-        if matches!(hold.cause, Cause::Wave(_) | Cause::Step(_)) {
+        if matches!(hold.cause, PauseCause::Wave(_) | PauseCause::Step(_)) {
             operation.interventions.promoted = Some(operation.cursor);
         }
         release(operation);
@@ -60,9 +60,9 @@ pub(super) fn promote(
     let over = operation.steps[step].open_nodes().next().is_none();
     let failed = operation.stops_at(&operation.steps[step]).is_some();
     let by_wave = match &operation.interventions.hold {
-        Some(hold) => matches!(hold.cause, Cause::Wave(_)),
+        Some(hold) => matches!(hold.cause, PauseCause::Wave(_)),
         None => {
-            let asks = matches!(operation.asks_after(step), Some(Cause::Wave(_)));
+            let asks = matches!(operation.asks_after(step), Some(PauseCause::Wave(_)));
             asks || operation.baking_until(step).is_some()
         }
     };

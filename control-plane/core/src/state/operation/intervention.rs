@@ -70,7 +70,7 @@ pub struct RequestKey {
 #[serde(default)]
 pub struct Interventions {
     /// Set exactly while the operation is paused.
-    pub hold: Option<Hold>,
+    pub hold: Option<OperationPause>,
     /// The step whose wave a person promoted, so that nothing waits for it any longer.
     pub promoted: Option<usize>,
     pub excused: BTreeMap<NodeId, Excuse>,
@@ -78,18 +78,18 @@ pub struct Interventions {
     /// removal that had taken something away.
     pub aborted: bool,
     /// All interventions, oldest first.
-    pub notes: Vec<Note>,
+    pub notes: Vec<InterventionNote>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hold {
-    pub cause: Cause,
+pub struct OperationPause {
+    pub cause: PauseCause,
     pub since: Timestamp,
 }
 
 /// Why an operation is paused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Cause {
+pub enum PauseCause {
     Person {
         reason: String,
     },
@@ -107,7 +107,7 @@ pub struct Excuse {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Note {
+pub struct InterventionNote {
     pub at: Timestamp,
     /// The verb, or `hold` when the policy paused the operation by itself.
     pub verb: String,

@@ -7,7 +7,7 @@ use kctl_shared::probe::Probe;
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Cause, Operation, Phase, Step, StepKind, StepPhase, Verdict};
+use super::{Operation, PauseCause, Phase, Step, StepKind, StepPhase, Verdict};
 
 /// The policy of a rollout. The leader has already resolved percentages to numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -177,13 +177,13 @@ impl Operation {
     }
 
     /// Why the barrier of step `index` needs a person's approval; `None` if it needs none or has it.
-    pub fn asks_after(&self, index: usize) -> Option<Cause> {
+    pub fn asks_after(&self, index: usize) -> Option<PauseCause> {
         let step = self.steps.get(index).filter(|_| self.interventions.promoted != Some(index))?;
         if self.stops_after(index) {
-            return Some(Cause::Step(step.kind));
+            return Some(PauseCause::Step(step.kind));
         }
         let asked = step.kind.in_waves() && self.policy.pause_after.contains(&step.wave);
-        asked.then_some(Cause::Wave(step.wave))
+        asked.then_some(PauseCause::Wave(step.wave))
     }
 
     /// Whether step `index` is the last wave of the step to stop after. A person is asked only once, even if a

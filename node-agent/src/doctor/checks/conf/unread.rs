@@ -4,7 +4,7 @@ use kctl_shared::codes::Code;
 
 use crate::doctor::facts::Conf;
 use crate::doctor::{Facts, Finding, Repair};
-use crate::gateway::conf::kong_conf::{MisreadList, Repeated, names_meant};
+use crate::gateway::conf::kong_conf::{DuplicateKey, MisreadList, names_meant};
 
 /// Settings without a `=`, or with a key in another spelling.
 pub fn ignored(facts: &Facts, conf: &Conf) -> Vec<Finding> {
@@ -35,7 +35,7 @@ pub fn repeated(facts: &Facts, conf: &Conf) -> Vec<Finding> {
     repeated.filter_map(|repeated| several(facts, conf, &repeated)).collect()
 }
 
-fn several(facts: &Facts, conf: &Conf, repeated: &Repeated) -> Option<Finding> {
+fn several(facts: &Facts, conf: &Conf, repeated: &DuplicateKey) -> Option<Finding> {
     let (path, key, counts) = (facts.conf_path.display(), &repeated.key, repeated.counts());
     let (last, earlier) = repeated.settings.split_last()?;
     let numbers = repeated.numbers();

@@ -7,7 +7,7 @@ use kctl_shared::codes::Code;
 
 use super::grammar::{self, Entry};
 use super::style::{CUSTOM, Lists, PLUGINS};
-use super::{Change, ConfError, KongConf, unmanaged};
+use super::{ConfChange, ConfError, KongConf, unmanaged};
 
 /// A name with its place in the joined line.
 struct Token {
@@ -69,7 +69,7 @@ pub(super) fn names(conf: &KongConf) -> Result<Vec<String>, ConfError> {
 }
 
 /// The names that must be listed after the edit.
-pub(super) fn expected(conf: &KongConf, change: &Change) -> Result<BTreeSet<String>, ConfError> {
+pub(super) fn expected(conf: &KongConf, change: &ConfChange) -> Result<BTreeSet<String>, ConfError> {
     if change.add.is_empty() && change.remove.is_empty() {
         return Ok(names(conf).unwrap_or_default().into_iter().collect());
     }
@@ -80,7 +80,7 @@ pub(super) fn expected(conf: &KongConf, change: &Change) -> Result<BTreeSet<Stri
 }
 
 /// Removes names from every key that lists plugins, and adds names to the one that is not deprecated.
-pub(super) fn edit(conf: &KongConf, change: &Change) -> Result<KongConf, ConfError> {
+pub(super) fn edit(conf: &KongConf, change: &ConfChange) -> Result<KongConf, ConfError> {
     let listed: BTreeSet<String> = names(conf).unwrap_or_default().into_iter().collect();
     let add: BTreeSet<&str> =
         change.add.iter().map(String::as_str).filter(|name| !listed.contains(*name)).collect();

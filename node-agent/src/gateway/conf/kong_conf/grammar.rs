@@ -122,7 +122,7 @@ pub(super) struct Entry {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Parsed {
+pub(super) struct ParsedConf {
     pub entries: Vec<Entry>,
     /// Names of sections: they replace a key of the same name.
     pub sections: Vec<String>,
@@ -130,9 +130,9 @@ pub(super) struct Parsed {
     pub insert_before: Option<usize>,
 }
 
-pub(super) fn parse(text: &[u8], comments: Comments) -> Result<Parsed, ConfError> {
+pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, ConfError> {
     let (lines, dangling) = lines(text);
-    let mut parsed = Parsed { entries: Vec::new(), sections: Vec::new(), insert_before: None };
+    let mut parsed = ParsedConf { entries: Vec::new(), sections: Vec::new(), insert_before: None };
     for line in lines {
         let joined = line.joined(text);
         if joined.starts_with(b"[") {

@@ -9,7 +9,7 @@ const WORDS: [&str; 9] =
 
 /// A setting that Kong ignores.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ignored {
+pub struct IgnoredSetting {
     /// Numbers of its lines, from 1.
     pub lines: Vec<usize>,
     /// The key in Kong's spelling.
@@ -19,7 +19,7 @@ pub struct Ignored {
     pub why: &'static str,
 }
 
-impl Ignored {
+impl IgnoredSetting {
     /// The number of its first line.
     pub fn number(&self) -> usize {
         self.lines.first().copied().unwrap_or_default()
@@ -42,7 +42,7 @@ impl Ignored {
 
 impl KongConf {
     /// Settings at the top level without a `=` behind the key, or with a key in another spelling.
-    pub fn ignored(&self) -> Vec<Ignored> {
+    pub fn ignored(&self) -> Vec<IgnoredSetting> {
         let (lines, _) = grammar::lines(&self.text);
         let text = |line: &grammar::Line| String::from_utf8_lossy(&line.joined(&self.text)).into_owned();
         let lines: Vec<_> = lines.iter().map(|line| (line.numbers.clone(), text(line))).collect();
@@ -71,7 +71,7 @@ impl KongConf {
 }
 
 /// The setting that `line` is meant to be, if Kong ignores it.
-fn meant(line: &str) -> Option<Ignored> {
+fn meant(line: &str) -> Option<IgnoredSetting> {
     let visible = line.trim_start_matches(|c: char| !c.is_ascii() && !c.is_alphanumeric());
     let bare = visible.strip_prefix("export ").unwrap_or(visible).trim_start();
     let end = bare.find(|c: char| !(c.is_ascii_alphanumeric() || "_-".contains(c))).unwrap_or(bare.len());
@@ -109,7 +109,7 @@ fn meant(line: &str) -> Option<Ignored> {
     };
     let end = grammar::comment_start(value.as_bytes(), Comments::Unescaped).unwrap_or(value.len());
     let value = value[..end].trim().to_owned();
-    Some(Ignored { lines: Vec::new(), key: key.to_owned(), value, why })
+    Some(IgnoredSetting { lines: Vec::new(), key: key.to_owned(), value, why })
 }
 
 /// Whether a key of several words continues here: Kong reads `lua package path = x` as `lua_package_path = x`.

@@ -14,11 +14,11 @@ const TEMPLATES: [&str; 2] = ["/?.lua", "/?/init.lua"];
 
 /// Recognizes kctl's own entries: directories directly below `<lua_dir>/gen`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OurPath {
+pub struct ManagedLuaPath {
     root: PathBuf,
 }
 
-impl OurPath {
+impl ManagedLuaPath {
     pub fn new(lua_dir: &Path) -> Self {
         Self { root: lua_dir.join("gen") }
     }
@@ -63,7 +63,11 @@ impl OurPath {
     }
 }
 
-pub(super) fn edit(conf: &KongConf, generation: Option<&Path>, ours: &OurPath) -> Result<Vec<u8>, ConfError> {
+pub(super) fn edit(
+    conf: &KongConf,
+    generation: Option<&Path>,
+    ours: &ManagedLuaPath,
+) -> Result<Vec<u8>, ConfError> {
     let new = generation.map(|directory| ours.entries(directory)).transpose()?.unwrap_or_default();
     let new = grammar::escape(new.as_bytes());
     let Some(entry) = conf.entry(KEY) else {
@@ -105,7 +109,7 @@ pub(super) fn edit(conf: &KongConf, generation: Option<&Path>, ours: &OurPath) -
 
 /// Ranges of our entries in the joined line, each with the semicolon after it (before it, for one at the very end).
 /// Adjacent ranges are merged.
-fn our_ranges(raw: &[u8], offset: usize, ours: &OurPath) -> Vec<Range<usize>> {
+fn our_ranges(raw: &[u8], offset: usize, ours: &ManagedLuaPath) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
     let mut start = 0;
     loop {

@@ -18,7 +18,7 @@ pub struct Setting {
 
 /// A key with several lines, at least two.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Repeated {
+pub struct DuplicateKey {
     pub key: String,
     /// In the order of the file. Only the last one counts.
     pub settings: Vec<Setting>,
@@ -27,14 +27,14 @@ pub struct Repeated {
 impl KongConf {
     /// Keys with several lines at the top level. Leaves out kctl's own lines for nginx, because they repeat the user's
     /// line above them.
-    pub fn repeated(&self) -> Vec<Repeated> {
-        let mut found: Vec<Repeated> = Vec::new();
+    pub fn repeated(&self) -> Vec<DuplicateKey> {
+        let mut found: Vec<DuplicateKey> = Vec::new();
         let mut places: BTreeMap<&str, usize> = BTreeMap::new();
         for entry in self.parsed.entries.iter().filter(|entry| !nginx::is_own(self, entry)) {
             let value = String::from_utf8_lossy(&entry.value).into_owned();
             let setting = Setting { lines: entry.line.numbers.clone(), value };
             let place = *places.entry(&entry.key).or_insert_with(|| {
-                found.push(Repeated { key: entry.key.clone(), settings: Vec::new() });
+                found.push(DuplicateKey { key: entry.key.clone(), settings: Vec::new() });
                 found.len() - 1
             });
             found[place].settings.push(setting);
@@ -44,7 +44,7 @@ impl KongConf {
     }
 }
 
-impl Repeated {
+impl DuplicateKey {
     /// Numbers of the lines, such as `3, 7`.
     pub fn numbers(&self) -> String {
         self.settings.iter().map(|s| s.lines.start.to_string()).collect::<Vec<_>>().join(", ")

@@ -4,23 +4,23 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::MARK;
-use super::lines::{Item, Place};
+use super::lines::{Item, ListNotation};
 
 /// The text with `add` added to the list and `remove` removed from it.
-pub fn edit(text: &str, key: &str, place: &Place, add: &[&str], remove: &BTreeSet<String>) -> String {
+pub fn edit(text: &str, key: &str, place: &ListNotation, add: &[&str], remove: &BTreeSet<String>) -> String {
     let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };
     match place {
-        Place::Absent { .. } | Place::Empty { .. } if add.is_empty() => text.to_owned(),
-        Place::Absent { at } => {
+        ListNotation::Absent { .. } | ListNotation::Empty { .. } if add.is_empty() => text.to_owned(),
+        ListNotation::Absent { at } => {
             let mut lines = vec![format!("{key}: {MARK}")];
             lines.extend(add.iter().map(|name| format!("  - {}", quoted(name))));
             inserted(text, *at, &lines, newline)
         }
-        Place::Empty { line_end } => {
+        ListNotation::Empty { line_end } => {
             let lines: Vec<String> = add.iter().map(|name| format!("  - {} {MARK}", quoted(name))).collect();
             inserted(text, *line_end, &lines, newline)
         }
-        Place::Block { key_line, items, indent, marked } => {
+        ListNotation::Block { key_line, items, indent, marked } => {
             let kept: Vec<&Item> = items.iter().filter(|item| !remove.contains(&item.name)).collect();
             if kept.is_empty() && add.is_empty() {
                 return emptied(text, key, key_line, items, *marked);
@@ -38,7 +38,7 @@ pub fn edit(text: &str, key: &str, place: &Place, add: &[&str], remove: &BTreeSe
                 items.iter().filter(|item| remove.contains(&item.name)).map(|item| item.line.clone()),
             )
         }
-        Place::Flow { inside, items } => flow(text, inside, items, add, remove),
+        ListNotation::Flow { inside, items } => flow(text, inside, items, add, remove),
     }
 }
 

@@ -16,7 +16,7 @@ pub struct Item {
 
 /// The notation of the list under the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum ListNotation {
     /// The key is missing and can be inserted at `at`.
     Absent { at: usize },
     /// `key:` and nothing after it. `line_end` is after its line break.
@@ -27,7 +27,7 @@ pub enum Place {
     Flow { inside: Range<usize>, items: Vec<Item> },
 }
 
-impl Place {
+impl ListNotation {
     pub fn names(&self) -> Vec<&str> {
         match self {
             Self::Absent { .. } | Self::Empty { .. } => Vec::new(),
@@ -141,8 +141,8 @@ pub fn check(text: &str) -> Result<(), ConfError> {
 /// Finds `key` at the top level.
 ///
 /// # Errors
-/// `CONF_YAML_UNSAFE` for a list in another form than those of [`Place`].
-pub fn find(text: &str, key: &str) -> Result<Place, ConfError> {
+/// `CONF_YAML_UNSAFE` for a list in another form than those of [`ListNotation`].
+pub fn find(text: &str, key: &str) -> Result<ListNotation, ConfError> {
     let lines = lines(text);
     let is_key = |line: &&Line<'_>| {
         line.structure
@@ -153,7 +153,7 @@ pub fn find(text: &str, key: &str) -> Result<Place, ConfError> {
     };
     let mut matching = lines.iter().enumerate().filter(|(_, line)| is_key(line));
     let Some((index, line)) = matching.next() else {
-        return Ok(Place::Absent { at: absent(text, &lines, key) });
+        return Ok(ListNotation::Absent { at: absent(text, &lines, key) });
     };
     if matching.next().is_some() {
         return Err(unsafe_yaml(&format!("`{key}` occurs twice")));
@@ -170,7 +170,7 @@ pub fn find(text: &str, key: &str) -> Result<Place, ConfError> {
     block(&lines, index)
 }
 
-fn block(lines: &[Line<'_>], key: usize) -> Result<Place, ConfError> {
+fn block(lines: &[Line<'_>], key: usize) -> Result<ListNotation, ConfError> {
     let key_line = lines[key].at.clone();
     let marked = lines[key].text.trim_end().ends_with(MARK);
     let mut items: Vec<Item> = Vec::new();
@@ -198,12 +198,12 @@ fn block(lines: &[Line<'_>], key: usize) -> Result<Place, ConfError> {
         items.push(Item { name, at: from..from + text.len(), line: line.at.clone() });
     }
     Ok(match indent {
-        None => Place::Empty { line_end: key_line.end },
-        Some(indent) => Place::Block { key_line, items, indent: indent.to_owned(), marked },
+        None => ListNotation::Empty { line_end: key_line.end },
+        Some(indent) => ListNotation::Block { key_line, items, indent: indent.to_owned(), marked },
     })
 }
 
-fn flow(text: &str, open: usize) -> Result<Place, ConfError> {
+fn flow(text: &str, open: usize) -> Result<ListNotation, ConfError> {
     let line_end = text[open..].find('\n').map_or(text.len(), |i| open + i);
     let bare = without_comment(&text[open..line_end]).trim_end();
     let not_one_line = || unsafe_yaml("a list in brackets spans several lines");
@@ -221,7 +221,7 @@ fn flow(text: &str, open: usize) -> Result<Place, ConfError> {
         }
         start += part.len() + 1;
     }
-    Ok(Place::Flow { inside, items })
+    Ok(ListNotation::Flow { inside, items })
 }
 
 /// A name, with or without quotes; `None` for anything else.

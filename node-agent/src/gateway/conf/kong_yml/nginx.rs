@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kctl_shared::codes::Code;
 
-use super::{ConfError, OurPath};
+use super::{ConfError, ManagedLuaPath};
 
 const DIRECTIVE: &str = "lua_package_path";
 
@@ -53,7 +53,7 @@ pub fn without_lua_path(nginx: &str) -> String {
 ///
 /// # Errors
 /// `LUA_PATH_NOT_FOUND`, `LUA_DIR_UNUSABLE`.
-pub fn edit(text: &str, generation: Option<&Path>, ours: &OurPath) -> Result<String, ConfError> {
+pub fn edit(text: &str, generation: Option<&Path>, ours: &ManagedLuaPath) -> Result<String, ConfError> {
     let places = values(text);
     let [place] = places.as_slice() else {
         if generation.is_none()

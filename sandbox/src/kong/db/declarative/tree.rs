@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
 use super::entry::{Entry, Path, Reference};
-use super::{Complete, Failure};
+use super::{CompleteEntityFn, EntityError};
 use crate::kong::db::{KINDS, name_field};
 
 /// The entities in the order of the file.
@@ -66,7 +66,7 @@ impl Tree {
     pub fn complete(
         &mut self,
         others_failed: bool,
-        complete: &mut Complete<'_>,
+        complete: &mut CompleteEntityFn<'_>,
     ) -> Result<Map<String, Value>, String> {
         let mut errors = Value::Object(Map::new());
         self.validate(Entry::alone, &mut errors, complete)?;
@@ -97,15 +97,15 @@ impl Tree {
         &mut self,
         form: fn(&Entry) -> Value,
         errors: &mut Value,
-        complete: &mut Complete<'_>,
+        complete: &mut CompleteEntityFn<'_>,
     ) -> Result<(), String> {
         for entry in &mut self.entries {
             match complete(entry.kind, &form(entry)) {
                 Ok(entity) => entry.accept(entity),
-                Err(Failure::Fields(found)) => set(errors, &entry.path, found),
+                Err(EntityError::Fields(found)) => set(errors, &entry.path, found),
                 // In a nested entity, Kong loses the error and the entity.
-                Err(Failure::Thrown(_)) if entry.parent.is_some() => entry.is_lost = true,
-                Err(Failure::Thrown(error)) => return Err(error),
+                Err(EntityError::Thrown(_)) if entry.parent.is_some() => entry.is_lost = true,
+                Err(EntityError::Thrown(error)) => return Err(error),
             }
         }
         Ok(())

@@ -6,7 +6,7 @@ use mlua::{Lua, Result, Table};
 use serde_json::{Value, json};
 
 use crate::kong::db::migrations::State;
-use crate::kong::db::{Data, Failure, ParseError, UNREACHABLE, parse_declarative};
+use crate::kong::db::{Data, EntityError, ParseError, UNREACHABLE, parse_declarative};
 use crate::kong::log;
 use crate::kong::lua::{Host, Phase, Refusal, complete, json};
 
@@ -132,8 +132,8 @@ fn load_declarative(lua: &Lua, host: &Host) -> std::result::Result<Option<Data>,
 pub fn parse_with(lua: &Lua, text: &str) -> std::result::Result<Data, Box<ParseError>> {
     let mut validate = |kind: &str, value: &Value| {
         complete(lua, kind, value, false).map_err(|refusal| match refusal {
-            Refusal::Fields(errors) | Refusal::Unresolved(errors) => Failure::Fields(errors),
-            Refusal::Thrown(error) => Failure::Thrown(error),
+            Refusal::Fields(errors) | Refusal::Unresolved(errors) => EntityError::Fields(errors),
+            Refusal::Thrown(error) => EntityError::Thrown(error),
         })
     };
     parse_declarative(text, &mut validate)

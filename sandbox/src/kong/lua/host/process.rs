@@ -10,7 +10,7 @@ use mlua::{Function, Lua, Result, Table, Value as LuaValue, Variadic};
 use super::now;
 use crate::kong::directives;
 use crate::kong::log;
-use crate::kong::lua::{Host, Paused, Phase, drive};
+use crate::kong::lua::{CoroutineStop, Host, Phase, drive};
 
 /// Clock, log, timers, identity.
 pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
@@ -134,7 +134,7 @@ fn start_timer(lua: Lua, delay: Duration, repeat: bool, callback: Function) {
         loop {
             tokio::time::sleep(delay).await;
             let Ok(thread) = lua.create_thread(callback.clone()) else { return };
-            if let Paused::Failed(error) = drive(&thread, false).await {
+            if let CoroutineStop::Failed(error) = drive(&thread, false).await {
                 log::write("error", &format!("*7 {}, context: ngx.timer", timer_error(&error)));
             }
             if !repeat {

@@ -16,13 +16,13 @@ const FUNCTIONS: &str =
 
 /// Why an expression has no value. Neither text contains a value from the environment.
 #[derive(Debug, PartialEq)]
-pub(super) struct Failed {
+pub(super) struct ExpressionError {
     pub message: String,
     pub hint: String,
 }
 
-fn failed(message: impl Into<String>, hint: impl Into<String>) -> Failed {
-    Failed { message: message.into(), hint: hint.into() }
+fn failed(message: impl Into<String>, hint: impl Into<String>) -> ExpressionError {
+    ExpressionError { message: message.into(), hint: hint.into() }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -37,7 +37,7 @@ enum Word {
 }
 
 /// Evaluates the expression at the beginning of `text`. The length includes the closing `}}`.
-pub(super) fn evaluate(text: &str, env: &Env) -> Result<(String, usize), Failed> {
+pub(super) fn evaluate(text: &str, env: &Env) -> Result<(String, usize), ExpressionError> {
     let (words, length) = words(text)?;
     let mut expression = Expression { words: words.into_iter(), env };
     let value = expression.pipeline(&Word::End)?;
@@ -50,7 +50,7 @@ pub(super) fn evaluate(text: &str, env: &Env) -> Result<(String, usize), Failed>
 }
 
 /// Splits an expression into words, up to and including its `}}`.
-fn words(text: &str) -> Result<(Vec<Word>, usize), Failed> {
+fn words(text: &str) -> Result<(Vec<Word>, usize), ExpressionError> {
     let unclosed = || failed("an expression has no closing }}", "close the expression in the same line");
     let mut words = Vec::new();
     let mut rest = text.strip_prefix("- ").unwrap_or(text);
@@ -113,7 +113,7 @@ struct Expression<'a> {
 impl Expression<'_> {
     /// Evaluates commands that are joined by `|`; each passes its value on as the last argument of the next.
     /// The recursion is at most [`MAX_WORDS`] deep.
-    fn pipeline(&mut self, end: &Word) -> Result<Word, Failed> {
+    fn pipeline(&mut self, end: &Word) -> Result<Word, ExpressionError> {
         let mut piped = None;
         loop {
             let mut command = Vec::new();
@@ -137,7 +137,7 @@ impl Expression<'_> {
         }
     }
 
-    fn call(&self, mut words: Vec<Word>) -> Result<Word, Failed> {
+    fn call(&self, mut words: Vec<Word>) -> Result<Word, ExpressionError> {
         if words.is_empty() {
             return Err(failed("an expression is empty", FUNCTIONS));
         }
@@ -149,7 +149,7 @@ impl Expression<'_> {
         }
     }
 
-    fn function(&self, name: &str, arguments: &[Word]) -> Result<Word, Failed> {
+    fn function(&self, name: &str, arguments: &[Word]) -> Result<Word, ExpressionError> {
         let not = |what: &str| {
             Err(failed(
                 format!("the value that {name} gets is not {what}"),
@@ -187,7 +187,7 @@ impl Expression<'_> {
         }
     }
 
-    fn variable(&self, name: &str) -> Result<String, Failed> {
+    fn variable(&self, name: &str) -> Result<String, ExpressionError> {
         if !name.starts_with(PREFIX) {
             let message = format!("the environment variable {name} does not begin with {PREFIX}");
             return Err(failed(message, format!("rename it to {PREFIX}{name}")));

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 
 use crate::deck::budget::Budget;
 use crate::deck::node::{Key, Kind, Node};
-use crate::deck::problem::{At, FILE_INVALID, Problems, Stop, stop};
+use crate::deck::problem::{DeckProblems, FILE_INVALID, FatalError, FileLine, stop};
 
 const MERGE: &str = "<<";
 
 #[derive(Default)]
 pub(super) struct Map {
     entries: Vec<(Key, Node)>,
-    key: Option<(Key, At)>,
+    key: Option<(Key, FileLine)>,
     /// The value of `<<`, and how many keys stand before it.
     merged: Option<(Node, usize)>,
 }
 
 impl Map {
     /// Adds the next key or value.
-    pub fn add(&mut self, mut node: Node, problems: &mut Problems) -> Result<(), Stop> {
+    pub fn add(&mut self, mut node: Node, problems: &mut DeckProblems) -> Result<(), FatalError> {
         let Some((key, at)) = self.key.take() else {
             let plain = matches!(node.kind, Kind::Plain(_));
             return match node.kind {
@@ -49,7 +49,11 @@ impl Map {
     }
 
     /// Checks that no key is there twice, and adds the merged values.
-    pub fn close(mut self, budget: &mut Budget, problems: &mut Problems) -> Result<Vec<(Key, Node)>, Stop> {
+    pub fn close(
+        mut self,
+        budget: &mut Budget,
+        problems: &mut DeckProblems,
+    ) -> Result<Vec<(Key, Node)>, FatalError> {
         let mut known: BTreeMap<&str, (usize, u32)> = BTreeMap::new();
         for (position, (key, node)) in self.entries.iter().enumerate() {
             if let Some((_, line)) = known.get(key.text.as_str()) {

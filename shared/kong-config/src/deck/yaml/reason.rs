@@ -2,9 +2,9 @@
 
 use granit_parser::ErrorKind;
 
-use crate::deck::problem::Stop;
+use crate::deck::problem::FatalError;
 
-pub(crate) fn of(kind: &ErrorKind) -> Stop {
+pub(crate) fn of(kind: &ErrorKind) -> FatalError {
     use ErrorKind as E;
     let (message, hint) = match kind {
         E::TabNotAllowed

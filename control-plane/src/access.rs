@@ -5,21 +5,21 @@
 //! HTTP side for its routes. On a follower, the [`Forwarder`] then passes it to the leader. [`identity`] gets and renews the
 //! certificates of this member.
 
+mod acceptor;
+mod authorizer;
 mod caller;
-mod door;
+mod connection_limits;
 pub mod expiry;
 mod forward;
-mod gate;
-mod guarded;
+mod grpc_auth;
 pub mod identity;
 mod names;
 pub mod table;
-mod visitors;
 
+pub use acceptor::{AcceptedConnection, Acceptor, ConnectionPeer};
+pub use authorizer::{Authorizer, Permit};
 pub use caller::{Caller, Privilege, caller, may_read_artifact, may_touch, may_use, require, speaks_for};
-pub use door::{AcceptedConnection, Acceptor, ConnectionPeer};
+pub use connection_limits::ANONYMOUS;
 pub use forward::{FORWARDED, Forwarder};
-pub use gate::{Authorizer, Permit};
-pub use guarded::AuthorizedService;
+pub use grpc_auth::AuthorizedService;
 pub use names::CertificateNames;
-pub use visitors::ANONYMOUS;

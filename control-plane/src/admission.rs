@@ -57,7 +57,7 @@ struct OperationRequest {
 }
 
 /// Reads the fields that all requests for a change have in common. A macro, because protobuf messages share no type.
-macro_rules! wish {
+macro_rules! operation_request {
     ($kind:expr, $request:ident) => {
         $crate::admission::OperationRequest {
             kind: $kind,
@@ -77,7 +77,8 @@ macro_rules! wish {
         }
     };
 }
-use wish;
+
+use operation_request;
 
 impl OperationRequest {
     fn operation(

@@ -3,19 +3,19 @@
 mod agent;
 mod auth;
 mod batch;
-mod beside;
-mod change_over;
+mod ca_rotation;
 mod cluster;
 mod comparisons;
 mod configs;
 mod entities;
+mod intervention;
 mod maintenance;
 mod membership;
 mod node;
 mod operation;
 mod plugin;
 mod references;
-mod step_in;
+mod related_groups;
 mod tables;
 mod upload;
 
@@ -35,7 +35,6 @@ use crate::access::identity::MemberIdentity;
 use crate::access::{caller, may_touch, may_use};
 use crate::admission::request;
 use crate::artifacts::Artifacts;
-use crate::hub::StatusPublisher;
 use crate::inventory::AgentRequest;
 use crate::membership::levels::Levels;
 use crate::raft::ProposeError;
@@ -43,6 +42,7 @@ use crate::state::command::{Command, Event};
 use crate::state::maintenance::unknown;
 use crate::state::members::MemberAddress;
 use crate::state::{LogStamp, apply};
+use crate::status_publisher::StatusPublisher;
 use crate::vault::Vault;
 use crate::views::ViewSources;
 
@@ -52,7 +52,7 @@ pub use comparisons::Comparisons;
 /// The parts of a member that the services use.
 #[derive(Clone, Debug)]
 pub struct Api {
-    pub hub: StatusPublisher,
+    pub publisher: StatusPublisher,
     pub artifacts: Artifacts,
     pub vault: Vault,
     pub levels: Levels,
@@ -71,17 +71,17 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 impl Api {
     /// The present addresses of this member.
     fn own_address(&self) -> MemberAddress {
-        let is_encrypted = self.hub.consensus.with_state(|s| s.access.required);
+        let is_encrypted = self.publisher.consensus.with_state(|s| s.access.required);
         if is_encrypted { self.address.clone().encrypted() } else { self.address.clone() }
     }
 
     fn fail(&self, fault: &Fault) -> Status {
-        let leader = if fault.code == Code::NOT_LEADER { self.hub.leader_url() } else { None };
+        let leader = if fault.code == Code::NOT_LEADER { self.publisher.leader_url() } else { None };
         fault.to_status(leader.as_deref())
     }
 
     fn not_leader(&self) -> Status {
-        let fault = match self.hub.leader_url() {
+        let fault = match self.publisher.leader_url() {
             Some(url) => {
                 Fault::new(Code::NOT_LEADER, format!("this member is a follower; the leader is at {url}"))
             }
@@ -96,10 +96,10 @@ impl Api {
 
     /// Waits until the local state includes every acknowledged write. Fails on followers.
     async fn as_leader(&self) -> Result<(), Status> {
-        if !self.hub.leads() {
+        if !self.publisher.leads() {
             return Err(self.not_leader());
         }
-        match tokio::time::timeout(READ_TIMEOUT, self.hub.consensus.linearizable()).await {
+        match tokio::time::timeout(READ_TIMEOUT, self.publisher.consensus.linearizable()).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(self.not_leader()),
             Err(_) => Err(self.fail(
@@ -119,31 +119,31 @@ impl Api {
             self.may_propose(command).await?;
         }
 
-        let mut state = self.hub.consensus.with_state(Clone::clone);
+        let mut state = self.publisher.consensus.with_state(Clone::clone);
         let at = LogStamp { index: state.generation + 1, offset: 0, proposed_at: Timestamp::now() };
         for command in commands {
             apply(&mut state, at, command).map_err(|f| self.fail(&f))?;
         }
-        Ok(self.hub.view(|s| read(ViewSources { state: &state, ..s })))
+        Ok(self.publisher.view(|s| read(ViewSources { state: &state, ..s })))
     }
 
     /// Sends a request to an agent for the caller. What an agent knows belongs to its group.
     fn ask_agent(&self, node: &NodeId, ask: AgentRequest) -> Result<(), Fault> {
-        let group = self.hub.consensus.with_state(|s| s.nodes.get(node).map(|node| node.group.clone()));
+        let group = self.publisher.consensus.with_state(|s| s.nodes.get(node).map(|node| node.group.clone()));
         may_use(&group.ok_or_else(|| unknown(node))?)?;
-        self.hub.inventory.ask(node, ask)
+        self.publisher.inventory.ask(node, ask)
     }
 
     /// Checks that the caller may make the change, and that all members understand it.
     async fn may_propose(&self, command: &Command) -> Result<(), Status> {
-        self.hub.consensus.with_state(|s| may_touch(s, command)).map_err(|f| self.fail(&f))?;
+        self.publisher.consensus.with_state(|s| may_touch(s, command)).map_err(|f| self.fail(&f))?;
         // Boxed, because it is rarely needed and every session has room for this future.
         Box::pin(self.levels.require(command.level())).await.map_err(|f| self.fail(&f))
     }
 
     async fn propose(&self, command: Command) -> Result<Vec<Event>, Status> {
         self.may_propose(&command).await?;
-        match self.hub.consensus.propose_by(vec![command], caller().name).await {
+        match self.publisher.consensus.propose_by(vec![command], caller().name).await {
             Ok(mut outcomes) => match outcomes.pop() {
                 Some(Ok(events)) => Ok(events),
                 Some(Err(rejection)) => Err(self.fail(&rejection)),

@@ -89,7 +89,7 @@ pub struct HttpState {
     pub artifact: Arc<FindArtifact>,
     pub step_in: Arc<InterveneFn>,
     /// Absent: requests need no credentials.
-    pub gate: Option<Authorizer>,
+    pub authorizer: Option<Authorizer>,
     /// Seals the cookies of the dashboard. Absent: there are no sessions.
     pub vault: Option<Vault>,
     /// Host names (without port) that requests may use; `None` accepts all. See [`hosts_for`].

@@ -59,8 +59,8 @@ impl Interners {
 }
 
 impl Inner {
-    fn present(&self, ticket: &SessionHandle) -> Option<&SessionEntry> {
-        self.sessions.get(&ticket.node).filter(|session| session.id == ticket.id)
+    fn present(&self, handle: &SessionHandle) -> Option<&SessionEntry> {
+        self.sessions.get(&handle.node).filter(|session| session.id == handle.id)
     }
 }
 
@@ -198,10 +198,10 @@ impl Inventory {
     }
 
     /// Records what the node's agent says about its certificate.
-    pub fn report_certificate(&self, ticket: &SessionHandle, certificate: Option<CertificateReport>) {
+    pub fn report_certificate(&self, handle: &SessionHandle, certificate: Option<CertificateReport>) {
         let mut inner = self.lock();
-        if inner.present(ticket).is_some() {
-            inner.fleet.reports.entry(ticket.node.clone()).or_default().certificate = certificate;
+        if inner.present(handle).is_some() {
+            inner.fleet.reports.entry(handle.node.clone()).or_default().certificate = certificate;
         }
     }
 
@@ -268,20 +268,20 @@ impl Inventory {
         }
     }
 
-    pub fn close(&self, ticket: &SessionHandle) {
+    pub fn close(&self, handle: &SessionHandle) {
         let mut inner = self.lock();
-        if inner.present(ticket).is_some() {
-            inner.sessions.remove(&ticket.node);
+        if inner.present(handle).is_some() {
+            inner.sessions.remove(&handle.node);
         }
     }
 
     /// Handles a heartbeat: the node is alive, and its lease is renewed once the acknowledgement arrives.
-    pub fn heard(&self, ticket: &SessionHandle, now: Timestamp) {
+    pub fn heard(&self, handle: &SessionHandle, now: Timestamp) {
         let mut inner = self.lock();
-        if inner.present(ticket).is_none() {
+        if inner.present(handle).is_none() {
             return;
         }
-        if let Some(report) = inner.fleet.reports.get_mut(&ticket.node) {
+        if let Some(report) = inner.fleet.reports.get_mut(&handle.node) {
             // Show at once that a suspected node is back.
             let missed = now.since(report.last_seen) >= crate::rollout::fleet::SUSPECT_MS;
             report.last_seen = now;
@@ -293,13 +293,13 @@ impl Inventory {
         }
     }
 
-    pub fn ingest(&self, ticket: &SessionHandle, mut status: NodeStatus, now: Timestamp) {
+    pub fn ingest(&self, handle: &SessionHandle, mut status: NodeStatus, now: Timestamp) {
         let mut guard = self.lock();
         let inner = &mut *guard;
         status.plugins = inner.known.plugins.share(status.plugins);
         // A replaced stream may deliver reports that are older than those of its successor.
-        let Some(boot) = inner.present(ticket).map(|session| session.boot) else { return };
-        let report = inner.fleet.reports.entry(ticket.node.clone()).or_default();
+        let Some(boot) = inner.present(handle).map(|session| session.boot) else { return };
+        let report = inner.fleet.reports.entry(handle.node.clone()).or_default();
         (report.boot, report.last_seen) = (boot, now);
         match (&report.status.task, &status.task) {
             (before, Some(task)) => {

@@ -24,16 +24,16 @@ pub mod config;
 mod data_dir;
 pub mod entry;
 pub mod http;
-pub mod hub;
+pub mod http_state;
 pub mod inventory;
 pub mod membership;
 pub mod memory;
-pub mod metrics;
 pub mod orchestrator;
 pub mod plugin_config;
 pub mod ports;
 pub mod raft;
 pub mod server;
+pub mod status_publisher;
 pub mod vault;
 
 pub use kctl_core::{desired, rollout, state, views};

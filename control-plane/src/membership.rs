@@ -1,12 +1,12 @@
 //! Compares the wanted members with the actual ones, and decides the next change.
 //!
-//! This file is pure. [`keeper`] makes the changes on the leader, [`departure`] detects on any member that it was
+//! This file is pure. [`controller`] makes the changes on the leader, [`departure`] detects on any member that it was
 //! removed.
 #![deny(clippy::disallowed_methods)]
 
+pub mod controller;
 pub mod departure;
 pub mod join;
-pub mod keeper;
 pub mod levels;
 
 use std::collections::BTreeMap;

@@ -5,6 +5,7 @@
 mod append;
 mod batch;
 mod disk;
+mod failover;
 mod journal;
 mod log;
 mod machine;
@@ -13,7 +14,6 @@ mod network;
 mod propose;
 mod seed;
 mod service;
-mod succession;
 mod types;
 
 use std::collections::BTreeMap;
@@ -32,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::state::{CONTROL_PLANE, ClusterState};
 pub use disk::{Disk, DiskWrite, Disks, Record, Sled};
+use failover::Failover;
 use log::LogStore;
 pub use machine::AgentUpdates;
 use machine::StateMachine;
@@ -40,7 +41,6 @@ use propose::Proposals;
 pub use propose::ProposeError;
 pub use seed::seed;
 pub use service::RaftRpc;
-use succession::Failover;
 use types::TypeConfig;
 pub use types::{MemberAddress, Outcome};
 

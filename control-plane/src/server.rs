@@ -24,13 +24,13 @@ use crate::api::{AgentApi, Api};
 use crate::artifacts::{Artifacts, MemberKeys};
 use crate::config::Config;
 use crate::http;
-use crate::hub::StatusPublisher;
 use crate::inventory::Inventory;
 use crate::membership::levels::Levels;
 use crate::ports::Ports;
 use crate::raft::{Consensus, ConsensusConfig, Leadership};
+use crate::status_publisher::StatusPublisher;
 use crate::vault::{self, Vault};
-use crate::{data_dir, membership, metrics, orchestrator};
+use crate::{data_dir, http_state, membership, orchestrator};
 
 /// Interval and timeout of HTTP/2 pings, which detect a peer that vanished.
 const KEEPALIVE: Duration = Duration::from_secs(5);
@@ -72,21 +72,21 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         keys: keys.clone(),
     };
     identity.catch_up()?;
-    let gate = Authorizer::new(consensus.clone(), &config);
-    if !gate.is_closed() {
+    let authorizer = Authorizer::new(consensus.clone(), &config);
+    if !authorizer.is_closed() {
         tracing::warn!(
             "connections are not encrypted and need no credentials; to change that: kctl cluster encrypt"
         );
     }
-    let open = gate.clone();
+    let open = authorizer.clone();
     let takes_plain: Arc<dyn Fn() -> bool + Send + Sync> = Arc::new(move || !open.is_closed());
-    let door = |listener, inside| Acceptor::new(listener, keys.clone(), inside, takes_plain.clone());
+    let acceptor = |listener, alpn| Acceptor::new(listener, keys.clone(), alpn, takes_plain.clone());
 
     let inventory = Arc::new(Inventory::default());
     let (report, reported) = watch::channel(Arc::default());
     let (views, viewed) = watch::channel(Arc::default());
     let (holdings, held) = watch::channel(BTreeMap::new());
-    let hub = StatusPublisher {
+    let publisher = StatusPublisher {
         consensus: consensus.clone(),
         inventory: inventory.clone(),
         report: reported,
@@ -95,7 +95,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         keys: keys.clone(),
     };
     let api = Api {
-        hub: hub.clone(),
+        publisher: publisher.clone(),
         artifacts: artifacts.clone(),
         vault: vault.clone(),
         levels,
@@ -119,7 +119,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let (keeper, store, sealer, token) =
         (consensus.clone(), artifacts.clone(), vault.clone(), shutdown.clone());
     tasks.spawn(async move {
-        membership::keeper::run(keeper, store, sealer, holdings, token).await;
+        membership::controller::run(keeper, store, sealer, holdings, token).await;
         Ok(())
     });
     tasks.spawn(membership::departure::watch(consensus.clone(), artifacts.clone(), shutdown.clone()));
@@ -133,7 +133,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         orchestrator::run(consensus, inventory, report, token).await;
         Ok(())
     });
-    let (token, follower) = (shutdown.clone(), hub.clone());
+    let (token, follower) = (shutdown.clone(), publisher.clone());
     tasks.spawn(async move {
         follower.run(views, token).await;
         Ok(())
@@ -144,12 +144,13 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         Ok(())
     });
 
-    let guarded = AuthLayer(gate.clone(), Forwarder { hub: hub.clone(), shutdown: shutdown.clone() });
+    let guarded =
+        AuthLayer(authorizer.clone(), Forwarder { publisher: publisher.clone(), shutdown: shutdown.clone() });
     let peers =
         server().add_service(guarded.of(raft_service)).add_service(guarded.of(artifacts.peer_service()));
-    tasks.spawn(serve(peers, door(raft, Alpn::Grpc), shutdown.clone()));
+    tasks.spawn(serve(peers, acceptor(raft, Alpn::Grpc), shutdown.clone()));
     let (health, health_service) = tonic_health::server::health_reporter();
-    tasks.spawn(report_health(health, hub.consensus.watch_leadership(), shutdown.clone()));
+    tasks.spawn(report_health(health, publisher.consensus.watch_leadership(), shutdown.clone()));
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
@@ -182,11 +183,18 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         .add_service(guarded.of(reflection().build_v1().map_err(unreflected)?))
         // Most tools still use this version.
         .add_service(guarded.of(reflection().build_v1alpha().map_err(unreflected)?));
-    tasks.spawn(serve(public, door(grpc, Alpn::Grpc), shutdown.clone()));
+    tasks.spawn(serve(public, acceptor(grpc, Alpn::Grpc), shutdown.clone()));
 
-    let router =
-        http::router(metrics::http_state(&hub, viewed, &config, artifacts, gate, vault, shutdown.clone()));
-    let serving = http::serve(router, door(web, Alpn::Http), shutdown.clone());
+    let router = http::router(http_state::http_state(
+        &publisher,
+        viewed,
+        &config,
+        artifacts,
+        authorizer,
+        vault,
+        shutdown.clone(),
+    ));
+    let serving = http::serve(router, acceptor(web, Alpn::Http), shutdown.clone());
     tasks.spawn(async move {
         serving.await;
         Ok(())
@@ -202,7 +210,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let _late =
         tokio::time::timeout(Duration::from_secs(3), async { while tasks.join_next().await.is_some() {} })
             .await;
-    hub.consensus.shutdown().await;
+    publisher.consensus.shutdown().await;
     outcome
 }
 
@@ -238,18 +246,18 @@ struct AuthLayer(Authorizer, Forwarder);
 
 impl AuthLayer {
     fn of<S>(&self, service: S) -> AuthorizedService<S> {
-        AuthorizedService { service, gate: self.0.clone(), forwarder: self.1.clone() }
+        AuthorizedService { service, authorizer: self.0.clone(), forwarder: self.1.clone() }
     }
 }
 
 async fn serve(
     router: tonic::transport::server::Router,
-    door: Acceptor,
+    acceptor: Acceptor,
     shutdown: CancellationToken,
 ) -> Result<(), Fault> {
-    let incoming = stream::unfold(door, |mut door| async {
-        let served = door.next().await;
-        Some((Ok::<_, std::io::Error>(served), door))
+    let incoming = stream::unfold(acceptor, |mut acceptor| async {
+        let served = acceptor.next().await;
+        Some((Ok::<_, std::io::Error>(served), acceptor))
     });
     router
         .serve_with_incoming_shutdown(incoming, async move { shutdown.cancelled().await })

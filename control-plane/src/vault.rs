@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::artifacts::Artifacts;
 use crate::artifacts::sealed::{self, id_of, lacks_key, sealed_with};
-use crate::membership::keeper::HoldingsByMember;
+use crate::membership::controller::HoldingsByMember;
 use crate::raft::Consensus;
 use crate::state::sealing::Sealing;
 use crate::state::{ClusterState, Command, SealingKey};

@@ -102,8 +102,8 @@ impl Client {
     }
 
     async fn connect(&self, url: &str) -> Result<Channel, Fault> {
-        let patience = Timeouts { connect: CONNECT, keepalive: KEEPALIVE };
-        self.dialer.connect(url, patience).await.map_err(|fault| {
+        let timeouts = Timeouts { connect: CONNECT, keepalive: KEEPALIVE };
+        self.dialer.connect(url, timeouts).await.map_err(|fault| {
             if fault.code != Code::UNREACHABLE {
                 return fault;
             }

@@ -79,7 +79,7 @@ async fn dispatch(cli: Cli) -> Outcome {
             "use -o json",
         ));
     }
-    let verb = || -> Outcome<CommandContext> {
+    let ctx = || -> Outcome<CommandContext> {
         Ok(CommandContext { client: Client::new(context::resolve(&cli.global)?)?, printer })
     };
     match cli.command {
@@ -87,48 +87,48 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Manual { dir, markdown: false } => manual::run(&dir),
         Command::Manual { dir, markdown: true } => manual::markdown(&dir),
         Command::Conf(command) => conf::run(&printer, &command),
-        Command::Config(command) => config::run(&verb()?, command).await,
-        Command::Diff(args) => config::diff(&verb()?, args).await,
-        Command::Apply(args) => config::apply(&verb()?, args).await,
+        Command::Config(command) => config::run(&ctx()?, command).await,
+        Command::Diff(args) => config::diff(&ctx()?, args).await,
+        Command::Apply(args) => config::apply(&ctx()?, args).await,
         Command::Dev(args) => dev::run(args).await,
         Command::Doctor(args) if args.local => doctor::local(&printer, &args).await,
-        Command::Doctor(args) => doctor::cluster(&verb()?, &args).await,
+        Command::Doctor(args) => doctor::cluster(&ctx()?, &args).await,
         Command::Explain { code } => explain::run(&printer, code.as_deref()),
         Command::Version => version::run(&cli.global, &printer).await,
-        Command::Status { watch } => status::run(&verb()?, watch).await,
-        Command::Operation(command) => operation::run(&verb()?, command).await,
-        Command::Auth(command) => auth::run(&cli.global, verb, command).await,
+        Command::Status { watch } => status::run(&ctx()?, watch).await,
+        Command::Operation(command) => operation::run(&ctx()?, command).await,
+        Command::Auth(command) => auth::run(&cli.global, ctx, command).await,
         Command::Context(command) => contexts::run(&printer, command),
         Command::Node(NodeCommand::Token(JoinTokenCommand::Create(args))) => {
-            auth::join_token(&verb()?, "node", args).await
+            auth::join_token(&ctx()?, "node", args).await
         }
-        Command::Node(NodeCommand::Adopt(args)) => adopt::run(&verb()?, args).await,
-        Command::Node(NodeCommand::Approve(args)) => approve::run(&verb()?, args).await,
+        Command::Node(NodeCommand::Adopt(args)) => adopt::run(&ctx()?, args).await,
+        Command::Node(NodeCommand::Approve(args)) => approve::run(&ctx()?, args).await,
         Command::Node(NodeCommand::Hold(args)) => {
-            maintenance::hold(&verb()?, args, "hold", "held: kctl changes nothing on it").await
+            maintenance::hold(&ctx()?, args, "hold", "held: kctl changes nothing on it").await
         }
-        Command::Node(NodeCommand::Drain(args)) => maintenance::drain(&verb()?, args).await,
+        Command::Node(NodeCommand::Drain(args)) => maintenance::drain(&ctx()?, args).await,
         Command::Node(NodeCommand::Unhold(args)) => {
-            maintenance::hold(&verb()?, args, "unhold", "released: kctl may change it again").await
+            maintenance::hold(&ctx()?, args, "unhold", "released: kctl may change it again").await
         }
-        Command::Node(NodeCommand::Reconcile(args)) => maintenance::reconcile(&verb()?, args).await,
-        Command::Node(NodeCommand::Decommission(args)) => maintenance::decommission(&verb()?, args).await,
-        Command::Group(command) => group::run(&verb()?, command).await,
-        Command::Node(NodeCommand::List) => read::nodes(&verb()?).await,
-        Command::Node(NodeCommand::Get { id }) => read::node(&verb()?, id).await,
+        Command::Node(NodeCommand::Reconcile(args)) => maintenance::reconcile(&ctx()?, args).await,
+        Command::Node(NodeCommand::Decommission(args)) => maintenance::decommission(&ctx()?, args).await,
+        Command::Group(command) => group::run(&ctx()?, command).await,
+        Command::Node(NodeCommand::List) => read::nodes(&ctx()?).await,
+        Command::Node(NodeCommand::Get { id }) => read::node(&ctx()?, id).await,
         Command::Audit(args) => match audit::offline(&printer, &args) {
             Some(done) => done,
-            None => audit::run(&verb()?, args).await,
+            None => audit::run(&ctx()?, args).await,
         },
         Command::Cluster(command) => match cluster::offline(&printer, &command) {
             Some(done) => done,
-            None => cluster::run(&cli.global, &verb()?, command).await,
+            None => cluster::run(&cli.global, &ctx()?, command).await,
         },
         Command::Plugin(command) => match command {
             PluginCommand::New(args) => new::run(&printer, &args),
             PluginCommand::Lint(mut args) => {
                 let _fetched = download::localize(&mut args.source).await?;
-                let client = if args.against_cluster { Some(verb()?.client) } else { None };
+                let client = if args.against_cluster { Some(ctx()?.client) } else { None };
                 lint::run(&printer, client.as_ref(), &args).await
             }
             PluginCommand::Pack(mut args) => {
@@ -140,17 +140,17 @@ async fn dispatch(cli: Cli) -> Outcome {
                 let _fetched = download::localize(&mut args.source).await?;
                 sign::sign(&printer, &args)
             }
-            PluginCommand::Install(args) if args.config.is_empty() => install::run(&verb()?, *args).await,
-            PluginCommand::Install(args) => config::install_and_apply(&verb()?, *args).await,
-            PluginCommand::Remove(args) => remove::run(&verb()?, args.removal, args.step).await,
-            PluginCommand::Disable(args) => remove::run(&verb()?, args, RemoveStep::Disable).await,
-            PluginCommand::Enable(args) => enable::run(&verb()?, args).await,
-            PluginCommand::History(args) => undo::history(&verb()?, args).await,
-            PluginCommand::Undo(args) => undo::undo(&verb()?, *args).await,
-            PluginCommand::Pin { pin, version } => undo::pin(&verb()?, pin, version, false).await,
-            PluginCommand::Unpin(args) => undo::pin(&verb()?, args, None, true).await,
-            PluginCommand::List => read::plugins(&verb()?).await,
-            PluginCommand::Get { name, group } => read::plugin(&verb()?, name, group).await,
+            PluginCommand::Install(args) if args.config.is_empty() => install::run(&ctx()?, *args).await,
+            PluginCommand::Install(args) => config::install_and_apply(&ctx()?, *args).await,
+            PluginCommand::Remove(args) => remove::run(&ctx()?, args.removal, args.step).await,
+            PluginCommand::Disable(args) => remove::run(&ctx()?, args, RemoveStep::Disable).await,
+            PluginCommand::Enable(args) => enable::run(&ctx()?, args).await,
+            PluginCommand::History(args) => undo::history(&ctx()?, args).await,
+            PluginCommand::Undo(args) => undo::undo(&ctx()?, *args).await,
+            PluginCommand::Pin { pin, version } => undo::pin(&ctx()?, pin, version, false).await,
+            PluginCommand::Unpin(args) => undo::pin(&ctx()?, args, None, true).await,
+            PluginCommand::List => read::plugins(&ctx()?).await,
+            PluginCommand::Get { name, group } => read::plugin(&ctx()?, name, group).await,
         },
     }
 }

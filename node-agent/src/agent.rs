@@ -2,7 +2,7 @@
 
 mod drain;
 mod enact;
-mod verified;
+mod proof_cache;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::action::Action;
-use crate::answers::meter::Meter;
+use crate::error_rate::meter::Meter;
 use crate::gateway::Preflight;
 use crate::gateway::{Gateway, KongObservation, WantedPlugins};
 use crate::ledger::Ledger;
@@ -32,7 +32,7 @@ use crate::reconcile::{AgentPolicy, NodeObservation, reconcile};
 use crate::status;
 use crate::traffic::Monitor;
 pub use drain::Balancer;
-use verified::ProofCache;
+use proof_cache::ProofCache;
 
 /// How often to observe Kong while nothing changes, to notice what others do to it.
 const IDLE: Duration = Duration::from_secs(1);
@@ -157,7 +157,7 @@ impl Agent {
             proven: record.proven.clone(),
             next_start: record.next_start.clone(),
             proof_holds,
-            put_back_due: record.put_back_due || kong.stopped_by_us,
+            rollback_due: record.rollback_due || kong.stopped_by_us,
             managed: record.managed.clone(),
             idle_generations: false,
             notices: self.packages.notices(),
@@ -273,7 +273,7 @@ impl Agent {
             Action::RollBack => {
                 let before = self.ledger.record().proven.clone();
                 match self.gateway.roll_back(&before, &|_| {}).await {
-                    Ok(()) => self.ledger.update("ledger.put-back", |r| r.put_back_due = false),
+                    Ok(()) => self.ledger.update("ledger.put-back", |r| r.rollback_due = false),
                     Err(failure) => {
                         tracing::warn!(%failure, "could not restore the previous configuration yet");
                         tokio::time::sleep(IDLE).await;

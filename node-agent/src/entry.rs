@@ -12,19 +12,19 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::{Agent, Balancer};
-use crate::answers::meter::Meter;
+use crate::boot_gate;
 use crate::certificates::Certificates;
-use crate::claim::DirectoryLock;
 use crate::config::Config;
+use crate::directory_lock::DirectoryLock;
 use crate::entities::references::References;
 use crate::entities::{applier, configs};
+use crate::error_rate::meter::Meter;
 use crate::gateway::{Gateway, kong};
 use crate::leader::{CurrentMember, LeaderClient};
 use crate::ledger::Ledger;
 use crate::packages::Packages;
 use crate::session::members::Members;
 use crate::session::{Downloads, Identity, Session};
-use crate::sync;
 
 /// Capacity for specs between the stream and the loop. Only the newest matters.
 const SPECS: usize = 16;
@@ -44,7 +44,7 @@ pub const DAEMON: Daemon = Daemon {
 pub fn main(mut args: Vec<OsString>) -> ExitCode {
     if args.get(1).is_some_and(|verb| verb == "sync") {
         args.remove(1);
-        return sync::main(DAEMON, args);
+        return boot_gate::main(DAEMON, args);
     }
     DAEMON.main(args, |config, shutdown| async move {
         let config = Config::load(&config)?;

@@ -3,14 +3,14 @@
 //! The real adapter is [`kong::KongSnapshot`]. It uses only Kong's command line and Admin API, so it works the same with a real
 //! Kong and with the stand-in.
 
+pub mod adapter_state;
 pub(crate) mod admin_api;
 pub(crate) mod cli;
 pub mod conf;
-pub(crate) mod declared;
-mod declared_file;
+mod declarative_file;
+pub(crate) mod declarative_plugins;
 pub mod dialect;
 pub(crate) mod error_log;
-mod followers;
 mod isolation;
 pub mod kong;
 pub(crate) mod kong_messages;
@@ -18,9 +18,9 @@ pub(crate) mod listen;
 pub mod locate;
 mod log_file;
 pub(crate) mod migrations;
+mod plane_baselines;
 pub(crate) mod preflight;
 pub(crate) mod process;
-pub mod record;
 pub(crate) mod resolve;
 pub(crate) mod scratch;
 pub(crate) mod start_command;
@@ -39,7 +39,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
-use kctl_shared::served::ResponseCounts;
+use kctl_shared::response_counts::ResponseCounts;
 use kctl_shared::spec::{Entity, Failure, KongFacts, LatePlane, ReleaseRef, StepWord};
 pub(crate) use resolve::extras_list;
 pub use uncaught::UncaughtError;

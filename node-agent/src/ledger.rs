@@ -39,7 +39,8 @@ pub struct LedgerState {
     pub attempts: Attempts,
     /// Generation directories up to this number may exist or have existed. The numbers are never reused.
     pub generation: u64,
-    pub put_back_due: bool,
+    #[serde(rename = "put_back_due")]
+    pub rollback_due: bool,
     /// When the agent last changed what Kong loads.
     #[serde(default)]
     pub last_reload: Option<Timestamp>,

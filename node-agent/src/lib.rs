@@ -9,20 +9,21 @@
 //!
 //! Watches carry state (the newest wins), the channel carries specs. [`reconcile`], [`attempts`] and [`action`] are
 //! pure; [`gateway`] is the port to Kong, [`packages`] the one to plugin files. [`entities`] reads and writes Kong's
-//! plugin entities beside the loop. [`doctor`] finds what is wrong with a node, and [`sync`] prepares one before Kong
+//! plugin entities beside the loop. [`doctor`] finds what is wrong with a node, and [`boot_gate`] prepares one before Kong
 //! starts; both work without the loop. [`entry`] wires everything together.
 
 pub mod action;
 pub mod agent;
-pub mod answers;
 pub mod attempts;
+pub mod boot_gate;
 pub mod certificates;
-mod claim;
 pub mod config;
+mod directory_lock;
 pub mod doctor;
 pub mod durable;
 pub mod entities;
 pub mod entry;
+pub mod error_rate;
 pub mod gateway;
 pub mod hooks;
 pub mod leader;
@@ -32,7 +33,6 @@ pub mod packages;
 pub mod reconcile;
 pub mod session;
 pub mod status;
-pub mod sync;
 pub mod traffic;
 
 pub use entry::{DAEMON, main};

@@ -14,7 +14,7 @@
 mod discovered;
 mod disk;
 mod generation;
-mod intact;
+mod integrity;
 mod luarocks;
 mod path_method;
 mod remove;
@@ -33,7 +33,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
-use kctl_shared::simulated::spawn_blocking;
+use kctl_shared::runtime::spawn_blocking;
 use kctl_shared::spec::{Failure, Placement};
 use tempfile::TempDir;
 
@@ -50,7 +50,7 @@ pub struct Packages {
     luarocks: Luarocks,
     /// Notices about plugins whose files could not all be deleted. They stay until the plugin is placed again.
     notices: Arc<Mutex<BTreeMap<PluginName, Failure>>>,
-    seen: Arc<Mutex<intact::IntegrityCache>>,
+    seen: Arc<Mutex<integrity::IntegrityCache>>,
     found: Arc<Mutex<discovered::DiscoveryCache>>,
 }
 

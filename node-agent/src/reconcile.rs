@@ -35,7 +35,7 @@ pub struct NodeObservation {
     /// Whether the running Kong still matches `proven`.
     pub proof_holds: bool,
     /// A reload could not be proven, and the former configuration is not restored yet.
-    pub put_back_due: bool,
+    pub rollback_due: bool,
     /// Plugins that this agent has ever listed. It leaves all other names in the directive alone.
     pub managed: BTreeSet<PluginName>,
     /// Whether there are generation directories that neither kong.conf, nor the prepared configuration, nor a proof
@@ -81,7 +81,7 @@ pub fn reconcile(
     attempts: &Attempts,
     now: Timestamp,
 ) -> Vec<Action> {
-    if observed.put_back_due {
+    if observed.rollback_due {
         // The files are restored, but Kong may need a fix before it can start and end the rollback.
         let helps = |a: &Action| {
             matches!(a, Action::Fetch { .. } | Action::Preflight { .. } | Action::Arrange { .. })

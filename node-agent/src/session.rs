@@ -16,7 +16,7 @@ use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::control_message::Body as Down;
 use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up};
 use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
-use kctl_shared::simulated::spawn_blocking;
+use kctl_shared::runtime::spawn_blocking;
 use kctl_shared::spec::{FoundPlugin, NodeSpec, NodeStatus};
 use rand::RngExt as _;
 use tokio::sync::{mpsc, watch};

@@ -37,7 +37,7 @@ pub fn compose(
     status.conditions.extend(observed.kong.limits.iter().cloned());
     status.conditions.extend(drift(observed));
     status.found.clone_from(&observed.found);
-    if observed.put_back_due {
+    if observed.rollback_due {
         status
             .conditions
             .push(Failure::new(Code::PUT_BACK_DUE, "the agent is restoring the previous configuration"));
@@ -127,7 +127,7 @@ fn plugin_status(
     let running = kong.facts.state == KongState::Running;
     // Treat a listed plugin as loaded: the next reload loads it, and one may be in progress.
     let coming =
-        wanted.enabled.is_none() && (observed.put_back_due || !reconcile::is_gone(plugin, wanted, observed));
+        wanted.enabled.is_none() && (observed.rollback_due || !reconcile::is_gone(plugin, wanted, observed));
     let seen = coming || kong.loaded.as_ref().is_some_and(|l| l.contains_key(plugin.as_str()));
     // The last proven configuration counts as loaded until Kong itself reports something else.
     let proven = observed.proven.listed.get(plugin).filter(|_| !running || seen || kong.loaded.is_none());

@@ -231,7 +231,7 @@ impl Node {
                 assert!(wanted.listed.get(plugin).is_none_or(is_stored), "lists {plugin} without its files");
             }
             Action::Confirm => assert!(running && self.seen.proof_holds, "confirms without a proof"),
-            Action::RollBack => assert!(self.seen.put_back_due),
+            Action::RollBack => assert!(self.seen.rollback_due),
             Action::Drain { .. } => assert_ne!(self.seen.traffic, DrainState::Out, "drains twice"),
             Action::Undrain => {
                 assert_ne!(self.seen.traffic, DrainState::In, "undrains a node that already takes traffic");
@@ -255,7 +255,7 @@ impl Node {
             "reloads a Kong that is in its load balancer"
         );
         assert!(
-            !self.seen.put_back_due
+            !self.seen.rollback_due
                 || *action == Action::RollBack
                 || (!running && !matches!(action, Action::Delete { .. })),
             "continues before the rollback is done"
@@ -321,7 +321,7 @@ impl Node {
                     2 => {
                         self.list(&wanted, true);
                         self.seen.proof_holds = false;
-                        self.seen.put_back_due = true;
+                        self.seen.rollback_due = true;
                         self.attempts.give_up(&plugins, &trouble());
                     }
                     _ => {
@@ -335,7 +335,7 @@ impl Node {
                 self.list(&wanted, false);
                 self.seen.next_start.arranged(&plugin, grant, &wanted, &mut self.attempts);
                 self.seen.managed.insert(plugin);
-                (self.seen.proven, self.seen.proof_holds, self.seen.put_back_due) = (wanted, false, false);
+                (self.seen.proven, self.seen.proof_holds, self.seen.rollback_due) = (wanted, false, false);
             }
             Action::Confirm => self.seen.next_start.confirm(),
             Action::RollBack if !luck => {}
@@ -346,7 +346,7 @@ impl Node {
                 before.unlisted = ours.collect();
                 self.list(&before, true);
                 self.seen.proof_holds = true;
-                self.seen.put_back_due = false;
+                self.seen.rollback_due = false;
             }
             Action::Delete { plugin, placement } => {
                 self.seen.stored.get_mut(&plugin).unwrap().remove(&placement);

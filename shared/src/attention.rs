@@ -1,15 +1,15 @@
 //! Lists the problems of a cluster, worst first. `kctl status`, `kctl doctor` and the dashboard all show this list.
 
-mod cure;
 mod find;
+mod remedy;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codes::Code;
 use crate::proto::v1::{AttentionView, NodeView, StatusView};
 
-pub use cure::group_flag;
 pub use find::{found, members};
+pub use remedy::group_flag;
 
 /// One problem, of a node or of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct AttentionItem {
     /// One sentence, the same for every node with this problem.
     pub message: String,
     pub details: Vec<String>,
-    pub cure: Remedy,
+    pub remedy: Remedy,
 }
 
 /// How to fix a problem.
@@ -60,7 +60,7 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
     let mut groups: Vec<(&AttentionItem, Vec<&str>)> = Vec::new();
     let mut places = BTreeMap::new();
     for trouble in all.iter().filter(|t| !follows(t)) {
-        let same = (&trouble.code, &trouble.subject, &trouble.message, &trouble.cure);
+        let same = (&trouble.code, &trouble.subject, &trouble.message, &trouble.remedy);
         let place = *places.entry(same).or_insert_with(|| {
             groups.push((trouble, Vec::new()));
             groups.len() - 1
@@ -74,7 +74,7 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
         code: trouble.code.to_string(),
         subject: trouble.subject.clone().unwrap_or_default(),
         message: trouble.message.clone(),
-        fix: trouble.cure.on(nodes.iter().copied()),
+        fix: trouble.remedy.on(nodes.iter().copied()),
         nodes: nodes.into_iter().map(str::to_owned).collect(),
     };
     groups.into_iter().map(view).collect()

@@ -12,7 +12,7 @@ use crate::name::{NodeId, PluginName};
 use crate::nginx::NginxSetting;
 use crate::operation_id::OperationId;
 use crate::proto::agent as pb;
-use crate::served::{ReloadCounts, ResponseCounts};
+use crate::response_counts::{ReloadCounts, ResponseCounts};
 use crate::spec::{
     Entity, EntityReport, EntityTask, Failure, FoundPlugin, Grant, HoldSpec, KongFacts, KongRole, KongState,
     LatePlane, LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus, ReleaseRef, SignaturePolicy,

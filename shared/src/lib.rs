@@ -2,21 +2,20 @@
 //!
 //! - [`name`], [`digest`], [`version`], [`signature`], [`operation_id`]: what identifies a plugin, a release and an operation.
 //! - [`spec`]: the desired state of a node ([`spec::NodeSpec`]) and the state that its agent last proved
-//!   ([`spec::NodeStatus`]). Their parts are in [`method`], [`nginx`], [`configs`], [`probe`], [`served`] and [`traffic`].
+//!   ([`spec::NodeStatus`]). Their parts are in [`method`], [`nginx`], [`configs`], [`probe`], [`response_counts`] and [`traffic`].
 //! - [`proto`], [`codec`]: the generated messages. The `kctl.v1` views double as the JSON that users see.
-//! - [`convert`], [`bodies`]: the agent protocol, from domain to protobuf and back.
+//! - [`convert`], [`saved_entities`]: the agent protocol, from domain to protobuf and back.
 //! - [`fault`], [`codes`]: errors, and the catalogue of their stable codes.
 //! - [`attention`], [`node_state`], [`word`]: problems of a cluster with their fixes, and how a state is shown.
 //! - [`open_enum`]: enums that keep the unknown words of newer peers.
 //! - [`audit`]: records of changes, chained by hashes.
 //! - [`certificate`]: whom a certificate identifies, and until when.
 //! - [`level`]: what each build of kctl understands.
-//! - [`time`], [`simulated`]: timestamps, and the port to the clock and to threads.
+//! - [`time`], [`runtime`]: timestamps, and the port to the clock and to threads.
 //! - [`mutant`]: bugs that tests plant.
 
 pub mod attention;
 pub mod audit;
-pub mod bodies;
 pub mod certificate;
 pub mod codec;
 pub mod codes;
@@ -34,9 +33,10 @@ pub mod open_enum;
 pub mod operation_id;
 pub mod probe;
 pub mod proto;
-pub mod served;
+pub mod response_counts;
+pub mod runtime;
+pub mod saved_entities;
 pub mod signature;
-pub mod simulated;
 pub mod spec;
 pub mod time;
 pub mod traffic;

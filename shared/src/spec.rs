@@ -23,7 +23,7 @@ use crate::name::{NodeId, PluginName};
 use crate::nginx::NginxSetting;
 use crate::operation_id::OperationId;
 use crate::probe::Probe;
-use crate::served::ReloadCounts;
+use crate::response_counts::ReloadCounts;
 use crate::traffic::TrafficReport;
 pub use kong_role::KongRole;
 pub use step_word::StepWord;

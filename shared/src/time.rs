@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::simulated;
+use crate::runtime;
 
 /// Milliseconds since the Unix epoch, UTC. A plain number, so that replay is exact.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -14,7 +14,7 @@ pub struct Timestamp(pub u64);
 impl Timestamp {
     /// The wall clock, or that of a simulation. For shells only: pure modules get time as an argument.
     pub fn now() -> Self {
-        if let Some(now) = simulated::now() {
+        if let Some(now) = runtime::now() {
             return now;
         }
         let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);

@@ -1,7 +1,7 @@
 //! Benchmarks: what kctl costs on top of Kong's own commands. docs/benchmarks.md explains the figures.
 
 pub mod agent;
-mod bare;
+mod baseline;
 pub mod commands;
 pub mod configs;
 pub mod fanout;

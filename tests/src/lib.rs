@@ -13,13 +13,13 @@ pub mod hosts;
 pub mod members;
 pub mod net;
 pub mod newcomer;
+pub mod node_invariants;
 pub mod plugins;
 pub mod relay;
 pub mod shapes;
 mod skip;
-pub mod small;
+pub mod small_filesystem;
 pub mod wait;
-pub mod watched;
 pub mod web;
 
 pub use cluster::Cluster;

@@ -43,7 +43,7 @@ pub fn with_code(root: &Path, name: &str, version: &str, code: &str) -> PathBuf 
 }
 
 /// The files of a plugin that [`write`] wrote below `base`, as they must be on a node.
-pub fn files(base: &Path, name: &str) -> crate::watched::Files {
+pub fn files(base: &Path, name: &str) -> crate::node_invariants::Files {
     let dir = base.join("kong/plugins").join(name);
     let file = |f: &str| (f.to_owned(), std::fs::read_to_string(dir.join(f)).unwrap());
     ["handler.lua", "schema.lua"].map(file).into()

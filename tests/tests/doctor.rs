@@ -45,7 +45,7 @@ fn a_healthy_node_has_no_findings_and_is_not_changed() {
 }
 
 #[test]
-fn a_plugin_in_use_is_put_back_into_the_list() {
+fn a_plugin_in_use_is_listed_again() {
     let node = with_plugins("plugins = bundled,foo", &["foo"]);
     node.start();
     use_it(&node, "foo");
@@ -349,7 +349,7 @@ fn an_unreachable_database_is_reported() {
 }
 
 #[test]
-fn a_plugin_with_an_entity_in_the_database_is_put_back_into_the_list() {
+fn a_plugin_with_an_entity_in_the_database_is_listed_again() {
     let Some((node, _database)) = Node::on_database() else { return };
     let text = format!(
         "{}lua_package_path = {}/?.lua;;\nplugins = bundled,foo\n",

@@ -4,7 +4,7 @@
 
 use kctl_tests::cluster::{Cluster, get, request, signal};
 use kctl_tests::plugins::{self, BROKEN};
-use kctl_tests::small::SmallFilesystem;
+use kctl_tests::small_filesystem::SmallFilesystem;
 use kctl_tests::until;
 use serde_json::json;
 

@@ -12,8 +12,8 @@ use std::time::Duration;
 use kctl_tests::Cluster;
 use kctl_tests::cluster::signal;
 use kctl_tests::dice::{Dice, number};
+use kctl_tests::node_invariants::NodeInvariants;
 use kctl_tests::plugins;
-use kctl_tests::watched::NodeInvariants;
 
 const NAME: &str = "tough";
 /// Maximum wait before a kill: about as long as an install on an idle machine.

@@ -11,8 +11,8 @@ use std::time::Duration;
 use kctl_tests::Cluster;
 use kctl_tests::cluster::{request, signal};
 use kctl_tests::dice::{Dice, number};
+use kctl_tests::node_invariants::{Files, NodeInvariants};
 use kctl_tests::plugins;
-use kctl_tests::watched::{Files, NodeInvariants};
 use serde_json::{Value, json};
 
 const NAME: &str = "tough";

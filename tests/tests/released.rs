@@ -22,7 +22,7 @@ use kctl_control_plane::vault::Vault;
 use kctl_control_plane::views::ViewSources;
 use kctl_net::network::{Io, IoFuture, Listener, Network, dialer};
 use kctl_net::tls::{Alpn, Authority, Keys, LIFETIME, Material, Token, new_key};
-use kctl_node_agent::gateway::record::AdapterState;
+use kctl_node_agent::gateway::adapter_state::AdapterState;
 use kctl_node_agent::ledger::Ledger;
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
@@ -217,7 +217,7 @@ async fn sealed_data_opens_and_tokens_count() {
         vault.check().await.unwrap();
 
         let saved = vault.open("default/gamma", state.saved_entities().first().unwrap()).await.unwrap();
-        assert_eq!(kctl_shared::bodies::decode(&saved).unwrap().len(), 1);
+        assert_eq!(kctl_shared::saved_entities::decode(&saved).unwrap().len(), 1);
         if !state.access.is_secured() {
             continue;
         }

@@ -1,12 +1,12 @@
 //! Builds the views that people see from the replicated state, the leader's inventory and the plan's report.
 
 mod audit;
+mod data_planes;
 mod errors;
 mod history;
 mod in_use;
 mod interventions;
 mod maintenance;
-mod planes;
 mod warnings;
 
 use kctl_shared::attention;
@@ -37,7 +37,7 @@ impl ViewSources<'_> {
         let mut operations: Vec<_> = self.state.live_operations().map(|o| self.operation(o)).collect();
         operations.sort_by_key(|o| o.created_at.map(|t| (t.seconds, t.nanos)));
         let used = in_use::by_database(self);
-        let mut lost = planes::lost(self);
+        let mut lost = data_planes::lost(self);
         let node = |id: &NodeId| {
             let mut view = self.node(id);
             view.conditions.extend(self.fleet.status(id).and_then(|status| in_use::missing(&used, status)));

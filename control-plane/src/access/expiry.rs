@@ -6,7 +6,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::{ClusterView, Condition, ExpiryView};
 use kctl_shared::time::Timestamp;
 
-use crate::membership::keeper::HoldingsByMember;
+use crate::membership::controller::HoldingsByMember;
 use crate::state::access::{Access, TokenPurpose, TokenRecord};
 
 /// A company may take weeks to issue an authority.

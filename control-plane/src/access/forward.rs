@@ -18,8 +18,8 @@ use tonic::transport::Channel;
 
 use super::table::AccessRule;
 use super::{Caller, ConnectionPeer};
-use crate::hub::StatusPublisher;
 use crate::raft::PEER_TIMEOUTS;
+use crate::status_publisher::StatusPublisher;
 
 /// The header of a forwarded request: Base64 of the JSON of `Option<Presented>`.
 pub const FORWARDED: &str = "kctl-forwarded";
@@ -28,7 +28,7 @@ const TIMEOUTS: Timeouts = Timeouts { keepalive: std::time::Duration::from_secs(
 
 #[derive(Clone, Debug)]
 pub struct Forwarder {
-    pub hub: StatusPublisher,
+    pub publisher: StatusPublisher,
     /// Ends forwarded streams.
     pub shutdown: CancellationToken,
 }
@@ -38,15 +38,15 @@ impl Forwarder {
     pub(super) fn target(&self, row: &AccessRule, caller: &Caller, headers: &HeaderMap) -> Option<String> {
         // Members reach each other, and a request that is forwarded only once cannot circle.
         let is_member = caller.certificate().is_some() && caller.node().is_none();
-        if row.local || self.hub.leads() || is_member || headers.contains_key(FORWARDED) {
+        if row.local || self.publisher.leads() || is_member || headers.contains_key(FORWARDED) {
             return None;
         }
         // An older leader would take the request for this member's own.
-        if self.hub.consensus.with_state(|s| s.feature_level < Level::THREE) {
+        if self.publisher.consensus.with_state(|s| s.feature_level < Level::THREE) {
             return None;
         }
 
-        let leader = self.hub.leader_url()?;
+        let leader = self.publisher.leader_url()?;
         headers
             .get(REDIRECT_UNLESS)
             .is_none_or(|unreachable| unreachable == leader.as_str())
@@ -55,7 +55,7 @@ impl Forwarder {
 
     /// Each request gets a connection of its own: thousands of agents' streams would exceed the limits of a shared one.
     pub(super) async fn connect(&self, leader: &str) -> Option<Channel> {
-        let connected = self.hub.dialer.connect(leader, TIMEOUTS).await;
+        let connected = self.publisher.dialer.connect(leader, TIMEOUTS).await;
         connected.inspect_err(|fault| tracing::debug!(%fault, "cannot forward a request")).ok()
     }
 }

@@ -10,7 +10,7 @@ use kctl_shared::method::Method;
 use kctl_shared::proto::v1;
 use kctl_shared::version;
 
-use super::{Decision, OperationRequest, order, ownership, request, wish};
+use super::{Decision, OperationRequest, operation_request, order, ownership, request};
 use crate::rollout::runbook;
 use crate::state::installed::InstalledRelease;
 use crate::state::model::{ClusterState, Plugin, Target};
@@ -20,37 +20,37 @@ use crate::views::ViewSources;
 
 pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Decision, Fault> {
     let state = s.state;
-    let mut wish = wish!(OperationKind::Install, r);
-    if let Some(known) = wish.known(state)? {
+    let mut requested = operation_request!(OperationKind::Install, r);
+    if let Some(known) = requested.known(state)? {
         return Ok(known);
     }
     let digest: Digest = r.digest.parse().map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))?;
-    let version = version_of(state, &wish, &digest, r)?;
-    wish.busy(state)?;
-    no_conflict(state, &wish.group, &wish.plugin, &digest)?;
+    let version = version_of(state, &requested, &digest, r)?;
+    requested.busy(state)?;
+    no_conflict(state, &requested.group, &requested.plugin, &digest)?;
     let new = if r.dry_run { r.signature.as_str() } else { "" };
-    is_signed(state, &wish.group, &wish.plugin, &digest, new)?;
-    not_pinned(state, &wish.group, &wish.plugin, &version)?;
+    is_signed(state, &requested.group, &requested.plugin, &digest, new)?;
+    not_pinned(state, &requested.group, &requested.plugin, &version)?;
     if let Some(release) = state.releases.get(&digest).filter(|_| !r.allow_shadow) {
         refuse_shadows(release.extras.iter().map(|e| e.path.as_str()))?;
     }
-    let present = state.plugin(&wish.group, &wish.plugin);
+    let present = state.plugin(&requested.group, &requested.plugin);
     let before = present.and_then(Plugin::installed);
     let method = method(r, before, &digest)?;
     let set_nginx = r.set_nginx.unwrap_or(before.is_some_and(|b| b.set_nginx));
     let wanted = InstalledRelease { release: digest, method: &method, set_nginx };
-    wish.adopt = r.adopt;
-    wish.allow_downgrade = r.allow_downgrade;
-    wish.force_config = r.force_config;
-    if before == Some(wanted) && present.is_some_and(|p| p.target == wish.target) {
-        request::resolve(state, &wish.group, &wish.target)?;
+    requested.adopt = r.adopt;
+    requested.allow_downgrade = r.allow_downgrade;
+    requested.force_config = r.force_config;
+    if before == Some(wanted) && present.is_some_and(|p| p.target == requested.target) {
+        request::resolve(state, &requested.group, &requested.target)?;
         return Ok(Decision::Satisfied);
     }
     if let (Some(present), Some(installed)) = (present, before.and_then(|b| state.releases.get(&b.release))) {
-        wish.kind = OperationKind::Upgrade;
-        check_upgrade(state, &wish, present, &installed.version, &version)?;
+        requested.kind = OperationKind::Upgrade;
+        check_upgrade(state, &requested, present, &installed.version, &version)?;
     }
-    let decision = wish.operation(s, version, wanted, before, |nodes, waves| {
+    let decision = requested.operation(s, version, wanted, before, |nodes, waves| {
         runbook::install(state, &order::canaries_first(s, nodes), waves)
     })?;
     if let Decision::Start(operation) = &decision {
@@ -62,18 +62,18 @@ pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Deci
 /// The version of the release to install. A dry run may name a release that is not uploaded yet.
 fn version_of(
     state: &ClusterState,
-    wish: &OperationRequest,
+    requested: &OperationRequest,
     digest: &Digest,
     r: &v1::InstallRequest,
 ) -> Result<String, Fault> {
-    match state.releases.get(digest).filter(|release| release.plugin == wish.plugin) {
+    match state.releases.get(digest).filter(|release| release.plugin == requested.plugin) {
         Some(release) => Ok(release.version.clone()),
         None if r.dry_run => {
-            same_content(state, &wish.plugin, &r.version, digest)?;
+            same_content(state, &requested.plugin, &r.version, digest)?;
             Ok(r.version.clone())
         }
         None => {
-            let message = format!("no release {digest} of {} is registered", wish.plugin);
+            let message = format!("no release {digest} of {} is registered", requested.plugin);
             Err(Fault::new(Code::ARTIFACT_NOT_FOUND, message)
                 .hint("upload it again: kctl plugin install PATH"))
         }
@@ -101,22 +101,22 @@ fn method(
 
 fn check_upgrade(
     state: &ClusterState,
-    wish: &OperationRequest,
+    requested: &OperationRequest,
     present: &Plugin,
     installed: &str,
     version: &str,
 ) -> Result<(), Fault> {
-    if !wish.allow_downgrade && version::compare(version, installed) == Some(Ordering::Less) {
+    if !requested.allow_downgrade && version::compare(version, installed) == Some(Ordering::Less) {
         let message =
-            format!("{version} is lower than {installed}, the installed version of {}", wish.plugin);
+            format!("{version} is lower than {installed}, the installed version of {}", requested.plugin);
         return Err(Fault::new(Code::DOWNGRADE, message).hint("to install it anyway, add --allow-downgrade"));
     }
-    let Target::Nodes(named) = &wish.target else { return Ok(()) };
-    let mut having = state.staying_in(&wish.group).filter(|(id, _)| present.target.includes(id));
+    let Target::Nodes(named) = &requested.target else { return Ok(()) };
+    let mut having = state.staying_in(&requested.group).filter(|(id, _)| present.target.includes(id));
     match having.find(|(id, _)| !named.contains(*id)) {
         None => Ok(()),
         Some((node, _)) => {
-            let message = format!("node {node} also has {} and would keep the old release", wish.plugin);
+            let message = format!("node {node} also has {} and would keep the old release", requested.plugin);
             Err(Fault::new(Code::PARTIAL_UPGRADE, message)
                 .hint("name all nodes that have the plugin, or use --all-nodes"))
         }

@@ -137,9 +137,9 @@ mod tests {
     use super::*;
 
     fn asked(edit: impl FnOnce(&mut v1::RolloutPolicy)) -> Result<Policy, Fault> {
-        let mut wish = v1::RolloutPolicy::default();
-        edit(&mut wish);
-        policy(OperationKind::Install, Some(wish), 8)
+        let mut requested = v1::RolloutPolicy::default();
+        edit(&mut requested);
+        policy(OperationKind::Install, Some(requested), 8)
     }
 
     #[test]

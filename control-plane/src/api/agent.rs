@@ -116,14 +116,17 @@ impl AgentStream {
     }
 
     async fn not_leader(&self) {
-        let leader =
-            if self.api.hub.leads() { String::new() } else { self.api.hub.leader_url().unwrap_or_default() };
-        let members = self.api.hub.consensus.watch_decided().borrow().members.to_vec();
+        let leader = if self.api.publisher.leads() {
+            String::new()
+        } else {
+            self.api.publisher.leader_url().unwrap_or_default()
+        };
+        let members = self.api.publisher.consensus.watch_decided().borrow().members.to_vec();
         let _gone = self.send(Down::NotLeader(pb::NotLeader { leader, members })).await;
     }
 
     async fn run(self, mut incoming: Streaming<pb::AgentMessage>) {
-        if !self.api.hub.leads() || self.api.as_leader().await.is_err() {
+        if !self.api.publisher.leads() || self.api.as_leader().await.is_err() {
             return self.not_leader().await;
         }
         let hello = match tokio::time::timeout(HELLO_TIMEOUT, incoming.message()).await {
@@ -133,7 +136,7 @@ impl AgentStream {
         // Boxed, like all rare work: the session's future always has the size of its largest part.
         match Box::pin(self.welcome(hello)).await {
             Ok(peer) => {
-                let node = peer.ticket.node.clone();
+                let node = peer.handle.node.clone();
                 tracing::info!(%node, "agent connected");
                 self.serve(peer, incoming).await;
                 tracing::info!(%node, "agent disconnected");
@@ -155,19 +158,19 @@ impl AgentStream {
         let shown = self.caller.certificate();
         if let Some(shown) = shown {
             self.api
-                .hub
+                .publisher
                 .consensus
                 .with_state(|s| check_agent(s, &shown.holder, &group, &hello.install_nonce))?;
         }
         let status: NodeStatus = hello.status.clone().unwrap_or_default().try_into()?;
         let (epoch, generation, approved) = self
             .api
-            .hub
+            .publisher
             .consensus
             .with_state(|s| (s.epoch, s.generation, s.approved.get(&node) == Some(&hello.epoch)));
         // Epoch 0: the agent never belonged to a cluster, so it joins this one.
         if hello.epoch != 0 && hello.epoch != epoch && !approved {
-            self.api.hub.inventory.refuse(&node, asks(RejectReason::Epoch, &hello, group));
+            self.api.publisher.inventory.refuse(&node, asks(RejectReason::Epoch, &hello, group));
             return Err(SessionError::Fault(Fault::new(
                 Code::EPOCH_CHANGED,
                 format!(
@@ -188,30 +191,35 @@ impl AgentStream {
             )));
         }
         if let Some((why, fault)) = self.api.stranger(&node, &hello) {
-            self.api.hub.inventory.refuse(&node, asks(why, &hello, group));
+            self.api.publisher.inventory.refuse(&node, asks(why, &hello, group));
             return Err(SessionError::Fault(fault));
         }
-        self.api.hub.inventory.check_clone(&node, hello.boot_counter, hello.instance, Timestamp::now())?;
+        self.api.publisher.inventory.check_clone(
+            &node,
+            hello.boot_counter,
+            hello.instance,
+            Timestamp::now(),
+        )?;
         let identity = Identity { group, nonce: hello.install_nonce, boot: hello.boot_counter };
         self.register(&node, &identity, &status).await?;
         // Share one copy of the name between the state, the session and its reports.
         let known = |s: &ClusterState| s.nodes.get_key_value(&node).map(|(known, _)| known.clone());
-        let node = self.api.hub.consensus.with_state(known).unwrap_or(node);
+        let node = self.api.publisher.consensus.with_state(known).unwrap_or(node);
         let now = Timestamp::now();
         let level = Level::reported(hello.feature_level).or(shown.map(|_| Level::TWO));
         let build = AgentBuild { version: hello.agent_version.into(), level };
-        let (ticket, asks) =
-            self.api.hub.inventory.open(node, hello.boot_counter, hello.instance, build, now)?;
-        self.api.hub.inventory.certify(&ticket.node, shown.map(|shown| shown.authority));
-        self.api.hub.inventory.ingest(&ticket, status, now);
-        Ok(ConnectedAgent { identity, ticket, asks, questions: ReferenceQueries::default() })
+        let (handle, asks) =
+            self.api.publisher.inventory.open(node, hello.boot_counter, hello.instance, build, now)?;
+        self.api.publisher.inventory.certify(&handle.node, shown.map(|shown| shown.authority));
+        self.api.publisher.inventory.ingest(&handle, status, now);
+        Ok(ConnectedAgent { identity, handle, asks, questions: ReferenceQueries::default() })
     }
 
     /// Commits the node's registration, if it is new or changed.
     async fn register(&self, node: &NodeId, who: &Identity, status: &NodeStatus) -> Result<(), SessionError> {
         let command = self
             .api
-            .hub
+            .publisher
             .consensus
             .with_state(|s| presented(s, node, &who.group, &who.nonce, who.boot, &status.kong));
         if let Some(command) = command {
@@ -228,21 +236,21 @@ impl AgentStream {
     }
 
     async fn serve(&self, mut peer: ConnectedAgent, mut incoming: Streaming<pb::AgentMessage>) {
-        let hub = &self.api.hub;
-        let node = peer.ticket.node.clone();
-        let (epoch, term) = (hub.consensus.with_state(|s| s.epoch), hub.consensus.term());
+        let publisher = &self.api.publisher;
+        let node = peer.handle.node.clone();
+        let (epoch, term) = (publisher.consensus.with_state(|s| s.epoch), publisher.consensus.term());
         let mut welcome = pb::Welcome {
             epoch,
             term,
-            member: hub.consensus.id(),
-            heartbeat_ms: heartbeat_ms(hub.inventory.sessions()),
+            member: publisher.consensus.id(),
+            heartbeat_ms: heartbeat_ms(publisher.inventory.sessions()),
             lease_ms: LEASE_MS as u32,
             http: if self.is_forwarded { String::new() } else { self.api.own_address().http },
         };
         if self.send(Down::Welcome(welcome.clone())).await.is_err() {
             return;
         }
-        let mut decided = hub.consensus.watch_decided();
+        let mut decided = publisher.consensus.watch_decided();
         decided.mark_changed();
         let mut sent = String::new();
         let mut named: Arc<[String]> = Arc::new([]);
@@ -250,7 +258,7 @@ impl AgentStream {
         let mut level = None;
         loop {
             if level.is_none() {
-                level = hub.inventory.with(|fleet| fleet.level(&node));
+                level = publisher.inventory.with(|fleet| fleet.level(&node));
                 if level.is_some() {
                     decided.mark_changed();
                 }
@@ -258,8 +266,8 @@ impl AgentStream {
             // All arms are cancel-safe: watches keep their value, and tonic's `message()` keeps a partly read frame.
             tokio::select! {
                 () = self.api.shutdown.cancelled() => break,
-                () = peer.ticket.replaced.cancelled() => break,
-                () = hub.consensus.deposed() => {
+                () = peer.handle.replaced.cancelled() => break,
+                () = publisher.consensus.deposed() => {
                     self.not_leader().await;
                     break;
                 }
@@ -304,7 +312,7 @@ impl AgentStream {
                 }
             }
         }
-        hub.inventory.close(&peer.ticket);
+        publisher.inventory.close(&peer.handle);
     }
 
     /// Sends the agent the list of members and the spec of its node, each only if it changed.
@@ -321,7 +329,7 @@ impl AgentStream {
             *named = urls;
         }
         let known = |s: &ClusterState| s.nodes.contains_key(node).then(|| node_spec(s, node));
-        let Some(spec) = self.api.hub.consensus.with_state(known) else {
+        let Some(spec) = self.api.publisher.consensus.with_state(known) else {
             let message = format!("node {node} was decommissioned");
             let refused = pb::Refused { code: Code::NODE_DECOMMISSIONED.into(), message };
             self.send(Down::Refused(refused)).await?;
@@ -347,7 +355,7 @@ impl AgentStream {
 
     /// Sends the agent a new heartbeat interval if it changed by a quarter or more.
     async fn pace(&self, welcome: &mut pb::Welcome) -> Result<(), ()> {
-        let wanted = heartbeat_ms(self.api.hub.inventory.sessions());
+        let wanted = heartbeat_ms(self.api.publisher.inventory.sessions());
         if wanted.abs_diff(welcome.heartbeat_ms) < wanted / 4 {
             return Ok(());
         }
@@ -358,25 +366,26 @@ impl AgentStream {
     /// Whether the node has migrations to finish, and may do so now.
     fn can_finish(&self, peer: &ConnectedAgent) -> bool {
         let began = |fleet: &Fleet| {
-            let status = fleet.status(&peer.ticket.node);
+            let status = fleet.status(&peer.handle.node);
             status.is_some_and(|s| s.conditions.iter().any(|c| c.code == Code::MIGRATIONS_UNFINISHED))
         };
-        let hub = &self.api.hub;
-        hub.inventory.with(began) && hub.view(|s| may_finish(s.state, s.fleet, &peer.ticket.node, s.now))
+        let publisher = &self.api.publisher;
+        publisher.inventory.with(began)
+            && publisher.view(|s| may_finish(s.state, s.fleet, &peer.handle.node, s.now))
     }
 
     async fn take(&self, peer: &ConnectedAgent, body: Up) -> Result<(), ()> {
         let now = Timestamp::now();
         match body {
             Up::Heartbeat(beat) => {
-                self.api.hub.inventory.heard(&peer.ticket, now);
+                self.api.publisher.inventory.heard(&peer.handle, now);
                 if let Some(told) = beat.certificate {
                     let report = CertificateReport::read(
                         told.valid_from_ms,
                         told.valid_until_ms,
                         told.renewal_failure,
                     );
-                    self.api.hub.inventory.report_certificate(&peer.ticket, report);
+                    self.api.publisher.inventory.report_certificate(&peer.handle, report);
                 }
                 self.send(Down::Ack(pb::Ack { seq: beat.seq })).await?;
                 if self.can_finish(peer) {
@@ -386,10 +395,10 @@ impl AgentStream {
             }
             Up::Status(status) => {
                 let status: NodeStatus = status.try_into().map_err(|fault| {
-                    tracing::warn!(node = %peer.ticket.node, %fault, "cannot decode the agent's status");
+                    tracing::warn!(node = %peer.handle.node, %fault, "cannot decode the agent's status");
                 })?;
-                Box::pin(self.register(&peer.ticket.node, &peer.identity, &status)).await.map_err(|_| ())?;
-                self.api.hub.inventory.ingest(&peer.ticket, status, now);
+                Box::pin(self.register(&peer.handle.node, &peer.identity, &status)).await.map_err(|_| ())?;
+                self.api.publisher.inventory.ingest(&peer.handle, status, now);
                 Ok(())
             }
             Up::Hello(_) | Up::References(_) => Err(()),
@@ -417,7 +426,7 @@ fn heartbeat_ms(agents: usize) -> u32 {
 
 struct ConnectedAgent {
     identity: Identity,
-    ticket: SessionHandle,
+    handle: SessionHandle,
     asks: mpsc::Receiver<AgentRequest>,
     questions: ReferenceQueries,
 }

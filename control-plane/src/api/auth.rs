@@ -48,14 +48,14 @@ impl Api {
             TokenPurpose::Requests { .. } => Vec::new(),
             TokenPurpose::Nodes { .. } | TokenPurpose::Members { .. } => {
                 self.authority()?;
-                let members = self.hub.consensus.members();
+                let members = self.publisher.consensus.members();
                 // The leader first: it answers at once.
                 let (this, others): (Vec<_>, Vec<_>) =
-                    members.into_iter().partition(|(id, _)| *id == self.hub.consensus.id());
+                    members.into_iter().partition(|(id, _)| *id == self.publisher.consensus.id());
                 this.into_iter().chain(others).map(|(_, member)| member.address.encrypted().grpc).collect()
             }
         };
-        let pin = self.hub.consensus.with_state(|s| s.access.issuer().map(fingerprint).transpose());
+        let pin = self.publisher.consensus.with_state(|s| s.access.issuer().map(fingerprint).transpose());
         let pin = pin.map_err(|f| self.fail(&f))?;
         let token = Token::new(rand::random(), pin, members);
         let record = Record::new(token.hash(), purpose, name, Timestamp::now(), ttl_ms);
@@ -71,7 +71,7 @@ impl Api {
 
     /// Returns once the reachable members have applied what this one has.
     async fn applied_everywhere(&self) {
-        let index = self.hub.consensus.applied_index();
+        let index = self.publisher.consensus.applied_index();
         while self.artifacts.holdings().await.values().any(|has| has.applied_index < index) {
             tokio::time::sleep(SPREAD / 50).await;
         }
@@ -81,7 +81,7 @@ impl Api {
     fn authority(&self) -> Result<Authority, Status> {
         let authority = self.identity.authority().map_err(|f| self.fail(&f))?;
         authority.ok_or_else(|| {
-            if !self.hub.consensus.with_state(|s| s.access.is_secured()) {
+            if !self.publisher.consensus.with_state(|s| s.access.is_secured()) {
                 return self.fail(&not_secured());
             }
             let message = "this cluster issues no certificates: its operator provides them";
@@ -97,7 +97,7 @@ impl Api {
     ) -> Result<Response<v1::Certificate>, Status> {
         let chain = self.authority()?.issue(holder, request, hosts, LIFETIME);
         let chain = chain.map_err(|f| self.fail(&f))?;
-        let trusted = self.hub.consensus.with_state(|s| s.access.trusted());
+        let trusted = self.publisher.consensus.with_state(|s| s.access.trusted());
         Ok(Response::new(v1::Certificate { chain, trusted }))
     }
 }
@@ -160,7 +160,8 @@ impl AuthService for Api {
         let Privilege::Person { token: (id, _), .. } = caller().right else {
             return Ok(Response::new(v1::NewToken::default()));
         };
-        let purpose = self.hub.consensus.with_state(|s| s.access.tokens.get(&id).map(|t| t.purpose.clone()));
+        let purpose =
+            self.publisher.consensus.with_state(|s| s.access.tokens.get(&id).map(|t| t.purpose.clone()));
         let Some(TokenPurpose::Requests { role, group, once: true }) = purpose else {
             return Ok(Response::new(v1::NewToken::default()));
         };
@@ -188,12 +189,12 @@ impl AuthService for Api {
                 role: role.as_str().into(),
                 group: group.map(|g| g.to_string()).unwrap_or_default(),
                 expires_at: self
-                    .hub
+                    .publisher
                     .consensus
                     .with_state(|s| s.access.tokens.get(&id).map(|token| token.expires_at.to_proto())),
                 trusted: match self.identity.config.tls.cert_file {
                     Some(_) => self.identity.keys.material().trusted,
-                    None => self.hub.consensus.with_state(|s| s.access.trusted()),
+                    None => self.publisher.consensus.with_state(|s| s.access.trusted()),
                 },
             },
         };
@@ -226,7 +227,7 @@ impl AuthService for Api {
         self.as_leader().await?;
         let now = Timestamp::now();
         let tokens = self
-            .hub
+            .publisher
             .consensus
             .with_state(|s| s.access.tokens.iter().map(|(id, token)| view(id, token, now)).collect());
         Ok(Response::new(v1::ListTokensResponse { tokens }))
@@ -241,7 +242,7 @@ impl AuthService for Api {
         self.change_access(AccessChange::RevokeToken { id: r.id.clone() }, &r.reason).await?;
         let now = Timestamp::now();
         let shown = |s: &ClusterState| s.access.tokens.get(&r.id).map(|token| view(&r.id, token, now));
-        Ok(Response::new(self.hub.consensus.with_state(shown).unwrap_or_default()))
+        Ok(Response::new(self.publisher.consensus.with_state(shown).unwrap_or_default()))
     }
 
     async fn certify(&self, r: Request<v1::CertifyRequest>) -> Result<Response<v1::Certificate>, Status> {
@@ -251,7 +252,8 @@ impl AuthService for Api {
         let subject: Subject = r.subject.parse().map_err(|f| self.fail(&f))?;
         // Callers without a token must not cause signatures or log entries.
         let (id, hash) = (token.id(), token.hash());
-        let found = self.hub.consensus.with_state(|s| s.access.find(&id, &hash, Timestamp::now()).map(drop));
+        let found =
+            self.publisher.consensus.with_state(|s| s.access.find(&id, &hash, Timestamp::now()).map(drop));
         found.map_err(|f| self.fail(&f))?;
         let holder = match subject {
             Subject::Node(node) => Holder::agent(node, &r.nonce),
@@ -281,7 +283,7 @@ impl AuthService for Api {
             }
         };
         let registered = |s: &ClusterState| Some(Holder::agent(node.clone(), &s.nodes.get(&node)?.nonce));
-        let holder = self.hub.consensus.with_state(registered).ok_or_else(|| {
+        let holder = self.publisher.consensus.with_state(registered).ok_or_else(|| {
             self.fail(
                 &Fault::new(Code::NODE_NOT_FOUND, format!("node {node} is not registered"))
                     .hint("kctl node list"),
@@ -305,7 +307,7 @@ impl AuthService for Api {
             let authority = self.identity.seal(new).await.map_err(|f| self.fail(&f))?;
             self.change_access(AccessChange::AddAuthority { authority }, &r.reason).await?;
         }
-        let trusted = self.hub.consensus.with_state(|s| s.access.trusted());
+        let trusted = self.publisher.consensus.with_state(|s| s.access.trusted());
         Ok(Response::new(v1::AuthorityView { trusted }))
     }
 
@@ -313,7 +315,7 @@ impl AuthService for Api {
         self.as_leader().await?;
         let v1::EncryptRequest { reason, force } = r.into_inner();
         let (is_secured, is_required) =
-            self.hub.consensus.with_state(|s| (s.access.is_secured(), s.access.required));
+            self.publisher.consensus.with_state(|s| (s.access.is_secured(), s.access.required));
         let mut token = String::new();
         if !is_secured {
             self.levels.require(Level::TWO).await.map_err(|f| self.fail(&f))?;
@@ -334,7 +336,7 @@ impl AuthService for Api {
         if is_secured && !is_required && plain.is_empty() {
             self.change_access(AccessChange::Require, &reason).await?;
         }
-        let trusted = self.hub.consensus.with_state(|s| s.access.trusted());
+        let trusted = self.publisher.consensus.with_state(|s| s.access.trusted());
         Ok(Response::new(v1::EncryptResponse { token, trusted, plain }))
     }
 }

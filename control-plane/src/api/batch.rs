@@ -63,7 +63,7 @@ impl Api {
             ..i
         };
         let parts: Vec<_> = r.installs.into_iter().map(of_batch).collect();
-        let decided = self.hub.view(|s| each(&parts, |i| &i.plugin, |i| admission::install(s, i)));
+        let decided = self.publisher.view(|s| each(&parts, |i| &i.plugin, |i| admission::install(s, i)));
         self.begin(batch, decided.map_err(|f| self.fail(&f))?, r.dry_run).await
     }
 
@@ -79,7 +79,7 @@ impl Api {
             ..i
         };
         let parts: Vec<_> = r.removals.into_iter().map(of_batch).collect();
-        let decided = self.hub.view(|s| each(&parts, |i| &i.plugin, |i| admission::remove(s, i)));
+        let decided = self.publisher.view(|s| each(&parts, |i| &i.plugin, |i| admission::remove(s, i)));
         let decided = decided.map_err(|f| self.fail(&f))?;
         let mut previews = Vec::new();
         for decision in &decided {
@@ -133,7 +133,7 @@ impl Api {
         let view = |(id, note): (Option<OperationId>, String)| -> Result<v1::OperationAccepted, Fault> {
             let Some(id) = id else { return Ok(v1::OperationAccepted::default()) };
             let plan = planned.iter().find(|o| dry_run && o.id == id);
-            let (operation, warnings) = self.hub.view(|s| match plan {
+            let (operation, warnings) = self.publisher.view(|s| match plan {
                 Some(plan) => {
                     Ok((v1::OperationView { id: String::new(), ..s.operation(plan) }, s.warnings(plan)))
                 }

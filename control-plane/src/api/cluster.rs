@@ -15,7 +15,7 @@ use crate::backup::write;
 #[tonic::async_trait]
 impl ClusterService for Api {
     async fn cluster(&self, _: Request<v1::ClusterRequest>) -> Result<Response<v1::ClusterView>, Status> {
-        let mut view = self.hub.cluster();
+        let mut view = self.publisher.cluster();
         // Only the leader asks members what they have stored. The other members take it from the leader's view.
         let shown = self.views.borrow().cluster.clone().filter(|_| view.leader.is_some()).unwrap_or_default();
         for member in view.members.iter_mut().filter(|m| m.artifacts_missing.is_none()) {
@@ -23,7 +23,7 @@ impl ClusterService for Api {
             (member.artifacts_missing, member.feature_level) = (same.artifacts_missing, same.feature_level);
             member.version.clone_from(&same.version);
         }
-        if !self.hub.leads() {
+        if !self.publisher.leads() {
             (view.conditions, view.expiries) = (shown.conditions, shown.expiries);
         }
         Ok(Response::new(view))
@@ -31,7 +31,7 @@ impl ClusterService for Api {
 
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusView>, Status> {
         self.as_leader().await?;
-        Ok(Response::new(self.hub.status()))
+        Ok(Response::new(self.publisher.status()))
     }
 
     type WatchStatusStream = Pin<Box<dyn Stream<Item = Result<v1::StatusView, Status>> + Send>>;
@@ -40,10 +40,10 @@ impl ClusterService for Api {
         &self,
         _: Request<v1::StatusRequest>,
     ) -> Result<Response<Self::WatchStatusStream>, Status> {
-        if !self.hub.leads() {
+        if !self.publisher.leads() {
             return Err(self.not_leader());
         }
-        let (consensus, shutdown) = (self.hub.consensus.clone(), self.shutdown.clone());
+        let (consensus, shutdown) = (self.publisher.consensus.clone(), self.shutdown.clone());
         // Ends with the leadership, so that followers and clients look for the new leader.
         let over = async move {
             tokio::select! {
@@ -59,7 +59,7 @@ impl ClusterService for Api {
         &self,
         _: Request<v1::IdentifyRequest>,
     ) -> Result<Response<v1::IdentifyResponse>, Status> {
-        let consensus = &self.hub.consensus;
+        let consensus = &self.publisher.consensus;
         let address = self.own_address();
         let member = v1::MemberView {
             id: consensus.id(),
@@ -99,14 +99,14 @@ impl ClusterService for Api {
     async fn audit(&self, r: Request<v1::AuditRequest>) -> Result<Response<v1::AuditResponse>, Status> {
         self.as_leader().await?;
         let asked = r.into_inner();
-        Ok(Response::new(self.hub.view(|s| s.audit(&asked))))
+        Ok(Response::new(self.publisher.view(|s| s.audit(&asked))))
     }
 
     type BackupStream = Pin<Box<dyn Stream<Item = Result<v1::Chunk, Status>> + Send>>;
 
     async fn backup(&self, _: Request<v1::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
         self.as_leader().await?;
-        let parts = write::stream(self.hub.consensus.capture(), self.artifacts.clone());
+        let parts = write::stream(self.publisher.consensus.capture(), self.artifacts.clone());
         let pieces = parts.flat_map(|part| {
             let pieces: Vec<_> = match part {
                 Ok(part) => pieces(&part).map(|data| Ok(v1::Chunk { data: data.to_vec() })).collect(),

@@ -97,7 +97,7 @@ impl Api {
         question: &Question,
     ) -> Result<Answer, Fault> {
         let now = Timestamp::now();
-        let mut able: Vec<NodeId> = self.hub.view(|s| {
+        let mut able: Vec<NodeId> = self.publisher.view(|s| {
             let nodes = s.state.staying_in(group).map(|(node, _)| node);
             nodes.filter(|node| s.fleet.configures(node, now)).cloned().collect()
         });
@@ -109,7 +109,9 @@ impl Api {
                 "comparing with the role viewer needs feature level 3, but the agent of {first} is older"
             );
             why = Fault::new(Code::FEATURE_LEVEL, message).hint(format!("upgrade an agent of group {group}"));
-            self.hub.inventory.with(|fleet| able.retain(|node| fleet.level(node) >= Some(Level::THREE)));
+            self.publisher
+                .inventory
+                .with(|fleet| able.retain(|node| fleet.level(node) >= Some(Level::THREE)));
         }
         let bytes = Bytes::from(serde_json::to_vec(question).map_err(internal)?);
 
@@ -174,7 +176,7 @@ impl Api {
             None => self.comparisons.question(work.question, &work.node),
             Some(grant) => {
                 let grant = Grant { index: grant.index, offset: grant.offset };
-                let task = self.hub.consensus.with_state(|s| {
+                let task = self.publisher.consensus.with_state(|s| {
                     let node = NodeId::parse(&work.node).ok()?;
                     let group = &s.nodes.get(&node)?.group;
                     let configs = &s.groups.get(group)?.configs;

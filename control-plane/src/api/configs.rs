@@ -87,12 +87,12 @@ impl Api {
         list: Option<Listing>,
     ) -> Result<ComparedRequest, Fault> {
         let plugins: BTreeSet<String> = request.entries.iter().map(|e| e.name.clone()).collect();
-        let (only_shown, in_files) = self.hub.view(|s| {
+        let (only_shown, in_files) = self.publisher.view(|s| {
             admission::configs::check(s, &group, &plugins)?;
             let in_files = s.state.configures_files(&group);
             Ok::<_, Fault>((admission::configs::can_write(s, &group).is_err(), in_files))
         })?;
-        let (newest, secrets) = self.hub.consensus.with_state(|s| {
+        let (newest, secrets) = self.publisher.consensus.with_state(|s| {
             let Some(configs) = s.groups.get(&group).map(|g| &g.configs) else { return Default::default() };
             let newest = configs.newest().map(|r| (r.number, r.set, r.applied.clone()));
             (newest, configs.secrets.clone())
@@ -101,7 +101,7 @@ impl Api {
         if let Some((_, _, Some(refused))) = &newest {
             stored.settle(|id| refused.contains_key(id));
         }
-        self.hub.consensus.with_state(|s| {
+        self.publisher.consensus.with_state(|s| {
             let Some(record) = s.groups.get(&group) else { return };
             let at = record.configs.newest().map(|revision| revision.at).unwrap_or_default();
             stored.forget(|entry| is_outdated(record, &entry.name, at));
@@ -133,39 +133,41 @@ impl Api {
     }
 
     /// Tries again if another request comes first, unless the user insists on the state of Kong.
-    async fn apply_configs(&self, wish: ConfigUpdate) -> Result<v1::ConfigsAccepted, Status> {
+    async fn apply_configs(&self, update: ConfigUpdate) -> Result<v1::ConfigsAccepted, Status> {
         for _ in 1..TRIES {
-            match self.try_apply(wish.clone()).await {
+            match self.try_apply(update.clone()).await {
                 Err(status)
-                    if wish.fingerprint.is_empty()
+                    if update.fingerprint.is_empty()
                         && Fault::from_status(&status).0.code == Code::CONFIG_CHANGED => {}
                 answer => return answer,
             }
         }
-        self.try_apply(wish).await
+        self.try_apply(update).await
     }
 
-    async fn try_apply(&self, wish: ConfigUpdate) -> Result<v1::ConfigsAccepted, Status> {
+    async fn try_apply(&self, update: ConfigUpdate) -> Result<v1::ConfigsAccepted, Status> {
         let fail = |fault: Fault| self.fail(&fault);
-        if let Some(known) = self.known_revision(&wish.group, &wish.key) {
+        if let Some(known) = self.known_revision(&update.group, &update.key) {
             return Ok(v1::ConfigsAccepted { comparison: None, revision: known });
         }
-        if !wish.dry_run {
-            self.hub.view(|s| admission::configs::can_write(s, &wish.group)).map_err(fail)?;
+        if !update.dry_run {
+            self.publisher.view(|s| admission::configs::can_write(s, &update.group)).map_err(fail)?;
         }
-        let considered = self.consider(wish.group.clone(), wish.request.clone(), None).await.map_err(fail)?;
+        let considered =
+            self.consider(update.group.clone(), update.request.clone(), None).await.map_err(fail)?;
         let mut comparison = considered.view();
-        if wish.undo_to.is_some() {
+        if update.undo_to.is_some() {
             // The user has no file in which a position would mean anything.
             for problem in &mut comparison.problems {
-                if let Some(entry) = problem.index.and_then(|index| wish.request.entries.get(index as usize))
+                if let Some(entry) =
+                    problem.index.and_then(|index| update.request.entries.get(index as usize))
                 {
                     problem.message = format!("{}: {}", entry.scope.subject(&entry.name), problem.message);
                 }
             }
         }
         if !["", &comparison.fingerprint, &considered.masked_fingerprint()]
-            .contains(&wish.fingerprint.as_str())
+            .contains(&update.fingerprint.as_str())
         {
             let message = "Kong or its configurations changed since the plan was made";
             return Err(fail(
@@ -174,29 +176,29 @@ impl Api {
         }
         let set = &considered.answer.set;
         let same = set.entries == considered.stored.entries && comparison.changes.is_empty();
-        if wish.dry_run || same || !comparison.problems.is_empty() {
+        if update.dry_run || same || !comparison.problems.is_empty() {
             return Ok(v1::ConfigsAccepted { comparison: Some(comparison), revision: 0 });
         }
         let changed = comparison.changes.iter().map(|change| change.plugin.as_str());
-        self.hub.view(|s| admission::configs::not_busy(s, &wish.group, changed)).map_err(fail)?;
+        self.publisher.view(|s| admission::configs::not_busy(s, &update.group, changed)).map_err(fail)?;
         let bytes = serde_json::to_vec(set).map_err(|e| fail(Fault::new(Code::INTERNAL, e.to_string())))?;
         let revision = ConfigRevision {
             number: considered.base + 1,
-            set: self.vault.keep(&about(&wish.group), &bytes).await.map_err(fail)?,
+            set: self.vault.keep(&about(&update.group), &bytes).await.map_err(fail)?,
             count: u32::try_from(set.entries.len()).unwrap_or(u32::MAX),
             plugins: set.entries.iter().map(|e| e.name.clone()).collect(),
-            summary: match wish.undo_to {
+            summary: match update.undo_to {
                 Some(0) => format!("undo all: {}", summary(&considered.answer.comparison)),
                 Some(number) => format!("undo to {number}: {}", summary(&considered.answer.comparison)),
                 None => summary(&considered.answer.comparison),
             },
-            undo_to: wish.undo_to,
-            request: wish.key,
-            reason: wish.reason,
+            undo_to: update.undo_to,
+            request: update.key,
+            reason: update.reason,
             at: Timestamp::now(),
             applied: None,
         };
-        let command = Command::SetConfigs { group: wish.group, revision: Box::new(revision) };
+        let command = Command::SetConfigs { group: update.group, revision: Box::new(revision) };
         let events = self.propose(command).await?;
         let revision = events.into_iter().find_map(|event| match event {
             Event::ConfigsSet { revision, .. } => Some(revision),
@@ -229,7 +231,7 @@ impl Api {
 
     /// The plugins of the set whose configurations kctl leaves alone now.
     fn suspended(&self, group: &GroupName, set: &ConfigSet) -> BTreeSet<String> {
-        self.hub.consensus.with_state(|s| {
+        self.publisher.consensus.with_state(|s| {
             let Some(record) = s.groups.get(group) else { return BTreeSet::new() };
             let plugins = set.entries.iter().map(|e| &e.name).collect::<BTreeSet<_>>().into_iter();
             plugins.filter(|plugin| is_suspended(s, record, plugin)).cloned().collect()
@@ -238,7 +240,7 @@ impl Api {
 
     /// The revision that an earlier try of the same request made.
     fn known_revision(&self, group: &GroupName, key: &RequestKey) -> Option<u32> {
-        self.hub.consensus.with_state(|s| {
+        self.publisher.consensus.with_state(|s| {
             let revisions = &s.groups.get(group)?.configs.revisions;
             revisions.iter().find(|r| r.request == *key).map(|r| r.number)
         })
@@ -267,7 +269,7 @@ impl ConfigService for Api {
         let r = r.into_inner();
         let body = request::body_hash(&r);
         let configs = r.configs.unwrap_or_default();
-        let wish = || -> Result<ConfigUpdate, Fault> {
+        let update = || -> Result<ConfigUpdate, Fault> {
             Ok(ConfigUpdate {
                 request: read(&configs)?,
                 key: RequestKey { id: request::request_id(&r.request_id)?, body },
@@ -278,8 +280,8 @@ impl ConfigService for Api {
                 fingerprint: r.fingerprint.clone(),
             })
         };
-        let wish = wish().map_err(|f| self.fail(&f))?;
-        self.apply_configs(wish).await.map(Response::new)
+        let update = update().map_err(|f| self.fail(&f))?;
+        self.apply_configs(update).await.map(Response::new)
     }
 
     async fn list(
@@ -315,7 +317,7 @@ impl ConfigService for Api {
     ) -> Result<Response<v1::ConfigHistoryResponse>, Status> {
         self.as_leader().await?;
         let group = own_group(&r.into_inner().group).map_err(|f| self.fail(&f))?;
-        let history = self.hub.view(|s| {
+        let history = self.publisher.view(|s| {
             let Some(record) = s.state.groups.get(&group) else {
                 let message = format!("there is no group {group}");
                 return Err(Fault::new(Code::GROUP_NOT_FOUND, message).hint("kctl group list"));
@@ -343,8 +345,8 @@ impl ConfigService for Api {
     ) -> Result<Response<v1::ConfigsAccepted>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();
-        let wish = self.change_for_undo(&r).await.map_err(|f| self.fail(&f))?;
-        self.apply_configs(wish).await.map(Response::new)
+        let update = self.change_for_undo(&r).await.map_err(|f| self.fail(&f))?;
+        self.apply_configs(update).await.map(Response::new)
     }
 }
 
@@ -352,7 +354,7 @@ impl Api {
     async fn change_for_undo(&self, r: &v1::UndoConfigsRequest) -> Result<ConfigUpdate, Fault> {
         let key = RequestKey { id: request::request_id(&r.request_id)?, body: request::body_hash(r) };
         let (group, reason) = (own_group(&r.group)?, request::reason(&r.reason)?);
-        let found = self.hub.consensus.with_state(|s| {
+        let found = self.publisher.consensus.with_state(|s| {
             let revisions = s.groups.get(&group).map(|g| g.configs.revisions.as_slice()).unwrap_or_default();
             let newest = revisions.last()?;
             let found = match r.to {
@@ -375,7 +377,7 @@ impl Api {
         let mut old = self.configs_of(&group, set).await?;
         let mut present = self.configs_of(&group, newest).await?;
         let ids: BTreeSet<_> = old.entries.iter().filter_map(|entry| entry.id.clone()).collect();
-        self.hub.consensus.with_state(|s| {
+        self.publisher.consensus.with_state(|s| {
             let Some(record) = s.groups.get(&group) else { return };
             old.forget(|entry| is_outdated(record, &entry.name, at));
             let newest = record.configs.newest().map(|revision| revision.at).unwrap_or_default();

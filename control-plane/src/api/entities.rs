@@ -4,7 +4,6 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
-use kctl_shared::bodies::{check_size, decode, encode};
 use kctl_shared::codec::pieces;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -12,6 +11,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::agent::save_entities_message::Part;
 use kctl_shared::proto::agent::{self as pb};
+use kctl_shared::saved_entities::{check_size, decode, encode};
 use kctl_shared::spec::Grant;
 use tonic::{Response, Status, Streaming};
 
@@ -33,8 +33,10 @@ impl Api {
         let work = work.unwrap_or_default();
         speaks_for(&caller(), &work.node)?;
         let grant = work.grant.map_or_else(Grant::default, |g| Grant { index: g.index, offset: g.offset });
-        let operation =
-            self.hub.consensus.with_state(|s| s.operation(&OperationId::new(&work.operation)).cloned())?;
+        let operation = self
+            .publisher
+            .consensus
+            .with_state(|s| s.operation(&OperationId::new(&work.operation)).cloned())?;
         let applies = |a: &crate::state::operation::Applier| a.node.as_str() == work.node && a.grant == grant;
         if operation.entity_work() == Some(wanted) && operation.applier.as_ref().is_some_and(applies) {
             return Ok(operation);

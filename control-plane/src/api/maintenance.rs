@@ -19,8 +19,9 @@ use crate::state::window::Window;
 impl Api {
     /// Why an agent is not accepted as the registered agent of its node, if so.
     pub(super) fn stranger(&self, node: &NodeId, hello: &pb::Hello) -> Option<(RejectReason, Fault)> {
-        let (connected, heard) = (self.hub.inventory.is_connected(node), self.hub.inventory.followed(node));
-        self.hub.consensus.with_state(|s| {
+        let (connected, heard) =
+            (self.publisher.inventory.is_connected(node), self.publisher.inventory.followed(node));
+        self.publisher.consensus.with_state(|s| {
             let (nonce, boot) = (&hello.install_nonce, hello.boot_counter);
             let why = stranger(s, node, nonce, boot, hello.generation, heard, connected)?;
             let message = match why {
@@ -44,8 +45,8 @@ impl Api {
         asks: RejectedAgent,
         reason: String,
     ) -> Result<Command, Fault> {
-        let connected = self.hub.inventory.is_connected(&node);
-        self.hub.consensus.with_state(|s| asks.admission(s, node, connected, reason))
+        let connected = self.publisher.inventory.is_connected(&node);
+        self.publisher.consensus.with_state(|s| asks.admission(s, node, connected, reason))
     }
 
     /// The named nodes; an unknown name is an error.
@@ -54,8 +55,10 @@ impl Api {
             return Err(Fault::new(Code::TARGET_REQUIRED, "name at least one node").hint("kctl node list"));
         }
         let nodes: Vec<NodeId> = names.iter().map(|n| request::node(n)).collect::<Result<_, _>>()?;
-        let stranger =
-            self.hub.consensus.with_state(|s| nodes.iter().find(|n| !s.nodes.contains_key(*n)).cloned());
+        let stranger = self
+            .publisher
+            .consensus
+            .with_state(|s| nodes.iter().find(|n| !s.nodes.contains_key(*n)).cloned());
         match stranger {
             Some(node) => Err(unknown(&node)),
             None => Ok(nodes),
@@ -109,7 +112,7 @@ impl Api {
         r: v1::DecommissionRequest,
     ) -> Result<Response<v1::NodesResponse>, Status> {
         let nodes = self.known(std::slice::from_ref(&r.node)).map_err(|f| self.fail(&f))?;
-        if r.attested && nodes.iter().any(|n| self.hub.inventory.is_connected(n)) {
+        if r.attested && nodes.iter().any(|n| self.publisher.inventory.is_connected(n)) {
             let message = format!("the agent of node {} is connected, so the node still exists", r.node);
             return Err(self.fail(
                 &Fault::new(Code::NODE_IS_LIVE, message)
@@ -197,7 +200,7 @@ impl GroupService for Api {
         _r: Request<v1::ListGroupsRequest>,
     ) -> Result<Response<v1::ListGroupsResponse>, Status> {
         self.as_leader().await?;
-        Ok(Response::new(v1::ListGroupsResponse { groups: self.hub.view(|s| s.groups()) }))
+        Ok(Response::new(v1::ListGroupsResponse { groups: self.publisher.view(|s| s.groups()) }))
     }
 
     async fn set(&self, r: Request<v1::SetGroupRequest>) -> Result<Response<v1::GroupView>, Status> {
@@ -209,7 +212,7 @@ impl GroupService for Api {
             let fault = Fault::new(Code::GROUP_NOT_FOUND, format!("there is no group {group}"));
             self.fail(&fault.hint("kctl group list"))
         };
-        let view = || self.hub.view(|s| s.group(&group)).ok_or_else(missing);
+        let view = || self.publisher.view(|s| s.group(&group)).ok_or_else(missing);
         view()?;
         self.check_secret_fields(&group, &r.secret_fields).await.map_err(|f| self.fail(&f))?;
         let command = |change| Command::ChangeGroup { group: group.clone(), change, reason: reason.clone() };

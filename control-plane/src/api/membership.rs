@@ -28,10 +28,10 @@ const TRANSFER: Duration = Duration::from_secs(10);
 impl Api {
     /// Runs `read` on the data that membership decisions need.
     fn with_members<R>(&self, read: impl FnOnce(MembershipView<'_>) -> R) -> R {
-        let consensus = &self.hub.consensus;
+        let consensus = &self.publisher.consensus;
         let wanted: BTreeMap<u64, Member> = consensus.with_state(|s| s.members.clone());
         let actual: BTreeMap<u64, MemberInfo> = consensus.members();
-        let holdings = self.hub.holdings.borrow().clone();
+        let holdings = self.publisher.holdings.borrow().clone();
         read(MembershipView {
             level: consensus.with_state(ClusterState::level),
             me: consensus.id(),
@@ -43,7 +43,7 @@ impl Api {
     }
 
     async fn identify(&self, url: &str) -> Result<IdentifyResponse, Fault> {
-        let mut client = ClusterServiceClient::new(self.hub.dialer.channel(url, PEER_TIMEOUTS)?);
+        let mut client = ClusterServiceClient::new(self.publisher.dialer.channel(url, PEER_TIMEOUTS)?);
         let asked = tokio::time::timeout(IDENTIFY, client.identify(IdentifyRequest {})).await;
         let unreachable = |why: String| {
             Fault::new(Code::MEMBER_UNREACHABLE, format!("nobody answers as a member at {url}: {why}"))
@@ -60,9 +60,9 @@ impl Api {
     async fn check_level(&self, member: &MemberView, url: &str) -> Result<(), Fault> {
         let level = match Level::reported(member.feature_level) {
             Some(level) => level,
-            None => levels::probe(&self.hub.dialer, url).await.unwrap_or_default(),
+            None => levels::probe(&self.publisher.dialer, url).await.unwrap_or_default(),
         };
-        let needed = self.hub.consensus.with_state(ClusterState::level);
+        let needed = self.publisher.consensus.with_state(ClusterState::level);
         if level >= needed {
             return Ok(());
         }
@@ -92,10 +92,10 @@ impl Api {
             ));
         }
         for url in [&address.raft, &address.grpc, &address.http] {
-            self.hub.dialer.check(url).map_err(|f| self.fail(&f))?;
+            self.publisher.dialer.check(url).map_err(|f| self.fail(&f))?;
         }
         let id = member.id;
-        let known = self.hub.consensus.with_state(|s| s.members.get(&id).cloned());
+        let known = self.publisher.consensus.with_state(|s| s.members.get(&id).cloned());
         let here = known.is_some_and(|m| m.is_wanted() && m.address == address);
         if !who.waiting && !here {
             let message = format!("member {id} at {} belongs to a cluster already", r.address);
@@ -109,7 +109,7 @@ impl Api {
 
     pub(super) async fn take_out(&self, r: RemoveMemberRequest) -> Result<MemberChange, Status> {
         let reason = request::reason(&r.reason).map_err(|f| self.fail(&f))?;
-        let known = self.hub.consensus.with_state(|s| s.members.get(&r.id).cloned());
+        let known = self.publisher.consensus.with_state(|s| s.members.get(&r.id).cloned());
         let wanted = known.is_some_and(|m| m.is_wanted());
         if wanted {
             self.with_members(|view| keeps_quorum(view, r.id)).map_err(|f| self.fail(&f))?;
@@ -133,7 +133,7 @@ impl Api {
     }
 
     pub(super) async fn hand_over(&self, to: Option<u64>) -> Result<TransferLeaderResponse, Status> {
-        let consensus = &self.hub.consensus;
+        let consensus = &self.publisher.consensus;
         let to = self.with_members(|view| match to {
             None => successor(view).ok_or_else(|| {
                 Fault::new(Code::NO_SUCCESSOR, "no other voter is in reach").hint("kctl cluster members")

@@ -26,7 +26,7 @@ impl Api {
             return Err(Fault::new(Code::TARGET_REQUIRED, "name nodes or use --all-nodes, not both")
                 .hint("kctl node approve NODE, or --all-nodes"));
         }
-        let refused = self.hub.inventory.with(|fleet| fleet.refused.clone());
+        let refused = self.publisher.inventory.with(|fleet| fleet.refused.clone());
         if r.all_nodes {
             return Ok(refused.into_iter().filter(|(_, r)| r.why == RejectReason::Epoch).collect());
         }
@@ -44,12 +44,12 @@ impl Api {
     /// release.
     async fn collected(&self, node: &str, plugin: &str) -> Result<v1::CollectResponse, Fault> {
         let (node, plugin) = (request::node(node)?, request::plugin(plugin)?);
-        let group = self.hub.consensus.with_state(|s| s.nodes.get(&node).map(|n| n.group.clone()));
+        let group = self.publisher.consensus.with_state(|s| s.nodes.get(&node).map(|n| n.group.clone()));
         let group = group.ok_or_else(|| unknown(&node))?;
         let ids: Vec<NodeId> =
-            self.hub.consensus.with_state(|s| s.nodes_of(&group).map(|(id, _)| id.clone()).collect());
+            self.publisher.consensus.with_state(|s| s.nodes_of(&group).map(|(id, _)| id.clone()).collect());
         let found = |id: &NodeId| {
-            self.hub
+            self.publisher
                 .inventory
                 .with(|fleet| fleet.status(id)?.found.iter().find(|f| f.plugin == plugin).cloned())
         };
@@ -78,11 +78,12 @@ impl Api {
                 "install one release on all nodes instead: kctl plugin install {plugin} --replace --all-nodes"
             )));
         }
-        let known = || self.hub.consensus.with_state(|s| s.releases.get(&digest).map(|r| r.version.clone()));
+        let known =
+            || self.publisher.consensus.with_state(|s| s.releases.get(&digest).map(|r| r.version.clone()));
         if known().is_none() {
             self.ask_agent(&node, AgentRequest::Collect { plugin: plugin.clone(), digest })?;
         }
-        let mut applied = self.hub.consensus.watch_applied();
+        let mut applied = self.publisher.consensus.watch_applied();
         let arrived = async {
             loop {
                 applied.mark_unchanged();
@@ -121,10 +122,10 @@ impl NodeService for Api {
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
         self.as_leader().await?;
         let group = r.into_inner().group;
-        let ids = self.hub.view(|s| s.node_ids());
+        let ids = self.publisher.view(|s| s.node_ids());
         let nodes = ids
             .iter()
-            .map(|id| self.hub.view(|s| s.node(id)))
+            .map(|id| self.publisher.view(|s| s.node(id)))
             .filter(|n| group.is_empty() || n.group == group);
         Ok(Response::new(v1::ListNodesResponse { nodes: nodes.collect() }))
     }
@@ -132,10 +133,10 @@ impl NodeService for Api {
     async fn get(&self, r: Request<v1::GetNodeRequest>) -> Result<Response<v1::NodeView>, Status> {
         self.as_leader().await?;
         let id = request::node(&r.into_inner().id).map_err(|f| self.fail(&f))?;
-        if !self.hub.consensus.with_state(|s| s.nodes.contains_key(&id)) {
+        if !self.publisher.consensus.with_state(|s| s.nodes.contains_key(&id)) {
             return Err(self.fail(&unknown(&id)));
         }
-        Ok(Response::new(self.hub.view(|s| s.node(&id))))
+        Ok(Response::new(self.publisher.view(|s| s.node(&id))))
     }
 
     async fn approve(&self, r: Request<v1::ApproveRequest>) -> Result<Response<v1::ApproveResponse>, Status> {
@@ -150,7 +151,7 @@ impl NodeService for Api {
                 self.dry_run(vec![command], |_| ()).await?;
             } else {
                 self.propose(command).await?;
-                self.hub.inventory.admit(&node);
+                self.publisher.inventory.admit(&node);
             }
         }
         Ok(Response::new(v1::ApproveResponse { nodes }))

@@ -9,7 +9,7 @@ use kctl_shared::proto::v1::{self, operation_service_server::OperationService};
 use tonic::{Request, Response, Status};
 
 use super::Api;
-use super::step_in::InterventionRequest;
+use super::intervention::InterventionRequest;
 
 /// Changes closer together than this are sent as one.
 const MERGE: Duration = Duration::from_millis(50);
@@ -18,7 +18,7 @@ const MAX_LIMIT: u32 = 500;
 
 impl Api {
     fn operation_view(&self, id: &str) -> Result<(v1::OperationView, bool), Status> {
-        let view = self.hub.view(|s| {
+        let view = self.publisher.view(|s| {
             s.state.operation(&OperationId::new(id)).map(|o| (s.operation(o), o.phase.has_ended()))
         });
         view.map_err(|f| self.fail(&f))
@@ -39,7 +39,7 @@ impl OperationService for Api {
         self.as_leader().await?;
         let r = r.into_inner();
         let limit = if r.limit == 0 { DEFAULT_LIMIT } else { r.limit.min(MAX_LIMIT) };
-        let operations = self.hub.view(|s| {
+        let operations = self.publisher.view(|s| {
             let mut all: Vec<_> = s.state.operations.values().collect();
             all.retain(|o| !r.running || !o.phase.has_ended());
             all.retain(|o| r.batch.is_empty() || o.batch.as_ref() == Some(&r.batch));
@@ -88,16 +88,16 @@ impl OperationService for Api {
         let (first, mut ended) = self.operation_view(&id)?;
         let api = self.clone();
         let stream = async_stream::try_stream! {
-            let mut applied = api.hub.consensus.watch_applied();
-            let mut heard = api.hub.inventory.watch();
-            let mut report = api.hub.report.clone();
+            let mut applied = api.publisher.consensus.watch_applied();
+            let mut heard = api.publisher.inventory.watch();
+            let mut report = api.publisher.report.clone();
             let mut last = first.clone();
             yield first;
             while !ended {
                 // Cancel-safe: every arm only waits for a change, and the view is read again.
                 let lost = tokio::select! {
                     () = api.shutdown.cancelled() => true,
-                    () = api.hub.consensus.deposed() => true,
+                    () = api.publisher.consensus.deposed() => true,
                     _ = applied.changed() => false,
                     _ = heard.changed() => false,
                     _ = report.changed() => false,

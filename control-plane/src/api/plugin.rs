@@ -31,15 +31,15 @@ impl Api {
                     s.state.releases.contains_key(release)
                         && is_signed(s.state, group, plugin, release, "").is_ok()
                 };
-                if self.hub.view(is_there) {
+                if self.publisher.view(is_there) {
                     self.dry_run(vec![Command::StartOperation { operation: operation.clone() }], |_| ())
                         .await?;
                 }
-                let mut view = self.hub.view(|s| s.operation(&operation));
+                let mut view = self.publisher.view(|s| s.operation(&operation));
                 view.id.clear();
                 return Ok(Response::new(v1::OperationAccepted {
                     operation: Some(view),
-                    warnings: self.hub.view(|s| s.warnings(&operation)),
+                    warnings: self.publisher.view(|s| s.warnings(&operation)),
                     note: self.note(&operation).await,
                     ..v1::OperationAccepted::default()
                 }));
@@ -55,7 +55,7 @@ impl Api {
                 (started.unwrap_or(wanted), true)
             }
         };
-        let view = self.hub.view(|s| s.state.operation(&id).map(|o| (s.operation(o), s.warnings(o))));
+        let view = self.publisher.view(|s| s.state.operation(&id).map(|o| (s.operation(o), s.warnings(o))));
         let (view, warnings) = view.map_err(|f| self.fail(&f))?;
         Ok(Response::new(v1::OperationAccepted {
             operation: Some(view),
@@ -73,7 +73,7 @@ impl Api {
 
     fn history_of(&self, r: &v1::HistoryRequest) -> Result<v1::HistoryResponse, Fault> {
         let (plugin, group) = (request::plugin(&r.name)?, request::group(&r.group)?);
-        let revisions = self.hub.view(|s| s.history(&group, &plugin));
+        let revisions = self.publisher.view(|s| s.history(&group, &plugin));
         if revisions.is_empty() {
             let message = format!("group {group} has no history of {plugin}");
             return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list"));
@@ -90,7 +90,7 @@ impl PluginService for Api {
     ) -> Result<Response<v1::OperationAccepted>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();
-        let decision = self.hub.view(|s| admission::install(s, &r)).map_err(|f| self.fail(&f))?;
+        let decision = self.publisher.view(|s| admission::install(s, &r)).map_err(|f| self.fail(&f))?;
         self.act(decision, r.dry_run).await
     }
 
@@ -111,7 +111,7 @@ impl PluginService for Api {
     async fn undo(&self, r: Request<v1::UndoRequest>) -> Result<Response<v1::OperationAccepted>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();
-        let decision = self.hub.view(|s| admission::undo(s, &r)).map_err(|f| self.fail(&f))?;
+        let decision = self.publisher.view(|s| admission::undo(s, &r)).map_err(|f| self.fail(&f))?;
         self.act(decision, r.dry_run).await
     }
 
@@ -123,12 +123,12 @@ impl PluginService for Api {
     async fn pin(&self, r: Request<v1::PinRequest>) -> Result<Response<v1::PluginView>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();
-        let command = self.hub.view(|s| admission::pin(s.state, &r)).map_err(|f| self.fail(&f))?;
+        let command = self.publisher.view(|s| admission::pin(s.state, &r)).map_err(|f| self.fail(&f))?;
         let view = if r.dry_run {
             self.dry_run(vec![command], |s| plugin_view(s, &r.group, &r.name)).await?
         } else {
             self.propose(command).await?;
-            self.hub.view(|s| plugin_view(s, &r.group, &r.name))
+            self.publisher.view(|s| plugin_view(s, &r.group, &r.name))
         };
         view.map(Response::new).map_err(|f| self.fail(&f))
     }
@@ -136,7 +136,7 @@ impl PluginService for Api {
     async fn remove(&self, r: Request<v1::RemoveRequest>) -> Result<Response<v1::OperationAccepted>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();
-        let decision = self.hub.view(|s| admission::remove(s, &r)).map_err(|f| self.fail(&f))?;
+        let decision = self.publisher.view(|s| admission::remove(s, &r)).map_err(|f| self.fail(&f))?;
         if let Decision::Start(operation) = &decision {
             self.can_detach(operation).map_err(|f| self.fail(&f))?;
         }
@@ -155,7 +155,7 @@ impl PluginService for Api {
     ) -> Result<Response<v1::RemovePreview>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();
-        let operation = self.hub.view(|s| match admission::remove(s, &r)? {
+        let operation = self.publisher.view(|s| match admission::remove(s, &r)? {
             Decision::Start(operation) => Ok(*operation),
             Decision::Known(id) => s.state.operation(&id).cloned(),
             Decision::Satisfied => Err(Fault::new(Code::INTERNAL, "a removal cannot be satisfied")),
@@ -171,7 +171,7 @@ impl PluginService for Api {
     ) -> Result<Response<v1::ListPluginsResponse>, Status> {
         self.as_leader().await?;
         let group = r.into_inner().group;
-        let mut plugins = self.hub.view(|s| s.plugins());
+        let mut plugins = self.publisher.view(|s| s.plugins());
         plugins.retain(|p| group.is_empty() || p.group == group);
         Ok(Response::new(v1::ListPluginsResponse { plugins }))
     }
@@ -179,7 +179,7 @@ impl PluginService for Api {
     async fn get(&self, r: Request<v1::GetPluginRequest>) -> Result<Response<v1::PluginView>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();
-        let view = self.hub.view(|s| plugin_view(s, &r.group, &r.name));
+        let view = self.publisher.view(|s| plugin_view(s, &r.group, &r.name));
         view.map(Response::new).map_err(|f| self.fail(&f))
     }
 }

@@ -62,7 +62,7 @@ impl Api {
     pub(super) async fn preview(&self, operation: &Operation) -> v1::RemovePreview {
         let files = match operation.method {
             Method::Path { .. } => 0,
-            Method::Store | Method::Luarocks { .. } => self.hub.consensus.with_state(|s| {
+            Method::Store | Method::Luarocks { .. } => self.publisher.consensus.with_state(|s| {
                 s.releases.get(&operation.release).map_or(0, |l| l.files.len() + l.extras.len())
             }),
         };
@@ -79,7 +79,7 @@ impl Api {
             Ok(found) => {
                 let names: Vec<&str> = found.iter().map(|(node, _)| node.as_str()).collect();
                 preview.asked = names.join(", ");
-                let in_files = self.hub.consensus.with_state(|s| s.configures_files(&operation.group));
+                let in_files = self.publisher.consensus.with_state(|s| s.configures_files(&operation.group));
                 preview.references = found.iter().map(|(_, found)| found.total).sum();
                 let entities = found.into_iter().flat_map(|(node, found)| {
                     let declared_in = found.declared_in;
@@ -99,7 +99,7 @@ impl Api {
     /// The reason why no node could answer.
     async fn references(&self, operation: &Operation) -> Result<Vec<(NodeId, pb::References)>, Fault> {
         let now = Timestamp::now();
-        let (each, able): (bool, Vec<NodeId>) = self.hub.view(|s| {
+        let (each, able): (bool, Vec<NodeId>) = self.publisher.view(|s| {
             let nodes = || s.state.nodes_of(&operation.group);
             let each = nodes().all(|(_, node)| node.facts.datastore.is_empty());
             let able = nodes().map(|(node, _)| node).filter(|node| s.fleet.can_apply(node, now));

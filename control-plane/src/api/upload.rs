@@ -106,12 +106,12 @@ impl ArtifactService for Api {
         let (release, _) = validate(&bytes, &header).map_err(|f| self.fail(&f))?;
         let digest = release.digest;
         if let Some(node) = caller().node().cloned()
-            && !self.hub.inventory.collects(&node, &digest)
+            && !self.publisher.inventory.collects(&node, &digest)
         {
             let message = format!("node {node} was not asked to upload {digest}");
             return Err(self.fail(&Fault::new(Code::NOT_ALLOWED, message).hint("kctl node adopt")));
         }
-        let known = self.hub.consensus.with_state(|s| s.releases.contains_key(&digest));
+        let known = self.publisher.consensus.with_state(|s| s.releases.contains_key(&digest));
         self.artifacts.put(&digest, bytes).await.map_err(|f| self.fail(&f))?;
         let copies = self.artifacts.replicate(&digest).await.map_err(|f| self.fail(&f))?;
         self.propose(Command::RegisterRelease { release }).await?;
@@ -131,7 +131,7 @@ impl ArtifactService for Api {
             .digest
             .parse()
             .map_err(|e| self.fail(&Fault::new(Code::INVALID_DIGEST, format!("{e}"))))?;
-        let allowed = self.hub.consensus.with_state(|s| may_read_artifact(&caller(), s, &digest));
+        let allowed = self.publisher.consensus.with_state(|s| may_read_artifact(&caller(), s, &digest));
         allowed.map_err(|f| self.fail(&f))?;
         let loan = self.artifacts.lend(&digest).await.map_err(|f| self.fail(&f))?;
         let chunks = loan.pieces().map(|data| Ok(v1::Chunk { data: data.to_vec() }));

@@ -12,7 +12,7 @@ use kctl_package::{Limits, Package};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::simulated::spawn_blocking;
+use kctl_shared::runtime::spawn_blocking;
 
 use super::sealed::is_sealed;
 use crate::raft::Consensus;

@@ -52,8 +52,8 @@ pub struct RestoreSummary {
 /// # Errors
 /// Those of [`read`]; `RESTORE_NOT_EMPTY`, `EPOCH_USED`, `RESTORE_FAILED`. An error leaves nothing in the data
 /// directory.
-pub fn restore(file: &Path, wish: &RestoreOptions) -> Result<RestoreSummary, Fault> {
-    let dir = &wish.data_dir;
+pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, Fault> {
+    let dir = &options.data_dir;
     let failed = |e: io::Error| {
         Fault::new(Code::RESTORE_FAILED, format!("{}: {e}", dir.display()))
             .hint("check the directory and the disk")
@@ -79,7 +79,7 @@ pub fn restore(file: &Path, wish: &RestoreOptions) -> Result<RestoreSummary, Fau
     let mut state = whole.state;
     let former_epoch = state.epoch;
     let now = Timestamp::now();
-    let epoch = wish.epoch.unwrap_or_else(|| (former_epoch + 1).max(now.0 / 1_000));
+    let epoch = options.epoch.unwrap_or_else(|| (former_epoch + 1).max(now.0 / 1_000));
     if epoch <= former_epoch {
         return Err(Fault::new(
             Code::EPOCH_USED,
@@ -90,9 +90,9 @@ pub fn restore(file: &Path, wish: &RestoreOptions) -> Result<RestoreSummary, Fau
     let index = whole.manifest.index + GAP;
     // Do not use this machine's clock: every member of the new cluster must start with the same state.
     let at = LogStamp { index, offset: 0, proposed_at: state.clock };
-    let aborted = restored(&mut state, at, epoch, &wish.members, whole.manifest.index);
+    let aborted = restored(&mut state, at, epoch, &options.members, whole.manifest.index);
     File::open(&artifacts).and_then(|d| d.sync_all()).map_err(failed)?;
-    seed(made.path(), wish.id, &wish.members, index, &state)?;
+    seed(made.path(), options.id, &options.members, index, &state)?;
     File::open(made.path()).and_then(|d| d.sync_all()).map_err(failed)?;
     let path = made.keep();
     if let Err(e) = fs::rename(&path, dir) {
@@ -102,11 +102,11 @@ pub fn restore(file: &Path, wish: &RestoreOptions) -> Result<RestoreSummary, Fau
     File::open(parent).and_then(|d| d.sync_all()).map_err(failed)?;
     Ok(RestoreSummary {
         data_dir: dir.clone(),
-        member: wish.id,
+        member: options.id,
         epoch,
         former_epoch,
         index,
-        members: wish.members.keys().copied().collect(),
+        members: options.members.keys().copied().collect(),
         aborted,
     })
 }

@@ -50,7 +50,7 @@ fn backup(dir: &Path) -> PathBuf {
     path
 }
 
-fn wish(dir: &Path) -> RestoreOptions {
+fn options(dir: &Path) -> RestoreOptions {
     let members = BTreeMap::from([(5, MemberAddress::default())]);
     RestoreOptions { id: 5, data_dir: dir.join("data"), members, epoch: None }
 }
@@ -70,7 +70,7 @@ fn a_changed_or_truncated_backup_is_rejected() {
     let bytes = std::fs::read(&path).unwrap();
     let refuse = |changed: &[u8], what: &str| {
         std::fs::write(&path, changed).unwrap();
-        let fault = restore(&path, &wish(dir.path())).unwrap_err();
+        let fault = restore(&path, &options(dir.path())).unwrap_err();
         let known = ["BACKUP_DAMAGED", "BACKUP_INVALID", "BACKUP_FORMAT"];
         assert!(known.contains(&fault.code.as_str()), "{what}: {fault}");
         assert!(!dir.path().join("data").exists(), "{what}");
@@ -94,10 +94,10 @@ fn a_changed_or_truncated_backup_is_rejected() {
 fn a_restore_needs_an_empty_directory_and_a_new_epoch() {
     let dir = tempfile::tempdir().unwrap();
     let path = backup(dir.path());
-    let used = restore(&path, &RestoreOptions { epoch: Some(3), ..wish(dir.path()) }).unwrap_err();
+    let used = restore(&path, &RestoreOptions { epoch: Some(3), ..options(dir.path()) }).unwrap_err();
     assert_eq!(used.code, Code::EPOCH_USED);
-    let done = restore(&path, &wish(dir.path())).unwrap();
+    let done = restore(&path, &options(dir.path())).unwrap();
     assert!(done.epoch > 3 && done.former_epoch == 3 && done.index > 40);
     assert!(dir.path().join("data/artifacts").read_dir().unwrap().count() == 1);
-    assert_eq!(restore(&path, &wish(dir.path())).unwrap_err().code, Code::RESTORE_NOT_EMPTY);
+    assert_eq!(restore(&path, &options(dir.path())).unwrap_err().code, Code::RESTORE_NOT_EMPTY);
 }

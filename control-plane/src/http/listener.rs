@@ -20,12 +20,12 @@ const MAX_HEAD: usize = 32 << 10;
 const IDLE: Duration = Duration::from_secs(75);
 
 /// Runs until `shutdown`, and then finishes the requests that have begun.
-pub async fn serve(router: Router, mut door: Acceptor, shutdown: CancellationToken) {
+pub async fn serve(router: Router, mut acceptor: Acceptor, shutdown: CancellationToken) {
     let connections = TaskTracker::new();
-    while let Some(served) = shutdown.run_until_cancelled(door.next()).await {
+    while let Some(served) = shutdown.run_until_cancelled(acceptor.next()).await {
         connections.spawn(answer(router.clone(), served, shutdown.clone()));
     }
-    drop(door);
+    drop(acceptor);
     connections.close();
     connections.wait().await;
 }

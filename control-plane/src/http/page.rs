@@ -4,13 +4,13 @@
 //! Each module here prepares one part of the view for its template. Templates contain no decisions.
 
 mod attention;
+mod badge;
 mod catalogue;
 mod matrix;
 mod moment;
 mod operation;
 mod quorum;
 mod summary;
-mod word;
 
 use askama::Template;
 use axum::Extension;
@@ -70,7 +70,7 @@ markup!(
     Matrix<'_>,
     Attention<'_>,
     Catalogue<'_>,
-    word::StateBadge<'_>,
+    badge::StateBadge<'_>,
     moment::Moment
 );
 

@@ -70,7 +70,9 @@ pub(super) async fn admit(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let (Some(gate), Some(path)) = (&shared.state.gate, request.extensions().get::<MatchedPath>()) else {
+    let (Some(authorizer), Some(path)) =
+        (&shared.state.authorizer, request.extensions().get::<MatchedPath>())
+    else {
         return next.run(request).await;
     };
     let method = if request.method() == Method::HEAD { &Method::GET } else { request.method() };
@@ -87,7 +89,7 @@ pub(super) async fn admit(
     let session = cookie(request.headers(), SESSION).map(str::to_owned);
     let token = token(&shared, request.headers()).filter(|_| row.browsers);
     let has_header = request.headers().contains_key(header::AUTHORIZATION);
-    match gate.admit(row, peer.as_ref(), request.headers(), token.as_deref()) {
+    match authorizer.admit(row, peer.as_ref(), request.headers(), token.as_deref()) {
         Ok((caller, permit)) => {
             let operates = matches!(caller.right, Privilege::Person { role, .. } if role >= Role::Operator);
             let session =
@@ -101,8 +103,8 @@ pub(super) async fn admit(
             if row.what != "GET /events" || permit.is_none() {
                 return response;
             }
-            let gate = gate.clone();
-            let revoked = Box::pin(async move { gate.revoked(&caller).await });
+            let authorizer = authorizer.clone();
+            let revoked = Box::pin(async move { authorizer.revoked(&caller).await });
             response.map(|body| {
                 let pieces = body.into_data_stream().take_until(revoked);
                 Body::from_stream(pieces.map(move |piece| {
@@ -171,14 +173,14 @@ pub(super) struct Login {
 }
 
 pub(super) async fn login(State(shared): Context, headers: HeaderMap, Form(given): Form<Login>) -> Response {
-    let gate = shared.state.gate.as_ref().filter(|gate| gate.is_closed());
-    let (Some(gate), Some(sessions)) = (gate, &shared.sessions) else {
+    let authorizer = shared.state.authorizer.as_ref().filter(|authorizer| authorizer.is_closed());
+    let (Some(authorizer), Some(sessions)) = (authorizer, &shared.sessions) else {
         return Redirect::to("/").into_response();
     };
     let token = given.token.trim();
     let checked = check_form(&headers, VISIT, &given.form).and_then(|()| {
         let row = table::find("GET /").ok_or_else(|| Fault::new(Code::INTERNAL, "the page has no row"))?;
-        gate.admit(row, None, &HeaderMap::new(), Some(token)).map(drop)
+        authorizer.admit(row, None, &HeaderMap::new(), Some(token)).map(drop)
     });
     let begun = async {
         checked?;

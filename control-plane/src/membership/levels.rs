@@ -7,7 +7,7 @@ use kctl_shared::level::Level;
 use kctl_shared::proto::v1::WhoAmIRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 
-use super::keeper::HoldingsByMember;
+use super::controller::HoldingsByMember;
 use super::supports;
 use crate::artifacts::Artifacts;
 use crate::raft::{Consensus, PEER_TIMEOUTS};

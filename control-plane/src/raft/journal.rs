@@ -24,9 +24,9 @@ use kctl_shared::mutant::Mutant;
 
 use super::disk::{Disk, DiskWrite, Record, SledDisk, corrupt};
 
-mod settler;
+mod checkpointer;
 
-use settler::Checkpointer;
+use checkpointer::Checkpointer;
 
 /// Bytes of each half: room for thousands of entries with one small command each. Both are read in full when a member
 /// starts.

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use futures_util::{Stream, StreamExt as _};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::simulated::spawn_blocking;
+use kctl_shared::runtime::spawn_blocking;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;

@@ -8,7 +8,7 @@ use kctl_shared::level::Level;
 use kctl_shared::proto::v1::Condition;
 
 use crate::artifacts::sealed::{id_of, lacks_key, sealed_with};
-use crate::membership::keeper::HoldingsByMember;
+use crate::membership::controller::HoldingsByMember;
 use crate::state::ClusterState;
 use crate::state::members::MemberState;
 

@@ -52,7 +52,7 @@ impl Server {
             }),
             audit: Arc::new(|_| Default::default()),
             step_in: Arc::new(|_| Box::pin(async { Ok(()) })),
-            gate: None,
+            authorizer: None,
             vault: None,
             allowed_hosts: http::hosts_for(address, []),
             shutdown: shutdown.clone(),

@@ -10,9 +10,9 @@ use crate::cli::AdoptArgs;
 use crate::client;
 use crate::fail::Outcome;
 
-pub async fn run(verb: &CommandContext, args: AdoptArgs) -> Outcome {
+pub async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
     let id = args.node.clone();
-    let node = verb
+    let node = ctx
         .client
         .call(|channel| {
             let request = GetNodeRequest { id: id.clone() };
@@ -32,14 +32,14 @@ pub async fn run(verb: &CommandContext, args: AdoptArgs) -> Outcome {
         .into());
     }
     for plugin in plugins {
-        adopt(verb, &args, plugin).await?;
+        adopt(ctx, &args, plugin).await?;
     }
     Ok(())
 }
 
-async fn adopt(verb: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcome {
+async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcome {
     let wish = CollectRequest { node: args.node.clone(), plugin: plugin.clone() };
-    let collected = verb
+    let collected = ctx
         .client
         .call(|channel| {
             let wish = wish.clone();
@@ -66,8 +66,8 @@ async fn adopt(verb: &CommandContext, args: &AdoptArgs, plugin: String) -> Outco
         adopt: true,
         ..InstallRequest::default()
     };
-    let accepted = ask(verb, request).await?;
-    finish(verb, accepted, &args.flow, &format!("plugin/{plugin}"), |view: Option<&OperationView>| match view
+    let accepted = ask(ctx, request).await?;
+    finish(ctx, accepted, &args.flow, &format!("plugin/{plugin}"), |view: Option<&OperationView>| match view
     {
         Some(view) => format!(
             "✔ kctl manages {plugin} {version} on {count} node(s); its files are unchanged (operation {}{})\n",

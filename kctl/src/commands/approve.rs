@@ -9,7 +9,7 @@ use crate::cli::ApproveArgs;
 use crate::client;
 use crate::fail::{CliError, Outcome};
 
-pub async fn run(verb: &CommandContext, args: ApproveArgs) -> Outcome {
+pub async fn run(ctx: &CommandContext, args: ApproveArgs) -> Outcome {
     if args.nodes.is_empty() != args.all_nodes {
         let fault = Fault::new(Code::TARGET_REQUIRED, "no nodes to approve were named")
             .hint("kctl node approve NODE, or --all-nodes");
@@ -21,7 +21,7 @@ pub async fn run(verb: &CommandContext, args: ApproveArgs) -> Outcome {
         reason: args.reason,
         dry_run: args.dry_run,
     };
-    let done = verb
+    let done = ctx
         .client
         .call(|channel| {
             let request = request.clone();
@@ -29,7 +29,7 @@ pub async fn run(verb: &CommandContext, args: ApproveArgs) -> Outcome {
         })
         .await?;
     let says = if args.dry_run { "would be accepted by this cluster" } else { "is accepted by this cluster" };
-    verb.printer.one(&done, "nodes", || match done.nodes.as_slice() {
+    ctx.printer.one(&done, "nodes", || match done.nodes.as_slice() {
         [] => "✔ no node waits for approval\n".into(),
         nodes => nodes.iter().map(|n| format!("✔ {n} {says}; nothing on the node changes\n")).collect(),
     })

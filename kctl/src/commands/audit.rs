@@ -25,19 +25,19 @@ struct VerifyOutput {
     head: String,
 }
 
-pub async fn run(verb: &CommandContext, args: AuditArgs) -> Outcome {
+pub async fn run(ctx: &CommandContext, args: AuditArgs) -> Outcome {
     if let Some(AuditCommand::Verify { .. }) = args.command {
-        let answer = ask(verb, AuditRequest::default()).await?;
-        return prove(&verb.printer, answer.records, Some((answer.count, answer.head)));
+        let answer = ask(ctx, AuditRequest::default()).await?;
+        return prove(&ctx.printer, answer.records, Some((answer.count, answer.head)));
     }
     let since_ms = args.since.map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX));
     let asked = AuditRequest { plugin: args.plugin, operation: args.operation, since_ms };
-    let records = ask(verb, asked).await?.records;
-    verb.printer.many(&records, |r| format!("record/{}", r.seq), |wide| table(&records, wide))
+    let records = ask(ctx, asked).await?.records;
+    ctx.printer.many(&records, |r| format!("record/{}", r.seq), |wide| table(&records, wide))
 }
 
-async fn ask(verb: &CommandContext, request: AuditRequest) -> Outcome<AuditResponse> {
-    let answer = verb.client.call(|channel| {
+async fn ask(ctx: &CommandContext, request: AuditRequest) -> Outcome<AuditResponse> {
+    let answer = ctx.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::cluster(channel).audit(request).await?.into_inner()) }
     });

@@ -22,18 +22,18 @@ use crate::output::{Table, time};
 
 pub async fn run(
     global: &Global,
-    verb: impl FnOnce() -> Outcome<CommandContext>,
+    ctx: impl FnOnce() -> Outcome<CommandContext>,
     command: AuthCommand,
 ) -> Outcome {
     match command {
         AuthCommand::Login(args) => login(global, args).await,
-        AuthCommand::Logout => logout(global, &verb()?).await,
+        AuthCommand::Logout => logout(global, &ctx()?).await,
         AuthCommand::WhoAmI => {
-            let verb = verb()?;
-            let caller = who_am_i(&verb.client).await?;
-            verb.printer.one(&caller, &caller.name, || format!("{}\n", describe(&caller)))
+            let ctx = ctx()?;
+            let caller = who_am_i(&ctx.client).await?;
+            ctx.printer.one(&caller, &caller.name, || format!("{}\n", describe(&caller)))
         }
-        AuthCommand::Token(command) => token(&verb()?, command).await,
+        AuthCommand::Token(command) => token(&ctx()?, command).await,
     }
 }
 
@@ -112,10 +112,10 @@ async fn login(global: &Global, args: LoginArgs) -> Outcome {
     Ok(())
 }
 
-async fn logout(global: &Global, verb: &CommandContext) -> Outcome {
+async fn logout(global: &Global, ctx: &CommandContext) -> Outcome {
     let call =
         |channel| async move { Ok(client::auth(channel).logout(LogoutRequest {}).await?.into_inner()) };
-    let revoked = verb.client.call(call).await;
+    let revoked = ctx.client.call(call).await;
     let name = context::name(global)?;
     context::edit(|document| {
         drop(context::table(document, &name).as_table_like_mut().and_then(|table| table.remove("token")));
@@ -125,20 +125,20 @@ async fn logout(global: &Global, verb: &CommandContext) -> Outcome {
     Ok(())
 }
 
-async fn create(verb: &CommandContext, request: CreateTokenRequest) -> Result<NewToken, Fault> {
+async fn create(ctx: &CommandContext, request: CreateTokenRequest) -> Result<NewToken, Fault> {
     // A retry after a lost answer leaves a token over. Its secret is lost with the answer, and it expires.
     let call = |channel| {
         let request = request.clone();
         async move { Ok(client::auth(channel).create_token(request).await?.into_inner()) }
     };
-    verb.client.call(call).await
+    ctx.client.call(call).await
 }
 
 fn milliseconds(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-async fn token(verb: &CommandContext, command: TokenCommand) -> Outcome {
+async fn token(ctx: &CommandContext, command: TokenCommand) -> Outcome {
     match command {
         TokenCommand::Create(args) => {
             let request = CreateTokenRequest {
@@ -149,15 +149,15 @@ async fn token(verb: &CommandContext, command: TokenCommand) -> Outcome {
                 name: args.name,
                 reason: args.life.why.reason,
             };
-            let new = create(verb, request).await?;
-            verb.printer.one(&new, &format!("token/{}", new.id), || format!("{}\n", new.token))
+            let new = create(ctx, request).await?;
+            ctx.printer.one(&new, &format!("token/{}", new.id), || format!("{}\n", new.token))
         }
         TokenCommand::List => {
             let call = |channel| async move {
                 Ok(client::auth(channel).list_tokens(ListTokensRequest {}).await?.into_inner())
             };
-            let tokens = verb.client.call(call).await?.tokens;
-            verb.printer.many(&tokens, |token| format!("token/{}", token.id), |_| table(&tokens))
+            let tokens = ctx.client.call(call).await?.tokens;
+            ctx.printer.many(&tokens, |token| format!("token/{}", token.id), |_| table(&tokens))
         }
         TokenCommand::Revoke { id, why } => {
             let call = |channel| {
@@ -167,8 +167,8 @@ async fn token(verb: &CommandContext, command: TokenCommand) -> Outcome {
                 };
                 async move { Ok(client::auth(channel).revoke_token(request).await?.into_inner()) }
             };
-            let token = verb.client.call(call).await?;
-            verb.printer.one(&token, &format!("token/{}", token.id), || format!("✔ revoked {}\n", token.id))
+            let token = ctx.client.call(call).await?;
+            ctx.printer.one(&token, &format!("token/{}", token.id), || format!("✔ revoked {}\n", token.id))
         }
     }
 }
@@ -192,7 +192,7 @@ fn table(tokens: &[TokenView]) -> Table {
 }
 
 /// Prints the command that lets machines join. `role`: "node" or "member".
-pub async fn join_token(verb: &CommandContext, role: &str, args: JoinTokenArgs) -> Outcome {
+pub async fn join_token(ctx: &CommandContext, role: &str, args: JoinTokenArgs) -> Outcome {
     let request = CreateTokenRequest {
         role: role.into(),
         group: args.group,
@@ -201,17 +201,17 @@ pub async fn join_token(verb: &CommandContext, role: &str, args: JoinTokenArgs) 
         name: String::new(),
         reason: args.life.why.reason,
     };
-    let new = create(verb, request).await?;
+    let new = create(ctx, request).await?;
     let daemon = match role {
         "node" => "kctl-node-agent --config /etc/kctl/agent.toml",
         _ => "kctl-control-plane --config /etc/kctl/member.toml",
     };
-    verb.printer.one(&new, &format!("token/{}", new.id), || format!("{daemon} --join-token {}\n", new.token))
+    ctx.printer.one(&new, &format!("token/{}", new.id), || format!("{daemon} --join-token {}\n", new.token))
 }
 
-pub async fn ca(verb: &CommandContext, command: CaCommand) -> Outcome {
+pub async fn ca(ctx: &CommandContext, command: CaCommand) -> Outcome {
     let RotateArgs { retire, ca_file, ca_key_file, force, why } = match command {
-        CaCommand::Show => return verb.printer.text(&who_am_i(&verb.client).await?.trusted),
+        CaCommand::Show => return ctx.printer.text(&who_am_i(&ctx.client).await?.trusted),
         CaCommand::Rotate(args) => args,
     };
     let text =
@@ -219,7 +219,7 @@ pub async fn ca(verb: &CommandContext, command: CaCommand) -> Outcome {
     let (certificate, key) = (text(ca_file.clone())?, text(ca_key_file)?);
     if ca_file.is_some() {
         Authority::given(&certificate, key.clone())?;
-        verb.client.require_level(Level::THREE, "--ca-file").await?;
+        ctx.client.require_level(Level::THREE, "--ca-file").await?;
     }
 
     let request = RotateAuthorityRequest { retire, force, reason: why.reason, certificate, key };
@@ -227,8 +227,8 @@ pub async fn ca(verb: &CommandContext, command: CaCommand) -> Outcome {
         let request = request.clone();
         async move { Ok(client::auth(channel).rotate_authority(request).await?.into_inner()) }
     };
-    let authorities = verb.client.call(call).await?;
-    verb.printer.one(&authorities, "ca", || {
+    let authorities = ctx.client.call(call).await?;
+    ctx.printer.one(&authorities, "ca", || {
         if retire {
             "✔ only certificates of the newest authority are accepted\n".into()
         } else {
@@ -242,7 +242,7 @@ pub async fn ca(verb: &CommandContext, command: CaCommand) -> Outcome {
 /// Turns on encryption: the first call creates the authority, later ones wait until all machines use it.
 pub async fn encrypt(
     global: &Global,
-    verb: &CommandContext,
+    ctx: &CommandContext,
     reason: String,
     force: bool,
     timeout: std::time::Duration,
@@ -255,11 +255,11 @@ pub async fn encrypt(
             let request = EncryptRequest { reason: reason.clone(), force };
             async move { Ok(client::auth(channel).encrypt(request).await?.into_inner()) }
         };
-        let answer = verb.client.call(call).await?;
+        let answer = ctx.client.call(call).await?;
         if !answer.token.is_empty() {
             let encrypted = |url: &String| url.replacen("http://", "https://", 1);
             let context = Context {
-                endpoints: verb.client.context.endpoints.iter().map(encrypted).collect(),
+                endpoints: ctx.client.context.endpoints.iter().map(encrypted).collect(),
                 ca: Some(answer.trusted.clone()),
                 token: Some(answer.token.clone()),
                 insecure: false,
@@ -269,7 +269,7 @@ pub async fn encrypt(
         }
         if answer.token.is_empty() && answer.plain.is_empty() {
             let done = json!({ "encrypted": true });
-            return verb
+            return ctx
                 .printer
                 .one(&done, "cluster", || "✔ all connections are encrypted and need credentials\n".into());
         }

@@ -16,7 +16,7 @@ use crate::progress;
 /// `line` formats the result of a successful operation with what is left to do. It gets `None` if there was nothing to
 /// do.
 pub async fn finish(
-    verb: &CommandContext,
+    ctx: &CommandContext,
     accepted: BatchAccepted,
     flow: &FlowArgs,
     plugins: &[String],
@@ -24,7 +24,7 @@ pub async fn finish(
 ) -> Outcome {
     accepted.operations.iter().for_each(super::change::warn);
     if flow.dry_run {
-        return plan(verb, &accepted, plugins, line);
+        return plan(ctx, &accepted, plugins, line);
     }
     let notes: BTreeMap<String, String> = accepted
         .operations
@@ -37,18 +37,18 @@ pub async fn finish(
     let ids: Vec<&str> = begun.iter().map(|(_, id)| id.as_str()).collect();
     if flow.detach {
         let shown: Vec<_> = views.iter().flatten().collect();
-        return verb.printer.one(
+        return ctx.printer.one(
             &json!({"batch": accepted.batch, "operations": shown}),
             &ids.join("\n"),
             || ids.iter().map(|id| format!("{id}\n")).collect(),
         );
     }
     let ended =
-        progress::follow_all(&verb.client, &begun, flow.progress, flow.timeout, progress::is_done).await?;
-    super::change::warn_of_next_start(verb, &ended).await;
+        progress::follow_all(&ctx.client, &begun, flow.progress, flow.timeout, progress::is_done).await?;
+    super::change::warn_of_next_start(ctx, &ended).await;
     let satisfied = plugins.iter().zip(&views).filter(|(_, view)| view.is_none());
     let name: Vec<String> = plugins.iter().map(|p| format!("plugin/{p}")).collect();
-    verb.printer.one(&json!({"batch": accepted.batch, "operations": ended}), &name.join("\n"), || {
+    ctx.printer.one(&json!({"batch": accepted.batch, "operations": ended}), &name.join("\n"), || {
         let well = |v: &&OperationView| v.phase == "Succeeded" || progress::has_stopped(v);
         let lines = ended.iter().filter(well).map(|v| {
             if progress::has_stopped(v) {
@@ -63,7 +63,7 @@ pub async fn finish(
 }
 
 fn plan(
-    verb: &CommandContext,
+    ctx: &CommandContext,
     accepted: &BatchAccepted,
     plugins: &[String],
     line: impl Fn(&str, Option<&OperationView>, &str) -> String,
@@ -77,7 +77,7 @@ fn plan(
     };
     let shown: Vec<_> = accepted.operations.iter().map(json).collect();
     let name: Vec<String> = plugins.iter().map(|p| format!("plugin/{p}")).collect();
-    verb.printer.one(&json!({"batch": accepted.batch, "operations": shown}), &name.join("\n"), || {
+    ctx.printer.one(&json!({"batch": accepted.batch, "operations": shown}), &name.join("\n"), || {
         let text = |(plugin, part): (&String, &OperationAccepted)| match &part.operation {
             Some(view) => {
                 let before = part.preview.as_ref().map(preview::plan).unwrap_or_default();

@@ -35,9 +35,9 @@ pub fn target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
 
 /// # Errors
 /// `FEATURE_LEVEL` for probes that an older leader would not send.
-pub async fn policy(verb: &CommandContext, args: &RolloutArgs) -> Result<RolloutPolicy, Fault> {
+pub async fn policy(ctx: &CommandContext, args: &RolloutArgs) -> Result<RolloutPolicy, Fault> {
     if !args.probe.is_empty() {
-        verb.client.require_level(Level::THREE, "--probe").await?;
+        ctx.client.require_level(Level::THREE, "--probe").await?;
     }
 
     let ms = |d: Option<Duration>| d.map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX));
@@ -82,8 +82,8 @@ pub fn parse_request_id(given: Option<&str>) -> Outcome<String> {
 }
 
 /// Sends the request to the leader.
-pub async fn ask(verb: &CommandContext, request: InstallRequest) -> Result<OperationAccepted, Fault> {
-    let sent = verb.client.call(|channel| {
+pub async fn ask(ctx: &CommandContext, request: InstallRequest) -> Result<OperationAccepted, Fault> {
+    let sent = ctx.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::plugins(channel).install(request).await?.into_inner()) }
     });
@@ -92,7 +92,7 @@ pub async fn ask(verb: &CommandContext, request: InstallRequest) -> Result<Opera
 
 /// Ends a command: prints the plan of a dry run, the id with `--detach`, or follows the operation to its end.
 pub async fn finish(
-    verb: &CommandContext,
+    ctx: &CommandContext,
     accepted: OperationAccepted,
     flow: &FlowArgs,
     name: &str,
@@ -100,29 +100,29 @@ pub async fn finish(
 ) -> Outcome {
     warn(&accepted);
     let Some(view) = accepted.operation else {
-        return verb.printer.one(&serde_json::json!({"started": false}), name, || text(None));
+        return ctx.printer.one(&serde_json::json!({"started": false}), name, || text(None));
     };
     if flow.dry_run {
-        return verb.printer.one(&view, name, || super::operation::describe(&view) + &below(&accepted.note));
+        return ctx.printer.one(&view, name, || super::operation::describe(&view) + &below(&accepted.note));
     }
     if flow.detach {
-        return verb.printer.one(&view, &view.id, || format!("{}\n", view.id));
+        return ctx.printer.one(&view, &view.id, || format!("{}\n", view.id));
     }
     let view =
-        progress::follow(&verb.client, &view.id, flow.progress, flow.timeout, progress::is_done).await?;
+        progress::follow(&ctx.client, &view.id, flow.progress, flow.timeout, progress::is_done).await?;
     if progress::has_stopped(&view) {
-        return verb.printer.one(&view, name, || stopped(&view));
+        return ctx.printer.one(&view, name, || stopped(&view));
     }
-    if view.phase != "Succeeded" && verb.printer.is_table() {
+    if view.phase != "Succeeded" && ctx.printer.is_table() {
         return progress::verdict(&view);
     }
-    warn_of_next_start(verb, std::slice::from_ref(&view)).await;
-    verb.printer.one(&view, name, || text(Some(&view)))?;
+    warn_of_next_start(ctx, std::slice::from_ref(&view)).await;
+    ctx.printer.one(&view, name, || text(Some(&view)))?;
     progress::verdict(&view)
 }
 
 /// Prints what may keep the next start of a changed node's Kong from loading the plugins.
-pub async fn warn_of_next_start(verb: &CommandContext, ended: &[OperationView]) {
+pub async fn warn_of_next_start(ctx: &CommandContext, ended: &[OperationView]) {
     const CODES: [Code; 4] = [
         Code::START_UNSEEN,
         Code::START_ENVIRONMENT_HIDDEN,
@@ -137,7 +137,7 @@ pub async fn warn_of_next_start(verb: &CommandContext, ended: &[OperationView]) 
     }
 
     // An error here must not hide that the install succeeded.
-    let nodes = all_nodes(verb).await.unwrap_or_default();
+    let nodes = all_nodes(ctx).await.unwrap_or_default();
     let mut warnings: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
     for node in nodes.iter().filter(|node| changed.contains(&node.id)) {
         for condition in node.conditions.iter().filter(|c| CODES.contains(&Code::parse(&c.code))) {

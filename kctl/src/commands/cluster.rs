@@ -18,21 +18,21 @@ pub fn offline(printer: &Printer, command: &ClusterCommand) -> Option<Outcome> {
     }
 }
 
-pub async fn run(global: &Global, verb: &CommandContext, command: ClusterCommand) -> Outcome {
+pub async fn run(global: &Global, ctx: &CommandContext, command: ClusterCommand) -> Outcome {
     match command {
-        ClusterCommand::Status => read::cluster(verb).await,
-        ClusterCommand::Members => members::list(verb).await,
-        ClusterCommand::Join { address, change } => members::join(verb, address, change).await,
-        ClusterCommand::Remove { id, change, yes } => members::remove(verb, id, change, yes).await,
-        ClusterCommand::Token(JoinTokenCommand::Create(args)) => auth::join_token(verb, "member", args).await,
-        ClusterCommand::Ca(command) => auth::ca(verb, command).await,
+        ClusterCommand::Status => read::cluster(ctx).await,
+        ClusterCommand::Members => members::list(ctx).await,
+        ClusterCommand::Join { address, change } => members::join(ctx, address, change).await,
+        ClusterCommand::Remove { id, change, yes } => members::remove(ctx, id, change, yes).await,
+        ClusterCommand::Token(JoinTokenCommand::Create(args)) => auth::join_token(ctx, "member", args).await,
+        ClusterCommand::Ca(command) => auth::ca(ctx, command).await,
         ClusterCommand::Encrypt { force, why, timeout } => {
-            auth::encrypt(global, verb, why.reason, force, timeout).await
+            auth::encrypt(global, ctx, why.reason, force, timeout).await
         }
-        ClusterCommand::TransferLeader { id } => members::transfer(verb, id).await,
-        ClusterCommand::Backup { file, force } => backup::write(verb, &file, force).await,
+        ClusterCommand::TransferLeader { id } => members::transfer(ctx, id).await,
+        ClusterCommand::Backup { file, force } => backup::write(ctx, &file, force).await,
         ClusterCommand::Inspect { .. } | ClusterCommand::Restore(_) => {
-            offline(&verb.printer, &command).unwrap_or(Ok(()))
+            offline(&ctx.printer, &command).unwrap_or(Ok(()))
         }
     }
 }

@@ -1,7 +1,7 @@
 //! `kctl conf`: edits the list of plugins in kong.conf or kong.yml with the agent's editor, without a control plane.
 
+mod ignored_lines;
 mod names;
-mod unread;
 
 use std::path::Path;
 
@@ -60,7 +60,7 @@ fn get(printer: &Printer, args: &ConfFileArgs) -> Outcome {
     let grammar = grammar(args)?;
     let file = read(args, grammar, "get")?;
     let plugins = file.conf.plugins().map_err(|e| fault(e, &args.conf))?;
-    let warnings = unread::warnings(&file.conf, key(grammar));
+    let warnings = ignored_lines::warnings(&file.conf, key(grammar));
     let listed =
         ConfListOutput { conf: args.conf.display().to_string(), key: key(grammar), plugins, warnings };
     tell(&listed.warnings);
@@ -74,7 +74,7 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
     let failed = |e: ConfError| fault(e, &args.conf);
     let verb = if change.remove.is_empty() { "add" } else { "remove" };
     let file = read(args, grammar, &format!("{verb} {}", edit.names.join(" ")))?;
-    unread::refuse(args, &file.conf, key(grammar))?;
+    ignored_lines::refuse(args, &file.conf, key(grammar))?;
     names::refuse_bundled(args, &file.conf, &change.remove)?;
     let ours = ManagedLuaPath::new(Path::new("/opt/kctl"));
     // Keep the agent's entry in the Lua path.
@@ -85,8 +85,8 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
         file.replace(&text).map_err(failed)?;
     }
     let after = NodeConf::parse(&text, grammar).map_err(failed)?;
-    let mut warnings = unread::warnings(&after, key(grammar));
-    warnings.extend(unread::rendered(&args.conf));
+    let mut warnings = ignored_lines::warnings(&after, key(grammar));
+    warnings.extend(ignored_lines::rendered(&args.conf));
     warnings.extend(names::still_loaded(args, &after, &change.remove));
     let edited = ConfEditOutput {
         conf: args.conf.display().to_string(),

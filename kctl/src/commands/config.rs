@@ -4,11 +4,11 @@ mod edit;
 mod environment;
 mod files;
 mod follow;
+mod inline_json;
 mod plan;
 mod plugins;
 mod report;
 mod show;
-mod unfolded;
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -20,59 +20,59 @@ use crate::cli::{ApplyArgs, ConfigCommand, DiffArgs, FilesArgs, FlowArgs, Format
 use crate::client;
 use crate::fail::{CliError, Outcome};
 use files::Files;
+use inline_json::InlineJson;
 use plugins::Install;
 use report::DiffOutput;
-use unfolded::InlineJson;
 
-pub async fn run(verb: &CommandContext, command: ConfigCommand) -> Outcome {
+pub async fn run(ctx: &CommandContext, command: ConfigCommand) -> Outcome {
     match command {
-        ConfigCommand::List(args) => show::list(verb, args).await,
-        ConfigCommand::Get(args) => show::get(verb, args).await,
-        ConfigCommand::Export(args) => show::export(verb, args).await,
-        ConfigCommand::Set(args) => edit::set(verb, args).await,
-        ConfigCommand::Delete(args) => edit::delete(verb, args).await,
-        ConfigCommand::Adopt(args) => edit::adopt(verb, args).await,
-        ConfigCommand::Diff(args) => diff(verb, args).await,
-        ConfigCommand::Apply(args) => apply(verb, args).await,
-        ConfigCommand::History(args) => follow::history(verb, &args.group).await,
-        ConfigCommand::Undo(args) => follow::undo(verb, args).await,
+        ConfigCommand::List(args) => show::list(ctx, args).await,
+        ConfigCommand::Get(args) => show::get(ctx, args).await,
+        ConfigCommand::Export(args) => show::export(ctx, args).await,
+        ConfigCommand::Set(args) => edit::set(ctx, args).await,
+        ConfigCommand::Delete(args) => edit::delete(ctx, args).await,
+        ConfigCommand::Adopt(args) => edit::adopt(ctx, args).await,
+        ConfigCommand::Diff(args) => diff(ctx, args).await,
+        ConfigCommand::Apply(args) => apply(ctx, args).await,
+        ConfigCommand::History(args) => follow::history(ctx, &args.group).await,
+        ConfigCommand::Undo(args) => follow::undo(ctx, args).await,
     }
 }
 
-pub async fn diff(verb: &CommandContext, args: DiffArgs) -> Outcome {
-    with_error(verb, show_differences(verb, args).await)
+pub async fn diff(ctx: &CommandContext, args: DiffArgs) -> Outcome {
+    with_error(ctx, show_differences(ctx, args).await)
 }
 
-pub async fn apply(verb: &CommandContext, args: ApplyArgs) -> Outcome {
-    with_error(verb, apply_files(verb, args).await)
+pub async fn apply(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
+    with_error(ctx, apply_files(ctx, args).await)
 }
 
 /// Prints an error to standard output too, as a problem like those in files, because scripts read it there.
-fn with_error(verb: &CommandContext, outcome: Outcome) -> Outcome {
-    let is_data = !matches!(verb.printer.format, Format::Table | Format::Wide | Format::Name);
+fn with_error(ctx: &CommandContext, outcome: Outcome) -> Outcome {
+    let is_data = !matches!(ctx.printer.format, Format::Table | Format::Wide | Format::Name);
     if let Err(CliError::Fault(fault) | CliError::Usage(fault)) = &outcome
         && is_data
     {
         let report = DiffOutput::of_problems(vec![fault.clone().into()]);
-        verb.printer.one(&InlineJson(&report), "config", String::new)?;
+        ctx.printer.one(&InlineJson(&report), "config", String::new)?;
     }
     outcome
 }
 
-async fn show_differences(verb: &CommandContext, args: DiffArgs) -> Outcome {
+async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     if args.files.files.is_empty() {
         return Err(CliError::usage(Code::TARGET_REQUIRED, "diff needs a file", "kctl diff -f kong.yaml"));
     }
     let files = match Files::read(&args.files) {
         Ok(files) => files,
-        Err(report) => return report.print(verb),
+        Err(report) => return report.print(ctx),
     };
     let files = Files { outcome: "", ..files };
-    let (installs, _) = plugins::missing(verb, &files).await?;
-    check_ahead(verb, &files.only(|plugin| is_among(&installs, plugin))).await?;
+    let (installs, _) = plugins::missing(ctx, &files).await?;
+    check_ahead(ctx, &files.only(|plugin| is_among(&installs, plugin))).await?;
     let after_installs = files.only(|plugin| is_among(&installs, plugin)).request.configs.len();
     let files = files.only(|plugin| !is_among(&installs, plugin));
-    let comparison = compare(verb, &files.request).await?;
+    let comparison = compare(ctx, &files.request).await?;
     if let Some(path) = &args.plan_out {
         if let Some(install) = installs.first() {
             let message = format!("a plan cannot install plugins, and {} is missing", install.plugin);
@@ -86,11 +86,11 @@ async fn show_differences(verb: &CommandContext, args: DiffArgs) -> Outcome {
     }
     let report = DiffOutput { installs, after_installs, ..DiffOutput::new(comparison, Some(&files)) };
     let differs = !report.changes.is_empty() || !report.installs.is_empty();
-    report.print(verb)?;
+    report.print(ctx)?;
     if args.exit_code && differs { Err(CliError::Found { errors: false }) } else { Ok(()) }
 }
 
-async fn apply_files(verb: &CommandContext, args: ApplyArgs) -> Outcome {
+async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
     if let Some(path) = &args.plan {
         let plan = plan::load(path)?;
         let files = Files {
@@ -99,27 +99,27 @@ async fn apply_files(verb: &CommandContext, args: ApplyArgs) -> Outcome {
             outcome: report::UNCHANGED,
             ..Files::default()
         };
-        return change(verb, plan.request, Some(&files), &args.flow, Some(plan.fingerprint)).await;
+        return change(ctx, plan.request, Some(&files), &args.flow, Some(plan.fingerprint)).await;
     }
     let mut files = match Files::read(&args.files) {
         Ok(files) => files,
-        Err(report) => return report.print(verb),
+        Err(report) => return report.print(ctx),
     };
-    let (installs, resolved) = plugins::missing(verb, &files).await?;
+    let (installs, resolved) = plugins::missing(ctx, &files).await?;
     if !installs.is_empty() {
-        check_ahead(verb, &files.only(|plugin| is_among(&installs, plugin))).await?;
+        check_ahead(ctx, &files.only(|plugin| is_among(&installs, plugin))).await?;
         let now = files.only(|plugin| !is_among(&installs, plugin));
-        let comparison = compare(verb, &now.request).await?;
+        let comparison = compare(ctx, &now.request).await?;
         let after_installs = files.request.configs.len() - now.request.configs.len();
         let report = DiffOutput { installs, after_installs, ..DiffOutput::new(comparison, Some(&now)) };
         if args.flow.dry_run || !report.problems.is_empty() {
-            return report.print(verb);
+            return report.print(ctx);
         }
         agree(&report, &args.flow)?;
-        plugins::install(verb, &files, &report.installs, resolved, &args.flow).await?;
+        plugins::install(ctx, &files, &report.installs, resolved, &args.flow).await?;
         files.outcome = report::ONLY_INSTALLED;
     }
-    change(verb, files.request.clone(), Some(&files), &args.flow, None).await
+    change(ctx, files.request.clone(), Some(&files), &args.flow, None).await
 }
 
 fn is_among(installs: &[Install], plugin: &str) -> bool {
@@ -127,7 +127,7 @@ fn is_among(installs: &[Install], plugin: &str) -> bool {
 }
 
 /// Checks configurations of plugins that are not installed yet, as far as that is possible without their schemas.
-async fn check_ahead(verb: &CommandContext, files: &Files) -> Outcome {
+async fn check_ahead(ctx: &CommandContext, files: &Files) -> Outcome {
     const POSSIBLE: [Code; 5] = [
         Code::CONFIG_REFERENCE_UNKNOWN,
         Code::CONFIG_REFERENCE_AMBIGUOUS,
@@ -139,27 +139,27 @@ async fn check_ahead(verb: &CommandContext, files: &Files) -> Outcome {
         return Ok(());
     }
     let request = ConfigsRequest { prune: false, ..files.request.clone() };
-    let mut report = DiffOutput::new(compare(verb, &request).await?, Some(files));
+    let mut report = DiffOutput::new(compare(ctx, &request).await?, Some(files));
     report.problems.retain(|problem| POSSIBLE.contains(&problem.code));
-    if report.problems.is_empty() { Ok(()) } else { report.print(verb) }
+    if report.problems.is_empty() { Ok(()) } else { report.print(ctx) }
 }
 
 /// `kctl plugin install --config`: applies the files once every node has the plugin.
-pub async fn install_and_apply(verb: &CommandContext, args: InstallArgs) -> Outcome {
+pub async fn install_and_apply(ctx: &CommandContext, args: InstallArgs) -> Outcome {
     let files = match Files::read(&FilesArgs::only(&args.config, args.target.group.as_deref())) {
         Ok(files) => files,
-        Err(report) => return report.print(verb),
+        Err(report) => return report.print(ctx),
     };
-    check_ahead(verb, &files).await?;
+    check_ahead(ctx, &files).await?;
 
     let flow = FlowArgs { timeout: None, request_id: None, yes: true, ..args.flow.clone() };
-    install::run(verb, args).await?;
+    install::run(ctx, args).await?;
     if files.request.configs.is_empty() || flow.dry_run || flow.detach {
         return Ok(());
     }
 
     let files = Files { outcome: report::ONLY_INSTALLED, ..files };
-    change(verb, files.request.clone(), Some(&files), &flow, None).await
+    change(ctx, files.request.clone(), Some(&files), &flow, None).await
 }
 
 /// Shows the differences and asks for confirmation.
@@ -172,8 +172,8 @@ fn agree(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
     consent::typed("yes", "yes")
 }
 
-async fn compare(verb: &CommandContext, request: &ConfigsRequest) -> Result<ConfigComparison, Fault> {
-    let answer = verb.client.call(|channel| {
+async fn compare(ctx: &CommandContext, request: &ConfigsRequest) -> Result<ConfigComparison, Fault> {
+    let answer = ctx.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::configs(channel).compare(request).await?.into_inner()) }
     });
@@ -182,14 +182,14 @@ async fn compare(verb: &CommandContext, request: &ConfigsRequest) -> Result<Conf
 
 /// Shows the differences, asks for confirmation, applies exactly these differences, and waits until Kong has them.
 async fn change(
-    verb: &CommandContext,
+    ctx: &CommandContext,
     request: ConfigsRequest,
     files: Option<&Files>,
     flow: &FlowArgs,
     fingerprint: Option<String>,
 ) -> Outcome {
     let request_id = parse_request_id(flow.request_id.as_deref())?;
-    let comparison = compare(verb, &request).await?;
+    let comparison = compare(ctx, &request).await?;
     let planned = fingerprint.is_some();
     if fingerprint.is_some_and(|planned| planned != comparison.fingerprint) {
         return Err(Fault::new(
@@ -204,7 +204,7 @@ async fn change(
     let fingerprint = if seen { comparison.fingerprint.clone() } else { String::new() };
     let report = DiffOutput::new(comparison, files);
     if flow.dry_run || !report.problems.is_empty() {
-        return report.print(verb);
+        return report.print(ctx);
     }
     if !report.changes.is_empty() {
         agree(&report, flow)?;
@@ -216,11 +216,11 @@ async fn change(
         dry_run: false,
         fingerprint,
     };
-    let accepted = verb.client.call(|channel| {
+    let accepted = ctx.client.call(|channel| {
         let apply = apply.clone();
         async move { Ok(client::configs(channel).apply(apply).await?.into_inner()) }
     });
     let accepted = accepted.await?;
     let group = apply.configs.map(|c| c.group).unwrap_or_default();
-    follow::until_applied(verb, &group, accepted.revision, report, flow).await
+    follow::until_applied(ctx, &group, accepted.revision, report, flow).await
 }

@@ -15,8 +15,8 @@ use crate::fail::{CliError, Outcome};
 use crate::output::Printer;
 
 /// Checks the cluster through the control plane.
-pub async fn cluster(verb: &CommandContext, args: &DoctorArgs) -> Outcome {
-    cluster::run(verb, args).await
+pub async fn cluster(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
+    cluster::run(ctx, args).await
 }
 
 /// Checks the Kong on this machine; needs neither control plane nor agent.

@@ -15,47 +15,47 @@ use crate::cli::{EnableArgs, FlowArgs};
 use crate::fail::Outcome;
 use crate::progress;
 
-pub async fn run(verb: &CommandContext, args: EnableArgs) -> Outcome {
+pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     let EnableArgs { name, group, all_nodes, nodes, flow } = args;
-    let plugin = get_plugin(verb, &name, &group).await?;
+    let plugin = get_plugin(ctx, &name, &group).await?;
     let shown = format!("plugin/{name}");
     if plugin.operation.is_empty() && (all_nodes || !nodes.is_empty()) {
-        return extend(verb, plugin, all_nodes, nodes, &flow).await;
+        return extend(ctx, plugin, all_nodes, nodes, &flow).await;
     }
     if plugin.operation.is_empty() {
         let nothing = serde_json::json!({"started": false});
-        return verb.printer.one(&nothing, &shown, || format!("✔ {name} is not disabled; nothing to do.\n"));
+        return ctx.printer.one(&nothing, &shown, || format!("✔ {name} is not disabled; nothing to do.\n"));
     }
-    let removal = disabled(get(verb, &plugin.operation).await?)?;
+    let removal = disabled(get(ctx, &plugin.operation).await?)?;
     let request = StepInRequest {
         request_id: request_id(&flow)?,
         id: removal.id,
         reason: flow.reason.clone(),
         dry_run: flow.dry_run,
     };
-    let view = send_abort(verb, request).await?;
+    let view = send_abort(ctx, request).await?;
     if flow.dry_run {
-        return verb.printer.one(&view, &shown, || describe(&view));
+        return ctx.printer.one(&view, &shown, || describe(&view));
     }
     if flow.detach {
-        return verb.printer.one(&view, &view.id, || format!("{}\n", view.id));
+        return ctx.printer.one(&view, &view.id, || format!("{}\n", view.id));
     }
     let view =
-        progress::follow(&verb.client, &view.id, flow.progress, flow.timeout, progress::has_ended).await?;
+        progress::follow(&ctx.client, &view.id, flow.progress, flow.timeout, progress::has_ended).await?;
     if view.refused.is_empty() && ["Aborted", "Compensated"].contains(&view.phase.as_str()) {
         let line =
             || format!("✔ {name} {} is enabled again on every node that had disabled it.\n", view.version);
-        return verb.printer.one(&view, &shown, line);
+        return ctx.printer.one(&view, &shown, line);
     }
-    if !verb.printer.is_table() {
-        verb.printer.one(&view, &shown, String::new)?;
+    if !ctx.printer.is_table() {
+        ctx.printer.one(&view, &shown, String::new)?;
     }
     progress::verdict(&view)
 }
 
 /// Installs on more nodes the release that some nodes already have.
 async fn extend(
-    verb: &CommandContext,
+    ctx: &CommandContext,
     plugin: PluginView,
     all_nodes: bool,
     mut nodes: Vec<String>,
@@ -66,11 +66,11 @@ async fn extend(
             node.group == plugin.group && node.plugins.iter().any(|p| p.digest == plugin.digest)
         };
         let having: BTreeSet<String> =
-            all_nodes_of(verb).await?.into_iter().filter(has).map(|node| node.id).collect();
+            all_nodes_of(ctx).await?.into_iter().filter(has).map(|node| node.id).collect();
         if nodes.iter().all(|node| having.contains(node)) {
             let nothing = serde_json::json!({"started": false});
             let line = || format!("✔ {} has {} already; nothing to do.\n", names(&nodes), plugin.name);
-            return verb.printer.one(&nothing, &format!("plugin/{}", plugin.name), line);
+            return ctx.printer.one(&nothing, &format!("plugin/{}", plugin.name), line);
         }
         // The target includes the nodes that already have it, so that they keep it.
         nodes = having.into_iter().chain(nodes).collect::<BTreeSet<_>>().into_iter().collect();
@@ -87,9 +87,9 @@ async fn extend(
         allow_shadow: true,
         ..InstallRequest::default()
     };
-    let accepted = ask(verb, request).await?;
+    let accepted = ask(ctx, request).await?;
     let (shown, note) = (format!("{} {}", plugin.name, plugin.version), accepted.note.clone());
-    finish(verb, accepted, flow, &format!("plugin/{}", plugin.name), |view| is_loaded(&shown, view, &note))
+    finish(ctx, accepted, flow, &format!("plugin/{}", plugin.name), |view| is_loaded(&shown, view, &note))
         .await
 }
 

@@ -8,7 +8,7 @@ use crate::client;
 use crate::fail::Outcome;
 use crate::output::{Table, render, time};
 
-pub async fn run(verb: &CommandContext, command: GroupCommand) -> Outcome {
+pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
     let hold = |args: GroupArgs, hold: &str| SetGroupRequest {
         group: args.group,
         hold: hold.into(),
@@ -17,9 +17,9 @@ pub async fn run(verb: &CommandContext, command: GroupCommand) -> Outcome {
         ..SetGroupRequest::default()
     };
     match command {
-        GroupCommand::List => list(verb).await,
-        GroupCommand::Hold(args) => set(verb, hold(args, "hold")).await,
-        GroupCommand::Unhold(args) => set(verb, hold(args, "unhold")).await,
+        GroupCommand::List => list(ctx).await,
+        GroupCommand::Hold(args) => set(ctx, hold(args, "hold")).await,
+        GroupCommand::Unhold(args) => set(ctx, hold(args, "unhold")).await,
         GroupCommand::Set(args) => {
             let request = SetGroupRequest {
                 group: args.group,
@@ -37,26 +37,26 @@ pub async fn run(verb: &CommandContext, command: GroupCommand) -> Outcome {
                 dry_run: args.why.dry_run,
                 ..SetGroupRequest::default()
             };
-            set(verb, request).await
+            set(ctx, request).await
         }
     }
 }
 
-async fn list(verb: &CommandContext) -> Outcome {
-    let answer = verb.client.call(|channel| async move {
+async fn list(ctx: &CommandContext) -> Outcome {
+    let answer = ctx.client.call(|channel| async move {
         Ok(client::groups(channel).list(ListGroupsRequest::default()).await?.into_inner())
     });
     let answer = answer.await?;
-    verb.printer.many(&answer.groups, |g| format!("group/{}", g.name), |_| table(&answer.groups))
+    ctx.printer.many(&answer.groups, |g| format!("group/{}", g.name), |_| table(&answer.groups))
 }
 
-async fn set(verb: &CommandContext, request: SetGroupRequest) -> Outcome {
-    let view = verb.client.call(|channel| {
+async fn set(ctx: &CommandContext, request: SetGroupRequest) -> Outcome {
+    let view = ctx.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::groups(channel).set(request).await?.into_inner()) }
     });
     let view = view.await?;
-    verb.printer.one(&view, &format!("group/{}", view.name), || {
+    ctx.printer.one(&view, &format!("group/{}", view.name), || {
         let mut out = render(&table(std::slice::from_ref(&view)));
         if request.dry_run {
             out.push_str("nothing was changed (--dry-run)\n");

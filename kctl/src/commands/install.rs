@@ -32,30 +32,30 @@ enum Accepted {
     Batch(BatchAccepted),
 }
 
-pub async fn run(verb: &CommandContext, args: InstallArgs) -> Outcome {
-    let options = InstallOptions::of(verb, &args).await?;
+pub async fn run(ctx: &CommandContext, args: InstallArgs) -> Outcome {
+    let options = InstallOptions::of(ctx, &args).await?;
     let plugins = resolve(args.source.clone(), options::for_one_plugin(&args)).await?;
-    roll_out(verb, plugins, &options).await
+    roll_out(ctx, plugins, &options).await
 }
 
 /// The steps after [`resolve`].
 pub async fn roll_out(
-    verb: &CommandContext,
+    ctx: &CommandContext,
     plugins: Vec<ResolvedPlugin>,
     options: &InstallOptions,
 ) -> Outcome {
-    let plugins = check(verb, plugins, options).await?;
+    let plugins = check(ctx, plugins, options).await?;
     if !options.flow.dry_run {
-        upload(verb, &plugins).await?;
+        upload(ctx, &plugins).await?;
     }
-    let accepted = start(verb, &plugins, options).await?;
-    follow(verb, accepted, &plugins, &options.flow).await
+    let accepted = start(ctx, &plugins, options).await?;
+    follow(ctx, accepted, &plugins, &options.flow).await
 }
 
-async fn upload(verb: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), Fault> {
+async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), Fault> {
     for CheckedPlugin { package, signature } in plugins {
         let messages = messages(package, &Bytes::from(package.to_artifact()), signature);
-        let stored = verb.client.call(|channel| {
+        let stored = ctx.client.call(|channel| {
             let messages = tokio_stream::iter(messages.clone());
             async move { Ok(client::artifacts(channel).upload(messages).await?.into_inner()) }
         });
@@ -65,7 +65,7 @@ async fn upload(verb: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), 
 }
 
 async fn start(
-    verb: &CommandContext,
+    ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
 ) -> Result<Accepted, Fault> {
@@ -77,7 +77,7 @@ async fn start(
         ..options.request.clone()
     };
     if let [plugin] = plugins {
-        return Ok(Accepted::One(Box::new(ask(verb, request(plugin)).await?)));
+        return Ok(Accepted::One(Box::new(ask(ctx, request(plugin)).await?)));
     }
 
     let batch = InstallBatchRequest {
@@ -85,7 +85,7 @@ async fn start(
         installs: plugins.iter().map(request).collect(),
         dry_run: options.flow.dry_run,
     };
-    let accepted = verb.client.call(|channel| {
+    let accepted = ctx.client.call(|channel| {
         let batch = batch.clone();
         async move { Ok(client::plugins(channel).install_batch(batch).await?.into_inner()) }
     });
@@ -93,18 +93,18 @@ async fn start(
 }
 
 async fn follow(
-    verb: &CommandContext,
+    ctx: &CommandContext,
     accepted: Accepted,
     plugins: &[CheckedPlugin],
     flow: &FlowArgs,
 ) -> Outcome {
     let names: Vec<String> = plugins.iter().map(|plugin| plugin.package.plugin.to_string()).collect();
     match accepted {
-        Accepted::Batch(accepted) => batch::finish(verb, accepted, flow, &names, is_loaded).await,
+        Accepted::Batch(accepted) => batch::finish(ctx, accepted, flow, &names, is_loaded).await,
         Accepted::One(accepted) => {
             let (name, note) = (&names[0], accepted.note.clone());
             let release = format!("{name} {}", plugins[0].package.version);
-            finish(verb, *accepted, flow, &format!("plugin/{name}"), |view| is_loaded(&release, view, &note))
+            finish(ctx, *accepted, flow, &format!("plugin/{name}"), |view| is_loaded(&release, view, &note))
                 .await
         }
     }

@@ -22,41 +22,41 @@ const DRAINING: Duration = Duration::from_secs(30);
 const KEPT: &str = "is decommissioned and keeps its plugins; stop its agent, but keep its lua_dir, from which Kong loads them\n  \
                     if it shares a database with other nodes, it needs every plugin that they configure from now on";
 
-fn told(verb: &CommandContext, done: &NodesResponse, dry_run: bool, says: &str) -> Outcome {
+fn told(ctx: &CommandContext, done: &NodesResponse, dry_run: bool, says: &str) -> Outcome {
     let would = if dry_run { "would be: " } else { "" };
-    verb.printer.one(done, "nodes", || done.nodes.iter().map(|n| format!("✔ {n} {would}{says}\n")).collect())
+    ctx.printer.one(done, "nodes", || done.nodes.iter().map(|n| format!("✔ {n} {would}{says}\n")).collect())
 }
 
-pub async fn hold(verb: &CommandContext, args: NodesArgs, what: &str, says: &str) -> Outcome {
+pub async fn hold(ctx: &CommandContext, args: NodesArgs, what: &str, says: &str) -> Outcome {
     let dry_run = args.why.dry_run;
-    told(verb, &held(verb, args, what).await?, dry_run, says)
+    told(ctx, &held(ctx, args, what).await?, dry_run, says)
 }
 
 /// Holds nodes and prints the results of their agents' drain commands.
-pub async fn drain(verb: &CommandContext, args: NodesArgs) -> Outcome {
+pub async fn drain(ctx: &CommandContext, args: NodesArgs) -> Outcome {
     if args.why.dry_run {
-        return hold(verb, args, "drain", "held, and drained by its agent's command").await;
+        return hold(ctx, args, "drain", "held, and drained by its agent's command").await;
     }
-    let done = held(verb, args, "drain").await?;
+    let done = held(ctx, args, "drain").await?;
     let mut lines = String::new();
     for node in &done.nodes {
-        lines.push_str(&drained(verb, node).await?);
+        lines.push_str(&drained(ctx, node).await?);
     }
-    verb.printer.one(&done, "nodes", || lines)
+    ctx.printer.one(&done, "nodes", || lines)
 }
 
-async fn get(verb: &CommandContext, node: &str) -> Result<NodeView, Fault> {
-    let seen = verb.client.call(|channel| {
+async fn get(ctx: &CommandContext, node: &str) -> Result<NodeView, Fault> {
+    let seen = ctx.client.call(|channel| {
         let request = GetNodeRequest { id: node.to_owned() };
         async move { Ok(client::nodes(channel).get(request).await?.into_inner()) }
     });
     seen.await
 }
 
-async fn drained(verb: &CommandContext, node: &str) -> Outcome<String> {
+async fn drained(ctx: &CommandContext, node: &str) -> Outcome<String> {
     let begun = Instant::now();
     loop {
-        let view = get(verb, node).await?;
+        let view = get(ctx, node).await?;
         let told = |code: Code| view.conditions.iter().find(|c| c.code == code);
         if let Some(failed) = told(Code::DRAIN_FAILED) {
             return Ok(format!("▲ {node} is held, but still in its load balancer: {}\n", failed.message));
@@ -77,30 +77,30 @@ async fn drained(verb: &CommandContext, node: &str) -> Outcome<String> {
     }
 }
 
-async fn held(verb: &CommandContext, args: NodesArgs, what: &str) -> Result<NodesResponse, Fault> {
+async fn held(ctx: &CommandContext, args: NodesArgs, what: &str) -> Result<NodesResponse, Fault> {
     let request = HoldNodesRequest {
         nodes: args.nodes,
         what: what.into(),
         reason: args.why.reason,
         dry_run: args.why.dry_run,
     };
-    let done = verb.client.call(|channel| {
+    let done = ctx.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::nodes(channel).hold(request).await?.into_inner()) }
     });
     done.await
 }
 
-pub async fn reconcile(verb: &CommandContext, args: NodesArgs) -> Outcome {
+pub async fn reconcile(ctx: &CommandContext, args: NodesArgs) -> Outcome {
     let request = ReconcileRequest { nodes: args.nodes, reason: args.why.reason, dry_run: args.why.dry_run };
-    let done = verb.client.call(|channel| {
+    let done = ctx.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::nodes(channel).reconcile(request).await?.into_inner()) }
     });
-    told(verb, &done.await?, request.dry_run, "asked to retry what failed; kctl node get shows the result")
+    told(ctx, &done.await?, request.dry_run, "asked to retry what failed; kctl node get shows the result")
 }
 
-pub async fn decommission(verb: &CommandContext, args: DecommissionArgs) -> Outcome {
+pub async fn decommission(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
     let dry_run = args.why.dry_run;
     if !args.yes && !dry_run && !args.cancel {
         consent::can_ask("decommissioning a node")?;
@@ -113,7 +113,7 @@ pub async fn decommission(verb: &CommandContext, args: DecommissionArgs) -> Outc
         consent::typed("the node's name", &args.node)?;
     }
     if args.keep_plugins || args.cancel {
-        verb.client
+        ctx.client
             .require_level(Level::THREE, if args.cancel { "--cancel" } else { "--keep-plugins" })
             .await?;
     }
@@ -126,7 +126,7 @@ pub async fn decommission(verb: &CommandContext, args: DecommissionArgs) -> Outc
         keep_plugins: args.keep_plugins,
         cancel: args.cancel,
     };
-    let done = verb.client.call(|channel| {
+    let done = ctx.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::nodes(channel).decommission(request).await?.into_inner()) }
     });
@@ -141,7 +141,7 @@ pub async fn decommission(verb: &CommandContext, args: DecommissionArgs) -> Outc
             "is being decommissioned; kctl node get shows what it waits for"
         }
         _ => {
-            gone(verb, &args).await?;
+            gone(ctx, &args).await?;
             if args.keep_plugins {
                 KEPT
             } else {
@@ -149,15 +149,15 @@ pub async fn decommission(verb: &CommandContext, args: DecommissionArgs) -> Outc
             }
         }
     };
-    told(verb, &done, dry_run, says)
+    told(ctx, &done, dry_run, says)
 }
 
 /// Waits until the node is decommissioned, and prints what it waits for.
-async fn gone(verb: &CommandContext, args: &DecommissionArgs) -> Outcome {
+async fn gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
     let begun = Instant::now();
     let mut said = String::new();
     loop {
-        let view = match get(verb, &args.node).await {
+        let view = match get(ctx, &args.node).await {
             Ok(view) => view,
             Err(fault) if fault.code == Code::NODE_NOT_FOUND => return Ok(()),
             Err(fault) => return Err(fault.into()),

@@ -1,8 +1,8 @@
 //! `kctl operation …`: shows operations and changes their course.
 
+mod batches;
+mod intervention;
 mod logs;
-mod several;
-mod step_in;
 
 use kctl_shared::proto::v1::{GetOperationRequest, ListOperationsRequest, OperationView};
 
@@ -12,50 +12,52 @@ use crate::client;
 use crate::fail::Outcome;
 use crate::output::{render, symbol, time};
 use crate::progress;
-pub use step_in::send_abort;
+pub use intervention::send_abort;
 
-pub async fn run(verb: &CommandContext, command: OperationCommand) -> Outcome {
+pub async fn run(ctx: &CommandContext, command: OperationCommand) -> Outcome {
     match command {
-        OperationCommand::List { limit, running } => list(verb, limit, running).await,
+        OperationCommand::List { limit, running } => list(ctx, limit, running).await,
         OperationCommand::Status { id, watch: false, .. } => {
-            several::show(verb, &id, &several::find(verb, &id).await?)
+            batches::show(ctx, &id, &batches::find(ctx, &id).await?)
         }
         OperationCommand::Status { id, watch: true, timeout } => {
-            let views = several::find(verb, &id).await?;
+            let views = batches::find(ctx, &id).await?;
             let style = ProgressStyle::Auto;
-            let views = several::follow(verb, &views, style, timeout, progress::has_ended).await?;
-            several::show(verb, &id, &views)?;
+            let views = batches::follow(ctx, &views, style, timeout, progress::has_ended).await?;
+            batches::show(ctx, &id, &views)?;
             progress::verdicts(&views)
         }
-        OperationCommand::Logs { id, node } => logs::run(verb, &id, node.as_deref()).await,
-        OperationCommand::Pause(args) => step_in::pause(verb, args).await,
-        OperationCommand::Resume(args) => step_in::resume(verb, args).await,
-        OperationCommand::Promote(args) => step_in::promote(verb, args).await,
-        OperationCommand::Retry { follow, failed_only } => step_in::retry(verb, follow, failed_only).await,
-        OperationCommand::Excuse { step_in, node } => step_in::excuse(verb, step_in, node).await,
-        OperationCommand::Abort(args) => step_in::abort(verb, args).await,
+        OperationCommand::Logs { id, node } => logs::run(ctx, &id, node.as_deref()).await,
+        OperationCommand::Pause(args) => intervention::pause(ctx, args).await,
+        OperationCommand::Resume(args) => intervention::resume(ctx, args).await,
+        OperationCommand::Promote(args) => intervention::promote(ctx, args).await,
+        OperationCommand::Retry { follow, failed_only } => {
+            intervention::retry(ctx, follow, failed_only).await
+        }
+        OperationCommand::Excuse { step_in, node } => intervention::excuse(ctx, step_in, node).await,
+        OperationCommand::Abort(args) => intervention::abort(ctx, args).await,
     }
 }
 
-pub async fn get(verb: &CommandContext, id: &str) -> Outcome<OperationView> {
-    let view = verb.client.call(|channel| {
+pub async fn get(ctx: &CommandContext, id: &str) -> Outcome<OperationView> {
+    let view = ctx.client.call(|channel| {
         let request = GetOperationRequest { id: id.to_owned() };
         async move { Ok(client::operations(channel).get(request).await?.into_inner()) }
     });
     Ok(view.await?)
 }
 
-async fn listed(verb: &CommandContext, request: ListOperationsRequest) -> Outcome<Vec<OperationView>> {
-    let answer = verb.client.call(|channel| {
+async fn listed(ctx: &CommandContext, request: ListOperationsRequest) -> Outcome<Vec<OperationView>> {
+    let answer = ctx.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::operations(channel).list(request).await?.into_inner()) }
     });
     Ok(answer.await?.operations)
 }
 
-async fn list(verb: &CommandContext, limit: u32, running: bool) -> Outcome {
-    let operations = listed(verb, ListOperationsRequest { limit, running, batch: String::new() }).await?;
-    verb.printer.many(
+async fn list(ctx: &CommandContext, limit: u32, running: bool) -> Outcome {
+    let operations = listed(ctx, ListOperationsRequest { limit, running, batch: String::new() }).await?;
+    ctx.printer.many(
         &operations,
         |o| o.id.clone(),
         |wide| {

@@ -20,24 +20,24 @@ pub async fn all_plugins(client: &Client) -> Result<Vec<PluginView>, Fault> {
     Ok(list.await?.plugins)
 }
 
-pub async fn plugins(verb: &CommandContext) -> Outcome {
-    let plugins = all_plugins(&verb.client).await?;
-    verb.printer.many(&plugins, |p| format!("plugin/{}", p.name), |wide| plugin_table(&plugins, wide))
+pub async fn plugins(ctx: &CommandContext) -> Outcome {
+    let plugins = all_plugins(&ctx.client).await?;
+    ctx.printer.many(&plugins, |p| format!("plugin/{}", p.name), |wide| plugin_table(&plugins, wide))
 }
 
 /// # Errors
 /// `PLUGIN_NOT_INSTALLED`, and those of the call.
-pub async fn get_plugin(verb: &CommandContext, name: &str, group: &str) -> Outcome<PluginView> {
-    let view = verb.client.call(|channel| {
+pub async fn get_plugin(ctx: &CommandContext, name: &str, group: &str) -> Outcome<PluginView> {
+    let view = ctx.client.call(|channel| {
         let request = GetPluginRequest { name: name.to_owned(), group: group.to_owned() };
         async move { Ok(client::plugins(channel).get(request).await?.into_inner()) }
     });
     Ok(view.await?)
 }
 
-pub async fn plugin(verb: &CommandContext, name: String, group: String) -> Outcome {
-    let view = get_plugin(verb, &name, &group).await?;
-    verb.printer.one(&view, &format!("plugin/{}", view.name), || {
+pub async fn plugin(ctx: &CommandContext, name: String, group: String) -> Outcome {
+    let view = get_plugin(ctx, &name, &group).await?;
+    ctx.printer.one(&view, &format!("plugin/{}", view.name), || {
         let files = view.files.iter().map(|f| format!("  {} {} bytes\n", f.path, f.size)).collect::<String>();
         let who = if view.set_nginx { "set by kctl" } else { "set it yourself in kong.conf" };
         let nginx = view.nginx.iter().map(|s| format!("  needs {s}   {who}\n")).collect::<String>();
@@ -66,27 +66,27 @@ pub fn plugin_table(plugins: &[PluginView], wide: bool) -> Table {
     std::iter::once(head).chain(plugins.iter().map(row)).collect()
 }
 
-pub async fn all_nodes(verb: &CommandContext) -> Result<Vec<NodeView>, Fault> {
-    let list = verb.client.call(|channel| async move {
+pub async fn all_nodes(ctx: &CommandContext) -> Result<Vec<NodeView>, Fault> {
+    let list = ctx.client.call(|channel| async move {
         Ok(client::nodes(channel).list(ListNodesRequest::default()).await?.into_inner())
     });
     Ok(list.await?.nodes)
 }
 
-pub async fn nodes(verb: &CommandContext) -> Outcome {
-    let nodes = all_nodes(verb).await?;
-    verb.printer.many(&nodes, |n| format!("node/{}", n.id), |_| node_table(&nodes))
+pub async fn nodes(ctx: &CommandContext) -> Outcome {
+    let nodes = all_nodes(ctx).await?;
+    ctx.printer.many(&nodes, |n| format!("node/{}", n.id), |_| node_table(&nodes))
 }
 
-pub async fn node(verb: &CommandContext, id: String) -> Outcome {
-    let view = verb
+pub async fn node(ctx: &CommandContext, id: String) -> Outcome {
+    let view = ctx
         .client
         .call(|channel| {
             let request = GetNodeRequest { id: id.clone() };
             async move { Ok(client::nodes(channel).get(request).await?.into_inner()) }
         })
         .await?;
-    verb.printer.one(&view, &format!("node/{}", view.id), || {
+    ctx.printer.one(&view, &format!("node/{}", view.id), || {
         let mut out = render(&node_table(std::slice::from_ref(&view)));
         for p in &view.plugins {
             let mark = symbol(&p.state);
@@ -133,14 +133,14 @@ pub fn node_table(nodes: &[NodeView]) -> Table {
     std::iter::once(head).chain(nodes.iter().map(row)).collect()
 }
 
-pub async fn cluster(verb: &CommandContext) -> Outcome {
+pub async fn cluster(ctx: &CommandContext) -> Outcome {
     let view =
-        verb.client
+        ctx.client
             .call(|channel| async move {
                 Ok(client::cluster(channel).cluster(ClusterRequest {}).await?.into_inner())
             })
             .await?;
-    verb.printer.one(&view, "cluster", || render(&member_table(&view)))
+    ctx.printer.one(&view, "cluster", || render(&member_table(&view)))
 }
 
 pub fn member_table(view: &ClusterView) -> Table {

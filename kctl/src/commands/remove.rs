@@ -10,7 +10,7 @@ use crate::cli::{RemovalArgs, RemoveStep, TargetArgs};
 use crate::client;
 use crate::fail::Outcome;
 
-pub async fn run(verb: &CommandContext, args: RemovalArgs, step: RemoveStep) -> Outcome {
+pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> Outcome {
     let word = if matches!(step, RemoveStep::Disable) { "disable" } else { "remove" };
     let example = format!("kctl plugin {word} {} --all-nodes", args.names.join(" "));
     let (target, group) = target(&args.target, &example)?;
@@ -19,7 +19,7 @@ pub async fn run(verb: &CommandContext, args: RemovalArgs, step: RemoveStep) -> 
         consent::can_ask("removing")?;
     }
     let id = request_id(&args.flow)?;
-    let policy = policy(verb, &args.rollout).await?;
+    let policy = policy(ctx, &args.rollout).await?;
     let request = |name: &String| RemoveRequest {
         request_id: id.clone(),
         plugin: name.clone(),
@@ -32,30 +32,30 @@ pub async fn run(verb: &CommandContext, args: RemovalArgs, step: RemoveStep) -> 
     };
     let requests: Vec<RemoveRequest> = args.names.iter().map(request).collect();
     if asks {
-        ask(verb, &requests).await?;
+        ask(ctx, &requests).await?;
     }
     let [request] = &requests[..] else {
         let batch = RemoveBatchRequest { request_id: id, removals: requests, dry_run: args.flow.dry_run };
-        let accepted = verb.client.call(|channel| {
+        let accepted = ctx.client.call(|channel| {
             let batch = batch.clone();
             async move { Ok(client::plugins(channel).remove_batch(batch).await?.into_inner()) }
         });
-        return batch::finish(verb, accepted.await?, &args.flow, &args.names, |name, view, note| {
+        return batch::finish(ctx, accepted.await?, &args.flow, &args.names, |name, view, note| {
             removed(name, &args.target, view, note)
         })
         .await;
     };
-    let accepted = verb.client.call(|channel| {
+    let accepted = ctx.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::plugins(channel).remove(request).await?.into_inner()) }
     });
     let accepted = accepted.await?;
     if let Some(preview) = accepted.preview.as_ref().filter(|_| args.flow.dry_run) {
         warn(&accepted);
-        return show(verb, preview, accepted.operation.as_ref());
+        return show(ctx, preview, accepted.operation.as_ref());
     }
     let (name, note) = (&request.plugin, accepted.note.clone());
-    finish(verb, accepted, &args.flow, &format!("plugin/{name}"), |view| {
+    finish(ctx, accepted, &args.flow, &format!("plugin/{name}"), |view| {
         removed(name, &args.target, view, &note)
     })
     .await
@@ -77,18 +77,18 @@ fn removed(name: &str, target: &TargetArgs, view: Option<&OperationView>, note: 
 }
 
 /// Prints a dry run: the steps, and what refers to the plugin now.
-fn show(verb: &CommandContext, preview: &RemovePreview, operation: Option<&OperationView>) -> Outcome {
+fn show(ctx: &CommandContext, preview: &RemovePreview, operation: Option<&OperationView>) -> Outcome {
     let mut shown = serde_json::to_value(operation).unwrap_or_default();
     shown["preview"] = serde_json::to_value(preview).unwrap_or_default();
-    verb.printer.one(&shown, &format!("plugin/{}", preview.plugin), || {
+    ctx.printer.one(&shown, &format!("plugin/{}", preview.plugin), || {
         preview::plan(preview) + &operation.map(super::operation::describe).unwrap_or_default()
     })
 }
 
 /// Shows what the removals would do, and asks the user to type the names of the plugins.
-async fn ask(verb: &CommandContext, requests: &[RemoveRequest]) -> Outcome {
+async fn ask(ctx: &CommandContext, requests: &[RemoveRequest]) -> Outcome {
     for request in requests {
-        let preview = verb.client.call(|channel| {
+        let preview = ctx.client.call(|channel| {
             let request = request.clone();
             async move { Ok(client::plugins(channel).preview_remove(request).await?.into_inner()) }
         });

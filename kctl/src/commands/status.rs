@@ -8,18 +8,18 @@ use crate::client;
 use crate::fail::{CliError, Outcome};
 use crate::output::render;
 
-pub async fn run(verb: &CommandContext, watch: bool) -> Outcome {
+pub async fn run(ctx: &CommandContext, watch: bool) -> Outcome {
     if !watch {
-        let view = verb
+        let view = ctx
             .client
             .call(|channel| async move {
                 Ok(client::cluster(channel).status(StatusRequest {}).await?.into_inner())
             })
             .await?;
-        return print(verb, &view);
+        return print(ctx, &view);
     }
     loop {
-        let mut stream = verb
+        let mut stream = ctx
             .client
             .call(|channel| async move {
                 Ok(client::cluster(channel).watch_status(StatusRequest {}).await?.into_inner())
@@ -30,7 +30,7 @@ pub async fn run(verb: &CommandContext, watch: bool) -> Outcome {
             tokio::select! {
                 _ = tokio::signal::ctrl_c() => return Err(CliError::Interrupted),
                 view = stream.message() => match view {
-                    Ok(Some(view)) => print(verb, &view)?,
+                    Ok(Some(view)) => print(ctx, &view)?,
                     Ok(None) | Err(_) => break,
                 },
             }
@@ -38,10 +38,10 @@ pub async fn run(verb: &CommandContext, watch: bool) -> Outcome {
     }
 }
 
-fn print(verb: &CommandContext, view: &StatusView) -> Outcome {
+fn print(ctx: &CommandContext, view: &StatusView) -> Outcome {
     // Older control planes leave the list out.
     let view = StatusView { attention: attention::list(view), ..view.clone() };
-    verb.printer.one(&view, "status", || describe(&view))
+    ctx.printer.one(&view, "status", || describe(&view))
 }
 
 fn attention(list: &[AttentionView]) -> String {

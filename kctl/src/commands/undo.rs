@@ -9,13 +9,13 @@ use crate::client;
 use crate::fail::Outcome;
 use crate::output::{Table, time};
 
-pub async fn history(verb: &CommandContext, args: HistoryArgs) -> Outcome {
-    let answer = verb.client.call(|channel| {
+pub async fn history(ctx: &CommandContext, args: HistoryArgs) -> Outcome {
+    let answer = ctx.client.call(|channel| {
         let request = HistoryRequest { name: args.name.clone(), group: args.group.clone() };
         async move { Ok(client::plugins(channel).history(request).await?.into_inner()) }
     });
     let revisions = answer.await?.revisions;
-    verb.printer.many(&revisions, |r| r.revision.to_string(), |wide| table(&revisions, wide))
+    ctx.printer.many(&revisions, |r| r.revision.to_string(), |wide| table(&revisions, wide))
 }
 
 fn table(revisions: &[RevisionView], wide: bool) -> Table {
@@ -42,7 +42,7 @@ fn table(revisions: &[RevisionView], wide: bool) -> Table {
     std::iter::once(head).chain(revisions.iter().map(row)).collect()
 }
 
-pub async fn undo(verb: &CommandContext, args: UndoArgs) -> Outcome {
+pub async fn undo(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     let (target, group) = target(&args.target, &format!("kctl plugin undo {} --all-nodes", args.name))?;
     let request = UndoRequest {
         request_id: request_id(&args.flow)?,
@@ -50,17 +50,17 @@ pub async fn undo(verb: &CommandContext, args: UndoArgs) -> Outcome {
         group,
         to: args.to.unwrap_or_default(),
         target: Some(target),
-        policy: Some(policy(verb, &args.rollout).await?),
+        policy: Some(policy(ctx, &args.rollout).await?),
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
     };
-    let accepted = verb.client.call(|channel| {
+    let accepted = ctx.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::plugins(channel).undo(request).await?.into_inner()) }
     });
     let accepted = accepted.await?;
     let note = if accepted.note.is_empty() { String::new() } else { format!(" {}", accepted.note) };
-    finish(verb, accepted, &args.flow, &format!("plugin/{}", args.name), |view| match view {
+    finish(ctx, accepted, &args.flow, &format!("plugin/{}", args.name), |view| match view {
         Some(view) => {
             let attached = view.steps.iter().find(|s| s.name == "attach").map(|s| format!("; {}", s.summary));
             let mark = if view.partial || !view.refused.is_empty() { "▲" } else { "✔" };
@@ -79,7 +79,7 @@ pub async fn undo(verb: &CommandContext, args: UndoArgs) -> Outcome {
     .await
 }
 
-pub async fn pin(verb: &CommandContext, args: PinArgs, version: Option<String>, unpin: bool) -> Outcome {
+pub async fn pin(ctx: &CommandContext, args: PinArgs, version: Option<String>, unpin: bool) -> Outcome {
     let request = PinRequest {
         name: args.name.clone(),
         group: args.group.clone(),
@@ -87,12 +87,12 @@ pub async fn pin(verb: &CommandContext, args: PinArgs, version: Option<String>, 
         unpin,
         dry_run: args.dry_run,
     };
-    let view = verb.client.call(|channel| {
+    let view = ctx.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::plugins(channel).pin(request).await?.into_inner()) }
     });
     let view = view.await?;
-    verb.printer.one(&view, &format!("plugin/{}", view.name), || {
+    ctx.printer.one(&view, &format!("plugin/{}", view.name), || {
         let would = if args.dry_run { "would be" } else { "is" };
         if view.pinned.is_empty() {
             format!("✔ {} {would} unpinned.\n", view.name)

@@ -85,7 +85,7 @@ impl Agent {
                 r.next_start.arranged(plugin, grant, &wanted, &mut r.attempts);
                 r.proven = wanted;
                 // The fix replaces what a rollback would have restored.
-                r.put_back_due = false;
+                r.rollback_due = false;
             });
         };
 
@@ -139,7 +139,7 @@ impl Agent {
             EnactError::Refused(failure) | EnactError::RolledBack(failure) => self.give_up(plugins, &failure),
             EnactError::RollbackPending(failure) => {
                 // What was only arranged may never load. Insisting on it would block the next fix.
-                self.ledger.update("ledger.put-back-due", |r| r.put_back_due = !r.next_start.is_awaited());
+                self.ledger.update("ledger.put-back-due", |r| r.rollback_due = !r.next_start.is_awaited());
                 self.give_up(plugins, &failure);
             }
         }

@@ -1,7 +1,6 @@
 //! The checks, one file for each family. They only report problems; [`super::causes`] links them to each other.
 #![deny(clippy::disallowed_methods)]
 
-mod answers;
 pub(super) mod conf;
 mod database;
 mod effect;
@@ -9,8 +8,9 @@ mod files;
 mod listed;
 mod loading;
 mod lua_path;
-mod near;
+mod misplaced;
 mod processes;
+mod running_kong;
 mod servers;
 mod surroundings;
 mod values;
@@ -32,7 +32,7 @@ pub fn all(facts: &Facts) -> Vec<Finding> {
         servers::check,
         loading::check,
         processes::check,
-        answers::check,
+        running_kong::check,
     ];
     families.iter().flat_map(|check| check(facts)).collect()
 }

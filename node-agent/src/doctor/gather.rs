@@ -4,11 +4,11 @@
 //! Every probe has a time limit, so gathering always ends. Facts that could not be checked are marked as such.
 
 mod lost;
-mod near;
+mod lua_errors;
+mod misplaced;
 mod plugins;
 mod servers;
 mod subject;
-mod thrown;
 mod trials;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -113,7 +113,7 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
         .map_or_else(|_| vec![facts.prefix.join("logs/error.log")], |e| e.error_logs(&facts.prefix));
     facts.log = log::read(&logs);
     if let (Ok(env), Some(tree)) = (&env, &tree) {
-        facts.thrown = thrown::read(&logs, env, tree);
+        facts.thrown = lua_errors::read(&logs, env, tree);
     }
     facts.database.used = file.as_ref().ok().map_or_else(
         || env.as_ref().is_ok_and(|env| env.database() != "off"),

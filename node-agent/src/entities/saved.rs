@@ -2,13 +2,13 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use kctl_shared::bodies::{check_size, decode, encode};
 use kctl_shared::codec::pieces;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::agent::save_entities_message::Part;
 use kctl_shared::proto::agent::{EntityWork, SaveEntitiesHeader, SaveEntitiesMessage};
+use kctl_shared::saved_entities::{check_size, decode, encode};
 use kctl_shared::spec::{Entity, EntityTask, Failure};
 
 use crate::leader::LeaderClient;

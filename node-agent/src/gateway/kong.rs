@@ -1,6 +1,6 @@
 //! The [`Gateway`] for Kong: runs its command line and queries its HTTP APIs.
 
-mod answers;
+mod data_planes;
 mod declare;
 mod detach;
 mod dialect;
@@ -9,11 +9,11 @@ mod enact;
 mod load;
 mod migrate;
 mod observe;
-mod planes;
 mod posted;
 mod probe;
 mod prove;
 mod render;
+mod response_counts;
 mod restart;
 mod traffic;
 mod trial;
@@ -31,10 +31,11 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
-use kctl_shared::served::ResponseCounts;
+use kctl_shared::response_counts::ResponseCounts;
 use kctl_shared::spec::{Entity, Failure, LatePlane};
 use tokio::sync::Mutex;
 
+use super::adapter_state::AdapterStateFile;
 use super::admin_api::{AdminApi, Credentials};
 use super::cli::Cli;
 use super::conf::effective::EnvironmentCache;
@@ -45,7 +46,6 @@ use super::dialect::ReloadMethod;
 use super::locate;
 use super::preflight::ExistingConfigs;
 use super::process::{self, ProcessTree};
-use super::record::AdapterStateFile;
 use super::working_directory;
 use super::{
     CountPrecision, EnactError, Gateway, KongObservation, Preflight, Progress, TrafficSample, WantedPlugins,

@@ -6,15 +6,15 @@
 //! plugin, its message is useless. When it rejects a list, a Kong is started for a moment, and that result counts.
 //! The same goes for a node with `stream_listen`: only a started Kong loads plugins in the stream subsystem too.
 
-mod stored;
+mod existing_configs;
 
 use std::path::Path;
 use std::time::Duration;
 
+use existing_configs::CONFIG_BREAKS;
+pub use existing_configs::ExistingConfigs;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
-use stored::CONFIG_BREAKS;
-pub use stored::ExistingConfigs;
 
 use super::Preflight;
 use super::admin_api::AdminApi;

@@ -12,7 +12,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, FoundPlugin};
 
-use super::intact::stamp;
+use super::integrity::stamp;
 use super::{Packages, path_method};
 use crate::gateway::KongObservation;
 use crate::ledger::LedgerState;

@@ -128,15 +128,15 @@ struct ConnectionFactory {
 }
 
 impl ConnectionFactory {
-    fn connect(&self, uri: Uri, inside: Alpn, patience: Timeouts) -> IoFuture<'static, Io> {
+    fn connect(&self, uri: Uri, alpn: Alpn, timeouts: Timeouts) -> IoFuture<'static, Io> {
         let keys = self.keys.clone().filter(|keys| uri.scheme_str() == Some("https") || keys.always());
         let host = uri.host().unwrap_or_default().to_owned();
         let connecting = self.network.connect(uri);
         Box::pin(async move {
             let late = |what: &str| io::Error::new(io::ErrorKind::TimedOut, format!("no {what} in time"));
-            let io = timeout(patience.connect, connecting).await.map_err(|_| late("connection"))??;
+            let io = timeout(timeouts.connect, connecting).await.map_err(|_| late("connection"))??;
             match keys {
-                Some(keys) => timeout(patience.keepalive, keys.connect(&host, io, inside))
+                Some(keys) => timeout(timeouts.keepalive, keys.connect(&host, io, alpn))
                     .await
                     .map_err(|_| late("TLS handshake"))?,
                 None => Ok(io),
@@ -180,18 +180,18 @@ impl Dialer {
     ///
     /// # Errors
     /// `UNREACHABLE`, and those of [`endpoint::check_dial`].
-    pub async fn open(&self, url: &str, patience: Timeouts) -> Result<Io, Fault> {
+    pub async fn open(&self, url: &str, timeouts: Timeouts) -> Result<Io, Fault> {
         self.check(url)?;
         let failed = |why: &dyn fmt::Display| Fault::new(Code::UNREACHABLE, format!("{url}: {why}"));
         let uri: Uri = url.parse().map_err(|e| failed(&e))?;
-        let connected = self.line.connect(uri, Alpn::Http, patience).await;
+        let connected = self.line.connect(uri, Alpn::Http, timeouts).await;
         connected.map_err(|e| cause(&e).unwrap_or_else(|| failed(&e)))
     }
 
     /// Whether the machine at `url` refuses connections: no process listens on that port.
-    pub async fn is_refused(&self, url: &str, patience: Timeouts) -> bool {
+    pub async fn is_refused(&self, url: &str, timeouts: Timeouts) -> bool {
         let Some(uri) = self.check(url).ok().and_then(|()| url.parse().ok()) else { return false };
-        let connected = timeout(patience.connect, self.line.network.connect(uri)).await;
+        let connected = timeout(timeouts.connect, self.line.network.connect(uri)).await;
         matches!(connected, Ok(Err(error)) if is_refusal(&error))
     }
 
@@ -199,18 +199,18 @@ impl Dialer {
     ///
     /// # Errors
     /// As [`endpoint::check_dial`].
-    pub fn channel(&self, url: &str, patience: Timeouts) -> Result<Channel, Fault> {
-        Ok(self.endpoint(url, patience)?.connect_with_connector_lazy(Connector(self.line.clone(), patience)))
+    pub fn channel(&self, url: &str, timeouts: Timeouts) -> Result<Channel, Fault> {
+        Ok(self.endpoint(url, timeouts)?.connect_with_connector_lazy(Connector(self.line.clone(), timeouts)))
     }
 
     /// Like [`Self::channel`], but connects at once.
     ///
     /// # Errors
     /// `UNREACHABLE`, those of [`Self::check`], and those of certificates, see [`Keys::connect`].
-    pub async fn connect(&self, url: &str, patience: Timeouts) -> Result<Channel, Fault> {
+    pub async fn connect(&self, url: &str, timeouts: Timeouts) -> Result<Channel, Fault> {
         let connected = self
-            .endpoint(url, patience)?
-            .connect_with_connector(Connector(self.line.clone(), patience))
+            .endpoint(url, timeouts)?
+            .connect_with_connector(Connector(self.line.clone(), timeouts))
             .await;
         connected.map_err(|e| {
             // The error itself only says that the transport failed.
@@ -219,9 +219,9 @@ impl Dialer {
         })
     }
 
-    fn endpoint(&self, url: &str, patience: Timeouts) -> Result<Endpoint, Fault> {
+    fn endpoint(&self, url: &str, timeouts: Timeouts) -> Result<Endpoint, Fault> {
         self.check(url)?;
-        endpoint::dial(url, self.is_insecure(), patience.keepalive)
+        endpoint::dial(url, self.is_insecure(), timeouts.keepalive)
     }
 }
 
@@ -243,8 +243,8 @@ fn is_refusal(error: &io::Error) -> bool {
 /// The fault that is the cause of an error.
 pub fn cause(error: &(dyn Error + 'static)) -> Option<Fault> {
     causes(error).find_map(|cause| {
-        let inside = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        cause.downcast_ref::<Fault>().or_else(|| inside?.downcast_ref::<Fault>()).cloned()
+        let alpn = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        cause.downcast_ref::<Fault>().or_else(|| alpn?.downcast_ref::<Fault>()).cloned()
     })
 }
 

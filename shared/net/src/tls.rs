@@ -397,11 +397,11 @@ impl Keys {
     /// # Errors
     /// The source of the error is a [`Fault`]: `CERTIFICATE_EXPIRED`, `CERTIFICATE_NOT_YET_VALID`, `CERTIFICATE_FOREIGN`,
     /// `NOT_ENCRYPTED`, …
-    pub async fn connect(&self, host: &str, io: Io, inside: Alpn) -> io::Result<Io> {
+    pub async fn connect(&self, host: &str, io: Io, alpn: Alpn) -> io::Result<Io> {
         let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let mut config = (*self.held().client).clone();
-        config.alpn_protocols = inside.names();
+        config.alpn_protocols = alpn.names();
         let connected = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, io).await;
         Ok(Box::new(
             connected
@@ -413,11 +413,11 @@ impl Keys {
     ///
     /// # Errors
     /// Those of the handshake. The source is a [`Fault`] if the client rejected this member's certificate.
-    pub async fn accept(&self, io: Io, inside: Alpn) -> io::Result<(Io, Option<CertificateStatus>)> {
+    pub async fn accept(&self, io: Io, alpn: Alpn) -> io::Result<(Io, Option<CertificateStatus>)> {
         let held = self.held();
         let server = held.server.as_ref().ok_or_else(|| io::Error::other("there is no certificate yet"))?;
         let mut config = (**server).clone();
-        config.alpn_protocols = inside.names();
+        config.alpn_protocols = alpn.names();
         let stream = tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(io).await;
         let stream = stream.map_err(|e| explained(e, complaint))?;
         let identify = |chain| {

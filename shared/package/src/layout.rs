@@ -1,9 +1,9 @@
 //! Decides which files of a tree are the plugin's, and takes them out of the tree.
 
-mod beside;
 mod candidates;
 mod choose;
 mod detect;
+mod extra_modules;
 mod search;
 
 use kctl_shared::codes::Code;
@@ -14,8 +14,8 @@ use super::naming::{self, Clues};
 use super::rockspec::{Evaluator, Rockspec, RockspecFile};
 use super::tree::{Body, Node, Tree, link_inside};
 use super::{archive, artifact, path};
-use beside::OwnFiles;
 use choose::{Layout, Sources};
+use extra_modules::OwnFiles;
 pub(super) use search::Search;
 
 /// A directory with one of these is a plugin's. Kong needs both parts and reports a missing one itself.
@@ -144,7 +144,7 @@ pub(super) fn find(
     let root = if above.is_empty() { String::new() } else { format!("{above}/") };
     let root = (layout == Layout::Placed).then_some(root.as_str());
     let own = OwnFiles { plugin: &plugin, list: &list, files: &files, root };
-    let beside = beside::find(&tree, &search, &own, rockspec.as_ref(), query.allow_shadow);
+    let beside = extra_modules::find(&tree, &search, &own, rockspec.as_ref(), query.allow_shadow);
     let taken = |path: &str| beside.listing.iter().any(|(_, from)| from == path);
     let bare = (layout == Layout::Bare).then_some(above.as_str());
     let told = tree

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cure::{self, RemedyFinder, group_flag};
+use super::remedy::{self, RemedyFinder, group_flag};
 use super::{AttentionItem, Remedy};
 use crate::codes::Code;
 use crate::node_state::NodeState;
@@ -11,7 +11,7 @@ use crate::proto::v1::{
 };
 
 impl AttentionItem {
-    fn new(grave: bool, code: Code, message: impl Into<String>, cure: impl Into<Remedy>) -> Self {
+    fn new(grave: bool, code: Code, message: impl Into<String>, remedy: impl Into<Remedy>) -> Self {
         Self {
             grave,
             code,
@@ -19,7 +19,7 @@ impl AttentionItem {
             subject: None,
             message: message.into(),
             details: Vec::new(),
-            cure: cure.into(),
+            remedy: remedy.into(),
         }
     }
 
@@ -35,8 +35,8 @@ pub fn found(view: &StatusView) -> Vec<AttentionItem> {
     found.extend(view.groups.iter().filter_map(configs_waiting));
     found.extend(kong_skew(view));
     found.extend(kctl_skew(view));
-    let cures = RemedyFinder::new(view);
-    found.extend(view.nodes.iter().flat_map(|n| node(n, &cures)));
+    let remedies = RemedyFinder::new(view);
+    found.extend(view.nodes.iter().flat_map(|n| node(n, &remedies)));
     found.sort_by_key(|t| !t.grave);
     found
 }
@@ -46,13 +46,13 @@ pub fn members(cluster: &ClusterView) -> Vec<AttentionItem> {
     let mut found = Vec::new();
     if cluster.leader.is_none() {
         let message = "the control plane has no leader";
-        let cure = "wait a few seconds; then start the members that are down";
-        found.push(AttentionItem::new(true, Code::NO_LEADER, message, cure));
+        let remedy = "wait a few seconds; then start the members that are down";
+        found.push(AttentionItem::new(true, Code::NO_LEADER, message, remedy));
     }
     for member in cluster.members.iter().filter(|m| m.state == "unreachable") {
         let message = format!("member {} ({}) does not answer", member.id, member.address);
-        let cure = "on its machine: systemctl start kctl-control-plane";
-        found.push(AttentionItem::new(false, Code::MEMBER_UNREACHABLE, message, cure).about(member.id));
+        let remedy = "on its machine: systemctl start kctl-control-plane";
+        found.push(AttentionItem::new(false, Code::MEMBER_UNREACHABLE, message, remedy).about(member.id));
     }
     for condition in &cluster.conditions {
         let code = Code::parse(&condition.code);
@@ -79,7 +79,7 @@ fn waiting(operation: &OperationView) -> impl Iterator<Item = AttentionItem> {
                 false,
                 Code::OPERATION_WAITING,
                 message,
-                cure::waiting(&Code::parse(&w.reason), &operation.id),
+                remedy::waiting(&Code::parse(&w.reason), &operation.id),
             )
             .about(&operation.id)
         }
@@ -90,14 +90,14 @@ fn waiting(operation: &OperationView) -> impl Iterator<Item = AttentionItem> {
 fn configs_waiting(group: &GroupView) -> Option<AttentionItem> {
     let waiting = group.configs_waiting.as_ref().filter(|w| !is_work(&w.reason))?;
     let message = format!("plugin configurations wait: {}", waiting.message);
-    let cure = match Code::parse(&waiting.reason) {
+    let remedy = match Code::parse(&waiting.reason) {
         Code::GROUP_HELD => format!("kctl group unhold {}", group.name),
         Code::NODE_HELD => format!("kctl node unhold {}", waiting.node),
         reason => format!("kctl explain {reason}; follow it: kctl config history{}", group_flag(&group.name)),
     };
     Some(AttentionItem {
         node: Some(waiting.node.clone()).filter(|node| !node.is_empty()),
-        ..AttentionItem::new(false, Code::CONFIG_WAITING, message, cure).about(&group.name)
+        ..AttentionItem::new(false, Code::CONFIG_WAITING, message, remedy).about(&group.name)
     })
 }
 
@@ -110,8 +110,8 @@ fn kong_skew(view: &StatusView) -> Vec<AttentionItem> {
     let of_group = skewed.map(|(group, versions)| {
         let list = versions.into_iter().collect::<Vec<_>>().join(", ");
         let message = format!("nodes of group {group} run different versions of Kong: {list}");
-        let cure = "run one version on all of them; until then a plugin may load on some of them only";
-        AttentionItem::new(false, Code::VERSION_SKEW, message, cure).about(group)
+        let remedy = "run one version on all of them; until then a plugin may load on some of them only";
+        AttentionItem::new(false, Code::VERSION_SKEW, message, remedy).about(group)
     });
     of_group.collect()
 }
@@ -148,7 +148,7 @@ fn kctl_skew(view: &StatusView) -> Vec<AttentionItem> {
 }
 
 /// Problems of one node.
-fn node(view: &NodeView, cures: &RemedyFinder<'_>) -> Vec<AttentionItem> {
+fn node(view: &NodeView, remedies: &RemedyFinder<'_>) -> Vec<AttentionItem> {
     let mut found = Vec::new();
     let silent = match NodeState::parse(&view.state) {
         NodeState::Lost => Some((
@@ -162,11 +162,9 @@ fn node(view: &NodeView, cures: &RemedyFinder<'_>) -> Vec<AttentionItem> {
         }
         _ => None,
     };
-    found.extend(
-        silent.map(|(grave, code, message)| {
-            AttentionItem::new(grave, code.clone(), message, cure::silent(&code))
-        }),
-    );
+    found.extend(silent.map(|(grave, code, message)| {
+        AttentionItem::new(grave, code.clone(), message, remedy::silent(&code))
+    }));
     // Planned conditions and mere notes are no problem.
     let planned = |code: &str| {
         matches!(
@@ -177,15 +175,15 @@ fn node(view: &NodeView, cures: &RemedyFinder<'_>) -> Vec<AttentionItem> {
     found.extend(view.errors.iter().filter(|error| error.ongoing).map(throws));
     for condition in view.conditions.iter().filter(|c| !planned(&c.code) && c.code != Code::PLUGIN_THROWS) {
         let code = Code::parse(&condition.code);
-        let cure = cures.of(view, &code, &condition.message);
-        found.push(condition_of(code, &condition.message, cure));
+        let remedy = remedies.of(view, &code, &condition.message);
+        found.push(condition_of(code, &condition.message, remedy));
     }
     let said: BTreeSet<String> = found.iter().map(|t| t.code.to_string()).collect();
     for plugin in view.plugins.iter().filter(|p| !p.code.is_empty() && !said.contains(&p.code)) {
         let code = Code::parse(&plugin.code);
-        let cure = cures.of(view, &code, &plugin.message);
+        let remedy = remedies.of(view, &code, &plugin.message);
         let message = format!("{}: {}", plugin.name, plugin.message);
-        let mut trouble = condition_of(code, &message, cure).about(&plugin.name);
+        let mut trouble = condition_of(code, &message, remedy).about(&plugin.name);
         trouble.details.push(format!("state on the node: {}", plugin.state));
         found.push(trouble);
     }
@@ -202,11 +200,11 @@ fn node(view: &NodeView, cures: &RemedyFinder<'_>) -> Vec<AttentionItem> {
 fn throws(error: &PluginErrorView) -> AttentionItem {
     let release = format!("{} {}", error.plugin, error.version);
     let message = format!("{} throws errors: {}", release.trim_end(), error.message);
-    let cure = if error.fix.is_empty() { Code::PLUGIN_THROWS.todo().to_owned() } else { error.fix.clone() };
+    let remedy = if error.fix.is_empty() { Code::PLUGIN_THROWS.todo().to_owned() } else { error.fix.clone() };
     let details = vec![format!("errors at this line: {}", error.count)];
     AttentionItem {
         details,
-        ..AttentionItem::new(true, Code::PLUGIN_THROWS, message, cure).about(&error.plugin)
+        ..AttentionItem::new(true, Code::PLUGIN_THROWS, message, remedy).about(&error.plugin)
     }
 }
 
@@ -231,10 +229,10 @@ fn is_mild(code: &Code) -> bool {
         || code.as_str().ends_with("_EXPIRING")
 }
 
-fn condition_of(code: Code, message: &str, cure: Remedy) -> AttentionItem {
+fn condition_of(code: Code, message: &str, remedy: Remedy) -> AttentionItem {
     let todo = code.entry().map(|entry| entry.todo.to_owned());
     AttentionItem {
         details: todo.into_iter().collect(),
-        ..AttentionItem::new(!is_mild(&code), code, message, cure)
+        ..AttentionItem::new(!is_mild(&code), code, message, remedy)
     }
 }

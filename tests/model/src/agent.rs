@@ -11,7 +11,7 @@ use crate::spec::Spec;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fact {
     Nothing,
-    Unlisted { by_putting_back: bool },
+    Unlisted { by_rollback: bool },
     Deleted,
 }
 
@@ -40,7 +40,7 @@ pub fn act(setup: &Setup, machine: &mut Machine, admin: bool, in_use: bool) -> O
         Doing::RollingBack => {
             machine.kong.conf = machine.disk.proven;
             if kong.conf && !machine.kong.conf {
-                fact = Fact::Unlisted { by_putting_back: true };
+                fact = Fact::Unlisted { by_rollback: true };
             }
             Doing::RollbackWritten
         }
@@ -84,7 +84,7 @@ fn begin(setup: &Setup, machine: &mut Machine, refused: bool) -> Option<Fact> {
         machine.kong.conf = spec.enabled;
         machine.doing = Doing::Wrote(spec.enabled);
         let unlisted = kong.conf && !spec.enabled;
-        return Some(if unlisted { Fact::Unlisted { by_putting_back: false } } else { Fact::Nothing });
+        return Some(if unlisted { Fact::Unlisted { by_rollback: false } } else { Fact::Nothing });
     }
     let drained = !kong.old || setup.is(Mutant::OldWorkersIgnored);
     let needed = kong.conf || kong.armed || kong.loaded || proven || !drained;

@@ -42,7 +42,7 @@ mutants! {
     abort_after_b2: AbortAfterB2 in "abort", "a removal is aborted while files are deleted";
     fence_by_arrival: FenceByArrival in "re-create", "a scan counts that began too early";
     joiner_enabled_after_b2: JoinerEnabledAfterB2 in "join", "a node that joins last gets the plugin";
-    way_back_unchecked: RollbackUnchecked in "install, join", "a rollback leaves out a dispatched node";
+    rollback_unchecked: RollbackUnchecked in "install, join", "a rollback leaves out a dispatched node";
     listed_counts_as_gone: ListedCountsAsGone in "install, faults", "a node counts as done that still lists the plugin";
     unlisted_left_running: UnlistedLeftRunning in "install, faults", "a node keeps running what it no longer lists";
     lease_of_the_stream: LeaseOfTheStream in "abort, silence", "a former applier's lease is renewed";

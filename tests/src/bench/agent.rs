@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use bytes::Bytes;
 use kctl_node_agent::agent::{Agent, ArtifactSource, Balancer};
-use kctl_node_agent::answers::meter::Meter;
+use kctl_node_agent::error_rate::meter::Meter;
 use kctl_node_agent::gateway::Preflight;
 use kctl_node_agent::gateway::kong::Apply;
 use kctl_node_agent::gateway::kong::{Kong, KongConfig};
@@ -24,7 +24,7 @@ use kctl_shared::spec::{Grant, NodeSpec, NodeStatus, PluginSpec, ReleaseRef};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::bare::BaselineLoop;
+use super::baseline::BaselineLoop;
 use super::commands::now;
 use super::node::Node;
 use super::plugin;

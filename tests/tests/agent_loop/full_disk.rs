@@ -9,7 +9,7 @@ use kctl_node_agent::reconcile::AgentPolicy;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, ReleaseRef};
 use kctl_tests::plugins;
-use kctl_tests::small::SmallFilesystem;
+use kctl_tests::small_filesystem::SmallFilesystem;
 
 use super::{World, agent};
 

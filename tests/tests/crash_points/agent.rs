@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use bytes::Bytes;
 use kctl_node_agent::agent::{Agent, ArtifactSource, Balancer};
-use kctl_node_agent::answers::meter::Meter;
+use kctl_node_agent::error_rate::meter::Meter;
 use kctl_node_agent::gateway::Preflight;
 use kctl_node_agent::gateway::kong::Apply;
 use kctl_node_agent::gateway::kong::{Kong, KongConfig};

@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::chown;
 
-use kctl_tests::small::SmallFilesystem;
+use kctl_tests::small_filesystem::SmallFilesystem;
 use kctl_tests::{skip, until};
 use serde_json::json;
 
@@ -146,7 +146,7 @@ fn old_workers_that_finish_requests_are_reported() {
 }
 
 #[test]
-fn a_plugin_in_the_declarative_file_is_put_back_into_the_list() {
+fn a_plugin_in_the_declarative_file_is_listed_again() {
     let node = with_plugins("plugins = bundled,foo", &["foo"]);
     let file = node.path("kong.yml");
     fs::write(&file, "_format_version: \"3.0\"\nplugins:\n- name: foo\n").unwrap();

@@ -449,7 +449,7 @@ pub async fn enact(kong: &Kong, wanted: &WantedPlugins, before: &WantedPlugins) 
 pub fn rolled_back(result: Result<(), EnactError>) -> Failure {
     match result {
         Err(EnactError::RolledBack(failure)) => failure,
-        other => panic!("not put back: {other:?}"),
+        other => panic!("not rolled back: {other:?}"),
     }
 }
 

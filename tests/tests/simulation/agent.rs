@@ -195,7 +195,7 @@ pub fn in_use(entities: &BTreeMap<String, PluginName>) -> BTreeSet<PluginName> {
 
 impl Process {
     pub fn is_at_rest(&self) -> bool {
-        self.doing.is_none() && !self.record.put_back_due
+        self.doing.is_none() && !self.record.rollback_due
     }
 
     pub fn next_generation(&mut self) -> u64 {
@@ -212,7 +212,7 @@ impl Process {
             proven: record.proven.clone(),
             next_start: record.next_start.clone(),
             proof_holds: machine.still_runs(&record.proven),
-            put_back_due: record.put_back_due,
+            rollback_due: record.rollback_due,
             managed: record.managed.clone(),
             idle_generations: machine.generations.keys().any(|g| !used.contains(g)),
             tainted: record.tainted.clone(),
@@ -272,7 +272,7 @@ impl Process {
                 let record = &mut self.record;
                 record.next_start.arranged(&plugin, grant, &wanted, &mut record.attempts);
                 record.managed.insert(plugin);
-                (record.proven, record.put_back_due) = (wanted, false);
+                (record.proven, record.rollback_due) = (wanted, false);
             }
             Action::Confirm => self.record.next_start.confirm(),
             Action::RollBack => {
@@ -395,7 +395,7 @@ impl Process {
                     around.facts.push(Fact::RolledBack);
                     return self.finish_rollback(&doing);
                 }
-                self.record.put_back_due = !self.record.next_start.is_awaited();
+                self.record.rollback_due = !self.record.next_start.is_awaited();
                 self.give_up(&doing.plugins, "RELOAD_UNPROVEN");
                 return None;
             }
@@ -413,7 +413,7 @@ impl Process {
     }
 
     fn finish_rollback(&mut self, doing: &Doing) -> Option<Doing> {
-        self.record.put_back_due = false;
+        self.record.rollback_due = false;
         self.give_up(&doing.plugins, "RELOAD_UNPROVEN");
         None
     }

@@ -57,7 +57,7 @@ impl World {
                 // install.
                 let live: Vec<_> = self.truth.live_operations().map(|o| o.plugin.clone()).collect();
                 // A rollback that would drop a plugin waits until the plugin has no entity.
-                let stuck = self.nodes.values().any(|n| n.agent.record.put_back_due);
+                let stuck = self.nodes.values().any(|n| n.agent.record.rollback_due);
                 // A node that joined but could not load a plugin cannot reload either while the plugin has entities.
                 let lacks = |id: &NodeId, plugin: &PluginName| {
                     let spec = node_spec(&self.truth, id).plugins.remove(plugin);

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kctl_control_plane::desired::node_spec;
 use kctl_control_plane::state::{ClusterState, Command, apply};
+use kctl_node_agent::boot_gate::plan::plan;
 use kctl_node_agent::ledger::LedgerState;
-use kctl_node_agent::sync::plan::plan;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{NodeSpec, NodeStatus, Placement, ReleaseRef};
@@ -207,7 +207,7 @@ impl World {
                 self.shop.changed_by_others(id, None);
             }
             match &fact {
-                Fact::RolledBack => self.count("put back"),
+                Fact::RolledBack => self.count("rolled back on a node"),
                 Fact::Refused => self.count("stale spec refused"),
                 _ => self.say(|| match &fact {
                     Fact::Reloaded { before, after, .. } => {
@@ -397,7 +397,7 @@ impl World {
         let state = &self.members[member].state;
         let Some(command) = requests::abort(state, serial) else { return false };
         self.propose(member, vec![command], None);
-        self.count("removal called off");
+        self.count("removal aborted by a person");
         true
     }
 

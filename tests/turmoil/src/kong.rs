@@ -191,7 +191,7 @@ impl Gateway for Kong {
             self.pause(20..300).await;
         }
         if self.proves(&back) {
-            lock(&self.world).count("put back");
+            lock(&self.world).count("rolled back on a node");
             return Ok(());
         }
         Err(if self.with(|node| node.up) {

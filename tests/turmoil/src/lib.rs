@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The product's ports connect it to simulated parts: [`network`], [`disks`], [`kong`], the clock
-//! (`kctl_shared::simulated`) and randomness ([`entropy`]). The agents' files and the artifacts are real files.
+//! (`kctl_shared::runtime`) and randomness ([`entropy`]). The agents' files and the artifacts are real files.
 
 pub mod chaos;
 pub mod disks;

@@ -170,7 +170,7 @@ impl Person {
                 "removals succeeded"
             }
             (_, PluginRequest::Install(_)) => "installs and upgrades rolled back",
-            (_, PluginRequest::Remove(_)) => "removals called off",
+            (_, PluginRequest::Remove(_)) => "removals aborted by a person",
         };
         world.count(what);
         // A successful removal deletes the entities. After any other result they must still exist.
@@ -220,7 +220,7 @@ impl Person {
         calm: bool,
     ) -> Result<OperationView, Broken> {
         let since = now_ms();
-        let mut call_off = !calm && matches!(asked, PluginRequest::Remove(_)) && self.rng.random_bool(0.2);
+        let mut aborts = !calm && matches!(asked, PluginRequest::Remove(_)) && self.rng.random_bool(0.2);
         loop {
             self.rest(200..600).await;
             let get = GetOperationRequest { id: id.to_owned() };
@@ -238,8 +238,8 @@ impl Person {
                         self.plugin, view.kind, view.phase, view.waiting_on
                     ));
                 }
-                Ok(_) if call_off && self.rng.random_bool(0.3) => {
-                    call_off = false;
+                Ok(_) if aborts && self.rng.random_bool(0.3) => {
+                    aborts = false;
                     self.abort(id).await;
                 }
                 Ok(_) => {}

@@ -14,7 +14,7 @@ use kctl_control_plane::raft::MemberAddress;
 use kctl_control_plane::server;
 use kctl_node_agent::config::{Config as AgentConfig, Drift, KongSection};
 use kctl_node_agent::entry::{self, Ports as AgentPorts};
-use kctl_shared::simulated;
+use kctl_shared::runtime;
 use kctl_shared::time::Timestamp;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -102,7 +102,7 @@ fn remember_panics() {
 
 fn run_seed(seed: u64) -> Outcome {
     entropy::seed_thread(seed);
-    simulated::enter(clock);
+    runtime::enter(clock);
     let mut rng = SmallRng::seed_from_u64(seed);
     let memory = Path::new("/dev/shm");
     let root = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };

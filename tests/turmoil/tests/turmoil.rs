@@ -26,8 +26,8 @@ const DONE: [&str; 6] = [
     "upgrades succeeded",
     "removals succeeded",
     "installs and upgrades rolled back",
-    "removals called off",
-    "put back",
+    "removals aborted by a person",
+    "rolled back on a node",
 ];
 
 fn number(name: &str) -> Option<u64> {

@@ -4,8 +4,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Grant, NodeStatus};
 
+use super::data_planes::{self, WaitUntil};
 use super::detach::{applier_report, busy_until, late_plane, waiting_on};
-use super::planes::{self, WaitUntil};
 use super::{PlanningRound, WaitingOn};
 use crate::desired::node_spec;
 use crate::state::command::Command;
@@ -46,7 +46,9 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     }
 
     // Kong has the entities. The step still waits for data planes to load them, and for former appliers to stop.
-    if let Some(late) = planes::behind(round.state, round.fleet, round.now, &task.late, WaitUntil::Stopped) {
+    if let Some(late) =
+        data_planes::behind(round.state, round.fleet, round.now, &task.late, WaitUntil::Stopped)
+    {
         round.waiting.push(late_plane(round, late));
         return None;
     }

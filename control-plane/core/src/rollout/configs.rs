@@ -5,9 +5,9 @@ use kctl_shared::configs::{ConfigReport, HealReport};
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::time::Timestamp;
 
+use super::data_planes::{self, WaitUntil};
 use super::detach::{LEASE_MARGIN_MS, LEASE_MS};
 use super::fleet::{Fleet, Liveness};
-use super::planes::{self, WaitUntil};
 use super::{WaitingOn, node_lookup};
 use crate::state::command::Command;
 use crate::state::configs::{Configs, suspended};
@@ -55,7 +55,7 @@ fn next(
             let is_answer = |r: &&ConfigReport| {
                 r.is_done()
                     && r.except == except
-                    && planes::behind(state, fleet, now, &r.late, WaitUntil::Stopped).is_none()
+                    && data_planes::behind(state, fleet, now, &r.late, WaitUntil::Stopped).is_none()
             };
             let reports: Vec<&ConfigReport> = reports.map(|r| r.filter(is_answer)).collect::<Option<_>>()?;
             let refused = reports.iter().flat_map(|r| r.refused.clone()).collect();
@@ -150,9 +150,9 @@ pub fn waiting(
     let open = |node: &&NodeId| !report_of(state, fleet, configs, node).is_some_and(ConfigReport::is_done);
     let node = workers(state, group, configs).find(open).unwrap_or(node);
     let report = report_of(state, fleet, configs, node);
-    let late = report.and_then(|r| planes::behind(state, fleet, now, &r.late, WaitUntil::Stopped));
+    let late = report.and_then(|r| data_planes::behind(state, fleet, now, &r.late, WaitUntil::Stopped));
     if let Some(late) = late.filter(|_| report.is_some_and(ConfigReport::is_done)) {
-        return Some(waiting(late.node, planes::BEHIND, late.message));
+        return Some(waiting(late.node, data_planes::BEHIND, late.message));
     }
     Some(match report.and_then(|r| r.waiting.as_ref()) {
         Some(why) => waiting(Some(node), why.code.clone(), why.message.clone()),

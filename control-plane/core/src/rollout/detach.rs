@@ -8,8 +8,8 @@ use kctl_shared::name::NodeId;
 use kctl_shared::spec::{EntityReport, KongFacts, KongRole, Stage};
 use kctl_shared::time::Timestamp;
 
+use super::data_planes::{self, LaggingPlane, WaitUntil};
 use super::fleet::{AgentReport, Liveness};
-use super::planes::{self, LaggingPlane, WaitUntil};
 use super::{PlanningRound, WaitingOn, limits, runbook};
 use crate::state::command::Command;
 use crate::state::operation::{EntityWork, Phase, Step, StepKind};
@@ -101,7 +101,8 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
 
     // The scan covers only the applier's Kong.
     // Data planes and other nodes' declarative files may still have the plugin.
-    if let Some(late) = planes::behind(round.state, round.fleet, round.now, &task.late, WaitUntil::Gone) {
+    if let Some(late) = data_planes::behind(round.state, round.fleet, round.now, &task.late, WaitUntil::Gone)
+    {
         round.waiting.push(late_plane(round, late));
         return None;
     }
@@ -316,7 +317,7 @@ fn recreated(round: &PlanningRound<'_>, count: usize) -> WaitingOn {
 
 pub(crate) fn late_plane(round: &PlanningRound<'_>, late: LaggingPlane<'_>) -> WaitingOn {
     let since = round.operation.current().and_then(|s| s.started_at).unwrap_or(round.now);
-    WaitingOn { node: late.node.cloned(), reason: planes::BEHIND, message: late.message, since }
+    WaitingOn { node: late.node.cloned(), reason: data_planes::BEHIND, message: late.message, since }
 }
 
 pub(crate) fn waiting_on(

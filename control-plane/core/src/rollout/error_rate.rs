@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
-use kctl_shared::served::{ReloadCounts, ResponseCounts};
+use kctl_shared::response_counts::{ReloadCounts, ResponseCounts};
 
 use super::PlanningRound;
 use crate::state::operation::{NodeStep, Phase, Step, StepKind};

@@ -19,8 +19,8 @@ pub fn may_finish(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Times
     let tabled: Vec<_> = loaded.filter(|(_, digest)| has_migrations(state, digest)).collect();
 
     // An upgrade that has changed no node yet may need these migrations finished before its own can run.
-    let may_go_back = |o: &Operation| o.allow_downgrade || !o.touched(&[StepKind::Enable]).is_empty();
-    let unsettled: Vec<_> = state.live_operations().filter(|o| may_go_back(o)).map(|o| &o.group).collect();
+    let may_downgrade = |o: &Operation| o.allow_downgrade || !o.touched(&[StepKind::Enable]).is_empty();
+    let unsettled: Vec<_> = state.live_operations().filter(|o| may_downgrade(o)).map(|o| &o.group).collect();
     let shares = |other: &Node| {
         other.group == own.group
             || (!own.facts.datastore.is_empty() && other.facts.datastore == own.facts.datastore)

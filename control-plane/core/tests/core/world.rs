@@ -18,7 +18,7 @@ use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::served::{ReloadCounts, ResponseCounts};
+use kctl_shared::response_counts::{ReloadCounts, ResponseCounts};
 use kctl_shared::spec::{
     Entity, EntityReport, Failure, Grant, KongFacts, KongState, NodeSpec, NodeStatus, PluginStatus,
     ReleaseRef, Stage,

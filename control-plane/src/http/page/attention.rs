@@ -4,7 +4,7 @@ use askama::Template;
 use kctl_shared::attention::names;
 use kctl_shared::proto::v1::{AttentionView, StatusView};
 
-use super::word::{StateBadge, Tone};
+use super::badge::{StateBadge, Tone};
 
 #[derive(Debug, Template)]
 #[template(path = "attention.html")]

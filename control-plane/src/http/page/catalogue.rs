@@ -4,7 +4,7 @@ use askama::Template;
 use kctl_shared::attention::{self, UnmanagedPlugin};
 use kctl_shared::proto::v1::{PluginView, StatusView};
 
-use super::word::StateBadge;
+use super::badge::StateBadge;
 
 /// Characters of a digest that are shown, enough to tell releases apart. The tooltip and the API have all of it.
 const DIGEST_CHARS: usize = 12;

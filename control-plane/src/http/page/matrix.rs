@@ -6,8 +6,8 @@ use askama::Template;
 use kctl_shared::attention::would_restart;
 use kctl_shared::proto::v1::{NodePluginView, NodeView, PluginView, StatusView};
 
+use super::badge::StateBadge;
 use super::moment::Moment;
-use super::word::StateBadge;
 
 #[derive(Debug, Template)]
 #[template(path = "matrix.html")]

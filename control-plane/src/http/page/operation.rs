@@ -3,9 +3,9 @@
 use askama::Template;
 use kctl_shared::proto::v1::{NodeStepView, OperationView, StepView, WaitingOn};
 
+use super::badge::{StateBadge, Tone};
 use super::moment::{Moment, Stamp, span};
 use super::summary::what;
-use super::word::{StateBadge, Tone};
 use crate::http::session::Viewer;
 
 #[derive(Debug, Template)]

@@ -3,7 +3,7 @@
 use askama::Template;
 use kctl_shared::proto::v1::{ClusterView, MemberView};
 
-use super::word::{StateBadge, Tone};
+use super::badge::{StateBadge, Tone};
 
 #[derive(Debug, Template)]
 #[template(path = "quorum.html")]

@@ -9,7 +9,7 @@ use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1::{AttentionView, OperationView, StatusView};
 
 use super::attention::mood;
-use super::word::Tone;
+use super::badge::Tone;
 
 #[derive(Debug)]
 pub(super) struct Summary {

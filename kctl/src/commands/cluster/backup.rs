@@ -31,7 +31,7 @@ fn not_written(path: &Path, e: impl std::fmt::Display) -> Fault {
 }
 
 /// Writes the backup to a temporary file, verifies it, then renames it. So a file at `path` is always complete.
-pub async fn write(verb: &CommandContext, path: &Path, force: bool) -> Outcome {
+pub async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Outcome {
     if path.exists() && !force {
         return Err(Fault::new(Code::BACKUP_EXISTS, format!("{} already exists", path.display()))
             .hint("choose another name, or add --force to replace it")
@@ -43,7 +43,7 @@ pub async fn write(verb: &CommandContext, path: &Path, force: bool) -> Outcome {
         .tempfile_in(parent)
         .map_err(|e| not_written(path, e))?;
     let mut stream =
-        verb.client
+        ctx.client
             .call(|channel| async move {
                 Ok(client::cluster(channel).backup(BackupRequest {}).await?.into_inner())
             })
@@ -55,7 +55,7 @@ pub async fn write(verb: &CommandContext, path: &Path, force: bool) -> Outcome {
     let whole = read::inspect(part.path())?;
     part.persist(path).map_err(|e| not_written(path, e.error))?;
     File::open(parent).and_then(|d| d.sync_all()).map_err(|e| not_written(path, e))?;
-    tell(&verb.printer, path, &whole.manifest)
+    tell(&ctx.printer, path, &whole.manifest)
 }
 
 pub fn inspect(printer: &Printer, path: &Path) -> Outcome {
@@ -90,13 +90,13 @@ fn tell(printer: &Printer, path: &Path, manifest: &Manifest) -> Outcome {
 
 pub fn restore(printer: &Printer, args: &RestoreArgs) -> Outcome {
     let config = Config::load(&args.config)?;
-    let wish = RestoreOptions {
+    let options = RestoreOptions {
         id: config.id,
         data_dir: args.data_dir.clone().unwrap_or_else(|| config.data_dir.clone()),
         members: config.members()?,
         epoch: args.epoch,
     };
-    let done = make(&args.file, &wish)?;
+    let done = make(&args.file, &options)?;
     printer.one(&done, &format!("member/{}", done.member), || {
         let mut out = format!(
             "✔ restored member {} of a new cluster to {} (epoch {}; the backup had {})\n",

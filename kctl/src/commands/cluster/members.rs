@@ -16,9 +16,9 @@ use crate::fail::{CliError, Outcome};
 const LOOK: Duration = Duration::from_millis(250);
 
 /// The cluster as the leader sees it; only the leader knows how far the other members are.
-async fn cluster(verb: &CommandContext) -> Outcome<ClusterView> {
+async fn cluster(ctx: &CommandContext) -> Outcome<ClusterView> {
     let status =
-        verb.client
+        ctx.client
             .call(|channel| async move {
                 Ok(client::cluster(channel).status(StatusRequest {}).await?.into_inner())
             })
@@ -26,14 +26,14 @@ async fn cluster(verb: &CommandContext) -> Outcome<ClusterView> {
     Ok(status.cluster.unwrap_or_default())
 }
 
-pub async fn list(verb: &CommandContext) -> Outcome {
-    let view = cluster(verb).await?;
-    verb.printer.many(&view.members, |m| format!("member/{}", m.id), |_| read::member_table(&view))
+pub async fn list(ctx: &CommandContext) -> Outcome {
+    let view = cluster(ctx).await?;
+    ctx.printer.many(&view.members, |m| format!("member/{}", m.id), |_| read::member_table(&view))
 }
 
-pub async fn join(verb: &CommandContext, address: String, args: MemberArgs) -> Outcome {
+pub async fn join(ctx: &CommandContext, address: String, args: MemberArgs) -> Outcome {
     let request = JoinRequest { address, reason: args.reason.clone(), dry_run: args.dry_run };
-    let change = verb
+    let change = ctx
         .client
         .call(|channel| {
             let request = request.clone();
@@ -46,17 +46,17 @@ pub async fn join(verb: &CommandContext, address: String, args: MemberArgs) -> O
         Some(m) if m.role == "learner" => "it is receiving the log".into(),
         _ => "it is being added".into(),
     };
-    settle(verb, &change, &args, votes, waits, "is a voter").await
+    settle(ctx, &change, &args, votes, waits, "is a voter").await
 }
 
-pub async fn remove(verb: &CommandContext, id: u64, args: MemberArgs, yes: bool) -> Outcome {
+pub async fn remove(ctx: &CommandContext, id: u64, args: MemberArgs, yes: bool) -> Outcome {
     if !yes && !args.dry_run {
         consent::can_ask("removing a member")?;
         eprintln!("Member {id} will be removed from the control plane. Its id cannot be used again.");
         consent::typed("the member's id", &id.to_string())?;
     }
     let request = RemoveMemberRequest { id, reason: args.reason.clone(), dry_run: args.dry_run };
-    let change = verb
+    let change = ctx
         .client
         .call(|channel| {
             let request = request.clone();
@@ -64,12 +64,12 @@ pub async fn remove(verb: &CommandContext, id: u64, args: MemberArgs, yes: bool)
         })
         .await?;
     let waits = |_: Option<&MemberView>| "it is being removed".into();
-    settle(verb, &change, &args, |m| m.is_none(), waits, "is removed; its process exits by itself").await
+    settle(ctx, &change, &args, |m| m.is_none(), waits, "is removed; its process exits by itself").await
 }
 
 /// Waits until the change has taken effect, and prints its progress.
 async fn settle(
-    verb: &CommandContext,
+    ctx: &CommandContext,
     change: &MemberChange,
     args: &MemberArgs,
     is_so: impl Fn(Option<&MemberView>) -> bool,
@@ -79,19 +79,19 @@ async fn settle(
     let id = change.id;
     let name = format!("member/{id}");
     if args.dry_run {
-        return verb
+        return ctx
             .printer
             .one(change, &name, || format!("✔ member {id}: the change is possible (--dry-run)\n"));
     }
     if args.detach {
-        return verb.printer.one(change, &name, || {
+        return ctx.printer.one(change, &name, || {
             format!("✔ member {id}: the change has started; see kctl cluster members\n")
         });
     }
     let deadline = Instant::now() + args.timeout;
     let mut said = String::new();
     loop {
-        let view = cluster(verb).await?;
+        let view = cluster(ctx).await?;
         let member = view.members.iter().find(|m| m.id == id);
         if is_so(member) {
             break;
@@ -107,18 +107,18 @@ async fn settle(
         }
         tokio::time::sleep(LOOK).await;
     }
-    verb.printer.one(change, &name, || format!("✔ member {id} {done}\n"))
+    ctx.printer.one(change, &name, || format!("✔ member {id} {done}\n"))
 }
 
-pub async fn transfer(verb: &CommandContext, id: Option<u64>) -> Outcome {
-    let now = verb
+pub async fn transfer(ctx: &CommandContext, id: Option<u64>) -> Outcome {
+    let now = ctx
         .client
         .call(|channel| async move {
             let request = TransferLeaderRequest { id };
             Ok(client::cluster(channel).transfer_leader(request).await?.into_inner())
         })
         .await?;
-    verb.printer.one(&now, &format!("member/{}", now.leader), || {
+    ctx.printer.one(&now, &format!("member/{}", now.leader), || {
         format!("✔ member {} leads (term {})\n", now.leader, now.term)
     })
 }

@@ -11,7 +11,7 @@ use crate::cli::{ConfigIdsArgs, ConfigSetArgs, ScopeArgs};
 use crate::commands::CommandContext;
 use crate::fail::{CliError, Outcome};
 
-pub async fn set(verb: &CommandContext, args: ConfigSetArgs) -> Outcome {
+pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
     let ScopeArgs { service, route, consumer, consumer_group } = args.scope;
     let text = Option::unwrap_or_default;
     let new = PluginConfig {
@@ -34,7 +34,7 @@ pub async fn set(verb: &CommandContext, args: ConfigSetArgs) -> Outcome {
     };
     let PluginConfig { service, route, consumer, consumer_group, .. } = new.clone();
     let scope = ConfigScope { service, route, consumer, consumer_group };
-    let found = configs(verb, &args.group.group, false, Some(scope)).await?;
+    let found = configs(ctx, &args.group.group, false, Some(scope)).await?;
     let mut config = found.iter().find_map(same).unwrap_or(new);
     let mut values: Value = serde_json::from_str(&config.config).unwrap_or_default();
     for (path, text) in &args.values {
@@ -49,7 +49,7 @@ pub async fn set(verb: &CommandContext, args: ConfigSetArgs) -> Outcome {
     config.instance_name = args.instance_name.unwrap_or(config.instance_name);
     let request =
         ConfigsRequest { group: args.group.group, configs: vec![config], ..ConfigsRequest::default() };
-    change(verb, request, None, &args.flow, None).await
+    change(ctx, request, None, &args.flow, None).await
 }
 
 /// Sets the field at a path such as `redis.host`. Fails with the part that is neither a record nor missing.
@@ -67,8 +67,8 @@ fn insert<'a>(values: &mut Value, path: &'a str, new: Value) -> Result<(), &'a s
 }
 
 /// The configurations that the user names.
-async fn named(verb: &CommandContext, args: &ConfigIdsArgs) -> Outcome<Vec<ConfigView>> {
-    let found = configs(verb, &args.group.group, false, None).await?;
+async fn named(ctx: &CommandContext, args: &ConfigIdsArgs) -> Outcome<Vec<ConfigView>> {
+    let found = configs(ctx, &args.group.group, false, None).await?;
     let mut named = Vec::new();
     for word in args.ids.iter().map(|word| word.strip_prefix("config/").unwrap_or(word)) {
         let meant = |view: &&ConfigView| {
@@ -80,8 +80,8 @@ async fn named(verb: &CommandContext, args: &ConfigIdsArgs) -> Outcome<Vec<Confi
     Ok(named)
 }
 
-pub async fn delete(verb: &CommandContext, args: ConfigIdsArgs) -> Outcome {
-    let named = named(verb, &args).await?;
+pub async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
+    let named = named(ctx, &args).await?;
     if let Some(foreign) = named.iter().find(|view| !view.managed) {
         let id = foreign.config.as_ref().map(|c| c.id.as_str()).unwrap_or_default();
         let message = format!("configuration {id} was created without kctl");
@@ -95,15 +95,15 @@ pub async fn delete(verb: &CommandContext, args: ConfigIdsArgs) -> Outcome {
         delete: ids.collect(),
         ..ConfigsRequest::default()
     };
-    change(verb, request, None, &args.flow, None).await
+    change(ctx, request, None, &args.flow, None).await
 }
 
-pub async fn adopt(verb: &CommandContext, args: ConfigIdsArgs) -> Outcome {
-    let named = named(verb, &args).await?;
+pub async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
+    let named = named(ctx, &args).await?;
     let configs = named.into_iter().filter_map(|view| view.config).collect();
     let request =
         ConfigsRequest { group: args.group.group.clone(), configs, adopt: true, ..ConfigsRequest::default() };
-    change(verb, request, None, &args.flow, None).await
+    change(ctx, request, None, &args.flow, None).await
 }
 
 #[cfg(test)]

@@ -9,8 +9,8 @@ use kctl_shared::proto::v1::{
 };
 use tokio::time::Instant;
 
+use super::inline_json::InlineJson;
 use super::report::DiffOutput;
-use super::unfolded::InlineJson;
 use crate::cli::{ConfigUndoArgs, FlowArgs, ProgressStyle};
 use crate::client;
 use crate::commands::CommandContext;
@@ -20,8 +20,8 @@ use crate::output::{Table, render, time};
 
 const POLL: Duration = Duration::from_millis(300);
 
-async fn revisions(verb: &CommandContext, group: &str) -> Result<ConfigHistoryResponse, Fault> {
-    let answer = verb.client.call(|channel| {
+async fn revisions(ctx: &CommandContext, group: &str) -> Result<ConfigHistoryResponse, Fault> {
+    let answer = ctx.client.call(|channel| {
         let request = ConfigHistoryRequest { group: group.to_owned() };
         async move { Ok(client::configs(channel).history(request).await?.into_inner()) }
     });
@@ -30,25 +30,25 @@ async fn revisions(verb: &CommandContext, group: &str) -> Result<ConfigHistoryRe
 
 /// Waits until Kong has the revision, and prints the result. Revision 0: nothing had to be changed.
 pub async fn until_applied(
-    verb: &CommandContext,
+    ctx: &CommandContext,
     group: &str,
     revision: u32,
     mut report: DiffOutput,
     flow: &FlowArgs,
 ) -> Outcome {
     if revision == 0 {
-        return report.print(verb);
+        return report.print(ctx);
     }
     report.revision = Some(revision);
     let name = format!("config/{revision}");
     if flow.detach {
-        return verb.printer.one(&InlineJson(&report), &name, || format!("revision {revision}\n"));
+        return ctx.printer.one(&InlineJson(&report), &name, || format!("revision {revision}\n"));
     }
     let deadline = flow.timeout.map(|timeout| Instant::now() + timeout);
     let mut told = String::new();
     let applied = loop {
         // A newer revision includes this one, so Kong may never get this one alone.
-        let newest = revisions(verb, group).await?.revisions.pop().unwrap_or_default();
+        let newest = revisions(ctx, group).await?.revisions.pop().unwrap_or_default();
         if newest.applied {
             break newest;
         }
@@ -67,7 +67,7 @@ pub async fn until_applied(
         }
         tokio::time::sleep(POLL).await;
     };
-    verb.printer.one(&InlineJson(&report), &name, || {
+    ctx.printer.one(&InlineJson(&report), &name, || {
         let mark = if applied.refused.is_empty() { "✔" } else { "▲" };
         let undo = format!("   undo: kctl config undo{}", group_flag(group));
         format!("{mark} Kong has revision {revision}: {}.{undo}\n", applied.summary)
@@ -78,9 +78,9 @@ pub async fn until_applied(
     if applied.refused.is_empty() { Ok(()) } else { Err(CliError::Operation) }
 }
 
-pub async fn history(verb: &CommandContext, group: &str) -> Outcome {
-    let history = revisions(verb, group).await?;
-    verb.printer.one(&history, "config", || {
+pub async fn history(ctx: &CommandContext, group: &str) -> Outcome {
+    let history = revisions(ctx, group).await?;
+    ctx.printer.one(&history, "config", || {
         let mut text = render(&table(&history.revisions));
         if history.drifted > 0 {
             text += &format!("\n▲ changed without kctl: {}\n", history.drifted);
@@ -111,7 +111,7 @@ fn table(revisions: &[ConfigRevisionView]) -> Table {
     std::iter::once(head).chain(revisions.iter().map(row)).collect()
 }
 
-pub async fn undo(verb: &CommandContext, args: ConfigUndoArgs) -> Outcome {
+pub async fn undo(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     let request = UndoConfigsRequest {
         group: args.group.group.clone(),
         to: args.to.unwrap_or_default(),
@@ -119,11 +119,11 @@ pub async fn undo(verb: &CommandContext, args: ConfigUndoArgs) -> Outcome {
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
     };
-    let accepted = verb.client.call(|channel| {
+    let accepted = ctx.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::configs(channel).undo(request).await?.into_inner()) }
     });
     let accepted = accepted.await?;
     let report = DiffOutput::new(accepted.comparison.unwrap_or_default(), None);
-    until_applied(verb, &request.group, accepted.revision, report, &args.flow).await
+    until_applied(ctx, &request.group, accepted.revision, report, &args.flow).await
 }

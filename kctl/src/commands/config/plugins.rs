@@ -43,14 +43,14 @@ fn group_of(files: &Files) -> &str {
 ///
 /// # Errors
 /// Those of packing; `CONFIG_PLUGIN_VERSION` if a source has another version than the file asks for.
-pub async fn missing(verb: &CommandContext, files: &Files) -> Outcome<(Vec<Install>, Vec<ResolvedPlugin>)> {
+pub async fn missing(ctx: &CommandContext, files: &Files) -> Outcome<(Vec<Install>, Vec<ResolvedPlugin>)> {
     let (mut installs, mut resolved) = (Vec::new(), Vec::new());
     if files.plugins.is_empty() {
         return Ok((installs, resolved));
     }
 
     let group = group_of(files);
-    let installed = all_plugins(&verb.client).await?;
+    let installed = all_plugins(&ctx.client).await?;
     for wanted in &files.plugins {
         let present = installed.iter().find(|p| p.group == group && p.name == wanted.name);
         let from = present.map(|p| p.version.clone()).unwrap_or_default();
@@ -97,7 +97,7 @@ fn source_of(wanted: &PluginRequirement) -> Outcome<String> {
 
 /// Installs the plugins and waits for them: together, so that every node reloads once.
 pub async fn install(
-    verb: &CommandContext,
+    ctx: &CommandContext,
     files: &Files,
     installs: &[Install],
     plugins: Vec<ResolvedPlugin>,
@@ -106,5 +106,5 @@ pub async fn install(
     let flow = FlowArgs { request_id: None, detach: false, yes: true, ..flow.clone() };
     let mut options = InstallOptions::for_group(group_of(files), flow)?;
     options.request.allow_downgrade = installs.iter().any(|install| install.allow_downgrade);
-    roll_out(verb, plugins, &options).await
+    roll_out(ctx, plugins, &options).await
 }

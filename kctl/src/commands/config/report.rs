@@ -10,8 +10,8 @@ use serde::Serialize;
 
 use super::environment::EnvValues;
 use super::files::Files;
+use super::inline_json::InlineJson;
 use super::plugins::Install;
-use super::unfolded::InlineJson;
 use crate::commands::CommandContext;
 use crate::fail::{CliError, Outcome};
 
@@ -122,8 +122,8 @@ impl DiffOutput {
     }
 
     /// Prints the report to standard output; ends with exit code 1 if there are problems.
-    pub fn print(&self, verb: &CommandContext) -> Outcome {
-        verb.printer.one(&InlineJson(self), "config", || self.text())?;
+    pub fn print(&self, ctx: &CommandContext) -> Outcome {
+        ctx.printer.one(&InlineJson(self), "config", || self.text())?;
         if self.problems.is_empty() { Ok(()) } else { Err(CliError::Findings) }
     }
 

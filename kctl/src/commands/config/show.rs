@@ -5,7 +5,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ConfigScope, ConfigView, ListConfigsRequest, PluginConfig};
 
-use super::unfolded::InlineJson;
+use super::inline_json::InlineJson;
 use crate::cli::{ConfigExportArgs, ConfigGetArgs, ConfigListArgs, ScopeArgs};
 use crate::client;
 use crate::commands::CommandContext;
@@ -14,12 +14,12 @@ use crate::output::{Table, render, symbol};
 use kctl_control_plane::plugin_config::entry;
 
 pub async fn configs(
-    verb: &CommandContext,
+    ctx: &CommandContext,
     group: &str,
     with_secrets: bool,
     request: Option<ConfigScope>,
 ) -> Result<Vec<ConfigView>, Fault> {
-    let answer = verb.client.call(|channel| {
+    let answer = ctx.client.call(|channel| {
         let request = ListConfigsRequest { group: group.to_owned(), with_secrets, request: request.clone() };
         async move { Ok(client::configs(channel).list(request).await?.into_inner()) }
     });
@@ -30,18 +30,18 @@ fn name(view: &ConfigView) -> String {
     format!("config/{}", view.config.as_ref().map(|c| c.id.as_str()).unwrap_or_default())
 }
 
-pub async fn list(verb: &CommandContext, args: ConfigListArgs) -> Outcome {
-    let mut found = configs(verb, &args.group.group, false, None).await?;
+pub async fn list(ctx: &CommandContext, args: ConfigListArgs) -> Outcome {
+    let mut found = configs(ctx, &args.group.group, false, None).await?;
     found.retain(|view| {
         let plugin = view.config.as_ref().map(|c| &c.plugin);
         (view.managed || !args.managed) && args.plugin.as_ref().is_none_or(|wanted| plugin == Some(wanted))
     });
-    print(verb, &found, || table(&found))
+    print(ctx, &found, || table(&found))
 }
 
-fn print(verb: &CommandContext, views: &[ConfigView], table: impl FnOnce() -> Table) -> Outcome {
+fn print(ctx: &CommandContext, views: &[ConfigView], table: impl FnOnce() -> Table) -> Outcome {
     let unfolded: Vec<_> = views.iter().map(InlineJson).collect();
-    verb.printer.many(&unfolded, |view| name(view.0), |_| table())
+    ctx.printer.many(&unfolded, |view| name(view.0), |_| table())
 }
 
 fn table(views: &[ConfigView]) -> Table {
@@ -80,7 +80,7 @@ pub fn not_found(word: &str) -> Fault {
         .hint("kctl config list")
 }
 
-pub async fn get(verb: &CommandContext, args: ConfigGetArgs) -> Outcome {
+pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
     let ScopeArgs { service, route, consumer, consumer_group } = args.scope.clone();
     let wanted = [&service, &route, &consumer, &consumer_group].map(Clone::clone);
     let text = Option::unwrap_or_default;
@@ -98,7 +98,7 @@ pub async fn get(verb: &CommandContext, args: ConfigGetArgs) -> Outcome {
             hint,
         ));
     }
-    let mut found = configs(verb, &args.group.group, args.with_secrets, request).await?;
+    let mut found = configs(ctx, &args.group.group, args.with_secrets, request).await?;
     found.retain(|view| {
         let config = view.config.clone().unwrap_or_default();
         let scope = [&config.service, &config.route, &config.consumer, &config.consumer_group];
@@ -109,13 +109,13 @@ pub async fn get(verb: &CommandContext, args: ConfigGetArgs) -> Outcome {
     if let (true, Some(word)) = (found.is_empty(), &args.name) {
         return Err(not_found(word).into());
     }
-    if !verb.printer.is_table() {
-        return print(verb, &found, Vec::new);
+    if !ctx.printer.is_table() {
+        return print(ctx, &found, Vec::new);
     }
     if args.effective {
-        return verb.printer.text(&render(&effective(&found)));
+        return ctx.printer.text(&render(&effective(&found)));
     }
-    verb.printer.text(&deck_file(&found))
+    ctx.printer.text(&deck_file(&found))
 }
 
 /// The configurations as a decK file.
@@ -134,14 +134,14 @@ fn effective(views: &[ConfigView]) -> Table {
     std::iter::once(head).chain(views.iter().map(row)).collect()
 }
 
-pub async fn export(verb: &CommandContext, args: ConfigExportArgs) -> Outcome {
-    let mut found = configs(verb, &args.group.group, args.with_secrets, None).await?;
+pub async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
+    let mut found = configs(ctx, &args.group.group, args.with_secrets, None).await?;
     found.retain(|view| view.managed || args.all);
     let text = deck_file(&found);
-    if verb.printer.is_table() {
-        return verb.printer.text(&text);
+    if ctx.printer.is_table() {
+        return ctx.printer.text(&text);
     }
     let file: serde_json::Value =
         serde_norway::from_str(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
-    verb.printer.one(&file, "config", String::new)
+    ctx.printer.one(&file, "config", String::new)
 }

@@ -23,8 +23,8 @@ struct Report {
     passed: Vec<String>,
 }
 
-pub async fn run(verb: &CommandContext, args: &DoctorArgs) -> Outcome {
-    let (findings, passed) = match overview(verb).await {
+pub async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
+    let (findings, passed) = match overview(ctx).await {
         Ok(view) => {
             if let Some(node) = args.node.iter().find(|name| view.nodes.iter().all(|n| n.id != **name)) {
                 return Err(Fault::new(Code::NODE_NOT_FOUND, format!("there is no node {node}"))
@@ -40,12 +40,12 @@ pub async fn run(verb: &CommandContext, args: &DoctorArgs) -> Outcome {
             (findings, nodes.filter(|n| !troubled.contains(&n.id)).map(sound).collect())
         }
         Err(fault) if matches!(fault.code, Code::NO_QUORUM | Code::NOT_LEADER) => {
-            (leaderless(verb, &fault).await, Vec::new())
+            (leaderless(ctx, &fault).await, Vec::new())
         }
         Err(fault) => return Err(fault.into()),
     };
     let report = Report { status: status(&findings), findings, passed };
-    verb.printer.one(&report, report.status, || {
+    ctx.printer.one(&report, report.status, || {
         let passed = report.passed.iter().map(|sentence| format!("✔ {sentence}\n")).collect::<String>();
         format!("{}{passed}", show::findings(&together(&report.findings)))
     })?;
@@ -58,8 +58,8 @@ pub async fn run(verb: &CommandContext, args: &DoctorArgs) -> Outcome {
     verdict(&report.findings)
 }
 
-async fn overview(verb: &CommandContext) -> Result<StatusView, Fault> {
-    verb.client
+async fn overview(ctx: &CommandContext) -> Result<StatusView, Fault> {
+    ctx.client
         .call(|channel| async move {
             Ok(client::cluster(channel).status(StatusRequest {}).await?.into_inner())
         })
@@ -67,12 +67,12 @@ async fn overview(verb: &CommandContext) -> Result<StatusView, Fault> {
 }
 
 /// Findings without a leader. Every member reports the membership, even without a quorum.
-async fn leaderless(verb: &CommandContext, fault: &Fault) -> Vec<Finding> {
+async fn leaderless(ctx: &CommandContext, fault: &Fault) -> Vec<Finding> {
     let first = Finding::error(fault.code.clone(), &fault.message)
         .detail("no change can be made; agents and Kong keep running unchanged")
         .fix("start members until a majority runs: systemctl start kctl-control-plane");
     let asked =
-        verb.client
+        ctx.client
             .call(|channel| async move {
                 Ok(client::cluster(channel).cluster(ClusterRequest {}).await?.into_inner())
             })
@@ -88,9 +88,9 @@ pub fn of(view: &StatusView) -> Vec<Finding> {
 }
 
 fn finding(trouble: AttentionItem) -> Finding {
-    let AttentionItem { grave, code, node, subject, message, details, cure } = trouble;
+    let AttentionItem { grave, code, node, subject, message, details, remedy } = trouble;
     let new = if grave { Finding::error } else { Finding::warning };
-    let fix = cure.on(node.as_deref());
+    let fix = remedy.on(node.as_deref());
     Finding { node, subject, details, ..new(code, message).fix(fix) }
 }
 

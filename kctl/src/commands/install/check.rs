@@ -18,7 +18,7 @@ pub(super) struct CheckedPlugin {
 }
 
 pub(super) async fn check(
-    verb: &CommandContext,
+    ctx: &CommandContext,
     plugins: Vec<ResolvedPlugin>,
     options: &InstallOptions,
 ) -> Outcome<Vec<CheckedPlugin>> {
@@ -33,14 +33,14 @@ pub(super) async fn check(
     let kongs = match lint.kong {
         Some(kong) => vec![kong],
         None if lint.no_lint => Vec::new(),
-        None => kongs(verb).await?,
+        None => kongs(ctx).await?,
     };
     for (_, loaded) in &signed {
         source::check(loaded, lint, &kongs)?;
     }
 
     let group = Some(options.request.group.as_str()).filter(|group| !group.is_empty()).unwrap_or("default");
-    let mut installed = all_plugins(&verb.client).await?;
+    let mut installed = all_plugins(&ctx.client).await?;
     installed.retain(|view| view.group == group);
     for package in signed.iter().map(|(_, loaded)| &loaded.package) {
         if !lint.no_lint {
@@ -101,9 +101,9 @@ fn print_needs(package: &Package, set: bool) -> Result<(), Fault> {
 }
 
 /// The versions of Kong in the cluster; the newest known version if no node reports one.
-async fn kongs(verb: &CommandContext) -> Outcome<Vec<Kong>> {
+async fn kongs(ctx: &CommandContext) -> Outcome<Vec<Kong>> {
     let mut found: Vec<Kong> =
-        all_nodes(verb).await?.iter().filter_map(|n| Kong::parse(&n.kong_version).ok()).collect();
+        all_nodes(ctx).await?.iter().filter_map(|n| Kong::parse(&n.kong_version).ok()).collect();
     found.sort_by_key(|k| k.number());
     found.dedup();
     Ok(if found.is_empty() { vec![Kong::default()] } else { found })

@@ -21,7 +21,7 @@ pub struct InstallOptions {
 }
 
 impl InstallOptions {
-    pub(super) async fn of(verb: &CommandContext, args: &InstallArgs) -> Outcome<Self> {
+    pub(super) async fn of(ctx: &CommandContext, args: &InstallArgs) -> Outcome<Self> {
         let (target, group) = target(&args.target, "kctl plugin install … --all-nodes")?;
         let (method, place) = method(&args.method)?;
         if args.method.method == Some(InstallMethod::Path) && !args.source.nginx.is_empty() {
@@ -33,7 +33,7 @@ impl InstallOptions {
         }
 
         let request = InstallRequest {
-            policy: Some(policy(verb, &args.rollout).await?),
+            policy: Some(policy(ctx, &args.rollout).await?),
             target: Some(target),
             allow_downgrade: args.allow_downgrade,
             force_config: args.force_config,

@@ -87,7 +87,7 @@ fn commands() -> Vec<(String, Command)> {
     let daemons = [
         ("kctl-control-plane", kctl_control_plane::DAEMON.command()),
         ("kctl-node-agent", agent.command()),
-        ("kctl-node-agent sync", kctl_node_agent::sync::command(agent)),
+        ("kctl-node-agent sync", kctl_node_agent::boot_gate::command(agent)),
     ];
     found.extend(daemons.map(|(name, command)| (name.to_owned(), command)));
     found

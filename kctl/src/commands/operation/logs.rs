@@ -4,7 +4,7 @@ use kctl_shared::proto::v1::{OperationView, StepView};
 use prost_types::Timestamp;
 use serde::Serialize;
 
-use super::several;
+use super::batches;
 use crate::commands::CommandContext;
 use crate::fail::Outcome;
 use crate::output::time;
@@ -23,13 +23,13 @@ struct Line {
     message: String,
 }
 
-pub async fn run(verb: &CommandContext, id: &str, node: Option<&str>) -> Outcome {
-    let views = several::find(verb, id).await?;
+pub async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> Outcome {
+    let views = batches::find(ctx, id).await?;
     let mut lines: Vec<_> = views.iter().flat_map(|view| lines(view, views.len() > 1)).collect();
     lines.retain(|l| node.is_none_or(|n| l.node == n));
     // The sort is stable: events of the same moment keep the order of the steps.
     lines.sort_by_key(|l| l.at.map(|t| (t.seconds, t.nanos)));
-    verb.printer.many(
+    ctx.printer.many(
         &lines,
         |line| line.what.clone(),
         |_| {

@@ -1,6 +1,6 @@
 //! Checks kong.conf itself: lines that Kong reads differently than the user meant.
 
-mod unread;
+mod ignored_lines;
 
 use kctl_shared::codes::Code;
 
@@ -38,9 +38,9 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         );
     }
     found.extend(section(facts, conf));
-    found.extend(unread::ignored(facts, conf));
+    found.extend(ignored_lines::ignored(facts, conf));
     found.extend(unknown(facts, conf));
-    found.extend(unread::repeated(facts, conf));
+    found.extend(ignored_lines::repeated(facts, conf));
     found.extend(value(facts, conf));
     found
 }
@@ -165,7 +165,7 @@ fn value(facts: &Facts, conf: &Conf) -> Option<Finding> {
     let key = facts.key();
     let used: Vec<String> = facts.in_use().into_iter().flatten().cloned().collect();
     if let Some(list) = conf.text.as_ref().and_then(KongConf::misread_list) {
-        return Some(unread::list(facts, conf, &list));
+        return Some(ignored_lines::list(facts, conf, &list));
     }
     // An empty list is fine where Kong adds it to its bundled plugins.
     let all = key == "plugins";

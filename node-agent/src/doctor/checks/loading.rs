@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use kctl_shared::codes::Code;
 
-use super::near;
+use super::misplaced;
 use crate::doctor::facts::{Files, LoadFailure};
 use crate::doctor::origin::{Origin, origin};
 use crate::doctor::{Facts, Finding, Repair, Severity};
@@ -51,7 +51,7 @@ fn plugin(facts: &Facts, refused: &LoadFailure) -> Finding {
     let files = name.and_then(|name| facts.plugins.get(name));
     let unread = failure.message.contains("cannot read");
     if (matches!(failure.code, Code::NO_HANDLER | Code::NO_SCHEMA) || unread)
-        && let Some(miss) = name.and_then(|name| near::miss(facts, name))
+        && let Some(miss) = name.and_then(|name| misplaced::miss(facts, name))
     {
         return miss.because(failure);
     }
@@ -170,7 +170,7 @@ fn missing(facts: &Facts) -> Vec<Finding> {
             _ => None,
         })
         .map(|(code, name, message)| {
-            if let Some(miss) = near::miss(facts, name) {
+            if let Some(miss) = misplaced::miss(facts, name) {
                 return miss;
             }
             let finding = Finding::error(code, message)
@@ -222,7 +222,7 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
     let there = facts.dialect.has(name)
         || facts.plugins.get(name).is_some_and(|f| !f.handlers.is_empty() && !f.schemas.is_empty());
     let managed = facts.conf().is_some_and(|conf| conf.unmanaged.is_none());
-    if let (false, Some(miss)) = (there, near::misplaced(facts, name)) {
+    if let (false, Some(miss)) = (there, misplaced::misplaced(facts, name)) {
         return finding.detail(&miss.message).fix(format!(
             "add {name} to `{}` in {}; {}",
             facts.key(),

@@ -8,7 +8,7 @@ use kctl_package::hash_tree;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 
-use super::near;
+use super::misplaced;
 use crate::doctor::facts::{Facts, Files};
 use crate::doctor::origin::lua_path;
 use crate::doctor::spelling::alike;
@@ -88,14 +88,14 @@ pub fn look(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
     let missing = |files: &Files| files.folders.is_empty() && files.handlers.is_empty();
     if found.values().any(missing) {
         let conf = facts.conf_path.parent().unwrap_or(Path::new("/"));
-        let begin = near::around(&own, &directory, conf);
-        let mut installed = near::installed(&path, &directory);
+        let begin = misplaced::around(&own, &directory, conf);
+        let mut installed = misplaced::installed(&path, &directory);
         installed.extend(facts.dialect.expanded(&["bundled".to_owned()]));
         for (name, files) in found.iter_mut().filter(|(_, files)| missing(files)) {
-            files.incomplete = near::without_handler(name, &path, &directory);
+            files.incomplete = misplaced::without_handler(name, &path, &directory);
             files.alike = alike(name, &installed);
             if files.alike.as_ref().is_none_or(|alike| !alike.same) {
-                files.elsewhere = near::find(name, &begin);
+                files.elsewhere = misplaced::find(name, &begin);
             }
         }
     }

@@ -2,12 +2,12 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kctl_shared::served::ResponseCounts;
+use kctl_shared::response_counts::ResponseCounts;
 use kctl_shared::spec::Failure;
 use reqwest::{Method, StatusCode};
 
 use super::{AdminApi, read, refusal};
-use crate::answers::scrape::Scrape;
+use crate::error_rate::scrape::Scrape;
 
 /// Largest `/metrics` answer that is read, in bytes. It is parsed as a stream and never held in memory.
 pub(super) const MAX_METRICS: usize = 32 << 20;

@@ -14,8 +14,8 @@ use kctl_shared::spec::{Failure, KongRole};
 
 use super::{Kong, posted};
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::declared::{INVALID, invalid};
-use crate::gateway::declared_file::DeclarativeFile;
+use crate::gateway::declarative_file::DeclarativeFile;
+use crate::gateway::declarative_plugins::{INVALID, invalid};
 
 /// The names of the plugins in the declarative file, or why it could not be read.
 type Names = Result<BTreeSet<String>, Failure>;

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::Kong;
 use crate::gateway::admin_api::DataPlane;
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::declared::DeclarativePlugins;
+use crate::gateway::declarative_plugins::DeclarativePlugins;
 
 /// Scans further apart than this belong to different removals.
 const CONTINUOUS: Duration = Duration::from_secs(30);

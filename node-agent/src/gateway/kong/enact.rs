@@ -9,6 +9,7 @@ use kctl_shared::spec::{Failure, StepWord};
 use super::prove::ReloadBaseline;
 use super::{Kong, change_for};
 use crate::durable::{self, ensure_room};
+use crate::gateway::adapter_state::PendingEdit;
 use crate::gateway::cli::Cli;
 use crate::gateway::conf::effective::{self, Environment};
 use crate::gateway::conf::file::ConfFile;
@@ -18,7 +19,6 @@ use crate::gateway::conf::node_conf::NodeConf;
 use crate::gateway::dialect::ReloadMethod;
 use crate::gateway::error_log::ErrorLog;
 use crate::gateway::process::{self, ProcessTree};
-use crate::gateway::record::PendingEdit;
 use crate::gateway::{EnactError, Progress, WantedPlugins, kong_messages};
 
 /// How often an edit of kong.conf is tried while another program writes the file.

@@ -13,7 +13,7 @@ use md5::{Digest as _, Md5};
 use super::Kong;
 use crate::gateway::admin_api::AdminApi;
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::declared::{DIFFERS, invalid};
+use crate::gateway::declarative_plugins::{DIFFERS, invalid};
 
 /// Differences that a message names.
 const NAMED: usize = 5;

@@ -11,13 +11,13 @@ use tokio::time::Instant;
 
 use super::Kong;
 use crate::gateway::WantedPlugins;
+use crate::gateway::adapter_state::AdapterState;
 use crate::gateway::admin_api::{AdminApi, Readiness, Root};
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::error_log::{ErrorLog, LoggedError};
 use crate::gateway::kong_messages::quote;
 use crate::gateway::preflight::{crippled, runtime};
 use crate::gateway::process::{self, ProcessId, ProcessTree};
-use crate::gateway::record::AdapterState;
 use crate::gateway::resolve::{self, WorkerUser};
 
 /// Time between two checks of the processes. One check takes less than a millisecond.

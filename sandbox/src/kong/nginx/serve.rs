@@ -77,8 +77,8 @@ pub fn start(
         let socket = bound.socket.try_clone()?;
         socket.set_nonblocking(true)?;
         let listener = TcpListener::from_std(socket)?;
-        let door = ListenerContext { server: bound.server, local: bound.address, jobs: jobs.clone() };
-        let app = Router::new().fallback(enter).with_state(door);
+        let context = ListenerContext { server: bound.server, local: bound.address, jobs: jobs.clone() };
+        let app = Router::new().fallback(enter).with_state(context);
         let entrance = DrainingListener::new(listener, bound.tls.clone(), draining.clone());
         let closing = entrance.closing();
         servers.spawn(async move {
@@ -109,7 +109,7 @@ pub fn start(
 }
 
 async fn enter(
-    State(door): State<ListenerContext>,
+    State(context): State<ListenerContext>,
     ConnectInfo(Peer(peer, transport)): ConnectInfo<Peer>,
     request: Request,
 ) -> Response {
@@ -124,8 +124,8 @@ async fn enter(
     };
 
     let (reply, answer) = oneshot::channel();
-    let incoming = Incoming { parts, body, peer, local: door.local, scheme };
-    if door.jobs.send((door.server, incoming, reply)).is_err() {
+    let incoming = Incoming { parts, body, peer, local: context.local, scheme };
+    if context.jobs.send((context.server, incoming, reply)).is_err() {
         return plain(StatusCode::INTERNAL_SERVER_ERROR);
     }
     match answer.await {

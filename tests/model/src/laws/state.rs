@@ -20,8 +20,8 @@ pub fn did(setup: &Setup, world: &mut World, node: usize, fact: Fact, proven: bo
     }
     let mut seen = world.seen;
     match (fact, latest(&cluster)) {
-        (Fact::Unlisted { by_putting_back }, Some(operation)) => {
-            let never_proven = by_putting_back && !proven;
+        (Fact::Unlisted { by_rollback }, Some(operation)) => {
+            let never_proven = by_rollback && !proven;
             seen.hold(Law::I2, never_proven || may_leave(setup, world, &cluster, operation, node));
         }
         (Fact::Deleted, Some(operation)) => {

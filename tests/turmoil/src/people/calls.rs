@@ -141,6 +141,6 @@ impl Person {
         let request = self.step_in(id);
         let answer = self.call(|c| async { OperationServiceClient::new(c).abort(request).await }).await;
         let told = answer.map_or_else(|f| f.code.into(), |v| v.phase);
-        self.world().say(format!("{}: call off: {told}", self.plugin));
+        self.world().say(format!("{}: abort: {told}", self.plugin));
     }
 }

@@ -59,9 +59,9 @@ pub(in crate::state) fn roll_back(
     batch::check_may_roll_back(state, operation)?;
 
     // The leader expanded the steps from an earlier state, so check that they still undo the operation.
-    let leads_back =
+    let is_rollback =
         if removes { compensates(state, operation, &steps) } else { operation.is_valid_rollback(&steps) };
-    if !leads_back {
+    if !is_rollback {
         return Err(Rejection::new(
             Code::SUPERSEDED,
             format!("operation {id} has moved on, so these steps no longer undo it"),

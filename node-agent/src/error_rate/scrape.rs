@@ -4,7 +4,7 @@
 //! `status_code_metrics`), before it `kong_http_status`. No Kong has both. Both name the code in a label.
 #![deny(clippy::disallowed_methods)]
 
-use kctl_shared::served::ResponseCounts;
+use kctl_shared::response_counts::ResponseCounts;
 
 const COUNTERS: [&[u8]; 2] = [b"kong_http_requests_total{", b"kong_http_status{"];
 /// Every version also has this metric, even before the first request.

@@ -15,16 +15,16 @@ use tonic::codegen::Service;
 use tonic::server::NamedService;
 
 use super::Caller;
-use super::door::ConnectionPeer;
+use super::acceptor::ConnectionPeer;
+use super::authorizer::{Authorizer, Permit};
 use super::forward::{self, Forwarder};
-use super::gate::{Authorizer, Permit};
 use super::table;
 
 /// A service that only callers with the right to do so can use. Its handlers learn who calls from [`super::caller`].
 #[derive(Clone, Debug)]
 pub struct AuthorizedService<S> {
     pub service: S,
-    pub gate: Authorizer,
+    pub authorizer: Authorizer,
     pub forwarder: Forwarder,
 }
 
@@ -51,7 +51,8 @@ where
         let unlisted = || Fault::new(Code::NOT_ALLOWED, "the control plane offers no such method");
         let row = table::find(request.uri().path().trim_start_matches('/')).ok_or_else(unlisted);
         let peer = request.extensions().get::<ConnectionPeer>();
-        let admitted = row.and_then(|row| Ok((row, self.gate.admit(row, peer, request.headers(), None)?)));
+        let admitted =
+            row.and_then(|row| Ok((row, self.authorizer.admit(row, peer, request.headers(), None)?)));
         let (row, (caller, permit)) = match admitted {
             Ok(admitted) => admitted,
             Err(fault) => return Box::pin(async move { Ok(fault.to_status(None).into_http()) }),
@@ -63,11 +64,11 @@ where
         if permit.is_none() {
             return Box::pin(caller.scope(self.service.call(request)));
         }
-        let (gate, calls) = (self.gate.clone(), caller.clone());
+        let (authorizer, calls) = (self.authorizer.clone(), caller.clone());
         let answer = caller.scope(self.service.call(request));
-        Box::pin(
-            async move { Ok(supervised(answer.await?, async move { gate.revoked(&calls).await }, permit)) },
-        )
+        Box::pin(async move {
+            Ok(supervised(answer.await?, async move { authorizer.revoked(&calls).await }, permit))
+        })
     }
 }
 
@@ -88,9 +89,9 @@ where
             None => caller.clone().scope(self.service.call(request)).await?,
         };
 
-        let Self { gate, forwarder, .. } = self;
+        let Self { authorizer, forwarder, .. } = self;
         let ended = async move {
-            let revoked = forwarder.shutdown.run_until_cancelled(gate.revoked(&caller)).await;
+            let revoked = forwarder.shutdown.run_until_cancelled(authorizer.revoked(&caller)).await;
             revoked.unwrap_or_else(|| Fault::new(Code::SHUTTING_DOWN, "this member is shutting down"))
         };
         Ok(supervised(answer, ended, permit))

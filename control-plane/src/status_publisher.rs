@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access::expiry;
 use crate::inventory::Inventory;
-use crate::membership::keeper::HoldingsByMember;
+use crate::membership::controller::HoldingsByMember;
 use crate::raft::{Consensus, PEER_TIMEOUTS};
 use crate::rollout::WaitingReport;
 use crate::rollout::fleet::Fleet;

@@ -10,7 +10,7 @@ use super::Kong;
 use crate::durable;
 use crate::gateway::KongObservation;
 use crate::gateway::admin_api::DataPlane;
-use crate::gateway::followers::PlaneBaselines;
+use crate::gateway::plane_baselines::PlaneBaselines;
 
 /// See [`LostPlane::recent`].
 const RECENT: Duration = Duration::from_secs(15 * 60);

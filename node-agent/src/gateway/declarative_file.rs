@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use kctl_shared::spec::Failure;
 use rustix::fs::{Access, access};
 
-use super::declared::{invalid, read_text};
+use super::declarative_plugins::{invalid, read_text};
 use crate::durable;
 
 const STEP: &str = "declarative";

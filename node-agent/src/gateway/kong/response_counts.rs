@@ -1,6 +1,6 @@
 //! Reads from Kong's own counters how many requests it answered.
 
-use kctl_shared::served::ResponseCounts;
+use kctl_shared::response_counts::ResponseCounts;
 
 use super::Kong;
 

@@ -19,10 +19,10 @@ const LIMIT: u32 = 100;
 ///
 /// # Errors
 /// `OPERATION_NOT_FOUND`.
-pub async fn find(verb: &CommandContext, id: &str) -> Outcome<Vec<OperationView>> {
-    match get(verb, id).await {
+pub async fn find(ctx: &CommandContext, id: &str) -> Outcome<Vec<OperationView>> {
+    match get(ctx, id).await {
         Err(CliError::Fault(fault)) if fault.code == Code::OPERATION_NOT_FOUND => {
-            let found = of_batch(verb, id).await?;
+            let found = of_batch(ctx, id).await?;
             if found.is_empty() { Err(CliError::Fault(fault)) } else { Ok(found) }
         }
         found => Ok(vec![found?]),
@@ -33,8 +33,8 @@ pub async fn find(verb: &CommandContext, id: &str) -> Outcome<Vec<OperationView>
 ///
 /// # Errors
 /// Those of the call.
-pub async fn of_batch(verb: &CommandContext, batch: &str) -> Outcome<Vec<OperationView>> {
-    listed(verb, ListOperationsRequest { limit: LIMIT, running: false, batch: batch.to_owned() }).await
+pub async fn of_batch(ctx: &CommandContext, batch: &str) -> Outcome<Vec<OperationView>> {
+    listed(ctx, ListOperationsRequest { limit: LIMIT, running: false, batch: batch.to_owned() }).await
 }
 
 /// Follows the operations until `until` is true for each. Returns them in the same order.
@@ -42,7 +42,7 @@ pub async fn of_batch(verb: &CommandContext, batch: &str) -> Outcome<Vec<Operati
 /// # Errors
 /// Those of [`progress::follow_all`].
 pub async fn follow(
-    verb: &CommandContext,
+    ctx: &CommandContext,
     views: &[OperationView],
     style: ProgressStyle,
     timeout: Option<Duration>,
@@ -50,20 +50,20 @@ pub async fn follow(
 ) -> Outcome<Vec<OperationView>> {
     let label = |view: &OperationView| if views.len() > 1 { view.plugins.join(",") } else { String::new() };
     let each: Vec<_> = views.iter().map(|view| (label(view), view.id.clone())).collect();
-    progress::follow_all(&verb.client, &each, style, timeout, until).await
+    progress::follow_all(&ctx.client, &each, style, timeout, until).await
 }
 
 /// Prints the operations, for people or as JSON.
 ///
 /// # Errors
 /// Of standard output.
-pub fn show(verb: &CommandContext, id: &str, views: &[OperationView]) -> Outcome {
+pub fn show(ctx: &CommandContext, id: &str, views: &[OperationView]) -> Outcome {
     match views {
-        [view] => verb.printer.one(view, &view.id, || describe(view)),
+        [view] => ctx.printer.one(view, &view.id, || describe(view)),
         _ => {
             let ids: Vec<_> = views.iter().map(|v| v.id.as_str()).collect();
             let all = json!({"batch": id, "operations": views});
-            verb.printer
+            ctx.printer
                 .one(&all, &ids.join("\n"), || views.iter().map(describe).collect::<Vec<_>>().join("\n"))
         }
     }

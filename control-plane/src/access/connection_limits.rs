@@ -62,7 +62,7 @@ pub(super) struct ConnectionPermit {
     /// Unique on its listener.
     pub number: u64,
     eviction: Arc<Eviction>,
-    visitors: ConnectionLimiter,
+    limiter: ConnectionLimiter,
 }
 
 impl ConnectionTable {
@@ -121,14 +121,14 @@ impl ConnectionLimiter {
         *book.open_from.entry(address).or_default() += 1;
         let place = AnonymousSlot { since: Instant::now(), eviction: eviction.clone() };
         book.places.entry(address).or_default().insert(number, place);
-        Some(ConnectionPermit { address, number, eviction, visitors: self.clone() })
+        Some(ConnectionPermit { address, number, eviction, limiter: self.clone() })
     }
 }
 
 impl ConnectionPermit {
     /// Records that the connection showed valid credentials. No other connection displaces it from now on.
     pub fn recognise(&self) {
-        let mut book = self.visitors.book();
+        let mut book = self.limiter.book();
         if book.vacate(self.address, self.number).is_some() {
             if book.recognised.len() == RUSH.0 {
                 book.recognised.pop_front();
@@ -146,7 +146,7 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut book = self.visitors.book();
+        let mut book = self.limiter.book();
         book.vacate(self.address, self.number);
         book.open -= 1;
         if let Some(left @ 1..) = book.open_from.remove(&self.address).map(|count| count - 1) {
@@ -161,31 +161,32 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_handshakes_keep_their_places_while_many_succeed() {
-        let visitors = ConnectionLimiter::default();
-        let enter = |_| visitors.enter([10, 0, 0, 1].into()).unwrap();
+        let limiter = ConnectionLimiter::default();
+        let enter = |_| limiter.enter([10, 0, 0, 1].into()).unwrap();
         let agents: Vec<ConnectionPermit> = (0..ANONYMOUS + RUSH.0).map(enter).collect();
         tokio::time::advance(GRACE).await;
         agents[..RUSH.0].iter().for_each(ConnectionPermit::recognise);
-        assert!(!visitors.make_room());
+        assert!(!limiter.make_room());
         tokio::time::advance(RUSH.1).await;
-        assert!(visitors.make_room());
+        assert!(limiter.make_room());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_flood_displaces_only_its_own_anonymous_connections() {
-        let visitors = ConnectionLimiter::default();
-        let enter = |host: u8| visitors.enter([10, 0, 0, host].into()).unwrap();
+        let limiter = ConnectionLimiter::default();
+        let enter = |host: u8| limiter.enter([10, 0, 0, host].into()).unwrap();
         let (elsewhere, known) = (enter(1), enter(2));
         known.recognise();
         let flood: Vec<ConnectionPermit> = (1..ANONYMOUS).map(|_| enter(2)).collect();
-        assert!(!visitors.make_room(), "all are too young");
+        assert!(!limiter.make_room(), "all are too young");
         tokio::time::advance(GRACE).await;
-        assert!(visitors.make_room() && visitors.make_room());
-        let evicted = [&elsewhere, &known, &flood[0], &flood[1]].map(|visit| visit.is_evicted(Waker::noop()));
+        assert!(limiter.make_room() && limiter.make_room());
+        let evicted =
+            [&elsewhere, &known, &flood[0], &flood[1]].map(|connection| connection.is_evicted(Waker::noop()));
         assert_eq!(evicted, [false, false, true, false]);
 
         drop((elsewhere, known, flood));
-        let book = visitors.book();
+        let book = limiter.book();
         assert_eq!((book.open, book.anonymous, book.open_from.len(), book.places.len()), (0, 0, 0, 0));
     }
 }

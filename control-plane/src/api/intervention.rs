@@ -67,21 +67,22 @@ impl Api {
     pub(super) async fn step_in(
         &self,
         asked: v1::StepInRequest,
-        wish: InterventionRequest,
+        intervention: InterventionRequest,
     ) -> Result<Response<v1::OperationView>, Status> {
         self.as_leader().await?;
         let batch: Vec<String> = self
-            .hub
+            .publisher
             .consensus
             .with_state(|state| batch::members(state, &asked.id).map(|o| o.id.to_string()).collect());
         if batch.is_empty() {
-            return self.step_into(asked, &wish).await;
+            return self.step_into(asked, &intervention).await;
         }
         let request = request::request_id(&asked.request_id).map_err(|f| self.fail(&f))?;
         let mut answers = Vec::new();
         for id in batch {
             let request_id = part(&request, "", &id);
-            let answer = self.step_into(v1::StepInRequest { request_id, id, ..asked.clone() }, &wish).await;
+            let answer =
+                self.step_into(v1::StepInRequest { request_id, id, ..asked.clone() }, &intervention).await;
             // A retry at the next leader continues with the remaining operations.
             if answer.as_ref().is_err_and(|status| status.code() == tonic::Code::Unavailable) {
                 return answer;
@@ -95,16 +96,16 @@ impl Api {
     async fn step_into(
         &self,
         asked: v1::StepInRequest,
-        wish: &InterventionRequest,
+        intervention: &InterventionRequest,
     ) -> Result<Response<v1::OperationView>, Status> {
         let reason = request::reason(&asked.reason).map_err(|f| self.fail(&f))?;
         let id = request::request_id(&asked.request_id).map_err(|f| self.fail(&f))?;
         let target = OperationId::new(&asked.id);
         for left in (0..TRIES).rev() {
-            let command = self.hub.consensus.with_state(|state| {
+            let command = self.publisher.consensus.with_state(|state| {
                 let operation = state.operation(&target)?;
-                let what = wish.expand(state, operation, &reason)?;
-                let body = wish.body(&asked);
+                let what = intervention.expand(state, operation, &reason)?;
+                let body = intervention.body(&asked);
                 let request = RequestKey { id: id.clone(), body };
                 Ok(Command::Intervene { operation: target.clone(), request, reason: reason.clone(), what })
             });
@@ -121,7 +122,7 @@ impl Api {
                 Err(status) => return Err(status),
             }
         }
-        let view = self.hub.view(|s| s.state.operation(&target).map(|o| s.operation(o)));
+        let view = self.publisher.view(|s| s.state.operation(&target).map(|o| s.operation(o)));
         view.map(Response::new).map_err(|f| self.fail(&f))
     }
 }

@@ -15,22 +15,23 @@ use crate::access::{Authorizer, CertificateNames, may_read_artifact};
 use crate::artifacts::Artifacts;
 use crate::config::Config;
 use crate::http::{Gauges, HttpState, InterventionCall, hosts_for};
-use crate::hub::StatusPublisher;
 use crate::raft::PEER_TIMEOUTS;
+use crate::status_publisher::StatusPublisher;
 use crate::vault::Vault;
 
 pub fn http_state(
-    hub: &StatusPublisher,
+    publisher: &StatusPublisher,
     views: watch::Receiver<Arc<StatusView>>,
     config: &Config,
     artifacts: Artifacts,
-    gate: Authorizer,
+    authorizer: Authorizer,
     vault: Vault,
     shutdown: CancellationToken,
 ) -> HttpState {
-    let (ready, gauges, ended, operation) = (hub.clone(), hub.clone(), hub.clone(), hub.clone());
-    let history = hub.clone();
-    let (audited, read, acted) = (hub.clone(), hub.clone(), hub.clone());
+    let (ready, gauges, ended, operation) =
+        (publisher.clone(), publisher.clone(), publisher.clone(), publisher.clone());
+    let history = publisher.clone();
+    let (audited, read, acted) = (publisher.clone(), publisher.clone(), publisher.clone());
     HttpState {
         views,
         member: config.id,
@@ -62,7 +63,7 @@ pub fn http_state(
             })
         }),
         step_in: Arc::new(move |wish| Box::pin(step_in(acted.clone(), wish))),
-        gate: Some(gate),
+        authorizer: Some(authorizer),
         vault: Some(vault),
         history: Arc::new(move |group, plugin| {
             let Ok(plugin) = PluginName::parse(plugin) else { return Vec::new() };
@@ -82,9 +83,9 @@ pub fn http_state(
 }
 
 /// Asks the leader on behalf of the person who pressed the button.
-async fn step_in(hub: StatusPublisher, wish: InterventionCall) -> Result<(), Fault> {
-    let leader = hub.leader_url().ok_or_else(|| Fault::new(Code::NO_QUORUM, "no leader is known"))?;
-    let channel = hub.dialer.connect(&leader, PEER_TIMEOUTS).await?;
+async fn step_in(publisher: StatusPublisher, wish: InterventionCall) -> Result<(), Fault> {
+    let leader = publisher.leader_url().ok_or_else(|| Fault::new(Code::NO_QUORUM, "no leader is known"))?;
+    let channel = publisher.dialer.connect(&leader, PEER_TIMEOUTS).await?;
     let mut client = OperationServiceClient::with_interceptor(channel, Bearer::new(&wish.token)?);
     let asked = StepInRequest {
         id: wish.operation,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_shared::served::{ReloadCounts, ResponseCounts};
+use kctl_shared::response_counts::{ReloadCounts, ResponseCounts};
 use kctl_shared::spec::{Grant, NodeSpec};
 use tokio::task::JoinSet;
 use tokio::time::Instant;

@@ -55,7 +55,7 @@ impl Api {
     /// `NO_ADMIN_API`, `CONTROL_PLANE_FIRST`.
     pub(super) fn can_detach(&self, operation: &Operation) -> Result<(), Fault> {
         let Operation { plugin, group, .. } = operation;
-        self.hub.view(|s| {
+        self.publisher.view(|s| {
             if operation.kind != OperationKind::Remove
                 || s.state.nodes_of(group).any(|(_, node)| node.facts.has_admin_api)
             {
@@ -85,7 +85,7 @@ impl Api {
     /// What the user still has to do before the plugin can be used; empty if nothing.
     pub(super) fn left_to_do(&self, operation: &Operation) -> String {
         let Operation { plugin, group, release, .. } = operation;
-        self.hub.view(|s| {
+        self.publisher.view(|s| {
             if operation.kind == OperationKind::Remove {
                 return String::new();
             }

@@ -37,7 +37,7 @@ impl Api {
         let next = Authority::given(&r.certificate, r.key.clone())?;
 
         // A member that cannot get a certificate, or misses the change, would be locked out for good.
-        let (members, answering) = (self.hub.consensus.members(), self.artifacts.holdings().await);
+        let (members, answering) = (self.publisher.consensus.members(), self.artifacts.holdings().await);
         for (id, member) in &members {
             CertificateNames::at(&member.address)?.certify(*id, &next)?;
             if r.force && !answering.contains_key(id) {
@@ -53,7 +53,7 @@ impl Api {
 
     /// Rejects encryption while agents run a build without TLS, because nothing takes it back.
     pub(super) fn agents_can_encrypt(&self) -> Result<(), Fault> {
-        let old: Vec<String> = self.hub.view(|s| {
+        let old: Vec<String> = self.publisher.view(|s| {
             let nodes = s.state.nodes.keys().filter(|node| s.fleet.level(node) == Some(Level::ONE));
             nodes.map(ToString::to_string).collect()
         });
@@ -68,20 +68,22 @@ impl Api {
     /// Members and nodes that have not shown a certificate of the newest authority. `force` leaves out nodes that are away. It
     /// leaves out no member: a token cannot bring one back.
     pub(super) async fn behind(&self, force: bool) -> Result<Vec<String>, Fault> {
-        let Some(trusted) = self.hub.consensus.with_state(|s| s.access.issuer().map(str::to_owned)) else {
+        let Some(trusted) = self.publisher.consensus.with_state(|s| s.access.issuer().map(str::to_owned))
+        else {
             return Ok(Vec::new());
         };
         let newest = fingerprint(&trusted)?;
         let dialer =
-            &self.hub.dialer.clone().with_keys(Keys::new(Material { trusted, ..Material::default() })?);
-        let members = self.hub.consensus.members().into_iter().map(|(id, member)| async move {
+            &self.publisher.dialer.clone().with_keys(Keys::new(Material { trusted, ..Material::default() })?);
+        let members = self.publisher.consensus.members().into_iter().map(|(id, member)| async move {
             let reached = dialer.connect(&member.address.encrypted().grpc, PEER_TIMEOUTS).await;
             reached.is_err().then_some(Subject::Member(id))
         });
         let members = join_all(members).await.into_iter().flatten();
-        let inventory = &self.hub.inventory;
+        let inventory = &self.publisher.inventory;
         let certified = inventory.certified();
-        let mut nodes: Vec<NodeId> = self.hub.consensus.with_state(|s| s.nodes.keys().cloned().collect());
+        let mut nodes: Vec<NodeId> =
+            self.publisher.consensus.with_state(|s| s.nodes.keys().cloned().collect());
         nodes.retain(|node| certified.get(node) != Some(&newest) && (!force || inventory.is_connected(node)));
         Ok(members.chain(nodes.into_iter().map(Subject::Node)).map(|subject| subject.to_string()).collect())
     }
@@ -90,7 +92,7 @@ impl Api {
     pub(super) async fn changed_over(&self, force: bool) -> Result<(), Fault> {
         // A member logs a warning if it is probed before it has renewed its certificate.
         let age = self
-            .hub
+            .publisher
             .consensus
             .with_state(|s| Some(Timestamp::now().since(s.access.authorities.last()?.since)));
         tokio::time::sleep((CHECK + PAUSE).saturating_sub(Duration::from_millis(age.unwrap_or_default())))

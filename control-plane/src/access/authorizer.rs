@@ -13,8 +13,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
 
+use super::acceptor::ConnectionPeer;
 use super::caller::{Caller, Privilege, outside, too_low};
-use super::door::ConnectionPeer;
 use super::forward::{self, FORWARDED};
 use super::table::AccessRule;
 use crate::config::Config;
@@ -82,7 +82,7 @@ impl Authorizer {
         token: Option<&str>,
     ) -> Result<(Caller, Option<Permit>), Fault> {
         let certificate = self.certificate(peer, headers)?;
-        let recognise = || peer.iter().for_each(|peer| peer.visit.recognise());
+        let recognise = || peer.iter().for_each(|peer| peer.connection.recognise());
         if !self.is_closed() {
             recognise();
             let right = match certificate {
@@ -109,9 +109,10 @@ impl Authorizer {
             known => known?,
         };
         let permit = match (&caller.right, peer) {
-            (Privilege::Open, Some(ConnectionPeer { visit, .. })) => self
-                .callers
-                .enter(format!("connection {} from {}", visit.number, visit.address), ANONYMOUS_AT_ONCE)?,
+            (Privilege::Open, Some(ConnectionPeer { connection, .. })) => self.callers.enter(
+                format!("connection {} from {}", connection.number, connection.address),
+                ANONYMOUS_AT_ONCE,
+            )?,
             _ => {
                 recognise();
                 self.callers.enter(caller.name.clone(), AT_ONCE)?

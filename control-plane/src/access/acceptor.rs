@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::transport::server::Connected;
 
-use super::visitors::{ConnectionLimiter, ConnectionPermit};
+use super::connection_limits::{ConnectionLimiter, ConnectionPermit};
 
 /// Pause while there is no room for another connection.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -35,7 +35,7 @@ const PLAIN_REFUSED: &[u8] =
 /// The other side of a connection.
 #[derive(Clone, Debug)]
 pub struct ConnectionPeer {
-    pub(super) visit: Arc<ConnectionPermit>,
+    pub(super) connection: Arc<ConnectionPermit>,
     pub certificate: Option<CertificateStatus>,
 }
 
@@ -43,11 +43,11 @@ pub struct ConnectionPeer {
 pub struct Acceptor {
     listener: Box<dyn Listener>,
     keys: Keys,
-    inside: Alpn,
+    alpn: Alpn,
     /// Whether plain connections are accepted now.
     takes_plain: Arc<dyn Fn() -> bool + Send + Sync>,
     handshakes: JoinSet<(IpAddr, io::Result<AcceptedConnection>)>,
-    visitors: ConnectionLimiter,
+    limiter: ConnectionLimiter,
     /// What was logged in the period that began at this time.
     warned: (Instant, BTreeSet<String>),
 }
@@ -56,17 +56,17 @@ impl Acceptor {
     pub fn new(
         listener: Box<dyn Listener>,
         keys: Keys,
-        inside: Alpn,
+        alpn: Alpn,
         takes_plain: Arc<dyn Fn() -> bool + Send + Sync>,
     ) -> Self {
-        let (handshakes, visitors) = Default::default();
+        let (handshakes, limiter) = Default::default();
         Self {
             listener,
             keys,
-            inside,
+            alpn,
             takes_plain,
             handshakes,
-            visitors,
+            limiter,
             warned: (Instant::now(), BTreeSet::new()),
         }
     }
@@ -74,7 +74,7 @@ impl Acceptor {
     /// The next connection that is ready for requests. Cancel-safe.
     pub async fn next(&mut self) -> AcceptedConnection {
         loop {
-            let has_room = self.visitors.make_room();
+            let has_room = self.limiter.make_room();
             tokio::select! {
                 () = tokio::time::sleep(PAUSE), if !has_room => {}
                 accepted = self.listener.accept(), if has_room => match accepted {
@@ -91,15 +91,15 @@ impl Acceptor {
 
     /// Begins the handshake. Returns the connection if it needs none.
     fn enter(&mut self, io: Io, address: IpAddr) -> Option<AcceptedConnection> {
-        let visit = Arc::new(self.visitors.enter(address)?);
-        let socket = Socket { first: None, io, visit: visit.clone() };
+        let connection = Arc::new(self.limiter.enter(address)?);
+        let socket = Socket { first: None, io, connection: connection.clone() };
         if !self.keys.can_serve() {
             return Some(AcceptedConnection {
                 io: Box::new(socket),
-                peer: ConnectionPeer { visit, certificate: None },
+                peer: ConnectionPeer { connection, certificate: None },
             });
         }
-        let greeting = greet(socket, self.keys.clone(), self.inside, (self.takes_plain)());
+        let greeting = greet(socket, self.keys.clone(), self.alpn, (self.takes_plain)());
         self.handshakes.spawn(async move {
             let greeted = tokio::time::timeout(HANDSHAKE_TIMEOUT, greeting).await;
             (address, greeted.unwrap_or_else(|late| Err(late.into())))
@@ -112,7 +112,7 @@ impl Acceptor {
         if self.is_news(error.to_string()) {
             tracing::warn!(%error, "cannot accept a connection");
         }
-        if self.visitors.evict() {
+        if self.limiter.evict() {
             tokio::task::yield_now().await;
         } else {
             tokio::time::sleep(PAUSE).await;
@@ -148,16 +148,11 @@ impl Acceptor {
 
 impl fmt::Debug for Acceptor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Door").field("inside", &self.inside).finish_non_exhaustive()
+        f.debug_struct("Door").field("inside", &self.alpn).finish_non_exhaustive()
     }
 }
 
-async fn greet(
-    mut io: Socket,
-    keys: Keys,
-    inside: Alpn,
-    takes_plain: bool,
-) -> io::Result<AcceptedConnection> {
+async fn greet(mut io: Socket, keys: Keys, alpn: Alpn, takes_plain: bool) -> io::Result<AcceptedConnection> {
     let first = io.read_u8().await?;
     let is_plain = first != HANDSHAKE;
     if is_plain && !takes_plain {
@@ -167,13 +162,13 @@ async fn greet(
             .hint("use https://; a node without a certificate needs a token: kctl node token create");
         return Err(io::Error::other(fault));
     }
-    let visit = io.visit.clone();
+    let connection = io.connection.clone();
     let io: Io = Box::new(Socket { first: Some(first), ..io });
-    let (io, certificate) = if is_plain { (io, None) } else { keys.accept(io, inside).await? };
+    let (io, certificate) = if is_plain { (io, None) } else { keys.accept(io, alpn).await? };
     if matches!(certificate, Some(CertificateStatus::Valid(_))) {
-        visit.recognise();
+        connection.recognise();
     }
-    Ok(AcceptedConnection { io, peer: ConnectionPeer { visit, certificate } })
+    Ok(AcceptedConnection { io, peer: ConnectionPeer { connection, certificate } })
 }
 
 /// A connection below TLS. It fails once it is evicted.
@@ -181,12 +176,12 @@ struct Socket {
     /// The first byte, if it was read already.
     first: Option<u8>,
     io: Io,
-    visit: Arc<ConnectionPermit>,
+    connection: Arc<ConnectionPermit>,
 }
 
 impl Socket {
     fn io(&mut self, cx: &Context<'_>) -> io::Result<Pin<&mut Io>> {
-        if self.visit.is_evicted(cx.waker()) {
+        if self.connection.is_evicted(cx.waker()) {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "too many anonymous connections"));
         }
         Ok(Pin::new(&mut self.io))
@@ -278,6 +273,6 @@ impl Connected for AcceptedConnection {
 
 impl fmt::Debug for AcceptedConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Served").field("address", &self.peer.visit.address).finish_non_exhaustive()
+        f.debug_struct("Served").field("address", &self.peer.connection.address).finish_non_exhaustive()
     }
 }

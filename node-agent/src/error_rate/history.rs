@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use kctl_shared::served::{ReloadCounts, ResponseCounts};
+use kctl_shared::response_counts::{ReloadCounts, ResponseCounts};
 use kctl_shared::spec::Grant;
 
 /// How far back "before a reload" reaches.

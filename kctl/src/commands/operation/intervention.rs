@@ -1,0 +1,110 @@
+//! `pause | resume | promote | retry | excuse | abort`: sends the request to the leader, then follows the operation or
+//! prints the next command.
+
+use std::future::Future;
+
+use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
+use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
+use tonic::{Response, Status};
+
+use super::{batches, describe};
+use crate::cli::{FollowArgs, InterventionArgs};
+use crate::client::Connection;
+use crate::commands::CommandContext;
+use crate::commands::change::parse_request_id;
+use crate::fail::Outcome;
+use crate::progress;
+
+type Client = OperationServiceClient<Connection>;
+
+fn request(args: &InterventionArgs) -> Outcome<StepInRequest> {
+    Ok(StepInRequest {
+        request_id: parse_request_id(args.request_id.as_deref())?,
+        id: args.id.clone(),
+        reason: args.reason.clone(),
+        dry_run: args.dry_run,
+    })
+}
+
+async fn ask<R, F>(ctx: &CommandContext, request: R, call: impl Fn(Client, R) -> F) -> Outcome<OperationView>
+where
+    R: Clone,
+    F: Future<Output = Result<Response<OperationView>, Status>>,
+{
+    let sent = ctx.client.call(|channel| {
+        let answer = call(Client::new(channel), request.clone());
+        async move { Ok(answer.await?.into_inner()) }
+    });
+    Ok(sent.await?)
+}
+
+pub async fn pause(ctx: &CommandContext, args: InterventionArgs) -> Outcome {
+    let view = ask(ctx, request(&args)?, |mut c, r| async move { c.pause(r).await }).await?;
+    told(ctx, &view, &args, &format!("paused; continue: kctl operation resume {}", args.id))
+}
+
+pub async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: String) -> Outcome {
+    let wish = ExcuseRequest { step_in: Some(request(&args)?), node: node.clone() };
+    let view = ask(ctx, wish, |mut c, r| async move { c.excuse(r).await }).await?;
+    let next = if view.phase == "Paused" {
+        format!("; continue: kctl operation resume {}", args.id)
+    } else {
+        String::new()
+    };
+    told(ctx, &view, &args, &format!("continues without {node}{next}"))
+}
+
+pub async fn resume(ctx: &CommandContext, args: FollowArgs) -> Outcome {
+    let view = ask(ctx, request(&args.step_in)?, |mut c, r| async move { c.resume(r).await }).await?;
+    follow(ctx, view, &args, "continues").await
+}
+
+pub async fn promote(ctx: &CommandContext, args: FollowArgs) -> Outcome {
+    let view = ask(ctx, request(&args.step_in)?, |mut c, r| async move { c.promote(r).await }).await?;
+    follow(ctx, view, &args, "promoted").await
+}
+
+pub async fn retry(ctx: &CommandContext, args: FollowArgs, failed_only: bool) -> Outcome {
+    let wish = RetryRequest { step_in: Some(request(&args.step_in)?), failed_only };
+    let view = ask(ctx, wish, |mut c, r| async move { c.retry(r).await }).await?;
+    follow(ctx, view, &args, "is retried").await
+}
+
+/// Aborts an operation. Succeeds when everything is as it was before the operation.
+pub async fn abort(ctx: &CommandContext, args: FollowArgs) -> Outcome {
+    let view = send_abort(ctx, request(&args.step_in)?).await?;
+    follow(ctx, view, &args, "called off").await
+}
+
+pub async fn send_abort(ctx: &CommandContext, request: StepInRequest) -> Outcome<OperationView> {
+    ask(ctx, request, |mut c, r| async move { c.abort(r).await }).await
+}
+
+/// The user named a batch, and `view` is the first of its operations.
+fn is_of_batch(view: &OperationView, args: &InterventionArgs) -> bool {
+    view.batch == args.id
+}
+
+fn told(ctx: &CommandContext, view: &OperationView, args: &InterventionArgs, what: &str) -> Outcome {
+    ctx.printer.one(view, &view.id, || {
+        let named = if is_of_batch(view, args) { "batch" } else { "operation" };
+        if args.dry_run { describe(view) } else { format!("{named} {} {what}\n", args.id) }
+    })
+}
+
+async fn follow(ctx: &CommandContext, view: OperationView, args: &FollowArgs, what: &str) -> Outcome {
+    if args.detach || args.step_in.dry_run {
+        return told(ctx, &view, &args.step_in, what);
+    }
+    let views = if is_of_batch(&view, &args.step_in) {
+        batches::of_batch(ctx, &view.batch).await?
+    } else {
+        vec![view]
+    };
+    let views = batches::follow(ctx, &views, args.progress, args.timeout, progress::is_done).await?;
+    batches::show(ctx, &args.step_in.id, &views)?;
+    if what == "called off" && views.iter().all(|view| view.phase == "Aborted") {
+        return Ok(());
+    }
+    progress::verdicts(&views)
+}

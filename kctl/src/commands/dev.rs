@@ -152,6 +152,10 @@ async fn foreground(args: &DevArgs) -> Outcome {
 fn hints(plan: &Plan) {
     let kctl = format!("KCTL_CONFIG={}/kctl.toml kctl", plan.dir.display());
     eprintln!("  dashboard:  {}", plan.members.first().map(|m| m.http.as_str()).unwrap_or_default());
+    eprintln!("  its login:  cat {}/admin-token", plan.dir.display());
+    for node in &plan.nodes {
+        eprintln!("  {:<11} proxy {}   Admin API {}", format!("{}:", node.id), node.proxy, node.admin);
+    }
     eprintln!("  status:     {kctl} status");
     eprintln!("  install:    {kctl} plugin install ./my-plugin --all-nodes");
     eprintln!("  remove:     {kctl} plugin remove my-plugin --all-nodes");

@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 pub fn sibling(name: &str) -> PathBuf {
     let me = std::env::current_exe().unwrap();
     let path = me.parent().unwrap_or(Path::new("/")).join(name);
-    assert!(path.exists(), "{} is not built: cargo build --release --workspace --bins", path.display());
+    assert!(path.exists(), "{} is not built: cargo build --profile dist --workspace --bins", path.display());
     path
 }
 

@@ -74,7 +74,7 @@ fn main() -> ExitCode {
     let rounds_or = |default: u32| args.rounds.unwrap_or(default) as usize;
     let rounds = rounds_or(20);
     if cfg!(debug_assertions) {
-        eprintln!("this is a debug build, so the figures mean nothing; build with --release");
+        eprintln!("this is a debug build, so the figures mean nothing; build with --profile dist");
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,

@@ -119,7 +119,7 @@ pub fn compare(input: &Input) -> Comparison {
         live.all.iter().filter(|live| matches.gone.contains(live.id.as_str())).map(|live| maker.delete(live)),
     );
 
-    result.problems.sort_by(|a, b| (a.entry, &a.code, &a.field).cmp(&(b.entry, &b.code, &b.field)));
+    result.problems.sort_by(|a, b| a.position().cmp(&b.position()));
     result.changes.sort_by(|a, b| a.position().cmp(&b.position()));
     result
 }

@@ -17,3 +17,30 @@ pub struct EntryProblem {
     pub field: String,
     pub message: String,
 }
+
+/// The order in which the problems of one entry are listed: what it refers to, its identity, then its fields.
+const ORDER: &[Code] = &[
+    Code::CONFIG_REFERENCE_UNKNOWN,
+    Code::CONFIG_REFERENCE_AMBIGUOUS,
+    Code::CONFIG_PLUGIN_NOT_ENABLED,
+    Code::CONFIG_SCOPE_FORBIDDEN,
+    Code::CONFIG_SCOPE_TWICE,
+    Code::CONFIG_NOT_OURS,
+    Code::CONFIG_ID_INVALID,
+    Code::CONFIG_ID_TAKEN,
+    Code::CONFIG_INSTANCE_NAME_INVALID,
+    Code::CONFIG_INSTANCE_NAME_TAKEN,
+    Code::CONFIG_PROTOCOLS_MISMATCH,
+    Code::CONFIG_TAG_INVALID,
+    Code::CONFIG_FIELD_UNKNOWN,
+    Code::CONFIG_FIELD_TYPE,
+    Code::CONFIG_FIELD_CONFLICT,
+    Code::CONFIG_MASKED_VALUE,
+    Code::CONFIG_REJECTED,
+];
+
+impl EntryProblem {
+    pub(crate) fn position(&self) -> (usize, Option<usize>, &str) {
+        (self.entry, ORDER.iter().position(|code| *code == self.code), &self.field)
+    }
+}

@@ -80,9 +80,10 @@ impl DiffOutput {
             let other = p.other.and_then(|other| files?.place(other, ""));
             let other = other.map(|place| format!("; see {}:{}", place.file, place.line)).unwrap_or_default();
             let place = place.unwrap_or(deck::FilePosition { file: String::new(), line: 0, path: p.path });
-            let hint = Code::parse(&p.code).todo().to_owned();
+            let code = Code::parse(&p.code);
+            let hint = code.todo().to_owned();
             ProblemOutput {
-                code: Code::parse(&p.code),
+                code,
                 message: p.message + &other,
                 file: place.file,
                 line: place.line,

@@ -10,6 +10,8 @@
 //! ```
 //!
 //! The manifest comes last, so a backup can be streamed while its parts are read, and a truncated one has no manifest.
+//!
+//! The state is a copy that a quorum confirmed.
 
 pub mod read;
 pub mod restore;

@@ -1,4 +1,6 @@
 //! The agents' reports to this leader. This is soft state: never replicated, rebuilt by every new leader.
+//!
+//! Equal reports of different nodes are stored once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -2,6 +2,8 @@
 //!
 //! This file is pure. [`controller`] makes the changes on the leader, [`departure`] detects on any member that it was
 //! removed.
+//!
+//! The wanted members are replicated state; the actual ones are the consensus configuration. They change one at a time.
 #![deny(clippy::disallowed_methods)]
 
 pub mod controller;

@@ -4,6 +4,8 @@
 //! its group's configuration refers to. Uses the spec of the control plane, or the last known spec if no member
 //! answers. Does not run `kong prepare` and signals no process: Kong's own unit prepares, in the environment that only
 //! it knows. An agent that starts later finds everything in place and proves it without a reload.
+//!
+//! Beside a running agent, the boot gate changes nothing.
 
 pub mod plan;
 

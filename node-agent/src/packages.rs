@@ -3,6 +3,7 @@
 //! ```text
 //! <lua_dir>/{store,luarocks,path}/<plugin>/…   one slot for each placement, see [`slot`]
 //! <lua_dir>/gen/<n>/kong/plugins/<plugin> ->   its files: in the slot, in a shared tree, or in a directory of others
+//! <lua_dir>/gen/<n>/resty/foo.lua ->           modules packed with a plugin, one link each
 //! <lua_dir>/staging, <lua_dir>/trash           temporary: files being placed or deleted
 //! ```
 //!

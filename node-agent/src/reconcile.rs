@@ -2,6 +2,13 @@
 //!
 //! Level-triggered: it depends only on the present state, not on how the node got there. The shell executes the first
 //! action, observes, and calls this again.
+//!
+//! Plugins that wait for a reload share one. If that fails, each gets its own, to find the plugin that causes the
+//! failure. Plugins that are in use but not listed are always added together, because Kong rejects a list that lacks
+//! one of them.
+//!
+//! After drift, the agent restores a changed kong.conf without a reload if Kong still runs the right plugins. Changed
+//! files need a reload, because Kong may have loaded them.
 #![deny(clippy::disallowed_methods)]
 
 mod round;

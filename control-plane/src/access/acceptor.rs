@@ -1,4 +1,7 @@
 //! Accepts connections and encrypts them.
+//!
+//! A cluster without encryption also accepts plain connections. The handshake checks only that a client owns its key.
+//! If the certificate does not count, the request then fails with a proper error.
 
 use std::collections::BTreeSet;
 use std::fmt;

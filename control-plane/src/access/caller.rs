@@ -1,4 +1,7 @@
 //! The caller of the current request, for the handlers whose decision depends on more than the method.
+//!
+//! A token for one group is checked where commands are proposed, by the subjects of their audit records. Handlers that
+//! reach an agent or a group's stored configurations check it with [`may_use`].
 
 use kctl_net::tls::VerifiedCertificate;
 use kctl_shared::certificate::Subject;

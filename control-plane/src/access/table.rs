@@ -1,4 +1,6 @@
 //! Who may call each method and route. What is not listed is denied.
+//!
+//! A gRPC method without a row does not compile.
 
 use kctl_shared::proto;
 

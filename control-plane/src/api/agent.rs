@@ -2,6 +2,9 @@
 //!
 //! One task per stream puts the agent's reports into the inventory and sends the node's spec whenever its hash changed.
 //! Only a leader that a quorum confirms serves agents; the stream ends when it loses leadership.
+//!
+//! To save work with many agents, a task wakes only for log entries that may change its spec, and heartbeats become
+//! slower, up to 5 s.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,10 @@
 //! Asks an agent to compare plugin configurations, and receives the answer.
+//!
+//! The leader sends the request with the stored set, because only an agent can resolve names and knows the schemas. The
+//! agent answers with the differences and the new set.
+//!
+//! Viewers get comparisons that no secret value enters (`Question::blind`), because even a verdict or a hash confirms a
+//! guess.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,8 @@
 //! Receives whole entities from the agent that may delete them, and returns them to the agent that re-creates them.
+//!
+//! The leader seals the entities of `SaveEntities` and stores them beside the artifacts, never in the log. Members
+//! fetch missing ones and delete unreferenced ones after an hour. `FetchEntities` answers only the present applier of
+//! an attach step.
 
 use std::pin::Pin;
 

@@ -1,4 +1,6 @@
 //! Previews a removal. Asks an agent of the group which configurations refer to the plugin now.
+//!
+//! If the answer is late, the preview says that the configurations are unknown.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,10 @@
 //! Creates a new cluster from a backup: fills an empty data directory as if the member had applied the backup's state.
 //!
 //! Every member of the new cluster is restored from the same file with the same epoch. No cluster had that epoch
-//! before, so members and agents of the former cluster can be told apart. The new log starts far behind the end of the
+//! before, so members and agents of the former cluster can be told apart. The new log starts far after the end of the
 //! former one, so that no grant is given twice.
+//!
+//! The epoch is the time in seconds. Members and agents of different epochs reject each other.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

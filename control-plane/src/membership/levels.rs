@@ -1,4 +1,7 @@
 //! Raises the cluster's feature level when all members support it, and holds back commands that need more.
+//!
+//! Members report their level when the leader asks for their holdings. The cluster's level is also the first byte of a
+//! snapshot, and a file in the data directory. Agents get specs cut to their own level.
 
 use kctl_net::network::Dialer;
 use kctl_shared::codes::Code;

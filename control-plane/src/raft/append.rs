@@ -1,5 +1,7 @@
 //! Sends log entries on one stream per peer: the next entries leave while the peer still writes earlier ones to its
 //! disk.
+//!
+//! Peers without support for the stream get single calls.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,4 +1,6 @@
 //! Decides which key seals, which members have it, and when the cluster changes to another.
+//!
+//! The cluster changes its key when every member reports the same new one.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_shared::attention::names;

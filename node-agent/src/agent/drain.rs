@@ -1,4 +1,7 @@
 //! Takes the node out of its load balancer before Kong is briefly unavailable, and brings it back afterwards.
+//!
+//! Draining is an action of the reconciler. `DrainState` in the ledger is durable, so an agent that is killed between
+//! drain and undrain still brings its node back. A drained node is not verified.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -2,6 +2,10 @@
 //!
 //! Each round starts from what Kong has now, so that a crash of the agent, of Kong or of the control plane needs no
 //! repair: the next round finds what is left to do.
+//!
+//! A round writes what the revision changed, after the leader has confirmed the node's grant. Any other difference is
+//! *drift*: a condition of the node that compares, which is written only if the group heals it. On nodes without a
+//! database, every agent writes its own declarative file.
 
 pub mod exchange;
 mod question;

@@ -1,7 +1,7 @@
 //! Decides whether the data planes of a hybrid cluster run the plugin entities of their control plane.
 //!
 //! A data plane reports a hash of its configuration, but the control plane does not say which hash is right. So before a
-//! write, the agent records which entities each reported hash stands for.
+//! write, the agent records on disk which entities each reported hash stands for.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,6 @@
 //! Generation directories: immutable directories with links to the files that one configuration loads.
+//!
+//! Each change creates a new generation: changing a link under a running Kong would mix releases inside its workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -5,6 +5,9 @@
 //! share a tree. kctl writes the claim before the first file and deletes it after the last one, so that after a crash
 //! it still recognizes its own partial installs. Modules of a plugin without a claim belong to others, and kctl never
 //! changes them.
+//!
+//! The agent locks the tree, and hashes it after LuaRocks ran. Before an upgrade replaces files that Kong runs, the
+//! agent links the rollback target to its own copies. It deletes files only after a scratch Kong loaded without them.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

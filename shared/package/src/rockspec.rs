@@ -2,6 +2,9 @@
 //!
 //! A rockspec is a Lua program. An [`Evaluator`] runs it as LuaRocks does, and this module reads and checks its
 //! globals. Builds and hooks that it describes are never run.
+//!
+//! The evaluator is a port, so members and agents need no Lua. If a rockspec lists a handler, it decides the plugin's
+//! name and files, as for LuaRocks; copies elsewhere are ignored. The version is the newer one of rockspec and handler.
 
 mod check;
 mod modules;

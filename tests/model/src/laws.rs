@@ -1,11 +1,11 @@
-//! The invariants, with their names in the design. Violations are kept in the state, so that the checker finds the
-//! shortest path to them.
+//! The invariants of ARCHITECTURE.md, as far as the model can state them. Violations are kept in the state, so that the
+//! checker finds the shortest path to them.
 //!
 //! - **I1** Files are deleted only if nothing on the node needs them, and only while an install is rolled back or after
-//!   the second barrier. By then no node of the group runs the plugin.
-//! - **I2** No directive drops the plugin before the first barrier, except to roll back an unverified change or an
+//!   barrier B2. By then no node of the group runs the plugin.
+//! - **I2** No directive drops the plugin before barrier B1, except to roll back an unverified change or an
 //!   install. Nodes without an Admin API drop it last. When the fences are passed no entity exists, and none is created
-//!   after the second barrier.
+//!   after barrier B2.
 //! - **I3** A directive lists the plugin only if its files are there.
 //! - **I4** Committed results stay: steps that are over stay over, and ended operations stay ended.
 //! - **I6** At most one operation runs, and it has the lock.
@@ -79,7 +79,7 @@ impl Law {
 pub struct Seen {
     /// A bit for each violated invariant.
     pub broken: u16,
-    /// An entity was re-created after the first barrier.
+    /// An entity was re-created after barrier B1.
     pub recreated: bool,
     /// A node joined while the plugin was being disabled.
     pub joined: bool,

@@ -1,25 +1,14 @@
-//! Invariants that must hold after every event. Each check has the name of its invariant.
+//! Checks the invariants after every event. ARCHITECTURE.md defines them, and each check has the number of its
+//! invariant.
 //!
-//! - **I1** Files are deleted only if no directive, verified state or worker needs them; files of a removed plugin only
-//!   if no node runs it. **B2** The deletion begins only if no old worker runs the plugin and no entity of it exists.
-//! - **I2** A reload drops a verified plugin only after two committed scans without entities, or while an install is
-//!   rolled back. Nodes without an Admin API drop it last, after another scan without entities (**F2**).
-//! - **I6** A plugin is locked if and only if it has a running operation (`state::invariants`). **I7** No step begins
-//!   before all earlier steps are over.
-//! - **I8** The generation that an agent follows never decreases, not even after a restart. One generation has one
-//!   spec.
-//! - **I9** Only entities that the log recorded and that were saved are deleted. An aborted removal ends with all of
-//!   them under their old ids, except for those that Kong rejected or people deleted. **I10** Members with the same log
-//!   have the same state, and a rejected command changes nothing.
-//! - **I14** A plugin that was listed by hand stays listed and loaded.
-//! - **I15** Reports from before a restart of the agent do not count. **I16** A reload loads only releases that the
-//!   node's spec requests or that were verified before.
+//! Checked here: I1, I2, I6 (through `state::invariants`), I7 to I10, I14 to I16, and the barriers B1 (as part of I2),
+//! F2, B2 and B3. For I14, one plugin is listed by hand and must stay listed and loaded. `standing.rs` has the
+//! invariants for nodes that are held, leave or return.
 //!
 //! Not checked here: I4 is about consensus (`control-plane/tests/raft_cluster.rs`), I13 is in
 //! `control-plane/core/tests/core`, I5 is about migrations, and I11 about edits of kong.conf
 //! (`node-agent/tests/gateway_kong_conf.rs`, `tests/tests/crash_points.rs`). I3 and I12 are about hashes and incomplete
-//! files; here files are always complete or absent, and Kong rejects a list with missing files. `standing.rs` has the
-//! invariants for nodes that are held, leave or return.
+//! files; here files are always complete or absent, and Kong rejects a list with missing files.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Invariants that can be checked from outside of the product. Their numbers are those of the simulation.
+//! Invariants that can be checked from outside of the product. Their numbers are those of ARCHITECTURE.md.
 //!
 //! I1, I2, I3, I8, I14 and I16 are here. I4 (acknowledged operations exist), I9 (only entities of plugins that are
 //! being removed are deleted) and convergence are in [`crate::people`] and [`crate::kong`]. The others concern internal

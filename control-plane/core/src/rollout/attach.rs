@@ -1,4 +1,7 @@
 //! The step that re-creates deleted entities: which node works on it, and when it is over.
+//!
+//! The step ends when two complete scans show every recorded entity. Entities that Kong rejects are listed in `refused`
+//! and do not block it.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;

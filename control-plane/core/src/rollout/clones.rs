@@ -1,4 +1,7 @@
 //! Two machines under one node id. A proof of one says nothing about the other, so no barrier accepts it.
+//!
+//! Clones share the installation. The leader finds one when a second process of a connected agent asks for a session
+//! (`Inventory::check_clone`). That is soft state: a new leader finds the clone again within seconds.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;

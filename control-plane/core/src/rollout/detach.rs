@@ -1,5 +1,11 @@
 //! Handles Kong's plugin entities during a removal: which node works on them, which ones may be deleted, when none is
 //! left, and what happens if one is created again.
+//!
+//! One node, the *applier*, changes entities under a lease. Another takes over only after the lease and a margin have
+//! passed. Removals that run together choose different appliers where they can.
+//!
+//! Detaching ends at barrier B1, after two complete scans that find nothing. `--step` holds the operation *before* that
+//! barrier, because a barrier that was passed days ago proves nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 

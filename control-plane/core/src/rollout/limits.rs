@@ -1,4 +1,7 @@
 //! Limits that people set on changing nodes: holds on nodes and groups, maintenance windows, decommissioning.
+//!
+//! Holds and windows apply when nodes are dispatched, and before a removal scans for its first entity. A held node's
+//! deadline does not run.
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;

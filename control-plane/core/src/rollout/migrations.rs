@@ -1,4 +1,6 @@
 //! Decides when the second part of plugin migrations may run. It deletes what former releases still read.
+//!
+//! The leader requests it (`FinishMigrations`) when no node may run another release.
 
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{NodeId, PluginName};

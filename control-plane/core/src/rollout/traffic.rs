@@ -2,6 +2,9 @@
 //!
 //! A wave passes when each of its nodes was watched for long enough. Nodes stay watched until the operation ends, so an
 //! error in an earlier wave stops a later one.
+//!
+//! The leader decides which errors are new, because it knows those of the former release on all nodes. A failure is a
+//! `Relapse` and the checks are part of the wave's summary, so the log needs no command for traffic.
 
 pub mod summary;
 

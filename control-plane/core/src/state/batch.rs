@@ -2,6 +2,8 @@
 //!
 //! Each operation has its own steps. No install takes its last step before all others of the batch are ready for
 //! theirs. Until then, if one rolls back, all do. After that, none can roll back.
+//!
+//! The operations of one command start in one log entry, `StartBatch`.
 
 use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;

@@ -1,6 +1,9 @@
 //! The plugin configurations that kctl manages in a group: their revisions, and the node that writes them to Kong.
 //!
 //! The state holds no value of any configuration. A revision names an artifact, in which the whole set is sealed.
+//!
+//! Agents leave the configurations of a plugin alone while it [is suspended](is_suspended). An answer counts only if it
+//! left out exactly the plugins that are suspended now.
 
 use std::collections::{BTreeMap, BTreeSet};
 

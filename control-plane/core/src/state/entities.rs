@@ -1,4 +1,7 @@
 //! Plugin entities: which node works on them, which ids may be deleted, and when all have been re-created.
+//!
+//! An entity may be deleted only after its id is recorded. It is recorded only after a majority of members stores the
+//! whole entity; the record has its digest.
 
 use std::collections::BTreeMap;
 

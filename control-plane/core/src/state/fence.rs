@@ -1,5 +1,5 @@
-//! F2: nodes without an Admin API drop a plugin, and files are deleted, only after a scan found no reference to the
-//! plugin.
+//! The final scan (F2 in ARCHITECTURE.md): nodes without an Admin API drop a plugin, and files are deleted, only after
+//! a scan found no reference to the plugin.
 //!
 //! The leader decides on reported scans. `apply` checks the decision again, because the state may have changed since.
 

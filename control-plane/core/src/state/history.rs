@@ -1,4 +1,7 @@
 //! The history of plugins in a group: one revision for each successful operation, so that it can be undone.
+//!
+//! Undo is an install that the leader expands from a revision, followed by *attach* if the newest removal saved
+//! entities. Pins and downgrades are checked when an operation starts, not when it rolls back.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,8 @@
 //! Interventions by people: pause, resume, promote, retry, excuse, abort. Their guards are checked here, when the
 //! command is applied, so the state cannot change between check and effect.
+//!
+//! All are one command, `Intervene`, with a file for each verb. The leader expands the steps of a retry or a rollback,
+//! and `apply` compares them with the cursor. A paused operation still accepts verdicts.
 
 mod abort;
 mod excuse;

@@ -1,4 +1,14 @@
 //! Changes that people make to nodes and groups: hold, decommission and readmit nodes, set windows and other limits.
+//!
+//! **Leaving.** The node's spec lists every plugin for removal, under a separate grant. The planner deletes the node
+//! once its agent has reported under that grant that no plugin is left or that Kong is down, and the agent has not
+//! restarted since. The node takes part in no barrier; plugins that are removed elsewhere meanwhile stay in its spec as
+//! leftovers. A node that keeps its plugins gets a spec that names none, and is deleted once its agent has accepted
+//! that. The state remembers the installation (nonce), so that the node cannot return without approval.
+//!
+//! **Readmitting.** The leader rejects an agent of another installation, of a decommissioned node, or with an older
+//! state than the verified one. `Readmit` accepts such an agent, unless a newer one was accepted since that decision
+//! (`Readmit.since`). Verdicts from before (`Node.since`) no longer count.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

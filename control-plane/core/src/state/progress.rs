@@ -1,4 +1,7 @@
 //! Moves an operation forward: dispatches nodes, records their verdicts, passes barriers, or changes to other steps.
+//!
+//! `apply` passes no barrier before the bake is over, with too many failures, or while the operation waits for a
+//! person. A node that fails after its verification is a `Relapse`.
 
 use std::collections::BTreeMap;
 

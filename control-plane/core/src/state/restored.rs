@@ -1,4 +1,7 @@
 //! Turns the state of a backup into the first state of a new cluster.
+//!
+//! If a node differs from the restored state, its agent leaves the plugins unchanged (*held*) until there is a new
+//! decision. `node approve` reaches the agent in its spec (`supersedes`).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,8 @@
 //! Checks a plugin: loads its Lua in a VM that simulates Kong, and scans its source text.
+//!
+//! `lua/judge.lua` checks the plugin's and Kong's modules strictly (`kong_modules.txt` lists Kong's by version), and
+//! replaces all other modules with stubs. Part of the simulated Kong is the stand-in's Lua
+//! (`kctl_sandbox::kong::prelude`), so a change there can change lint results.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

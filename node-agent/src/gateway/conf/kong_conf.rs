@@ -2,6 +2,9 @@
 //! values, and its own lines with the nginx settings that plugins need.
 //!
 //! Pure: bytes in, bytes out. It reads the result of every edit again, and returns an error if anything else changed.
+//!
+//! The two values are the names in `plugins`, and `lua_package_path`, where the generation comes before the user's own
+//! path.
 
 mod directive;
 mod grammar;

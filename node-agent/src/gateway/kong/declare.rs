@@ -1,6 +1,8 @@
 //! Writes kctl's plugin configurations into the declarative configuration of a node without a database.
 //!
 //! Applies, undos, healing and removals all pass [`Kong::checked_edit`].
+//!
+//! Unless Kong's hash is that of the file, the edit also compares the file with `GET /config`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,5 +1,8 @@
 //! Decides when the database migrations of plugins run: once before the first node loads a release. They are finished
 //! after the last node has loaded it.
+//!
+//! Migrations run before kong.conf is edited. Every agent starts them, and Kong's lock makes sure that only one runs
+//! them (I5).
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,5 +1,12 @@
 //! Proves that the running Kong is as wanted. `kong reload` exits 0 when the signal was delivered, whatever the result.
 //! So the proof does not rely on it, but on processes, answers on fresh connections, files and the error log.
+//!
+//! After `kong prepare` and `kong reload`, four things must hold, or the agent rolls back:
+//!
+//! - All workers are newer than the reload.
+//! - The Admin API lists the expected names on new connections.
+//! - The files that Lua finds match the digest. A handler's VERSION is no proof, because code may compute it.
+//! - The log has no new error.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

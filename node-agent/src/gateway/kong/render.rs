@@ -1,4 +1,7 @@
 //! Makes sure that Kong's commands render what runs, apart from the planned change.
+//!
+//! One scratch `prepare` shows whether a reload would change other settings (`conf/effective.rs`) or nginx's files
+//! (`conf/rendered.rs`). Its result is kept while the master, the settings and the template stay the same.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,6 @@
 //! Restarts a Kong that cannot or may not be reloaded.
+//!
+//! An agent that stopped Kong starts it again, even after its own crash, and with the old list if the new one fails.
 
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;

@@ -1,4 +1,7 @@
 //! The configurations that kctl manages in a group, and which entities in Kong are therefore its own.
+//!
+//! Ownership is by id. Every comparison starts from [`ConfigSet::located`], which follows renamed objects and gives up
+//! planned ids that others took first.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -1,5 +1,8 @@
 //! Decides whether the holder of a valid certificate still belongs to the cluster. The records of members and nodes take the place
 //! of a revocation list.
+//!
+//! A node's certificate has the hash of its agent's nonce, and counts while the state has that installation. An expired
+//! one is verified as of its last moment, and opens only `Renew`.
 
 use kctl_shared::certificate::{Holder, Subject};
 use kctl_shared::codes::Code;

@@ -1,5 +1,9 @@
 //! `abort`: returns to the state before the operation. A removal that has changed nothing yet just ends. Later it
 //! restores what it took away. Once it has begun to delete files, it cannot be aborted.
+//!
+//! A removal has changed nothing if it has recorded no entity and disabled no node. Otherwise the nodes get the plugin
+//! back, those with an Admin API last. Then the step *attach* re-creates the recorded entities. The applier gets a new
+//! grant without deletions, and attaching begins once it has reported under that grant.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,6 @@
 //! `retry`: runs the interrupted step again, and the steps after it.
+//!
+//! The retry appends these steps to the operation. Verified nodes stay verified.
 
 use kctl_shared::codes::Code;
 use kctl_shared::operation_id::OperationId;

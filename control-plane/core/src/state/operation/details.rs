@@ -2,6 +2,9 @@
 //!
 //! An operation on all nodes of a large group names them in every step. Most entries are equal, because one log entry
 //! dispatches many nodes and one settles them.
+//!
+//! The newest 20 ended operations keep the entries of every node, older ones only those of failed and excused nodes.
+//! `apply` drops the rest, and so does loading a state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

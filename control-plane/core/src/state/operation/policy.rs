@@ -1,4 +1,6 @@
 //! The policy of an operation: how it proceeds from wave to wave, and what happens when nodes fail.
+//!
+//! The leader resolves percentages to numbers before it proposes the operation, and the numbers travel in it.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,9 @@
 //! Who may do what on a member.
 //!
-//! Each connection enters through a [`Acceptor`], which encrypts it and reads the client's certificate. Each request passes the
-//! [`Authorizer`], which finds out who calls and looks up in the [`table`] whether the caller may. [`AuthorizedService`] does that for gRPC, the
-//! HTTP side for its routes. On a follower, the [`Forwarder`] then passes it to the leader. [`identity`] gets and renews the
-//! certificates of this member.
+//! Each connection enters through an [`Acceptor`], which encrypts it and reads the client's certificate. Each request
+//! passes the [`Authorizer`], which finds out who calls and looks up in the [`table`] whether the caller may.
+//! [`AuthorizedService`] does that for gRPC, the HTTP side for its routes. On a follower, the [`Forwarder`] then passes
+//! it to the leader. [`identity`] gets and renews the certificates of this member.
 
 mod acceptor;
 mod authorizer;

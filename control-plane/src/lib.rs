@@ -9,7 +9,7 @@
 //!                 ▲                                   │                       │
 //!                 └──────────── node_spec ◀───────────┼────── watch(applied) ─┤
 //! kctl ────▶ api::* ──propose──▶ raft                 ▼ report                │
-//! browser ─▶ http ◀──watch(StatusView)── hub ◀────────┴───────────────────────┘
+//! browser ─▶ http ◀──watch(StatusView)── publisher ◀──┴───────────────────────┘
 //! ```
 //!
 //! Watches carry state (the newest value wins), channels carry requests. [`server`] connects everything, [`ports`] are

@@ -241,7 +241,7 @@ async fn report_health(
     }
 }
 
-/// Wraps services so that their callers pass the gate.
+/// Wraps services so that their callers pass the authorizer.
 struct AuthLayer(Authorizer, Forwarder);
 
 impl AuthLayer {

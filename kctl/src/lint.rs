@@ -1,7 +1,7 @@
 //! Checks a plugin the way Kong would load it, without Kong: reads its files and loads them in an isolated LuaJIT.
 //!
 //! ```text
-//! Loaded (package, rockspec) ─▶ report ─▶ child: this executable again, no files, no network, little time and memory
+//! LoadedPackage (+ rockspec) ─▶ report ─▶ child: this executable again, no files, no network, little time and memory
 //!                                 ▲          ├─ lua/judge.lua   errors that Kong would report on loading
 //!                                 │          └─ scan.rs         checks of the source text
 //!                                 └── rules.rs (codes, severity, help), policy ─▶ show.rs (human, SARIF)

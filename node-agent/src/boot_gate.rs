@@ -42,7 +42,7 @@ const FETCH: Duration = Duration::from_secs(60);
 const GLANCE: Duration = Duration::from_secs(1);
 const RELEASED: &str = "this node was decommissioned with its plugins; nothing was changed";
 
-/// The gate's command line.
+/// The boot gate's command line.
 pub fn command(daemon: Daemon) -> Command {
     let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
     let wait = Arg::new("wait").long("wait").default_value("30s").value_parser(duration);
@@ -58,7 +58,7 @@ pub fn command(daemon: Daemon) -> Command {
         .arg(flag("best-effort").help("Let Kong start with the present files and kong.conf if a step fails"))
 }
 
-/// Runs the gate; exit code 0 when Kong may start.
+/// Runs the boot gate; exit code 0 when Kong may start.
 pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
     daemon.main_of(command(daemon), args, |args, config, shutdown| {
         let options = BootGateOptions::of(args);
@@ -206,7 +206,7 @@ fn fault(failure: Failure) -> Fault {
     Fault::new(failure.code, failure.message).hint(hint)
 }
 
-/// Why the gate has no current spec.
+/// Why the boot gate has no current spec.
 #[derive(Clone, Debug, thiserror::Error)]
 enum NoSpecReason {
     #[error("no control plane member answered within {0:?}")]

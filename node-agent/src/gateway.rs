@@ -1,6 +1,6 @@
 //! The port to Kong: everything the agent needs from a gateway, in the agent's terms.
 //!
-//! The real adapter is [`kong::KongSnapshot`]. It uses only Kong's command line and Admin API, so it works the same with a real
+//! The real adapter is [`kong::Kong`]. It uses only Kong's command line and Admin API, so it works the same with a real
 //! Kong and with the stand-in.
 
 pub mod adapter_state;

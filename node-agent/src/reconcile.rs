@@ -61,7 +61,7 @@ pub struct NodeObservation {
     pub traffic: DrainState,
     /// Why a hook failed a moment ago. The agent waits before it runs the hook again.
     pub hook_failure: Option<Failure>,
-    /// What a restored cluster had enabled; see [`crate::ledger::Record`].
+    /// What a restored cluster had enabled; see [`crate::ledger::LedgerState`].
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
 }
 

@@ -1,7 +1,7 @@
 //! Limits the connections of a listener.
 //!
-//! A connection is anonymous until it shows valid credentials. Anonymous connections share a fixed number of places. A new one
-//! takes the place of the oldest one from the address that has the most, so a flood closes its own connections first.
+//! A connection is anonymous until it shows valid credentials. Anonymous connections share a fixed number of slots. A new one
+//! takes the slot of the oldest one from the address that has the most, so a flood closes its own connections first.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -23,7 +23,7 @@ pub const ANONYMOUS: usize = 1_024;
 /// How long an anonymous connection keeps its place for certain: enough for a handshake between continents. During a flood, a
 /// listener accepts [`ANONYMOUS`] connections in this time.
 const GRACE: Duration = Duration::from_millis(400);
-/// While this many connections show credentials within this time, agents are reconnecting, and the places become free by
+/// While this many connections show credentials within this time, agents are reconnecting, and the slots become free by
 /// themselves. To close handshakes then would waste the work on them.
 const RUSH: (usize, Duration) = (32, Duration::from_millis(500));
 

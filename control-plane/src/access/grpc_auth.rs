@@ -1,4 +1,4 @@
-//! Lets gRPC requests through the gate.
+//! Authorizes gRPC requests.
 
 use std::convert::Infallible;
 use std::pin::Pin;

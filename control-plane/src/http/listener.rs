@@ -1,4 +1,4 @@
-//! Serves HTTP on the connections of a door. `axum::serve` has no limits for the head of a request.
+//! Serves HTTP on the connections of an `Acceptor`. `axum::serve` has no limits for the head of a request.
 
 use std::pin::pin;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Lets HTTP requests through the gate, and gives browsers a session.
+//! Authorizes HTTP requests, and gives browsers a session.
 //!
 //! Scripts send `Authorization: Bearer TOKEN`. A browser sends a cookie, which counts only for the dashboard's routes. Scripts of
 //! the page cannot read it, and other sites cannot make the browser send it. Every form carries a value derived from it.

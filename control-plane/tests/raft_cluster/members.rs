@@ -37,7 +37,7 @@ impl Cluster {
         self.decide(Command::DismissMember { id, reason: String::new() }).await
     }
 
-    /// Adds member `id` and makes it a voter, like the leader's keeper.
+    /// Adds member `id` and makes it a voter, like the leader's membership controller.
     async fn join(&self, id: u64, address: MemberAddress) {
         self.admit(id, address.clone()).await.unwrap();
         until("the joiner to be a learner", || async {

@@ -23,7 +23,7 @@ pub struct ChildOutput {
     pub death: Option<String>,
 }
 
-/// Runs this executable as the sandbox. `files` follow the job in order.
+/// Runs this executable as the isolated child. `files` follow the job in order.
 ///
 /// # Errors
 /// Those of starting a process.

@@ -46,7 +46,7 @@ fn run() -> io::Result<()> {
 /// Takes each line at once, so that the output of a child that dies shows what it was doing.
 pub type LineSink = Rc<dyn Fn(ChildMessage)>;
 
-/// Runs the job in this process. `say` gets every line except `Line::Done`.
+/// Runs the job in this process. `say` gets every line except `ChildMessage::Done`.
 pub fn obey(job: &Job, bytes: &[u8], say: LineSink) {
     match job {
         Job::Rockspec { name, .. } => say(match evaluate::rockspec(name, bytes) {

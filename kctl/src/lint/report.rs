@@ -121,7 +121,7 @@ impl LintReport {
     }
 }
 
-/// Checks a package in the sandbox.
+/// Checks a package in the isolated child.
 ///
 /// # Errors
 /// Those of starting a process.

@@ -1,4 +1,4 @@
-//! Runs rockspecs in the sandbox.
+//! Runs rockspecs in the isolated child.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,6 +1,6 @@
 //! Turns samples of Kong's counters into the answers before and since a reload.
 //!
-//! Times are milliseconds of any monotonic clock. Two consecutive samples give a *piece*. Only pieces that lie
+//! Times are milliseconds of any monotonic clock. Two consecutive samples give an interval. Only intervals that lie
 //! completely before or after a reload count, so answers during the reload belong to neither side.
 #![deny(clippy::disallowed_methods)]
 
@@ -11,7 +11,7 @@ use kctl_shared::spec::Grant;
 
 /// How far back "before a reload" reaches.
 pub const BEFORE_MS: u64 = 60_000;
-/// How many pieces are kept: one a second for [`BEFORE_MS`].
+/// How many intervals are kept: one a second for [`BEFORE_MS`].
 const PIECES: usize = 64;
 /// Samples further apart are not compared, because the time of the answers is unknown: the agent was suspended, or Kong
 /// did not answer.

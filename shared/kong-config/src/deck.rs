@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! bytes ─▶ text ─▶ template ─▶ yaml ─▶ Node ─┬─▶ header ──┐
-//!                                            └─▶ nested ──┴─▶ plugin ─▶ File
+//!                                            └─▶ nested ──┴─▶ plugin ─▶ DeckContents
 //! ```
 //!
 //! [`read`] takes what decK takes and means the same by it, and also the declarative files of Kong itself. Where decK

@@ -1,5 +1,5 @@
 //! An agent in small steps, so that it can be killed between any two. The product's functions decide: `reconcile`,
-//! `Record::admits`, `Attempts`, `status::compose`, `is_due` and `tally`. This file only simulates what they act on.
+//! `LedgerState::admits`, `Attempts`, `status::compose`, `is_due` and `tally`. This file only simulates what they act on.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -120,7 +120,7 @@ impl Seen<'_> {
         !machine.is_strange && self.truth.stays(node)
     }
 
-    /// Whether the agent follows the cluster's present wishes: its node is not leaving, and its spec is newer than its
+    /// Whether the agent follows the cluster's present decisions: its node is not leaving, and its spec is newer than its
     /// acceptance.
     pub fn is_member(&self, node: &NodeId, generation: u64) -> bool {
         let record = self.truth.nodes.get(node);

@@ -65,7 +65,7 @@ impl NginxFiles {
     /// # Errors
     /// `NGINX_CONF_DIFFERS`.
     pub fn check(&self, prefix: &Path, template: Option<&Path>, option: &str) -> Result<(), Failure> {
-        // nginx.conf is last in the map. Its cure comes first.
+        // nginx.conf is last in the map. Its remedy comes first.
         for (name, rendered) in self.files.iter().rev() {
             let path = prefix.join(name);
             let Some(difference) = read(&path).and_then(|running| self.difference(&running, rendered)) else {

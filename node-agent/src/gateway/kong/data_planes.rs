@@ -58,7 +58,7 @@ impl Kong {
 
     /// Adds the data planes that get no configuration from this Kong.
     pub(super) async fn observe_planes(&self, seen: &mut KongObservation) {
-        // Trouble with the Admin API is already reported.
+        // A failure of the Admin API is already reported.
         if seen.facts.role != KongRole::ControlPlane || seen.enabled_in_cluster.is_none() {
             return;
         }

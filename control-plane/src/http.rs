@@ -87,7 +87,7 @@ pub struct HttpState {
     pub audit: Arc<dyn Fn(&AuditRequest) -> AuditResponse + Send + Sync>,
     /// Artifacts of releases.
     pub artifact: Arc<FindArtifact>,
-    pub step_in: Arc<InterveneFn>,
+    pub intervene: Arc<InterveneFn>,
     /// Absent: requests need no credentials.
     pub authorizer: Option<Authorizer>,
     /// Seals the cookies of the dashboard. Absent: there are no sessions.
@@ -127,7 +127,7 @@ pub fn router(state: HttpState) -> Router {
         .route("/", get(page::show))
         .route("/login", get(session::show_login).post(session::login))
         .route("/logout", post(session::logout))
-        .route("/operations/{id}/{verb}", post(session::step_in))
+        .route("/operations/{id}/{verb}", post(session::intervene))
         .route("/events", get(events::stream))
         .route("/assets/{name}", get(assets::serve))
         .route("/artifacts/{digest}", get(artifacts::serve))

@@ -62,7 +62,7 @@ pub fn http_state(
                 artifacts.lend(&digest).await
             })
         }),
-        step_in: Arc::new(move |wish| Box::pin(step_in(acted.clone(), wish))),
+        intervene: Arc::new(move |call| Box::pin(intervene(acted.clone(), call))),
         authorizer: Some(authorizer),
         vault: Some(vault),
         history: Arc::new(move |group, plugin| {
@@ -83,17 +83,17 @@ pub fn http_state(
 }
 
 /// Asks the leader on behalf of the person who pressed the button.
-async fn step_in(publisher: StatusPublisher, wish: InterventionCall) -> Result<(), Fault> {
+async fn intervene(publisher: StatusPublisher, call: InterventionCall) -> Result<(), Fault> {
     let leader = publisher.leader_url().ok_or_else(|| Fault::new(Code::NO_QUORUM, "no leader is known"))?;
     let channel = publisher.dialer.connect(&leader, PEER_TIMEOUTS).await?;
-    let mut client = OperationServiceClient::with_interceptor(channel, Bearer::new(&wish.token)?);
+    let mut client = OperationServiceClient::with_interceptor(channel, Bearer::new(&call.token)?);
     let asked = StepInRequest {
-        id: wish.operation,
-        reason: wish.reason,
+        id: call.operation,
+        reason: call.reason,
         request_id: uuid::Uuid::new_v4().to_string(),
         ..StepInRequest::default()
     };
-    let answer = match wish.verb.as_str() {
+    let answer = match call.verb.as_str() {
         "pause" => client.pause(asked).await,
         "resume" => client.resume(asked).await,
         "abort" => client.abort(asked).await,

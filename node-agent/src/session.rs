@@ -278,7 +278,7 @@ impl Session {
                         }
                         Down::NotLeader(n) => return SessionEnd::Redirected(n.leader),
                         Down::Refused(refused) => return refused.into(),
-                        Down::Collect(wish) => self.collect(wish),
+                        Down::Collect(request) => self.collect(request),
                         Down::FindReferences(asked) => {
                             if let Some(references) = self.references.clone() {
                                 let out = out.clone();
@@ -342,18 +342,19 @@ impl Session {
 
     /// Uploads a plugin that was found on the node, in a task of its own, so that the stream continues. There is no
     /// reply: the control plane sees whether the upload arrives.
-    fn collect(&self, wish: pb::Collect) {
-        let found = self.status.borrow().found.iter().find(|f| f.plugin.as_str() == wish.plugin).cloned();
+    fn collect(&self, request: pb::Collect) {
+        let found = self.status.borrow().found.iter().find(|f| f.plugin.as_str() == request.plugin).cloned();
         let (packages, url) = (self.packages.clone(), self.current.borrow().grpc.clone());
         let dialer = self.dialer.clone();
         tokio::spawn(async move {
-            let Some(found) = found.filter(|f| f.digest.is_some_and(|d| d.to_string() == wish.digest)) else {
-                return tracing::warn!(plugin = %wish.plugin, digest = %wish.digest, "the plugin to upload is gone or has changed");
+            let Some(found) = found.filter(|f| f.digest.is_some_and(|d| d.to_string() == request.digest))
+            else {
+                return tracing::warn!(plugin = %request.plugin, digest = %request.digest, "the plugin to upload is gone or has changed");
             };
             match upload(&packages, found, &url, &dialer).await {
-                Ok(()) => tracing::info!(plugin = %wish.plugin, "uploaded a plugin found on this node"),
+                Ok(()) => tracing::info!(plugin = %request.plugin, "uploaded a plugin found on this node"),
                 Err(fault) => {
-                    tracing::warn!(plugin = %wish.plugin, %fault, "could not upload a plugin found on this node")
+                    tracing::warn!(plugin = %request.plugin, %fault, "could not upload a plugin found on this node")
                 }
             }
         });

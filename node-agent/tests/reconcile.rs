@@ -92,7 +92,7 @@ impl Node {
     }
 
     /// The control plane changes the spec of one plugin.
-    fn wish(&mut self) {
+    fn change_spec(&mut self) {
         let name =
             if self.rng.random_bool(0.1) { FOREIGN } else { OURS[self.rng.random_range(0..OURS.len())] };
         let method = methods()[self.rng.random_range(0..4)].clone();
@@ -411,7 +411,7 @@ impl Node {
     fn live(&mut self) {
         for _ in 0..self.rng.random_range(1..60) {
             match self.rng.random_range(0..10) {
-                0 => self.wish(),
+                0 => self.change_spec(),
                 1 => self.accident(),
                 _ => {
                     if let Some(action) = self.next() {

@@ -64,7 +64,7 @@ impl InterventionRequest {
 }
 
 impl Api {
-    pub(super) async fn step_in(
+    pub(super) async fn intervene(
         &self,
         asked: v1::StepInRequest,
         intervention: InterventionRequest,
@@ -75,14 +75,15 @@ impl Api {
             .consensus
             .with_state(|state| batch::members(state, &asked.id).map(|o| o.id.to_string()).collect());
         if batch.is_empty() {
-            return self.step_into(asked, &intervention).await;
+            return self.intervene_in_one(asked, &intervention).await;
         }
         let request = request::request_id(&asked.request_id).map_err(|f| self.fail(&f))?;
         let mut answers = Vec::new();
         for id in batch {
             let request_id = part(&request, "", &id);
-            let answer =
-                self.step_into(v1::StepInRequest { request_id, id, ..asked.clone() }, &intervention).await;
+            let answer = self
+                .intervene_in_one(v1::StepInRequest { request_id, id, ..asked.clone() }, &intervention)
+                .await;
             // A retry at the next leader continues with the remaining operations.
             if answer.as_ref().is_err_and(|status| status.code() == tonic::Code::Unavailable) {
                 return answer;
@@ -93,7 +94,7 @@ impl Api {
         answers.swap_remove(first)
     }
 
-    async fn step_into(
+    async fn intervene_in_one(
         &self,
         asked: v1::StepInRequest,
         intervention: &InterventionRequest,

@@ -51,30 +51,30 @@ impl OperationService for Api {
     }
 
     async fn pause(&self, r: Request<v1::StepInRequest>) -> Result<Response<v1::OperationView>, Status> {
-        self.step_in(r.into_inner(), InterventionRequest::Pause).await
+        self.intervene(r.into_inner(), InterventionRequest::Pause).await
     }
 
     async fn resume(&self, r: Request<v1::StepInRequest>) -> Result<Response<v1::OperationView>, Status> {
-        self.step_in(r.into_inner(), InterventionRequest::Resume).await
+        self.intervene(r.into_inner(), InterventionRequest::Resume).await
     }
 
     async fn promote(&self, r: Request<v1::StepInRequest>) -> Result<Response<v1::OperationView>, Status> {
-        self.step_in(r.into_inner(), InterventionRequest::Promote).await
+        self.intervene(r.into_inner(), InterventionRequest::Promote).await
     }
 
     async fn retry(&self, r: Request<v1::RetryRequest>) -> Result<Response<v1::OperationView>, Status> {
         let r = r.into_inner();
-        let wish = InterventionRequest::Retry { failed_only: r.failed_only };
-        self.step_in(r.step_in.unwrap_or_default(), wish).await
+        let intervention = InterventionRequest::Retry { failed_only: r.failed_only };
+        self.intervene(r.step_in.unwrap_or_default(), intervention).await
     }
 
     async fn excuse(&self, r: Request<v1::ExcuseRequest>) -> Result<Response<v1::OperationView>, Status> {
         let r = r.into_inner();
-        self.step_in(r.step_in.unwrap_or_default(), InterventionRequest::Excuse { node: r.node }).await
+        self.intervene(r.step_in.unwrap_or_default(), InterventionRequest::Excuse { node: r.node }).await
     }
 
     async fn abort(&self, r: Request<v1::StepInRequest>) -> Result<Response<v1::OperationView>, Status> {
-        self.step_in(r.into_inner(), InterventionRequest::Abort).await
+        self.intervene(r.into_inner(), InterventionRequest::Abort).await
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::OperationView, Status>> + Send>>;

@@ -220,7 +220,7 @@ pub(super) async fn logout(
 }
 
 /// A button of an operation: the same as `kctl operation VERB`.
-pub(super) async fn step_in(
+pub(super) async fn intervene(
     State(shared): Context,
     Path((operation, verb)): Path<(String, String)>,
     caller: Option<axum::Extension<Caller>>,
@@ -232,7 +232,7 @@ pub(super) async fn step_in(
         let token = token(&shared, &headers).unwrap_or_default();
         let name = caller.map(|caller| caller.0.name).unwrap_or_default();
         tracing::info!(%operation, %verb, %name, "asked for on the dashboard");
-        (shared.state.step_in)(InterventionCall { token, operation, verb, reason: given.reason }).await
+        (shared.state.intervene)(InterventionCall { token, operation, verb, reason: given.reason }).await
     };
     match done.await {
         Ok(()) => Redirect::to("/").into_response(),

@@ -33,14 +33,14 @@ pub(super) async fn stream(
     mut client: RaftServiceClient<Channel>,
     epoch: u64,
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<BoxStream<'static, Result<AppendResult, Status>>, Status> {
     // A request that cannot be encoded ends the stream, because later ones must not be sent without it.
     let sent = requests
         .map(move |request| encode(&request).map(|payload| envelope(payload, epoch)))
         .take_while(|sent| std::future::ready(sent.is_ok()))
         .filter_map(|sent| std::future::ready(sent.ok()));
-    let opened = tokio::time::timeout(patience, client.append(sent)).await;
+    let opened = tokio::time::timeout(timeout, client.append(sent)).await;
     let opened =
         opened.map_err(|_| Status::deadline_exceeded("timed out opening a stream for log entries"))?;
     let answers = opened?.into_inner().map(|answer| {

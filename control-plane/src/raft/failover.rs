@@ -56,8 +56,8 @@ impl Failover {
             }
             tokio::time::sleep(TURN * followed.turn).await;
             // Rejected if another leader was elected meanwhile.
-            let wish = TransferLeaderRequest::new(followed.vote, followed.me, None);
-            if let Err(fatal) = self.raft.handle_transfer_leader(wish).await {
+            let request = TransferLeaderRequest::new(followed.vote, followed.me, None);
+            if let Err(fatal) = self.raft.handle_transfer_leader(request).await {
                 return tracing::warn!(%fatal, "cannot take over from the lost leader: consensus has ended");
             }
         }

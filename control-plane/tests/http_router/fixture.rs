@@ -51,7 +51,7 @@ impl Server {
                 Box::pin(async { Err(lost) })
             }),
             audit: Arc::new(|_| Default::default()),
-            step_in: Arc::new(|_| Box::pin(async { Ok(()) })),
+            intervene: Arc::new(|_| Box::pin(async { Ok(()) })),
             authorizer: None,
             vault: None,
             allowed_hosts: http::hosts_for(address, []),

@@ -38,12 +38,12 @@ pub async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
 }
 
 async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcome {
-    let wish = CollectRequest { node: args.node.clone(), plugin: plugin.clone() };
+    let request = CollectRequest { node: args.node.clone(), plugin: plugin.clone() };
     let collected = ctx
         .client
         .call(|channel| {
-            let wish = wish.clone();
-            async move { Ok(client::nodes(channel).collect(wish).await?.into_inner()) }
+            let request = request.clone();
+            async move { Ok(client::nodes(channel).collect(request).await?.into_inner()) }
         })
         .await?;
     let (count, version) = (collected.nodes.len(), collected.version.clone());

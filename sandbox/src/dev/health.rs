@@ -30,8 +30,8 @@ pub fn http() -> Result<reqwest::Client, Fault> {
 
 /// The view of the member, if it leads.
 async fn status(access: &(Dialer, Bearer), url: &str) -> Option<StatusView> {
-    let patience = Timeouts { connect: REQUEST, keepalive: REQUEST };
-    let channel = access.0.connect(url, patience).await.ok()?;
+    let timeouts = Timeouts { connect: REQUEST, keepalive: REQUEST };
+    let channel = access.0.connect(url, timeouts).await.ok()?;
     let client = ClusterServiceClient::with_interceptor(channel, access.1.clone());
     let answer = client.max_decoding_message_size(MAX_MESSAGE).status(StatusRequest {}).await;
     answer.ok().map(Response::into_inner)
@@ -40,10 +40,10 @@ async fn status(access: &(Dialer, Bearer), url: &str) -> Option<StatusView> {
 /// Waits until a leader is known and every node is live with a running, ready Kong.
 ///
 /// # Errors
-/// `DEV_UNHEALTHY` naming what is missing after `patience`.
-pub async fn wait(plan: &Plan, patience: Duration) -> Result<StatusView, Fault> {
+/// `DEV_UNHEALTHY` naming what is missing after `timeout`.
+pub async fn wait(plan: &Plan, timeout: Duration) -> Result<StatusView, Fault> {
     let access = administrator(&plan.dir)?;
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     loop {
         let mut missing = "no member leads".to_owned();
         for member in &plan.members {

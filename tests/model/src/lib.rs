@@ -15,9 +15,7 @@
 //!
 //! [`configs`] is a model of its own: how plugin configurations get into Kong.
 //!
-//! A planted bug ([`setup::Mutant`]) leaves out one guard. Some of them are real: `FenceByArrival`,
-//! `JoinerEnabledAfterB2`, `RollbackUnchecked`, `ListedCountsAsGone`, `UnlistedLeftRunning` and `AssignUnchecked` were
-//! in the product until the model revealed their consequences.
+//! A planted bug ([`setup::Mutant`]) leaves out one guard.
 
 pub mod agent;
 pub mod apply;

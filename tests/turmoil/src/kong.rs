@@ -214,7 +214,7 @@ impl Gateway for Kong {
         self.reachable()?;
         let mut world = lock(&self.world);
         let Some((plugin, _)) = world.entities.remove(id) else { return Ok(()) };
-        if !matches!(world.wish(&plugin).asked, Some(PluginRequest::Remove(_))) {
+        if !matches!(world.expected(&plugin).asked, Some(PluginRequest::Remove(_))) {
             world.broken("I9", format!("{} deleted {id} of {plugin}, which is not being removed", self.node));
         }
         world.count("entities deleted");

@@ -30,11 +30,11 @@ impl Ghost {
                     broken.push(("I1", format!("{} runs {plugin} {digest} without its files", node.name)));
                 }
             }
-            for (plugin, wish) in &world.wishes {
+            for (plugin, expected) in &world.expectations {
                 let stored = node.stored(plugin);
                 let key = (node.name.clone(), plugin.clone());
                 let former = self.stored.insert(key, stored.clone()).unwrap_or_default();
-                let Some(PluginRequest::Remove(digest)) = wish.asked else { continue };
+                let Some(PluginRequest::Remove(digest)) = expected.asked else { continue };
                 if former.contains(&digest) && !stored.contains(&digest) {
                     let runs = |n: &&crate::node::Node| n.running().any(|r| r == (plugin, &digest));
                     if let Some(other) = world.nodes.values().find(runs) {
@@ -68,9 +68,9 @@ impl World {
             self.broken("I14", format!("{name} loads a list without the plugin that was listed by hand"));
         }
         for (plugin, digest) in loaded.iter().filter_map(|(p, d)| Some((p, d.as_ref()?))) {
-            let Some(wish) = self.wishes.get(plugin) else { continue };
-            let stays =
-                wish.present == Some(*digest) && !matches!(wish.asked, Some(PluginRequest::Remove(_)));
+            let Some(expected) = self.expectations.get(plugin) else { continue };
+            let stays = expected.present == Some(*digest)
+                && !matches!(expected.asked, Some(PluginRequest::Remove(_)));
             if stays && !armed.listed.contains(plugin) {
                 self.broken("I2", format!("{name} drops {plugin}, which is not being removed"));
             }
@@ -86,8 +86,8 @@ impl World {
             if file.is_none() || file.as_ref() != self.releases.get(digest) {
                 broken.push(("I3", format!("{name} loads {plugin} from files that are not {digest}")));
             }
-            let wish = self.wishes.get(plugin);
-            let known = wish.is_some_and(|w| w.present == Some(*digest) || w.tried.contains(digest));
+            let expected = self.expectations.get(plugin);
+            let known = expected.is_some_and(|w| w.present == Some(*digest) || w.tried.contains(digest));
             if !known {
                 broken.push(("I16", format!("{name} loads {plugin} {digest}, which was not requested")));
             }

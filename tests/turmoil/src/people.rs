@@ -111,7 +111,7 @@ impl Person {
 
     /// Runs one operation to its end; `None` if it was rejected.
     async fn operate(&mut self, calm: bool) -> Result<Option<OperationView>, Broken> {
-        let present = self.world().wish(&self.plugin.clone()).present;
+        let present = self.world().expected(&self.plugin.clone()).present;
         let request_id = uuid(self.rng.random());
         let (asked, id) = match present.filter(|_| self.rng.random_bool(0.5)) {
             Some(digest) => {
@@ -126,7 +126,7 @@ impl Person {
             }
         };
         let Some(id) = id else {
-            self.world().wish(&self.plugin.clone()).asked = None;
+            self.world().expected(&self.plugin.clone()).asked = None;
             return Ok(None);
         };
         let view = self.until_ended(&id, asked, calm).await?;
@@ -143,10 +143,10 @@ impl Person {
     fn ask(&self, asked: PluginRequest) {
         let mut world = self.world();
         world.say(format!("{}: {asked:?}", self.plugin));
-        let wish = world.wish(&self.plugin);
-        wish.asked = Some(asked);
+        let expected = world.expected(&self.plugin);
+        expected.asked = Some(asked);
         if let PluginRequest::Install(digest) = asked {
-            wish.tried.insert(digest);
+            expected.tried.insert(digest);
         }
     }
 
@@ -154,19 +154,19 @@ impl Person {
         let mut world = self.world();
         let why = view.error.as_ref().map(|e| e.code.clone()).unwrap_or_default();
         world.say(format!("{}: {} {} {why}", self.plugin, view.kind, view.phase));
-        let wish = world.wish(&self.plugin);
-        wish.asked = None;
-        let configured = wish.configured.clone();
+        let expected = world.expected(&self.plugin);
+        expected.asked = None;
+        let configured = expected.configured.clone();
         let what = match (view.phase.as_str(), asked) {
             ("Succeeded", PluginRequest::Install(digest)) => {
-                let upgraded = wish.present.replace(digest).is_some();
-                wish.tried.clear();
+                let upgraded = expected.present.replace(digest).is_some();
+                expected.tried.clear();
                 if upgraded { "upgrades succeeded" } else { "installs succeeded" }
             }
             ("Succeeded", PluginRequest::Remove(_)) => {
-                wish.present = None;
-                wish.configured.clear();
-                wish.tried.clear();
+                expected.present = None;
+                expected.configured.clear();
+                expected.tried.clear();
                 "removals succeeded"
             }
             (_, PluginRequest::Install(_)) => "installs and upgrades rolled back",
@@ -271,7 +271,7 @@ impl Person {
         };
         world.say(format!("{}: configured as {id}", self.plugin));
         world.count("plugins configured");
-        world.wish(&self.plugin).configured.insert(id.clone());
+        world.expected(&self.plugin).configured.insert(id.clone());
         world.entities.insert(id, (self.plugin.clone(), entity));
     }
 }

@@ -39,7 +39,7 @@ pub struct World {
     pub nodes: BTreeMap<String, Node>,
     /// The group's entities by id.
     pub entities: BTreeMap<String, (PluginName, Entity)>,
-    pub wishes: BTreeMap<PluginName, PluginExpectation>,
+    pub expectations: BTreeMap<PluginName, PluginExpectation>,
     /// The handler of each release that was ever requested.
     pub releases: BTreeMap<Digest, Vec<u8>>,
     /// The faults have stopped.
@@ -67,7 +67,7 @@ impl World {
             rng,
             nodes,
             entities: BTreeMap::new(),
-            wishes: BTreeMap::new(),
+            expectations: BTreeMap::new(),
             releases: BTreeMap::new(),
             calm: false,
             violated: None,
@@ -97,8 +97,8 @@ impl World {
         self.entities.values().map(|(plugin, _)| plugin.clone()).collect()
     }
 
-    pub fn wish(&mut self, plugin: &PluginName) -> &mut PluginExpectation {
-        self.wishes.entry(plugin.clone()).or_default()
+    pub fn expected(&mut self, plugin: &PluginName) -> &mut PluginExpectation {
+        self.expectations.entry(plugin.clone()).or_default()
     }
 
     /// The node with this name.

@@ -44,8 +44,8 @@ pub async fn pause(ctx: &CommandContext, args: InterventionArgs) -> Outcome {
 }
 
 pub async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: String) -> Outcome {
-    let wish = ExcuseRequest { step_in: Some(request(&args)?), node: node.clone() };
-    let view = ask(ctx, wish, |mut c, r| async move { c.excuse(r).await }).await?;
+    let message = ExcuseRequest { step_in: Some(request(&args)?), node: node.clone() };
+    let view = ask(ctx, message, |mut c, r| async move { c.excuse(r).await }).await?;
     let next = if view.phase == "Paused" {
         format!("; continue: kctl operation resume {}", args.id)
     } else {
@@ -65,8 +65,8 @@ pub async fn promote(ctx: &CommandContext, args: FollowArgs) -> Outcome {
 }
 
 pub async fn retry(ctx: &CommandContext, args: FollowArgs, failed_only: bool) -> Outcome {
-    let wish = RetryRequest { step_in: Some(request(&args.step_in)?), failed_only };
-    let view = ask(ctx, wish, |mut c, r| async move { c.retry(r).await }).await?;
+    let message = RetryRequest { step_in: Some(request(&args.step_in)?), failed_only };
+    let view = ask(ctx, message, |mut c, r| async move { c.retry(r).await }).await?;
     follow(ctx, view, &args, "is retried").await
 }
 

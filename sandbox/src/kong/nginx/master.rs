@@ -60,7 +60,7 @@ pub fn run(prefix: &Path, title: Option<raw::Title>, cycle: Cycle, shared: Share
     };
     master.spawn_all();
     while !(master.stopping.is_some() && master.children.is_empty()) {
-        let signal = raw::wait_signal(master.patience());
+        let signal = raw::wait_signal(master.timeout());
         if let Some(signal) = signal {
             master.on_signal(signal);
         }
@@ -72,7 +72,7 @@ pub fn run(prefix: &Path, title: Option<raw::Title>, cycle: Cycle, shared: Share
 }
 
 impl Master<'_> {
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         let kill_at = self.stopping.and_then(|stop| stop.kill_at);
         let next = [self.handover, kill_at].into_iter().flatten().min();
         next.map_or(IDLE, |at| at.saturating_duration_since(Instant::now()))

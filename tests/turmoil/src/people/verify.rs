@@ -36,7 +36,7 @@ impl Person {
 
     fn differs(&self, told: Option<Digest>) -> Option<String> {
         let mut world = self.world();
-        let present = world.wish(&self.plugin).present;
+        let present = world.expected(&self.plugin).present;
         if told != present {
             return Some(format!(
                 "{} is {told:?} in the control plane's list, but operations left {present:?}",

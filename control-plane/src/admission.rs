@@ -95,6 +95,7 @@ impl OperationRequest {
         let traffic = if s.state.feature_level < Level::THREE { TrafficCheck::Off } else { policy.traffic };
         let policy = Policy { stop_after: self.stop_after, traffic, ..policy };
         let steps = plan(&nodes, &policy.waves)?;
+
         let version_of =
             |i: InstalledRelease<'_>| s.state.releases.get(&i.release).map(|r| r.version.clone());
         Ok(Decision::Start(Box::new(Operation {

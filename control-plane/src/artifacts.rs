@@ -175,6 +175,7 @@ impl Artifacts {
         let peers = self.peers();
         let voters = 1 + peers.iter().filter(|(_, p)| p.voter).count();
         let majority = voters / 2 + 1;
+
         let mut copies = 1;
         let mut sending: FuturesUnordered<_> = peers
             .into_iter()
@@ -195,6 +196,7 @@ impl Artifacts {
                 }
             })
             .collect();
+
         while copies < majority {
             match sending.next().await {
                 Some(Ok(())) => copies += 1,

@@ -94,6 +94,7 @@ impl Config {
         for address in [self.listen.grpc, self.listen.http, self.listen.raft] {
             endpoint::check_bind(address, self.insecure || self.is_encrypted())?;
         }
+
         let members = self.members()?;
         let urls =
             || members.values().flat_map(|m| [&m.grpc, &m.http, &m.raft]).chain(self.join.iter().flatten());
@@ -102,12 +103,14 @@ impl Config {
                 "some addresses start with https:// and some with http://; use one of them for all",
             ));
         }
+
         if self.tls.cert_file.is_some() != self.tls.key_file.is_some() {
             return Err(invalid("[tls] needs both cert_file and key_file, or none of them"));
         }
         if let Some(name) = self.tls.names.iter().find(|name| !is_host(name)) {
             return Err(invalid(format!("[tls] names: {name:?} is neither a host name nor an IP address")));
         }
+
         if !members.contains_key(&self.id) {
             return Err(invalid(format!("`members` has no entry for this member's id, {}", self.id)));
         }
@@ -117,6 +120,7 @@ impl Config {
         if !matches!(members.len(), 1 | 3 | 5) {
             return Err(invalid(format!("a cluster starts with 1, 3 or 5 members, not {}", members.len())));
         }
+
         for member in members.values() {
             for url in [&member.grpc, &member.http, &member.raft] {
                 endpoint::check_dial(url, self.insecure)?;

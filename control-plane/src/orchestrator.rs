@@ -58,6 +58,7 @@ async fn lead(consensus: &Consensus, inventory: &Inventory, report: &watch::Send
     loop {
         applied.mark_unchanged();
         heard.mark_unchanged();
+
         let begun = Instant::now();
         let plan = consensus.with_state(|s| inventory.with(|f| rollout::plan(s, f, Timestamp::now())));
         report.send_if_modified(|old| {
@@ -67,6 +68,7 @@ async fn lead(consensus: &Consensus, inventory: &Inventory, report: &watch::Send
             }
             changed
         });
+
         let thought = begun.elapsed();
         let answers = plan.commands.iter().any(|c| matches!(c, Command::Settle { .. }));
         if !plan.commands.is_empty() {
@@ -90,6 +92,7 @@ async fn lead(consensus: &Consensus, inventory: &Inventory, report: &watch::Send
                 Err(error) => tracing::warn!(%error, "cannot commit the proposal; retrying"),
             }
         }
+
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
             changed = heard.changed() => if changed.is_err() { return },

@@ -37,6 +37,7 @@ pub fn entry(config: &PluginConfig) -> Result<Entry, Fault> {
         "" => Ok(Value::Null),
         text => serde_json::from_str::<Value>(text).map_err(|e| invalid(field, &e)),
     };
+
     Ok(Entry {
         name: config.plugin.clone(),
         id: text(&config.id),

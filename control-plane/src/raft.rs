@@ -150,10 +150,12 @@ impl Consensus {
         let state_dir = disk::directory(&config.data_dir, "state");
         let (log_disk, state_disk) = (disks.open_log(&log_dir)?, disks.open(&state_dir)?);
         claim(&*state_disk, &state_dir, config.id)?;
+
         // The snapshot comes first: it may have a higher level, with which the log only looks damaged.
         let machine = StateMachine::open(&state_dir, state_disk)?;
         let log = LogStore::open(&log_dir, log_disk)?;
         let stored_index = log.last_index();
+
         let internal =
             |what: &str, e: &dyn std::fmt::Display| Fault::new(Code::INTERNAL, format!("{what}: {e}"));
         let raft_config = Config {
@@ -171,11 +173,13 @@ impl Consensus {
             ..Config::default()
         };
         let raft_config = raft_config.validate().map_err(|e| internal("raft configuration", &e))?;
+
         machine.is_member()?;
         let network = network::Network { dialer: dialer.clone(), machine: machine.clone() };
         let raft = Raft::new(config.id, Arc::new(raft_config), network, log, machine.clone())
             .await
             .map_err(|e| internal("raft", &e))?;
+
         let pristine = !raft.is_initialized().await.map_err(|e| internal("raft", &e))?;
         if pristine && !config.members.is_empty() {
             // Every new member proposes the same first entry, so their order does not matter.
@@ -183,12 +187,14 @@ impl Consensus {
                 config.members.iter().map(|(id, a)| (*id, MemberAddress { founding: true, ..a.clone() }));
             raft.initialize(first.collect::<BTreeMap<_, _>>()).await.map_err(|e| internal("raft", &e))?;
         }
+
         let (leadership, led) = watch::channel(Leadership::default());
         tokio::spawn(watch_leadership(raft.clone(), leadership, Duration::from_millis(config.election_ms.1)));
         let proposals = Proposals::start(raft.clone());
         let (ended, lost) = (CancellationToken::new(), Arc::new(Notify::new()));
         let succession = Failover { raft: raft.clone(), dialer, lost: lost.clone(), ended: ended.clone() };
         tokio::spawn(succession.watch());
+
         let service = RaftServiceServer::new(RaftRpc {
             raft: raft.clone(),
             epoch: machine.epoch_only(),

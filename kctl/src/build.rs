@@ -40,6 +40,7 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 pub fn built(reference: &Path, options: &LoadOptions) -> Result<LoadedPackage, PackageError> {
     let (sources, rockspec) = sources(reference)?;
     let luarocks = luarocks()?;
+
     let scratch = tempfile::Builder::new().prefix("kctl-build-").tempdir().map_err(|e| failed(&e))?;
     let at = |name: &str| scratch.path().join(name);
     copy(&sources, &at("sources"), &mut Budget::default())?;
@@ -51,14 +52,17 @@ pub fn built(reference: &Path, options: &LoadOptions) -> Result<LoadedPackage, P
             Path::new("..").join(name)
         }
     };
+
     fs::write(at("config.lua"), CONFIG).map_err(|e| failed(&e))?;
     run(&luarocks, scratch.path(), &rockspec)?;
+
     let version = arrange(&at("tree"), &at("rock")).map_err(|e| failed(&e))?;
     let native = fs::read_dir(at("tree/lib/lua/5.1")).into_iter().flatten().flatten().next();
     if let Some(library) = native {
         let message = format!("the build produced {:?}, a native library", library.file_name());
         return Err(PackageError::new(Code::NATIVE_NOT_ALLOWED, message));
     }
+
     // Load the built files. The rockspec says how to build them, which is done.
     let built = LoadOptions { ignore_rockspec: true, ..options.clone() };
     let mut loaded = load_all_about(&at("rock"), &built, &SandboxEvaluator)?;
@@ -155,6 +159,7 @@ fn run(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), PackageEr
         .stdout(said.try_clone().map_err(|e| failed(&e))?)
         .stderr(said)
         .process_group(0);
+
     let mut child = command.spawn().map_err(|e| failed(&e))?;
     let Some(ended) = wait(&mut child).map_err(|e| failed(&e))? else {
         let message = format!("the build did not end within {LIMIT:?} and was stopped");
@@ -164,6 +169,7 @@ fn run(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), PackageEr
     if ended.success() {
         return Ok(());
     }
+
     let words = fs::read(&log).unwrap_or_default();
     let words = String::from_utf8_lossy(&words);
     // The reason is at the end of the output.

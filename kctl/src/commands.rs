@@ -79,9 +79,11 @@ async fn dispatch(cli: Cli) -> Outcome {
             "use -o json",
         ));
     }
+
     let ctx = || -> Outcome<CommandContext> {
         Ok(CommandContext { client: Client::new(context::resolve(&cli.global)?)?, printer })
     };
+
     match cli.command {
         Command::Completion { shell } => completion::run(shell),
         Command::Manual { dir, markdown: false } => manual::run(&dir),

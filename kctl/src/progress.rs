@@ -68,6 +68,7 @@ pub async fn follow_all(
         let label = label(plugin);
         async move { watch(client, id, &label, &mut shown, until).await }
     });
+
     let deadline = timeout.map(|t| Instant::now() + t);
     let expired = async {
         match deadline {
@@ -75,11 +76,13 @@ pub async fn follow_all(
             None => std::future::pending().await,
         }
     };
+
     let again = || {
         let each = operations.iter().map(|(_, id)| format!("kctl operation status {id} -w"));
         each.collect::<Vec<_>>().join("\n  ")
     };
     let goes = if operations.len() == 1 { "the operation continues" } else { "the operations continue" };
+
     // A watch has no state, so dropping it midway loses nothing.
     tokio::select! {
         views = try_join_all(watches) => views.map_err(CliError::Fault),
@@ -158,6 +161,7 @@ impl ProgressMode {
                         bar.abandon();
                     }
                 }
+
                 let line = waiting.get_or_insert_with(|| {
                     let style = BarStyle::with_template("{msg}").unwrap_or_else(|_| BarStyle::default_bar());
                     all.add(ProgressBar::new(1).with_style(style))
@@ -174,6 +178,7 @@ impl ProgressMode {
                         eprintln!("{label}{line}");
                     }
                 }
+
                 for wait in waits(view) {
                     // A wait that only counts seconds is the same wait.
                     let words = wait.split(' ').filter(|word| word.parse::<f64>().is_err());
@@ -232,6 +237,7 @@ pub fn verdict(view: &OperationView) -> Outcome {
     if (view.phase == "Succeeded" && !view.partial) || has_stopped(view) {
         return Ok(());
     }
+
     // The last step of a node counts.
     let nodes = view.steps.iter().filter(|step| step.name != "unstage").flat_map(|step| &step.nodes);
     let mut deferred: BTreeMap<_, _> = nodes.map(|n| (&n.node, n)).collect();
@@ -242,6 +248,7 @@ pub fn verdict(view: &OperationView) -> Outcome {
     for excuse in &view.excused {
         eprintln!("~ excused {}: {}", excuse.node, excuse.reason);
     }
+
     for step in &view.steps {
         for node in step.nodes.iter().filter(|n| n.status == "failed") {
             eprintln!("✖ {}: {} failed", title(step), node.node);
@@ -259,11 +266,13 @@ pub fn verdict(view: &OperationView) -> Outcome {
             error.message
         );
     }
+
     for refused in &view.refused {
         eprintln!("✖ {} {} could not be restored", refused.what, refused.id);
         let said = if refused.code == Code::ENTITY_REFUSED { "Kong said: " } else { "" };
         eprintln!("    {said}{}", refused.message);
     }
+
     let restored = view.steps.iter().filter(|s| s.name == "restore");
     let restored: usize = restored.map(|s| s.nodes.len() + s.forgotten as usize).sum();
     if view.partial && !view.refused.is_empty() {
@@ -283,6 +292,7 @@ pub fn verdict(view: &OperationView) -> Outcome {
     } else if view.kind != "remove" {
         eprintln!("↺ everything is as before; {restored} nodes were rolled back.");
     }
+
     let unstaged = view.steps.iter().filter(|s| s.name == "unstage").flat_map(|s| &s.nodes);
     let late: Vec<_> = unstaged.filter(|n| n.status == "excused").map(|n| &n.node).collect();
     if !late.is_empty() {

@@ -240,6 +240,7 @@ async fn learn(
     status: NodeStatus,
 ) -> Result<(), NoSpecReason> {
     let control_plane = certificates.members(config).map_err(NoSpecReason::CannotAsk)?;
+
     let (rejection, rejected) = watch::channel(None);
     let (specs, mut incoming) = mpsc::channel(1);
     let (_status, reported) = watch::channel(status);
@@ -252,6 +253,7 @@ async fn learn(
         nonce: ledger.record().nonce.clone(),
         boot: ledger.record().boot,
     };
+
     let dialer = dialer(Arc::new(Tcp), config.insecure).with_keys(certificates.keys());
     let session = Session {
         identity,
@@ -268,12 +270,14 @@ async fn learn(
         references: None,
         configs: None,
     };
+
     let shutdown = CancellationToken::new();
     let running = tokio::spawn(session.run(shutdown.clone()));
     let heard = tokio::time::timeout(wait, incoming.recv()).await;
     shutdown.cancel();
     // Do not wait for a connection attempt that is still in progress.
     running.abort();
+
     match heard {
         Ok(Some(spec)) => ledger.accept(spec).map(drop).map_err(NoSpecReason::BadSpec),
         Ok(None) | Err(_) => {
@@ -326,6 +330,7 @@ fn beside_agent(config: &Config) -> Result<String, Fault> {
     if is_released(&record) {
         return Ok(RELEASED.into());
     }
+
     let running = |why: String| {
         Err(Fault::new(
             Code::AGENT_RUNNING,
@@ -338,10 +343,12 @@ fn beside_agent(config: &Config) -> Result<String, Fault> {
     let Some(spec) = record.spec.clone() else {
         return running("the agent has no spec yet".into());
     };
+
     let kong = Kong::beside(config.kong()?, Limits::default());
     let (names, generation) = kong.written().map_err(fault)?;
     let plan = plan::plan(&spec, &record, &names);
     let packages = Packages::beside(&config.lua_dir);
+
     for (plugin, release) in &plan.wanted.listed {
         if !names.iter().any(|name| name == plugin.as_str()) {
             return running(format!("kong.conf does not list {plugin}"));
@@ -350,6 +357,7 @@ fn beside_agent(config: &Config) -> Result<String, Fault> {
             return running(format!("the files of {plugin} {} differ from the release", release.version));
         }
     }
+
     let linked =
         generation.as_ref().is_some_and(|generation| packages.links_exactly(generation, &plan.wanted));
     if !plan.wanted.listed.is_empty() && !linked {

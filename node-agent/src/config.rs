@@ -139,12 +139,14 @@ impl Config {
             .map_err(|e| invalid(format!("cannot read {}: {e}", path.display())))?;
         let mut config: Self =
             toml::from_str(&text).map_err(|e| invalid(format!("{}: {e}", path.display())))?;
+
         if config.tls.cert_file.is_some() != config.tls.key_file.is_some() {
             return Err(invalid("[tls] needs both cert_file and key_file, or none of them".into()));
         }
         for url in &config.control_plane {
             endpoint::check_dial(url, config.insecure)?;
         }
+
         let KongSection {
             conf,
             prefix,
@@ -160,6 +162,7 @@ impl Config {
                 "[kong] needs both admin_cert_file and admin_key_file, or none of them".into(),
             ));
         }
+
         let kong = [conf, prefix, nginx_conf, luarocks, admin_token_file, admin_cert_file, admin_key_file]
             .into_iter()
             .flatten();
@@ -168,6 +171,7 @@ impl Config {
                 return Err(invalid(format!("{} is not an absolute path", dir.display())));
             }
         }
+
         config.signed_by =
             config.signed_by.iter().map(|key| signature::public_key(key)).collect::<Result<_, _>>()?;
         if let Some(complaint) = config.hooks.as_ref().and_then(Hooks::complaint) {

@@ -80,6 +80,7 @@ impl Hooks {
         let Some((program, args)) = argv.split_first() else {
             return Err(failed(format!("hooks.{} is empty", hook.name())));
         };
+
         let mut command = Command::new(program);
         command
             .args(args)
@@ -90,9 +91,11 @@ impl Hooks {
             .stderr(Stdio::piped())
             .process_group(0)
             .kill_on_drop(true);
+
         let child = command.spawn().map_err(|e| failed(format!("cannot run {program}: {e}")))?;
         let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(rustix::process::Pid::from_raw);
         let ended = tokio::time::timeout(Duration::from_secs(self.timeout), child.wait_with_output()).await;
+
         match ended {
             Ok(Ok(output)) if output.status.success() => Ok(()),
             Ok(Ok(output)) => {

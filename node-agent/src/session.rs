@@ -86,6 +86,7 @@ impl Session {
         let instance = rand::rng().random();
         let mut failures: u32 = 0;
         let mut said = String::new();
+
         loop {
             let url = search.next(|turn| self.members.at(turn));
             let ended = tokio::select! {
@@ -95,6 +96,7 @@ impl Session {
             if let SessionEnd::Rejected(fault) | SessionEnd::Refused(fault) = &ended {
                 self.rejection.send_replace(Some(fault.clone()));
             }
+
             match ended {
                 SessionEnd::Redirected(leader) => {
                     failures = failures.saturating_add(1);
@@ -132,6 +134,7 @@ impl Session {
                     failures = failures.saturating_add(1);
                 }
             }
+
             if !search.is_redirected() || failures > 4 {
                 let most = (100_u64 << failures.min(6)).min(MAX_PAUSE_MS);
                 let pause = Duration::from_millis(rand::rng().random_range(20..=most));
@@ -232,6 +235,7 @@ impl Session {
         // When the heartbeats that are not acknowledged yet were sent, oldest first.
         let mut sent: std::collections::VecDeque<(u64, Instant)> = std::collections::VecDeque::new();
         let send = |body: Up| out.send(pb::AgentMessage { body: Some(body) });
+
         loop {
             // Cancel-safe arms: a tick, a watch, and tonic's message(), which keeps a partly read frame.
             tokio::select! {
@@ -242,6 +246,7 @@ impl Session {
                     if self.renew(&trusted).await {
                         return SessionEnd::Served;
                     }
+
                     seq += 1;
                     sent.push_back((seq, Instant::now()));
                     let certificate = self.certificate_news(&mut reported);

@@ -37,6 +37,7 @@ pub fn compose(
     status.conditions.extend(observed.kong.limits.iter().cloned());
     status.conditions.extend(drift(observed));
     status.found.clone_from(&observed.found);
+
     if observed.rollback_due {
         status
             .conditions
@@ -44,6 +45,7 @@ pub fn compose(
     }
     status.drained = observed.traffic != DrainState::In;
     status.conditions.extend(observed.hook_failure.clone());
+
     let Some(spec) = spec else { return status };
     if spec.hold.is_some_and(|h| h.drain) && !observed.policy.drains {
         let message = "this node has no commands for draining: add [hooks] to its agent's configuration";
@@ -52,6 +54,7 @@ pub fn compose(
     status.conditions.extend(missing(spec, observed));
     status.observed_generation = spec.generation;
     status.spec_hash = spec.hash();
+
     let foreign: BTreeSet<_> = reconcile::foreign(spec, observed).collect();
     let held: BTreeSet<_> = reconcile::held(spec, observed).collect();
     for (plugin, wanted) in &spec.plugins {
@@ -132,6 +135,7 @@ fn plugin_status(
     // The last proven configuration counts as loaded until Kong itself reports something else.
     let proven = observed.proven.listed.get(plugin).filter(|_| !running || seen || kong.loaded.is_none());
     let proven = proven.filter(|_| wanted.enabled.is_none() || !observed.next_start.awaits(plugin));
+
     let stored = observed.stored.get(plugin);
     let known = wanted.staged.iter().chain(&wanted.enabled).chain(observed.proven.listed.get(plugin));
     let mut staged: BTreeSet<ReleaseRef> =
@@ -141,6 +145,7 @@ fn plugin_status(
             staged.insert(ReleaseRef::new("", placement.digest).by(placement.method.clone()));
         }
     }
+
     let stage = match (proven, staged.is_empty()) {
         (Some(_), _) => Stage::Enabled,
         (None, false) => Stage::Installed,
@@ -148,6 +153,7 @@ fn plugin_status(
         (None, true) if running && seen => Stage::Installed,
         (None, true) => Stage::Absent,
     };
+
     let failure = attempts.failure(plugin, wanted.grant).cloned();
     let mut waiting = attempts.waiting(plugin, wanted.grant).cloned();
     let as_wanted = match (proven, &wanted.enabled) {
@@ -160,6 +166,7 @@ fn plugin_status(
         // Nothing is left to do, so nothing is waiting.
         waiting = None;
     }
+
     if !as_wanted && failure.is_none() {
         match kong.facts.state {
             KongState::Down => {
@@ -172,6 +179,7 @@ fn plugin_status(
         }
     }
     let waiting = next_start::waiting(plugin, wanted, observed, failure.is_some()).or(waiting);
+
     let word = match (&failure, stage) {
         (Some(_), _) => StepWord::Failed,
         (None, Stage::Enabled) if as_wanted => StepWord::Healthy,
@@ -181,6 +189,7 @@ fn plugin_status(
     };
     let drifted = observed.damaged.contains_key(plugin) || reconcile::undone(observed).any(|p| p == plugin);
     let word = if word == StepWord::Healthy && drifted { StepWord::Drifted } else { word };
+
     PluginStatus {
         grant: wanted.grant,
         stage,

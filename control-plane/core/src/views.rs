@@ -82,6 +82,7 @@ impl ViewSources<'_> {
         let installed = plugin.installed().or(operation.map(Operation::subject));
         let digest = installed.map(|i| i.release);
         let release = digest.and_then(|d| self.state.releases.get(&d));
+
         let targets = self.state.staying_in(group).filter(|(id, _)| plugin.target.includes(id));
         let (mut enabled, mut total) = (0, 0);
         for (node, _) in targets {
@@ -93,6 +94,7 @@ impl ViewSources<'_> {
                 enabled += 1;
             }
         }
+
         let references = operation.map_or(0, |o| o.entities.len() as u32);
         v1::PluginView {
             name: name.to_string(),
@@ -126,12 +128,14 @@ impl ViewSources<'_> {
             state: NodeState::from(liveness).into(),
             ..Default::default()
         };
+
         if let Some(refused) = self.fleet.refused.get(id).filter(|r| self.asks(r)) {
             view.state = maintenance::refused(refused.why).into();
             view.group = refused.group.to_string();
             view.conditions = vec![maintenance::why_refused(id, refused)];
             return view;
         }
+
         // For a live node this changes all the time and tells nothing.
         if !matches!(liveness, Liveness::Live | Liveness::Unknown) {
             view.last_seen = Some(self.fleet.seen(id).to_proto());
@@ -143,6 +147,7 @@ impl ViewSources<'_> {
         if self.fleet.is_cloned(id, self.now) {
             view.conditions.push(v1::Condition { code: clones::CODE.into(), message: clones::message(id) });
         }
+
         let Some(report) = self.fleet.reports.get(id) else { return view };
         let status = &report.status;
         view.agent_version = report.build.version.to_string();
@@ -150,6 +155,7 @@ impl ViewSources<'_> {
             view.certificate_expires_at = Some(certificate.validity.until.to_proto());
             view.conditions.extend(certificate.condition("its certificate", self.now));
         }
+
         view.kong_version = status.kong.version.clone();
         view.kong_state = status.kong.state.as_str().into();
         view.ready = status.kong.ready;
@@ -157,6 +163,7 @@ impl ViewSources<'_> {
         view.observed_generation = status.observed_generation;
         view.old_workers = status.kong.old_workers;
         view.drained = status.drained;
+
         let told = status.conditions.iter();
         let told = told.map(|c| v1::Condition { code: c.code.to_string(), message: c.message.clone() });
         view.conditions.extend(told);
@@ -242,6 +249,7 @@ impl ViewSources<'_> {
             finished_at: node.finished_at.map(Timestamp::to_proto),
             ..Default::default()
         };
+
         view.status = match (&node.verdict, node.grant) {
             (Some(Verdict::Verified), _) => "verified".into(),
             (Some(Verdict::Failed(f)), _) => {

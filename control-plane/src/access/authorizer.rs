@@ -83,6 +83,7 @@ impl Authorizer {
     ) -> Result<(Caller, Option<Permit>), Fault> {
         let certificate = self.certificate(peer, headers)?;
         let recognise = || peer.iter().for_each(|peer| peer.connection.recognise());
+
         if !self.is_closed() {
             recognise();
             let right = match certificate {
@@ -91,6 +92,7 @@ impl Authorizer {
             };
             return Ok((Caller { name: claimed(headers), right }, None));
         }
+
         let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         let bearer = header.and_then(|value| {
             let (scheme, token) = value.split_once(' ')?;
@@ -104,10 +106,12 @@ impl Authorizer {
                     .hint("kctl auth login URL, or set KCTL_TOKEN"))
             }
         };
+
         let caller = match known {
             Err(_) if row.open => Caller { name: claimed(headers), right: Privilege::Open },
             known => known?,
         };
+
         let permit = match (&caller.right, peer) {
             (Privilege::Open, Some(ConnectionPeer { connection, .. })) => self.callers.enter(
                 format!("connection {} from {}", connection.number, connection.address),

@@ -289,6 +289,7 @@ impl MemberIdentity {
             Some(authority) => Some(fingerprint(&authority.certificate)?),
             None => self.issuer()?,
         };
+
         let chosen = self.config.tls.admin_token_file.as_deref().filter(|_| !is_secured);
         let token: Token = match chosen {
             Some(path) => read(path)?.parse()?,
@@ -298,6 +299,7 @@ impl MemberIdentity {
         let purpose = TokenPurpose::Requests { role: Role::Admin, group: None, once };
         let record =
             Record::new(token.hash(), purpose, "first administrator".into(), Timestamp::now(), lasts);
+
         let id = token.id();
         let change = if is_secured {
             AccessChange::CreateToken { id, token: record }
@@ -308,6 +310,7 @@ impl MemberIdentity {
             };
             AccessChange::Secure { authority, id, token: record, required: true }
         };
+
         if chosen.is_none() {
             // First, so that a crash cannot lose it.
             let written = write_private(&self.file(ADMIN_TOKEN), format!("{token}\n").as_bytes());
@@ -315,11 +318,13 @@ impl MemberIdentity {
                 Fault::new(Code::IO, format!("cannot write the first administrator's token: {e}"))
             })?;
         }
+
         let command = Command::ChangeAccess { change: Box::new(change), reason: String::new() };
         let outcome = self.consensus.propose(vec![command]).await;
         let outcome = outcome.map_err(|e| Fault::new(Code::NO_QUORUM, e.to_string()))?;
         outcome.into_iter().next().unwrap_or_else(|| Ok(Vec::new()))?;
         drop(std::fs::remove_file(self.file(FOUNDING)));
+
         if chosen.is_none() {
             let url = self.config.address()?.encrypted().grpc;
             let ca_file = self.config.tls.ca_file.as_ref().filter(|_| pin.is_none());

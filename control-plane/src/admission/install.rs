@@ -21,9 +21,12 @@ use crate::views::ViewSources;
 pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Decision, Fault> {
     let state = s.state;
     let mut requested = operation_request!(OperationKind::Install, r);
+
+    // Recognize a retry first: the operation that it started would make the plugin look busy.
     if let Some(known) = requested.known(state)? {
         return Ok(known);
     }
+
     let digest: Digest = r.digest.parse().map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))?;
     let version = version_of(state, &requested, &digest, r)?;
     requested.busy(state)?;
@@ -34,6 +37,7 @@ pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Deci
     if let Some(release) = state.releases.get(&digest).filter(|_| !r.allow_shadow) {
         refuse_shadows(release.extras.iter().map(|e| e.path.as_str()))?;
     }
+
     let present = state.plugin(&requested.group, &requested.plugin);
     let before = present.and_then(Plugin::installed);
     let method = method(r, before, &digest)?;
@@ -42,14 +46,17 @@ pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Deci
     requested.adopt = r.adopt;
     requested.allow_downgrade = r.allow_downgrade;
     requested.force_config = r.force_config;
+
     if before == Some(wanted) && present.is_some_and(|p| p.target == requested.target) {
         request::resolve(state, &requested.group, &requested.target)?;
         return Ok(Decision::Satisfied);
     }
+
     if let (Some(present), Some(installed)) = (present, before.and_then(|b| state.releases.get(&b.release))) {
         requested.kind = OperationKind::Upgrade;
         check_upgrade(state, &requested, present, &installed.version, &version)?;
     }
+
     let decision = requested.operation(s, version, wanted, before, |nodes, waves| {
         runbook::install(state, &order::canaries_first(s, nodes), waves)
     })?;

@@ -38,6 +38,7 @@ pub(super) fn policy(
     if !policy.canary.is_empty() {
         waves = waves::after_canary(policy.canary, waves, nodes)?;
     }
+
     let parallel =
         if policy.max_parallel.is_empty() { waves::DEFAULT_MAX_PARALLEL } else { &policy.max_parallel };
     let deadline =
@@ -47,10 +48,12 @@ pub(super) fn policy(
         let message = format!("at most {MAX_WAVES} waves, and deadlines and a bake of at most 24h");
         return Err(invalid(message, "see kctl plugin install --help"));
     }
+
     let preflight = Preflight::parse(&policy.preflight).ok_or_else(|| {
         let message = format!("{:?} is no way to try a plugin", policy.preflight);
         invalid(message, "--preflight canary, boot or parse")
     })?;
+
     let reached = waves::split(&vec![(); nodes], &waves)?.len();
     let is_unchecked = policy.no_traffic_check || kind == OperationKind::Remove;
     Ok(Policy {

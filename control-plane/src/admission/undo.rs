@@ -45,11 +45,13 @@ pub(crate) fn undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Decision, 
     if let Some(record) = state.requests.get(&id) {
         return repeated(record, &body, &id);
     }
+
     let (plugin, group) = (request::plugin(&r.plugin)?, request::group(&r.group)?);
     let record = state.groups.get(&group).cloned().unwrap_or_default();
     let history = record.history.get(&plugin).map(Vec::as_slice).unwrap_or_default();
     let wanted = meant(history, &r.plugin, r.to)?;
     let installed = wanted.installed();
+
     let request = v1::InstallRequest {
         request_id: r.request_id.clone(),
         plugin: r.plugin.clone(),
@@ -71,8 +73,11 @@ pub(crate) fn undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Decision, 
         set_nginx: Some(installed.set_nginx),
         signature: String::new(),
     };
+
     let decision = install(s, &request)?;
     let Decision::Start(mut operation) = decision else { return Ok(decision) };
+
+    // Store the hash of the undo request, not that of the derived install: a retry is compared with it above.
     operation.request_body = body;
     operation.undo_to = Some(wanted.number);
     order::throwing_first(s, &mut operation, r.policy.as_ref())?;

@@ -165,12 +165,14 @@ impl AgentStream {
                 .consensus
                 .with_state(|s| check_agent(s, &shown.holder, &group, &hello.install_nonce))?;
         }
+
         let status: NodeStatus = hello.status.clone().unwrap_or_default().try_into()?;
         let (epoch, generation, approved) = self
             .api
             .publisher
             .consensus
             .with_state(|s| (s.epoch, s.generation, s.approved.get(&node) == Some(&hello.epoch)));
+
         // Epoch 0: the agent never belonged to a cluster, so it joins this one.
         if hello.epoch != 0 && hello.epoch != epoch && !approved {
             self.api.publisher.inventory.refuse(&node, asks(RejectReason::Epoch, &hello, group));
@@ -193,6 +195,7 @@ impl AgentStream {
                 ),
             )));
         }
+
         if let Some((why, fault)) = self.api.stranger(&node, &hello) {
             self.api.publisher.inventory.refuse(&node, asks(why, &hello, group));
             return Err(SessionError::Fault(fault));
@@ -203,11 +206,14 @@ impl AgentStream {
             hello.instance,
             Timestamp::now(),
         )?;
+
+        // Register only now, so that an agent that fails a check above does not change the cluster's state.
         let identity = Identity { group, nonce: hello.install_nonce, boot: hello.boot_counter };
         self.register(&node, &identity, &status).await?;
         // Share one copy of the name between the state, the session and its reports.
         let known = |s: &ClusterState| s.nodes.get_key_value(&node).map(|(known, _)| known.clone());
         let node = self.api.publisher.consensus.with_state(known).unwrap_or(node);
+
         let now = Timestamp::now();
         let level = Level::reported(hello.feature_level).or(shown.map(|_| Level::TWO));
         let build = AgentBuild { version: hello.agent_version.into(), level };
@@ -253,12 +259,14 @@ impl AgentStream {
         if self.send(Down::Welcome(welcome.clone())).await.is_err() {
             return;
         }
+
         let mut decided = publisher.consensus.watch_decided();
         decided.mark_changed();
         let mut sent = String::new();
         let mut named: Arc<[String]> = Arc::new([]);
         let mut trusted: Arc<str> = "".into();
         let mut level = None;
+
         loop {
             if level.is_none() {
                 level = publisher.inventory.with(|fleet| fleet.level(&node));
@@ -315,6 +323,7 @@ impl AgentStream {
                 }
             }
         }
+
         publisher.inventory.close(&peer.handle);
     }
 

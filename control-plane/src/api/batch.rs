@@ -120,9 +120,11 @@ impl Api {
                 }
             });
         }
+
         if known && !operations.is_empty() {
             return Err(self.fail(&reused(&batch)));
         }
+
         let planned = operations.clone();
         let command = Command::StartBatch { operations };
         if dry_run && !planned.is_empty() {
@@ -130,6 +132,7 @@ impl Api {
         } else if !planned.is_empty() {
             self.propose(command).await?;
         }
+
         let view = |(id, note): (Option<OperationId>, String)| -> Result<v1::OperationAccepted, Fault> {
             let Some(id) = id else { return Ok(v1::OperationAccepted::default()) };
             let plan = planned.iter().find(|o| dry_run && o.id == id);
@@ -147,6 +150,7 @@ impl Api {
                 ..v1::OperationAccepted::default()
             })
         };
+
         let views: Result<Vec<_>, Fault> = parts.into_iter().map(view).collect();
         Ok(Response::new(v1::BatchAccepted { batch, operations: views.map_err(|f| self.fail(&f))? }))
     }

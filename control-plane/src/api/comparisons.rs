@@ -200,10 +200,12 @@ impl Api {
                 }
             }
         };
+
         let Some(bytes) = bytes else {
             let message = format!("node {} has no current work on plugin configurations", work.node);
             return Err(self.fail(&Fault::new(Code::STALE_GRANT, message)));
         };
+
         let chunks: Vec<_> = pieces(&bytes).map(|data| Ok(pb::EntityChunk { data: data.to_vec() })).collect();
         Ok(Response::new(tokio_stream::iter(chunks).boxed()))
     }

@@ -92,6 +92,7 @@ impl Api {
             let in_files = s.state.configures_files(&group);
             Ok::<_, Fault>((admission::configs::can_write(s, &group).is_err(), in_files))
         })?;
+
         let (newest, secrets) = self.publisher.consensus.with_state(|s| {
             let Some(configs) = s.groups.get(&group).map(|g| &g.configs) else { return Default::default() };
             let newest = configs.newest().map(|r| (r.number, r.set, r.applied.clone()));
@@ -106,6 +107,7 @@ impl Api {
             let at = record.configs.newest().map(|revision| revision.at).unwrap_or_default();
             stored.forget(|entry| is_outdated(record, &entry.name, at));
         });
+
         let suspended = self.suspended(&group, &stored);
         // Without their plugin, these configurations cannot be compared. They stay as they are.
         let is_aside = |e: &Entry| {
@@ -117,13 +119,17 @@ impl Api {
         let aside: Vec<Entry> = aside;
         let ids: BTreeSet<String> = aside.iter().filter_map(|e| e.id.clone()).collect();
         stored.owned.retain(|id| !ids.contains(id));
+
         let blind = !reads_secrets() && !request.entries.is_empty();
         let mut question = Question { stored, request, list, secrets, only_shown, in_files, blind };
         let mut answer = self.ask_about_configs(&group, &question).await?;
+
+        // Add the configurations that were set aside to both sets, so that they are kept and do not count as a change.
         for set in [&mut answer.set, &mut question.stored] {
             set.entries.extend(aside.iter().cloned());
             set.owned.extend(ids.iter().cloned());
         }
+
         Ok(ComparedRequest {
             group,
             base: newest.map_or(0, |(number, ..)| number),
@@ -147,12 +153,15 @@ impl Api {
 
     async fn try_apply(&self, update: ConfigUpdate) -> Result<v1::ConfigsAccepted, Status> {
         let fail = |fault: Fault| self.fail(&fault);
+
+        // Recognize a retry first: its own revision may have changed Kong, which would make its plan look out of date.
         if let Some(known) = self.known_revision(&update.group, &update.key) {
             return Ok(v1::ConfigsAccepted { comparison: None, revision: known });
         }
         if !update.dry_run {
             self.publisher.view(|s| admission::configs::can_write(s, &update.group)).map_err(fail)?;
         }
+
         let considered =
             self.consider(update.group.clone(), update.request.clone(), None).await.map_err(fail)?;
         let mut comparison = considered.view();
@@ -166,6 +175,7 @@ impl Api {
                 }
             }
         }
+
         if !["", &comparison.fingerprint, &considered.masked_fingerprint()]
             .contains(&update.fingerprint.as_str())
         {
@@ -174,13 +184,17 @@ impl Api {
                 Fault::new(Code::CONFIG_PLAN_OUTDATED, message).hint("make a new plan: kctl config diff"),
             ));
         }
+
         let set = &considered.answer.set;
         let same = set.entries == considered.stored.entries && comparison.changes.is_empty();
         if update.dry_run || same || !comparison.problems.is_empty() {
             return Ok(v1::ConfigsAccepted { comparison: Some(comparison), revision: 0 });
         }
+
         let changed = comparison.changes.iter().map(|change| change.plugin.as_str());
         self.publisher.view(|s| admission::configs::not_busy(s, &update.group, changed)).map_err(fail)?;
+
+        // Store the set before proposing the revision, which only refers to it.
         let bytes = serde_json::to_vec(set).map_err(|e| fail(Fault::new(Code::INTERNAL, e.to_string())))?;
         let revision = ConfigRevision {
             number: considered.base + 1,
@@ -198,6 +212,7 @@ impl Api {
             at: Timestamp::now(),
             applied: None,
         };
+
         let command = Command::SetConfigs { group: update.group, revision: Box::new(revision) };
         let events = self.propose(command).await?;
         let revision = events.into_iter().find_map(|event| match event {
@@ -354,6 +369,7 @@ impl Api {
     async fn change_for_undo(&self, r: &v1::UndoConfigsRequest) -> Result<ConfigUpdate, Fault> {
         let key = RequestKey { id: request::request_id(&r.request_id)?, body: request::body_hash(r) };
         let (group, reason) = (own_group(&r.group)?, request::reason(&r.reason)?);
+
         let found = self.publisher.consensus.with_state(|s| {
             let revisions = s.groups.get(&group).map(|g| g.configs.revisions.as_slice()).unwrap_or_default();
             let newest = revisions.last()?;
@@ -365,6 +381,7 @@ impl Api {
             };
             found.map(|revision| (revision.number, Some(revision.set), Some(newest.set), revision.at))
         });
+
         let Some((number, set, newest, at)) = found else {
             let message = match r.to {
                 0 => format!("group {group} has no earlier revision of its configurations"),
@@ -374,6 +391,7 @@ impl Api {
             };
             return Err(Fault::new(Code::REVISION_NOT_FOUND, message).hint("kctl config history"));
         };
+
         let mut old = self.configs_of(&group, set).await?;
         let mut present = self.configs_of(&group, newest).await?;
         let ids: BTreeSet<_> = old.entries.iter().filter_map(|entry| entry.id.clone()).collect();
@@ -383,12 +401,14 @@ impl Api {
             let newest = record.configs.newest().map(|revision| revision.at).unwrap_or_default();
             present.forget(|entry| is_outdated(record, &entry.name, newest));
         });
+
         // kctl did not create these, so it does not delete them either.
         let managed = |id: &String| present.entries.iter().any(|entry| entry.id.as_ref() == Some(id));
         let adopted = present.adopted.into_iter().filter(|(id, _)| managed(id) && !ids.contains(id));
         old.entries.extend(adopted.map(|(_, before)| before));
         let suspended = self.suspended(&group, &old);
         old.entries.retain(|entry| !suspended.contains(&entry.name));
+
         let parents = Some(present.parents.into_iter().chain(old.parents).collect());
         let request = exchange::Request {
             entries: old.entries,

@@ -140,6 +140,7 @@ impl Api {
             "unhold" => vec![GroupChange::Unhold],
             other => return Err(unknown_hold(other)),
         };
+
         if r.no_windows && !r.windows.is_empty() {
             return Err(Fault::new(Code::WINDOW_INVALID, "--window and --no-windows exclude each other")
                 .hint("kctl group set --help"));
@@ -148,6 +149,7 @@ impl Api {
             let windows = r.windows.iter().map(|w| w.parse()).collect::<Result<Vec<Window>, _>>()?;
             changes.push(GroupChange::Windows(windows));
         }
+
         changes.extend(r.expected_nodes.map(|n| GroupChange::Expect((n > 0).then_some(n))));
         changes.extend(r.shares_database.map(GroupChange::SharesDatabase));
         changes.extend(r.own_config.map(GroupChange::ConfigsInFiles));
@@ -160,6 +162,7 @@ impl Api {
                 return Err(Fault::new(Code::INVALID_REQUEST, message).hint("kctl group set --help"));
             }
         }
+
         for fields in &r.secret_fields {
             let is_path = |path: &&String| {
                 path.strip_prefix("config.").is_some_and(|rest| rest.split('.').all(|part| !part.is_empty()))
@@ -171,6 +174,7 @@ impl Api {
             let paths = fields.paths.iter().cloned().collect();
             changes.push(GroupChange::SecretFields { plugin: fields.plugin.clone(), paths });
         }
+
         if r.signers.len() > signature::MOST {
             let message = format!("a group has at most {} keys", signature::MOST);
             return Err(Fault::new(Code::INVALID_REQUEST, message).hint("kctl group set --help"));
@@ -180,6 +184,7 @@ impl Api {
             let keys = r.signers.iter().map(|key| signature::public_key(key)).collect::<Result<_, _>>()?;
             changes.push(GroupChange::Signers(keys));
         }
+
         if changes.is_empty() {
             return Err(Fault::new(Code::NOTHING_TO_CHANGE, "the request contains no change")
                 .hint("kctl group set GROUP --window \"Mon-Fri 22:00-04:00\""));

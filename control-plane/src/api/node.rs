@@ -48,6 +48,7 @@ impl Api {
         let group = group.ok_or_else(|| unknown(&node))?;
         let ids: Vec<NodeId> =
             self.publisher.consensus.with_state(|s| s.nodes_of(&group).map(|(id, _)| id.clone()).collect());
+
         let found = |id: &NodeId| {
             self.publisher
                 .inventory
@@ -67,6 +68,8 @@ impl Api {
             )
             .hint(format!("kctl doctor --node {node}")));
         };
+
+        // Adoption records one release, so all nodes that have the plugin need the same files.
         let others: Vec<(NodeId, Option<Digest>)> =
             ids.iter().filter_map(|id| Some((id.clone(), found(id)?.digest))).collect();
         if let Some((other, _)) = others.iter().find(|(_, d)| *d != Some(digest)) {
@@ -78,11 +81,14 @@ impl Api {
                 "install one release on all nodes instead: kctl plugin install {plugin} --replace --all-nodes"
             )));
         }
+
         let known =
             || self.publisher.consensus.with_state(|s| s.releases.get(&digest).map(|r| r.version.clone()));
         if known().is_none() {
             self.ask_agent(&node, AgentRequest::Collect { plugin: plugin.clone(), digest })?;
         }
+
+        // Mark the watch before each check, so that a release that arrives in between still wakes the loop.
         let mut applied = self.publisher.consensus.watch_applied();
         let arrived = async {
             loop {
@@ -101,6 +107,7 @@ impl Api {
                 )
                 .hint("see the agent's log, then try again")
             })?;
+
         Ok(v1::CollectResponse {
             digest: digest.to_string(),
             version,

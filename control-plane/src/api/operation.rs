@@ -86,6 +86,7 @@ impl OperationService for Api {
         self.as_leader().await?;
         let id = r.into_inner().id;
         let (first, mut ended) = self.operation_view(&id)?;
+
         let api = self.clone();
         let stream = async_stream::try_stream! {
             let mut applied = api.publisher.consensus.watch_applied();
@@ -93,6 +94,7 @@ impl OperationService for Api {
             let mut report = api.publisher.report.clone();
             let mut last = first.clone();
             yield first;
+
             while !ended {
                 // Cancel-safe: every arm only waits for a change, and the view is read again.
                 let lost = tokio::select! {
@@ -105,6 +107,9 @@ impl OperationService for Api {
                 if lost {
                     Err(api.not_leader())?;
                 }
+
+                // Wait, then mark the watches, then read: a burst of changes yields one view, and no later change is
+                // lost.
                 tokio::time::sleep(MERGE).await;
                 applied.mark_unchanged();
                 heard.mark_unchanged();

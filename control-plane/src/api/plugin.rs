@@ -35,6 +35,7 @@ impl Api {
                     self.dry_run(vec![Command::StartOperation { operation: operation.clone() }], |_| ())
                         .await?;
                 }
+
                 let mut view = self.publisher.view(|s| s.operation(&operation));
                 view.id.clear();
                 return Ok(Response::new(v1::OperationAccepted {
@@ -55,6 +56,7 @@ impl Api {
                 (started.unwrap_or(wanted), true)
             }
         };
+
         let view = self.publisher.view(|s| s.state.operation(&id).map(|o| (s.operation(o), s.warnings(o))));
         let (view, warnings) = view.map_err(|f| self.fail(&f))?;
         Ok(Response::new(v1::OperationAccepted {

@@ -68,6 +68,7 @@ impl Api {
                 s.releases.get(&operation.release).map_or(0, |l| l.files.len() + l.extras.len())
             }),
         };
+
         let mut preview = v1::RemovePreview {
             plugin: operation.plugin.to_string(),
             version: operation.version.clone(),
@@ -77,6 +78,7 @@ impl Api {
             waves: operation.policy.waves.clone(),
             ..v1::RemovePreview::default()
         };
+
         match self.references(operation).await {
             Ok(found) => {
                 let names: Vec<&str> = found.iter().map(|(node, _)| node.as_str()).collect();

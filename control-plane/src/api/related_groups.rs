@@ -89,6 +89,7 @@ impl Api {
             if operation.kind == OperationKind::Remove {
                 return String::new();
             }
+
             let lacks = |group: &&GroupName| s.state.plugin(group, plugin).and_then(|p| p.release) != Some(*release);
             if let Some(data) = others(&s, group, &KongRole::DataPlane).iter().find(lacks) {
                 return format!(
@@ -97,6 +98,7 @@ impl Api {
                     operation.version
                 );
             }
+
             let without = without(&s, operation);
             if !without.is_empty() {
                 return format!(
@@ -106,6 +108,7 @@ impl Api {
                     group_flag(group.as_str())
                 );
             }
+
             let own = |node: &NodeFacts| node.has_admin_api && node.datastore.is_empty();
             let in_files = s.state.configures_files(group);
             let declared = !in_files && s.state.nodes_of(group).any(|(_, node)| own(&node.facts));

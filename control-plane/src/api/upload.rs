@@ -64,6 +64,7 @@ fn validate(bytes: &[u8], header: &v1::UploadHeader) -> Result<(Release, PluginN
         return Err(Fault::new(Code::VERSION_INVALID, format!("{:?} is not a version", header.version))
             .hint(format!("1 to {MAX_VERSION} letters, digits, `.`, `_`, `+`, `-`")));
     }
+
     let package = Package::from_artifact(bytes, &Limits::default())
         .map_err(|e| Fault::new(e.code, e.message.clone()).hint(e.hint.clone()))?;
     if package.digest() != digest || package.plugin != plugin {
@@ -80,6 +81,7 @@ fn validate(bytes: &[u8], header: &v1::UploadHeader) -> Result<(Release, PluginN
     if !header.signature.is_empty() {
         signature::check_format(&header.signature)?;
     }
+
     let files: Vec<FileEntry> = package.files.iter().map(|f| f.entry.clone()).collect();
     let release = Release {
         plugin: plugin.clone(),

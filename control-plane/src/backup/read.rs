@@ -51,16 +51,19 @@ pub fn read(
     })?;
     let mut archive = tar::Archive::new(BufReader::new(file));
     let mut entries = archive.entries().map_err(|e| foreign(path, e))?;
+
     let (mut seen, mut present) = (Vec::new(), BTreeSet::new());
     let (mut state, mut manifest, mut sealed) = (None, None, false);
     let mut marked = false;
     let bad = |why: &str| damaged(path, why);
+
     for entry in &mut entries {
         let mut entry = match entry {
             Ok(entry) => entry,
             Err(e) if !marked => return Err(foreign(path, e)),
             Err(e) => return Err(damaged(path, e)),
         };
+
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let limit = match name.as_str() {
             MARK => MAX_MARK,
@@ -75,12 +78,14 @@ pub fn read(
         if entry.size() > limit || sealed {
             return Err(bad("it has a part that is too large or follows the manifest"));
         }
+
         let mut bytes = Vec::new();
         let read = entry.by_ref().take(limit).read_to_end(&mut bytes);
         read.map_err(|e| damaged(path, e))?;
         if bytes.len() as u64 != entry.size() {
             return Err(bad("it is truncated"));
         }
+
         match name.as_str() {
             MARK if !marked => {
                 let mark: FormatMarker = serde_json::from_slice(&bytes).map_err(|e| foreign(path, e))?;
@@ -123,9 +128,11 @@ pub fn read(
                 artifact(&digest, &bytes)?;
             }
         }
+
         let part = Part { name, size: bytes.len() as u64, sha256: Digest::of(&bytes) };
         seen.push(part);
     }
+
     let manifest =
         manifest.filter(|_| sealed).ok_or_else(|| bad("it is truncated: the manifest is missing"))?;
     let manifest: Manifest = serde_json::from_slice(&manifest).map_err(|e| damaged(path, e))?;
@@ -135,11 +142,13 @@ pub fn read(
     if tail.iter().any(|b| *b != 0) {
         return Err(bad("it has data after its end"));
     }
+
     if manifest.parts != seen {
         let differs = manifest.parts.iter().zip(&seen).find(|(a, b)| a != b);
         let name = differs.map_or("one is missing or extra".to_owned(), |(a, _)| a.name.clone());
         return Err(damaged(path, format!("its parts do not match the manifest: {name}")));
     }
+
     let state = state.ok_or_else(|| bad("the state is missing"))?;
     if let Some(lost) = state.artifacts().difference(&present).next() {
         return Err(damaged(path, format!("the artifact {lost} is missing")));

@@ -60,16 +60,19 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
         Fault::new(Code::RESTORE_FAILED, format!("{}: {e}", dir.display()))
             .hint("check the directory and the disk")
     };
+
     if dir.exists() && fs::read_dir(dir).map_err(failed)?.next().is_some() {
         return Err(Fault::new(Code::RESTORE_NOT_EMPTY, format!("{} is not empty", dir.display()))
             .hint("restore into a new directory; kctl did not change this one"));
     }
+
     let parent = dir.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
     fs::create_dir_all(parent).map_err(failed)?;
     // Write to a directory beside the final one and rename it, so that it appears complete or not at all.
     let made = tempfile::Builder::new().prefix(".kctl-restore-").tempdir_in(parent).map_err(failed)?;
     let artifacts = made.path().join("artifacts");
     fs::create_dir(&artifacts).map_err(failed)?;
+
     let whole = read(file, |digest, bytes| {
         let write = || {
             let mut file = File::create(artifacts.join(file_name(digest, bytes)))?;
@@ -78,6 +81,7 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
         };
         write().map_err(failed)
     })?;
+
     let mut state = whole.state;
     let former_epoch = state.epoch;
     let now = Timestamp::now();
@@ -89,10 +93,13 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
         )
         .hint("omit --epoch, or use the epoch of the first restored member"));
     }
+
     let index = whole.manifest.index + GAP;
     // Do not use this machine's clock: every member of the new cluster must start with the same state.
     let at = LogStamp { index, offset: 0, proposed_at: state.clock };
     let aborted = restored(&mut state, at, epoch, &options.members, whole.manifest.index);
+
+    // Sync the content before the rename, and the parent after it, so that a crash cannot expose a partial restore.
     File::open(&artifacts).and_then(|d| d.sync_all()).map_err(failed)?;
     seed(made.path(), options.id, &options.members, index, &state)?;
     File::open(made.path()).and_then(|d| d.sync_all()).map_err(failed)?;
@@ -102,6 +109,7 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
         return Err(failed(e));
     }
     File::open(parent).and_then(|d| d.sync_all()).map_err(failed)?;
+
     Ok(RestoreSummary {
         data_dir: dir.clone(),
         member: options.id,

@@ -75,6 +75,7 @@ pub(super) async fn admit(
     else {
         return next.run(request).await;
     };
+
     let method = if request.method() == Method::HEAD { &Method::GET } else { request.method() };
     let row = table::find(&format!("{method} {}", path.as_str()))
         // Another method than the route has: its caller learns that, if it may use the route.
@@ -85,10 +86,12 @@ pub(super) async fn admit(
             &Fault::new(Code::NOT_ALLOWED, "this path is closed to all callers"),
         );
     };
+
     let peer = request.extensions().get::<ConnectionPeer>().cloned();
     let session = cookie(request.headers(), SESSION).map(str::to_owned);
     let token = token(&shared, request.headers()).filter(|_| row.browsers);
     let has_header = request.headers().contains_key(header::AUTHORIZATION);
+
     match authorizer.admit(row, peer.as_ref(), request.headers(), token.as_deref()) {
         Ok((caller, permit)) => {
             let operates = matches!(caller.right, Privilege::Person { role, .. } if role >= Role::Operator);
@@ -100,6 +103,7 @@ pub(super) async fn admit(
             }
             request.extensions_mut().insert(caller.clone());
             let response = next.run(request).await;
+
             if row.what != "GET /events" || permit.is_none() {
                 return response;
             }

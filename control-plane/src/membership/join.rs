@@ -33,6 +33,7 @@ pub async fn run(
     while consensus.is_waiting() && !members.is_empty() {
         let url = hint.take().unwrap_or_else(|| members[turn % members.len()].clone());
         turn += 1;
+
         let request = JoinRequest { address: me.clone(), ..JoinRequest::default() };
         let asked = async {
             let mut client = ClusterServiceClient::new(dialer.channel(&url, PEER_TIMEOUTS)?);
@@ -53,11 +54,13 @@ pub async fn run(
                 Err(fault) => tracing::info!(%url, %fault, "the cluster has not accepted this member yet; retrying"),
             },
         }
+
         tokio::select! {
             () = shutdown.cancelled() => return Ok(()),
             () = tokio::time::sleep(PAUSE) => {}
         }
     }
+
     shutdown.cancelled().await;
     Ok(())
 }

@@ -54,6 +54,7 @@ pub(super) fn answers(rpc: RaftRpc, incoming: Streaming<pb::Envelope>) -> Respon
     // The reason why no more requests are accepted.
     let refused: Arc<Mutex<Option<Status>>> = Arc::default();
     let raft = rpc.raft.clone();
+
     let requests = stream::unfold((rpc, incoming, refused.clone()), |(rpc, mut incoming, refused)| async {
         // Both arms are cancel-safe. The stream is not read again after shutdown.
         let message = tokio::select! {
@@ -78,11 +79,13 @@ pub(super) fn answers(rpc: RaftRpc, incoming: Streaming<pb::Envelope>) -> Respon
             }
         }
     });
+
     let answers = raft.stream_append(requests).map(|appended| {
         let appended = appended.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
         let payload = encode(&appended).map_err(|e| Status::internal(e.to_string()))?;
         Ok(envelope(payload, 0))
     });
+
     let last = stream::once(async move { refused.lock().unwrap_or_else(PoisonError::into_inner).take() });
     Box::pin(answers.chain(last.filter_map(|why| std::future::ready(why.map(Err)))))
 }

@@ -107,6 +107,7 @@ impl SledDisk {
             Fault::new(Code::STORE_UNREADABLE, format!("{}: {e}", path.display()))
                 .hint("check the data directory")
         };
+
         std::fs::create_dir_all(path).map_err(io)?;
         let lock = File::create(path.join("lock")).map_err(io)?;
         if lock.try_lock().is_err() {
@@ -116,6 +117,7 @@ impl SledDisk {
             )
             .hint("stop the other copy of this member"));
         }
+
         let config = sled::Config::new().path(path).cache_capacity(CACHE_BYTES).flush_every_ms(None);
         // sled panics on a truncated file.
         let open = || catch_unwind(AssertUnwindSafe(|| config.open()));
@@ -133,6 +135,7 @@ impl SledDisk {
             Ok(Err(e)) => return Err(corrupt(path, e)),
             Err(_) => return Err(corrupt(path, "sled cannot read its file")),
         };
+
         let file = File::options().write(true).open(path.join("db")).map_err(io)?;
         db.flush().map_err(|e| corrupt(path, e))?;
         file.sync_data().map_err(io)?;

@@ -279,6 +279,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     }
                 })
             })?;
+
             if let Some(responder) = responder {
                 responder.send(outcomes);
             }

@@ -63,6 +63,7 @@ async fn gather(raft: Raft<TypeConfig, StateMachine>, mut waiting: mpsc::Receive
     let slots = Arc::new(Semaphore::new(IN_FLIGHT));
     while let Some((mut commands, who, answer)) = waiting.recv().await {
         let Ok(slot) = slots.clone().acquire_owned().await else { return };
+
         let mut by = vec![who; commands.len()];
         let mut answers = vec![(commands.len(), answer)];
         while commands.len() < MAX_COMMANDS
@@ -72,6 +73,7 @@ async fn gather(raft: Raft<TypeConfig, StateMachine>, mut waiting: mpsc::Receive
             answers.push((more.len(), answer));
             commands.extend(more);
         }
+
         let raft = raft.clone();
         tokio::spawn(async move {
             let result = write(&raft, Commands { proposed_at: Timestamp::now(), commands, by }).await;

@@ -46,8 +46,10 @@ async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcom
             async move { Ok(client::nodes(channel).collect(request).await?.into_inner()) }
         })
         .await?;
+
     let (count, version) = (collected.nodes.len(), collected.version.clone());
     eprintln!("✔ found      {plugin} {version} on {count} node(s)   {}", collected.digest);
+
     // A plugin that kctl placed keeps its placement.
     let placed = !collected.method.is_empty();
     let nodes = if collected.everywhere { Vec::new() } else { collected.nodes.clone() };
@@ -66,6 +68,7 @@ async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcom
         adopt: true,
         ..InstallRequest::default()
     };
+
     let accepted = ask(ctx, request).await?;
     finish(ctx, accepted, &args.flow, &format!("plugin/{plugin}"), |view: Option<&OperationView>| match view
     {

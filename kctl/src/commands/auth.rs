@@ -82,12 +82,14 @@ async fn login(global: &Global, args: LoginArgs) -> Outcome {
             "kctl auth login https://HOST:7101",
         ));
     }
+
     let token = given(args.token)?;
     // Tells a mistyped token without asking the control plane.
     let parsed = token.parse()?;
     let name = if names_cluster { context::name_for_login(global, &endpoints[0], &parsed)? } else { name };
     let ca = args.ca_file.map(std::fs::read_to_string).transpose()?;
     let mut context = Context { endpoints, insecure: global.insecure, ca, token: Some(token) };
+
     let client = Client::new(context.clone())?;
     let call = |channel| async move { Ok(client::auth(channel).login(LoginRequest {}).await?.into_inner()) };
     let new: NewToken = client.call(call).await?;
@@ -96,6 +98,7 @@ async fn login(global: &Global, args: LoginArgs) -> Outcome {
         // The given token is used up, so a failure below must not lose this one.
         context::store(&name, &context)?;
     }
+
     let client = Client::new(context.clone())?;
     let caller = who_am_i(&client).await?;
     if !caller.trusted.is_empty() {
@@ -107,6 +110,7 @@ async fn login(global: &Global, args: LoginArgs) -> Outcome {
     let others: Vec<String> =
         others.filter(|url| !url.is_empty() && !context.endpoints.contains(url)).collect();
     context.endpoints.extend(others);
+
     let path = context::store(&name, &context)?;
     eprintln!("✔ logged in as {}\n  context {name} in {}", describe(&caller), path.display());
     Ok(())
@@ -250,12 +254,14 @@ pub async fn encrypt(
     let name = context::name(global)?;
     let deadline = tokio::time::Instant::now() + timeout;
     let mut told = Vec::new();
+
     loop {
         let call = |channel| {
             let request = EncryptRequest { reason: reason.clone(), force };
             async move { Ok(client::auth(channel).encrypt(request).await?.into_inner()) }
         };
         let answer = ctx.client.call(call).await?;
+
         if !answer.token.is_empty() {
             let encrypted = |url: &String| url.replacen("http://", "https://", 1);
             let context = Context {
@@ -267,12 +273,14 @@ pub async fn encrypt(
             let path = context::store(&name, &context)?;
             eprintln!("✔ you are the first administrator: context {name} in {}", path.display());
         }
+
         if answer.token.is_empty() && answer.plain.is_empty() {
             let done = json!({ "encrypted": true });
             return ctx
                 .printer
                 .one(&done, "cluster", || "✔ all connections are encrypted and need credentials\n".into());
         }
+
         if answer.plain != told && !answer.plain.is_empty() {
             eprintln!("… not encrypted yet: {}", answer.plain.join(", "));
             told.clone_from(&answer.plain);

@@ -26,6 +26,7 @@ pub async fn finish(
     if flow.dry_run {
         return plan(ctx, &accepted, plugins, line);
     }
+
     let notes: BTreeMap<String, String> = accepted
         .operations
         .iter()
@@ -35,6 +36,7 @@ pub async fn finish(
     let named = plugins.iter().zip(&views).filter_map(|(p, v)| Some((p.clone(), v.as_ref()?.id.clone())));
     let begun: Vec<(String, String)> = named.collect();
     let ids: Vec<&str> = begun.iter().map(|(_, id)| id.as_str()).collect();
+
     if flow.detach {
         let shown: Vec<_> = views.iter().flatten().collect();
         return ctx.printer.one(
@@ -43,9 +45,11 @@ pub async fn finish(
             || ids.iter().map(|id| format!("{id}\n")).collect(),
         );
     }
+
     let ended =
         progress::follow_all(&ctx.client, &begun, flow.progress, flow.timeout, progress::is_done).await?;
     super::change::warn_of_next_start(ctx, &ended).await;
+
     let satisfied = plugins.iter().zip(&views).filter(|(_, view)| view.is_none());
     let name: Vec<String> = plugins.iter().map(|p| format!("plugin/{p}")).collect();
     ctx.printer.one(&json!({"batch": accepted.batch, "operations": ended}), &name.join("\n"), || {

@@ -76,6 +76,7 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
     let file = read(args, grammar, &format!("{verb} {}", edit.names.join(" ")))?;
     ignored_lines::refuse(args, &file.conf, key(grammar))?;
     names::refuse_bundled(args, &file.conf, &change.remove)?;
+
     let ours = ManagedLuaPath::new(Path::new("/opt/kctl"));
     // Keep the agent's entry in the Lua path.
     let change = ConfChange { generation: file.conf.generation(&ours), ..change };
@@ -84,6 +85,7 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
     if changed && !dry_run {
         file.replace(&text).map_err(failed)?;
     }
+
     let after = NodeConf::parse(&text, grammar).map_err(failed)?;
     let mut warnings = ignored_lines::warnings(&after, key(grammar));
     warnings.extend(ignored_lines::rendered(&args.conf));
@@ -97,6 +99,7 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
         diff: diff(&String::from_utf8_lossy(&file.text), &String::from_utf8_lossy(&text)),
         warnings,
     };
+
     tell(&edited.warnings);
     printer.one(&edited, &edited.conf, || {
         let lines: String = edited.diff.iter().map(|line| format!("{line}\n")).collect();

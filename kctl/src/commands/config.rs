@@ -199,6 +199,7 @@ async fn change(
         .hint("make a new plan: kctl diff -f FILE --plan-out PLAN")
         .into());
     }
+
     // Only who has seen the differences can insist on them. Others get a merge with what changed in the meantime.
     let seen = !flow.yes || planned;
     let fingerprint = if seen { comparison.fingerprint.clone() } else { String::new() };
@@ -206,9 +207,11 @@ async fn change(
     if flow.dry_run || !report.problems.is_empty() {
         return report.print(ctx);
     }
+
     if !report.changes.is_empty() {
         agree(&report, flow)?;
     }
+
     let apply = ApplyConfigsRequest {
         configs: Some(request),
         request_id,
@@ -221,6 +224,7 @@ async fn change(
         async move { Ok(client::configs(channel).apply(apply).await?.into_inner()) }
     });
     let accepted = accepted.await?;
+
     let group = apply.configs.map(|c| c.group).unwrap_or_default();
     follow::until_applied(ctx, &group, accepted.revision, report, flow).await
 }

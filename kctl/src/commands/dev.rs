@@ -124,12 +124,14 @@ async fn foreground(args: &DevArgs) -> Outcome {
     let dir =
         args.dir.clone().or_else(|| temporary.as_ref().map(|t| t.path().to_owned())).unwrap_or_default();
     let plan = plan(args, dir).await?;
+
     eprintln!(
         "starting {} members, {} Kong nodes and their agents in {}",
         plan.members.len(),
         plan.nodes.len(),
         plan.dir.display()
     );
+
     let shutdown = CancellationToken::new();
     let supervisor = tokio::spawn(supervise::run(plan.clone(), executable()?, shutdown.clone()));
     let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
@@ -139,6 +141,7 @@ async fn foreground(args: &DevArgs) -> Outcome {
         _ = term.recv() => Ok(()),
         _ = tokio::signal::ctrl_c() => if once { Err(CliError::Interrupted) } else { Ok(()) },
     };
+
     eprintln!("stopping");
     shutdown.cancel();
     let ended = supervisor.await.map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
@@ -164,6 +167,7 @@ fn hints(plan: &Plan) {
 async fn use_it(plan: &Plan, once: bool) -> Outcome {
     health::wait(plan, START_TIMEOUT).await?;
     eprintln!("✔ up: {} members, {} nodes", plan.members.len(), plan.nodes.len());
+
     let sample = plan.dir.join("sample");
     let lua = sample.join("kong/plugins").join(SAMPLE);
     std::fs::create_dir_all(&lua)?;
@@ -172,6 +176,7 @@ async fn use_it(plan: &Plan, once: bool) -> Outcome {
     }
     let path = sample.display().to_string();
     kctl(plan, &["plugin", "install", &path, "--all-nodes"]).await?;
+
     let http = health::http()?;
     for node in &plan.nodes {
         match health::loaded(&http, &node.admin, SAMPLE).await? {
@@ -180,11 +185,13 @@ async fn use_it(plan: &Plan, once: bool) -> Outcome {
         }
     }
     kctl(plan, &["status"]).await?;
+
     if !once {
         eprintln!("\nready; Ctrl-C stops it.");
         hints(plan);
         std::future::pending::<()>().await;
     }
+
     configure(plan, &http).await?;
     kctl(plan, &["plugin", "remove", SAMPLE, "--all-nodes", "--yes"]).await?;
     for node in &plan.nodes {
@@ -211,10 +218,12 @@ async fn configure(plan: &Plan, http: &reqwest::Client) -> Outcome {
         }
         Err(unproven(format!("{url}: {}", answer.text().await.unwrap_or_default())))
     };
+
     let upstream = format!("{}/status", first.status);
     post("/services", json!({"name": "sample", "url": upstream})).await?;
     post("/services/sample/routes", json!({"name": "sample", "paths": ["/sample"]})).await?;
     post("/routes/sample/plugins", json!({"name": SAMPLE})).await?;
+
     for node in &plan.nodes {
         let url = format!("{}/sample", node.proxy);
         let effect = tokio::time::timeout(EFFECT, async {

@@ -47,6 +47,7 @@ fn permitted(findings: Vec<Finding>, yes: bool) -> Outcome<Vec<Finding>> {
     if yes || asking.is_empty() {
         return Ok(findings);
     }
+
     if !io::stdin().is_terminal() {
         let codes = asking.iter().map(|f| f.code.as_str()).collect::<Vec<_>>().join(", ");
         let message =
@@ -57,6 +58,7 @@ fn permitted(findings: Vec<Finding>, yes: bool) -> Outcome<Vec<Finding>> {
             "add --yes, or follow the fix lines by hand",
         ));
     }
+
     let mut kept = Vec::new();
     for finding in findings {
         if finding.asks {

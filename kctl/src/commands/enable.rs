@@ -19,6 +19,7 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     let EnableArgs { name, group, all_nodes, nodes, flow } = args;
     let plugin = get_plugin(ctx, &name, &group).await?;
     let shown = format!("plugin/{name}");
+
     if plugin.operation.is_empty() && (all_nodes || !nodes.is_empty()) {
         return extend(ctx, plugin, all_nodes, nodes, &flow).await;
     }
@@ -26,6 +27,7 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
         let nothing = serde_json::json!({"started": false});
         return ctx.printer.one(&nothing, &shown, || format!("✔ {name} is not disabled; nothing to do.\n"));
     }
+
     let removal = disabled(get(ctx, &plugin.operation).await?)?;
     let request = StepInRequest {
         request_id: request_id(&flow)?,
@@ -34,12 +36,14 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
         dry_run: flow.dry_run,
     };
     let view = send_abort(ctx, request).await?;
+
     if flow.dry_run {
         return ctx.printer.one(&view, &shown, || describe(&view));
     }
     if flow.detach {
         return ctx.printer.one(&view, &view.id, || format!("{}\n", view.id));
     }
+
     let view =
         progress::follow(&ctx.client, &view.id, flow.progress, flow.timeout, progress::has_ended).await?;
     if view.refused.is_empty() && ["Aborted", "Compensated"].contains(&view.phase.as_str()) {
@@ -75,6 +79,7 @@ async fn extend(
         // The target includes the nodes that already have it, so that they keep it.
         nodes = having.into_iter().chain(nodes).collect::<BTreeSet<_>>().into_iter().collect();
     }
+
     let request = InstallRequest {
         request_id: request_id(flow)?,
         plugin: plugin.name.clone(),
@@ -87,6 +92,7 @@ async fn extend(
         allow_shadow: true,
         ..InstallRequest::default()
     };
+
     let accepted = ask(ctx, request).await?;
     let (shown, note) = (format!("{} {}", plugin.name, plugin.version), accepted.note.clone());
     finish(ctx, accepted, flow, &format!("plugin/{}", plugin.name), |view| is_loaded(&shown, view, &note))

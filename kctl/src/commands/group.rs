@@ -16,6 +16,7 @@ pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
         dry_run: args.why.dry_run,
         ..SetGroupRequest::default()
     };
+
     match command {
         GroupCommand::List => list(ctx).await,
         GroupCommand::Hold(args) => set(ctx, hold(args, "hold")).await,

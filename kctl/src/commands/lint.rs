@@ -46,6 +46,7 @@ fn reports(
     policy: &[Policy],
 ) -> Outcome<Vec<(LintReport, Option<Package>)>> {
     let one = |options: &LoadOptions| with_more(source, options, read(source, options));
+
     let report =
         |loaded: Result<LoadedPackage, PackageError>, name: &str| -> Outcome<(LintReport, Option<Package>)> {
             match loaded {
@@ -69,6 +70,7 @@ fn reports(
                 }
             }
         };
+
     match one(options) {
         Err(e) if e.code == Code::MULTIPLE_PLUGINS => {
             let named = |name: &String| {

@@ -162,6 +162,7 @@ async fn gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
             Err(fault) if fault.code == Code::NODE_NOT_FOUND => return Ok(()),
             Err(fault) => return Err(fault.into()),
         };
+
         // Its agent registered again and was rejected.
         if view.leaving.is_none() && view.conditions.iter().any(|c| c.code == Code::NODE_DECOMMISSIONED) {
             return Ok(());
@@ -170,12 +171,14 @@ async fn gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
             let message = format!("the decommission of node {} was cancelled", args.node);
             return Err(Fault::new(Code::SUPERSEDED, message).hint("kctl audit").into());
         }
+
         let waits = view.conditions.iter().find(|c| c.code == Code::LEAVING).map(|c| c.message.clone());
         let waits = waits.filter(|w| *w != said);
         if let Some(waits) = waits {
             eprintln!("… {}: {waits}", args.node);
             said = waits;
         }
+
         if args.timeout.is_some_and(|t| begun.elapsed() > t) {
             eprintln!(
                 "{} is still being decommissioned; check again: kctl node get {}",

@@ -60,12 +60,14 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
             .hint("choose another with --directory")
             .into());
     }
+
     let sources =
         [("handler.lua", HANDLER.to_owned()), ("schema.lua", SCHEMA.replace("NAME", name.as_str()))];
     let files = sources.iter().map(|(path, text)| ((*path).to_owned(), text.clone().into_bytes())).collect();
     let package = Package::new(name.clone(), files, &Limits::default()).map_err(Fault::from)?;
     let mut written = vec![(format!("{}.rockspec", rock::stem(&package)), rock::rockspec(&package))];
     written.extend(sources.map(|(path, text)| (format!("kong/plugins/{name}/{path}"), text)));
+
     for (path, text) in &written {
         let path = root.join(path);
         let failed = |e: std::io::Error| {
@@ -75,6 +77,7 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
         path.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
         fs::write(&path, text).map_err(failed)?;
     }
+
     let made = NewPluginOutput {
         plugin: name.to_string(),
         directory: root,

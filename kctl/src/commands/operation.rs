@@ -108,6 +108,7 @@ pub fn describe(view: &OperationView) -> String {
     if let Some(error) = &view.error {
         out.push_str(&format!("✖ {} {}\n", error.code, error.message));
     }
+
     let mut table = vec![["STEP", "WAVE", "PHASE", "NODES"].map(str::to_owned).to_vec()];
     for step in &view.steps {
         let wave = if step.wave > 0 { step.wave.to_string() } else { "-".into() };
@@ -119,6 +120,7 @@ pub fn describe(view: &OperationView) -> String {
         table.push(vec![step.name.clone(), wave, format!("{} {}", symbol(&step.phase), step.phase), nodes]);
     }
     out.push_str(&render(&table));
+
     for excuse in &view.excused {
         out.push_str(&format!("excused {}: {}\n", excuse.node, excuse.reason));
     }

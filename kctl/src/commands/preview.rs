@@ -14,6 +14,7 @@ pub fn plan(found: &RemovePreview) -> String {
     let in_files = preview.entities.iter().any(|e| !e.declared_in.is_empty());
     let theirs = found.entities.iter().filter(|e| !e.declared_in.is_empty() && !e.managed);
     let theirs: Vec<String> = theirs.map(declared).collect();
+
     let detach = match (&preview.unknown, preview.references) {
         (None, 1..) if !theirs.is_empty() => format!(
             "wait until it is in no declarative configuration. Remove it from:\n             {}",
@@ -33,6 +34,7 @@ pub fn plan(found: &RemovePreview) -> String {
             )
         }
     };
+
     format!(
         "{plugin} {version} {}\nRemoving will:\n  1 detach   {detach}\n  2 disable  drop it from `plugins` and reload {nodes} nodes, waves {}\n  \
          3 purge    delete {files} files from {nodes} nodes (the release stays in the store)\n",

@@ -14,10 +14,13 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
     let word = if matches!(step, RemoveStep::Disable) { "disable" } else { "remove" };
     let example = format!("kctl plugin {word} {} --all-nodes", args.names.join(" "));
     let (target, group) = target(&args.target, &example)?;
+
+    // Fail before any request if the confirmation cannot be asked for.
     let asks = !args.flow.yes && !args.flow.dry_run;
     if asks {
         consent::can_ask("removing")?;
     }
+
     let id = request_id(&args.flow)?;
     let policy = policy(ctx, &args.rollout).await?;
     let request = |name: &String| RemoveRequest {
@@ -31,9 +34,11 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
         step: step.as_str().into(),
     };
     let requests: Vec<RemoveRequest> = args.names.iter().map(request).collect();
+
     if asks {
         ask(ctx, &requests).await?;
     }
+
     let [request] = &requests[..] else {
         let batch = RemoveBatchRequest { request_id: id, removals: requests, dry_run: args.flow.dry_run };
         let accepted = ctx.client.call(|channel| {
@@ -45,11 +50,13 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
         })
         .await;
     };
+
     let accepted = ctx.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::plugins(channel).remove(request).await?.into_inner()) }
     });
     let accepted = accepted.await?;
+
     if let Some(preview) = accepted.preview.as_ref().filter(|_| args.flow.dry_run) {
         warn(&accepted);
         return show(ctx, preview, accepted.operation.as_ref());

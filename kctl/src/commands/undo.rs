@@ -54,11 +54,13 @@ pub async fn undo(ctx: &CommandContext, args: UndoArgs) -> Outcome {
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
     };
+
     let accepted = ctx.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::plugins(channel).undo(request).await?.into_inner()) }
     });
     let accepted = accepted.await?;
+
     let note = if accepted.note.is_empty() { String::new() } else { format!(" {}", accepted.note) };
     finish(ctx, accepted, &args.flow, &format!("plugin/{}", args.name), |view| match view {
         Some(view) => {

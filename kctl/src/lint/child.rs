@@ -36,11 +36,13 @@ pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()?;
+
     let mut input = serde_json::to_vec(job)?;
     input.push(b'\n');
     files.iter().for_each(|bytes| input.extend_from_slice(bytes));
     let stdin = child.stdin.take();
     let stdout = child.stdout.take();
+
     // Write and read at the same time, so that a full pipe cannot block both processes.
     let writer = thread::spawn(move || stdin.map(|mut pipe| pipe.write_all(&input)));
     let (done, answer) = mpsc::channel();
@@ -50,10 +52,12 @@ pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
         let _gone = done.send(());
         text
     });
+
     let late = answer.recv_timeout(DEADLINE).is_err();
     let death = end(&mut child, late);
     let text = reader.join().unwrap_or_default();
     let _closed = writer.join();
+
     let text = String::from_utf8_lossy(&text);
     let mut lines: Vec<ChildMessage> = text.lines().filter_map(|l| serde_json::from_str(l).ok()).collect();
     let whole = matches!(lines.last(), Some(ChildMessage::Done));

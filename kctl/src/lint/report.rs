@@ -132,6 +132,7 @@ pub fn judge(loaded: &LoadedPackage, kong: KongTarget, policies: &[Policy]) -> s
         let known = loaded.origins.iter().find(|(to, _)| to == key);
         known.map_or_else(|| key.to_owned(), |(_, from)| from.clone())
     };
+
     let files = package.files.iter().map(|f| FileHeader {
         key: key(&f.entry.path),
         chunk: origin(&key(&f.entry.path)),
@@ -155,8 +156,10 @@ pub fn judge(loaded: &LoadedPackage, kong: KongTarget, policies: &[Policy]) -> s
             .filter_map(|s| s.shared_dict().map(str::to_owned))
             .collect(),
     };
+
     let bytes: Vec<&[u8]> = package.files.iter().chain(&package.extras).map(|f| f.bytes.as_slice()).collect();
     let told = child::run(&Job::Plugin(job.clone()), &bytes)?;
+
     let mut raws: Vec<RawFinding> = loaded
         .oddities
         .iter()
@@ -177,6 +180,7 @@ pub fn judge(loaded: &LoadedPackage, kong: KongTarget, policies: &[Policy]) -> s
             _ => {}
         }
     }
+
     let file = format!("{}.lua", loading.replace('.', "/"));
     let file = if loading.is_empty() { String::new() } else { origin(&file) };
     // An error without a file belongs to the module that was being loaded.
@@ -186,6 +190,7 @@ pub fn judge(loaded: &LoadedPackage, kong: KongTarget, policies: &[Policy]) -> s
         let rule = if death.contains("come to an end") { Code::LOAD_ENDLESS } else { Code::LOAD_CRASHED };
         raws.push(RawFinding { rule, file, line: 0, message: format!("loading was stopped: {death}") });
     }
+
     let findings = findings(raws, &job.files, policies);
     let digest = package.digest().to_string();
     let mut report = LintReport::new(package.plugin.as_str(), &package.version, digest, kong, findings);

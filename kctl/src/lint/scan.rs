@@ -58,6 +58,7 @@ impl<'a> Sources<'a> {
         let mut found: Vec<RawFinding> = Vec::new();
         let mut seen = BTreeSet::new();
         let reachable = self.reachable();
+
         for (file, scan) in self.scans.iter().filter(|(file, _)| reachable.contains(*file)) {
             for require in &scan.requires {
                 let said = match &require.module {
@@ -72,6 +73,7 @@ impl<'a> Sources<'a> {
                     found.push(raw(rule, file, require.line, message));
                 }
             }
+
             for dict in &scan.dicts {
                 if dicts::provides(&dict.name, self.job.kong) || self.job.dicts.contains(&dict.name) {
                     continue;
@@ -84,6 +86,7 @@ impl<'a> Sources<'a> {
                     found.push(raw(Code::SHARED_DICT_UNDECLARED, file, dict.line, message));
                 }
             }
+
             for mention in &scan.mentions {
                 let (rule, what) = meaning(&mention.name);
                 if seen.insert((rule.clone(), format!("{file} {}", mention.name))) {
@@ -104,6 +107,7 @@ impl<'a> Sources<'a> {
         if self.file(module).is_some() {
             return None;
         }
+
         if let Some((_, file)) = self.job.beside.iter().find(|(m, _)| m == module) {
             if modules::provides(module, kong) || listed(module) {
                 return Some((
@@ -118,10 +122,12 @@ impl<'a> Sources<'a> {
                 ),
             ));
         }
+
         if module.starts_with(&self.own()) {
             let rule = if optional { Code::DEPENDENCY_OPTIONAL } else { Code::MODULE_NOT_PACKAGED };
             return Some((rule, format!("{module} is required, but not packed")));
         }
+
         if module == "kong" || module.starts_with("kong.") {
             let other =
                 module.strip_prefix("kong.plugins.").and_then(|m| m.split_once('.')).map(|(name, _)| name);
@@ -139,6 +145,7 @@ impl<'a> Sources<'a> {
                 )),
             };
         }
+
         match module {
             "ffi" => Some((Code::FFI, "ffi is required".to_owned())),
             _ if listed(module) => None,

@@ -20,12 +20,14 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, names: &[String]) -> BootPlan
     let mut plan = BootPlan::default();
     let unnamed = record.proven.listed.iter().filter(|(plugin, _)| !spec.plugins.contains_key(*plugin));
     plan.wanted.listed.extend(unnamed.map(|(plugin, release)| (plugin.clone(), release.clone())));
+
     for (plugin, wanted) in &spec.plugins {
         let managed = record.managed.contains(plugin);
         if !managed && names.iter().any(|name| name == plugin.as_str()) {
             plan.notes.push(format!("{plugin} was not added to kong.conf by kctl, so it is not changed"));
             continue;
         }
+
         let failed = record.attempts.failure(plugin, wanted.grant);
         let release = match (&wanted.enabled, failed) {
             (Some(_), Some(failure)) => {
@@ -36,6 +38,7 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, names: &[String]) -> BootPlan
             }
             (enabled, _) => enabled.as_ref(),
         };
+
         match release {
             Some(release) => {
                 plan.wanted.listed.insert(plugin.clone(), release.clone());

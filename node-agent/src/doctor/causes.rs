@@ -120,11 +120,13 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
     let says = |words: &str| effect.kong_says.as_ref().is_some_and(|said| said.contains(words));
     let leads_there =
         |line: &Option<String>| line.as_ref().is_some_and(|l| l.starts_with("lua_package_path"));
+
     if let (Code::PLUGIN_ELSEWHERE, Some(Repair::Lines(lines))) = (effect_code, &cause.repair)
         && lines.iter().any(|(_, line)| leads_there(line))
     {
         return true;
     }
+
     match &cause.code {
         // Kong names the setting that it rejects.
         Code::CONF_VALUE_CUT => {

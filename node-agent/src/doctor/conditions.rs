@@ -20,6 +20,7 @@ pub fn of(kong: &KongObservation) -> Vec<Failure> {
         }
         KongState::Running | KongState::Unknown => {}
     }
+
     let expanded = |names: &[String]| kong.dialect.expanded(names);
     let written = kong.conf_plugins.as_deref().map(expanded);
     let armed = kong.armed_plugins.as_deref().map(expanded);
@@ -29,6 +30,7 @@ pub fn of(kong: &KongObservation) -> Vec<Failure> {
             && kong.loaded.as_ref().is_some_and(|l| l.contains_key(*name))
             && !armed.as_ref().is_some_and(|a| a.contains(*name))
     };
+
     if let (Some(used), Some(written)) = (&kong.enabled_in_cluster, &written) {
         let missing: Vec<&str> = used.difference(written).filter(|n| !came(n)).map(String::as_str).collect();
         if !missing.is_empty() {
@@ -39,6 +41,7 @@ pub fn of(kong: &KongObservation) -> Vec<Failure> {
             say(Code::IN_USE_NOT_ENABLED, message);
         }
     }
+
     if let (Some(used), Some(loaded)) = (&kong.enabled_in_cluster, &kong.loaded) {
         let missing: Vec<&str> =
             used.iter().filter(|n| !loaded.contains_key(*n)).map(String::as_str).collect();
@@ -50,6 +53,7 @@ pub fn of(kong: &KongObservation) -> Vec<Failure> {
             say(Code::STALE_ITERATOR, message);
         }
     }
+
     if let (Some(written), Some(armed)) = (&written, &armed) {
         let names: BTreeSet<&String> = written.symmetric_difference(armed).collect();
         // A start reads kong.conf anew.
@@ -61,6 +65,7 @@ pub fn of(kong: &KongObservation) -> Vec<Failure> {
             );
         }
     }
+
     if running && !kong.facts.ready {
         say(Code::NOT_READY, "Kong reports that it is not ready, or does not answer".into());
     }

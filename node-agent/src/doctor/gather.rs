@@ -90,6 +90,7 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
     if facts.is_of_no_known_kind() {
         return facts;
     }
+
     progress("kong.conf and the prefix");
     let file = ConfFile::read_named(&place.conf, dialect.grammar);
     let env = armed_env(file.as_ref(), &facts);
@@ -103,10 +104,12 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
     });
     facts.armed = Some(env.as_ref().map(|env| armed(env, &facts)).map_err(Clone::clone));
     facts.disk = disk(&facts.prefix, &facts.processes, tree.is_some());
+
     if let (Ok(env), State::Running) = (&env, facts.processes.state) {
         progress("the Admin API and the Status API");
         facts.api = api(place, env).await;
     }
+
     // Read the log after the requests, because a failing Admin API writes its error there.
     let logs = env
         .as_ref()
@@ -115,6 +118,7 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
     if let (Ok(env), Some(tree)) = (&env, &tree) {
         facts.thrown = lua_errors::read(&logs, env, tree);
     }
+
     facts.database.used = file.as_ref().ok().map_or_else(
         || env.as_ref().is_ok_and(|env| env.database() != "off"),
         |file| file.conf.get("database").is_none_or(|database| database != "off"),
@@ -125,11 +129,13 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
         let trials = trials::Trials { place, cli: &cli, file, env: env.as_ref().ok(), progress };
         trials.run(&mut facts).await;
     }
+
     progress("the plugins' files");
     let values = facts.conf().map(|conf| conf.values.clone()).unwrap_or_default();
     facts.servers = servers::broken(&values, &facts.environment, &facts.directory);
     plugins::look(&mut facts, &place.bin, &reader);
     lost::look(&mut facts);
+
     let listed = facts.conf().map(|conf| facts.dialect.expanded(&conf.names)).unwrap_or_default();
     let unknown: Vec<String> = facts
         .in_use()

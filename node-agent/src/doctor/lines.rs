@@ -34,12 +34,14 @@ impl Line {
 pub fn scan(text: &[u8]) -> Vec<Line> {
     let text = String::from_utf8_lossy(text);
     let (mut lines, mut section, mut continued) = (Vec::new(), None, false);
+
     for (index, raw) in text.lines().enumerate() {
         let line = raw.trim();
         let goes_on = std::mem::replace(&mut continued, line.ends_with('\\'));
         if goes_on || line.is_empty() || line.starts_with(['#', ';']) {
             continue;
         }
+
         let number = index + 1;
         if let Some(name) = line.strip_prefix('[') {
             let name = name.split(']').next().unwrap_or(name).to_owned();

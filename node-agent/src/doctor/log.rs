@@ -42,6 +42,7 @@ fn of(text: &str) -> LogMessages {
     let mut said = LogMessages::default();
     // `kong` commands that test a configuration write to the same file. Only messages of the master are about a reload.
     let (mut reloading, told) = (None, text.contains("[notice]"));
+
     for entry in error_log::entries(text) {
         let says = |part: &str| entry.contains(part);
         // Kong writes this for a new set of workers, after a start or a successful reload.

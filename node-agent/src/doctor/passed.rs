@@ -11,9 +11,11 @@ pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
         |prefixes: &[&str]| !findings.iter().any(|f| prefixes.iter().any(|p| f.code.as_str().starts_with(p)));
     let mut passed = Vec::new();
     let mut say = |is: bool, sentence: String| passed.extend(is.then_some(sentence));
+
     if let Some(Ok(version)) = &facts.version {
         say(true, format!("Kong's executable works (version {version})"));
     }
+
     let conf = facts.conf_path.display();
     let read = facts.rendered().is_some()
         && none(&[
@@ -25,12 +27,14 @@ pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
             "UNMANAGED",
         ]);
     say(read, format!("Kong reads all of {conf} as intended"));
+
     let effect =
         ["WRONG_CONF", "ENV_OVERRIDES_", "CONF_NOT_", "PREPARED_NOT_", "LUA_PATH_LEAKED", "NGINX_DIRECTIVE_"];
     say(
         facts.armed().is_some() && facts.conf().is_some() && none(&effect),
         "the prepared configuration matches the file".into(),
     );
+
     if let (Some(refused), Some(conf)) = (&facts.refused, facts.conf()) {
         let count = conf.names.iter().filter(|name| *name != "bundled").count();
         say(
@@ -42,16 +46,19 @@ pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
         facts.in_use().is_some() && none(&["IN_USE", "STALE_ITERATOR"]),
         "all plugins in use are enabled".into(),
     );
+
     let files =
         ["FILE", "LINK_", "NO_HANDLER", "NO_SCHEMA", "OLD_STYLE_", "PLUGIN_ELSEWHERE", "PLUGIN_MISNAMED"];
     say(
         !facts.plugins.is_empty() && facts.plugins.values().all(|f| !f.handlers.is_empty()) && none(&files),
         "all plugin files exist exactly once, and Kong's workers can read them".into(),
     );
+
     say(
         facts.database.used && none(&["DATABASE_", "MIGRATIONS_"]) && facts.refused.is_some(),
         "the database answers and has all migrations".into(),
     );
+
     let processes = &facts.processes;
     let sound = processes.state == State::Running
         && processes.serving > 0

@@ -266,6 +266,7 @@ impl<'a> Repairer<'a> {
         if text != self.file.text {
             self.file.replace_keeping(text, &backups)?;
         }
+
         let kong = self.kong();
         if ProcessTree::of(&self.facts.prefix).is_none() {
             // Starting Kong also prepares it.
@@ -275,9 +276,11 @@ impl<'a> Repairer<'a> {
             self.turned_over().await;
             return Ok(());
         };
+
         if text == self.file.text {
             return Err(failure);
         }
+
         let back = ConfFile::read(&self.place.conf, self.facts.dialect.grammar)
             .map_err(Failure::from)
             .and_then(|now| now.replace_keeping(&self.file.text, &backups).map_err(Failure::from));
@@ -290,6 +293,7 @@ impl<'a> Repairer<'a> {
             Ok(()) => kong.arm(&self.environment).await,
             Err(failure) => Err(failure),
         };
+
         let then = match back {
             Ok(()) => "the previous kong.conf was restored".to_owned(),
             Err(other) => {

@@ -132,6 +132,7 @@ impl Cli {
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
         self.raise_open_files()?;
+
         let mut command = Command::new(&self.bin);
         command
             .args(args)
@@ -149,6 +150,7 @@ impl Cli {
             .stderr(Stdio::piped())
             .process_group(0)
             .kill_on_drop(true);
+
         if let Some(path) =
             self.template_path().filter(|_| args.first().is_some_and(|verb| RENDERING.contains(verb)))
         {
@@ -157,6 +159,7 @@ impl Cli {
         if let Some((user, group)) = self.user {
             command.uid(user).gid(group);
         }
+
         let child = command.spawn().map_err(|error| self.not_started(&error))?;
         let mut group = KongProcessGuard(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
         match tokio::time::timeout(limit, wait(child)).await {

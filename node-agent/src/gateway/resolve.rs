@@ -95,6 +95,7 @@ pub fn check(
         }
         directory = Some(place);
     }
+
     let directory = directory.unwrap_or_default();
     let root = generation.unwrap_or(Path::new("/"));
     let extras = generation.map(|g| extras_of(g, plugin)).unwrap_or_default();
@@ -111,6 +112,7 @@ pub fn check(
             return Err(Failure::new(Code::FILES_SHADOWED, message));
         }
     }
+
     let (digest, files, _) = hash_release(&directory, plugin, root, &extras).map_err(|e| {
         Failure::new(Code::FILES_CHANGED, format!("{} cannot be hashed: {e}", directory.display()))
     })?;
@@ -123,6 +125,7 @@ pub fn check(
         );
         return Err(Failure::new(Code::FILES_CHANGED, message));
     }
+
     let Some(reader) = reader else { return Ok(()) };
     for file in &files {
         readable(&directory.join(&file.path), reader)?;

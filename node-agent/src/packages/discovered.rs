@@ -32,6 +32,7 @@ impl Packages {
             let wanted = record.spec.as_ref().and_then(|spec| spec.plugins.get(name));
             record.managed.contains(name) && wanted.is_some_and(|wanted| wanted.enabled.is_some())
         };
+
         let listed = [&kong.conf_plugins, &kong.armed_plugins].into_iter().flatten().flatten();
         let loaded = kong.loaded.iter().flatten().map(|(name, _)| name);
         let mut names: Vec<PluginName> = listed
@@ -42,8 +43,10 @@ impl Packages {
             .collect();
         names.sort();
         names.dedup();
+
         let mut known = self.found.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|plugin, _| names.contains(plugin));
+
         let one = |plugin: PluginName| {
             let running = kong.loaded.as_ref().and_then(|l| l.get(plugin.as_str()));
             let ours = proven.get(&plugin);

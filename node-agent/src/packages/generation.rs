@@ -109,6 +109,7 @@ impl Packages {
             };
             planned.insert(format!("kong/plugins/{plugin}"), dir.ok_or_else(missing)?);
         }
+
         // Two plugins may contain the same module if its content is equal.
         let mut brought: BTreeMap<String, (&PluginName, Option<Digest>)> = BTreeMap::new();
         for (plugin, release) in &wanted.listed {
@@ -128,6 +129,7 @@ impl Packages {
                 planned.entry(extra.clone()).or_insert_with(|| root.join(&extra));
             }
         }
+
         Ok(planned)
     }
 
@@ -147,6 +149,7 @@ impl Packages {
                 lists.insert(extras_list(plugin), serde_json::to_string(&extras).unwrap_or_default());
             }
         }
+
         let work = || -> io::Result<()> {
             let staging = tempfile::tempdir_in(self.root.join("staging"))?;
             let tree = staging.path().join("gen");
@@ -160,16 +163,19 @@ impl Packages {
                 make_dirs(place.parent().unwrap_or(&tree))?;
                 durable::link("gen.link", &link, &place)?;
             }
+
             for (path, content) in files.iter().filter(|(path, _)| !planned.contains_key(*path)).chain(&lists)
             {
                 write_new(&tree.join(path), content.as_bytes())?;
             }
+
             if links == Links::Tried {
                 return fs::rename(&tree, &target);
             }
             sync_dirs(&tree, None)?;
             durable::rename("gen.release", &tree, &target)
         };
+
         work().map_err(|e| failed("cannot link", &target, &e))?;
         Ok(target)
     }

@@ -147,6 +147,7 @@ impl Luarocks {
         } else {
             (work.join("rock"), "install", format!("{stem}.all.rock"))
         };
+
         let (main, copy) = (source.join(&file), package.clone());
         let root = source.clone();
         super::blocking(move || {
@@ -158,7 +159,10 @@ impl Luarocks {
             written.map_err(|e| failed("cannot write", &root, &e))
         })
         .await?;
+
         self.run(work, &source, tree, &[command, "--deps-mode=none", &file]).await?;
+
+        // Do not rely on the exit status: check that the tree lists the rock.
         let rock = Rock { name: rock::name(&package.plugin), version: rock::version(&package.version) };
         let listed = self.run(work, work, tree, &["list", "--porcelain"]).await?;
         let line = format!("{}\t{}\tinstalled\t", rock.name, rock.version);
@@ -217,6 +221,7 @@ impl Luarocks {
         if !config.exists() {
             write_new(&config, CONFIG.as_bytes()).map_err(|e| failed("cannot write", &config, &e))?;
         }
+
         let mut command = Command::new("/bin/sh");
         command
             .args(["-c", SHELL])
@@ -234,6 +239,7 @@ impl Luarocks {
             .stderr(Stdio::piped())
             .process_group(0)
             .kill_on_drop(true);
+
         let not_run = |e: std::io::Error| {
             Failure::new(Code::LUAROCKS_FAILED, format!("cannot run {} ({e})", bin.display()))
         };
@@ -246,6 +252,7 @@ impl Luarocks {
         };
         let ended = ended.map_err(not_run)?;
         group.ended();
+
         if ended.status.success() {
             return Ok(String::from_utf8_lossy(&ended.stdout).into_owned());
         }

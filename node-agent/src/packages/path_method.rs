@@ -38,6 +38,7 @@ pub(super) fn find(
             },
         );
     }
+
     let lua_path =
         lua_path.ok_or_else(|| missing("this node's Lua path is unknown; specify a directory".into()))?;
     let module = format!("kong/plugins/{plugin}/handler");
@@ -52,6 +53,7 @@ pub(super) fn find(
             return Ok(dir.to_path_buf());
         }
     }
+
     Err(missing(format!(
         "Lua finds no {module}.lua on this node; add it to lua_package_path, or specify its directory"
     )))
@@ -69,6 +71,7 @@ pub(super) fn compare(package: &Package, dir: &Path) -> Result<(), Failure> {
     let differs = |what: String| Failure::new(Code::PATH_DIFFERS, format!("{} {what}", dir.display()));
     let (_, files) =
         hash_tree(dir, &package.plugin).map_err(|e| differs(format!("cannot be read as a plugin: {e}")))?;
+
     let extras: Vec<String> = package.extras.iter().map(|f| f.entry.path.clone()).collect();
     let root = lua_root(dir, &package.plugin);
     if !extras.is_empty() && root.is_none() {
@@ -82,6 +85,8 @@ pub(super) fn compare(package: &Package, dir: &Path) -> Result<(), Failure> {
     {
         return Ok(());
     }
+
+    // The digests differ. The rest only finds the files to name in the error.
     let by_path = |list: &mut dyn Iterator<Item = &FileEntry>| -> BTreeMap<String, FileEntry> {
         list.map(|f| (f.path.clone(), f.clone())).collect()
     };
@@ -97,6 +102,7 @@ pub(super) fn compare(package: &Package, dir: &Path) -> Result<(), Failure> {
     });
     let beside =
         beside.map(|f| format!("{} is missing or has different content", root.join(&f.entry.path).display()));
+
     let all: Vec<String> = missing.chain(more).chain(other).chain(beside).collect();
     let named = all.iter().take(MAX_NAMED).cloned().collect::<Vec<_>>().join(", ");
     let rest = all.len().saturating_sub(MAX_NAMED);

@@ -57,6 +57,7 @@ impl Packages {
                 let (_, files, extras) = kept.unwrap_or_else(|_| (placement.digest, Vec::new(), Vec::new()));
                 let tree = self.tree(plugin, Path::new(tree));
                 let left = tree.undeploy(work.path(), &placement.digest, &files, &extras).await?;
+
                 if !left.is_empty() {
                     let message = format!(
                         "{} still has files that kctl did not put there: {}",
@@ -75,6 +76,7 @@ impl Packages {
                     other => other.map_err(|e| failed("cannot delete", &target, &e))?,
                 }
                 self.forget(&target);
+
                 // The tree belongs to the agent and is deleted as a whole, even if LuaRocks fails.
                 for rock in luarocks::installed(&tree) {
                     if let Err(failure) = self.luarocks.remove(work.path(), &tree, &rock).await {

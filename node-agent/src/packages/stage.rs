@@ -62,6 +62,7 @@ impl Packages {
         let (name, wanted) = (plugin.clone(), release.clone());
         let package = blocking(move || checked(&name, &wanted, &artifact)).await?;
         self.note(plugin, None);
+
         let placement = release.placement();
         let target = self.slot(plugin, &placement);
         if target.exists() {
@@ -70,12 +71,15 @@ impl Packages {
             }
             self.discard(&target)?;
         }
+
+        // Build the slot in a staging directory and rename it last, so that a crash leaves no partial slot.
         durable::ensure_room(&[&self.root], room_for(&package, &release.method))?;
         let staging = self.staging()?;
         let (root, work) = (staging.path().join("slot"), staging.path().join("work"));
         make_dirs(&root).and_then(|()| make_dirs(&work)).map_err(|e| failed("cannot work in", &root, &e))?;
         let extras: Vec<String> = package.extras.iter().map(|f| f.entry.path.clone()).collect();
         let mut note = Note { method: release.method.clone(), found: None, extras: extras.clone() };
+
         match &release.method {
             Method::Luarocks { tree: None, make } => {
                 self.luarocks.install(&work, &root, &package, *make).await?;
@@ -97,6 +101,7 @@ impl Packages {
             }
             Method::Store => {}
         }
+
         let unpacks = matches!(release.method, Method::Store | Method::Luarocks { tree: Some(_), .. });
         let to = target.clone();
         blocking(move || {
@@ -106,6 +111,7 @@ impl Packages {
                     package.placed().filter(|_| unpacks).map(|(path, bytes)| (root.join(path), bytes));
                 let noted = note.iter().map(|(path, bytes)| (path.clone(), &**bytes));
                 write_all_new(&placed.chain(noted).collect::<Vec<_>>())?;
+
                 let parent = to.parent().unwrap_or(Path::new("/"));
                 make_dirs(parent)?;
                 let above = parent.parent().unwrap_or(parent);
@@ -120,6 +126,7 @@ impl Packages {
             write().map_err(|e| failed("cannot place", &to, &e))
         })
         .await?;
+
         if self.verify(plugin, &placement) {
             return Ok(());
         }

@@ -113,6 +113,8 @@ impl RockTree<'_> {
         {
             return Ok(());
         }
+
+        // Read the claim again under the lock: another agent that shares the tree may have changed it.
         let _lock = self.lock().await?;
         self.owned_by_others(work, package).await?;
         let claim = self.claim();
@@ -121,6 +123,7 @@ impl RockTree<'_> {
             // Others installed exactly this release: use it, and leave it in place later.
             return Ok(());
         }
+
         // An earlier run of this was killed halfway.
         let resumed = claim.as_ref().is_some_and(|c| c.digest == digest && c.owners.contains(self.owner));
         let former: BTreeSet<String> =
@@ -132,10 +135,13 @@ impl RockTree<'_> {
         let both = extras.union(&before).cloned().collect();
         let mut claim =
             InstallRecord { version: package.version.clone(), digest, owners, extras: both, former };
+
+        // Write the claim before LuaRocks runs. Otherwise the files of an interrupted install would look foreign.
         self.write_claim(&claim)?;
         if known {
             return Ok(());
         }
+
         if !claim.former.is_empty() {
             self.mend(work, &rock).await?;
         }
@@ -147,18 +153,21 @@ impl RockTree<'_> {
             let file = File::open(&path).map_err(|e| failed("cannot sync", &path, &e))?;
             durable::sync(&file);
         }
+
         if resumed {
             // LuaRocks renamed the files that it found. They are parts of the same release, so delete them.
             let own = package.files.iter().map(|f| dir.join(format!("{}~", f.entry.path)));
             let beside = self.extras.iter().map(|e| self.tree.join(TREE_LUA).join(format!("{e}~")));
             own.chain(beside).for_each(|backup| drop(fs::remove_file(backup)));
         }
+
         if self.holds(&digest) {
             self.sweep(&claim)?;
             claim.extras = extras;
             claim.former = BTreeSet::new();
             return self.write_claim(&claim);
         }
+
         let message = format!(
             "after the install by LuaRocks, the files in {} differ from {} {}; there may be extra files that no rock owns",
             dir.display(),
@@ -183,6 +192,7 @@ impl RockTree<'_> {
         if !self.is_ours(digest) {
             return Ok(Vec::new());
         }
+
         let _lock = self.lock().await?;
         let Some(mut claim) = self.claim() else { return Ok(Vec::new()) };
         claim.owners.remove(self.owner);
@@ -190,6 +200,7 @@ impl RockTree<'_> {
             self.write_claim(&claim)?;
             return Ok(Vec::new());
         }
+
         let rock = Rock::of(self.plugin, &claim.version);
         self.mend(work, &rock).await?;
         // An interrupted upgrade leaves the former version too.
@@ -198,6 +209,7 @@ impl RockTree<'_> {
         }
         self.mend(work, &rock).await?;
         self.sweep(&claim)?;
+
         let dir = self.dir();
         let (left, own) = self.left(files);
         let beside = self.unchanged(extras);
@@ -210,6 +222,8 @@ impl RockTree<'_> {
             let message = format!("{} still lists {} {}", self.tree.display(), rock.name, rock.version);
             return Err(Failure::new(Code::REMOVE_INCOMPLETE, message));
         }
+
+        // Delete the claim last, so that a retry after a failure still treats the files as kctl's.
         disk::prune(&dir, &self.tree.join(TREE_LUA));
         let claim = self.claim_path();
         fs::remove_file(&claim).map_err(|e| failed("cannot delete", &claim, &e))?;
@@ -303,6 +317,7 @@ impl RockTree<'_> {
         let ours = claim.as_ref().map(|c| Rock::of(self.plugin, &c.version));
         let wanted = Rock::of(self.plugin, &package.version);
         let same = claim.is_none() && wanted.dir(self.tree).is_dir() && self.holds(&package.digest());
+
         for rock in installed(self.tree) {
             if Some(&rock) == ours.as_ref() || same && rock == wanted {
                 continue;
@@ -324,6 +339,7 @@ impl RockTree<'_> {
                 return Err(self.owned(&format!("the rock {} {}", rock.name, rock.version)));
             }
         }
+
         for extra in self.extras.iter().filter(|e| self.tree.join(TREE_LUA).join(e.as_str()).exists()) {
             if claim.as_ref().is_some_and(|c| c.extras.contains(extra)) || same {
                 continue;
@@ -334,6 +350,7 @@ impl RockTree<'_> {
             );
             return Err(Failure::new(Code::MODULE_OWNED_BY, message));
         }
+
         let lib = self.tree.join("lib/lua/5.1/kong/plugins").join(self.plugin.as_str());
         let copies = [self.dir(), self.dir().with_extension("lua"), lib];
         match copies.into_iter().find(|copy| copy.exists()) {

@@ -386,12 +386,14 @@ impl Question {
             adopt: false,
             delete: false,
         });
+
         let changed = stored.changes.iter().filter(|change| !change.only_adds_tag());
         let changed: BTreeSet<&str> = changed.map(|change| change.id.as_str()).collect();
         let problems = stored.problems.iter().filter_map(|p| self.stored.entries.get(p.entry)?.id.as_deref());
         let invalid: BTreeSet<&str> = problems.collect();
         let ours: BTreeSet<&str> = self.stored.entries.iter().filter_map(|e| e.id.as_deref()).collect();
         let used = listing.request.as_ref().map(|r| used(kong, index, r)).unwrap_or_default();
+
         let mut there = BTreeSet::new();
         let mut listed = Vec::new();
         for row in &kong.rows {
@@ -406,6 +408,7 @@ impl Question {
             let Some(entry) = from_row(row, index, kong, listing) else { continue };
             listed.push(ListedConfig { entry, state, effective: used.get(id).copied() });
         }
+
         let missing =
             self.stored.entries.iter().filter(|e| e.id.as_deref().is_none_or(|id| !there.contains(id)));
         listed.extend(missing.map(|entry| {
@@ -417,6 +420,7 @@ impl Question {
             let config = config.as_object().cloned().unwrap_or_default().into();
             ListedConfig { entry: Entry { config, ..entry.clone() }, state: State::Missing, effective: None }
         }));
+
         listed.sort_by(|a, b| (&a.entry.name, &a.entry.scope).cmp(&(&b.entry.name, &b.entry.scope)));
         listed
     }

@@ -96,6 +96,7 @@ impl Kong {
                 }
             }
         }
+
         let mut stored = Map::new();
         for (name, field) in pairs(record, "fields") {
             let value = match data.shift_remove(name) {
@@ -116,6 +117,7 @@ impl Kong {
             }
             stored.insert(name.to_owned(), self.store(field, value)?);
         }
+
         if let Some(name) = data.keys().next() {
             return Err(format!("400: {name} is unknown"));
         }

@@ -256,11 +256,13 @@ impl LoadedKeys {
     fn new(material: Material) -> Result<Self, Fault> {
         let provider = Arc::new(provider());
         let algorithms = provider.signature_verification_algorithms;
+
         let mut roots = RootCertStore::empty();
         for certificate in certificates(&material.trusted)? {
             roots.add(certificate).map_err(invalid)?;
         }
         let roots = Arc::new(roots);
+
         let check = verify::MemberCheck { roots: roots.clone(), pins: material.pins.clone(), algorithms };
         // Given the choice, rustls takes P-384, which costs more than all the rest of a connection. Members accept it from others.
         let mut offered = CryptoProvider::clone(&provider);
@@ -270,13 +272,16 @@ impl LoadedKeys {
             .map_err(invalid)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(check));
+
         if material.chain.is_empty() {
             let client = Arc::new(client.with_no_client_auth());
             return Ok(Self { material, client, server: None, clients: None, valid: None, authority: None });
         }
+
         let chain = certificates(&material.chain)?;
         let key = || PrivateKeyDer::from_pem_slice(material.key.as_bytes()).map_err(invalid);
         let client = client.with_client_auth_cert(chain.clone(), key()?).map_err(invalid)?;
+
         let check = verify::KeyCheck { hints: roots.subjects(), algorithms };
         // Some proxies and health checks speak only TLS 1.2.
         let mut server = ServerConfig::builder_with_provider(provider.clone())
@@ -287,6 +292,7 @@ impl LoadedKeys {
             .map_err(invalid)?;
         // Agents open several connections. With a ticket, the later ones take half of the work, and the member stores nothing.
         server.ticketer = rustls::crypto::ring::Ticketer::new().map_err(invalid)?;
+
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider).build().ok();
         let valid = chain.first().map(parse).transpose()?.as_ref().map(validity::of);
         let authority = validity::of_authorities(&chain, &certificates(&material.trusted)?);

@@ -20,21 +20,25 @@ pub(super) fn read(dir: &Path, tree: &mut Tree<'_>) -> Result<String, PackageErr
     let way = ResolvedPath::from(dir).map_err(|e| archive::unreadable(&e, &dir.to_string_lossy()))?;
     let prefix = kong_path_prefix(way.root());
     let mut waiting = vec![(way.root().to_path_buf(), prefix.clone(), way)];
+
     while let Some((dir, prefix, way)) = waiting.pop() {
         if waiting.len() > tree.limits.max_entries {
             let message = format!("more than {} directories", tree.limits.max_entries);
             return Err(PackageError::new(Code::TOO_MANY_ENTRIES, message));
         }
+
         let entries = fs::read_dir(&dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let mut entries = entries.map_err(|e| archive::unreadable(&e, &dir.to_string_lossy()))?;
         // Which files are kept when a budget runs out must not depend on the file system's order.
         entries.sort_by_key(fs::DirEntry::file_name);
+
         for entry in entries {
             let raw = join(&prefix, &entry.file_name());
             let text = String::from_utf8_lossy(&raw);
             if path::hidden(&text) || path::is_in_ignored_dir(&text) {
                 continue;
             }
+
             let failed = |e| archive::unreadable(&e, &text);
             let (mut real, mut found) = (entry.path(), entry.metadata().map_err(failed)?);
             if found.is_symlink() {
@@ -51,6 +55,7 @@ pub(super) fn read(dir: &Path, tree: &mut Tree<'_>) -> Result<String, PackageErr
                     tree.linked.insert(text.to_string());
                 }
             }
+
             if found.is_dir() {
                 tree.directory(&raw)?;
                 waiting.push((real.clone(), raw, way.down(real)));
@@ -65,6 +70,7 @@ pub(super) fn read(dir: &Path, tree: &mut Tree<'_>) -> Result<String, PackageErr
 fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree<'_>) -> Result<(), PackageError> {
     let text = String::from_utf8_lossy(raw);
     let failed = |e: io::Error| archive::unreadable(&e, &text);
+
     if !found.is_file() {
         let message = format!("{} is neither a file nor a directory", shown(&text));
         return Err(PackageError::new(Code::SPECIAL_FILE_NOT_ALLOWED, message));
@@ -76,6 +82,7 @@ fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree<'_>) -> Result
     if !Tree::wants(&text) {
         return tree.unread(raw);
     }
+
     let open = File::open(file).map_err(failed)?;
     let opened = open.metadata().map_err(failed)?;
     // If a link had replaced the file in between, the open would have followed it.
@@ -85,6 +92,7 @@ fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree<'_>) -> Result
             format!("{} was replaced while it was read", shown(&text)),
         ));
     }
+
     if opened.len() > tree.limits.max_file_bytes {
         return tree.oversized(raw, opened.len());
     }

@@ -100,6 +100,7 @@ pub fn gather(
     let limits = &options.limits;
     let present = package.extras.iter().map(|f| (f.entry.path.clone(), f.bytes.clone()));
     let mut all: BTreeMap<String, Vec<u8>> = present.collect();
+
     for dependency in dependencies {
         let files = read(dependency, lua, limits)?;
         if files.is_empty() {
@@ -111,6 +112,7 @@ pub fn gather(
         if !options.allow_shadow {
             refuse_shadows(files.iter().map(|(path, _)| path.as_str()))?;
         }
+
         for (path, bytes) in files {
             match all.get(&path) {
                 Some(other) if *other != bytes => {
@@ -122,6 +124,7 @@ pub fn gather(
             }
         }
     }
+
     let version = package.version.clone();
     let mut package = package.with_extras(all.into_iter().collect(), limits)?;
     if let Some(said) = &options.version {

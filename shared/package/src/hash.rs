@@ -104,6 +104,7 @@ fn walk(way: &ResolvedPath, dir: &Path, prefix: &str, files: &mut Vec<FileEntry>
     if way.depth() > MAX_DEPTH {
         return invalid("is too deep", dir);
     }
+
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let path = entry.path();
@@ -113,6 +114,7 @@ fn walk(way: &ResolvedPath, dir: &Path, prefix: &str, files: &mut Vec<FileEntry>
         if name.starts_with("..") {
             continue;
         }
+
         let relative = if prefix.is_empty() { name } else { format!("{prefix}/{name}") };
         // This type is that of the link itself.
         let (mut kind, mut real) = (entry.file_type()?, path.clone());
@@ -128,6 +130,7 @@ fn walk(way: &ResolvedPath, dir: &Path, prefix: &str, files: &mut Vec<FileEntry>
             };
             kind = fs::metadata(&real)?.file_type();
         }
+
         if kind.is_dir() {
             walk(&way.down(real.clone()), &real, &relative, files)?;
         } else if kind.is_file() {

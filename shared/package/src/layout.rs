@@ -83,6 +83,7 @@ pub(super) fn find(
     {
         return Err(native(file));
     }
+
     let named = query.rockspec.is_some();
     let mut rockspecs = match query.rockspec.take() {
         Some(one) => vec![one],
@@ -95,6 +96,7 @@ pub(super) fn find(
         .iter_mut()
         .filter_map(|f| f.read.as_mut().ok())
         .for_each(|r| detect::modules(&tree, &search, r));
+
     let found = match rockspecs.as_slice() {
         [one] if named => candidates::of_rockspec(&tree, &search, one, query.wanted)?,
         all => {
@@ -109,6 +111,7 @@ pub(super) fn find(
             None => Err(nothing(&tree)),
         };
     };
+
     let others =
         found.iter().map(|c| c.place.folder()).filter(|f| !f.is_empty() && *f != chosen.place.folder());
     let others: Vec<&str> = others.collect();
@@ -118,6 +121,7 @@ pub(super) fn find(
         return Err(refusal);
     }
     let files = take_listed(&mut tree, &list)?;
+
     let plugin = match name {
         Some(name) => PluginName::parse(&name)?,
         None => {
@@ -137,14 +141,17 @@ pub(super) fn find(
             })?
         }
     };
+
     let elf = files.iter().find(|(_, bytes)| bytes.starts_with(ELF));
     if let (false, Some((file, _))) = (query.allow_native, elf) {
         return Err(native(file));
     }
+
     let root = if above.is_empty() { String::new() } else { format!("{above}/") };
     let root = (layout == Layout::Placed).then_some(root.as_str());
     let own = OwnFiles { plugin: &plugin, list: &list, files: &files, root };
     let beside = extra_modules::find(&tree, &search, &own, rockspec.as_ref(), query.allow_shadow);
+
     let taken = |path: &str| beside.listing.iter().any(|(_, from)| from == path);
     let bare = (layout == Layout::Bare).then_some(above.as_str());
     let told = tree
@@ -158,6 +165,7 @@ pub(super) fn find(
     left_out.sort_unstable();
     left_out.dedup();
     left_out.truncate(MAX_LEFT_OUT);
+
     let mut origins = beside.listing;
     origins.extend(list.into_iter().map(|(rest, from)| (artifact::full_path(&plugin, &rest), from)));
     let beside = beside.files;
@@ -187,6 +195,7 @@ pub(super) fn only_plugin(tree: Tree<'_>) -> Result<(PluginName, Files, Files), 
         [one] => PluginName::parse(one)?,
         _ => return Err(artifact::not_canonical("it contains two plugins")),
     };
+
     let own = format!("kong/plugins/{plugin}/");
     let (mut files, mut extras) = (Files::new(), Files::new());
     for (file, node) in tree.nodes {

@@ -94,6 +94,7 @@ impl Scan {
         let mut tables: Vec<usize> = Vec::new();
         // Local names of `ngx.shared`.
         let mut shared: Vec<&str> = Vec::new();
+
         for (at, token) in tokens.iter().enumerate() {
             if scan.assignments.len() + scan.requires.len() + scan.mentions.len() + scan.dicts.len()
                 >= MAX_FOUND

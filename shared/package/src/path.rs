@@ -49,6 +49,7 @@ pub(super) fn clean(raw: &[u8], max: usize) -> Result<String, PackageError> {
     if raw.contains(&0) {
         return Err(PackageError::new(Code::PATH_ESCAPE, format!("{} has a NUL byte in its name", name())));
     }
+
     let Ok(text) = std::str::from_utf8(raw) else {
         return Err(PackageError::new(Code::NAME_NOT_UTF8, format!("the name {} is not UTF-8", name())));
     };
@@ -64,6 +65,7 @@ pub(super) fn clean(raw: &[u8], max: usize) -> Result<String, PackageError> {
             format!("{} has a control character in its name", name()),
         ));
     }
+
     let mut parts = Vec::new();
     for part in text.split('/') {
         match part {

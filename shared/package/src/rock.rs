@@ -48,11 +48,13 @@ pub fn rockspec(package: &Package) -> String {
         let key = quoted(&format!("kong.plugins.{}.{dotted}", package.plugin));
         format!("    [{key}] = {},\n", quoted(&format!("kong/plugins/{}/{path}.lua", package.plugin)))
     };
+
     let extras = package.extras.iter().filter_map(|f| f.entry.path.strip_suffix(".lua"));
     let extra = |path: &str| {
         let dotted = path.strip_suffix("/init").unwrap_or(path).replace('/', ".");
         format!("    [{}] = {},\n", quoted(&dotted), quoted(&format!("{path}.lua")))
     };
+
     // Other files are placed by their directory; their keys only have to be unique.
     let others = package.files.iter().map(|f| f.entry.path.as_str()).filter(|path| !path.ends_with(".lua"));
     let other = |(number, path): (usize, &str)| {
@@ -67,6 +69,7 @@ pub fn rockspec(package: &Package) -> String {
     } else {
         format!("  install = {{\n    lua = {{\n{others}    }},\n  }},\n")
     };
+
     format!(
         "package = {}\nversion = {}\nsource = {{\n  url = {},\n}}\nbuild = {{\n  type = \"builtin\",\n  modules = {{\n{}  }},\n{install}}}\n",
         quoted(&name(&package.plugin)),

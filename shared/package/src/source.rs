@@ -80,6 +80,7 @@ pub fn load_all_about(
     if let Some(version) = options.version.as_ref().filter(|v| !naming::is_version(v)) {
         return Err(PackageError::new(Code::VERSION_INVALID, format!("{version:?} is not a valid version")));
     }
+
     let limits = &options.limits;
     let shown = path.to_string_lossy();
     let found = fs::metadata(path).map_err(|e| archive::unreadable(&e, &shown))?;
@@ -96,6 +97,7 @@ pub fn load_all_about(
         archive,
         outer,
     };
+
     if found.is_file() && file_name.ends_with(".rockspec") {
         let (sources, mut rockspec) = around::named(&real, limits, lua)?;
         let stem = sources.file_name().unwrap_or_default().to_string_lossy();
@@ -104,6 +106,7 @@ pub fn load_all_about(
         query.rockspec = Some(rockspec).filter(|_| !options.ignore_rockspec);
         return package(layout::find(tree, query, lua)?, VersionHints::Rockspec, options);
     }
+
     if found.is_dir() {
         let prefix = directory::read(path, &mut tree)?;
         let found = layout::find(tree, query(&file_name, false, Vec::new()), lua)?;
@@ -120,6 +123,7 @@ pub fn load_all_about(
         }
         return package(found, VersionHints::Above(above.and_then(|a| a.version)), options);
     }
+
     if !found.is_file() {
         return Err(PackageError::new(
             Code::NOT_AN_ARCHIVE,
@@ -131,11 +135,13 @@ pub fn load_all_about(
             format!("the file has {} bytes, but at most {} are allowed", found.len(), limits.max_compressed);
         return Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, message));
     }
+
     let mut unpacked = limits.max_unpacked;
     let file = File::open(path).map_err(|e| archive::unreadable(&e, &shown))?;
     archive::read(file, &mut tree, &mut unpacked)?;
     let stem = naming::stem(&file_name);
     let rock = naming::version_of_rock(stem).filter(|_| file_name.ends_with(".rock"));
+
     match layout::find(tree, query(stem, true, Vec::new()), lua)? {
         Outcome::Inner { stem, bytes, rockspecs } => {
             let mut tree = Tree::new(limits);

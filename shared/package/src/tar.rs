@@ -50,6 +50,7 @@ pub(super) fn read(input: &mut dyn Read, tree: &mut Tree<'_>) -> Result<(), Pack
             0 => return Err(truncated("its list of files (there is no end mark)")),
             _ => return Err(truncated("a header")),
         }
+
         if block == [0; BLOCK] {
             return if extension.seen {
                 Err(corrupt("an extended header belongs to no file"))
@@ -57,6 +58,7 @@ pub(super) fn read(input: &mut dyn Read, tree: &mut Tree<'_>) -> Result<(), Pack
                 padding(input)
             };
         }
+
         if !is_header(&block) {
             return Err(corrupt("a header has a wrong checksum"));
         }
@@ -102,6 +104,7 @@ fn entry(
         Some(path) => path,
         None => name(header)?,
     };
+
     let shown = || shown(&String::from_utf8_lossy(&path));
     if extension.size.is_some_and(|s| s != size) {
         return Err(corrupt(format!("{} has two sizes", shown())));
@@ -115,11 +118,13 @@ fn entry(
             format!("{} is set-user-id or set-group-id", shown()),
         ));
     }
+
     let special =
         |what: &str| Err(PackageError::new(Code::SPECIAL_FILE_NOT_ALLOWED, format!("{} is {what}", shown())));
     if size != 0 && (directory || kind == EntryType::Symlink) {
         return Err(corrupt(format!("{} has content, which its type cannot have", shown())));
     }
+
     match kind {
         _ if directory => tree.directory(&path),
         EntryType::Regular | EntryType::Continuous => {

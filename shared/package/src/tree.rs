@@ -113,11 +113,13 @@ impl<'a> Tree<'a> {
             let one = if b == 2 { self.limits.max_inner } else { self.limits.max_file_bytes };
             self.left[b].min(one)
         });
+
         let mut kept = Vec::new();
         let mut keep = budget.is_some() && size <= most;
         if keep {
             kept.reserve_exact(usize::try_from(size).unwrap_or(0));
         }
+
         let mut buffer = vec![0; BUFFER];
         let mut read = 0;
         loop {
@@ -133,6 +135,7 @@ impl<'a> Tree<'a> {
                 kept = Vec::new();
             }
         }
+
         let body = match budget {
             None => Body::Foreign,
             Some(_) if !keep => Body::Dropped(read.max(size)),

@@ -88,6 +88,7 @@ fn list<R: Read + Seek>(input: &mut R, length: u64, max: usize) -> Result<(u64, 
     input.seek(SeekFrom::Start(tail_at)).map_err(failed)?;
     let mut tail = Vec::new();
     input.take(MAX_END).read_to_end(&mut tail).map_err(failed)?;
+
     let fits = |at: usize| tail.len() - at == END + usize::from(u16_at(&tail, at + 20));
     let marks: Vec<usize> = (0..(tail.len() + 1).saturating_sub(END))
         .filter(|at| tail[*at..].starts_with(b"PK\x05\x06"))
@@ -98,6 +99,7 @@ fn list<R: Read + Seek>(input: &mut R, length: u64, max: usize) -> Result<(u64, 
             false => corrupt("there is data after the end of the archive"),
         });
     };
+
     let end = &tail[at..];
     let (count, size, start) = (usize::from(u16_at(end, 10)), u32_at(end, 12), u32_at(end, 16));
     if u16_at(end, 4) != 0 || u16_at(end, 6) != 0 || usize::from(u16_at(end, 8)) != count {
@@ -109,6 +111,7 @@ fn list<R: Read + Seek>(input: &mut R, length: u64, max: usize) -> Result<(u64, 
     if u64::from(start) + u64::from(size) != tail_at + at as u64 {
         return Err(corrupt("the list of entries is not where the archive says"));
     }
+
     input.seek(SeekFrom::Start(u64::from(start))).map_err(failed)?;
     let mut list = vec![0; size as usize];
     exactly(input, &mut list, "the list of entries")?;
@@ -195,6 +198,7 @@ fn unpack<R: io::BufRead>(
         return Err(PackageError::new(Code::ARCHIVE_ENCRYPTED, format!("{shown} is encrypted"))
             .hint("pack it again without a password"));
     }
+
     const TYPE: u32 = 0o170_000;
     let kind = entry.mode & TYPE;
     let directory = entry.name.ends_with(b"/");
@@ -214,12 +218,14 @@ fn unpack<R: io::BufRead>(
             return Err(PackageError::new(Code::SPECIAL_FILE_NOT_ALLOWED, message));
         }
     }
+
     if directory {
         return match entry.size {
             0 => tree.directory(&entry.name),
             _ => Err(corrupt(format!("{shown} has content, which a directory cannot have"))),
         };
     }
+
     let mut packed = input.take(entry.packed);
     let (read, crc) = match entry.method {
         0 => content(&mut packed, entry, kind == 0o120_000, tree)?,
@@ -229,6 +235,7 @@ fn unpack<R: io::BufRead>(
                 .hint("pack it again with the usual method, deflate"));
         }
     };
+
     if packed.limit() != 0 && read == entry.size && crc == entry.crc {
         return Err(corrupt(format!("{shown} has extra bytes after its content")));
     }

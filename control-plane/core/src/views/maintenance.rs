@@ -43,6 +43,7 @@ pub(super) fn of(id: &NodeId, node: &Node, fleet: &Fleet, liveness: Liveness, vi
         }
         view.conditions.push(v1::Condition { code: code.into(), message });
     };
+
     if let Some(leaving) = &node.leaving {
         let waits = fleet.status(id).and_then(|status| match leaving.keeps_plugins {
             true => limits::needs_agent(status),

@@ -30,6 +30,7 @@ impl<'a> Quorum<'a> {
         let needed = voters.clone().count() / 2 + 1;
         let missing: Vec<_> =
             voters.clone().filter(|m| m.state == "unreachable").map(|m| m.id.to_string()).collect();
+
         let (verdict, explanation) = match cluster.and_then(|c| c.leader) {
             None => (
                 StateBadge { tone: Tone::Bad, symbol: "✖", text: "no leader" },
@@ -53,6 +54,7 @@ impl<'a> Quorum<'a> {
                 ),
             ),
         };
+
         let rows = members.iter().map(|member| Row {
             member,
             state: StateBadge::new(&member.state),

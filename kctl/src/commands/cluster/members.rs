@@ -78,6 +78,7 @@ async fn settle(
 ) -> Outcome {
     let id = change.id;
     let name = format!("member/{id}");
+
     if args.dry_run {
         return ctx
             .printer
@@ -88,6 +89,7 @@ async fn settle(
             format!("✔ member {id}: the change has started; see kctl cluster members\n")
         });
     }
+
     let deadline = Instant::now() + args.timeout;
     let mut said = String::new();
     loop {
@@ -96,6 +98,7 @@ async fn settle(
         if is_so(member) {
             break;
         }
+
         let now = waits(member);
         if now != said {
             eprintln!("  member {id}: {now}");
@@ -107,6 +110,7 @@ async fn settle(
         }
         tokio::time::sleep(LOOK).await;
     }
+
     ctx.printer.one(change, &name, || format!("✔ member {id} {done}\n"))
 }
 

@@ -22,6 +22,7 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
         consumer_group: text(consumer_group),
         ..PluginConfig::default()
     };
+
     let same = |view: &ConfigView| {
         let config = view.config.as_ref()?;
         let key = |c: &PluginConfig| {
@@ -32,10 +33,13 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
         let applies = view.effective.is_some() && config.plugin == new.plugin && parts(config) == parts(&new);
         (applies || key(config) == key(&new)).then(|| config.clone())
     };
+
     let PluginConfig { service, route, consumer, consumer_group, .. } = new.clone();
     let scope = ConfigScope { service, route, consumer, consumer_group };
     let found = configs(ctx, &args.group.group, false, Some(scope)).await?;
     let mut config = found.iter().find_map(same).unwrap_or(new);
+
+    // Start from the existing values, so that fields that the command does not name are kept.
     let mut values: Value = serde_json::from_str(&config.config).unwrap_or_default();
     for (path, text) in &args.values {
         let value = serde_json::from_str(text).unwrap_or_else(|_| Value::from(text.as_str()));
@@ -47,6 +51,7 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
     config.config = values.to_string();
     config.enabled = args.enabled.or(config.enabled);
     config.instance_name = args.instance_name.unwrap_or(config.instance_name);
+
     let request =
         ConfigsRequest { group: args.group.group, configs: vec![config], ..ConfigsRequest::default() };
     change(ctx, request, None, &args.flow, None).await

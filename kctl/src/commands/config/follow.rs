@@ -39,11 +39,13 @@ pub async fn until_applied(
     if revision == 0 {
         return report.print(ctx);
     }
+
     report.revision = Some(revision);
     let name = format!("config/{revision}");
     if flow.detach {
         return ctx.printer.one(&InlineJson(&report), &name, || format!("revision {revision}\n"));
     }
+
     let deadline = flow.timeout.map(|timeout| Instant::now() + timeout);
     let mut told = String::new();
     let applied = loop {
@@ -52,6 +54,7 @@ pub async fn until_applied(
         if newest.applied {
             break newest;
         }
+
         let message = newest.waiting.as_ref().map(|w| w.message.clone()).unwrap_or_default();
         if message != told && !message.is_empty() {
             match flow.progress {
@@ -61,12 +64,14 @@ pub async fn until_applied(
             }
             told = message;
         }
+
         if deadline.is_some_and(|deadline| Instant::now() > deadline) {
             eprintln!("still in progress; to see the state: kctl config history{}", group_flag(group));
             return Err(CliError::Unfinished);
         }
         tokio::time::sleep(POLL).await;
     };
+
     ctx.printer.one(&InlineJson(&report), &name, || {
         let mark = if applied.refused.is_empty() { "✔" } else { "▲" };
         let undo = format!("   undo: kctl config undo{}", group_flag(group));

@@ -136,12 +136,14 @@ impl DiffOutput {
         if !self.problems.is_empty() {
             return text + self.outcome;
         }
+
         for install in &self.installs {
             text += &install.text();
         }
         for change in &self.changes {
             text += &change_text(change);
         }
+
         if self.changes.is_empty() && !self.installs.is_empty() {
             text += "plugins to install";
         } else if self.changes.is_empty() {
@@ -154,6 +156,7 @@ impl DiffOutput {
             text += &counts.join(", ");
         }
         text += &format!("; {} as in Kong\n", self.unchanged);
+
         if self.after_installs > 0 {
             text += &format!("after the installs: {} configurations of these plugins\n", self.after_installs);
         }

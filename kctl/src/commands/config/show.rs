@@ -98,6 +98,7 @@ pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
             hint,
         ));
     }
+
     let mut found = configs(ctx, &args.group.group, args.with_secrets, request).await?;
     found.retain(|view| {
         let config = view.config.clone().unwrap_or_default();
@@ -106,9 +107,11 @@ pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
         args.name.as_ref().is_none_or(|word| is_meant(&config, word))
             && if args.effective { view.effective.is_some() } else { same }
     });
+
     if let (true, Some(word)) = (found.is_empty(), &args.name) {
         return Err(not_found(word).into());
     }
+
     if !ctx.printer.is_table() {
         return print(ctx, &found, Vec::new);
     }

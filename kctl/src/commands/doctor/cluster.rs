@@ -44,11 +44,13 @@ pub async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
         }
         Err(fault) => return Err(fault.into()),
     };
+
     let report = Report { status: status(&findings), findings, passed };
     ctx.printer.one(&report, report.status, || {
         let passed = report.passed.iter().map(|sentence| format!("✔ {sentence}\n")).collect::<String>();
         format!("{}{passed}", show::findings(&together(&report.findings)))
     })?;
+
     if args.fix && !report.findings.is_empty() {
         let message = "--fix without --local repairs nothing: nodes are repaired on the nodes themselves";
         return Err(CliError::Fault(

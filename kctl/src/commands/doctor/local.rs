@@ -52,9 +52,11 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
         ),
         limit: LIMIT,
     };
+
     let (mut facts, mut findings) = look(&place).await;
     let before: Vec<Code> = findings.iter().map(|f| f.code.clone()).collect();
     let (mut not_fixed, mut on_the_way) = (None, Vec::new());
+
     if args.fix {
         for round in 0..ROUNDS {
             let chosen = chosen(&findings, args.migrations);
@@ -69,6 +71,7 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
             if chosen.is_empty() {
                 break;
             }
+
             let done = repair(&place, &facts, &chosen, args.migrations, &tell).await;
             (facts, findings) = look(&place).await;
             match done {
@@ -80,6 +83,7 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
             }
         }
     }
+
     let now: Vec<&Code> = findings.iter().map(|f| &f.code).collect();
     let mut fixed: Vec<Code> =
         before.into_iter().chain(on_the_way).filter(|code| !now.contains(&code)).collect();

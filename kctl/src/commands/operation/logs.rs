@@ -57,8 +57,10 @@ fn lines(view: &OperationView, named: bool) -> Vec<Line> {
         code: code.into(),
         message: message.into(),
     };
+
     let what = format!("{} {} {}", view.kind, view.plugins.join(","), view.version);
     let mut lines = vec![line(view.created_at, "", "", what.trim(), "", &view.reason)];
+
     for step in &view.steps {
         let title = if named { format!("{} {}", view.plugins.join(","), title(step)) } else { title(step) };
         for node in &step.nodes {
@@ -80,6 +82,7 @@ fn lines(view: &OperationView, named: bool) -> Vec<Line> {
             lines.push(line(step.finished_at, &title, "", &step.phase.to_lowercase(), "", &step.summary));
         }
     }
+
     for note in &view.notes {
         lines.push(line(note.created_at, "", &note.node, &note.verb, "", &note.reason));
     }

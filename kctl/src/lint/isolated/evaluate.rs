@@ -20,11 +20,13 @@ pub fn rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (Code, Str
     let invalid = |why: String| (Code::ROCKSPEC_INVALID, why);
     let endless = |why: &str| (Code::ROCKSPEC_ENDLESS, format!("{name}: {why}"));
     let internal = |e: mlua::Error| invalid(format!("{name}: {e}"));
+
     let (lua, budget) = vm::new(StdLib::STRING).map_err(internal)?;
     let chunk = vm::compile(&lua, source, &format!("={name}")).map_err(invalid)?;
     let undefined = lua.create_table().map_err(internal)?;
     let globals = surroundings(&lua, &undefined).map_err(internal)?;
     chunk.set_environment(globals.clone()).map_err(internal)?;
+
     budget.renew(INSTRUCTIONS);
     let ran = chunk.call::<()>(());
     if budget.spent() {
@@ -35,6 +37,7 @@ pub fn rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (Code, Str
         Err(mlua::Error::MemoryError(_)) => return Err(endless("running it takes too much memory")),
         Err(e) => return Err(invalid(first_line(&e.to_string()))),
     }
+
     let mut count = 0;
     let mut found = RockspecGlobals::default();
     for entry in globals.pairs::<LuaValue, LuaValue>() {
@@ -45,6 +48,7 @@ pub fn rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (Code, Str
         }
     }
     found.globals.sort_by(|a, b| a.0.cmp(&b.0));
+
     for entry in undefined.pairs::<mlua::LuaString, bool>() {
         found.undefined.push(entry.map_err(internal)?.0.to_string_lossy());
     }

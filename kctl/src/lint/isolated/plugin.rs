@@ -30,6 +30,7 @@ const OWN: [(&str, &str); 1] = [("typedefs", include_str!("../lua/typedefs.lua")
 pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: LineSink) {
     let sources = Sources::new(job, &files);
     let needed: BTreeSet<String> = sources.reachable().into_iter().map(str::to_owned).collect();
+
     let missing = Rc::new(RefCell::new(BTreeSet::new()));
     let noted: LineSink = Rc::new({
         let (missing, say) = (Rc::clone(&missing), Rc::clone(&say));
@@ -46,6 +47,7 @@ pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: LineSink) {
             say(line);
         }
     });
+
     match run(job, &files, &noted) {
         Ok((_lua, listed)) => {
             let listed = |name: &str| listed.call::<bool>(name).unwrap_or(false);
@@ -71,16 +73,19 @@ fn run(job: &PluginJob, files: &[Vec<u8>], say: &LineSink) -> mlua::Result<(Lua,
     let libraries =
         StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::BIT | StdLib::PACKAGE | StdLib::OS;
     let (lua, budget) = vm::new(libraries)?;
+
     let host = lua.create_table()?;
     facts(&lua, &host, job)?;
     sources(&lua, &host, job, files)?;
     reports(&lua, &host, say, &budget)?;
+
     let chunk = |source: &str, name: &str| lua.load(source).set_name(format!("={name}")).into_function();
     budget.renew(INSTRUCTIONS);
     let around: Table = chunk(BOOT, "boot")?.call(&host)?;
     let validators: LuaValue = prelude(&lua, "validators")?.call("validators")?;
     let version: Table = prelude(&lua, "version")?.call("version")?;
     let meta: Table = chunk(META, "meta")?.call((&host, validators))?;
+
     let loading = lua.create_function({
         let (say, budget) = (Rc::clone(say), Rc::clone(&budget));
         move |_, module: String| {
@@ -90,6 +95,7 @@ fn run(job: &PluginJob, files: &[Vec<u8>], say: &LineSink) -> mlua::Result<(Lua,
         }
     })?;
     host.set("loading", loading)?;
+
     let ended = chunk(JUDGE, "judge")?.call::<()>((&host, &around, meta, version.get::<Function>("clean")?));
     if let Err(e) = ended {
         let message = first_line(&e.to_string());
@@ -97,6 +103,7 @@ fn run(job: &PluginJob, files: &[Vec<u8>], say: &LineSink) -> mlua::Result<(Lua,
             if matches!(e, mlua::Error::MemoryError(_)) { Code::LOAD_CRASHED } else { Code::LOAD_UNCERTAIN };
         say(found(rule, "", 0, format!("the linter failed: {message}")));
     }
+
     budget.renew(u64::MAX);
     let listed = around.get("listed")?;
     Ok((lua, listed))
@@ -184,6 +191,7 @@ fn reports(lua: &Lua, host: &Table, say: &LineSink, budget: &Rc<Budget>) -> mlua
             },
         )?,
     )?;
+
     let heard = Rc::clone(say);
     host.set(
         "handler",
@@ -192,8 +200,10 @@ fn reports(lua: &Lua, host: &Table, say: &LineSink, budget: &Rc<Budget>) -> mlua
             Ok(())
         })?,
     )?;
+
     let watched = Rc::clone(budget);
     host.set("exhausted", lua.create_function(move |_, ()| Ok(watched.spent()))?)?;
+
     let heard = Rc::clone(say);
     host.set(
         "foreign",
@@ -204,6 +214,7 @@ fn reports(lua: &Lua, host: &Table, say: &LineSink, budget: &Rc<Budget>) -> mlua
             Ok(())
         })?,
     )?;
+
     let guarded =
         lua.load("local pcall = pcall return function(...) return pcall(...) end").eval::<Function>()?;
     host.set("guarded", guarded)

@@ -29,6 +29,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
             return vec![Finding::of(failure).fix(fix)];
         }
     };
+
     let mut found = Vec::new();
     if let Some(failure) = &conf.unmanaged {
         found.push(
@@ -37,6 +38,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
                 .fix("change the value where it is defined"),
         );
     }
+
     found.extend(section(facts, conf));
     found.extend(ignored_lines::ignored(facts, conf));
     found.extend(unknown(facts, conf));
@@ -79,6 +81,7 @@ fn unknown(facts: &Facts, conf: &Conf) -> Vec<Finding> {
     // These have a finding already.
     let told: Vec<usize> =
         conf.text.iter().flat_map(KongConf::ignored).flat_map(|ignored| ignored.lines).collect();
+
     let Some(known) = facts.rendered().map(|r| &r.known) else {
         // Without a rendered configuration, report only keys that almost equal the key of the plugin list.
         let near = |l: &&Line| {
@@ -94,6 +97,7 @@ fn unknown(facts: &Facts, conf: &Conf) -> Vec<Finding> {
             .map(|l| misspelt(facts, conf, l, Some(facts.key().into())))
             .collect();
     };
+
     let is_unknown = |l: &&Line| {
         l.section.is_none()
             && !l.key.is_empty()
@@ -102,6 +106,7 @@ fn unknown(facts: &Facts, conf: &Conf) -> Vec<Finding> {
             && !is_family(&l.key)
             && !told.contains(&l.number)
     };
+
     conf.lines
         .iter()
         .filter(is_unknown)
@@ -162,11 +167,13 @@ fn value(facts: &Facts, conf: &Conf) -> Option<Finding> {
     if conf.unmanaged.is_some() {
         return None;
     }
+
     let key = facts.key();
     let used: Vec<String> = facts.in_use().into_iter().flatten().cloned().collect();
     if let Some(list) = conf.text.as_ref().and_then(KongConf::misread_list) {
         return Some(ignored_lines::list(facts, conf, &list));
     }
+
     // An empty list is fine where Kong adds it to its bundled plugins.
     let all = key == "plugins";
     if line.value.is_empty() && all {
@@ -185,6 +192,7 @@ fn value(facts: &Facts, conf: &Conf) -> Option<Finding> {
             .repair_if_allowed(Repair::Lines(vec![(line.number, Some(text))])),
         );
     }
+
     if all && line.names().first().is_some_and(|name| name == "off") {
         return Some(
             Finding::warning(

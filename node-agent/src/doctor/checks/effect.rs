@@ -39,6 +39,7 @@ fn refused(facts: &Facts) -> Vec<Finding> {
             );
         }
     }
+
     let armed = facts.armed().and_then(|armed| armed.refused.as_ref());
     if let (Some(words), true) = (armed, facts.rendered().is_some()) {
         found.push(
@@ -126,6 +127,7 @@ fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {
                 armed.names.join(",")
             ));
         }
+
         let seen = facts.environment.contains_key(key);
         let proof = if seen {
             "the variable is set where Kong is started"
@@ -136,6 +138,7 @@ fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {
             "remove {key} from the container, unit or shell that starts Kong (or add the plugin to it), then restart Kong"
         )));
     }
+
     let keys = difference.contradicted.iter().cloned().collect::<Vec<_>>().join(", ");
     (!keys.is_empty()).then(|| {
         let message = format!("Kong runs with other values than {} sets: {keys}", facts.conf_path.display());
@@ -150,6 +153,7 @@ fn leaked(facts: &Facts) -> Option<Finding> {
     if tail.is_empty() {
         return None;
     }
+
     if let Some((name, directory)) = only_there(facts, &tail) {
         let sentence = format!(
             "Kong finds {name} only through the LUA_PATH of the shell that last ran a `kong` command"
@@ -165,6 +169,7 @@ fn leaked(facts: &Facts) -> Option<Finding> {
                 )),
         );
     }
+
     Some(
         Finding::warning(
             Code::LUA_PATH_LEAKED,

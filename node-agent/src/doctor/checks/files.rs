@@ -36,6 +36,7 @@ fn of(facts: &Facts, name: &str, files: &Files) -> Vec<Finding> {
                 )),
         );
     }
+
     if !files.closed.is_empty() {
         found.push(closed(facts, name, files));
     }
@@ -47,6 +48,7 @@ fn of(facts: &Facts, name: &str, files: &Files) -> Vec<Finding> {
                 .fix("to restore them, stop the agent, then run: kctl-node-agent sync --once --config FILE"),
         );
     }
+
     found.extend(copies(name, files));
     if let Some(sign) = &files.old_style {
         found.push(
@@ -105,6 +107,7 @@ fn copies(name: &str, files: &Files) -> Option<Finding> {
                 .fix(format!("keep one complete copy of {name} on lua_package_path, then reload")),
         );
     }
+
     let (first, others) = places.split_first()?;
     if others.is_empty() {
         return None;

@@ -50,11 +50,13 @@ fn plugin(facts: &Facts, refused: &LoadFailure) -> Finding {
     let shown = name.unwrap_or("a plugin");
     let files = name.and_then(|name| facts.plugins.get(name));
     let unread = failure.message.contains("cannot read");
+
     if (matches!(failure.code, Code::NO_HANDLER | Code::NO_SCHEMA) || unread)
         && let Some(miss) = name.and_then(|name| misplaced::miss(facts, name))
     {
         return miss.because(failure);
     }
+
     let message = match failure.code {
         Code::PLUGIN_SYNTAX_ERROR if unread => format!("Lua cannot read a file of {shown}"),
         Code::NO_HANDLER => format!("{shown} is enabled but not installed"),
@@ -68,6 +70,7 @@ fn plugin(facts: &Facts, refused: &LoadFailure) -> Finding {
         Code::ADMIN_API_BROKEN => format!("api.lua of {shown} fails and breaks the whole Admin API"),
         _ => "Kong cannot load the list of plugins".to_owned(),
     };
+
     let mut finding = Finding::error(failure.code.clone(), message).because(failure);
     if let Some(name) = name {
         finding = finding.about(name);
@@ -83,11 +86,13 @@ fn plugin(facts: &Facts, refused: &LoadFailure) -> Finding {
         };
         finding = finding.detail(format!("{} {holds}", folder.display()));
     }
+
     if survives(facts, &failure.code) {
         finding.severity = Severity::Warning;
         finding = finding
             .detail("the running Kong has loaded it without errors; it failed only in a scratch Kong without a database");
     }
+
     let (key, conf) = (facts.key(), facts.conf_path.display());
     finding = finding.fix(match failure.code {
         Code::NO_HANDLER => {
@@ -102,6 +107,7 @@ fn plugin(facts: &Facts, refused: &LoadFailure) -> Finding {
             format!("fix the error that Kong reports, or remove {shown} from `{key}` in {conf}")
         }
     });
+
     let alike = files.and_then(|files| files.alike.as_ref()).filter(|_| failure.code == Code::NO_HANDLER);
     if let Some(alike) = alike {
         finding = finding
@@ -209,6 +215,7 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
         }
         _ => "the list does not contain it".to_owned(),
     };
+
     finding = match facts.api.uses.get(name).map(Vec::as_slice) {
         Some(uses @ [first, ..]) => {
             let more = if uses.len() > 1 { format!(" and {} more", uses.len() - 1) } else { String::new() };
@@ -219,6 +226,7 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
     if facts.is_running() {
         finding = finding.detail("Kong will NOT start again on this node, and it rejects every reload");
     }
+
     let there = facts.dialect.has(name)
         || facts.plugins.get(name).is_some_and(|f| !f.handlers.is_empty() && !f.schemas.is_empty());
     let managed = facts.conf().is_some_and(|conf| conf.unmanaged.is_none());
@@ -236,6 +244,7 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
             facts.key()
         ));
     }
+
     if origin(facts) == Origin::Environment {
         return finding.fix(format!("add {name} to KONG_PLUGINS where Kong is started, then restart Kong"));
     }

@@ -48,12 +48,14 @@ fn alike(facts: &Facts, name: &str, files: &Files) -> Option<Finding> {
     let finding = Finding::error(Code::PLUGIN_MISNAMED, message)
         .about(name)
         .detail("the list must contain the exact name of the plugin's folder in kong/plugins");
+
     let listed = facts.conf().filter(|conf| conf.unmanaged.is_none() && conf.names.iter().any(|n| n == name));
     let Some(conf) = listed else {
         return Some(
             finding.fix(format!("replace `{name}` with `{right}` where the list is set, then restart Kong")),
         );
     };
+
     let covered = facts.dialect.expanded(&conf.names).contains(right);
     let add = if covered { Vec::new() } else { vec![right.clone()] };
     let mut names: Vec<&str> = Vec::new();
@@ -70,6 +72,7 @@ fn alike(facts: &Facts, name: &str, files: &Files) -> Option<Finding> {
     if key != "plugins" {
         names.retain(|name| *name != "bundled");
     }
+
     let finding = finding.fix(format!(
         "write `{key} = {}` in {}, then: {}",
         names.join(","),
@@ -87,6 +90,7 @@ fn elsewhere(facts: &Facts, listed: &str, there: &Path) -> Finding {
     let path = lua_path::mended(origin::lua_path(facts));
     let place = there.display();
     let wanted = looked_in(&path, &facts.directory, name, there);
+
     let message = match &wanted {
         Some(wanted) if wanted != there => {
             format!("the files of {listed} are in {place}, but Kong looks for them in {}", wanted.display())
@@ -98,10 +102,12 @@ fn elsewhere(facts: &Facts, listed: &str, there: &Path) -> Finding {
             )
         }
     };
+
     let mut cure = cure(facts, &path, name, there, wanted.as_deref());
     if is_rock {
         cure = format!("replace `{listed}` with `{name}` in `{}`; {cure}", facts.key());
     }
+
     let finding = Finding::error(Code::PLUGIN_ELSEWHERE, message).about(listed).fix(cure);
     if !path.split(';').any(|entry| entry.starts_with('.')) {
         return finding;

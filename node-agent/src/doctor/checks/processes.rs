@@ -24,6 +24,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         ),
         State::Down => found.push(down(facts)),
     }
+
     if let Some((file, pid, other)) = &processes.stale_pid {
         let finding = match other {
             None => Finding::warning(
@@ -38,6 +39,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         };
         found.push(finding.fix(format!("rm {}", file.display())).repair(Repair::RemoveFile(file.clone())));
     }
+
     if !processes.orphans.is_empty() {
         let pids = processes.orphans.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
         found.push(
@@ -50,6 +52,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
             .repair_if_allowed(Repair::End(processes.orphans.clone())),
         );
     }
+
     let lingering = processes.youngest >= TURNOVER_SECONDS;
     if let Some(oldest) = processes.draining.iter().map(|(_, age)| *age).max().filter(|_| lingering) {
         let count = processes.draining.len();

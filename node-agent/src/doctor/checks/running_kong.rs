@@ -65,6 +65,7 @@ fn workers(facts: &Facts) -> Option<Finding> {
                 }),
         );
     }
+
     let finding = Finding::error(
         Code::INIT_WORKER_FAILED,
         "init_worker of a plugin failed, so all workers started with errors",
@@ -127,6 +128,7 @@ fn throws(facts: &Facts, RecentLuaErrors { latest, count }: &RecentLuaErrors) ->
 fn admin(facts: &Facts) -> Option<Finding> {
     let failure =
         facts.api.root.as_ref().and_then(|root| root.as_ref().err()).or(facts.api.status_failure.as_ref())?;
+
     let mut finding = match failure.code {
         Code::ADMIN_API_BROKEN => {
             Finding::error(failure.code.clone(), "every request to the Admin API fails with an internal error").fix(format!(
@@ -146,6 +148,7 @@ fn admin(facts: &Facts) -> Option<Finding> {
         _ => Finding::error(failure.code.clone(), &failure.message)
             .fix("compare admin_listen with the open ports: ss -ltnp"),
     };
+
     if failure.code == Code::ADMIN_API_BROKEN {
         let words = facts.log.runtime.clone().unwrap_or_else(|| failure.message.clone());
         let tried = facts.refused.iter().flatten().find(|refused| refused.failure.code == failure.code);

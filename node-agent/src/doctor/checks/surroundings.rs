@@ -23,6 +23,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         };
         found.push(Finding::of(failure).detail(hint).fix(fix));
     }
+
     if let Some(full) = &facts.disk.full {
         found.push(Finding::error(Code::DISK_FULL, full).fix(format!("df -h {}", facts.prefix.display())));
     }
@@ -32,6 +33,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
             "chown {prefix} to the user that Kong runs as, or remount its file system read-write"
         )));
     }
+
     match &facts.armed {
         Some(Err(failure)) if failure.code == Code::PREFIX_UNREADABLE => {
             found.push(Finding::of(failure).fix("run this as root or as Kong's user"));

@@ -78,6 +78,7 @@ pub fn look(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
     let armed = facts.armed().map(|a| a.names.clone()).unwrap_or_default();
     let used: Vec<String> = facts.in_use().into_iter().flatten().cloned().collect();
     let names = super::custom(&facts.dialect, listed.iter().chain(&armed).chain(&used));
+
     let own = lua_path(facts).to_owned();
     let leaked = facts.armed().map(|a| a.leaked.join(";")).unwrap_or_default();
     let path = format!("{own};{leaked};{}", usual(bin));
@@ -85,6 +86,7 @@ pub fn look(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
     let place = LuaSearch { path: &path, directory: &directory, reader, modern: facts.dialect.is_modern() };
     let mut found: BTreeMap<String, Files> =
         names.into_iter().map(|name| (name.clone(), place.files(&name))).collect();
+
     let missing = |files: &Files| files.folders.is_empty() && files.handlers.is_empty();
     if found.values().any(missing) {
         let conf = facts.conf_path.parent().unwrap_or(Path::new("/"));
@@ -100,6 +102,7 @@ pub fn look(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
         }
     }
     facts.plugins = found;
+
     let shadows = |name: String| {
         let module = format!("kong.plugins.{name}.handler");
         let own: String = own.split(';').filter(|e| e.starts_with('/')).collect::<Vec<_>>().join(";");
@@ -154,6 +157,7 @@ impl LuaSearch<'_> {
             let all = self.candidates(name, part).map(|(_, path)| path).filter(|path| path.is_file());
             all.filter(|path| seen.insert(fs::canonicalize(path).unwrap_or_else(|_| path.clone()))).collect()
         };
+
         let reader = self.reader;
         let mut files = Files {
             handlers: hits("handler"),
@@ -164,6 +168,7 @@ impl LuaSearch<'_> {
         let first = self.candidates(name, "handler").find(|(_, path)| path.is_file());
         files.relative =
             first.filter(|(entry, _)| !entry.starts_with('/')).map(|(entry, _)| entry.to_owned());
+
         for part in ["handler", "schema"] {
             let links = self.candidates(name, part).filter_map(|(_, path)| dangling(&path));
             files.dangling.extend(links);
@@ -173,6 +178,7 @@ impl LuaSearch<'_> {
         }
         files.dangling.sort();
         files.dangling.dedup();
+
         let directory = files.handlers.first().or(files.schemas.first()).and_then(|file| file.parent());
         let Some(directory) = directory.map(Path::to_path_buf) else { return files };
         let mut tree = Vec::new();
@@ -181,6 +187,7 @@ impl LuaSearch<'_> {
         files.folders.extend(more);
         files.folders.sort();
         files.folders.dedup();
+
         let mut closed = BTreeSet::new();
         for file in &tree {
             closed.extend(closed_steps(file, reader));

@@ -168,6 +168,7 @@ impl Trials<'_> {
         {
             return Some(refused);
         }
+
         let (mut environment, mut text) = (environment.clone(), self.file.text.clone());
         while refused.len() < MOST_REFUSED {
             let prefix = tag(&facts.prefix);
@@ -185,6 +186,7 @@ impl Trials<'_> {
                 must_start: false,
             };
             let Err(failure) = trial.load(&text).await else { break };
+
             let plugin = super::subject(&failure.message);
             // Leave this plugin out and try the others, which may fail too.
             let rest =
@@ -218,9 +220,11 @@ impl Trials<'_> {
             facts.database = super::trouble(Code::DATABASE_UNREACHABLE, "Kong cannot reach its database");
             return;
         }
+
         if !facts.dialect.tells_migrations() {
             return;
         }
+
         match self.on_conf(facts, &["migrations", "list"], environment).await {
             Ok((_, ended)) => {
                 let words = ended.words();
@@ -257,6 +261,7 @@ impl Trials<'_> {
             }
             Err(failure) => tracing::debug!(%failure, "could not list the migrations"),
         }
+
         let asked = facts.root().is_some()
             || facts.database.trouble.as_ref().is_some_and(|f| f.code.as_str().starts_with("DATABASE_"));
         if !asked {

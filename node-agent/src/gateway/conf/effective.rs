@@ -93,6 +93,7 @@ impl EnvironmentCache {
     ) -> Result<Environment, Failure> {
         let conf = NodeConf::parse(text, armed.dialect.grammar)?;
         let fingerprint = fingerprint(&conf, armed, renderer.cli.template_path());
+
         if let Some(key) = armed.secret_from_environment() {
             let message = format!(
                 "{key} refers to an environment variable that only Kong's supervisor has, so a reload by the agent would lose its value; \
@@ -100,6 +101,7 @@ impl EnvironmentCache {
             );
             return Err(Failure::new(Code::SECRETS_FROM_ENVIRONMENT, message));
         }
+
         let remembered = {
             let mut known = self.lock();
             if known.master != master {
@@ -110,6 +112,7 @@ impl EnvironmentCache {
             }
             &known.keys - renderer.ours
         };
+
         let compare = async |environment: &Environment| renderer.render(text, environment, armed).await;
         let mut keys = remembered;
         let (mut left, mut rendered) = compare(&armed.as_environment(&keys)).await?;
@@ -120,6 +123,7 @@ impl EnvironmentCache {
             keys = left;
             (left, rendered) = compare(&armed.as_environment(&keys)).await?;
         }
+
         if !left.is_empty() {
             let names = left.into_iter().collect::<Vec<_>>().join(", ");
             let message = format!(
@@ -128,6 +132,7 @@ impl EnvironmentCache {
             );
             return Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message));
         }
+
         let environment = armed.as_environment(&keys);
         let mut known = self.lock();
         known.overridden = keys
@@ -222,6 +227,7 @@ pub fn check_directives(
     let lost: Vec<&String> = running.difference(&written).filter(|name| !ours.contains(*name)).collect();
     let gained: Vec<&String> = written.difference(&running).filter(|name| !ours.contains(*name)).collect();
     let names = |list: &[&String]| list.iter().map(|n| n.as_str()).collect::<Vec<_>>().join(", ");
+
     if !lost.is_empty() && younger {
         let message = format!(
             "kong.conf was edited after Kong last read it and lacks plugins that run: {}; reload Kong by hand, or list them again",
@@ -229,6 +235,7 @@ pub fn check_directives(
         );
         return Err(Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message));
     }
+
     // A newer file may list more plugins, because the next reload loads them.
     if !lost.is_empty() || (!gained.is_empty() && !younger) {
         let (what, list) = if lost.is_empty() { ("lacks", names(&gained)) } else { ("has", names(&lost)) };
@@ -238,6 +245,7 @@ pub fn check_directives(
         );
         return Err(Failure::new(Code::ENV_OVERRIDES_CONF, message));
     }
+
     if armed.users_lua_path(path) != conf.conf.users_lua_path(path) {
         let (code, why) = if younger {
             (

@@ -148,11 +148,13 @@ impl ConfFile {
             );
             return Err(ConfError::new(Code::CONF_READ_ONLY, message));
         }
+
         let directory = self.target.parent().unwrap_or(Path::new("/"));
         if self.is_new {
             fs::create_dir_all(directory).map_err(|e| self.not_written(&e))?;
             tracing::info!(path = %self.target.display(), "created, because this node had no kong.conf");
         }
+
         let temporary = temporary_beside(&self.target);
         let written = self.write_beside(&temporary, text);
         let done = written.and_then(|()| self.unchanged()).and_then(|()| {
@@ -166,6 +168,7 @@ impl ConfFile {
             };
             renamed().map_err(|e| self.not_written(&e))
         });
+
         if done.is_err() {
             // Delete the temporary file, if it is still there.
             let _ = fs::remove_file(&temporary);

@@ -26,6 +26,7 @@ impl Directive {
 pub fn parse(text: &str) -> Vec<Directive> {
     let (mut found, mut context, mut words) = (Vec::new(), Vec::new(), Vec::<String>::new());
     let (mut at, mut start) = (0, 0);
+
     while let Some(&byte) = text.as_bytes().get(at) {
         let rest = &text[at..];
         at += 1;

@@ -38,6 +38,7 @@ impl KongVersion {
                 format!("{shown:?} is not a known version of Kong: {why}"),
             )
         };
+
         let start = answer
             .char_indices()
             .find(|(i, c)| {
@@ -48,6 +49,7 @@ impl KongVersion {
         let end = answer[start..]
             .find(|c: char| !c.is_ascii_digit() && c != '.')
             .map_or(answer.len(), |i| start + i);
+
         let mut parts = answer[start..end].trim_end_matches('.').split('.').map(str::parse::<u16>);
         let mut part = |missing: Option<u16>| match parts.next() {
             Some(Ok(number)) => Ok(number),
@@ -55,6 +57,7 @@ impl KongVersion {
             _ => Err(unknown("it needs at least two numbers, as in 3.9")),
         };
         let version = Self { major: part(None)?, minor: part(None)?, patch: part(Some(0))? };
+
         // Before it took Kong's own numbers, the Enterprise edition counted 0.29 to 0.36.
         if version.major == 0 && version.minor > 15 {
             let message =

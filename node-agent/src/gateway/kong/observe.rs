@@ -42,6 +42,7 @@ impl Kong {
             // The format of the node's file is unknown, but the running Kong can still be observed.
             Err(failure) => seen.trouble = Some(failure),
         }
+
         let conf = match &seen.trouble {
             None => self.conf(),
             Some(failure) => Err(failure.clone()),
@@ -56,6 +57,7 @@ impl Kong {
             }
             Err(failure) => seen.trouble = Some(failure),
         }
+
         let tree = ProcessTree::of(self.prefix());
         if tree.is_none() && seen.trouble.is_none() {
             // A fix is linted for the version that starts next.
@@ -68,6 +70,7 @@ impl Kong {
             Some(tree) if tree.stopped => KongState::Stopped,
             Some(_) => KongState::Running,
         };
+
         if let Some(tree) = &tree {
             seen.facts.master_pid = tree.master.pid.unsigned_abs();
             seen.facts.old_workers = u32::try_from(tree.draining().count()).unwrap_or(u32::MAX);
@@ -77,10 +80,12 @@ impl Kong {
                 .unwrap_or_default();
             seen.old_generations = self.record.old_generations(tree, self.ours.generations());
         }
+
         match self.armed() {
             Ok(armed) => self.observe_armed(&armed, &mut seen).await,
             Err(failure) => drop(seen.trouble.get_or_insert(failure)),
         }
+
         seen.limits.extend(seen.conf_plugins.as_deref().and_then(|names| self.hidden_variables(names)));
         if tree.is_some() {
             *self.obstacle.lock() = None;
@@ -122,6 +127,7 @@ impl Kong {
         seen.armed_generation = armed.generation(&self.ours);
         seen.armed_nginx = armed.nginx();
         seen.lua_path = Some(resolve::absolute(&armed.users_lua_path(&self.ours), &self.running_in()));
+
         let listener = armed.listener(Server::Admin);
         let facts = &mut seen.facts;
         *facts = KongFacts {
@@ -134,10 +140,12 @@ impl Kong {
             plane: armed.plane_id(self.prefix()),
             ..std::mem::take(facts)
         };
+
         // A Kong that is down or stopped does not answer, and waiting for it would block everything else.
         if facts.state != KongState::Running {
             return;
         }
+
         let root = async {
             match self.admin(armed) {
                 Some(api) => Some(api.root().await),
@@ -163,6 +171,7 @@ impl Kong {
                 seen.loaded = self.started_with(armed);
             }
         }
+
         if let (None, None, Some(status)) = (&readiness, &seen.trouble, self.status_api(armed)) {
             seen.trouble = status.check_certificates().await.err();
         }
@@ -172,6 +181,7 @@ impl Kong {
             // Only the Admin API can answer.
             Some(Readiness::Unknown) | None => seen.loaded.is_some(),
         };
+
         match self.declared_plugins(armed) {
             // The file counts, not what Kong has loaded: the next reload loads the file.
             Some(Ok(mut names)) => {
@@ -181,6 +191,7 @@ impl Kong {
             Some(Err(failure)) => seen.limits.push(failure),
             None => {}
         }
+
         let overridden = self.inferred.overridden();
         if !overridden.is_empty() {
             let keys = overridden.into_iter().collect::<Vec<_>>().join(", ");

@@ -32,6 +32,7 @@ impl ExistingConfigs {
         if self.entities.is_empty() {
             return Ok(());
         }
+
         let secrets = self.secrets(api).await?;
         let secrets = &secrets;
         let checks = self.entities.iter().cloned().map(|entity| async move {
@@ -50,6 +51,7 @@ impl ExistingConfigs {
         if broken.is_empty() {
             return Ok(());
         }
+
         let more = broken.len().saturating_sub(BROKEN_NAMED);
         let more = if more > 0 { format!("; and {more} more") } else { String::new() };
         let mut named = Vec::new();

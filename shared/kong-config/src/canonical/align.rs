@@ -21,6 +21,8 @@ pub(super) fn align<'a>(element: &Field, wanted: &[Value], live: &'a [Value]) ->
             *found = Some(index);
         }
     };
+
+    // Match in three passes, the most certain first. Pass 1: elements that agree at the same position.
     if same_length {
         for (index, (found, (wanted, live))) in found.iter_mut().zip(wanted.iter().zip(&forms)).enumerate() {
             if agrees(wanted, live) {
@@ -28,6 +30,8 @@ pub(super) fn align<'a>(element: &Field, wanted: &[Value], live: &'a [Value]) ->
             }
         }
     }
+
+    // Pass 2: an element that agrees with exactly one free live element.
     for (found, wanted) in found.iter_mut().zip(&wanted).filter(|(found, _)| found.is_none()) {
         let mut agreeing =
             forms.iter().zip(&free).enumerate().filter(|(_, (live, free))| **free && agrees(wanted, live));
@@ -35,11 +39,14 @@ pub(super) fn align<'a>(element: &Field, wanted: &[Value], live: &'a [Value]) ->
             take(found, &mut free, index);
         }
     }
+
+    // Pass 3: the position alone, if that live element is still free.
     if same_length {
         for (index, found) in found.iter_mut().enumerate().filter(|(_, found)| found.is_none()) {
             take(found, &mut free, index);
         }
     }
+
     found.into_iter().map(|index| live.get(index?)).collect()
 }
 

@@ -75,6 +75,7 @@ impl Writer {
             };
             return self.value(field, live, None, path);
         }
+
         match (field.map(|field| &field.kind), value) {
             (Some(Kind::Record(inner)), Value::Object(wanted)) => {
                 Value::Object(self.record(inner, wanted, live.and_then(Value::as_object), path))

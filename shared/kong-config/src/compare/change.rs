@@ -45,6 +45,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
             };
             paths.into_iter().map(problem).collect::<Vec<_>>()
         })?;
+
         let body = body(claim, &found.id, config, live.as_ref());
         let schema = Some(claim.schema);
         let new = form(&body, schema);
@@ -57,6 +58,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
         if action == Action::Update && fields.is_empty() {
             return Ok(None);
         }
+
         let old_instance_name =
             found.live.filter(|_| found.keeps_id()).and_then(|live| live.instance_name.clone());
         Ok(Some(Change {

@@ -49,6 +49,7 @@ pub(super) fn claims<'a>(
     let mut claims = ResolvedEntries { all: Vec::new(), uncertain: HashSet::new() };
     let mut scopes: HashMap<(&str, Scope), usize> = HashMap::new();
     let mut ids: HashMap<String, usize> = HashMap::new();
+
     for (index, entry) in wanted {
         let claim = match resolve(input, objects, index, entry) {
             Ok(claim) => claim,
@@ -58,12 +59,14 @@ pub(super) fn claims<'a>(
                 continue;
             }
         };
+
         let first = *scopes.entry((&entry.name, claim.scope.clone())).or_insert(index);
         if first != index {
             let message = format!("another entry configures `{}` for the same scope", entry.name);
             problems.push(twice(Code::CONFIG_SCOPE_TWICE, index, first, "", message));
             continue;
         }
+
         if let Some(id) = &claim.id {
             let first = *ids.entry(id.clone()).or_insert(index);
             if first != index {
@@ -78,6 +81,7 @@ pub(super) fn claims<'a>(
                 continue;
             }
         }
+
         claims.all.push(claim);
     }
     claims
@@ -94,6 +98,7 @@ pub(super) fn assign<'a>(
     let asked: HashSet<String> = claims.all.iter().filter_map(|claim| claim.id.clone()).collect();
     let mut matches = Matches { all: Vec::new(), gone: HashSet::new() };
     let mut described: HashSet<&str> = HashSet::new();
+
     for claim in claims.all {
         let found = live.by_scope(&claim.entry.name, &claim.scope);
         described.extend(found.map(|found| found.id.as_str()));
@@ -107,6 +112,7 @@ pub(super) fn assign<'a>(
             problem(Code::CONFIG_NOT_OURS, "", message);
             continue;
         }
+
         let id = match (&claim.id, found) {
             (Some(id), _) => id.clone(),
             (None, Some(found)) if !asked.contains(&found.id) => found.id.clone(),
@@ -114,6 +120,7 @@ pub(super) fn assign<'a>(
                 live.by_id(id).is_some() || asked.contains(id)
             }),
         };
+
         // The present holder of the id has another scope: it goes, and gets a new id if an entry describes it.
         let holder = live.by_id(&id).filter(|holder| found.is_none_or(|found| found.id != holder.id));
         if let Some(holder) = holder.filter(|holder| !is_owned(holder)) {
@@ -122,10 +129,13 @@ pub(super) fn assign<'a>(
             problem(Code::CONFIG_ID_TAKEN, "id", message);
             continue;
         }
+
         matches.gone.extend(holder.map(|holder| holder.id.as_str()));
         matches.gone.extend(found.map(|found| found.id.as_str()).filter(|found| **found != id));
         matches.all.push(Match { claim, live: found, id });
     }
+
+    // Keep the configurations of a plugin with an unresolved entry: that entry may describe one of them.
     if input.delete {
         let unwanted = live.all.iter().filter(|live| {
             is_owned(live)

@@ -125,6 +125,7 @@ impl<'a> Header<'a> {
                 for (path, name, value) in fields(plugin, &path, &["name", "version", "source"], problems) {
                     found.extend(field::text(value, &path, problems).map(|text| (name, text)));
                 }
+
                 let Some(name) = found.remove("name") else {
                     if plugin.is_map() && plugin.get("name").is_none() {
                         problems.add(
@@ -137,6 +138,7 @@ impl<'a> Header<'a> {
                     }
                     continue;
                 };
+
                 self.plugins.push(PluginRequirement {
                     name,
                     version: found.remove("version"),

@@ -33,6 +33,7 @@ pub(super) fn read(
         tags: header.selection.of(found.node.at.file).cloned().collect(),
         ordering: None,
     };
+
     let mut lines = LineTree { key: None, at: found.node.at, below: Vec::new() };
     let (mut own, mut shared) = (None, None);
     for (key, node) in found.node.entries() {
@@ -61,12 +62,15 @@ pub(super) fn read(
         }
         lines.below.push(LineTree { key: Some(name.to_owned()), at: node.at, below });
     }
+
     if found.node.get("name").is_none_or(|name| name.is_null() && !name.is_missing()) {
         problems.add(FIELD_INVALID, found.node.at, &found.path, "a plugin has no name", "add name: NAME");
     }
     if let Some(parent) = found.parent {
         entry.scope.set(parent.part, Some(parent.reference()));
     }
+
+    // Convert the configuration after the loop, because `config` and `_config` may come in either order.
     let all = config(own.unwrap_or_default(), shared, header, budget, problems);
     let mut converter = Converter { path: format!("{}.config", found.path), problems };
     let (config, below) = converter.map(all.as_deref().or(own).unwrap_or_default());

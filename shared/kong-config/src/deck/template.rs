@@ -48,9 +48,11 @@ pub(super) fn render(file: u32, text: String, env: &Env, problems: &mut DeckProb
     if !text.contains(OPEN) {
         return ExpandedText { text, lines: Vec::new(), inserted: BTreeSet::new() };
     }
+
     let mut out = Output { text: String::with_capacity(text.len()), lines: vec![1], line: 1, blank: true };
     let (mut rest, mut inserted, mut room) = (text.as_str(), BTreeSet::new(), MAX_INSERTED);
     let mut unknown = Vec::new();
+
     while let Some(start) = rest.find(OPEN) {
         if out.is_comment(&rest[..start]) {
             let end = rest[start..].find('\n').map_or(rest.len(), |length| start + length);
@@ -58,6 +60,7 @@ pub(super) fn render(file: u32, text: String, env: &Env, problems: &mut DeckProb
             rest = &rest[end..];
             continue;
         }
+
         out.copy(&rest[..start]);
         rest = &rest[start + OPEN.len()..];
         let at = FileLine { file, line: out.line };
@@ -87,10 +90,12 @@ pub(super) fn render(file: u32, text: String, env: &Env, problems: &mut DeckProb
                 UNKNOWN.to_owned()
             }
         };
+
         room -= value.len().min(room);
         inserted.insert(at.line);
         out.insert(&value);
     }
+
     out.copy(rest);
     problems.mute(unknown);
     ExpandedText { text: out.text, lines: out.lines, inserted }

@@ -42,6 +42,7 @@ pub(crate) fn entries(schemas: &BTreeMap<String, Value>) -> BoxedStrategy<Vec<En
         let tags = proptest::collection::btree_set(proptest::sample::select(&["x", "y y"][..]), 0..2);
         let parts =
             (object(), object(), object(), proptest::option::of(0..8_u8), proptest::option::of(0..6_u8));
+
         (parts, record(config.unwrap()), proptest::bool::weighted(0.8), tags).prop_map(
             move |((service, route, consumer, id, instance), config, enabled, tags)| Entry {
                 name: name.clone(),
@@ -61,6 +62,7 @@ pub(crate) fn entries(schemas: &BTreeMap<String, Value>) -> BoxedStrategy<Vec<En
             },
         )
     };
+
     let entry = proptest::strategy::Union::new(schemas.iter().map(entry).map(Strategy::boxed));
     vec(entry, 0..12).prop_map(without_conflicts).boxed()
 }

@@ -56,6 +56,7 @@ pub async fn certify(
     let dialer = dialer(network, false).with_keys(Keys::new(Material { pins, ..Material::default() })?);
     let request =
         CertifyRequest { token: token.to_string(), subject: subject.to_string(), request, hosts, nonce };
+
     let mut members = token.members.iter().cycle();
     let mut leader = None;
     loop {
@@ -63,6 +64,7 @@ pub async fn certify(
             return Err(Fault::new(Code::TOKEN_WRONG_PURPOSE, "the token does not let a machine join")
                 .hint("nodes: kctl node token create; members: kctl cluster token create"));
         };
+
         let asked = async {
             let mut client = AuthServiceClient::new(dialer.connect(&url, TIMEOUTS).await?);
             let answer = client.certify(request.clone()).await;
@@ -72,6 +74,7 @@ pub async fn certify(
                 fault
             })
         };
+
         match asked.await {
             Ok(answer) => {
                 let answer = answer.into_inner();

@@ -117,15 +117,18 @@ fn locate(tree: &Tree<'_>, search: &Search, rockspec: &Rockspec, name: &str) -> 
     let far =
         std::iter::successors(Some(parent(&rockspec.dir)), |dir| (!dir.is_empty()).then(|| parent(dir)));
     let far: Vec<String> = far.map(str::to_owned).collect();
+
     let at = |base: &str, file: &str| present(tree, rockspec, base, file);
     let mark = |base: &str| {
         let listed = MARKS.iter().filter_map(|mark| files.iter().find(|(rest, _)| rest == mark));
         listed.into_iter().find_map(|(rest, file)| Some((rest.as_str(), at(base, file)?)))
     };
+
     let complete =
         near.iter().chain(&far).find(|base| files.iter().all(|(_, file)| at(base, file).is_some()));
     let base = complete.or_else(|| near.iter().find(|base| mark(base).is_some()))?;
     let (rest, file) = mark(base)?;
+
     let folder = match file.strip_suffix(rest) {
         Some(folder) if folder.is_empty() || folder.ends_with('/') => folder.trim_end_matches('/'),
         _ => parent(&file),
@@ -136,6 +139,7 @@ fn locate(tree: &Tree<'_>, search: &Search, rockspec: &Rockspec, name: &str) -> 
             .is_none_or(|path| path.strip_prefix(folder).is_none_or(|p| p.strip_prefix('/') == Some(rest)))
     };
     let whole = path::canonical(&file).is_some_and(|c| c.rest == rest) && files.iter().all(in_place);
+
     let folder = folder.to_owned();
     Some(Candidate {
         name: name.to_owned(),
@@ -187,11 +191,13 @@ fn bare(tree: &Tree<'_>, search: &Search, others: &[Candidate]) -> Vec<Candidate
             }
         }
     }
+
     // A schema.lua alone is no plugin if there is a handler elsewhere.
     let least = if others.is_empty() { scores.values().copied().max().unwrap_or(0) } else { 3 };
     scores.retain(|_, score| *score >= least);
     let is_inner = |folder: &str| scores.keys().any(|outer| *outer != folder && over(outer, folder));
     let outermost: Vec<&str> = scores.keys().copied().filter(|folder| !is_inner(folder)).collect();
+
     let is_linked = |folder: &str| tree.linked.iter().any(|link| over(link, folder));
     // Whether a link gives the same files another name.
     let is_copy = |folder: &str| {
@@ -208,6 +214,7 @@ fn bare(tree: &Tree<'_>, search: &Search, others: &[Candidate]) -> Vec<Candidate
         let schema = naming::is_plain_folder(folder).then(|| schema_name(tree, folder)).flatten();
         !path::is_example(folder) && !name.is_empty() && !known(name) && !schema.is_some_and(|s| known(&s))
     };
+
     let named = outermost.iter().filter(|folder| !is_copy(folder)).map(|f| (*f, naming::folder_name(f)));
     let taken = named.filter(|(folder, name)| others.is_empty() || apart(folder) && is_new(folder, name));
     let candidate = |(folder, name): (&str, &str)| Candidate {
@@ -241,6 +248,7 @@ pub(super) fn pick(
     if let [only @ Candidate { place: PluginLocation::Bare(_), .. }] = all {
         return Ok(Some(only.clone()));
     }
+
     let names: BTreeSet<&str> = all.iter().map(|c| c.name.as_str()).collect();
     let list = || names.iter().take(20).map(|n| shown(n)).collect::<Vec<_>>().join(", ");
     let is_meant = |c: &&Candidate| match (wanted, &c.place) {
@@ -252,6 +260,7 @@ pub(super) fn pick(
         }
         (Some(wanted), _) => c.name == wanted.as_str(),
     };
+
     if let (2.., None) = (names.len(), wanted) {
         let message = format!("it contains {} plugins: {}", names.len(), list());
         let mut error = PackageError::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name");
@@ -263,6 +272,7 @@ pub(super) fn pick(
         let message = format!("it does not contain {wanted}, only {}", list());
         return Err(PackageError::new(Code::NAME_MISMATCH, message).hint("give one of these names, or none"));
     }
+
     // Copies in examples and test setups are deeper in the tree. Different copies at the same depth are ambiguous.
     let least = meant.iter().map(|c| depth(&c.home)).min().unwrap_or(0);
     meant.retain(|c| depth(&c.home) == least);

@@ -18,6 +18,7 @@ pub(super) fn tokens(source: &[u8]) -> (Vec<Token<'_>>, Vec<usize>) {
     if rest.starts_with(b"#") {
         rest = &rest[rest.iter().position(|b| *b == b'\n').unwrap_or(rest.len())..];
     }
+
     while let Some(&first) = rest.first() {
         let (token, used) = match first {
             b if b.is_ascii_whitespace() => (None, 1),
@@ -41,6 +42,7 @@ pub(super) fn tokens(source: &[u8]) -> (Vec<Token<'_>>, Vec<usize>) {
             b'+' | b'-' | b'*' | b'/' | b'%' | b'^' | b'#' | b'<' | b'>' => (Some(Token::Other), 1),
             b => (Some(Token::Sign(b)), 1),
         };
+
         if let Some(token) = token {
             found.push(token);
             lines.push(line);
@@ -85,6 +87,7 @@ fn quoted(source: &[u8]) -> (Option<Token<'_>>, usize) {
     let quote = source[0];
     let mut text = Vec::new();
     let mut at = 1;
+
     while let Some(&b) = source.get(at) {
         at += 1;
         match b {

@@ -75,6 +75,7 @@ const NEWEST: Format = (3, 1);
 pub(super) fn fields(stem: &str, globals: &RockspecGlobals) -> Result<(), PackageError> {
     let file = format!("{stem}.rockspec");
     let invalid = |why: String| PackageError::new(Code::ROCKSPEC_INVALID, format!("{}: {why}", shown(&file)));
+
     let format = match globals.get("rockspec_format") {
         None => V1_0,
         Some(value) => value.text().and_then(parse).ok_or_else(|| {
@@ -84,6 +85,7 @@ pub(super) fn fields(stem: &str, globals: &RockspecGlobals) -> Result<(), Packag
     if format > NEWEST {
         return Err(invalid(format!("rockspec format {}.{} is not known", format.0, format.1)));
     }
+
     let known = |name: &str| TOP.iter().find(|(n, _, since)| *n == name && *since <= format);
     if let Some(name) = globals.undefined.iter().find(|n| known(n).is_none()) {
         return Err(invalid(format!("it reads {}, which is not defined in a rockspec", shown(name))));
@@ -99,6 +101,7 @@ pub(super) fn fields(stem: &str, globals: &RockspecGlobals) -> Result<(), Packag
         };
         fits(name, value, *shape).map_err(&invalid)?;
     }
+
     let missing = |field: &str| invalid(format!("the field {field} is missing"));
     for field in ["package", "version", "source"] {
         globals.get(field).ok_or_else(|| missing(field))?;
@@ -107,6 +110,7 @@ pub(super) fn fields(stem: &str, globals: &RockspecGlobals) -> Result<(), Packag
         globals.get("build").ok_or_else(|| missing("build"))?;
     }
     globals.get("source").and_then(|s| s.get("url")).ok_or_else(|| missing("source.url"))?;
+
     let version = globals.get("version").and_then(Value::text).unwrap_or_default();
     if !is_rock_version(version) {
         return Err(invalid(format!("{} is not VERSION-REVISION, such as 1.0.0-1", shown(version))));

@@ -18,6 +18,7 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
         let message = format!("{}.rockspec builds with {}, which runs commands", spec.stem, shown(kind));
         spec.refusal = Some(PackageError::new(Code::ROCKSPEC_BUILD_TYPE, message));
     }
+
     let is_new = globals.get("rockspec_format").and_then(Value::text).is_some_and(|f| f.starts_with("3."));
     spec.detects = is_new && matches!(kind, "builtin" | "module") && build.get("modules").is_none();
     let hooks = globals.get("hooks").and_then(Value::table).unwrap_or_default();
@@ -25,10 +26,12 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
         let message = format!("{}.rockspec has a hook, which runs commands", spec.stem);
         spec.refusal = Some(PackageError::new(Code::ROCKSPEC_HOOKS, message));
     }
+
     for field in MISPLACED.iter().filter(|f| build.get(f).is_some()) {
         let message = format!("{field} is inside build, where LuaRocks ignores it");
         spec.oddities.push((Code::ROCKSPEC_MISPLACED, message));
     }
+
     let platform = |name: &str| build.get("platforms").and_then(|p| p.get(name));
     for part in [Some(build), platform("unix"), platform("linux")].into_iter().flatten() {
         // `none` copies nothing of build.modules.
@@ -54,6 +57,7 @@ fn add(spec: &mut Rockspec, key: &Key, value: &Value) {
         Value::Table(list) => list.iter().filter_map(|(_, v)| v.text()).collect(),
         _ => return,
     };
+
     let file = match files.as_slice() {
         [file] if file.ends_with(".lua") => *file,
         files => {
@@ -63,6 +67,7 @@ fn add(spec: &mut Rockspec, key: &Key, value: &Value) {
             return;
         }
     };
+
     let module = match key {
         Key::Name(name) => name.replace('/', "."),
         // In a list of files, the path of a file gives the name of its module.
@@ -75,6 +80,7 @@ fn add(spec: &mut Rockspec, key: &Key, value: &Value) {
             None => return,
         },
     };
+
     // An entry for a platform replaces the general one.
     spec.modules.retain(|(m, _)| *m != module);
     spec.modules.push((module, file.to_owned()));

@@ -42,6 +42,7 @@ fn several(facts: &Facts, conf: &Conf, repeated: &DuplicateKey) -> Option<Findin
     let message =
         format!("`{key}` is set more than once in {path} (lines {numbers}); Kong uses only line {counts}");
     let mut finding = Finding::warning(Code::CONF_KEY_TWICE, message);
+
     let joined = repeated.joined();
     if key == facts.key() {
         let counted = names_meant(&last.value);
@@ -58,6 +59,7 @@ fn several(facts: &Facts, conf: &Conf, repeated: &DuplicateKey) -> Option<Findin
             finding = finding.detail(format!("Kong needs line {line} to find the files of {name}"));
         }
     }
+
     let mut edits: Vec<(usize, Option<String>)> =
         earlier.iter().flat_map(|setting| setting.lines.clone()).map(|line| (line, None)).collect();
     let finding = finding.fix(format!("{}, then: {}", repeated.advice(), facts.load_command()));

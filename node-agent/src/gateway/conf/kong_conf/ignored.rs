@@ -82,6 +82,7 @@ fn meant(line: &str) -> Option<IgnoredSetting> {
     if !WORDS.contains(&key) && (!key.contains('_') || key.starts_with('_')) {
         return None;
     }
+
     let (space, rest) = rest.split_at(rest.len() - rest.trim_start().len());
     let (why, value) = if let Some(value) = rest.strip_prefix('=') {
         if line.starts_with('\u{feff}') {
@@ -107,6 +108,7 @@ fn meant(line: &str) -> Option<IgnoredSetting> {
     } else {
         return None;
     };
+
     let end = grammar::comment_start(value.as_bytes(), Comments::Unescaped).unwrap_or(value.len());
     let value = value[..end].trim().to_owned();
     Some(IgnoredSetting { lines: Vec::new(), key: key.to_owned(), value, why })

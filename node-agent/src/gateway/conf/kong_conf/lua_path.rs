@@ -70,6 +70,7 @@ pub(super) fn edit(
 ) -> Result<Vec<u8>, ConfError> {
     let new = generation.map(|directory| ours.entries(directory)).transpose()?.unwrap_or_default();
     let new = grammar::escape(new.as_bytes());
+
     let Some(entry) = conf.entry(KEY) else {
         if new.is_empty() {
             return Ok(conf.text.clone());
@@ -79,6 +80,7 @@ pub(super) fn edit(
     if !conf.is_managed(KEY) {
         return if new.is_empty() { Ok(conf.text.clone()) } else { Err(unmanaged(KEY)) };
     }
+
     let joined = entry.line.joined(&conf.text);
     let raw = &joined[entry.raw.clone()];
     let old = our_ranges(raw, entry.raw.start, ours);
@@ -90,12 +92,14 @@ pub(super) fn edit(
     if unchanged {
         return Ok(conf.text.clone());
     }
+
     if new.is_empty()
         && conf.is_marked(entry)
         && ours.without(&String::from_utf8_lossy(&entry.value)) == conf.style.lua_path
     {
         return Ok(conf.without_line(entry));
     }
+
     let mut splices: Vec<(Range<usize>, Vec<u8>)> = Vec::new();
     for range in old {
         splices.extend(entry.line.ranges(&conf.text, range).into_iter().map(|place| (place, Vec::new())));

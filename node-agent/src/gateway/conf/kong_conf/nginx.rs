@@ -91,6 +91,7 @@ fn line(conf: &KongConf, key: &str, more: &[&NginxSetting]) -> Result<KongConf, 
     {
         return Err(unmanaged(key));
     }
+
     let mut value = users_line.map(text).unwrap_or_default();
     for setting in more {
         match value.is_empty() {
@@ -98,6 +99,7 @@ fn line(conf: &KongConf, key: &str, more: &[&NginxSetting]) -> Result<KongConf, 
             false => value.push_str(&format!("; {} {}", setting.directive(), setting.value)),
         }
     }
+
     let own: Vec<&Entry> = conf.parsed.entries.iter().filter(|e| e.key == key && is_own(conf, e)).collect();
     let last = conf.entry(key);
     let kept = |e: &&Entry| last.is_some_and(|l| l.line.span == e.line.span) && text(e) == value;
@@ -106,6 +108,7 @@ fn line(conf: &KongConf, key: &str, more: &[&NginxSetting]) -> Result<KongConf, 
         [] if more.is_empty() => return Ok(conf.clone()),
         _ => {}
     }
+
     let mut bare = conf.clone();
     while let Some(entry) = bare.parsed.entries.iter().find(|e| e.key == key && is_own(&bare, e)) {
         bare = bare.again(bare.without_line(entry))?;
@@ -113,6 +116,7 @@ fn line(conf: &KongConf, key: &str, more: &[&NginxSetting]) -> Result<KongConf, 
     if more.is_empty() {
         return Ok(bare);
     }
+
     let value = grammar::escape(value.as_bytes());
     let text = match users(&bare, key) {
         Some(users) => bare.with_line_at(Some(users.line.span.end), key, &value),

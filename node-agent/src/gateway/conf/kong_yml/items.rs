@@ -25,6 +25,7 @@ pub fn edit(text: &str, key: &str, place: &ListNotation, add: &[&str], remove: &
             if kept.is_empty() && add.is_empty() {
                 return emptied(text, key, key_line, items, *marked);
             }
+
             let last = items.last().map_or(key_line.end, |item| item.line.end);
             // If kctl added all names to an empty list, mark the new ones too. Removing the last one then restores the
             // list.

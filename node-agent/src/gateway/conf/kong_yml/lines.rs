@@ -109,6 +109,7 @@ pub fn check(text: &str) -> Result<(), ConfError> {
     if text.contains(['\u{85}', '\u{2028}', '\u{2029}']) || text.replace("\r\n", "").contains('\r') {
         return Err(unsafe_yaml("the file has line breaks that not every YAML parser recognizes"));
     }
+
     let mut content = false;
     for (number, line) in lines(text).iter().enumerate().filter(|(_, line)| line.structure) {
         let bare = without_comment(line.text).trim_end();
@@ -122,6 +123,7 @@ pub fn check(text: &str) -> Result<(), ConfError> {
         if bare.trim_start_matches(' ').starts_with('\t') {
             return refuse("a tab for indentation");
         }
+
         let mut before = ' ';
         for (c, next) in bare.chars().zip(bare.chars().skip(1).chain([' '])) {
             let begins = before.is_ascii_whitespace() || matches!(before, '[' | ',' | '{');
@@ -130,6 +132,7 @@ pub fn check(text: &str) -> Result<(), ConfError> {
             }
             before = c;
         }
+
         if bare.trim_start().starts_with("<<") {
             return refuse("a merge key");
         }
@@ -175,11 +178,13 @@ fn block(lines: &[Line<'_>], key: usize) -> Result<ListNotation, ConfError> {
     let marked = lines[key].text.trim_end().ends_with(MARK);
     let mut items: Vec<Item> = Vec::new();
     let mut indent: Option<&str> = None;
+
     for line in &lines[key + 1..] {
         let bare = without_comment(line.text).trim_end();
         if bare.trim().is_empty() {
             continue;
         }
+
         let spaces = &bare[..bare.len() - bare.trim_start_matches(' ').len()];
         let Some(rest) = bare[spaces.len()..].strip_prefix('-').filter(|rest| rest.starts_with(' ')) else {
             // Another key ends the list. A deeper line belongs to it, but in an unsupported notation.
@@ -191,12 +196,14 @@ fn block(lines: &[Line<'_>], key: usize) -> Result<ListNotation, ConfError> {
         if *indent.get_or_insert(spaces) != spaces {
             return Err(unsafe_yaml("the list's lines are not indented alike"));
         }
+
         let text = rest.trim_start();
         let from = line.at.start + bare.len() - text.len();
         let name =
             scalar(text).ok_or_else(|| unsafe_yaml("the list has an item that is not a plain name"))?;
         items.push(Item { name, at: from..from + text.len(), line: line.at.clone() });
     }
+
     Ok(match indent {
         None => ListNotation::Empty { line_end: key_line.end },
         Some(indent) => ListNotation::Block { key_line, items, indent: indent.to_owned(), marked },

@@ -54,12 +54,14 @@ fn words(text: &str) -> Result<(Vec<Word>, usize), ExpressionError> {
     let unclosed = || failed("an expression has no closing }}", "close the expression in the same line");
     let mut words = Vec::new();
     let mut rest = text.strip_prefix("- ").unwrap_or(text);
+
     while words.len() < MAX_WORDS {
         rest = rest.trim_start_matches([' ', '\t']);
         if let Some(after) = rest.strip_prefix("}}").or_else(|| rest.strip_prefix("-}}")) {
             words.push(Word::End);
             return Ok((words, text.len() - after.len()));
         }
+
         let first = rest.chars().next().filter(|c| *c != '\n').ok_or_else(unclosed)?;
         let (word, length) = match first {
             '|' => (Word::Pipe, 1),
@@ -80,6 +82,7 @@ fn words(text: &str) -> Result<(Vec<Word>, usize), ExpressionError> {
                 (word.parse().map_or_else(|_| Word::Name(word.to_owned()), Word::Number), word.len())
             }
         };
+
         words.push(word);
         rest = &rest[length..];
     }
@@ -156,6 +159,7 @@ impl Expression<'_> {
                 "correct the environment variable",
             ))
         };
+
         match (name, arguments) {
             ("env", [Word::Text(variable)]) => self.variable(variable).map(Word::Text),
             ("toBool", [Word::Text(text)]) => match text.as_str() {

@@ -63,11 +63,13 @@ impl Map {
                 known.insert(&key.text, (position, node.at.line));
             }
         }
+
         let Some((merged, before)) = &self.merged else { return Ok(self.entries) };
         let sources = if merged.is_map() { std::slice::from_ref(merged) } else { merged.elements() };
         if sources.is_empty() && !merged.is_null() || !sources.iter().all(Node::is_map) {
             return stop("<< needs a map or a list of maps", "refer to an anchor of a map: <<: *name");
         }
+
         let mut added = Vec::new();
         for (key, node) in sources.iter().flat_map(Node::entries) {
             match known.get(key.text.as_str()) {
@@ -86,6 +88,7 @@ impl Map {
                 }
             }
         }
+
         self.entries.extend(added);
         Ok(self.entries)
     }

@@ -111,6 +111,7 @@ impl Cluster {
     pub fn command_of(&self, kctl: &Path, args: &[&str]) -> Command {
         let mut command = Command::new(kctl);
         command.args(args).env("KCTL_CONFIG", self.dir.join("kctl.toml")).env("NO_COLOR", "1");
+        command.env("KCTL_TEST_ETC", self.dir.join("etc"));
         command
     }
 

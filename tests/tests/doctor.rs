@@ -276,6 +276,7 @@ fn a_kong_conf_that_kong_does_not_use_is_detected() {
     let old = std::time::SystemTime::now() - std::time::Duration::from_secs(3600);
     fs::File::options().append(true).open(&other).unwrap().set_modified(old).unwrap();
     let mut command = Command::new(kctl_binary());
+    command.env("KCTL_TEST_ETC", node.path("etc"));
     command.args([
         "doctor",
         "--local",

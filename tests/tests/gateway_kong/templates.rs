@@ -92,6 +92,7 @@ fn the_doctor_repairs_only_with_the_template() {
     node.write_conf(&(node.read_conf() + "plugins = \"bundled\"\n"));
     let fix = |more: &[&str]| -> KctlOutput {
         let mut doctor = std::process::Command::new(kctl_binary());
+        doctor.env("KCTL_TEST_ETC", node.path("etc"));
         doctor.args(["doctor", "--local", "--fix", "--yes", "--conf"]).arg(node.conf());
         doctor.arg("--kong").arg(&node.bin).args(more).output().unwrap().into()
     };

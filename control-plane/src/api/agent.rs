@@ -257,7 +257,7 @@ impl AgentStream {
             http: if self.is_forwarded { String::new() } else { self.api.own_address().http },
         };
         if self.send(Down::Welcome(welcome.clone())).await.is_err() {
-            return;
+            return publisher.inventory.close(&peer.handle);
         }
 
         let mut decided = publisher.consensus.watch_decided();

@@ -33,6 +33,11 @@ pub fn target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
     }
 }
 
+/// The name of a request's group. A request may leave the default group out.
+pub fn group_name(group: &str) -> &str {
+    if group.is_empty() { "default" } else { group }
+}
+
 /// # Errors
 /// `FEATURE_LEVEL` for probes that an older leader would not send.
 pub async fn policy(ctx: &CommandContext, args: &RolloutArgs) -> Result<RolloutPolicy, Fault> {

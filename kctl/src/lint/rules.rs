@@ -1,6 +1,6 @@
 //! The rules of the linter: stable codes with their severities. Their texts are with those of `kctl explain`.
 
-use kctl_shared::codes::{Code, Entry};
+use kctl_shared::codes::Code;
 use serde::Serialize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -29,11 +29,6 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// Means, why and to do, as `kctl explain` shows them.
-    pub fn entry(&self) -> Option<&'static Entry> {
-        self.code.entry()
-    }
-
     /// What to do, formatted as the end of a line: no capital, no full stop.
     pub fn help(&self) -> String {
         let todo = self.code.todo();
@@ -153,7 +148,7 @@ mod tests {
         codes.dedup();
         assert_eq!(codes.len(), RULES.len());
         for rule in RULES {
-            assert_eq!(rule.entry().map(|e| e.family), Some("lint"), "{}", rule.code);
+            assert_eq!(rule.code.entry().map(|e| e.family), Some("lint"), "{}", rule.code);
         }
         let explained = kctl_shared::codes::all().filter(|e| e.family == "lint");
         assert_eq!(explained.count(), RULES.len(), "a line in lint.txt that is no rule");

@@ -54,7 +54,7 @@ fn plural(n: usize, what: &str) -> String {
 pub fn sarif(reports: &[LintReport]) -> Value {
     let results = reports.iter().flat_map(|r| r.findings.iter().map(|f| result(f, &r.plugin)));
     let results: Vec<Value> = results.collect();
-    let known = rules::RULES.iter().filter_map(|r| Some((r, r.entry()?))).map(|(r, entry)| {
+    let known = rules::RULES.iter().filter_map(|r| Some((r, r.code.entry()?))).map(|(r, entry)| {
         json!({
             "id": r.code,
             "shortDescription": { "text": entry.means },

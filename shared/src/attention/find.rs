@@ -165,16 +165,15 @@ fn node(view: &NodeView, remedies: &RemedyFinder<'_>) -> Vec<AttentionItem> {
     found.extend(silent.map(|(grave, code, message)| {
         AttentionItem::new(grave, code.clone(), message, remedy::silent(&code))
     }));
-    // Planned conditions and mere notes are no problem.
-    let planned = |code: &str| {
-        matches!(
-            Code::parse(code),
-            Code::NODE_HELD | Code::LEAVING | Code::NO_DRAIN_HOOK | Code::START_UNSEEN
-        )
-    };
     found.extend(view.errors.iter().filter(|error| error.ongoing).map(throws));
-    for condition in view.conditions.iter().filter(|c| !planned(&c.code) && c.code != Code::PLUGIN_THROWS) {
+    for condition in &view.conditions {
         let code = Code::parse(&condition.code);
+        // Planned conditions and mere notes are no problem.
+        let is_planned =
+            matches!(code, Code::NODE_HELD | Code::LEAVING | Code::NO_DRAIN_HOOK | Code::START_UNSEEN);
+        if is_planned || code == Code::PLUGIN_THROWS {
+            continue;
+        }
         let remedy = remedies.of(view, &code, &condition.message);
         found.push(condition_of(code, &condition.message, remedy));
     }

@@ -10,6 +10,7 @@ use serde::Serialize;
 use super::files::Files;
 use crate::cli::{FlowArgs, SourceArgs};
 use crate::commands::CommandContext;
+use crate::commands::change::group_name;
 use crate::commands::install::{InstallOptions, ResolvedPlugin, resolve, roll_out};
 use crate::commands::read::all_plugins;
 use crate::fail::Outcome;
@@ -35,10 +36,6 @@ impl Install {
     }
 }
 
-fn group_of(files: &Files) -> &str {
-    if files.request.group.is_empty() { "default" } else { &files.request.group }
-}
-
 /// The plugins that the cluster lacks, or has in another version: as lines of a plan, and packed for [`install`].
 ///
 /// # Errors
@@ -49,7 +46,7 @@ pub async fn missing(ctx: &CommandContext, files: &Files) -> Outcome<(Vec<Instal
         return Ok((installs, resolved));
     }
 
-    let group = group_of(files);
+    let group = group_name(&files.request.group);
     let installed = all_plugins(&ctx.client).await?;
     for wanted in &files.plugins {
         let present = installed.iter().find(|p| p.group == group && p.name == wanted.name);
@@ -104,7 +101,7 @@ pub async fn install(
     flow: &FlowArgs,
 ) -> Outcome {
     let flow = FlowArgs { request_id: None, detach: false, yes: true, ..flow.clone() };
-    let mut options = InstallOptions::for_group(group_of(files), flow)?;
+    let mut options = InstallOptions::for_group(group_name(&files.request.group), flow)?;
     options.request.allow_downgrade = installs.iter().any(|install| install.allow_downgrade);
     roll_out(ctx, plugins, &options).await
 }

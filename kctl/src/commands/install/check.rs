@@ -6,6 +6,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginView;
 
 use super::{InstallOptions, ResolvedPlugin};
+use crate::commands::change::group_name;
 use crate::commands::read::{all_nodes, all_plugins};
 use crate::commands::{CommandContext, sign, source};
 use crate::fail::Outcome;
@@ -39,7 +40,7 @@ pub(super) async fn check(
         source::check(loaded, lint, &kongs)?;
     }
 
-    let group = Some(options.request.group.as_str()).filter(|group| !group.is_empty()).unwrap_or("default");
+    let group = group_name(&options.request.group);
     let mut installed = all_plugins(&ctx.client).await?;
     installed.retain(|view| view.group == group);
     for package in signed.iter().map(|(_, loaded)| &loaded.package) {

@@ -68,6 +68,8 @@ fn parse(line: &str) -> Result<[&str; 5], String> {
     }
     match CLASSES.iter().find(|(word, _)| *word == class) {
         Some((_, variant)) => Ok([code, variant, means, why, todo]),
-        None => Err(format!("the class {class} is none of: {}", CLASSES.map(|(word, _)| word).join(", "))),
+        None => {
+            Err(format!("unknown class {class}; use one of: {}", CLASSES.map(|(word, _)| word).join(", ")))
+        }
     }
 }

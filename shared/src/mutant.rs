@@ -52,7 +52,7 @@ mutants! {
     LeaverWaitedFor,
     /// An agent with a restored old state is accepted.
     OldStateAccepted,
-    /// A new revision undoes what others changed elsewhere.
+    /// A new revision also overwrites other tools' changes to configurations that it does not change.
     DriftOverwritten,
     /// A node writes configurations although another one has the task.
     ConfigTaskUnconfirmed,

@@ -1,7 +1,7 @@
 //! Enums for words that are strings on the wire and on disk.
 //!
-//! A newer peer may send a word that this build does not know. Such a word is kept as it is, so it can be stored, shown
-//! and passed on.
+//! A newer peer may send a word that this build does not know. The enum keeps such a word unchanged, so this build
+//! can store it, show it and pass it on.
 
 use std::sync::Arc;
 

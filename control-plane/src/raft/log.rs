@@ -78,7 +78,7 @@ impl LogStore {
         Ok(Self { memory: Arc::new(RwLock::new(memory)), writer })
     }
 
-    /// Index of the last entry; 0 if there is none.
+    /// Index of the last entry; 0 for an empty log.
     pub(super) fn last_index(&self) -> u64 {
         self.read().entries.last_key_value().map_or(0, |(index, _)| *index)
     }

@@ -109,7 +109,7 @@ impl EntityWorker {
         Ok(digest)
     }
 
-    /// Re-creates missing entities. Returns those that Kong rejects.
+    /// Re-creates missing entities. Returns the entities that Kong rejects.
     async fn attach(
         &mut self,
         task: &EntityTask,

@@ -1,7 +1,7 @@
 //! Decides which node writes the plugin configurations of a group, and when Kong has them all.
 //!
-//! The node writes under the lease that appliers use. When a revision is applied, the node gets a new grant, so an
-//! agent that has not heard of it yet cannot undo what others change next. After a restore, agents only compare.
+//! The node writes under the lease that appliers use. When a revision is applied, the node gets a new grant. An
+//! agent with the old grant then cannot overwrite later changes in Kong. After a restore, agents only compare.
 
 use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, HealReport};

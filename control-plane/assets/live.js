@@ -1,11 +1,12 @@
 // Keeps the page up to date. The member renders the HTML and streams it; this script inserts it, keeps the clocks
-// running and shows when the connection is lost.
+// running, shows when the connection is lost, and copies commands.
 
 /** The member sends at least a heartbeat every 10 s. */
 const SILENCE_MS = 25_000;
 const RETRY_MS = 2_000;
 /** Shortest time between two announcements to a screen reader. */
 const ANNOUNCE_MS = 5_000;
+const COPIED_MS = 1_500;
 
 const live = document.getElementById("live");
 const link = document.getElementById("link");
@@ -15,6 +16,7 @@ const news = document.getElementById("news");
 
 let source;
 let heardAt = Date.now();
+let triedAt = 0;
 let announcedAt = 0;
 
 function show(state, symbol, text) {
@@ -38,9 +40,19 @@ function fell() {
   lost.hidden = false;
 }
 
-function connect() {
+function disconnect() {
   source?.close();
-  source = new EventSource("/events");
+  source = undefined;
+}
+
+function connect() {
+  disconnect();
+  triedAt = Date.now();
+  // A browser opens six connections to a host. Of hidden tabs, only the first page keeps one: its title names problems.
+  if (document.hidden && location.pathname !== "/") return;
+  const address = new URL(location.href);
+  address.searchParams.set("live", "");
+  source = new EventSource(address);
   source.addEventListener("open", heard);
   source.addEventListener("heartbeat", heard);
   source.addEventListener("fragment", (event) => {
@@ -50,7 +62,7 @@ function connect() {
   source.addEventListener("error", () => {
     fell();
     // The browser reconnects by itself, unless the response was not an event stream.
-    if (source.readyState === EventSource.CLOSED) setTimeout(connect, RETRY_MS);
+    if (source?.readyState === EventSource.CLOSED) setTimeout(connect, RETRY_MS);
   });
 }
 
@@ -127,21 +139,48 @@ function tick() {
   }
 }
 
-setInterval(() => {
+function watch() {
   tick();
   const now = Date.now();
-  if (now - heardAt > SILENCE_MS) {
+  if (source && now - Math.max(heardAt, triedAt) > SILENCE_MS) {
     fell();
-    heardAt = now;
     connect();
   }
   if (now - announcedAt > ANNOUNCE_MS && news.textContent !== live.dataset.news) {
     announcedAt = now;
     news.textContent = live.dataset.news;
   }
-}, 1_000);
+}
 
-show("connecting", "◌", "connecting");
-news.textContent = live.dataset.news;
-tick();
-connect();
+async function copy(button) {
+  const command = button.previousElementSibling;
+  try {
+    await navigator.clipboard.writeText(command.textContent);
+    button.textContent = "Copied";
+  } catch {
+    // Browsers keep the clipboard from pages without encryption.
+    getSelection().selectAllChildren(command);
+    button.textContent = "Selected";
+  }
+  setTimeout(() => (button.textContent = "Copy"), COPIED_MS);
+}
+
+document.documentElement.classList.add("scripted");
+document.addEventListener("click", ({ target }) => {
+  if (target.matches(".copy")) copy(target);
+});
+// A second click on a confirmation would be answered that the change is already made.
+document.querySelector(".confirm")?.addEventListener("submit", ({ submitter }) => (submitter.disabled = true));
+addEventListener("pageshow", () => document.querySelector(".confirm button")?.removeAttribute("disabled"));
+
+// Previews and differences do not change.
+if (link) {
+  show("connecting", "◌", "connecting");
+  news.textContent = live.dataset.news;
+  tick();
+  setInterval(watch, 1_000);
+  connect();
+  document.addEventListener("visibilitychange", connect);
+  addEventListener("pagehide", disconnect);
+  addEventListener("pageshow", ({ persisted }) => persisted && connect());
+}

@@ -14,10 +14,11 @@ mod forward;
 mod grpc_auth;
 pub mod identity;
 mod names;
+mod node_tokens;
 pub mod table;
 
 pub use acceptor::{AcceptedConnection, Acceptor, ConnectionPeer};
-pub use authorizer::{Authorizer, Permit};
+pub use authorizer::{Authorizer, MAX_ANONYMOUS_MESSAGE, Permit};
 pub use caller::{Caller, Privilege, caller, may_read_artifact, may_touch, may_use, require, speaks_for};
 pub use connection_limits::ANONYMOUS;
 pub use forward::{FORWARDED, Forwarder};

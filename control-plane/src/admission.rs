@@ -133,6 +133,7 @@ impl OperationRequest {
             batch: None,
             allow_downgrade: self.allow_downgrade,
             force_config: self.force_config,
+            churn: None,
         })))
     }
 

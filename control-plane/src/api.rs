@@ -8,6 +8,8 @@ mod cluster;
 mod comparisons;
 mod configs;
 mod entities;
+mod ephemeral;
+mod import;
 mod intervention;
 mod maintenance;
 mod membership;
@@ -48,6 +50,7 @@ use crate::views::ViewSources;
 
 pub use agent::AgentApi;
 pub use comparisons::Comparisons;
+pub use import::max_import_message;
 
 /// The parts of a member that the services use.
 #[derive(Clone, Debug)]
@@ -67,6 +70,20 @@ pub struct Api {
 
 /// How long a majority may take to confirm the leader.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// Most bytes of an error's message and hint on the wire. They may quote a request, and travel in headers. Above 16 KiB a client
+/// or a forwarding member drops those, and reports a broken connection.
+const MAX_ERROR: usize = 12_000;
+const MAX_HINT: usize = 3_000;
+
+/// Cuts a text whose percent-encoded form may be longer than `limit`.
+fn shorten(text: &str, limit: usize) -> String {
+    let mut encoded = 0;
+    let excess = text.char_indices().find(|(_, c)| {
+        encoded += if c.is_ascii_alphanumeric() { 1 } else { 3 * c.len_utf8() };
+        encoded > limit
+    });
+    excess.map_or_else(|| text.to_owned(), |(at, _)| format!("{}...", &text[..at]))
+}
 
 impl Api {
     /// The present addresses of this member.
@@ -77,7 +94,8 @@ impl Api {
 
     fn fail(&self, fault: &Fault) -> Status {
         let leader = if fault.code == Code::NOT_LEADER { self.publisher.leader_url() } else { None };
-        fault.to_status(leader.as_deref())
+        let (message, hint) = (shorten(&fault.message, MAX_ERROR), shorten(&fault.hint, MAX_HINT));
+        Fault { code: fault.code.clone(), message, hint }.to_status(leader.as_deref())
     }
 
     fn not_leader(&self) -> Status {

@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use kctl_net::endpoint;
 use kctl_net::tls::{is_host, join_token};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::name::GroupName;
 use serde::Deserialize;
 
 use crate::raft::MemberAddress;
 use crate::state::SealingKey;
+use crate::webhook::{self, WebhookConfig};
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -37,6 +39,12 @@ pub struct Config {
     pub join_token: Option<String>,
     #[serde(default)]
     pub tls: TlsFiles,
+    /// For each group, a file with a token that was made before the cluster. Any number of nodes can join with it.
+    #[serde(default)]
+    pub node_tokens: BTreeMap<GroupName, PathBuf>,
+    /// Where operations that end or stall are reported.
+    #[serde(default, deserialize_with = "webhook::table")]
+    pub webhook: Option<WebhookConfig>,
 }
 
 /// Files with certificates and keys, all PEM. By default, a new cluster creates its own.
@@ -67,8 +75,17 @@ pub struct Listen {
     pub raft: SocketAddr,
 }
 
-fn invalid(message: impl Into<String>) -> Fault {
+pub(crate) fn invalid(message: impl Into<String>) -> Fault {
     Fault::new(Code::CONFIG_INVALID, message).hint("see deploy/member.example.toml")
+}
+
+/// Names the line without quoting it, because it may hold a token or the webhook's URL.
+fn malformed(path: &Path, text: &str, mut error: toml::de::Error) -> Fault {
+    let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+    let line = before.matches('\n').count() + 1;
+    error.set_input(None);
+    let why = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
+    invalid(format!("{}, line {line}: {why}", path.display()))
 }
 
 impl Config {
@@ -79,8 +96,7 @@ impl Config {
     pub fn load(path: &Path) -> Result<Self, Fault> {
         let text = std::fs::read_to_string(path)
             .map_err(|e| invalid(format!("cannot read {}: {e}", path.display())))?;
-        let mut config: Self =
-            toml::from_str(&text).map_err(|e| invalid(format!("{}: {e}", path.display())))?;
+        let mut config: Self = toml::from_str(&text).map_err(|e| malformed(path, &text, e))?;
         if let Some(token) = join_token(config.join_token.as_deref())?
             && config.members.len() == 1
         {
@@ -106,6 +122,9 @@ impl Config {
 
         if self.tls.cert_file.is_some() != self.tls.key_file.is_some() {
             return Err(invalid("[tls] needs both cert_file and key_file, or none of them"));
+        }
+        if !self.node_tokens.is_empty() && !self.is_encrypted() {
+            return Err(invalid("[node_tokens] needs addresses that start with https://"));
         }
         if let Some(name) = self.tls.names.iter().find(|name| !is_host(name)) {
             return Err(invalid(format!("[tls] names: {name:?} is neither a host name nor an IP address")));
@@ -144,8 +163,10 @@ impl Config {
     pub fn sealing_keys(&self) -> Result<Vec<SealingKey>, Fault> {
         let Some(path) = &self.sealing_key_file else { return Ok(Vec::new()) };
         let failed = |why: String| invalid(format!("sealing_key_file {}: {why}", path.display()));
-        let mode = std::fs::metadata(path).map_err(|e| failed(e.to_string()))?.permissions().mode();
-        if mode & 0o077 != 0 {
+        let file = std::fs::metadata(path).map_err(|e| failed(e.to_string()))?;
+        // Kubernetes mounts a Secret for root, and lets the pod read it through a group.
+        let is_mounted = file.uid() == 0 && file.gid() != 0;
+        if file.mode() & if is_mounted { 0o037 } else { 0o077 } != 0 {
             return Err(failed("users other than its owner can read it; run chmod 600".into()));
         }
         let text = std::fs::read_to_string(path).map_err(|e| failed(e.to_string()))?;

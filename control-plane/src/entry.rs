@@ -20,8 +20,6 @@ pub const DAEMON: Daemon = Daemon {
 };
 
 /// Runs the daemon; exit codes as [`Daemon::main`].
-///
-/// Not generic, because each executable that calls it would compile all of it again.
 pub fn main(args: Vec<OsString>) -> ExitCode {
     raise_open_files();
     DAEMON.main(args, |config, shutdown| async move {

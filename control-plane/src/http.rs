@@ -1,7 +1,7 @@
-//! The HTTP side of a member: the dashboard, its event stream, REST reads, health and metrics.
+//! The HTTP side of a member: the dashboard, its event stream, REST, health and metrics.
 //!
 //! Every answer comes from the newest [`StatusView`] in [`HttpState::views`]. The leader makes it and the other members
-//! follow it, so every member shows the same. The buttons of the dashboard call the leader's gRPC API, like kctl.
+//! follow it, so every member shows the same. The buttons of the dashboard call the gRPC API, like kctl.
 
 mod artifacts;
 mod assets;
@@ -10,9 +10,13 @@ mod events;
 mod exposition;
 mod guard;
 mod listener;
+mod lookup;
+mod openapi;
 mod page;
 mod rest;
+mod rpc;
 mod session;
+mod viewer;
 
 use std::fmt;
 use std::pin::Pin;
@@ -29,13 +33,14 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{AuditRequest, AuditResponse, OperationView, RevisionView, StatusView};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 
 pub use guard::hosts_for;
 pub use listener::serve;
-pub use session::InterventionCall;
 
 use crate::access::{Authorizer, Caller};
 use crate::artifacts::CachedArtifact;
+use crate::metrics::Counters;
 use crate::vault::Vault;
 
 /// Largest body of a request: a form with a token and a reason.
@@ -61,9 +66,8 @@ pub type FindArtifact = dyn Fn(Digest, Option<Caller>) -> Pin<Box<dyn Future<Out
     + Send
     + Sync;
 
-/// Carries out a person's decision about an operation.
-pub type InterveneFn =
-    dyn Fn(InterventionCall) -> Pin<Box<dyn Future<Output = Result<(), Fault>> + Send>> + Send + Sync;
+/// Returns the newest operations, running or ended, up to the given number. Their steps name no node but the given one.
+pub type FindOutlines = dyn Fn(usize, Option<&str>) -> Vec<OperationView> + Send + Sync;
 
 /// Looks up the revisions of a plugin.
 pub type FindHistory = dyn Fn(Option<&str>, &str) -> Vec<RevisionView> + Send + Sync;
@@ -72,11 +76,14 @@ pub type FindHistory = dyn Fn(Option<&str>, &str) -> Vec<RevisionView> + Send + 
 #[derive(Clone)]
 pub struct HttpState {
     pub views: watch::Receiver<Arc<StatusView>>,
+    /// The gRPC services of this member, behind their access table. A follower forwards calls to the leader.
+    pub grpc: Routes,
     /// Id of the member that answers.
     pub member: u64,
     pub version: &'static str,
     pub ready: Arc<dyn Fn() -> Readiness + Send + Sync>,
     pub gauges: Arc<dyn Fn() -> Gauges + Send + Sync>,
+    pub counters: Counters,
     /// Returns ended operations, newest first, up to the given number.
     pub ended: Arc<dyn Fn(usize) -> Vec<OperationView> + Send + Sync>,
     /// Finds an operation by id, running or ended.
@@ -87,7 +94,7 @@ pub struct HttpState {
     pub audit: Arc<dyn Fn(&AuditRequest) -> AuditResponse + Send + Sync>,
     /// Artifacts of releases.
     pub artifact: Arc<FindArtifact>,
-    pub intervene: Arc<InterveneFn>,
+    pub outlines: Arc<FindOutlines>,
     /// Absent: requests need no credentials.
     pub authorizer: Option<Authorizer>,
     /// Seals the cookies of the dashboard. Absent: there are no sessions.
@@ -124,10 +131,9 @@ pub fn router(state: HttpState) -> Router {
         streams: Arc::new(Semaphore::new(events::MAX_STREAMS)),
     });
     Router::new()
-        .route("/", get(page::show))
+        .merge(page::routes())
         .route("/login", get(session::show_login).post(session::login))
         .route("/logout", post(session::logout))
-        .route("/operations/{id}/{verb}", post(session::intervene))
         .route("/events", get(events::stream))
         .route("/assets/{name}", get(assets::serve))
         .route("/artifacts/{digest}", get(artifacts::serve))
@@ -139,6 +145,8 @@ pub fn router(state: HttpState) -> Router {
         .fallback(no_such_path)
         .method_not_allowed_fallback(no_such_method)
         .layer(middleware::from_fn_with_state(shared.clone(), session::admit))
+        // After the layer above: the rows of the gRPC methods decide, and no cookie counts.
+        .merge(rpc::routes())
         .layer(middleware::from_fn_with_state(shared.clone(), guard::check_host))
         .layer(middleware::map_response(guard::harden))
         .with_state(shared)
@@ -161,8 +169,8 @@ async fn no_such_path() -> Response {
 }
 
 async fn no_such_method() -> Response {
-    let fault = Fault::new(Code::METHOD_NOT_ALLOWED, "this API is read-only; use GET or HEAD")
-        .hint("make changes with kctl");
+    let fault = Fault::new(Code::METHOD_NOT_ALLOWED, "this path does not support the method")
+        .hint("GET /api/v1/openapi.json lists the paths and their methods");
     refuse(StatusCode::METHOD_NOT_ALLOWED, &fault)
 }
 

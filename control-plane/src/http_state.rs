@@ -1,39 +1,35 @@
 //! Gives the HTTP side its data about this member.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
-use kctl_net::tls::Bearer;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
-use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
-use kctl_shared::proto::v1::{StatusView, StepInRequest};
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
+use kctl_shared::name::{NodeId, PluginName};
+use tonic::service::Routes;
 
 use crate::access::{Authorizer, CertificateNames, may_read_artifact};
-use crate::artifacts::Artifacts;
+use crate::api::Api;
 use crate::config::Config;
-use crate::http::{Gauges, HttpState, InterventionCall, hosts_for};
-use crate::raft::PEER_TIMEOUTS;
-use crate::status_publisher::StatusPublisher;
-use crate::vault::Vault;
+use crate::http::{Gauges, HttpState, hosts_for};
+use crate::metrics::Counters;
 
 pub fn http_state(
-    publisher: &StatusPublisher,
-    views: watch::Receiver<Arc<StatusView>>,
+    api: &Api,
     config: &Config,
-    artifacts: Artifacts,
     authorizer: Authorizer,
-    vault: Vault,
-    shutdown: CancellationToken,
+    grpc: Routes,
+    counters: Counters,
 ) -> HttpState {
+    let Api { publisher, artifacts, vault, views, shutdown, .. } = api.clone();
     let (ready, gauges, ended, operation) =
         (publisher.clone(), publisher.clone(), publisher.clone(), publisher.clone());
     let history = publisher.clone();
-    let (audited, read, acted) = (publisher.clone(), publisher.clone(), publisher.clone());
+    let (audited, read, outlined) = (publisher.clone(), publisher.clone(), publisher.clone());
     HttpState {
         views,
+        grpc,
+        counters,
         member: config.id,
         version: env!("CARGO_PKG_VERSION"),
         ready: Arc::new(move || match ready.leader_url() {
@@ -62,7 +58,14 @@ pub fn http_state(
                 artifacts.lend(&digest).await
             })
         }),
-        intervene: Arc::new(move |call| Box::pin(intervene(acted.clone(), call))),
+        outlines: Arc::new(move |limit, node| {
+            let node = node.and_then(|id| NodeId::parse(id).ok());
+            outlined.view(|s| {
+                let mut all: Vec<_> = s.state.operations.values().collect();
+                all.sort_by_key(|o| Reverse((o.created_at, &o.id)));
+                all.into_iter().take(limit).map(|o| s.operation_outline(o, node.as_ref())).collect()
+            })
+        }),
         authorizer: Some(authorizer),
         vault: Some(vault),
         history: Arc::new(move |group, plugin| {
@@ -80,24 +83,4 @@ pub fn http_state(
         ),
         shutdown,
     }
-}
-
-/// Asks the leader on behalf of the person who pressed the button.
-async fn intervene(publisher: StatusPublisher, call: InterventionCall) -> Result<(), Fault> {
-    let leader = publisher.leader_url().ok_or_else(|| Fault::new(Code::NO_QUORUM, "no leader is known"))?;
-    let channel = publisher.dialer.connect(&leader, PEER_TIMEOUTS).await?;
-    let mut client = OperationServiceClient::with_interceptor(channel, Bearer::new(&call.token)?);
-    let asked = StepInRequest {
-        id: call.operation,
-        reason: call.reason,
-        request_id: uuid::Uuid::new_v4().to_string(),
-        ..StepInRequest::default()
-    };
-    let answer = match call.verb.as_str() {
-        "pause" => client.pause(asked).await,
-        "resume" => client.resume(asked).await,
-        "abort" => client.abort(asked).await,
-        other => return Err(Fault::new(Code::NOT_FOUND, format!("there is no action {other:?}"))),
-    };
-    answer.map(drop).map_err(|status| Fault::from_status(&status).0)
 }

@@ -12,7 +12,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::proto::agent as pb;
-use kctl_shared::spec::NodeStatus;
+use kctl_shared::spec::{KongRocks, NodeStatus};
 use kctl_shared::time::Timestamp;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -20,9 +20,12 @@ use tokio_util::sync::CancellationToken;
 use crate::rollout::clones;
 use crate::rollout::detach::LEASE_MS;
 use crate::rollout::fleet::{AgentBuild, Fleet, RejectedAgent, ReportInterner};
+use crate::state::ClusterState;
 
 /// Requests queued for one agent.
 const ASKS: usize = 4;
+/// Limit for the names and versions of one agent's rocks. Those of Kong 3.9 take about 1 KiB.
+const MAX_ROCKS_BYTES: usize = 8 << 10;
 
 #[derive(Debug)]
 pub struct Inventory {
@@ -46,6 +49,7 @@ struct Inner {
 #[derive(Debug, Default)]
 struct Interners {
     plugins: ReportInterner,
+    rocks: ReportInterner<KongRocks>,
     versions: BTreeSet<Arc<str>>,
 }
 
@@ -72,7 +76,8 @@ struct SessionEntry {
     boot: u64,
     instance: u64,
     ended: CancellationToken,
-    asks: mpsc::Sender<AgentRequest>,
+    /// Boxed, because the channel of each of thousands of agents has room for dozens of requests.
+    asks: mpsc::Sender<Box<AgentRequest>>,
 }
 
 /// A request to an agent, besides its spec.
@@ -139,18 +144,36 @@ impl Inventory {
     /// # Errors
     /// `NODE_ID_IN_USE`; the node then counts as cloned for a while.
     pub fn check_clone(&self, node: &NodeId, boot: u64, instance: u64, now: Timestamp) -> Result<(), Fault> {
-        let mut inner = self.lock();
         let is_other = |present: &SessionEntry| {
             present.boot > boot || (present.boot == boot && present.instance != instance)
         };
-        if !inner.sessions.get(node).is_some_and(is_other) {
+        if !self.lock().sessions.get(node).is_some_and(is_other) {
             return Ok(());
         }
+        self.found_clone(node, now);
+        Err(clones::fault(node))
+    }
 
-        inner.fleet.clones.insert(node.clone(), now);
-        drop(inner);
+    /// Records that a second agent runs under the name of a connected one.
+    pub fn found_clone(&self, node: &NodeId, now: Timestamp) {
+        self.lock().fleet.clones.insert(node.clone(), now);
         self.bump();
-        Err(Fault::new(clones::CODE, clones::message(node)))
+    }
+
+    /// The node's agent has ended, so another one may take over its tasks at once.
+    pub fn end_lease(&self, node: &NodeId) {
+        if let Some(report) = self.lock().fleet.reports.get_mut(node) {
+            report.lease_until = Timestamp::default();
+        }
+        self.bump();
+    }
+
+    /// Drops what is known about nodes that have left the cluster.
+    pub fn prune(&self, state: &ClusterState, now: Timestamp) {
+        let Inner { fleet, certified, collected, .. } = &mut *self.lock();
+        fleet.prune(state, now);
+        certified.retain(|node, _| fleet.reports.contains_key(node) || state.nodes.contains_key(node));
+        collected.retain(|(node, _)| state.nodes.contains_key(node));
     }
 
     /// Opens a node's stream and ends its previous one.
@@ -164,7 +187,7 @@ impl Inventory {
         instance: u64,
         build: AgentBuild,
         now: Timestamp,
-    ) -> Result<(SessionHandle, mpsc::Receiver<AgentRequest>), Fault> {
+    ) -> Result<(SessionHandle, mpsc::Receiver<Box<AgentRequest>>), Fault> {
         let mut inner = self.lock();
         if let Some(present) = inner.sessions.get(&node) {
             if present.boot > boot && !Mutant::NoIncarnationCheck.is_planted() {
@@ -207,6 +230,16 @@ impl Inventory {
         }
     }
 
+    /// Records the rocks that the node's Kong ships. An implausibly long list counts as unknown.
+    pub fn report_rocks(&self, handle: &SessionHandle, rocks: KongRocks) {
+        let bytes: usize = rocks.iter().map(|(name, version)| name.len() + version.len()).sum();
+        let mut inner = self.lock();
+        if inner.present(handle).is_some() {
+            let rocks = (bytes <= MAX_ROCKS_BYTES).then(|| inner.known.rocks.share(rocks.into()));
+            inner.fleet.reports.entry(handle.node.clone()).or_default().kong_rocks = rocks;
+        }
+    }
+
     pub fn certified(&self) -> BTreeMap<NodeId, Digest> {
         self.lock().certified.clone()
     }
@@ -225,7 +258,8 @@ impl Inventory {
         if let AgentRequest::Collect { digest, .. } = &ask {
             inner.collected.insert((node.clone(), *digest));
         }
-        let sent = inner.sessions.get(node).is_some_and(|session| session.asks.try_send(ask).is_ok());
+        let sent =
+            inner.sessions.get(node).is_some_and(|session| session.asks.try_send(Box::new(ask)).is_ok());
         if sent {
             return Ok(());
         }

@@ -27,14 +27,17 @@ pub mod http;
 pub mod http_state;
 pub mod inventory;
 pub mod membership;
-pub mod memory;
+pub mod metrics;
+mod milestones;
 pub mod orchestrator;
 pub mod plugin_config;
 pub mod ports;
 pub mod raft;
 pub mod server;
+mod stall;
 pub mod status_publisher;
 pub mod vault;
+pub mod webhook;
 
 pub use kctl_core::{desired, rollout, state, views};
 

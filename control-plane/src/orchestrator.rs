@@ -16,6 +16,8 @@ use crate::state::command::Command;
 
 /// Deadlines and liveness change without an event that wakes the loop.
 const TICK: Duration = Duration::from_millis(500);
+/// How often the reports of nodes that have left are dropped.
+const PRUNE: Duration = Duration::from_secs(10);
 /// Longest pause after a round. The pause is as long as the round took, so small fleets see no delay.
 const GATHER: Duration = Duration::from_millis(50);
 
@@ -55,7 +57,12 @@ pub async fn run(
 async fn lead(consensus: &Consensus, inventory: &Inventory, report: &watch::Sender<Arc<WaitingReport>>) {
     let mut applied = consensus.watch_applied();
     let mut heard = inventory.watch();
+    let mut pruned = Instant::now();
     loop {
+        if pruned.elapsed() > PRUNE {
+            consensus.with_state(|s| inventory.prune(s, Timestamp::now()));
+            pruned = Instant::now();
+        }
         applied.mark_unchanged();
         heard.mark_unchanged();
 

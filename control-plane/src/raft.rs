@@ -6,12 +6,15 @@ mod append;
 mod batch;
 mod disk;
 mod failover;
+mod introduction;
 mod journal;
 mod log;
 mod machine;
 mod membership;
 mod network;
 mod propose;
+mod read;
+mod roster;
 mod seed;
 mod service;
 mod types;
@@ -26,19 +29,22 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::raft::raft_service_server::RaftServiceServer;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::{Config, Instant as _, Raft, ReadPolicy, ServerState, SnapshotPolicy, TokioInstant};
+use openraft::{Config, Instant as _, Raft, ServerState, SnapshotPolicy, TokioInstant};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::state::{CONTROL_PLANE, ClusterState};
 pub use disk::{Disk, DiskWrite, Disks, Record, Sled};
 use failover::Failover;
+use introduction::Introduction;
 use log::LogStore;
 pub use machine::AgentUpdates;
 use machine::StateMachine;
 pub(crate) use network::PEER_TIMEOUTS;
 use propose::Proposals;
 pub use propose::ProposeError;
+use read::ReadBarrier;
+use roster::Roster;
 pub use seed::seed;
 pub use service::RaftRpc;
 use types::TypeConfig;
@@ -121,6 +127,8 @@ pub struct Consensus {
     raft: Raft<TypeConfig, StateMachine>,
     machine: StateMachine,
     proposals: Proposals,
+    reads: ReadBarrier,
+    roster: Arc<Roster>,
     leadership: watch::Receiver<Leadership>,
     /// Index of the last entry that the log had when this member started.
     stored_index: u64,
@@ -137,10 +145,10 @@ impl std::fmt::Debug for Consensus {
 impl Consensus {
     /// Opens the member's store and joins its cluster. With an empty store, the member starts the cluster that its
     /// configuration describes, or waits to join a running one. The caller must serve the returned service on the
-    /// member's raft address.
+    /// member's raft address, and end the member when [`Self::rejected`] returns.
     ///
     /// # Errors
-    /// `STORE_CORRUPT`, `STORE_IN_USE`, `MEMBER_ID_MISMATCH`, `MEMBER_REMOVED`, `FEATURE_LEVEL`.
+    /// `STORE_CORRUPT`, `STORE_IN_USE`, `MEMBER_ID_MISMATCH`, `MEMBER_ID_REUSED`, `MEMBER_REMOVED`, `FEATURE_LEVEL`.
     pub async fn open(
         config: ConsensusConfig,
         disks: &dyn Disks,
@@ -152,7 +160,7 @@ impl Consensus {
         claim(&*state_disk, &state_dir, config.id)?;
 
         // The snapshot comes first: it may have a higher level, with which the log only looks damaged.
-        let machine = StateMachine::open(&state_dir, state_disk)?;
+        let machine = StateMachine::open(&state_dir, state_disk.clone())?;
         let log = LogStore::open(&log_dir, log_disk)?;
         let stored_index = log.last_index();
 
@@ -175,35 +183,53 @@ impl Consensus {
         let raft_config = raft_config.validate().map_err(|e| internal("raft configuration", &e))?;
 
         machine.is_member()?;
-        let network = network::Network { dialer: dialer.clone(), machine: machine.clone() };
-        let raft = Raft::new(config.id, Arc::new(raft_config), network, log, machine.clone())
+        let roster = Arc::new(Roster::open(&state_dir, &state_disk, config.id, log.is_empty())?);
+        let network =
+            network::Network { dialer: dialer.clone(), machine: machine.clone(), roster: roster.clone() };
+        let raft = Raft::new(config.id, Arc::new(raft_config), network.clone(), log.clone(), machine.clone())
             .await
             .map_err(|e| internal("raft", &e))?;
 
         let pristine = !raft.is_initialized().await.map_err(|e| internal("raft", &e))?;
-        if pristine && !config.members.is_empty() {
-            // Every new member proposes the same first entry, so their order does not matter.
-            let first =
-                config.members.iter().map(|(id, a)| (*id, MemberAddress { founding: true, ..a.clone() }));
-            raft.initialize(first.collect::<BTreeMap<_, _>>()).await.map_err(|e| internal("raft", &e))?;
+        let founders = if pristine { config.members } else { BTreeMap::new() };
+        let introduction = Introduction { raft: raft.clone(), network };
+        // One of several founders has to ask the others first, and they have to reach it for that.
+        if founders.len() <= 1 {
+            introduction.take_part(&founders).await?;
         }
 
         let (leadership, led) = watch::channel(Leadership::default());
         tokio::spawn(watch_leadership(raft.clone(), leadership, Duration::from_millis(config.election_ms.1)));
-        let proposals = Proposals::start(raft.clone());
+        let (proposals, reads) = (Proposals::start(raft.clone()), ReadBarrier::start(raft.clone()));
         let (ended, lost) = (CancellationToken::new(), Arc::new(Notify::new()));
         let succession = Failover { raft: raft.clone(), dialer, lost: lost.clone(), ended: ended.clone() };
         tokio::spawn(succession.watch());
+        tokio::spawn(ended.clone().run_until_cancelled_owned(introduction.run(founders)));
+        tokio::spawn(ended.clone().run_until_cancelled_owned(log.keep_committed(machine.watch_applied())));
 
         let service = RaftServiceServer::new(RaftRpc {
             raft: raft.clone(),
             epoch: machine.epoch_only(),
+            roster: roster.clone(),
             lost,
             ended: ended.clone(),
         })
         .max_decoding_message_size(network::MAX_MESSAGE)
         .max_encoding_message_size(network::MAX_MESSAGE);
-        Ok((Self { id: config.id, raft, machine, proposals, leadership: led, stored_index, ended }, service))
+        Ok((
+            Self {
+                id: config.id,
+                raft,
+                machine,
+                proposals,
+                reads,
+                roster,
+                leadership: led,
+                stored_index,
+                ended,
+            },
+            service,
+        ))
     }
 
     pub fn id(&self) -> u64 {
@@ -251,13 +277,7 @@ impl Consensus {
     /// # Errors
     /// `NOT_LEADER` if this member does not lead, or if no quorum confirmed that it does.
     pub async fn linearizable(&self) -> Result<(), Fault> {
-        match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
-            Ok(_) => Ok(()),
-            Err(e) => Err(Fault::new(
-                Code::NOT_LEADER,
-                format!("cannot confirm that this member is the leader: {e}"),
-            )),
-        }
+        self.reads.pass().await
     }
 
     pub fn with_state<R>(&self, read: impl FnOnce(&ClusterState) -> R) -> R {

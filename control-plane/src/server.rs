@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream;
+use futures_util::{FutureExt as _, stream};
 use kctl_net::network::{Listener, MAX_MESSAGE, Network, dialer};
 use kctl_net::tls::{Alpn, Keys};
 use kctl_shared::codes::Code;
@@ -15,27 +15,28 @@ use kctl_shared::time::Timestamp;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use crate::access::identity::{self, MemberIdentity};
-use crate::access::{Acceptor, AuthorizedService, Authorizer, Forwarder};
-use crate::api::{AgentApi, Api};
+use crate::access::{Acceptor, AuthorizedService, Authorizer, Forwarder, MAX_ANONYMOUS_MESSAGE};
+use crate::api::{AgentApi, Api, max_import_message};
 use crate::artifacts::{Artifacts, MemberKeys};
 use crate::config::Config;
 use crate::http;
 use crate::inventory::Inventory;
 use crate::membership::levels::Levels;
+use crate::metrics::Counters;
 use crate::ports::Ports;
 use crate::raft::{Consensus, ConsensusConfig, Leadership};
 use crate::status_publisher::StatusPublisher;
 use crate::vault::{self, Vault};
+use crate::webhook::Webhook;
 use crate::{data_dir, http_state, membership, orchestrator};
 
 /// Interval and timeout of HTTP/2 pings, which detect a peer that vanished.
 const KEEPALIVE: Duration = Duration::from_secs(5);
-/// Largest message for the services that answer callers without credentials. A request for a certificate has some 500 bytes.
-const MAX_ANONYMOUS_MESSAGE: usize = 64 << 10;
 /// Most streams on one connection, which carries all watches and calls of a client.
 const MAX_STREAMS: u32 = 1_024;
 
@@ -48,6 +49,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let web = bind(&*ports.network, config.listen.http).await?;
     let raft = bind(&*ports.network, config.listen.raft).await?;
     let sealing_keys = config.sealing_keys()?;
+    let webhook = config.webhook.as_ref().map(Webhook::open).transpose()?;
     data_dir::prepare(&config.data_dir)?;
     let config = Arc::new(config);
     let keys = Keys::new(identity::stored(&config)?)?;
@@ -100,7 +102,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         vault: vault.clone(),
         levels,
         identity: identity.clone(),
-        views: viewed.clone(),
+        views: viewed,
         comparisons: Arc::default(),
         address: config.address()?,
         shutdown: shutdown.clone(),
@@ -123,6 +125,8 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         Ok(())
     });
     tasks.spawn(membership::departure::watch(consensus.clone(), artifacts.clone(), shutdown.clone()));
+    let (member, token) = (consensus.clone(), shutdown.clone());
+    tasks.spawn(async move { token.run_until_cancelled(member.rejected()).await.map_or(Ok(()), Err) });
     if let Some(join) = config.join.clone() {
         let me = config.address()?.grpc;
         let waiting = membership::join::run(consensus.clone(), me, join, dialer, shutdown.clone());
@@ -144,8 +148,17 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         Ok(())
     });
 
-    let guarded =
-        AuthLayer(authorizer.clone(), Forwarder { publisher: publisher.clone(), shutdown: shutdown.clone() });
+    let counters = Counters::default();
+    let counting = counters.clone().run(publisher.consensus.clone(), api.views.clone());
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(counting).map(|_| Ok(())));
+    if let Some(webhook) = webhook {
+        let reporting =
+            webhook.run(publisher.clone(), api.views.clone(), counters.webhook.clone(), shutdown.clone());
+        tasks.spawn(reporting.map(Ok));
+    }
+
+    let forwarder = Forwarder { publisher: publisher.clone(), shutdown: shutdown.clone() };
+    let guarded = AuthLayer(Arc::new(authorizer.clone()), Arc::new(forwarder));
     let peers =
         server().add_service(guarded.of(raft_service)).add_service(guarded.of(artifacts.peer_service()));
     tasks.spawn(serve(peers, acceptor(raft, Alpn::Grpc), shutdown.clone()));
@@ -157,7 +170,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     let unreflected = |e| Fault::new(Code::INTERNAL, format!("reflection: {e}"));
-    let public = server()
+    let public = Routes::default()
         .add_service(guarded.of(v1::plugin_service_server::PluginServiceServer::new(api.clone())))
         .add_service(guarded.of(v1::operation_service_server::OperationServiceServer::new(api.clone())))
         .add_service(guarded.of(v1::node_service_server::NodeServiceServer::new(api.clone())))
@@ -170,30 +183,26 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
             guarded.of(v1::config_service_server::ConfigServiceServer::new(api.clone())
                 .max_decoding_message_size(MAX_MESSAGE)),
         )
-        .add_service(guarded.of(v1::artifact_service_server::ArtifactServiceServer::new(api.clone())))
+        .add_service(
+            guarded.of(v1::artifact_service_server::ArtifactServiceServer::new(api.clone())
+                .max_decoding_message_size(max_import_message())),
+        )
         .add_service(
             guarded.of(v1::auth_service_server::AuthServiceServer::new(api.clone())
                 .max_decoding_message_size(MAX_ANONYMOUS_MESSAGE)),
         )
         .add_service(
-            guarded.of(agent::agent_service_server::AgentServiceServer::new(AgentApi(api))
+            guarded.of(agent::agent_service_server::AgentServiceServer::new(AgentApi(api.clone().into()))
                 .max_decoding_message_size(MAX_MESSAGE)),
         )
         .add_service(guarded.of(health_service.max_decoding_message_size(MAX_ANONYMOUS_MESSAGE)))
         .add_service(guarded.of(reflection().build_v1().map_err(unreflected)?))
         // Most tools still use this version.
-        .add_service(guarded.of(reflection().build_v1alpha().map_err(unreflected)?));
-    tasks.spawn(serve(public, acceptor(grpc, Alpn::Grpc), shutdown.clone()));
+        .add_service(guarded.of(reflection().build_v1alpha().map_err(unreflected)?))
+        .prepare();
+    tasks.spawn(serve(server().add_routes(public.clone()), acceptor(grpc, Alpn::Grpc), shutdown.clone()));
 
-    let router = http::router(http_state::http_state(
-        &publisher,
-        viewed,
-        &config,
-        artifacts,
-        authorizer,
-        vault,
-        shutdown.clone(),
-    ));
+    let router = http::router(http_state::http_state(&api, &config, authorizer, public, counters));
     let serving = http::serve(router, acceptor(web, Alpn::Http), shutdown.clone());
     tasks.spawn(async move {
         serving.await;
@@ -242,7 +251,7 @@ async fn report_health(
 }
 
 /// Wraps services so that their callers pass the authorizer.
-struct AuthLayer(Authorizer, Forwarder);
+struct AuthLayer(Arc<Authorizer>, Arc<Forwarder>);
 
 impl AuthLayer {
     fn of<S>(&self, service: S) -> AuthorizedService<S> {

@@ -27,7 +27,7 @@ use crate::views::ViewSources;
 /// Changes closer together than this are combined.
 const MERGE: Duration = Duration::from_millis(50);
 /// A view of thousands of nodes takes long to make. The pause after it is this many times as long.
-const SHARE: u32 = 20;
+const SHARE: u32 = 10;
 /// Interval of updates without an event: a node becomes suspect without one.
 const TICK: Duration = Duration::from_secs(1);
 
@@ -82,7 +82,7 @@ impl StatusPublisher {
         let members = actual.into_iter().map(|(id, m)| {
             let state = match (Some(id) == leadership.leader, m.reachable) {
                 (true, _) => "leader",
-                (false, Some(false)) => "unreachable",
+                (false, Some(false)) if id != me => "unreachable",
                 (false, _) if id == me && leadership.leader.is_none() => "candidate",
                 (false, None) if id != me => "unknown",
                 _ => "follower",
@@ -152,15 +152,17 @@ impl StatusPublisher {
             holdings.mark_unchanged();
             let begun = Instant::now();
             publish(views, self.status());
-            let took = begun.elapsed();
+            let pause = MERGE.max(begun.elapsed() * SHARE);
+
+            // The pause comes first, so that a change after a quiet time shows at once.
+            tokio::time::sleep(pause).await;
             tokio::select! {
                 changed = applied.changed() => if changed.is_err() { return },
                 changed = heard.changed() => if changed.is_err() { return },
                 changed = report.changed() => if changed.is_err() { return },
                 changed = holdings.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(TICK) => {}
+                () = tokio::time::sleep(TICK.max(pause)) => {}
             }
-            tokio::time::sleep(MERGE.max(took * SHARE)).await;
         }
     }
 

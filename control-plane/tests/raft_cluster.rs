@@ -38,6 +38,15 @@ struct Cluster {
 
 impl Cluster {
     async fn start(size: u64, snapshot_every: u64) -> Self {
+        let (mut cluster, listeners) = Self::prepare(size, snapshot_every).await;
+        for (id, listener) in listeners {
+            cluster.run(id, listener).await;
+        }
+        cluster
+    }
+
+    /// A cluster of which no member runs yet, and the listener of each member.
+    async fn prepare(size: u64, snapshot_every: u64) -> (Self, Vec<(u64, TcpListener)>) {
         let mut members = BTreeMap::new();
         let mut listeners = Vec::new();
         for id in 1..=size {
@@ -47,11 +56,7 @@ impl Cluster {
             listeners.push((id, listener));
         }
         let (dir, running) = (TempDir::new().unwrap(), BTreeMap::new());
-        let mut cluster = Self { dir, members, running, snapshot_every, election_ms: None };
-        for (id, listener) in listeners {
-            cluster.run(id, listener).await;
-        }
-        cluster
+        (Self { dir, members, running, snapshot_every, election_ms: None }, listeners)
     }
 
     fn path(&self, id: u64) -> PathBuf {
@@ -89,13 +94,17 @@ impl Cluster {
     }
 
     async fn restart(&mut self, id: u64) {
+        let listener = self.listen(id).await;
+        self.run(id, listener).await;
+    }
+
+    async fn listen(&self, id: u64) -> TcpListener {
         let address = self.members[&id].raft.strip_prefix("http://").unwrap().to_owned();
-        let listener = until("the port to be free", || {
+        until("the port to be free", || {
             let address = address.clone();
             async move { TcpListener::bind(address).await.ok() }
         })
-        .await;
-        self.run(id, listener).await;
+        .await
     }
 
     async fn stop(&mut self, id: u64) {

@@ -9,30 +9,40 @@ mod change;
 mod cluster;
 mod conf;
 mod config;
+mod dashboard;
 mod dev;
 mod doctor;
 mod group;
+mod init;
+mod installed;
 mod node;
 mod operation;
 mod plugin;
+mod release;
+mod rocks;
 mod undo;
 
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::complete;
 pub use audit::*;
 pub use auth::*;
 pub use change::*;
 pub use cluster::*;
 pub use conf::*;
 pub use config::*;
+pub use dashboard::*;
 pub use dev::*;
 pub use doctor::*;
 pub use group::*;
+pub use init::*;
 pub use node::*;
 pub use operation::*;
 pub use plugin::*;
+pub use release::*;
+pub use rocks::*;
 pub use undo::*;
 
 #[derive(Debug, Parser)]
@@ -54,6 +64,9 @@ pub struct Global {
     /// Format of the results on standard output.
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", help_heading = "Output")]
     pub output: Option<Format>,
+    /// Print lists without their header row.
+    #[arg(long, global = true, help_heading = "Output")]
+    pub no_headers: bool,
     /// gRPC URL of a control plane member; repeatable.
     #[arg(
         long,
@@ -65,7 +78,7 @@ pub struct Global {
     )]
     pub server: Vec<String>,
     /// Named control plane from the configuration file.
-    #[arg(long, global = true, env = "KCTL_CONTEXT", value_name = "NAME", help_heading = "Connection")]
+    #[arg(long, global = true, env = "KCTL_CONTEXT", value_name = "NAME", help_heading = "Connection", add = complete::contexts())]
     pub context: Option<String>,
     /// Allow unencrypted connections to other machines.
     #[arg(long, global = true, env = "KCTL_INSECURE", help_heading = "Connection")]
@@ -100,13 +113,13 @@ pub enum Command {
     /// Follow, pause, retry and abort operations.
     #[command(subcommand)]
     Operation(OperationCommand),
-    /// Show, adopt, hold, drain and decommission nodes.
+    /// Set up, show, adopt, hold, drain and decommission nodes.
     #[command(subcommand)]
     Node(NodeCommand),
     /// Show groups of nodes; set their maintenance windows and holds.
     #[command(subcommand)]
     Group(GroupCommand),
-    /// Manage control plane members and backups.
+    /// Set up and manage control plane members and backups.
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Log in and out; create tokens for people and scripts.
@@ -116,11 +129,17 @@ pub enum Command {
     #[command(subcommand)]
     Context(ContextCommand),
     /// Show members, nodes, plugins, running operations and what needs attention.
+    ///
+    /// Of more than 20 nodes it shows counts and the exceptions; `-o wide` shows all.
     Status {
         /// Print the status again after every change.
         #[arg(short, long)]
         watch: bool,
     },
+    /// Open the dashboard in a browser, already logged in.
+    ///
+    /// kctl serves it on 127.0.0.1 with your credentials until Ctrl-C. The link that it prints logs in one browser.
+    Dashboard(DashboardArgs),
     /// List who changed what and why, oldest first.
     Audit(AuditArgs),
     /// Find problems of the cluster, of a node or of the Kong on this machine.
@@ -140,6 +159,9 @@ pub enum Command {
     /// Print the versions of kctl and the control plane.
     Version,
     /// Print a shell completion script.
+    ///
+    /// It also completes the names of plugins, nodes, groups, operations and contexts. Load it with
+    /// `source <(kctl completion bash)`, the same for zsh, or `kctl completion fish | source`.
     Completion {
         /// The shell that will run the script.
         shell: clap_complete::Shell,

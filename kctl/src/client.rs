@@ -4,9 +4,10 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::HeaderMap;
 use kctl_net::endpoint::is_encrypted;
-use kctl_net::network::{Dialer, MAX_MESSAGE, Tcp, Timeouts, dialer};
-use kctl_net::tls::Bearer;
+use kctl_net::network::{Dialer, Io, MAX_MESSAGE, Tcp, Timeouts, dialer};
+use kctl_net::tls::{Bearer, Keys, Material};
 use kctl_shared::audit::CLIENT;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -31,9 +32,8 @@ use crate::context::Context;
 
 /// How long to look for a leader before giving up; an election takes a few seconds.
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
-const CONNECT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
-const KEEPALIVE: Duration = Duration::from_secs(5);
+const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
 
 /// A connection that names the caller in every request.
 pub type Connection = InterceptedService<Channel, CallerHeaders>;
@@ -101,9 +101,36 @@ impl Client {
         Ok(Self { claim, context, dialer })
     }
 
+    /// A client that shows the certificate of this machine's member or node, in place of a token.
+    ///
+    /// # Errors
+    /// `CERTIFICATE_INVALID`.
+    pub fn of_machine(endpoints: Vec<String>, certificates: Material) -> Result<Self, Fault> {
+        let dialer = dialer(Arc::new(Tcp), false).with_keys(Keys::new(certificates)?);
+        let context = Context { endpoints, ..Context::default() };
+        Ok(Self { claim: CallerHeaders::new(None)?, context, dialer })
+    }
+
+    /// The headers that name the caller in an HTTP request.
+    ///
+    /// # Errors
+    /// Those of the interceptor.
+    pub fn headers(&self) -> Result<HeaderMap, Fault> {
+        let request =
+            self.claim.clone().call(Request::new(())).map_err(|status| Fault::from_status(&status).0)?;
+        Ok(request.into_parts().0.into_headers())
+    }
+
+    /// Connects to a member's HTTP endpoint and verifies its certificate.
+    ///
+    /// # Errors
+    /// Those of [`Dialer::open`].
+    pub async fn open(&self, url: &str) -> Result<Io, Fault> {
+        self.dialer.open(url, TIMEOUTS).await
+    }
+
     async fn connect(&self, url: &str) -> Result<Channel, Fault> {
-        let timeouts = Timeouts { connect: CONNECT, keepalive: KEEPALIVE };
-        self.dialer.connect(url, timeouts).await.map_err(|fault| {
+        self.dialer.connect(url, TIMEOUTS).await.map_err(|fault| {
             if fault.code != Code::UNREACHABLE {
                 return fault;
             }
@@ -111,6 +138,16 @@ impl Client {
             Fault::new(Code::UNREACHABLE, format!("no member answers at {url}: {cause}"))
                 .hint("check --server, and that the member runs")
         })
+    }
+
+    /// Connects to the member that answers first, without retries. A follower forwards calls to the leader.
+    ///
+    /// # Errors
+    /// That of the last member to fail.
+    pub async fn connect_any(&self) -> Result<Connection, Fault> {
+        let attempts = self.context.endpoints.iter().map(|url| Box::pin(self.connect(url)));
+        let (channel, _) = futures_util::future::select_ok(attempts).await?;
+        Ok(InterceptedService::new(channel, self.claim.clone()))
     }
 
     /// Checks the cluster's level before a request with new fields, which an older leader would ignore. The level never falls.

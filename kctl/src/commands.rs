@@ -5,6 +5,7 @@ mod approve;
 mod audit;
 mod auth;
 mod batch;
+mod catalogue;
 mod change;
 mod cluster;
 mod completion;
@@ -12,7 +13,9 @@ mod conf;
 mod config;
 mod consent;
 mod contexts;
+mod dashboard;
 mod dev;
+mod diff;
 mod doctor;
 mod enable;
 mod explain;
@@ -24,9 +27,12 @@ mod manual;
 mod new;
 mod operation;
 mod pack;
-mod preview;
+mod pull;
 mod read;
+mod release;
 mod remove;
+mod rocks;
+mod setup;
 mod sign;
 mod source;
 mod status;
@@ -42,9 +48,9 @@ use kctl_shared::codes::Code;
 use crate::cli::{Cli, Command, Format, JoinTokenCommand, NodeCommand, PluginCommand, RemoveStep};
 use crate::client::Client;
 use crate::context;
-use crate::download;
 use crate::fail::{CliError, Outcome};
 use crate::output::Printer;
+use source::SourceRequest;
 
 /// What every command gets.
 pub struct CommandContext {
@@ -53,6 +59,10 @@ pub struct CommandContext {
 }
 
 pub fn run(args: Vec<OsString>) -> ExitCode {
+    if let Some(completed) = completion::answer(&args) {
+        return completed;
+    }
+
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
         Err(e) => {
@@ -92,6 +102,7 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Config(command) => config::run(&ctx()?, command).await,
         Command::Diff(args) => config::diff(&ctx()?, args).await,
         Command::Apply(args) => config::apply(&ctx()?, args).await,
+        Command::Dashboard(args) => dashboard::run(&ctx()?, args).await,
         Command::Dev(args) => dev::run(args).await,
         Command::Doctor(args) if args.local => doctor::local(&printer, &args).await,
         Command::Doctor(args) => doctor::cluster(&ctx()?, &args).await,
@@ -101,6 +112,7 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Operation(command) => operation::run(&ctx()?, command).await,
         Command::Auth(command) => auth::run(&cli.global, ctx, command).await,
         Command::Context(command) => contexts::run(&printer, command),
+        Command::Node(NodeCommand::Init(args)) => setup::node::run(&printer, args).await,
         Command::Node(NodeCommand::Token(JoinTokenCommand::Create(args))) => {
             auth::join_token(&ctx()?, "node", args).await
         }
@@ -122,28 +134,37 @@ async fn dispatch(cli: Cli) -> Outcome {
             Some(done) => done,
             None => audit::run(&ctx()?, args).await,
         },
-        Command::Cluster(command) => match cluster::offline(&printer, &command) {
-            Some(done) => done,
-            None => cluster::run(&cli.global, &ctx()?, command).await,
-        },
+        Command::Cluster(command) => cluster::run(&cli.global, &printer, ctx, command).await,
         Command::Plugin(command) => match command {
             PluginCommand::New(args) => new::run(&printer, &args),
+            PluginCommand::Lint(args) if args.cluster.installed => lint::installed::run(&ctx()?, &args).await,
             PluginCommand::Lint(mut args) => {
-                let _fetched = download::localize(&mut args.source).await?;
+                let local = source::localize(&mut args.source, args.judge.kong).await?;
                 let client = if args.against_cluster { Some(ctx()?.client) } else { None };
-                lint::run(&printer, client.as_ref(), &args).await
+                local.finish(lint::run(&printer, client.as_ref(), &args).await)
             }
             PluginCommand::Pack(mut args) => {
-                let _fetched = download::localize(&mut args.source).await?;
-                pack::run(&printer, &args)
+                let local = source::localize(&mut args.source, args.judge.kong).await?;
+                local.finish(pack::run(&printer, &args))
             }
             PluginCommand::Keygen(args) => sign::keygen(&printer, &args),
             PluginCommand::Sign(mut args) => {
-                let _fetched = download::localize(&mut args.source).await?;
-                sign::sign(&printer, &args)
+                let local = source::localize(&mut args.source, None).await?;
+                local.finish(sign::sign(&printer, &args))
             }
-            PluginCommand::Install(args) if args.config.is_empty() => install::run(&ctx()?, *args).await,
-            PluginCommand::Install(args) => config::install_and_apply(&ctx()?, *args).await,
+            PluginCommand::Search(args) => rocks::search(&printer, &args).await,
+            PluginCommand::Versions(args) => rocks::versions(&printer, &args).await,
+            PluginCommand::Bundle(args) => rocks::bundle(&printer, args).await,
+            PluginCommand::Push(args) => rocks::push(&printer, &args),
+            PluginCommand::Install(args) => {
+                let request = SourceRequest::of(args.source.clone())?;
+                config::install_and_apply(&ctx()?, *args, request).await
+            }
+            PluginCommand::Outdated(args) => rocks::outdated(&ctx()?, &args).await,
+            PluginCommand::Upgrade(args) => rocks::upgrade(&ctx()?, *args).await,
+            PluginCommand::Promote(args) => install::promote(&ctx()?, *args).await,
+            PluginCommand::Pull(args) => pull::run(&ctx()?, args).await,
+            PluginCommand::Diff(args) => diff::run(&ctx()?, *args).await,
             PluginCommand::Remove(args) => remove::run(&ctx()?, args.removal, args.step).await,
             PluginCommand::Disable(args) => remove::run(&ctx()?, args, RemoveStep::Disable).await,
             PluginCommand::Enable(args) => enable::run(&ctx()?, args).await,

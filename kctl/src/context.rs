@@ -22,6 +22,17 @@ pub struct File {
     pub current: Option<String>,
     #[serde(default)]
     pub contexts: BTreeMap<String, Context>,
+    #[serde(default)]
+    pub rocks: RocksConfig,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RocksConfig {
+    /// They replace the public server.
+    pub servers: Vec<String>,
+    /// URL of a server → file with its password or token.
+    pub credentials: BTreeMap<String, PathBuf>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -61,8 +72,24 @@ fn path() -> Option<PathBuf> {
     if let Some(path) = std::env::var_os("KCTL_CONFIG") {
         return Some(path.into());
     }
-    let home = std::env::var_os("HOME")?;
-    Some(PathBuf::from(home).join(".config/kctl/config.toml"))
+    // Without HOME, as under cloud-init, this asks the user database.
+    Some(std::env::home_dir()?.join(".config/kctl/config.toml"))
+}
+
+/// The section `[rocks]`. An invalid file without it is no error, because packing and linting need nothing else of it.
+///
+/// # Errors
+/// `CONFIG_INVALID`.
+pub fn rocks() -> Result<RocksConfig, Fault> {
+    match path() {
+        Some(path) if text(&path).is_ok_and(|text| text.contains("rocks")) => Ok(file()?.rocks),
+        _ => Ok(RocksConfig::default()),
+    }
+}
+
+/// The directory that relative paths in `[rocks]` start from.
+pub fn directory() -> PathBuf {
+    path().and_then(|file| Some(file.parent()?.to_owned())).unwrap_or_default()
 }
 
 fn invalid(path: &Path, why: impl std::fmt::Display) -> Fault {

@@ -1,120 +1,167 @@
-//! Downloads plugins that are given as a URL into a temporary folder, where kctl reads them like local files.
+//! Downloads files over HTTP: plugins that are given as a URL, and the files of rocks servers.
 
+mod credentials;
 mod proxy;
 
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::cell::OnceCell;
+use std::path::Path;
 use std::time::Duration;
 
 use kctl_net::http;
-use kctl_package::Limits;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use reqwest::header::{AUTHORIZATION, HeaderMap, LOCATION};
 use reqwest::redirect::Policy;
-use reqwest::{Client, ClientBuilder, Url};
-use tempfile::TempDir;
+use reqwest::{Client, ClientBuilder, Response, StatusCode, Url};
 
-use crate::cli::SourceArgs;
-use crate::fail::Outcome;
+pub use credentials::Credentials;
 
 /// A release page redirects to a mirror, and that to a store; more redirects are a loop.
 const MAX_REDIRECTS: usize = 5;
 const CONNECT: Duration = Duration::from_secs(10);
+/// Limit for a pause of the server.
+const READ: Duration = Duration::from_secs(30);
 /// Limit for the whole download: the largest archive at 100 KiB a second.
-const TIMEOUT: Duration = Duration::from_secs(640);
+pub const TIMEOUT: Duration = Duration::from_secs(640);
 
-/// Replaces each URL of `source` by the path of the downloaded file, and checks --sha256. Dropping the returned folder
-/// deletes the files.
-///
-/// # Errors
-/// `DOWNLOAD_FAILED`, `ARCHIVE_TOO_LARGE`, `SHA256_MISMATCH`.
-pub async fn localize(source: &mut SourceArgs) -> Outcome<Option<TempDir>> {
-    let mut folder = None;
-    let references = std::iter::once(&mut source.reference).chain(&mut source.dependencies);
-    for (number, reference) in references.enumerate() {
-        let Some(url) = url(reference) else { continue };
-        let folder = match &mut folder {
-            Some(folder) => folder,
-            none => none.insert(tempfile::tempdir()?),
-        };
-        // One folder for each file: two files may have the same name.
-        let place = folder.path().join(number.to_string());
-        std::fs::create_dir(&place)?;
-        eprintln!("… fetching   {}", shown(&url));
-        *reference = fetch(&url, &place).await?;
-        source.downloaded.push(reference.clone());
-    }
-    if let Some(wanted) = source.sha256 {
-        check(&source.reference, wanted)?;
-    }
-    Ok(folder)
+#[derive(Debug, Default)]
+pub struct Downloader {
+    credentials: Credentials,
+    /// The client, and why it cannot use https.
+    client: OnceCell<(Client, Option<String>)>,
 }
 
-fn url(reference: &Path) -> Option<Url> {
-    let text = reference.to_str()?;
-    let scheme = text.split_once("://")?.0.to_ascii_lowercase();
-    matches!(scheme.as_str(), "http" | "https").then(|| text.parse().ok())?
+/// The last answer after all redirects.
+#[derive(Debug)]
+pub struct Answer {
+    pub url: Url,
+    pub status: StatusCode,
+    pub headers: HeaderMap,
+    /// Empty unless the status is a success.
+    pub body: Vec<u8>,
 }
 
-/// The URL without user, password and query, which may be secrets.
-fn shown(url: &Url) -> String {
-    let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
-    format!("{}://{}{port}{}", url.scheme(), url.host_str().unwrap_or_default(), url.path())
-}
-
-async fn fetch(url: &Url, folder: &Path) -> Outcome<PathBuf> {
-    let response = client(url)?.get(url.clone()).send().await;
-    let mut response = response.map_err(|e| failed(url, &reason(e)))?;
-    if !response.status().is_success() {
-        return Err(failed(url, &format!("the server answers {}", response.status().as_u16())).into());
+impl Downloader {
+    pub fn new(credentials: Credentials) -> Self {
+        Self { credentials, client: OnceCell::new() }
     }
 
-    // If the URL names no file, the last redirect may.
-    let name = file_name(url).or_else(|| file_name(response.url())).unwrap_or_else(|| "plugin".into());
-    let path = folder.join(name);
-    let unwritable = |e: std::io::Error| failed(url, &format!("cannot write {}: {e}", path.display()));
-    let mut file = std::fs::File::create(&path).map_err(unwritable)?;
-
-    let (mut length, limit) = (0, Limits::default().max_compressed);
-    while let Some(chunk) = response.chunk().await.map_err(|e| failed(url, &reason(e)))? {
-        length += chunk.len() as u64;
-        if length > limit {
-            let message = format!("{}: the file exceeds the limit of {limit} bytes", shown(url));
-            let fault = Fault::new(Code::ARCHIVE_TOO_LARGE, message);
-            return Err(fault.hint("pass a .rock, .tar.gz or .zip of one plugin").into());
-        }
-        file.write_all(&chunk).map_err(unwritable)?;
+    /// Downloads a file of at most `limit` bytes.
+    ///
+    /// # Errors
+    /// `DOWNLOAD_FAILED`, `ARCHIVE_TOO_LARGE`.
+    pub async fn file(&self, url: &Url, limit: u64) -> Result<Answer, Fault> {
+        let answer = self.get(url, HeaderMap::new(), limit).await?;
+        if answer.status.is_success() { Ok(answer) } else { Err(refused(url, answer.status)) }
     }
-    Ok(path)
-}
 
-fn client(url: &Url) -> Result<Client, Fault> {
-    let proxies = proxy::from_environment(|name| std::env::var(name).ok())?;
-    let is_encrypted = url.scheme() == "https";
-    let build = |builder: ClientBuilder| {
-        let redirects = Policy::custom(move |attempt| {
-            if attempt.previous().len() > MAX_REDIRECTS {
-                attempt.error(format!("it redirects more than {MAX_REDIRECTS} times"))
-            } else if is_encrypted && attempt.url().scheme() == "http" {
-                attempt.error("it redirects from https to http")
-            } else {
-                attempt.follow()
+    /// Like [`Self::file`], but every status is an answer.
+    pub async fn get(&self, url: &Url, headers: HeaderMap, limit: u64) -> Result<Answer, Fault> {
+        let mut response = self.follow(url, headers).await?;
+        let (status, headers) = (response.status(), response.headers().clone());
+        let mut answer = Answer { url: response.url().clone(), status, headers, body: Vec::new() };
+
+        while status.is_success()
+            && let Some(chunk) = response.chunk().await.map_err(|e| failed(url, &reason(e)))?
+        {
+            answer.body.extend_from_slice(&chunk);
+            if answer.body.len() as u64 > limit {
+                return Err(too_large(&shown(url), limit));
             }
-        });
+        }
+        Ok(answer)
+    }
+
+    /// Follows redirects itself, so that each request gets only the credentials of its own server.
+    async fn follow(&self, first: &Url, headers: HeaderMap) -> Result<Response, Fault> {
+        let mut url = first.clone();
+        for _ in 0..=MAX_REDIRECTS {
+            let mut request = self.client(&url)?.get(url.clone()).headers(headers.clone());
+            if let Some(authorization) = self.credentials.of(&url)? {
+                request = request.header(AUTHORIZATION, authorization);
+            }
+            let response = request.send().await.map_err(|e| failed(first, &reason(e)))?;
+
+            let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
+            let Some(mut next) = location.and_then(|to| url.join(to.to_str().ok()?).ok()) else {
+                return Ok(response);
+            };
+            if url.scheme() == "https" && next.scheme() == "http" {
+                return Err(failed(first, "it redirects from https to http"));
+            }
+            if next.origin() == url.origin() && next.username().is_empty() {
+                let _has_host = (next.set_username(url.username()), next.set_password(url.password()));
+            }
+            url = next;
+        }
+        Err(failed(first, &format!("it redirects more than {MAX_REDIRECTS} times")))
+    }
+
+    fn client(&self, url: &Url) -> Result<&Client, Fault> {
+        let (client, no_https) = match self.client.get() {
+            Some(built) => built,
+            None => {
+                let built = build_client(url)?;
+                self.client.get_or_init(|| built)
+            }
+        };
+        match no_https {
+            Some(why) if url.scheme() == "https" => Err(failed(url, why)),
+            _ => Ok(client),
+        }
+    }
+}
+
+fn build_client(url: &Url) -> Result<(Client, Option<String>), Fault> {
+    let proxies = proxy::from_environment(|name| std::env::var(name).ok())?;
+    let build = |builder: ClientBuilder| {
         let builder = builder
             .user_agent(concat!("kctl/", env!("CARGO_PKG_VERSION")))
-            .redirect(redirects)
-            // The header would pass a token in the query on to the next server.
-            .referer(false)
+            .redirect(Policy::none())
             .connect_timeout(CONNECT)
+            .read_timeout(READ)
             .timeout(TIMEOUT);
         proxies.iter().cloned().fold(builder, ClientBuilder::proxy).build()
     };
 
     // Plain HTTP also works on a machine without a certificate store.
-    let client = build(http::public()).or_else(|e| if is_encrypted { Err(e) } else { build(http::direct()) });
-    client.map_err(|e| failed(url, &reason(e)))
+    let built = build(http::public()).map(|client| (client, None));
+    let built = built.or_else(|e| Ok((build(http::direct())?, Some(reason(e)))));
+    built.map_err(|e| failed(url, &reason(e)))
+}
+
+/// The text as a URL, if it begins with `http://` or `https://`.
+pub fn url(text: &str) -> Option<Url> {
+    let scheme = text.split_once("://")?.0.to_ascii_lowercase();
+    matches!(scheme.as_str(), "http" | "https").then(|| text.parse().ok())?
+}
+
+/// The URL without user, password and query, which may be secrets.
+pub fn shown(url: &Url) -> String {
+    let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+    format!("{}://{}{port}{}", url.scheme(), url.host_str().unwrap_or_default(), url.path())
+}
+
+/// The error for an answer that is no success.
+pub fn refused(url: &Url, status: StatusCode) -> Fault {
+    let fault = failed(url, &format!("the server answers {}", status.as_u16()));
+    if !matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+        return fault;
+    }
+    fault.hint(credentials_hint(url))
+}
+
+pub fn credentials_hint(url: &Url) -> String {
+    format!(
+        "put USER:PASSWORD or a token into a file, and name it in kctl's configuration: [rocks.credentials] \"{}\" = \"FILE\"",
+        url.origin().ascii_serialization()
+    )
+}
+
+pub fn too_large(file: &str, limit: u64) -> Fault {
+    Fault::new(Code::ARCHIVE_TOO_LARGE, format!("{file}: the file exceeds the limit of {limit} bytes"))
+        .hint("pass a .rock, .tar.gz or .zip of one plugin")
 }
 
 fn reason(error: reqwest::Error) -> String {
@@ -127,23 +174,27 @@ fn failed(url: &Url, why: &str) -> Fault {
 }
 
 /// The file name at the end of the URL's path. It is needed because a rock's name contains its version.
-fn file_name(url: &Url) -> Option<String> {
+pub fn file_name(url: &Url) -> Option<String> {
     let last = url.path().rsplit('/').next()?;
     let name = percent_encoding::percent_decode_str(last).decode_utf8().ok()?;
-    let known = [".rock", ".tar.gz", ".tgz", ".tar", ".zip"].iter().any(|end| name.ends_with(end));
+    let known =
+        [".rock", ".rockspec", ".tar.gz", ".tgz", ".tar", ".zip"].iter().any(|end| name.ends_with(end));
     (known && !name.contains(['/', '\0'])).then(|| name.into_owned())
 }
 
-fn check(path: &Path, wanted: Digest) -> Result<(), Fault> {
+/// Checks a file against --sha256.
+pub fn check(path: &Path, wanted: Digest) -> Result<(), Fault> {
     let bytes = std::fs::read(path).map_err(|e| {
         Fault::new(Code::SOURCE_UNREADABLE, format!("{}: {e}", path.display()))
             .hint("--sha256 works only with one file: a rock or an archive")
     })?;
-    let found = Digest::of(&bytes);
+    compare(&path.file_name().unwrap_or_default().to_string_lossy(), Digest::of(&bytes), wanted)
+}
+
+pub fn compare(file: &str, found: Digest, wanted: Digest) -> Result<(), Fault> {
     if found == wanted {
         return Ok(());
     }
-    let file = path.file_name().unwrap_or_default().to_string_lossy();
     let message = format!("{file} has the digest {found}, not {wanted}; nothing was changed");
     Err(Fault::new(Code::SHA256_MISMATCH, message)
         .hint("compare with the publisher's checksum, and download the file again"))
@@ -165,9 +216,9 @@ mod tests {
             ("https://repo.lan/archive/v1", None, "https://repo.lan/archive/v1"),
             ("http://repo.lan/..%2Fa.zip", None, "http://repo.lan/..%2Fa.zip"),
         ] {
-            let url = url(Path::new(text)).unwrap();
+            let url = url(text).unwrap();
             assert_eq!((file_name(&url).as_deref(), shown(&url).as_str()), (name, seen));
         }
-        assert!(url(Path::new("./http/x.rock")).is_none() && url(Path::new("ftp://a/b.rock")).is_none());
+        assert!(url("./http/x.rock").is_none() && url("ftp://a/b.rock").is_none());
     }
 }

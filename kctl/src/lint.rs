@@ -12,6 +12,7 @@
 mod child;
 mod clashes;
 mod dicts;
+mod inspect;
 mod isolated;
 mod job;
 mod modules;
@@ -21,15 +22,18 @@ mod rules;
 mod scan;
 mod show;
 mod target;
+mod upgrade;
 
 pub use child::VERB;
 pub use clashes::{OtherRelease, clashes};
+pub use inspect::{Attributes, Fields, Inspection, inspect};
 pub use isolated::main;
 pub use report::{LintReport, judge};
 pub use rockspec::SandboxEvaluator;
 pub use rules::{Policy, level, policy};
 pub use show::{human, sarif};
 pub use target::KongTarget;
+pub use upgrade::UpgradeCheck;
 
 #[cfg(test)]
 mod tests;

@@ -1,16 +1,21 @@
 //! kctl: one executable for the command line, the daemons and the stand-in Kong for development.
 
+mod allocator;
 mod build;
 mod cli;
 mod client;
 mod commands;
+mod complete;
 mod context;
 mod download;
 mod fail;
+mod instance;
 mod lint;
 mod output;
 mod progress;
+mod rocks;
 
+use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -21,14 +26,24 @@ fn main() -> ExitCode {
     }
     // Packages install the daemons as links to this executable.
     match args.first().and_then(|program| Path::new(program).file_name()?.to_str()) {
-        Some("kctl-control-plane") => return kctl_control_plane::main(args),
-        Some("kctl-node-agent") => return kctl_node_agent::main(args),
+        Some("kctl-control-plane") => return member(args),
+        Some("kctl-node-agent") => return agent(args),
         _ => {}
     }
     match args.get(1).and_then(|a| a.to_str()) {
-        Some("control-plane") => kctl_control_plane::main(args.split_off(1)),
+        Some("control-plane") => member(args.split_off(1)),
         Some(lint::VERB) => lint::main(),
-        Some("node-agent") => kctl_node_agent::main(args.split_off(1)),
+        Some("node-agent") => agent(args.split_off(1)),
         _ => commands::run(args),
     }
+}
+
+fn member(args: Vec<OsString>) -> ExitCode {
+    allocator::tune_for_member();
+    kctl_control_plane::main(args)
+}
+
+fn agent(args: Vec<OsString>) -> ExitCode {
+    allocator::tune_for_agent();
+    kctl_node_agent::main(args)
 }

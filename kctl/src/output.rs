@@ -1,5 +1,6 @@
 //! Prints results on standard output in the requested format.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 
 use serde::Serialize;
@@ -8,9 +9,14 @@ use serde_json::Value;
 use crate::cli::{Format, Global};
 use crate::fail::{CliError, Outcome};
 
+/// The longest list of nodes or problems that a description shows in full.
+const LIST_LIMIT: usize = 20;
+
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
     pub format: Format,
+    /// Whether tables have their header row.
+    pub headers: bool,
 }
 
 /// Rows of a table; the first one is the head.
@@ -18,11 +24,21 @@ pub type Table = Vec<Vec<String>>;
 
 impl Printer {
     pub fn new(global: &Global) -> Self {
-        Self { format: global.output.unwrap_or(Format::Table) }
+        Self { format: global.output.unwrap_or(Format::Table), headers: !global.no_headers }
     }
 
     pub fn is_table(&self) -> bool {
         matches!(self.format, Format::Table | Format::Wide)
+    }
+
+    /// The length above which a description summarises a list. The wide format summarises nothing.
+    pub fn limit(&self) -> usize {
+        if self.format == Format::Wide { usize::MAX } else { LIST_LIMIT }
+    }
+
+    /// Renders a table, without its header row under `--no-headers`.
+    pub fn table(&self, table: &Table) -> String {
+        render(table.get(usize::from(!self.headers)..).unwrap_or_default())
     }
 
     /// Prints one value: as `text` in a table format, else serialized.
@@ -50,8 +66,8 @@ impl Printer {
     ) -> Outcome {
         let line = |text: String| text + "\n";
         self.text(&match self.format {
-            Format::Table => render(&table(false)),
-            Format::Wide => render(&table(true)),
+            Format::Table => self.table(&table(false)),
+            Format::Wide => self.table(&table(true)),
             Format::Json | Format::Sarif => pretty(&values) + "\n",
             Format::Yaml => serde_norway::to_string(&values).unwrap_or_default(),
             Format::Jsonl => values.iter().map(json).map(line).collect(),
@@ -79,7 +95,7 @@ fn pretty<T: Serialize>(value: &T) -> String {
 }
 
 /// Aligns the columns; each is as wide as its widest cell.
-pub fn render(table: &Table) -> String {
+pub fn render(table: &[Vec<String>]) -> String {
     let columns = table.iter().map(Vec::len).max().unwrap_or(0);
     let width =
         |c: usize| table.iter().filter_map(|r| r.get(c)).map(|t| t.chars().count()).max().unwrap_or(0);
@@ -96,6 +112,29 @@ pub fn render(table: &Table) -> String {
 /// The symbol of a state, so that the state shows without colour too.
 pub fn symbol(word: &str) -> &'static str {
     kctl_shared::word::mark(word).1
+}
+
+/// Counts states, the rarest first: `✖ 3 Lost, ✔ 997 Live`.
+pub fn counts<'a>(words: impl Iterator<Item = &'a str>) -> String {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for word in words {
+        *counts.entry(word).or_default() += 1;
+    }
+
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, count)| *count);
+    counts
+        .iter()
+        .map(|(word, count)| format!("{} {count} {word}", symbol(word)))
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+/// The items in the natural order of their names: kong-2 before kong-10.
+pub fn natural<T>(items: &[T], name: impl Fn(&T) -> &String) -> Vec<&T> {
+    let mut items: Vec<_> = items.iter().collect();
+    items.sort_by(|a, b| alphanumeric_sort::compare_str(name(a), name(b)));
+    items
 }
 
 pub fn time(t: Option<&prost_types::Timestamp>) -> String {

@@ -276,6 +276,7 @@ impl Agent {
                     Ok(()) => self.ledger.update("ledger.put-back", |r| r.rollback_due = false),
                     Err(failure) => {
                         tracing::warn!(%failure, "could not restore the previous configuration yet");
+                        self.report_obstacle(spec, observed, &failure);
                         tokio::time::sleep(IDLE).await;
                     }
                 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::gateway::Preflight;
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Grant, ReleaseRef};
 use kctl_shared::time::Timestamp;
@@ -34,6 +35,9 @@ struct Attempt {
     /// one.
     #[serde(default)]
     alone: bool,
+    /// The last try waited for a configuration that uses a plugin. Unlike `waiting`, this is stored, for the boot gate.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    in_use: bool,
     #[serde(skip)]
     waiting: Option<Failure>,
     #[serde(skip)]
@@ -63,6 +67,11 @@ impl Attempts {
 
     pub fn waiting(&self, plugin: &PluginName, grant: Grant) -> Option<&Failure> {
         self.of(plugin, grant)?.waiting.as_ref()
+    }
+
+    /// Whether the last try waited because Kong's configuration uses a plugin that it would have dropped.
+    pub fn was_in_use(&self, plugin: &PluginName, grant: Grant) -> bool {
+        self.of(plugin, grant).is_some_and(|a| a.in_use)
     }
 
     /// Whether the list with this release, or without the plugin, passed the preflight recently. The grant does not
@@ -110,8 +119,14 @@ impl Attempts {
         attempt.waiting = None;
     }
 
+    /// Records why the plugin waits, without a pause.
+    pub fn note_obstacle(&mut self, plugin: &PluginName, grant: Grant, why: Failure) {
+        self.edit(plugin, grant).waiting = Some(why);
+    }
+
     pub fn wait(&mut self, plugin: &PluginName, grant: Grant, why: Failure, now: Timestamp) {
         let attempt = self.edit(plugin, grant);
+        attempt.in_use = why.code == Code::IN_USE_NOT_ENABLED;
         attempt.waiting = Some(why);
         let pause = (PAUSE_MS.0 << attempt.pauses.min(10)).min(PAUSE_MS.1);
         attempt.pauses += 1;
@@ -122,6 +137,7 @@ impl Attempts {
     pub fn succeed(&mut self, plugin: &PluginName, grant: Grant) {
         let attempt = self.edit(plugin, grant);
         (attempt.waiting, attempt.pauses, attempt.not_before) = (None, 0, Timestamp(0));
+        attempt.in_use = false;
     }
 
     pub fn pass(&mut self, plugin: &PluginName, grant: Grant, release: Option<ReleaseRef>, how: Preflight) {

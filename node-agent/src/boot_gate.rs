@@ -7,34 +7,29 @@
 //!
 //! Beside a running agent, the boot gate changes nothing.
 
+mod learn;
 pub mod plan;
+mod unregistered;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use kctl_net::daemon::Daemon;
-use kctl_net::network::{Tcp, dialer};
-use kctl_net::tls::Material;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, NodeSpec, NodeStatus, ReleaseRef};
-use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
 
-use crate::agent::ArtifactSource as _;
-use crate::certificates::Certificates;
-use crate::config::Config;
+use crate::agent::ArtifactSource;
+use crate::config::{Config, duration};
 use crate::gateway::kong::{Kong, Limits};
 use crate::gateway::{Gateway as _, WantedPlugins, start_environment};
-use crate::leader::CurrentMember;
 use crate::ledger::{Ledger, LedgerState};
 use crate::packages::{Links, Packages};
-use crate::session::members::Members;
-use crate::session::{Downloads, Identity, Session};
+pub use learn::enroll;
+use learn::{Learned, NoSpecReason, learn};
 
 /// Longest time for one artifact from one member.
 const FETCH: Duration = Duration::from_secs(60);
@@ -80,23 +75,24 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
     })
 }
 
-/// `30s`, `5m`, `250ms`.
-fn duration(text: &str) -> Result<Duration, String> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let number: u64 = number.parse().map_err(|_| format!("{text:?} is not a duration such as 30s"))?;
-    match unit {
-        "ms" => Ok(Duration::from_millis(number)),
-        "s" => Ok(Duration::from_secs(number)),
-        "m" => Ok(Duration::from_secs(number.saturating_mul(60))),
-        _ => Err(format!("{text:?} is not a duration such as 30s")),
-    }
-}
-
 /// Options of the command line.
 #[derive(Clone, Debug)]
 pub struct BootGateOptions {
     pub wait: Duration,
     pub best_effort: bool,
+    /// False for a command that needs the plugins of an ephemeral node, but is no node, such as a migration job.
+    pub registers: bool,
+    pub then: NextStep,
+}
+
+/// What the caller of the boot gate does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NextStep {
+    /// Others start Kong, so the gate first tests that Kong can load the plugins.
+    Exits,
+    /// It starts Kong with the values of kong.conf, which is the test. The file is new, so the spec alone says which plugins
+    /// are kctl's.
+    StartsKong,
 }
 
 impl BootGateOptions {
@@ -104,6 +100,8 @@ impl BootGateOptions {
         Self {
             wait: args.get_one("wait").copied().unwrap_or(Duration::from_secs(30)),
             best_effort: args.get_flag("best-effort"),
+            registers: true,
+            then: NextStep::Exits,
         }
     }
 }
@@ -114,9 +112,9 @@ impl BootGateOptions {
 /// `NO_SPEC`, `AGENT_RUNNING`, `FETCH_FAILED`, `FILES_CHANGED`, `ENV_OVERRIDES_CONF`, the codes of kong.conf, and those
 /// of a list that does not load. After an error kong.conf is unchanged.
 pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<String, Fault> {
-    let mut ledger = match Ledger::open(&config.state_dir, &config.node) {
+    let mut ledger = match Ledger::lock(config) {
         Err(fault) if fault.code == Code::AGENT_RUNNING => return beside_agent(config),
-        opened => opened?,
+        opened => opened?.start(&config.node),
     };
     let located = config.kong()?;
     let kong = Kong::with_limits(located.clone(), Limits::default());
@@ -127,22 +125,10 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<String, 
     // A decommissioned node gets no answer, so it only looks whether the decommission was cancelled.
     let wait = if is_released(ledger.record()) { options.wait.min(GLANCE) } else { options.wait };
     let status = NodeStatus { kong: seen.facts.clone(), ..NodeStatus::default() };
-    let opening = Certificates::open(config, &ledger.record().nonce, Arc::new(Tcp));
-    let opened = tokio::time::timeout(wait, opening).await;
-    let (certificates, unjoined) = match opened {
-        Ok(Ok(certificates)) => (certificates, None),
-        // Kong must be able to start without the control plane.
-        failed => (
-            Certificates::given(config.node.clone(), Material::default())?,
-            failed.ok().and_then(Result::err),
-        ),
-    };
-
-    let learned = learn(config, certificates.clone(), wait, &mut ledger, status).await;
-    // A missing certificate is the cause of whatever happened without it.
-    let missed = learned.err().map(|missed| unjoined.map_or(missed, NoSpecReason::CannotAsk));
+    let Learned { missed, sources } = learn(config, wait, options.registers, &mut ledger, status).await;
     let record = ledger.record();
-    if is_released(record) {
+    // A container's kong.conf is new, so it needs the plugins that the node keeps.
+    if is_released(record) && options.then == NextStep::Exits {
         return Ok(RELEASED.into());
     }
     if let Some(missed) = &missed
@@ -161,37 +147,49 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<String, 
         (None, Some(trouble)) => return Err(fault(trouble.clone())),
         (None, None) => Vec::new(),
     };
-    let plan = plan::plan(&spec, record, &names);
+    let plan = match options.then {
+        NextStep::Exits => plan::plan(&spec, record, &names),
+        NextStep::StartsKong => plan::for_container(&spec, record),
+    };
     plan.notes.iter().for_each(|note| tracing::warn!("{note}"));
     let lua_path = seen.lua_path.as_deref();
     let packages = Packages::open(&config.lua_dir, config.kong.luarocks.clone())?;
     for (plugin, release) in &plan.wanted.listed {
-        ensure(config, &certificates, &packages, &spec, plugin, release, lua_path).await?;
+        ensure(config, &sources, &packages, &spec, plugin, release, lua_path).await?;
     }
     packages.deploy(&plan.wanted).await.map_err(fault)?;
     let mut wanted = plan.wanted;
     let own = start_environment::own();
-    start_environment::check(&own, &wanted).map_err(fault)?;
+    if options.then == NextStep::Exits {
+        start_environment::check(&own, &wanted).map_err(fault)?;
+    }
     let reused = seen.conf_generation.filter(|g| packages.links_exactly(g, &wanted));
     let made = reused.is_none();
     wanted.generation = match reused {
         Some(generation) => Some(generation),
         None => packages.link(ledger.next_generation(), &wanted, Links::Placed).map_err(fault)?,
     };
-    if located.bin.is_file() {
-        if let Err(failure) = kong.test_load(&wanted, &own).await {
-            // Delete the new generation: nothing refers to it, and the agent would delete it too.
-            wanted.generation.filter(|_| made).map(std::fs::remove_dir_all);
-            return Err(fault(failure));
+    match options.then {
+        NextStep::StartsKong => {}
+        NextStep::Exits if located.bin.is_file() => {
+            if let Err(failure) = kong.test_load(&wanted, &own).await {
+                // Delete the new generation: nothing refers to it, and the agent would delete it too.
+                wanted.generation.filter(|_| made).map(std::fs::remove_dir_all);
+                return Err(fault(failure));
+            }
         }
-    } else {
-        tracing::warn!(bin = %located.bin.display(), "Kong's executable is missing, so the plugin list was not tried");
+        NextStep::Exits => {
+            tracing::warn!(bin = %located.bin.display(), "Kong's executable is missing, so the plugin list was not tried");
+        }
     }
     // Record the names before writing kong.conf. The agent leaves names alone that it has not recorded as its own.
     let listed: Vec<PluginName> = wanted.listed.keys().cloned().collect();
     ledger.update("ledger.managed", |r| r.managed.extend(listed));
     match kong.arrange(&wanted).await {
-        Ok(changed) => Ok(sentence(&wanted, missed.as_ref(), spec.generation, changed)),
+        Ok(changed) => {
+            ledger.update("ledger.arranged", |r| plan::arranged(r, &spec, &wanted, config.ephemeral));
+            Ok(sentence(&wanted, missed.as_ref(), spec.generation, changed))
+        }
         Err(failure) if failure.code == Code::KONG_RUNNING => Ok(failure.message),
         Err(failure) => Err(fault(failure)),
     }
@@ -206,90 +204,10 @@ fn fault(failure: Failure) -> Fault {
     Fault::new(failure.code, failure.message).hint(hint)
 }
 
-/// Why the boot gate has no current spec.
-#[derive(Clone, Debug, thiserror::Error)]
-enum NoSpecReason {
-    #[error("no control plane member answered within {0:?}")]
-    Silence(Duration),
-    #[error("this node cannot ask the control plane ({0})")]
-    CannotAsk(Fault),
-    #[error("the control plane rejects this agent ({0})")]
-    Rejected(Fault),
-    #[error("this agent rejects the control plane's spec ({0})")]
-    BadSpec(Fault),
-}
-
-impl NoSpecReason {
-    fn hint(&self) -> String {
-        match self {
-            Self::Silence(_) => "start the control plane".to_owned(),
-            Self::CannotAsk(fault) | Self::Rejected(fault) | Self::BadSpec(fault) => {
-                format!("kctl explain {}", fault.code)
-            }
-        }
-    }
-}
-
-/// Asks the control plane for the node's spec and records it. A rejected agent keeps asking for all of `wait`, because
-/// it may be accepted or join again meanwhile.
-async fn learn(
-    config: &Config,
-    certificates: Certificates,
-    wait: Duration,
-    ledger: &mut Ledger,
-    status: NodeStatus,
-) -> Result<(), NoSpecReason> {
-    let control_plane = certificates.members(config).map_err(NoSpecReason::CannotAsk)?;
-
-    let (rejection, rejected) = watch::channel(None);
-    let (specs, mut incoming) = mpsc::channel(1);
-    let (_status, reported) = watch::channel(status);
-    let (lease, _lease) = watch::channel(None);
-    let (_accepted, accepted) = watch::channel(ledger.record().spec.clone());
-    let (current, _current) = watch::channel(CurrentMember::configured(&control_plane[0]));
-    let identity = Identity {
-        node: config.node.to_string(),
-        group: config.group.to_string(),
-        nonce: ledger.record().nonce.clone(),
-        boot: ledger.record().boot,
-    };
-
-    let dialer = dialer(Arc::new(Tcp), config.insecure).with_keys(certificates.keys());
-    let session = Session {
-        identity,
-        members: Members::open(control_plane, &config.state_dir, dialer.clone()),
-        certificates,
-        dialer,
-        specs,
-        accepted,
-        status: reported,
-        lease,
-        current,
-        rejection,
-        packages: Packages::beside(&config.lua_dir),
-        references: None,
-        configs: None,
-    };
-
-    let shutdown = CancellationToken::new();
-    let running = tokio::spawn(session.run(shutdown.clone()));
-    let heard = tokio::time::timeout(wait, incoming.recv()).await;
-    shutdown.cancel();
-    // Do not wait for a connection attempt that is still in progress.
-    running.abort();
-
-    match heard {
-        Ok(Some(spec)) => ledger.accept(spec).map(drop).map_err(NoSpecReason::BadSpec),
-        Ok(None) | Err(_) => {
-            Err(rejected.borrow().clone().map_or(NoSpecReason::Silence(wait), NoSpecReason::Rejected))
-        }
-    }
-}
-
 /// Verifies the files of a release by their hash, and fetches them if they are missing or changed.
 async fn ensure(
     config: &Config,
-    certificates: &Certificates,
+    sources: &[Box<dyn ArtifactSource>],
     packages: &Packages,
     spec: &NodeSpec,
     plugin: &PluginName,
@@ -303,16 +221,13 @@ async fn ensure(
     spec.signed.check(&config.signed_by, plugin, &release.digest)?;
     let there = packages.stored().get(plugin).is_some_and(|stored| stored.contains(&placement));
     let mut why = String::new();
-    for url in certificates.members(config)? {
-        let (_sender, current) = watch::channel(CurrentMember::configured(&url));
-        let dialer = dialer(Arc::new(Tcp), config.insecure).with_keys(certificates.keys());
-        let source = Downloads { current, dialer };
+    for source in sources {
         match tokio::time::timeout(FETCH, source.fetch(&release.digest)).await {
             Ok(Ok(bytes)) => {
                 return packages.stage(plugin, release, bytes, lua_path).await.map_err(fault);
             }
             Ok(Err(fault)) => why = fault.to_string(),
-            Err(_) => why = format!("{url} did not send them within {FETCH:?}"),
+            Err(_) => why = format!("no answer within {FETCH:?}"),
         }
     }
     let (code, what) = if there {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kctl_net::endpoint::is_encrypted;
-use kctl_net::network::{Dialer, Network};
+use kctl_net::network::{Dialer, Network, Tcp, dialer};
 use kctl_net::tls::{Keys, Material, Token, certify, fingerprint, join_token, new_key};
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::config::{Config, TlsFiles};
 use crate::leader::TIMEOUTS;
+use crate::session::members::Members;
 
 /// In the state directory.
 const FILE: &str = "certificates";
@@ -59,6 +60,19 @@ fn read(TlsFiles { ca_file, cert_file, key_file }: &TlsFiles) -> Result<Material
     Material::from_files(cert_file.as_deref(), key_file.as_deref(), ca_file.as_deref())
 }
 
+/// The node's join token, with the members to ask.
+///
+/// # Errors
+/// `TOKEN_MISTYPED`.
+pub fn token(config: &Config) -> Result<Option<Token>, Fault> {
+    let Some(mut token) = join_token(config.join_token.as_deref())? else { return Ok(None) };
+    // The configured addresses may be the only ones in reach. The token must not travel in the clear.
+    let configured = config.control_plane.iter().map(|url| url.replacen("http://", "https://", 1));
+    let others: Vec<_> = configured.filter(|url| !token.members.contains(url)).collect();
+    token.members.splice(0..0, others);
+    Ok(Some(token))
+}
+
 impl Certificates {
     fn new(node: NodeId, material: Material, source: Source) -> Result<Self, Fault> {
         Ok(Self { node, keys: Keys::new(material)?, source, renewed: Arc::default(), spare: Arc::default() })
@@ -70,21 +84,14 @@ impl Certificates {
     /// # Errors
     /// `JOIN_TOKEN_REQUIRED`, why the control plane refuses the token, `CERTIFICATE_INVALID`.
     pub async fn open(config: &Config, nonce: &str, network: Arc<dyn Network>) -> Result<Self, Fault> {
-        let node = config.node.clone();
-        if config.tls.cert_file.is_some() {
-            return Self::new(node, read(&config.tls)?, Source::Operator(config.tls.clone()));
+        let own = Self::stored(config)?;
+        if matches!(own.source, Source::Operator(_)) {
+            return Ok(own);
         }
-        let file = config.state_dir.join(FILE);
-        let own = Self::new(node, Material::load(&file)?.unwrap_or_default(), Source::Cluster(file))?;
-        let joining = |mut token: Token| {
-            // The configured addresses may be the only ones in reach. The token must not travel in the clear.
-            let configured = config.control_plane.iter().map(|url| url.replacen("http://", "https://", 1));
-            let others: Vec<_> = configured.filter(|url| !token.members.contains(url)).collect();
-            token.members.splice(0..0, others);
-            JoinCredentials { token, nonce: nonce.to_owned(), network }
-        };
+
+        let joining = |token| JoinCredentials { token, nonce: nonce.to_owned(), network };
         let is_plain = !own.keys.can_serve() && !config.control_plane.iter().any(|url| is_encrypted(url));
-        match (own.check(config, nonce), join_token(config.join_token.as_deref())) {
+        match (own.check(config, nonce), token(config)) {
             (Ok(()), token) => *lock(&own.spare) = token.ok().flatten().map(joining),
             (Err(fault), token) => match token? {
                 Some(token) => {
@@ -96,6 +103,19 @@ impl Certificates {
             },
         }
         Ok(own)
+    }
+
+    /// The certificate that the node has without asking anybody; it may be missing, or belong to a former installation.
+    ///
+    /// # Errors
+    /// `CERTIFICATE_INVALID`.
+    pub fn stored(config: &Config) -> Result<Self, Fault> {
+        let node = config.node.clone();
+        if config.tls.cert_file.is_some() {
+            return Self::new(node, read(&config.tls)?, Source::Operator(config.tls.clone()));
+        }
+        let file = config.state_dir.join(FILE);
+        Self::new(node, Material::load(&file)?.unwrap_or_default(), Source::Cluster(file))
     }
 
     async fn join(&self, JoinCredentials { token, nonce, network }: JoinCredentials) -> Result<(), Fault> {
@@ -156,6 +176,15 @@ impl Certificates {
             .hint("see deploy/agent.example.toml"));
         }
         Ok(members.clone())
+    }
+
+    /// A dialer that shows this certificate, and all members that the agent knows.
+    ///
+    /// # Errors
+    /// As [`Self::members`].
+    pub fn reach(&self, config: &Config) -> Result<(Dialer, Members), Fault> {
+        let dialer = dialer(Arc::new(Tcp), config.insecure).with_keys(self.keys());
+        Ok((dialer.clone(), Members::open(self.members(config)?, &config.state_dir, dialer)))
     }
 
     fn adopt(&self, material: Material) -> Result<(), Fault> {

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use kctl_net::endpoint;
 use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::signature;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
 use crate::gateway::Credentials;
 use crate::gateway::Preflight;
@@ -20,6 +22,7 @@ use crate::reconcile::AgentPolicy;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
+    #[serde(default = "host_name")]
     pub node: NodeId,
     #[serde(default = "default_group")]
     pub group: GroupName,
@@ -50,6 +53,12 @@ pub struct Config {
     pub signed_by: BTreeSet<String>,
     /// Commands that take the node out of its load balancer and bring it back.
     pub hooks: Option<Hooks>,
+    /// The node comes and goes without a person: a container, or a machine of an autoscaling group.
+    #[serde(default)]
+    pub ephemeral: bool,
+    /// How long an ephemeral node may be silent until the cluster forgets it.
+    #[serde(default = "default_forget_after", deserialize_with = "deserialize_duration")]
+    pub forget_after: Duration,
 }
 
 /// PEM files with this node's certificate, in place of one that the cluster issues.
@@ -118,6 +127,37 @@ impl Default for KongSection {
     }
 }
 
+fn host_name() -> NodeId {
+    node_id(std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim())
+}
+
+/// The host's name if it is a valid node id, else one that is made from its hash.
+fn node_id(host: &str) -> NodeId {
+    let hashed = |_| format!("host-{}", hex::encode(&Digest::of(host.as_bytes()).0[..6])).parse();
+    NodeId::parse(host).or_else(hashed).expect("a valid name")
+}
+
+fn default_forget_after() -> Duration {
+    Duration::from_secs(300)
+}
+
+fn deserialize_duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+    duration(&String::deserialize(from)?).map_err(serde::de::Error::custom)
+}
+
+/// Reads `250ms`, `30s`, `5m` or `1h`.
+///
+/// # Errors
+/// A sentence for people.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let parsed = text.parse::<jiff::SignedDuration>().ok().and_then(|signed| signed.try_into().ok());
+    parsed.ok_or_else(|| format!("{text:?} is not a duration such as 30s"))
+}
+
+fn invalid(message: String) -> Fault {
+    Fault::new(Code::CONFIG_INVALID, message).hint("see deploy/agent.example.toml")
+}
+
 fn default_group() -> GroupName {
     "default".parse().expect("a valid name")
 }
@@ -134,11 +174,18 @@ impl Config {
     /// # Errors
     /// `CONFIG_INVALID`, `INSECURE_ADDRESS`, `ADDRESS_INVALID`.
     pub fn load(path: &Path) -> Result<Self, Fault> {
-        let invalid = |m: String| Fault::new(Code::CONFIG_INVALID, m).hint("see deploy/agent.example.toml");
         let text = std::fs::read_to_string(path)
             .map_err(|e| invalid(format!("cannot read {}: {e}", path.display())))?;
+        Self::parse(&text, path)
+    }
+
+    /// `origin`: the file that errors name.
+    ///
+    /// # Errors
+    /// As [`Self::load`].
+    pub fn parse(text: &str, origin: &Path) -> Result<Self, Fault> {
         let mut config: Self =
-            toml::from_str(&text).map_err(|e| invalid(format!("{}: {e}", path.display())))?;
+            toml::from_str(text).map_err(|e| invalid(format!("{}: {e}", origin.display())))?;
 
         if config.tls.cert_file.is_some() != config.tls.key_file.is_some() {
             return Err(invalid("[tls] needs both cert_file and key_file, or none of them".into()));

@@ -14,7 +14,7 @@ pub mod facts;
 pub mod gather;
 mod lines;
 mod log;
-mod origin;
+pub(crate) mod origin;
 mod passed;
 pub mod repair;
 mod spelling;

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use clap::Command;
 use kctl_net::daemon::Daemon;
 use kctl_net::network::{Network, Tcp, dialer};
 use kctl_shared::fault::Fault;
@@ -15,11 +16,13 @@ use crate::agent::{Agent, Balancer};
 use crate::boot_gate;
 use crate::certificates::Certificates;
 use crate::config::Config;
+use crate::container;
 use crate::directory_lock::DirectoryLock;
 use crate::entities::references::References;
 use crate::entities::{applier, configs};
 use crate::error_rate::meter::Meter;
-use crate::gateway::{Gateway, kong};
+use crate::gateway::{Gateway, KongObservation, kong};
+use crate::goodbye::{self, Ending};
 use crate::leader::{CurrentMember, LeaderClient};
 use crate::ledger::Ledger;
 use crate::packages::Packages;
@@ -32,21 +35,34 @@ const SPECS: usize = 16;
 /// Name and command line of the daemon.
 pub const DAEMON: Daemon = Daemon {
     name: "kctl-node-agent",
-    about: "The agent beside one Kong; `sync --once` only prepares the node before Kong starts",
+    about: "The agent beside one Kong",
     config_env: "KCTL_AGENT_CONFIG",
     log: "info,h2=warn,tower=warn,hyper=warn",
     threads: 0,
 };
 
+/// A command beside the daemon: its name, its command line, and the function that runs it.
+type Verb = (&'static str, fn(Daemon) -> Command, fn(Daemon, Vec<OsString>) -> ExitCode);
+
+const VERBS: [Verb; 3] = [
+    ("sync", boot_gate::command, boot_gate::main),
+    ("run", container::command, container::main),
+    ("copy-to", container::install::command, container::install::main),
+];
+
+/// The daemon's command line, with the other commands for its help.
+pub fn command() -> Command {
+    let verbs = VERBS.map(|(verb, command, _)| command(DAEMON).name(verb));
+    DAEMON.command().subcommands(verbs).args_conflicts_with_subcommands(true).disable_help_subcommand(true)
+}
+
 /// Runs the daemon; exit codes as [`Daemon::main`].
-///
-/// Nothing here is generic, because otherwise each executable that runs it would compile all of it again.
 pub fn main(mut args: Vec<OsString>) -> ExitCode {
-    if args.get(1).is_some_and(|verb| verb == "sync") {
+    if let Some((_, _, main)) = VERBS.iter().find(|(verb, ..)| args.get(1).is_some_and(|word| word == verb)) {
         args.remove(1);
-        return boot_gate::main(DAEMON, args);
+        return main(DAEMON, args);
     }
-    DAEMON.main(args, |config, shutdown| async move {
+    DAEMON.main_of(command(), args, |_, config, shutdown| async move {
         let config = Config::load(&config)?;
         let kong = config.kong()?;
         let old_generations = config.kong.max_old_generations;
@@ -55,7 +71,12 @@ pub fn main(mut args: Vec<OsString>) -> ExitCode {
         // A Kong that was never started has no prefix, so there is nothing to lock.
         let _ours = DirectoryLock::on(&[&kong.prefix])?;
         let gateway = Arc::new(kong::Kong::with_limits(kong, limits));
-        run(config, Ports { gateway, network: Arc::new(Tcp) }, shutdown).await
+        run(config.clone(), Ports { gateway: gateway.clone(), network: Arc::new(Tcp) }, shutdown).await?;
+
+        if config.ephemeral && goodbye::is_due(&*gateway).await {
+            goodbye::say(&config, Ending::Stopped).await;
+        }
+        Ok(())
     })
 }
 
@@ -73,7 +94,7 @@ pub struct Ports {
 /// If it cannot start: `AGENT_RUNNING`, `LEDGER_CORRUPT`, `STATE_DIR`, `LUA_DIR`.
 pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> Result<(), Fault> {
     let Ports { gateway, network } = ports;
-    let mut ledger = Ledger::lock(&config.state_dir, &config.node)?;
+    let mut ledger = Ledger::lock(&config)?;
     let certificates = tokio::select! {
         () = shutdown.cancelled() => return Ok(()),
         opened = Certificates::open(&config, ledger.durable_nonce(), network.clone()) => opened?,
@@ -83,14 +104,10 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let ledger = ledger.start(&config.node);
     let packages = Packages::open(&config.lua_dir, config.kong.luarocks.clone())?;
     let _ours = DirectoryLock::on(&[&config.lua_dir])?;
-    let identity = Identity {
-        node: config.node.to_string(),
-        group: config.group.to_string(),
-        nonce: ledger.record().nonce.clone(),
-        boot: ledger.record().boot,
-    };
+    let identity = Identity::new(&config, ledger.record());
     // Observe Kong before the first message to the control plane, so that its first status is correct.
-    let first = NodeStatus { kong: gateway.observe().await.facts, ..NodeStatus::default() };
+    let KongObservation { facts: kong, rocks: kong_rocks, .. } = gateway.observe().await;
+    let first = NodeStatus { kong, kong_rocks, ..NodeStatus::default() };
     let (specs, incoming) = mpsc::channel(SPECS);
     let (status, reported) = watch::channel(first);
     let (lease, leased) = watch::channel(None);
@@ -124,7 +141,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let worker = tokio::spawn(worker);
     let artifacts = Arc::new(Downloads { current: source, dialer });
     let agent = Agent {
-        gateway,
+        gateway: gateway.clone(),
         artifacts,
         packages,
         ledger,
@@ -139,12 +156,15 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         meter: Meter::default(),
         monitor: Default::default(),
     };
+    let stop = shutdown.clone();
+    let watching = tokio::spawn(async move { stop.run_until_cancelled(gateway.watch()).await });
     tokio::select! {
         // An action in progress may be dropped: every durable step can be repeated.
         () = shutdown.cancelled() => {}
         () = agent.run(shutdown.clone()) => {}
     }
     shutdown.cancel();
+    drop(watching.await);
     drop(session.await);
     drop(worker.await);
     drop(comparing.await);

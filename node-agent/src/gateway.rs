@@ -11,6 +11,8 @@ mod declarative_file;
 pub(crate) mod declarative_plugins;
 pub mod dialect;
 pub(crate) mod error_log;
+pub(crate) mod ingress;
+mod installation;
 mod isolation;
 pub mod kong;
 pub(crate) mod kong_messages;
@@ -25,12 +27,14 @@ pub(crate) mod resolve;
 pub(crate) mod scratch;
 pub(crate) mod start_command;
 pub(crate) mod start_environment;
+pub(crate) mod supervised;
 pub(crate) mod uncaught;
-mod unit;
+pub(crate) mod unit;
 pub(crate) mod working_directory;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
@@ -40,12 +44,15 @@ use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
 use kctl_shared::response_counts::ResponseCounts;
-use kctl_shared::spec::{Entity, Failure, KongFacts, LatePlane, ReleaseRef, StepWord};
+use kctl_shared::spec::{Entity, Failure, KongFacts, KongRocks, LatePlane, ReleaseRef, StepWord};
 pub(crate) use resolve::extras_list;
 pub use uncaught::UncaughtError;
 
 pub use admin_api::Credentials;
 use dialect::Dialect;
+
+/// Name, for messages, of a declarative configuration that is in no file.
+pub(crate) const POSTED: &str = "the configuration that was posted to this node's /config";
 
 /// The part of a node's configuration that kctl manages. Names in the directive that are in neither set always stay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -71,6 +78,8 @@ impl WantedPlugins {
 pub struct KongObservation {
     pub facts: KongFacts,
     pub dialect: Dialect,
+    /// The rocks that the Kong on the disk ships.
+    pub rocks: Arc<KongRocks>,
     /// Names in the conf file's directive as the next `prepare` would read them (`bundled` included); `None` when the
     /// file cannot be read or parsed, with the reason in `trouble`.
     pub conf_plugins: Option<Vec<String>>,
@@ -159,6 +168,9 @@ pub type Progress<'a> = &'a (dyn Fn(StepWord) + Send + Sync);
 pub trait Gateway: Send + Sync {
     /// Reads the state of Kong. Cheap enough to call every few seconds. Never fails: errors are part of the answer.
     async fn observe(&self) -> KongObservation;
+
+    /// Runs the checks that are too slow for [`Self::observe`], which reports their results. Runs until it is dropped.
+    async fn watch(&self) {}
 
     /// Number of old workers that still run. Much cheaper than [`Self::observe`].
     fn old_workers(&self) -> u32;
@@ -287,7 +299,8 @@ pub trait Gateway: Send + Sync {
         None
     }
 
-    /// Sends the probe through Kong's proxy; the error says what was wrong. `None` on a node without a proxy.
+    /// Sends the probe through Kong's proxy; the error says what was wrong. `None` on a node without a proxy, or before
+    /// its first posted configuration.
     async fn probe(&self, _probe: &Probe) -> Option<Result<(), String>> {
         None
     }

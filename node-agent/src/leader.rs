@@ -13,17 +13,17 @@ pub(crate) const TIMEOUTS: Timeouts =
     Timeouts { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
 
 /// The member of the present session, or the first one to try.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct CurrentMember {
     pub grpc: String,
-    /// The URL for artifacts over plain HTTP; empty if the member offers none.
-    pub http: String,
+    /// The connection of the session, while there is one.
+    pub channel: Option<Channel>,
 }
 
 impl CurrentMember {
     /// A member that is known only from the configuration.
     pub fn configured(grpc: &str) -> Self {
-        Self { grpc: grpc.to_owned(), http: String::new() }
+        Self { grpc: grpc.to_owned(), channel: None }
     }
 }
 
@@ -38,7 +38,10 @@ pub struct LeaderClient {
 impl LeaderClient {
     pub(crate) async fn client(&self) -> Result<AgentServiceClient<Channel>, Fault> {
         let url = self.current.borrow().grpc.clone();
-        let channel = self.dialer.connect(&url, TIMEOUTS).await?;
-        Ok(AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE))
+        connect(&self.dialer, &url).await
     }
+}
+
+pub(crate) async fn connect(dialer: &Dialer, url: &str) -> Result<AgentServiceClient<Channel>, Fault> {
+    Ok(AgentServiceClient::new(dialer.connect(url, TIMEOUTS).await?).max_decoding_message_size(MAX_MESSAGE))
 }

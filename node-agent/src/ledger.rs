@@ -14,11 +14,13 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::nonce;
 use kctl_shared::spec::{NodeSpec, ReleaseRef};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::attempts::Attempts;
+use crate::config::Config;
 use crate::durable;
 use crate::gateway::WantedPlugins;
 use crate::next_start::NextStart;
@@ -74,6 +76,12 @@ impl LedgerState {
         if Mutant::FenceForgotten.is_planted() {
             self.spec = None;
         }
+    }
+
+    /// Becomes a new installation that follows no cluster yet. It still knows which plugins on the node are kctl's.
+    pub fn start_over(&mut self, nonce: String) {
+        let Self { proven, managed, generation, tainted, .. } = std::mem::take(self);
+        *self = Self { nonce, proven, managed, generation, tainted, ..Self::default() };
     }
 
     /// Whether the agent should switch to `spec`; false if it follows the same one already.
@@ -152,15 +160,34 @@ impl Ledger {
     /// # Errors
     /// `AGENT_RUNNING` when another agent has the directory, `LEDGER_CORRUPT`, `STATE_DIR`.
     pub fn open(dir: &Path, node: &NodeId) -> Result<Self, Fault> {
-        Ok(Self::lock(dir, node)?.start(node))
+        Ok(Self::read(dir)?.check_node(dir, node)?.start(node))
     }
 
     /// Like [`Self::open`], but records nothing yet. A start that fails early must not count: the number of starts reveals a state
     /// directory that was restored from an old copy.
     ///
+    /// An ephemeral node that finds the state of another node, as in an image, becomes a new installation.
+    ///
     /// # Errors
     /// As [`Self::open`].
-    pub fn lock(dir: &Path, node: &NodeId) -> Result<Self, Fault> {
+    pub fn lock(config: &Config) -> Result<Self, Fault> {
+        let Config { state_dir, node, group, ephemeral, .. } = config;
+        let mut ledger = Self::read(state_dir)?;
+
+        let wanted = ephemeral.then(|| group.as_str());
+        let is_others = ledger.record.node.as_ref().is_some_and(|known| known != node);
+        if nonce::group(&ledger.record.nonce) != wanted || is_others && *ephemeral {
+            let random = uuid::Uuid::new_v4();
+            ledger.record.start_over(if *ephemeral {
+                nonce::ephemeral(group, random)
+            } else {
+                random.to_string()
+            });
+        }
+        ledger.check_node(state_dir, node)
+    }
+
+    fn read(dir: &Path) -> Result<Self, Fault> {
         let failed = |e: io::Error| {
             Fault::new(Code::STATE_DIR, format!("{}: {e}", dir.display())).hint("check the agent's state_dir")
         };
@@ -179,12 +206,16 @@ impl Ledger {
             }
             Err(e) => return Err(failed(e)),
         };
-        if record.node.as_ref().is_some_and(|n| n != node) {
-            return Err(Fault::new(Code::STATE_DIR, format!("{} belongs to another node", dir.display()))
-                .hint("give each node its own state_dir"));
-        }
         let generation = record.generation;
         Ok(Self { path, record, generation, written: Vec::new(), _lock: lock })
+    }
+
+    fn check_node(self, dir: &Path, node: &NodeId) -> Result<Self, Fault> {
+        if self.record.node.as_ref().is_some_and(|known| known != node) {
+            return Err(Fault::new(Code::STATE_DIR, format!("{} belongs to another node", dir.display()))
+                .hint("give each node its own state_dir; for machines from one image: ephemeral = true"));
+        }
+        Ok(self)
     }
 
     /// The nonce of this installation, written to disk first if it is new.
@@ -203,6 +234,11 @@ impl Ledger {
         self.generation = self.record.generation;
         self.write("ledger.start");
         self
+    }
+
+    /// Whether an agent or a boot gate uses the directory now.
+    pub fn is_locked(dir: &Path) -> bool {
+        File::open(dir.join("lock")).is_ok_and(|lock| lock.try_lock().is_err())
     }
 
     /// Reads the record without locking it, while another process may use it.
@@ -323,7 +359,7 @@ mod tests {
         assert!(ledger.accept(spec(5)).unwrap());
         let (nonce, boot) = (ledger.record().nonce.clone(), ledger.record().boot);
         drop(ledger);
-        assert_eq!(Ledger::lock(dir.path(), &node()).unwrap().durable_nonce(), nonce);
+        assert_eq!(Ledger::lock(&config(dir.path(), "node = 'n1'")).unwrap().durable_nonce(), nonce);
         let mut ledger = Ledger::open(dir.path(), &node()).unwrap();
         assert_eq!(ledger.record().nonce, nonce);
         assert_eq!(ledger.record().boot, boot + 1);
@@ -341,6 +377,30 @@ mod tests {
         };
         assert_eq!(ledger.accept(other).unwrap_err().code, Code::SPEC_CONFLICT);
         assert!(!ledger.accept(spec(5)).unwrap());
+    }
+
+    fn config(state_dir: &Path, keys: &str) -> Config {
+        Config { state_dir: state_dir.into(), ..Config::parse(keys, Path::new("")).unwrap() }
+    }
+
+    #[test]
+    fn only_an_ephemeral_node_takes_over_the_state_of_another_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let start = |keys: &str| {
+            let config = config(dir.path(), keys);
+            Ledger::lock(&config).map(|ledger| ledger.start(&config.node))
+        };
+        let mut image = start("node = 'n1'").unwrap();
+        image.accept(spec(5)).unwrap();
+        image.update("ledger.managed", |r| r.managed.extend(["p".parse().unwrap()]));
+        let former = image.record().clone();
+        drop(image);
+
+        assert_eq!(start("node = 'n2'").unwrap_err().code, Code::STATE_DIR);
+        let new = start("node = 'n2'\nephemeral = true").unwrap().record().clone();
+        assert_eq!((new.boot, new.spec, new.managed), (1, None, former.managed));
+        assert_eq!(start("node = 'n2'\nephemeral = true").unwrap().record().nonce, new.nonce);
+        assert_ne!(start("node = 'n3'\nephemeral = true").unwrap().record().nonce, new.nonce);
     }
 
     #[test]

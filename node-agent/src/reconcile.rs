@@ -174,9 +174,7 @@ fn drain(
     if out {
         return Some(Action::Drain { plugins: plugins.cloned().unwrap_or_default() });
     }
-    let kong = &observed.kong.facts;
-    let serves = kong.state == KongState::Running && (kong.ready || !kong.has_admin_api);
-    serves.then_some(Action::Undrain)
+    observed.kong.facts.is_healthy().then_some(Action::Undrain)
 }
 
 /// Makes one reload for all plugins that wait for one. Plugins that failed together are then tried one by one. Plugins

@@ -4,6 +4,7 @@ mod downloads;
 pub mod members;
 mod search;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_net::network::{Dialer, MAX_MESSAGE, REDIRECT_UNLESS};
@@ -17,7 +18,8 @@ use kctl_shared::proto::agent::control_message::Body as Down;
 use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up};
 use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
 use kctl_shared::runtime::spawn_blocking;
-use kctl_shared::spec::{FoundPlugin, NodeSpec, NodeStatus};
+use kctl_shared::spec::{FoundPlugin, KongRocks, NodeSpec, NodeStatus};
+use kctl_shared::word::{Tone, mark};
 use rand::RngExt as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval};
@@ -25,10 +27,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::certificates::Certificates;
+use crate::config::Config;
 use crate::entities::configs;
 use crate::entities::references::References;
 use crate::leader::{CurrentMember, TIMEOUTS};
+use crate::ledger::LedgerState;
 use crate::packages::Packages;
+pub(crate) use downloads::DownloadBuffer;
 pub use downloads::Downloads;
 use members::Members;
 use search::MemberSearch;
@@ -41,8 +46,9 @@ const MAX_PAUSE_MS: u64 = 2_000;
 const FIRST_ANSWER: Duration = Duration::from_secs(8);
 /// Range of the random first turn, so that agents that start together try different members first.
 const FIRST_TURNS: usize = 64;
-/// Changes of status closer together than this are sent as one.
+/// Changes of status closer together than this are sent as one: while work is in progress, and once it has a result.
 const MERGE: Duration = Duration::from_millis(50);
+const MERGE_RESULTS: Duration = Duration::from_millis(5);
 
 /// An encrypted cluster closes a plain connection without an answer in gRPC.
 const HUNG_UP: &str = "the member closed the connection; \
@@ -55,6 +61,35 @@ pub struct Identity {
     pub group: String,
     pub nonce: String,
     pub boot: u64,
+    /// Set for an ephemeral node.
+    pub forget_after: Option<Duration>,
+}
+
+impl Identity {
+    pub fn new(config: &Config, record: &LedgerState) -> Self {
+        Self {
+            node: config.node.to_string(),
+            group: config.group.to_string(),
+            nonce: record.nonce.clone(),
+            boot: record.boot,
+            forget_after: config.ephemeral.then_some(config.forget_after),
+        }
+    }
+
+    /// What an ephemeral node adds to its introduction. Until a new spec comes, it goes on fetching what `spec` names.
+    pub fn ephemeral(&self, packages: &Packages, spec: Option<&NodeSpec>) -> Option<pb::Ephemeral> {
+        let staged =
+            spec.iter().flat_map(|spec| &spec.plugins).filter(|(_, plugin)| !plugin.staged.is_empty());
+        Some(pb::Ephemeral {
+            forget_after_ms: self.forget_after?.as_millis().try_into().unwrap_or(u64::MAX),
+            plugins: packages
+                .stored()
+                .keys()
+                .chain(staged.map(|(name, _)| name))
+                .map(ToString::to_string)
+                .collect(),
+        })
+    }
 }
 
 #[derive(Debug)]
@@ -90,9 +125,12 @@ impl Session {
         loop {
             let url = search.next(|turn| self.members.at(turn));
             let ended = tokio::select! {
-                () = shutdown.cancelled() => return,
-                ended = self.connect(&url, instance, search.unreachable.as_deref()) => ended,
+                () = shutdown.cancelled() => None,
+                ended = self.connect(&url, instance, search.unreachable.as_deref()) => Some(ended),
             };
+            // The connection closes once nothing refers to it.
+            self.current.send_if_modified(|current| current.channel.take().is_some());
+            let Some(ended) = ended else { return };
             if let SessionEnd::Rejected(fault) | SessionEnd::Refused(fault) = &ended {
                 self.rejection.send_replace(Some(fault.clone()));
             }
@@ -147,7 +185,8 @@ impl Session {
     }
 
     fn hello(&self, instance: u64) -> pb::AgentMessage {
-        let fence = self.accepted.borrow().as_ref().map_or((0, 0), |s| (s.epoch, s.generation));
+        let accepted = self.accepted.borrow().clone();
+        let fence = accepted.as_ref().map_or((0, 0), |s| (s.epoch, s.generation));
         let status = self.status.borrow().clone();
         pb::AgentMessage {
             body: Some(Up::Hello(pb::Hello {
@@ -161,6 +200,7 @@ impl Session {
                 generation: fence.1,
                 instance,
                 feature_level: Level::SUPPORTED.0,
+                ephemeral: self.identity.ephemeral(&self.packages, accepted.as_ref()),
             })),
         }
     }
@@ -185,7 +225,7 @@ impl Session {
         if out.send(self.hello(instance)).await.is_err() {
             return SessionEnd::Failed("closed".into());
         }
-        let mut member = AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
+        let mut member = AgentServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
         let mut request = tonic::Request::new(ReceiverStream::new(messages));
         if let Ok(unreachable) = unreachable.unwrap_or("-").parse() {
             request.metadata_mut().insert(REDIRECT_UNLESS, unreachable);
@@ -214,7 +254,7 @@ impl Session {
             Err(_) => return SessionEnd::Failed("no answer in time".into()),
         };
         tracing::info!(%url, member = welcome.member, "connected");
-        self.current.send_replace(CurrentMember { grpc: url.to_owned(), http: welcome.http.clone() });
+        self.current.send_replace(CurrentMember { grpc: url.to_owned(), channel: Some(channel) });
         self.serve(&welcome, &out, &mut incoming, status).await
     }
 
@@ -231,7 +271,7 @@ impl Session {
         let mut told = Instant::now();
         let (mut seq, mut acked) = (0_u64, 0_u64);
         let mut trusted = String::new();
-        let mut reported = None;
+        let (mut reported, mut reported_rocks) = (None, None);
         // When the heartbeats that are not acknowledged yet were sent, oldest first.
         let mut sent: std::collections::VecDeque<(u64, Instant)> = std::collections::VecDeque::new();
         let send = |body: Up| out.send(pb::AgentMessage { body: Some(body) });
@@ -250,7 +290,8 @@ impl Session {
                     seq += 1;
                     sent.push_back((seq, Instant::now()));
                     let certificate = self.certificate_news(&mut reported);
-                    if send(Up::Heartbeat(pb::Heartbeat { seq, certificate })).await.is_err() {
+                    let kong_rocks = self.rocks_news(&mut reported_rocks);
+                    if send(Up::Heartbeat(pb::Heartbeat { seq, certificate, kong_rocks })).await.is_err() {
                         return SessionEnd::Served;
                     }
                 }
@@ -258,8 +299,11 @@ impl Session {
                     if changed.is_err() {
                         return SessionEnd::Served;
                     }
-                    // After a quiet time this sends at once, because a whole cluster may wait for this status.
-                    tokio::time::sleep_until(told + MERGE).await;
+                    // After a quiet time this sends at once. So it does with a result, because a whole cluster may wait for it.
+                    let _in_progress = tokio::time::timeout_at(told + MERGE, status.wait_for(is_at_rest)).await.is_err();
+                    if told.elapsed() < MERGE_RESULTS {
+                        tokio::time::sleep_until(told + MERGE_RESULTS).await;
+                    }
                     told = Instant::now();
                     let now = status.borrow_and_update().clone();
                     if send(Up::Status((&now).into())).await.is_err() {
@@ -345,6 +389,13 @@ impl Session {
         })
     }
 
+    /// The rocks that the node's Kong ships, if they differ from the `reported` ones.
+    fn rocks_news(&self, reported: &mut Option<Arc<KongRocks>>) -> Option<pb::KongRocks> {
+        let now = self.status.borrow().kong_rocks.clone();
+        let is_news = reported.replace(now.clone()).as_ref() != Some(&now);
+        is_news.then(|| pb::KongRocks { versions: KongRocks::clone(&now).into_iter().collect() })
+    }
+
     /// Uploads a plugin that was found on the node, in a task of its own, so that the stream continues. There is no
     /// reply: the control plane sees whether the upload arrives.
     fn collect(&self, request: pb::Collect) {
@@ -379,6 +430,10 @@ async fn upload(packages: &Packages, found: FoundPlugin, url: &str, dialer: &Dia
 
 fn period(welcome: &pb::Welcome) -> Duration {
     Duration::from_millis(welcome.heartbeat_ms.max(100).into())
+}
+
+fn is_at_rest(status: &NodeStatus) -> bool {
+    status.plugins.values().all(|plugin| mark(plugin.word.as_str()).0 != Tone::Busy)
 }
 
 /// Ticks at the heartbeat interval that the member requests.

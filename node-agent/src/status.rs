@@ -24,6 +24,7 @@ pub fn compose(
     doing: Option<(&[PluginName], StepWord)>,
 ) -> NodeStatus {
     let mut status = NodeStatus { kong: observed.kong.facts.clone(), ..NodeStatus::default() };
+    status.kong_rocks.clone_from(&observed.kong.rocks);
     status.conditions.extend(observed.kong.trouble.clone());
     status.conditions.extend(observed.notices.iter().cloned());
     // During an action these conditions would only flicker.
@@ -161,6 +162,7 @@ fn plugin_status(
         (proven, enabled) => proven.is_none() && enabled.is_none(),
     };
     if as_wanted
+        && !observed.rollback_due
         && staged.iter().map(ReleaseRef::placement).eq(wanted.staged.iter().map(ReleaseRef::placement))
     {
         // Nothing is left to do, so nothing is waiting.

@@ -40,10 +40,14 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Whether this process was started as `kong`. Ask before anything else: the master forks, and must be the only
+/// Whether this process was started as `kong` or `nginx`. Ask before anything else: the master forks, and must be the only
 /// thread of its process.
 pub fn is_invoked() -> bool {
-    std::env::args_os().next().is_some_and(|name| version_of(&name).is_some())
+    std::env::args_os().next().is_some_and(|name| version_of(&name).is_some() || is_nginx(&name))
+}
+
+fn is_nginx(program: &OsString) -> bool {
+    Path::new(program).ends_with("nginx")
 }
 
 /// The name of the executable that makes it simulate `version` of Kong, if that version exists.
@@ -61,6 +65,9 @@ fn version_of(program: &OsString) -> Option<version::Version> {
 /// Nothing here is generic; otherwise each executable that uses it would compile all of it again.
 pub fn main(args: Vec<OsString>) -> ExitCode {
     let mut args = args.into_iter().peekable();
+    if args.peek().is_some_and(is_nginx) {
+        return nginx::from_command_line(args);
+    }
     if let Some(version) = args.next().as_ref().and_then(version_of) {
         version::set_simulated(version);
     }

@@ -42,7 +42,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut config = tonic_prost_build::configure()
         .build_transport(true)
         .codec_path("crate::codec::SmallBufferCodec")
-        .type_attribute(".kctl.v1", "#[derive(serde::Serialize, serde::Deserialize)]");
+        .type_attribute(".kctl.v1", "#[derive(serde::Serialize, serde::Deserialize)]")
+        .btree_map(".kctl.v1.NodeView.kong_rocks")
+        .field_attribute(
+            ".kctl.v1.NodeView.kong_rocks",
+            "#[serde(default, skip_serializing_if = \"std::collections::BTreeMap::is_empty\")]",
+        );
+    for field in [".kctl.v1.NodeView.plugins_setting", ".kctl.v1.NodeView.plugins_origin"] {
+        config =
+            config.field_attribute(field, "#[serde(default, skip_serializing_if = \"String::is_empty\")]");
+    }
     for field in TIMES {
         config = config.field_attribute(field, "#[serde(with = \"crate::time::rfc3339\", default)]");
     }

@@ -94,7 +94,7 @@ pub fn names<T: AsRef<str>>(nodes: &[T]) -> String {
 
 /// Whether the node's Kong would come up again after a restart, as far as its agent knows.
 pub fn would_restart(node: &NodeView) -> bool {
-    node.conditions.iter().all(|c| c.code != Code::IN_USE_NOT_ENABLED)
+    node.conditions.iter().all(|c| c.code != Code::IN_USE_NOT_ENABLED && c.code != Code::RESTART_WOULD_FAIL)
 }
 
 /// A plugin that was installed on nodes without kctl.

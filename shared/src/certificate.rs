@@ -72,6 +72,9 @@ impl FromStr for Subject {
     }
 }
 
+/// In place of the number of machines that may join with a token: any number of nodes.
+pub const UNLIMITED_USES: u32 = u32::MAX;
+
 pub const DAY_MS: u64 = 86_400_000;
 
 /// The time in which a certificate or token counts.

@@ -15,8 +15,8 @@ use crate::proto::agent as pb;
 use crate::response_counts::{ReloadCounts, ResponseCounts};
 use crate::spec::{
     Entity, EntityReport, EntityTask, Failure, FoundPlugin, Grant, HoldSpec, KongFacts, KongRole, KongState,
-    LatePlane, LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus, ReleaseRef, SignaturePolicy,
-    StepWord,
+    LatePlane, LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus, PostedConfig, ReleaseRef,
+    SignaturePolicy, StepWord,
 };
 use crate::time::Timestamp;
 
@@ -237,6 +237,13 @@ impl From<&NodeStatus> for pb::NodeStatus {
                 in_use: k.in_use.iter().cloned().collect(),
                 plane: k.plane.clone(),
                 lost_planes: k.lost_planes.iter().cloned().map(lost).collect(),
+                posted: k
+                    .posted
+                    .clone()
+                    .map(|p| pb::PostedConfig { awaited: p.awaited, advice: p.advice.into_iter().collect() }),
+                plugins: k.plugins.clone(),
+                plugins_origin: k.plugins_origin.clone(),
+                reloads: k.reloads,
             }),
             plugins: s.plugins.iter().map(|(plugin, p)| plugin_status(plugin, p)).collect(),
             task: s.task.as_ref().map(|t| pb::EntityReport {
@@ -403,7 +410,14 @@ impl TryFrom<pb::NodeStatus> for NodeStatus {
                 in_use: k.in_use.into_iter().collect(),
                 plane: k.plane,
                 lost_planes: k.lost_planes.into_iter().map(lost_plane).collect(),
+                posted: k
+                    .posted
+                    .map(|p| PostedConfig { awaited: p.awaited, advice: p.advice.into_iter().collect() }),
+                plugins: k.plugins,
+                plugins_origin: k.plugins_origin,
+                reloads: k.reloads,
             },
+            kong_rocks: Default::default(),
             plugins: plugins.into(),
             task: s.task.map(report).transpose()?,
             conditions: s

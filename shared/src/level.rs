@@ -19,7 +19,7 @@ impl Level {
     pub const ONE: Self = Self(1);
     /// The second build of 0.1.0: plugin configurations, signatures, tokens and certificates. It reports no level.
     pub const TWO: Self = Self(2);
-    /// 0.2.0: the level is replicated and stored.
+    /// 0.2.0: the level is replicated and stored; ephemeral nodes.
     pub const THREE: Self = Self(3);
     /// The highest level of this build.
     pub const SUPPORTED: Self = Self::THREE;

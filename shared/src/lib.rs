@@ -7,6 +7,7 @@
 //! - [`convert`], [`saved_entities`]: the agent protocol, from domain to protobuf and back.
 //! - [`fault`], [`codes`]: errors, and the catalogue of their stable codes.
 //! - [`attention`], [`node_state`], [`word`]: problems of a cluster with their fixes, and how a state is shown.
+//! - [`preview`], [`operation_log`]: what a removal would do and what an operation did, for the terminal and the dashboard.
 //! - [`open_enum`]: enums that keep the unknown words of newer peers.
 //! - [`audit`]: records of changes, chained by hashes.
 //! - [`certificate`]: whom a certificate identifies, and until when.
@@ -29,8 +30,11 @@ pub mod mutant;
 pub mod name;
 pub mod nginx;
 pub mod node_state;
+pub mod nonce;
 pub mod open_enum;
 pub mod operation_id;
+pub mod operation_log;
+pub mod preview;
 pub mod probe;
 pub mod proto;
 pub mod response_counts;

@@ -62,6 +62,14 @@ mutants! {
     HeldCountsAsApplied,
     /// One operation of a batch rolls back and another does not.
     BatchInHalves,
+    /// A wave passes although all its nodes have gone.
+    EmptyWavePasses,
+    /// An operation succeeds without naming the ephemeral nodes that are silent.
+    SilentNodeUnnamed,
+    /// An ephemeral node that returns keeps the plugins that were removed meanwhile.
+    ReturnerKeepsRemoved,
+    /// A late goodbye removes the node that has the name now.
+    StaleGoodbyeCounts,
     /// The store acknowledges a write before it is on disk.
     NoFdatasync,
 }

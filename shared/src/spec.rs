@@ -291,7 +291,13 @@ pub struct NodeStatus {
     /// `None` from agents of older versions.
     #[serde(default)]
     pub traffic: Option<TrafficReport>,
+    /// Known only in the agent. It sends them once, with a heartbeat, and not with every status.
+    #[serde(skip)]
+    pub kong_rocks: Arc<KongRocks>,
 }
+
+/// The rocks that a Kong ships, itself included: `version-revision` by name.
+pub type KongRocks = BTreeMap<String, String>;
 
 /// A plugin that is listed in `plugins` or loaded, but not managed by this cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -360,6 +366,38 @@ pub struct KongFacts {
     pub plane: String,
     #[serde(default)]
     pub lost_planes: Vec<LostPlane>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub posted: Option<PostedConfig>,
+    /// The value of `plugins` that Kong runs with; empty if unknown.
+    #[serde(default)]
+    pub plugins: String,
+    /// Where that value is set, for people.
+    #[serde(default)]
+    pub plugins_origin: String,
+    /// How often the agent has reloaded or restarted Kong since the agent started.
+    #[serde(default)]
+    pub reloads: u64,
+}
+
+impl KongFacts {
+    /// Whether Kong is unready only because it has never had a configuration.
+    pub fn awaits_config(&self) -> bool {
+        self.posted.as_ref().is_some_and(|posted| posted.awaited)
+    }
+
+    /// Whether Kong runs and is as ready as it can be. Without an Admin API there may be no way to ask it.
+    pub fn is_healthy(&self) -> bool {
+        self.state == KongState::Running && (self.ready || !self.has_admin_api || self.awaits_config())
+    }
+}
+
+/// The configuration of a Kong with neither a database nor a declarative file: it is posted to `/config`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PostedConfig {
+    /// None has arrived yet, so Kong is unready by design.
+    pub awaited: bool,
+    /// By plugin of [`KongFacts::in_use`]: a sentence that names the Kubernetes objects to delete.
+    pub advice: BTreeMap<String, String>,
 }
 
 /// A data plane that gets no configuration from the reporting node, its control plane.

@@ -1,32 +1,36 @@
-//! Benchmarks: what kctl costs on top of Kong's own commands. docs/benchmarks.md explains the figures.
+//! Benchmarks: they measure the shipped executable, or say where they cannot. docs/benchmarks.md explains the figures.
 
 pub mod agent;
 mod baseline;
+mod certificates;
 pub mod commands;
 pub mod configs;
+pub mod dashboard;
 pub mod fanout;
 mod figures;
+pub mod machine;
 pub mod memory;
 mod node;
 pub mod plan;
 mod plugin;
 pub mod process;
+pub mod report;
+pub mod resolve;
 pub mod rollout;
 mod rounds;
+pub mod start;
+pub mod throws;
 pub mod unpack;
 pub mod writes;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-/// The path of another executable of this workspace, which lies beside the running one.
-///
-/// # Panics
-/// If it is not built. The message has the command that builds it.
-pub fn sibling(name: &str) -> PathBuf {
-    let me = std::env::current_exe().unwrap();
-    let path = me.parent().unwrap_or(Path::new("/")).join(name);
-    assert!(path.exists(), "{} is not built: cargo build --profile dist --workspace --bins", path.display());
-    path
+use crate::Cluster;
+
+/// A cluster of `kctl dev`, with a real Kong and its Postgres server, or with the stand-in.
+fn cluster(members: usize, nodes: usize, real: Option<(&Path, &str)>) -> Cluster {
+    let flags = real.map(|(kong, postgres)| ["--kong", kong.to_str().unwrap(), "--pg", postgres]);
+    Cluster::start_with(members, nodes, flags.as_ref().map_or(&[], |flags| flags))
 }
 
 /// A temporary directory that Kong's workers can read; they run as another user.
@@ -36,7 +40,7 @@ fn directory(prefix: &str) -> tempfile::TempDir {
     temp
 }
 
-/// The number of threads of a member.
+/// Threads for clients and simulated agents: as many as a member has.
 const THREADS: usize = 2;
 
 fn runtime() -> tokio::runtime::Runtime {

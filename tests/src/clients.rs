@@ -1,9 +1,9 @@
 //! Traffic for the proxies of a development cluster.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -14,24 +14,33 @@ use crate::shapes::text;
 #[derive(Debug)]
 pub struct Clients {
     over: Arc<AtomicBool>,
+    errors: Arc<Mutex<Vec<Instant>>>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Clients {
     pub fn of(nodes: &[Value]) -> Self {
         let over = Arc::new(AtomicBool::new(false));
+        let errors: Arc<Mutex<Vec<Instant>>> = Arc::default();
         let ask = |node: &Value| {
             let (url, over) = (format!("{}/r?key=opensesame", text(node, "proxy")), Arc::clone(&over));
+            let errors = Arc::clone(&errors);
             thread::spawn(move || {
                 while !over.load(Ordering::Relaxed) {
-                    // The status does not matter, because the node counts it.
-                    let _answer = get(&url);
+                    if matches!(get(&url), Ok((500, _))) {
+                        errors.lock().unwrap().push(Instant::now());
+                    }
                     thread::sleep(Duration::from_millis(30));
                 }
             })
         };
         let threads = nodes.iter().map(ask).collect();
-        Self { over, threads }
+        Self { over, errors, threads }
+    }
+
+    /// When answers with status 500 arrived since the last call, oldest first.
+    pub fn take_errors(&self) -> Vec<Instant> {
+        std::mem::take(&mut self.errors.lock().unwrap())
     }
 }
 

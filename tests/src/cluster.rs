@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::sync::OnceLock;
 
 use reqwest::header::HeaderMap;
 use serde_json::Value;
@@ -46,8 +47,19 @@ impl From<Output> for KctlOutput {
     }
 }
 
-/// The executable built from this workspace.
+static CHOSEN_KCTL: OnceLock<PathBuf> = OnceLock::new();
+
+/// Makes [`kctl_binary`] return `path` for the rest of this process.
+pub fn use_kctl_binary(path: PathBuf) {
+    CHOSEN_KCTL.set(path).unwrap();
+}
+
+/// The executable built from this workspace, unless another one was chosen.
 pub fn kctl_binary() -> PathBuf {
+    if let Some(chosen) = CHOSEN_KCTL.get() {
+        return chosen.clone();
+    }
+
     // Test executables are in a directory below that of the other executables.
     let me = std::env::current_exe().unwrap();
     let places = me.ancestors().skip(1).take(2).map(|dir| dir.join("kctl"));

@@ -44,6 +44,16 @@ impl Daemon {
         });
     }
 
+    pub fn pid(&self) -> Value {
+        self.child.id().into()
+    }
+
+    /// Ends it as its supervisor would.
+    pub fn stop(mut self) {
+        signal(&self.pid(), "TERM");
+        assert_eq!(until("the process to end", 60, || self.ended()), Some(0));
+    }
+
     /// Its exit code, if it has ended.
     pub fn ended(&mut self) -> Option<Option<i32>> {
         self.child.try_wait().unwrap().map(|status| status.code())

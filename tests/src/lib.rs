@@ -4,18 +4,22 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 pub mod bench;
+pub mod browser;
 pub mod clients;
 pub mod cluster;
+pub mod container;
 pub mod daemon;
 pub mod dice;
 pub mod history;
 pub mod hosts;
+pub mod machines;
 pub mod members;
 pub mod net;
 pub mod newcomer;
 pub mod node_invariants;
 pub mod plugins;
 pub mod relay;
+pub mod rocks;
 pub mod shapes;
 mod skip;
 pub mod small_filesystem;

@@ -54,7 +54,12 @@ fn create(cluster: &Cluster, path: &str, body: Value) {
 
 /// Creates the route `/r` and enables the plugin on it.
 pub fn use_on_route(cluster: &Cluster, plugin: &str) {
-    create(cluster, "/services", json!({"name": "s", "url": "http://127.0.0.1:9"}));
+    use_on_route_to(cluster, plugin, "http://127.0.0.1:9");
+}
+
+/// Like [`use_on_route`], with an upstream that answers.
+pub fn use_on_route_to(cluster: &Cluster, plugin: &str, upstream: &str) {
+    create(cluster, "/services", json!({"name": "s", "url": upstream}));
     create(cluster, "/services/s/routes", json!({"name": "r", "paths": ["/r"]}));
     attach(cluster, plugin);
 }

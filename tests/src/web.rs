@@ -13,7 +13,12 @@ use crate::cluster::Cluster;
 const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(10), keepalive: Duration::from_secs(10) };
 
 /// Sends a request and returns the status with the rest of the answer. HTTP/1.0, so that the body comes without framing.
-async fn open(dialer: &Dialer, token: Option<&str>, method: &str, url: &str) -> Option<(u16, BufReader<Io>)> {
+pub(crate) async fn open(
+    dialer: &Dialer,
+    token: Option<&str>,
+    method: &str,
+    url: &str,
+) -> Option<(u16, BufReader<Io>)> {
     let (host, path) = url.strip_prefix("https://").unwrap().split_once('/').unwrap();
     let mut io = dialer.open(&format!("https://{host}"), TIMEOUTS).await.ok()?;
     let token = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
@@ -57,7 +62,7 @@ pub fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
 }
 
-fn own_token(dir: &Path) -> String {
+pub(crate) fn own_token(dir: &Path) -> String {
     std::fs::read_to_string(dir.join("admin-token")).unwrap()
 }
 

@@ -67,6 +67,7 @@ fn a_new_node_starts_with_its_groups_plugins_and_needs_no_reload() {
     let cluster = Cluster::start(1, 1);
     let path = plugins::good(cluster.temp(), "probe", "1.0.0");
     assert_eq!(cluster.install(&path).code, 0);
+    cluster.install(&plugins::good(cluster.temp(), "second", "1.0.0")).ok();
     let (home, config) = new_node(&cluster, "kong-9");
     let ran = sync(&config, &[]);
     assert_eq!(ran.code, 0, "{ran:?}");
@@ -79,6 +80,7 @@ fn a_new_node_starts_with_its_groups_plugins_and_needs_no_reload() {
     start(&cluster, &node);
     let agent = Daemon::agent(&config);
     healthy(&cluster, "kong-9", "probe");
+    healthy(&cluster, "kong-9", "second");
     assert_eq!(cluster.hups(&node), 0, "the agent must verify the plugin without a reload");
     // sync leaves a running Kong to its agent.
     drop(agent);

@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+#[path = "cli/habits.rs"]
+mod habits;
+
 use std::path::Path;
 use std::process::Command;
 
@@ -143,7 +146,10 @@ fn completions_and_versions_need_no_control_plane() {
     for shell in ["bash", "zsh", "fish"] {
         let ran = alone(&["completion", shell]);
         assert_eq!(ran.code, 0);
-        assert!(ran.out.contains("kctl") && ran.out.len() > 1000);
+        assert!(
+            ran.out.contains("kctl") && ran.out.contains("KCTL_COMPLETE=") && ran.out.contains(shell),
+            "{ran:?}"
+        );
     }
     assert_eq!(alone(&["--version"]).code, 0);
 }

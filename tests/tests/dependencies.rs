@@ -8,7 +8,7 @@ use serde_json::Value;
 use spdx::{Expression, Licensee, ParseMode};
 
 /// Licences that allow anyone to distribute an executable with this code.
-const LICENCES: [&str; 13] = [
+const LICENCES: [&str; 14] = [
     "Apache-2.0",
     "Apache-2.0 WITH LLVM-exception",
     "BSD-2-Clause",
@@ -19,6 +19,8 @@ const LICENCES: [&str; 13] = [
     "ISC",
     "MIT",
     "MIT-0",
+    // The solver. Its files stay unchanged, and the README says where their sources are.
+    "MPL-2.0",
     "Unicode-3.0",
     "Unlicense",
     "Zlib",
@@ -29,10 +31,11 @@ const BANNED: [&str; 2] = ["openssl-sys", "native-tls"];
 /// Platforms that executables are built for.
 const TARGETS: [&str; 2] = ["x86_64-unknown-linux-gnu", "aarch64-unknown-linux-gnu"];
 /// Each crate of the product with the others that it may depend on, as in ARCHITECTURE.md.
-const LAYERS: [(&str, &[&str]); 8] = [
+const LAYERS: [(&str, &[&str]); 9] = [
     ("shared", &[]),
     ("kong-config", &["shared"]),
     ("package", &["shared"]),
+    ("rocks", &["shared", "package"]),
     ("net", &["shared"]),
     ("core", &["shared"]),
     ("control-plane", &["shared", "kong-config", "package", "net", "core"]),

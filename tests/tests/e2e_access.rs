@@ -10,10 +10,14 @@ mod flood;
 mod forwarded;
 #[path = "e2e_access/groups.rs"]
 mod groups;
+#[path = "e2e_access/import.rs"]
+mod import;
 #[path = "e2e_access/machines.rs"]
 mod machines;
 #[path = "e2e_access/people.rs"]
 mod people;
+#[path = "e2e_access/rest.rs"]
+mod rest;
 #[path = "e2e_access/sealing.rs"]
 mod sealing;
 #[path = "e2e_access/time.rs"]
@@ -180,6 +184,23 @@ fn every_method_and_route_answers_only_those_that_the_table_names() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn an_agent_reads_only_its_own_node() {
+    let cluster = Cluster::start(1, 1);
+    let url = cluster.members()[0]["grpc"].as_str().unwrap().to_owned();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    // A `GetNodeRequest` for kong-1.
+    let request = "\0\0\0\0\x08\x0a\x06kong-1";
+
+    for (subject, code) in [("node/kong-1", None), ("node/kong-2", Some("NODE_MISMATCH"))] {
+        let dialer = connections(&cluster, &authority(&cluster), Some(subject), LIFETIME);
+        let caller = Caller { name: "", token: None, dialer, may: |_| false };
+        let answer =
+            runtime.block_on(send(&caller, &url, "kctl.v1.NodeService/Get", request)).unwrap().unwrap();
+        assert_eq!(answer.headers().get("kctl-code").map(|code| code.to_str().unwrap()), code);
+    }
 }
 
 #[test]

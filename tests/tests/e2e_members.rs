@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use kctl_tests::cluster::{Cluster, signal};
-use kctl_tests::daemon::{Daemon, MemberFile};
+use kctl_tests::daemon::{Daemon, MemberFile, stop};
 use kctl_tests::plugins;
 use kctl_tests::until;
 use serde_json::Value;
@@ -125,6 +125,30 @@ fn a_member_is_replaced_while_a_plugin_is_installed() {
     });
     let ran = cluster.kctl(&["cluster", "remove", &other.to_string(), "--yes"]);
     assert_eq!(ran.code, 0, "{ran:?}");
+}
+
+#[test]
+fn a_founder_that_lost_its_data_ends_and_is_replaced() {
+    let cluster = Cluster::start_with(3, 1, &["--no-restart"]);
+    let lost = cluster.leader();
+    let id = lost["id"].as_u64().unwrap();
+    stop(&lost["pid"]);
+    std::fs::remove_dir_all(lost["data_dir"].as_str().unwrap()).unwrap();
+
+    let mut again = Daemon::member(&cluster.member_config(id));
+    assert_eq!(until("the member to end", 60, || again.ended()), Some(1));
+    let said = again.said();
+    assert!(
+        said.contains("MEMBER_ID_REUSED") && said.contains(&format!("kctl cluster remove {id}")),
+        "{said}"
+    );
+
+    until("the others to remove it", 60, || {
+        (cluster.kctl(&["cluster", "remove", &id.to_string(), "--yes"]).code == 0).then_some(())
+    });
+    let asks = member(&cluster, member_beside(&cluster, &[id])).unwrap()["address"].to_string();
+    let _fourth = Daemon::member(&cluster.waiting_member(4, &asks).path);
+    until("its replacement to vote", 60, || (member(&cluster, 4)?["role"] == "voter").then_some(()));
 }
 
 fn member_beside(cluster: &Cluster, known: &[u64]) -> u64 {

@@ -249,13 +249,14 @@ fn nodes_that_could_not_restart_are_reported_everywhere_with_the_fix() {
     });
     assert_eq!((named.as_array().unwrap().len(), named[0]["fix"].as_str()), (1, Some(cure)), "{named:#}");
     let seen = cluster.kctl(&["status"]).out;
-    let page = format!("{}/", cluster.members()[0]["http"].as_str().unwrap());
-    let page = cluster.page(&page).unwrap().1.as_str().unwrap().to_owned();
-    let title = page.split_once("<title>").unwrap().1.split_once("</title>").unwrap().0;
-    assert!(
-        others.iter().all(|node| seen.contains(&id(node)) && title.contains(&id(node))),
-        "{title}\n{seen}"
-    );
+    assert!(others.iter().all(|node| seen.contains(&id(node))), "{seen}");
+    // The page follows the status a moment later.
+    let address = format!("{}/", cluster.members()[0]["http"].as_str().unwrap());
+    let page = until("the page's title to name both nodes", 60, || {
+        let page = cluster.page(&address)?.1.as_str()?.to_owned();
+        let title = page.split_once("<title>")?.1.split_once("</title>")?.0;
+        others.iter().all(|node| title.contains(&id(node))).then(|| page.clone())
+    });
     assert!(seen.contains(cure) && page.contains(cure) && !page.contains("tile good"), "{page}");
     let doctor = cluster.kctl(&["doctor"]);
     assert!(doctor.code == 1 && doctor.out.contains(cure), "{doctor:?}");

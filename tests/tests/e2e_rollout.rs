@@ -2,6 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+#[path = "e2e_rollout/metrics.rs"]
+mod metrics;
+#[path = "e2e_rollout/webhook.rs"]
+mod webhook;
+
 use std::path::{Path, PathBuf};
 
 use kctl_tests::cluster::{Cluster, KctlOutput, hold, request, signal};

@@ -9,6 +9,8 @@ mod down;
 mod migrations;
 #[path = "e2e_shapes/tls.rs"]
 mod tls;
+#[path = "e2e_shapes/upgraded.rs"]
+mod upgraded;
 
 use std::fs;
 use std::path::Path;

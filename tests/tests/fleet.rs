@@ -10,7 +10,6 @@ use std::process::Command;
 
 use kctl_tests::bench::fanout::agent::Agents;
 use kctl_tests::bench::fanout::members::Members;
-use kctl_tests::bench::process;
 use kctl_tests::cluster::{KctlOutput, get, kctl_binary};
 use kctl_tests::dice::number;
 use kctl_tests::{plugins, until};
@@ -44,8 +43,6 @@ fn is_whole(nodes: &Value, count: usize) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_are_shown_by_every_member_and_one_that_joins() {
     let count = usize::try_from(number("KCTL_TEST_NODES", 300)).unwrap();
-    let open = process::raise_open_files();
-    assert!(open > 2 * count as u64, "{count} agents need more than {open} open files: ulimit -Hn");
     let temp = tempfile::tempdir().unwrap();
     let mut members = Members::start(&temp.path().join("members"), false);
     let leader = members.leader().await;
@@ -61,6 +58,9 @@ async fn all_nodes_are_shown_by_every_member_and_one_that_joins() {
             is_whole(&kctl(&servers, &["node", "list"]), count).then_some(())
         });
         assert_eq!(kctl(&servers, &["status"])["nodes"].as_array().map(Vec::len), Some(count));
+        let status = Command::new(kctl_binary()).args(["--server", &servers[0], "status"]).output();
+        let status = KctlOutput::from(status.unwrap()).out;
+        assert!(status.contains(&format!("{count} nodes: ")) && status.lines().count() < 100, "{status}");
         for http in members.pages() {
             until(&format!("{http} to know all nodes"), 60, || {
                 get(&format!("{http}/api/v1/nodes")).ok().filter(|(_, told)| is_whole(&told["nodes"], count))

@@ -5,6 +5,8 @@
 
 #[path = "gateway_kong/coming.rs"]
 mod coming;
+#[path = "gateway_kong/configs.rs"]
+mod configs;
 #[path = "gateway_kong/database.rs"]
 mod database;
 #[path = "gateway_kong/entities.rs"]

@@ -61,7 +61,7 @@ fn the_same_sources_give_the_same_bytes_and_the_same_release() {
         let packed = load(&first, &LoadOptions::default(), &NoEvaluator).unwrap();
         assert_eq!((packed.digest(), &packed.version), (release.digest(), &release.version), "{format}");
     }
-    let refused = kctl(temp.path(), &["plugin", "pack", "absent"]);
+    let refused = kctl(temp.path(), &["plugin", "pack", "./absent"]);
     assert_eq!(refused.code, 1);
     assert!(refused.err.contains("SOURCE_UNREADABLE"), "{refused:?}");
     let nowhere = kctl(temp.path(), &["plugin", "pack", root.to_str().unwrap(), "--file", "no/such/dir/x"]);

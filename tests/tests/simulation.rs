@@ -14,6 +14,8 @@ mod applier;
 mod calm;
 #[path = "simulation/chaos.rs"]
 mod chaos;
+#[path = "simulation/churn.rs"]
+mod churn;
 #[path = "simulation/configs.rs"]
 mod configs;
 #[path = "simulation/control.rs"]
@@ -29,6 +31,8 @@ mod maintenance;
 mod mutants;
 #[path = "simulation/network.rs"]
 mod network;
+#[path = "simulation/pods.rs"]
+mod pods;
 #[path = "simulation/requests.rs"]
 mod requests;
 #[path = "simulation/standing.rs"]
@@ -55,9 +59,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const SCHEDULES: u64 = 2_000;
 /// Seeds that once violated an invariant. A run from seed 0 always includes them.
-const ONCE_FAILED: [u64; 17] = [
-    20_117, 50_361, 71_128, 124_576, 128_900, 192_363, 210_383, 212_355, 221_142, 237_865, 239_135, 241_554,
-    241_730, 274_461, 301_035, 518_060, 827_757,
+const ONCE_FAILED: [u64; 18] = [
+    3_799, 20_117, 50_361, 71_128, 124_576, 128_900, 192_363, 210_383, 212_355, 221_142, 237_865, 239_135,
+    241_554, 241_730, 274_461, 301_035, 518_060, 827_757,
 ];
 /// The test stops after so many seeds with a violation. It does not stop at the first, so that a long run reports more.
 const ENOUGH: usize = 10;
@@ -91,6 +95,9 @@ fn run(seed: u64, traced: bool) -> Run {
         *world.counts.entry(what).or_default() += 1;
         if let Some(how) = how_together(operation) {
             *world.counts.entry(how).or_default() += 1;
+        }
+        if operation.phase == Phase::Succeeded && operation.unserved().iter().any(pods::is_pod) {
+            *world.counts.entry("succeeded without a silent pod").or_default() += 1;
         }
         if operation.undo_to.is_some() && what == "operations that succeeded" {
             *world.counts.entry("operations undone").or_default() += 1;
@@ -192,7 +199,8 @@ fn invariants_hold_under_faults_and_every_operation_ends() {
     );
     counts.iter().for_each(|(what, n)| println!("{n:>9} {what}"));
     if one.is_none() && schedules >= 500 {
-        let missing: Vec<_> = chaos::WANTED.iter().filter(|w| !counts.contains_key(*w)).collect();
+        let wanted = chaos::WANTED.iter().chain(&pods::WANTED);
+        let missing: Vec<_> = wanted.filter(|w| !counts.contains_key(*w)).collect();
         assert!(missing.is_empty(), "never happened: {missing:?}");
     }
 }

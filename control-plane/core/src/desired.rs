@@ -8,8 +8,9 @@ use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::spec::{EntityTask, Grant, HoldSpec, NodeSpec, PluginSpec, SignaturePolicy};
 
 use crate::state::configs::suspended;
+use crate::state::ephemeral::{self, EphemeralAgent};
 use crate::state::leftovers;
-use crate::state::model::{ClusterState, Group, Plugin};
+use crate::state::model::{ClusterState, Group, Node, Plugin};
 use crate::state::operation::{EntityWork, Operation, OperationKind, Phase, Step, StepKind, StepPhase};
 
 /// The spec of `node`; empty for a node that is not registered.
@@ -56,7 +57,8 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
     for (name, nodes) in &group.leftovers {
         if let Some(grant) = nodes.get(node) {
             // Neither listed nor staged: the result that the operation would have had on this node.
-            spec.plugins.insert(name.clone(), PluginSpec { grant: *grant, ..PluginSpec::default() });
+            spec.plugins
+                .insert(name.clone(), PluginSpec { grant: record.retried(*grant), ..PluginSpec::default() });
         }
     }
     for (name, plugin) in &group.plugins {
@@ -87,6 +89,16 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
     spec
 }
 
+/// The spec with which the Kong of an ephemeral node starts, whether the node is registered or not.
+pub fn boot_spec(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> NodeSpec {
+    let known = state.nodes.get(node);
+    if known.is_some_and(|known| known.nonce == agent.start.nonce && known.silent_since().is_none()) {
+        return node_spec(state, node);
+    }
+    // Tasks are addressed to a name, which may still belong to another agent.
+    NodeSpec { task: None, configs: None, ..node_spec(&ephemeral::as_if_arrived(state, node, agent), node) }
+}
+
 fn plugin_spec(
     state: &ClusterState,
     node: &NodeId,
@@ -115,8 +127,15 @@ fn plugin_spec(
     let joins = operation.current().is_some_and(|s| s.kind == StepKind::Attach)
         && operation.kind != OperationKind::Remove
         && operation.target.includes(node);
-    if let Some(applier) = operation.applier.as_ref().filter(|_| joins) {
-        spec.grant = applier.grant;
+    let joins_under = operation.applier.as_ref().filter(|_| joins).map(|applier| applier.grant);
+    // Neither does a step name an ephemeral node that arrives after the last wave. It must not drop what the group now has.
+    let has_succeeded = operation.current().is_none()
+        && operation.phase == Phase::Progressing
+        && operation.kind != OperationKind::Remove
+        && operation.target.includes(node);
+    let arrived = record.and_then(Node::arrived);
+    if let Some(grant) = joins_under.or(arrived.filter(|_| has_succeeded)) {
+        spec.grant = grant;
         spec.enabled = state.release_ref(operation.subject());
         spec.staged.extend(spec.enabled.clone());
         named = true;
@@ -128,7 +147,8 @@ fn plugin_spec(
     let previous = previous.and_then(|installed| state.release_ref(installed));
     for step in &operation.steps {
         // A node that left and joined again starts over: ignore earlier dispatches.
-        let entry = step.nodes.get(node).filter(|n| n.dispatched_at >= joined);
+        // An ephemeral one may return before the clock has moved.
+        let entry = step.nodes.get(node).filter(|n| n.dispatched_at >= joined && n.grant > arrived);
         let Some(grant) = entry.and_then(|n| n.grant) else { continue };
         named = true;
         spec.grant = grant;

@@ -10,6 +10,7 @@ pub mod clones;
 pub mod configs;
 pub(crate) mod data_planes;
 pub mod detach;
+pub mod ephemeral;
 mod error_rate;
 pub mod fleet;
 mod gate;
@@ -63,7 +64,8 @@ pub struct Plan {
 
 /// One round of decisions: at most one command for each live operation.
 pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Plan {
-    let mut plan = Plan::default();
+    // These come first, so that `apply` passes no barrier on the word of a node that is lost.
+    let mut plan = Plan { commands: ephemeral::expire(state, fleet, now), ..Plan::default() };
     let mut taken = BusyNodes::of(state);
     for operation in state.live_operations() {
         let mut round = PlanningRound { state, fleet, now, operation, waiting: Vec::new() };
@@ -83,14 +85,16 @@ fn forget_leftovers(state: &ClusterState, fleet: &Fleet) -> Vec<Command> {
     for (group, record) in &state.groups {
         for (plugin, nodes) in &record.leftovers {
             let rid = nodes.iter().filter(|(node, grant)| {
+                let grant = state.nodes.get(*node).map_or(**grant, |record| record.retried(**grant));
                 fleet
-                    .answer(node, plugin, **grant)
+                    .answer(node, plugin, grant)
                     .is_some_and(|a| a.stage == Stage::Absent && a.staged.is_empty() && a.loaded.is_none())
             });
-            commands.extend(rid.map(|(node, _)| Command::ForgetLeftover {
+            commands.extend(rid.map(|(node, grant)| Command::ForgetLeftover {
                 group: group.clone(),
                 plugin: plugin.clone(),
                 node: node.clone(),
+                answer: state.is_ephemeral(node).then_some(*grant),
             }));
         }
     }
@@ -224,7 +228,8 @@ impl<'a> PlanningRound<'a> {
             self.waiting.extend(waiting);
             return None;
         }
-        if let Some(waiting) = clones::before_passing(self).or_else(|| traffic::watching(self, step)) {
+        let doubt = ephemeral::before_passing(self).or_else(|| clones::before_passing(self));
+        if let Some(waiting) = doubt.or_else(|| traffic::watching(self, step)) {
             self.waiting.push(waiting);
             return None;
         }

@@ -6,8 +6,10 @@
 pub mod access;
 pub mod audit;
 pub mod batch;
+pub mod churn;
 pub mod command;
 pub mod configs;
+pub mod ephemeral;
 pub mod invariants;
 pub mod maintenance;
 pub mod members;
@@ -49,7 +51,8 @@ pub fn apply(state: &mut ClusterState, at: LogStamp, command: Command) -> Result
     apply_by(state, at, CONTROL_PLANE, command)
 }
 
-/// Like [`apply`], with `who` as the author in the audit log. Every command that changes something leaves one record.
+/// Like [`apply`], with `who` as the author in the audit log. Every command that changes something leaves one record,
+/// unless it is only about an ephemeral node.
 ///
 /// # Errors
 /// As [`apply`].
@@ -103,8 +106,8 @@ pub fn apply_by(
         Command::Intervene { operation, request, reason, what } => {
             intervene::intervene(state, at, &operation, request, reason, what)
         }
-        Command::ForgetLeftover { group, plugin, node } => {
-            leftovers::forget(state, at, &group, &plugin, &node)
+        Command::ForgetLeftover { group, plugin, node, answer } => {
+            leftovers::forget(state, at, &group, &plugin, &node, answer)
         }
         Command::AdmitMember { id, address, reason: _ } => members::admit(state, id, address),
         Command::DismissMember { id, reason: _ } => members::dismiss(state, id),
@@ -112,6 +115,7 @@ pub fn apply_by(
         Command::ChangeNode { node, change, reason } => {
             maintenance::change_node(state, at, node, change, reason)
         }
+        Command::ChangeEphemeral { node, change } => ephemeral::change(state, at, node, change),
         Command::SetConfigs { group, revision } => configs::set(state, at, &group, *revision),
         Command::AssignConfigApplier { group, node, replaces } => {
             configs::assign(state, at, &group, node, replaces)
@@ -131,6 +135,8 @@ pub fn apply_by(
             sealing::change(state, sealing, replaces.as_deref(), minted)
         }
     }?;
+
+    churn::refill(state, at);
 
     // Only an accepted command moves the clock and leaves audit records.
     state.clock = at.proposed_at;

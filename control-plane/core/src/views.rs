@@ -7,7 +7,10 @@ mod history;
 mod in_use;
 mod interventions;
 mod maintenance;
+mod releases;
 mod warnings;
+
+use std::sync::Arc;
 
 use kctl_shared::attention;
 use kctl_shared::codes::Code;
@@ -20,7 +23,7 @@ use kctl_shared::time::Timestamp;
 
 use crate::rollout::fleet::{Fleet, LOST_MS, Liveness, RejectedAgent};
 use crate::rollout::{WaitingOn, WaitingReport, clones, traffic};
-use crate::state::model::{ClusterState, Plugin};
+use crate::state::model::{ClusterState, Plugin, Target};
 use crate::state::operation::{NodeStep, Operation, Step, StepKind, StepPhase, Verdict};
 
 /// The data that views are built from.
@@ -116,6 +119,15 @@ impl ViewSources<'_> {
             nginx: release.map_or_else(Vec::new, |r| r.nginx.iter().map(ToString::to_string).collect()),
             set_nginx: installed.is_some_and(|i| i.set_nginx),
             pinned: plugin.pinned.clone().unwrap_or_default(),
+            origin: release.and_then(|r| r.origin.as_deref()).map(|origin| v1::RockOrigin {
+                rock: origin.rock.clone(),
+                version: origin.version.clone(),
+                server: origin.server.clone(),
+            }),
+            target_nodes: match &plugin.target {
+                Target::AllNodes => Vec::new(),
+                Target::Nodes(nodes) => nodes.iter().map(ToString::to_string).collect(),
+            },
         }
     }
 
@@ -141,6 +153,7 @@ impl ViewSources<'_> {
             view.last_seen = Some(self.fleet.seen(id).to_proto());
         }
         if let Some(node) = self.state.nodes.get(id) {
+            view.ephemeral = node.ephemeral.is_some();
             maintenance::of(id, node, self.fleet, liveness, &mut view);
             view.conditions.extend(maintenance::left_over(self.state, id, self.fleet));
         }
@@ -163,6 +176,7 @@ impl ViewSources<'_> {
         view.observed_generation = status.observed_generation;
         view.old_workers = status.kong.old_workers;
         view.drained = status.drained;
+        view.reloads = status.kong.reloads;
 
         let told = status.conditions.iter();
         let told = told.map(|c| v1::Condition { code: c.code.to_string(), message: c.message.clone() });
@@ -171,6 +185,17 @@ impl ViewSources<'_> {
         view.plugins = status.plugins.iter().map(|(n, p)| node_plugin(n, p, liveness)).collect();
         if let Some(node) = self.state.nodes.get(id) {
             self.add_errors(&node.group, status, &mut view);
+        }
+        view
+    }
+
+    /// With the fields that are too large for a list of all nodes.
+    pub fn node_in_detail(&self, id: &NodeId) -> v1::NodeView {
+        let mut view = self.node(id);
+        if let Some(report) = self.fleet.reports.get(id) {
+            view.kong_rocks = report.kong_rocks.as_deref().cloned().unwrap_or_default();
+            view.plugins_setting.clone_from(&report.status.kong.plugins);
+            view.plugins_origin.clone_from(&report.status.kong.plugins_origin);
         }
         view
     }
@@ -190,6 +215,21 @@ impl ViewSources<'_> {
     }
 
     pub fn operation(&self, operation: &Operation) -> v1::OperationView {
+        self.operation_with(operation, |step| self.step(operation, step, step.nodes.iter()))
+    }
+
+    /// An operation whose steps name no node but `only`. It is small however many nodes there are.
+    pub fn operation_outline(&self, operation: &Operation, only: Option<&NodeId>) -> v1::OperationView {
+        self.operation_with(operation, |step| {
+            self.step(operation, step, only.and_then(|id| step.nodes.get_key_value(id)).into_iter())
+        })
+    }
+
+    fn operation_with(
+        &self,
+        operation: &Operation,
+        step: impl Fn(&Step) -> v1::StepView,
+    ) -> v1::OperationView {
         let waiting = self.report.get(&operation.id);
         v1::OperationView {
             id: operation.id.to_string(),
@@ -204,7 +244,7 @@ impl ViewSources<'_> {
                 .as_ref()
                 .map(|e| v1::ErrorView { code: e.code.to_string(), message: e.message.clone() }),
             waiting_on: waiting.into_iter().flatten().map(waiting_on).collect(),
-            steps: operation.steps.iter().map(|s| self.step(operation, s)).collect(),
+            steps: operation.steps.iter().map(step).collect(),
             version: operation.version.clone(),
             previous_version: operation.previous_version.clone(),
             reason: operation.reason.clone(),
@@ -219,18 +259,24 @@ impl ViewSources<'_> {
             refused: interventions::refused(operation),
             undo_to: operation.undo_to.unwrap_or_default(),
             batch: operation.batch.clone().unwrap_or_default(),
+            departed: operation.churn.iter().flat_map(|c| &c.departed).map(ToString::to_string).collect(),
             checked: traffic::summary::of(operation).into(),
         }
     }
 
-    fn step(&self, operation: &Operation, step: &Step) -> v1::StepView {
+    fn step<'n>(
+        &self,
+        operation: &Operation,
+        step: &Step,
+        nodes: impl Iterator<Item = (&'n NodeId, &'n Arc<NodeStep>)>,
+    ) -> v1::StepView {
         v1::StepView {
             name: step.kind.as_str().into(),
             wave: step.wave,
             phase: step.phase.as_str().into(),
             started_at: step.started_at.map(Timestamp::to_proto),
             finished_at: step.finished_at.map(Timestamp::to_proto),
-            nodes: step.nodes.iter().map(|(id, n)| self.node_step(operation, step, id, n)).collect(),
+            nodes: nodes.map(|(id, n)| self.node_step(operation, step, id, n)).collect(),
             summary: step.summary.clone(),
             forgotten: u32::try_from(step.forgotten).unwrap_or(u32::MAX),
         }

@@ -11,12 +11,16 @@ mod batch;
 mod configs;
 #[path = "core/details.rs"]
 mod details;
+#[path = "core/ephemeral.rs"]
+mod ephemeral;
 #[path = "core/error_rate.rs"]
 mod error_rate;
 #[path = "core/maintenance.rs"]
 mod maintenance;
 #[path = "core/people.rs"]
 mod people;
+#[path = "core/pods.rs"]
+mod pods;
 #[path = "core/policy.rs"]
 mod policy;
 #[path = "core/saga.rs"]

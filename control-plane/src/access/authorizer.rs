@@ -28,12 +28,16 @@ const NAME: usize = 200;
 const AT_ONCE: usize = 256;
 /// The same for one connection without credentials. Health checks and joining need one.
 const ANONYMOUS_AT_ONCE: usize = 4;
+/// Largest message of a caller without credentials. A request for a certificate has some 500 bytes.
+pub const MAX_ANONYMOUS_MESSAGE: usize = 64 << 10;
 /// The methods that accept a revoked certificate, because they tell its holder what happened.
 ///
 /// The answer to a removed member names the cluster's epoch, so that it does not take a restored copy of its cluster for its own. A
 /// rejected agent is listed for `kctl node approve`.
 const TELL_THE_REVOKED: [&str; 2] =
     ["kctl.raft.v1.PeerService/Holdings", "kctl.agent.v1.AgentService/Session"];
+/// The methods that check the certificate of an ephemeral node themselves, because its name may still be that of another one.
+const BOOT: [&str; 2] = ["kctl.agent.v1.AgentService/BootSpec", "kctl.agent.v1.AgentService/BootArtifact"];
 /// The methods that accept a token for one login. Such a token is printed, so it may be in a journal.
 const LOGIN: [&str; 2] = ["kctl.v1.AuthService/Login", "kctl.v1.AuthService/WhoAmI"];
 /// The method that accepts the expired certificate of a node.
@@ -186,7 +190,7 @@ impl Authorizer {
             }
             other => other.valid()?,
         };
-        if !TELL_THE_REVOKED.contains(&row.what) {
+        if !TELL_THE_REVOKED.contains(&row.what) && !BOOT.contains(&row.what) {
             self.consensus.with_state(|s| check_holder(s, &shown.holder))?;
         }
         Ok(Caller { name: shown.holder.subject.to_string(), right: Privilege::Machine(shown) })

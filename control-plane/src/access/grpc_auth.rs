@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -24,8 +25,9 @@ use super::table;
 #[derive(Clone, Debug)]
 pub struct AuthorizedService<S> {
     pub service: S,
-    pub authorizer: Authorizer,
-    pub forwarder: Forwarder,
+    /// Shared, like the forwarder, because the router clones this service for each request.
+    pub authorizer: Arc<Authorizer>,
+    pub forwarder: Arc<Forwarder>,
 }
 
 impl<S: NamedService> NamedService for AuthorizedService<S> {

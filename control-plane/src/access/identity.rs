@@ -66,6 +66,19 @@ pub fn stored(config: &Config) -> Result<Material, Fault> {
     }
 }
 
+/// Keeps certificates for the member's next start.
+///
+/// # Errors
+/// `CERTIFICATE_INVALID`.
+pub fn store(config: &Config, material: &Material) -> Result<(), Fault> {
+    material.save(&config.data_dir.join(CERTIFICATES))
+}
+
+/// Whether the member has run before.
+pub fn has_store(config: &Config) -> bool {
+    config.data_dir.join("state").exists()
+}
+
 fn configured(config: &Config) -> Result<Material, Fault> {
     let TlsFiles { cert_file, key_file, ca_file, .. } = &config.tls;
     Material::from_files(cert_file.as_deref(), key_file.as_deref(), ca_file.as_deref())
@@ -86,8 +99,7 @@ fn certify_itself(
 /// # Errors
 /// `JOIN_TOKEN_REQUIRED`, why the cluster refuses a token, `CERTIFICATE_INVALID`.
 pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> Result<(), Fault> {
-    let is_new = !config.data_dir.join("state").exists();
-    if keys.can_serve() || !config.is_encrypted() || !is_new {
+    if keys.can_serve() || !config.is_encrypted() || has_store(config) {
         return Ok(());
     }
     let material = if config.join.is_none() {
@@ -108,7 +120,7 @@ pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> R
         material
     };
     keys.replace(material.clone())?;
-    material.save(&config.data_dir.join(CERTIFICATES))
+    store(config, &material)
 }
 
 /// The authority of a new cluster.
@@ -206,6 +218,9 @@ impl MemberIdentity {
         loop {
             if let Err(fault) = self.keep_administrator().await {
                 tracing::warn!(%fault, "cannot make a token for the administrator; retrying");
+            }
+            if let Err(fault) = self.adopt_node_tokens().await {
+                tracing::warn!(%fault, "cannot use a token of [node_tokens]; retrying");
             }
             let renewed = self.renew();
             self.keys.record_renewal(&renewed);
@@ -319,10 +334,7 @@ impl MemberIdentity {
             })?;
         }
 
-        let command = Command::ChangeAccess { change: Box::new(change), reason: String::new() };
-        let outcome = self.consensus.propose(vec![command]).await;
-        let outcome = outcome.map_err(|e| Fault::new(Code::NO_QUORUM, e.to_string()))?;
-        outcome.into_iter().next().unwrap_or_else(|| Ok(Vec::new()))?;
+        self.commit(change).await?;
         drop(std::fs::remove_file(self.file(FOUNDING)));
 
         if chosen.is_none() {
@@ -335,6 +347,14 @@ impl MemberIdentity {
             );
         }
         Ok(())
+    }
+
+    pub(super) async fn commit(&self, change: AccessChange) -> Result<(), Fault> {
+        let command = Command::ChangeAccess { change: Box::new(change), reason: String::new() };
+        self.levels.require(command.level()).await?;
+        let outcome = self.consensus.propose(vec![command]).await;
+        let outcome = outcome.map_err(|e| Fault::new(Code::NO_QUORUM, e.to_string()))?;
+        outcome.into_iter().try_for_each(|outcome| outcome.map(drop))
     }
 
     /// Deletes the file with the first administrator's token once it was used.

@@ -5,11 +5,14 @@ use std::collections::BTreeSet;
 use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::GroupName;
-use kctl_shared::spec::Stage;
+use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::spec::{KongState, Stage};
 
 use crate::state::configs::is_suspended;
+use crate::state::model::Node;
 use crate::views::ViewSources;
+
+const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in a KongPlugin or KongClusterPlugin: kubectl explain kongplugin";
 
 /// Rejects a plugin that kctl manages and that some node of the group does not load: with a configuration of it, that node
 /// could not reload or start any more.
@@ -21,13 +24,17 @@ pub(crate) fn check(s: ViewSources<'_>, group: &GroupName, plugins: &BTreeSet<St
         let message = format!("there is no group {group}");
         return Err(Fault::new(Code::GROUP_NOT_FOUND, message).hint("kctl group list"));
     };
-    for (plugin, _) in record.plugins.iter().filter(|(name, _)| plugins.contains(name.as_str())) {
-        let lacks = |node: &kctl_shared::name::NodeId| {
-            let status = s.fleet.status(node).and_then(|status| status.plugins.get(plugin));
-            status.is_none_or(|status| status.stage != Stage::Enabled)
+    for (plugin, installed) in record.plugins.iter().filter(|(name, _)| plugins.contains(name.as_str())) {
+        let lacks = |(id, node): &(&NodeId, &Node)| {
+            let status = s.fleet.status(id).and_then(|status| status.plugins.get(plugin));
+            // An ephemeral node that arrived after the install gets the plugin before its Kong starts.
+            let starts_with_it = installed.release.is_some()
+                && installed.target.includes(id)
+                && node.arrived() > Some(installed.grant)
+                && s.fleet.status(id).is_some_and(|status| status.kong.state == KongState::Down);
+            !starts_with_it && status.is_none_or(|status| status.stage != Stage::Enabled)
         };
-        let nodes = s.state.staying_in(group).map(|(node, _)| node);
-        let lacking: Vec<&str> = nodes.filter(|node| lacks(node)).map(|node| node.as_str()).collect();
+        let lacking: Vec<&str> = s.state.staying_in(group).filter(lacks).map(|(id, _)| id.as_str()).collect();
         if !lacking.is_empty() || is_suspended(s.state, record, plugin.as_str()) {
             let nodes = if lacking.is_empty() { "its nodes".to_owned() } else { lacking.join(", ") };
             let message =
@@ -39,11 +46,29 @@ pub(crate) fn check(s: ViewSources<'_>, group: &GroupName, plugins: &BTreeSet<St
     Ok(())
 }
 
-/// Rejects a group without a database whose declarative files kctl may not write.
+/// Rejects a group whose configuration is posted to its nodes.
+///
+/// # Errors
+/// `CONFIG_UNSUPPORTED`.
+pub(crate) fn not_posted(s: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
+    let mut reports = s.state.staying_in(group).filter_map(|(node, _)| s.fleet.status(node)).peekable();
+    if reports.peek().is_none() || reports.any(|status| status.kong.posted.is_none()) {
+        return Ok(());
+    }
+    let message = format!(
+        "the nodes of group {group} have no declarative_config file; the ingress controller or another tool posts \
+         their configuration and would overwrite kctl's"
+    );
+    Err(Fault::new(Code::CONFIG_UNSUPPORTED, message).hint(USE_KONGPLUGIN))
+}
+
+/// Rejects a group without a database whose declarative configuration kctl may not write.
 ///
 /// # Errors
 /// `CONFIG_UNSUPPORTED`.
 pub(crate) fn can_write(s: ViewSources<'_>, group: &GroupName) -> Result<(), Fault> {
+    not_posted(s, group)?;
+
     let in_files = s.state.configures_files(group);
     let mut nodes = s.state.staying_in(group).peekable();
     let without_database = nodes.peek().is_some() && nodes.all(|(_, node)| node.facts.datastore.is_empty());

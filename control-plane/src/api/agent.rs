@@ -4,7 +4,10 @@
 //! Only a leader that a quorum confirms serves agents; the stream ends when it loses leadership.
 //!
 //! To save work with many agents, a task wakes only for log entries that may change its spec, and heartbeats become
-//! slower, up to 5 s.
+//! slower, up to 5 s. A future is as large as its largest step, so the task boxes messages and the work on them: while it waits, it
+//! holds only its own state.
+
+mod handshake;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,9 +16,8 @@ use std::time::Duration;
 use futures_util::Stream;
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::Code;
-use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::nonce;
 use kctl_shared::proto::agent::control_message::Body as Down;
 use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up, agent_service_server::AgentService};
 use kctl_shared::spec::NodeStatus;
@@ -27,15 +29,14 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Api;
 use super::entities::Chunks;
-use super::references::ReferenceQueries;
-use crate::access::{Caller, FORWARDED, caller, speaks_for};
+use crate::access::{Caller, FORWARDED, caller};
 use crate::desired::node_spec;
-use crate::inventory::{AgentRequest, SessionHandle};
 use crate::rollout::detach::LEASE_MS;
-use crate::rollout::fleet::{AgentBuild, Fleet, RejectReason, RejectedAgent};
+use crate::rollout::fleet::Fleet;
 use crate::rollout::migrations::may_finish;
-use crate::state::access::check_agent;
-use crate::state::{ClusterState, presented};
+use crate::state::ClusterState;
+use crate::state::model::Node;
+use handshake::{ConnectedAgent, SessionError};
 
 /// Interval of an agent's heartbeats in milliseconds: with few agents, and at most. The lease of an entity task and the
 /// age at which a node is suspected tolerate two of the longest intervals.
@@ -48,7 +49,7 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 const QUEUE: usize = 4;
 
 #[derive(Clone, Debug)]
-pub struct AgentApi(pub Api);
+pub struct AgentApi(pub Arc<Api>);
 
 /// Boxed, because the channel of each of thousands of agents has room for dozens of messages.
 type Outgoing = mpsc::Sender<Box<pb::ControlMessage>>;
@@ -89,6 +90,20 @@ impl AgentService for AgentApi {
         self.0.take_answer(r.into_inner()).await
     }
 
+    async fn goodbye(&self, r: Request<pb::GoodbyeRequest>) -> Result<Response<pb::GoodbyeResponse>, Status> {
+        self.0.goodbye(r.into_inner()).await
+    }
+
+    async fn boot_spec(&self, r: Request<pb::BootRequest>) -> Result<Response<pb::BootSpecResponse>, Status> {
+        self.0.boot_spec(r.get_ref())
+    }
+
+    type BootArtifactStream = Chunks;
+
+    async fn boot_artifact(&self, r: Request<pb::BootRequest>) -> Result<Response<Chunks>, Status> {
+        self.0.boot_artifact(r.get_ref()).await
+    }
+
     async fn session(
         &self,
         r: Request<Streaming<pb::AgentMessage>>,
@@ -106,16 +121,17 @@ impl AgentService for AgentApi {
 }
 
 struct AgentStream {
-    api: Api,
+    api: Arc<Api>,
     caller: Caller,
     out: Outgoing,
-    /// The agent cannot reach this member, so it fetches artifacts through the follower too.
+    /// The agent cannot reach this member, so it must not be sent to its HTTP port for artifacts.
     is_forwarded: bool,
 }
 
 impl AgentStream {
-    async fn send(&self, body: Down) -> Result<(), ()> {
-        self.out.send(Box::new(pb::ControlMessage { body: Some(body) })).await.map_err(|_| ())
+    fn send(&self, body: Down) -> impl Future<Output = Result<(), ()>> {
+        let message = Box::new(pb::ControlMessage { body: Some(body) });
+        async { self.out.send(message).await.map_err(|_| ()) }
     }
 
     async fn not_leader(&self) {
@@ -129,21 +145,23 @@ impl AgentStream {
     }
 
     async fn run(self, mut incoming: Streaming<pb::AgentMessage>) {
+        let Some(mut peer) = Box::pin(self.greet(&mut incoming)).await else { return };
+        tracing::info!(node = %peer.handle.node, "agent connected");
+        self.serve(&mut peer, &mut incoming).await;
+        tracing::info!(node = %peer.handle.node, "agent disconnected");
+    }
+
+    /// Admits the agent, or tells it why not.
+    async fn greet(&self, incoming: &mut Streaming<pb::AgentMessage>) -> Option<ConnectedAgent> {
         if !self.api.publisher.leads() || self.api.as_leader().await.is_err() {
-            return self.not_leader().await;
+            self.not_leader().await;
+            return None;
         }
-        let hello = match tokio::time::timeout(HELLO_TIMEOUT, incoming.message()).await {
-            Ok(Ok(Some(pb::AgentMessage { body: Some(Up::Hello(hello)) }))) => hello,
-            _ => return,
-        };
-        // Boxed, like all rare work: the session's future always has the size of its largest part.
-        match Box::pin(self.welcome(hello)).await {
-            Ok(peer) => {
-                let node = peer.handle.node.clone();
-                tracing::info!(%node, "agent connected");
-                self.serve(peer, incoming).await;
-                tracing::info!(%node, "agent disconnected");
-            }
+        let first = tokio::time::timeout(HELLO_TIMEOUT, receive(incoming)).await.ok()??;
+        let Up::Hello(hello) = *first else { return None };
+
+        match self.welcome(hello).await {
+            Ok(peer) => return Some(peer),
             Err(SessionError::Fault(fault)) => {
                 tracing::warn!(%fault, "agent rejected");
                 let refused = pb::Refused { code: fault.code.into(), message: fault.message };
@@ -151,100 +169,10 @@ impl AgentStream {
             }
             Err(SessionError::NotLeader) => self.not_leader().await,
         }
+        None
     }
 
-    async fn welcome(&self, hello: pb::Hello) -> Result<ConnectedAgent, SessionError> {
-        let invalid = |e: kctl_shared::name::NameError| Fault::new(e.code, e.message);
-        let node = NodeId::parse(&hello.node).map_err(invalid)?;
-        let group = GroupName::parse(&hello.group).map_err(invalid)?;
-        speaks_for(&self.caller, &hello.node)?;
-        let shown = self.caller.certificate();
-        if let Some(shown) = shown {
-            self.api
-                .publisher
-                .consensus
-                .with_state(|s| check_agent(s, &shown.holder, &group, &hello.install_nonce))?;
-        }
-
-        let status: NodeStatus = hello.status.clone().unwrap_or_default().try_into()?;
-        let (epoch, generation, approved) = self
-            .api
-            .publisher
-            .consensus
-            .with_state(|s| (s.epoch, s.generation, s.approved.get(&node) == Some(&hello.epoch)));
-
-        // Epoch 0: the agent never belonged to a cluster, so it joins this one.
-        if hello.epoch != 0 && hello.epoch != epoch && !approved {
-            self.api.publisher.inventory.refuse(&node, asks(RejectReason::Epoch, &hello, group));
-            return Err(SessionError::Fault(Fault::new(
-                Code::EPOCH_CHANGED,
-                format!(
-                    "node {node} belongs to the cluster of epoch {}, but this cluster has epoch {epoch}: it was restored from a backup. \
-                     To move the node here, which changes nothing on it: kctl node approve {node}",
-                    hello.epoch
-                ),
-            )));
-        }
-        if hello.epoch == epoch && hello.generation > generation {
-            return Err(SessionError::Fault(Fault::new(
-                Code::AGENT_AHEAD,
-                format!(
-                    "node {node} has already seen generation {} of epoch {}, but this cluster \
-                     is only at generation {generation} of epoch {epoch}",
-                    hello.generation, hello.epoch
-                ),
-            )));
-        }
-
-        if let Some((why, fault)) = self.api.stranger(&node, &hello) {
-            self.api.publisher.inventory.refuse(&node, asks(why, &hello, group));
-            return Err(SessionError::Fault(fault));
-        }
-        self.api.publisher.inventory.check_clone(
-            &node,
-            hello.boot_counter,
-            hello.instance,
-            Timestamp::now(),
-        )?;
-
-        // Register only now, so that an agent that fails a check above does not change the cluster's state.
-        let identity = Identity { group, nonce: hello.install_nonce, boot: hello.boot_counter };
-        self.register(&node, &identity, &status).await?;
-        // Share one copy of the name between the state, the session and its reports.
-        let known = |s: &ClusterState| s.nodes.get_key_value(&node).map(|(known, _)| known.clone());
-        let node = self.api.publisher.consensus.with_state(known).unwrap_or(node);
-
-        let now = Timestamp::now();
-        let level = Level::reported(hello.feature_level).or(shown.map(|_| Level::TWO));
-        let build = AgentBuild { version: hello.agent_version.into(), level };
-        let (handle, asks) =
-            self.api.publisher.inventory.open(node, hello.boot_counter, hello.instance, build, now)?;
-        self.api.publisher.inventory.certify(&handle.node, shown.map(|shown| shown.authority));
-        self.api.publisher.inventory.ingest(&handle, status, now);
-        Ok(ConnectedAgent { identity, handle, asks, questions: ReferenceQueries::default() })
-    }
-
-    /// Commits the node's registration, if it is new or changed.
-    async fn register(&self, node: &NodeId, who: &Identity, status: &NodeStatus) -> Result<(), SessionError> {
-        let command = self
-            .api
-            .publisher
-            .consensus
-            .with_state(|s| presented(s, node, &who.group, &who.nonce, who.boot, &status.kong));
-        if let Some(command) = command {
-            self.api.propose(command).await.map_err(|status| {
-                let (fault, _) = Fault::from_status(&status);
-                if matches!(fault.code, Code::NOT_LEADER | Code::NO_QUORUM) {
-                    SessionError::NotLeader
-                } else {
-                    SessionError::Fault(fault)
-                }
-            })?;
-        }
-        Ok(())
-    }
-
-    async fn serve(&self, mut peer: ConnectedAgent, mut incoming: Streaming<pb::AgentMessage>) {
+    async fn serve(&self, peer: &mut ConnectedAgent, incoming: &mut Streaming<pb::AgentMessage>) {
         let publisher = &self.api.publisher;
         let node = peer.handle.node.clone();
         let (epoch, term) = (publisher.consensus.with_state(|s| s.epoch), publisher.consensus.term());
@@ -294,30 +222,19 @@ impl AgentStream {
                             break;
                         }
                     }
-                    if self.tell(&node, level, now.members, &mut named, &mut sent).await.is_err() {
+                    if Box::pin(self.tell(peer, level, now.members, &mut named, &mut sent)).await.is_err() {
                         break;
                     }
                 }
                 ask = peer.asks.recv() => {
                     let Some(ask) = ask else { break };
-                    if self.send(peer.questions.put(ask)).await.is_err() {
+                    if self.send(peer.questions.put(*ask)).await.is_err() {
                         break;
                     }
                 }
-                message = incoming.message() => {
-                    let Ok(Some(pb::AgentMessage { body: Some(body) })) = message else { break };
-                    let taken = match body {
-                        Up::References(found) => {
-                            peer.questions.answered(found);
-                            Ok(())
-                        }
-                        body => {
-                            let beats = matches!(body, Up::Heartbeat(_));
-                            let taken = self.take(&peer, body).await;
-                            if taken.is_ok() && beats { self.pace(&mut welcome).await } else { taken }
-                        }
-                    };
-                    if taken.is_err() {
+                body = receive(incoming) => {
+                    let Some(body) = body else { break };
+                    if Box::pin(self.take(peer, body, &mut welcome)).await.is_err() {
                         break;
                     }
                 }
@@ -330,7 +247,7 @@ impl AgentStream {
     /// Sends the agent the list of members and the spec of its node, each only if it changed.
     async fn tell(
         &self,
-        node: &NodeId,
+        peer: &ConnectedAgent,
         level: Option<Level>,
         urls: Arc<[String]>,
         named: &mut Arc<[String]>,
@@ -340,8 +257,15 @@ impl AgentStream {
             self.send(Down::Members(pb::Members { urls: urls.to_vec() })).await?;
             *named = urls;
         }
-        let known = |s: &ClusterState| s.nodes.contains_key(node).then(|| node_spec(s, node));
+
+        let node = &peer.handle.node;
+        let is_present = |record: &Node| record.silent_since().is_none();
+        let known = |s: &ClusterState| s.nodes.get(node).is_some_and(is_present).then(|| node_spec(s, node));
         let Some(spec) = self.api.publisher.consensus.with_state(known) else {
+            // An ephemeral node that was taken for gone connects again, and arrives anew.
+            if nonce::group(&peer.identity.nonce).is_some() {
+                return Err(());
+            }
             let message = format!("node {node} was decommissioned");
             let refused = pb::Refused { code: Code::NODE_DECOMMISSIONED.into(), message };
             self.send(Down::Refused(refused)).await?;
@@ -386,9 +310,14 @@ impl AgentStream {
             && publisher.view(|s| may_finish(s.state, s.fleet, &peer.handle.node, s.now))
     }
 
-    async fn take(&self, peer: &ConnectedAgent, body: Up) -> Result<(), ()> {
+    async fn take(
+        &self,
+        peer: &mut ConnectedAgent,
+        body: Box<Up>,
+        welcome: &mut pb::Welcome,
+    ) -> Result<(), ()> {
         let now = Timestamp::now();
-        match body {
+        match *body {
             Up::Heartbeat(beat) => {
                 self.api.publisher.inventory.heard(&peer.handle, now);
                 if let Some(told) = beat.certificate {
@@ -399,11 +328,15 @@ impl AgentStream {
                     );
                     self.api.publisher.inventory.report_certificate(&peer.handle, report);
                 }
+                if let Some(rocks) = beat.kong_rocks {
+                    let rocks = rocks.versions.into_iter().collect();
+                    self.api.publisher.inventory.report_rocks(&peer.handle, rocks);
+                }
                 self.send(Down::Ack(pb::Ack { seq: beat.seq })).await?;
                 if self.can_finish(peer) {
                     self.send(Down::FinishMigrations(pb::FinishMigrations {})).await?;
                 }
-                Ok(())
+                self.pace(welcome).await
             }
             Up::Status(status) => {
                 let status: NodeStatus = status.try_into().map_err(|fault| {
@@ -413,50 +346,22 @@ impl AgentStream {
                 self.api.publisher.inventory.ingest(&peer.handle, status, now);
                 Ok(())
             }
-            Up::Hello(_) | Up::References(_) => Err(()),
+            Up::References(found) => {
+                peer.questions.answered(found);
+                Ok(())
+            }
+            Up::Hello(_) => Err(()),
         }
     }
 }
 
-/// The record of an agent that is rejected until a person approves it.
-fn asks(why: RejectReason, hello: &pb::Hello, group: GroupName) -> RejectedAgent {
-    RejectedAgent {
-        why,
-        epoch: hello.epoch,
-        nonce: hello.install_nonce.clone(),
-        boot: hello.boot_counter,
-        group,
-        since: Timestamp::now(),
-    }
+/// The next message of an agent; `None` once its stream has ended or failed. Cancel-safe.
+async fn receive(incoming: &mut Streaming<pb::AgentMessage>) -> Option<Box<Up>> {
+    incoming.message().await.ok()??.body.map(Box::new)
 }
 
 /// Heartbeat interval for this number of agents.
 fn heartbeat_ms(agents: usize) -> u32 {
     let all = u32::try_from(agents).unwrap_or(u32::MAX).saturating_mul(1_000) / HEARTBEATS;
     all.clamp(HEARTBEAT_MS.0, HEARTBEAT_MS.1)
-}
-
-struct ConnectedAgent {
-    identity: Identity,
-    handle: SessionHandle,
-    asks: mpsc::Receiver<AgentRequest>,
-    questions: ReferenceQueries,
-}
-
-/// The agent's identity, besides its node id.
-struct Identity {
-    group: GroupName,
-    nonce: String,
-    boot: u64,
-}
-
-enum SessionError {
-    Fault(Fault),
-    NotLeader,
-}
-
-impl From<Fault> for SessionError {
-    fn from(fault: Fault) -> Self {
-        Self::Fault(fault)
-    }
 }

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use kctl_net::tls::{Authority, LIFETIME, Token, fingerprint};
-use kctl_shared::certificate::{Holder, Subject};
+use kctl_shared::certificate::{Holder, Subject, UNLIMITED_USES};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::nonce;
 use kctl_shared::proto::v1::{self, auth_service_server::AuthService};
 use kctl_shared::time::Timestamp;
 use tonic::{Request, Response, Status};
@@ -112,12 +113,12 @@ fn name_of(text: &str) -> Result<String, Fault> {
 
 fn purpose(r: &v1::CreateTokenRequest) -> Result<TokenPurpose, Fault> {
     let uses = r.uses.max(1);
-    if uses > MAX_USES {
+    if uses > MAX_USES && (r.role.as_str(), uses) != ("node", UNLIMITED_USES) {
         return Err(Fault::new(
             Code::TOKEN_USES_INVALID,
             format!("at most {MAX_USES} machines can join with one token"),
         )
-        .hint("choose a lower --uses"));
+        .hint("choose a lower --uses; for nodes also: --uses unlimited"));
     }
     let group = if r.group.is_empty() { None } else { Some(request::group(&r.group)?) };
     Ok(match r.role.as_str() {
@@ -128,7 +129,7 @@ fn purpose(r: &v1::CreateTokenRequest) -> Result<TokenPurpose, Fault> {
 }
 
 fn view(id: &str, token: &Record, now: Timestamp) -> v1::TokenView {
-    let used = u32::try_from(token.keys.len()).unwrap_or(u32::MAX);
+    let used = token.used();
     let (role, group, uses) = match &token.purpose {
         TokenPurpose::Requests { role, group, .. } => (role.as_str(), group.as_ref(), 0),
         TokenPurpose::Nodes { group, uses } => ("node", Some(group), *uses),
@@ -262,8 +263,15 @@ impl AuthService for Api {
         // Issued first, so that a request that cannot be served costs no use.
         let certificate = self.issue(&holder, &r.request, &r.hosts)?;
         let key = Digest::of(format!("{} {} {}", Digest::of(&r.request), r.subject, r.nonce).as_bytes());
-        let change =
-            AccessChange::Redeem { id, hash, subject: r.subject, installation: holder.installation, key };
+        let change = match (holder.subject, nonce::group(&r.nonce)) {
+            (Subject::Node(node), Some(group)) => {
+                let group = request::group(group).map_err(|f| self.fail(&f))?;
+                AccessChange::RedeemEphemeral { id, hash, node, group, key }
+            }
+            _ => {
+                AccessChange::Redeem { id, hash, subject: r.subject, installation: holder.installation, key }
+            }
+        };
         self.change_access(change, "").await?;
         Ok(certificate)
     }

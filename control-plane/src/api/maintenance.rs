@@ -16,26 +16,30 @@ use crate::state::access::Role;
 use crate::state::maintenance::{GroupChange, NodeChange, unknown};
 use crate::state::window::Window;
 
+/// The answer to an agent that needs a person's approval.
+pub(super) fn rejection(node: &NodeId, why: RejectReason) -> Fault {
+    let message = match why {
+        RejectReason::Decommissioned => format!("node {node} was decommissioned"),
+        RejectReason::RolledBack => format!(
+            "the agent of node {node} has an older state than the control plane has seen: its disk was rolled back"
+        ),
+        RejectReason::Installation | RejectReason::Epoch => {
+            format!("node {node} is registered with another installation of its agent")
+        }
+    };
+    let hint = format!("to accept this agent: kctl node approve {node}");
+    Fault::new(why.code(), format!("{message}; {hint}")).hint(hint)
+}
+
 impl Api {
     /// Why an agent is not accepted as the registered agent of its node, if so.
-    pub(super) fn stranger(&self, node: &NodeId, hello: &pb::Hello) -> Option<(RejectReason, Fault)> {
+    pub(super) fn stranger(&self, node: &NodeId, hello: &pb::Hello) -> Option<RejectReason> {
         let (connected, heard) =
             (self.publisher.inventory.is_connected(node), self.publisher.inventory.followed(node));
-        self.publisher.consensus.with_state(|s| {
-            let (nonce, boot) = (&hello.install_nonce, hello.boot_counter);
-            let why = stranger(s, node, nonce, boot, hello.generation, heard, connected)?;
-            let message = match why {
-                RejectReason::Decommissioned => format!("node {node} was decommissioned"),
-                RejectReason::RolledBack => format!(
-                    "the agent of node {node} has an older state than the control plane has seen: its disk was rolled back"
-                ),
-                RejectReason::Installation | RejectReason::Epoch => {
-                    format!("node {node} is registered with another installation of its agent")
-                }
-            };
-            let hint = format!("to accept this agent: kctl node approve {node}");
-            Some((why, Fault::new(why.code(), format!("{message}; {hint}")).hint(hint)))
-        })
+        let (nonce, boot) = (&hello.install_nonce, hello.boot_counter);
+        self.publisher
+            .consensus
+            .with_state(|s| stranger(s, node, nonce, boot, hello.generation, heard, connected))
     }
 
     /// The command that accepts a rejected agent.
@@ -220,6 +224,11 @@ impl GroupService for Api {
         let view = || self.publisher.view(|s| s.group(&group)).ok_or_else(missing);
         view()?;
         self.check_secret_fields(&group, &r.secret_fields).await.map_err(|f| self.fail(&f))?;
+        if r.own_config == Some(true) {
+            self.publisher
+                .view(|s| crate::admission::configs::not_posted(s, &group))
+                .map_err(|f| self.fail(&f))?;
+        }
         let command = |change| Command::ChangeGroup { group: group.clone(), change, reason: reason.clone() };
         if r.dry_run {
             let view = self.dry_run(changes.into_iter().map(command).collect(), |s| s.group(&group)).await?;

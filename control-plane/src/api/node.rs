@@ -11,6 +11,7 @@ use kctl_shared::proto::v1::{self, node_service_server::NodeService};
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
+use crate::access::{caller, speaks_for};
 use crate::inventory::AgentRequest;
 use crate::rollout::fleet::{RejectReason, RejectedAgent};
 use crate::state::maintenance::unknown;
@@ -140,10 +141,12 @@ impl NodeService for Api {
     async fn get(&self, r: Request<v1::GetNodeRequest>) -> Result<Response<v1::NodeView>, Status> {
         self.as_leader().await?;
         let id = request::node(&r.into_inner().id).map_err(|f| self.fail(&f))?;
+        speaks_for(&caller(), id.as_str()).map_err(|f| self.fail(&f))?;
         if !self.publisher.consensus.with_state(|s| s.nodes.contains_key(&id)) {
             return Err(self.fail(&unknown(&id)));
         }
-        Ok(Response::new(self.publisher.view(|s| s.node(&id))))
+
+        Ok(Response::new(self.publisher.view(|s| s.node_in_detail(&id))))
     }
 
     async fn approve(&self, r: Request<v1::ApproveRequest>) -> Result<Response<v1::ApproveResponse>, Status> {

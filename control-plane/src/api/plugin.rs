@@ -122,6 +122,15 @@ impl PluginService for Api {
         self.history_of(&r.into_inner()).map(Response::new).map_err(|f| self.fail(&f))
     }
 
+    async fn releases(
+        &self,
+        r: Request<v1::ReleasesRequest>,
+    ) -> Result<Response<v1::ReleasesResponse>, Status> {
+        self.as_leader().await?;
+        let plugin = request::plugin(&r.into_inner().name).map_err(|f| self.fail(&f))?;
+        Ok(Response::new(v1::ReleasesResponse { releases: self.publisher.view(|s| s.releases(&plugin)) }))
+    }
+
     async fn pin(&self, r: Request<v1::PinRequest>) -> Result<Response<v1::PluginView>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();

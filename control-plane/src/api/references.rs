@@ -106,8 +106,12 @@ impl Api {
         let (each, able): (bool, Vec<NodeId>) = self.publisher.view(|s| {
             let nodes = || s.state.nodes_of(&operation.group);
             let each = nodes().all(|(_, node)| node.facts.datastore.is_empty());
-            let able = nodes().map(|(node, _)| node).filter(|node| s.fleet.can_apply(node, now));
-            (each, able.take(if each { OWN } else { ASKED }).cloned().collect())
+            let mut able: Vec<_> =
+                nodes().map(|(node, _)| node).filter(|node| s.fleet.can_apply(node, now)).collect();
+            // Configurations can differ, so the nodes that are known to use the plugin come first.
+            let plugin = operation.plugin.as_str();
+            able.sort_by_key(|node| !s.fleet.status(node).is_some_and(|s| s.kong.in_use.contains(plugin)));
+            (each, able.into_iter().take(if each { OWN } else { ASKED }).cloned().collect())
         });
         let none = format!("no Admin API of group {} answers", operation.group);
         if each && !able.is_empty() {
@@ -157,5 +161,7 @@ fn entity(node: &NodeId, declared_in: &str, in_files: bool, found: pb::Reference
         node,
         declared_in: declared_in.to_owned(),
         managed,
+        from_ingress: found.from_ingress,
+        delete_command: found.delete_command,
     }
 }

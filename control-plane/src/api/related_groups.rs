@@ -29,7 +29,7 @@ fn others(s: &ViewSources<'_>, group: &GroupName, role: &KongRole) -> BTreeSet<G
 /// Nodes that use the same database as the operation's nodes but will lack its plugin.
 fn without<'a>(s: &'a ViewSources<'_>, operation: &Operation) -> Vec<&'a str> {
     let Operation { plugin, group, target, .. } = operation;
-    let staying = || s.state.nodes.iter().filter(|(_, node)| node.leaving.is_none());
+    let staying = || s.state.nodes.iter().filter(|(_, node)| node.stays());
     let has = |(id, node): &(&NodeId, &Node)| {
         let target = if &node.group == group {
             Some(target)

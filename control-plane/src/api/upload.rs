@@ -8,16 +8,20 @@ use kctl_package::{Limits, MAX_VERSION, Package, is_version};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{self, artifact_service_server::ArtifactService, upload_message::Part};
 use kctl_shared::signature;
 use kctl_shared::time::Timestamp;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::import::{Packed, pack};
 use super::{Api, request};
 use crate::access::{caller, may_read_artifact};
 use crate::state::command::Command;
-use crate::state::model::Release;
+use crate::state::model::{Release, RockOrigin};
+
+/// Bytes of each text of an origin.
+const MAX_ORIGIN: usize = 512;
 
 impl Api {
     async fn receive(
@@ -54,9 +58,30 @@ impl Api {
         }
         Ok((bytes.into(), header))
     }
+
+    /// Stores the artifact on a majority of members, and then adds its release to the catalogue.
+    async fn register(&self, mut release: Release, artifact: Bytes) -> Result<v1::UploadResponse, Status> {
+        // Older members cannot store the origin, and the install does not need it.
+        if self.publisher.consensus.with_state(|s| s.level() < Level::THREE) {
+            release.origin = None;
+        }
+        let digest = release.digest;
+        if let Some(node) = caller().node().cloned()
+            && !self.publisher.inventory.collects(&node, &digest)
+        {
+            let message = format!("node {node} was not asked to upload {digest}");
+            return Err(self.fail(&Fault::new(Code::NOT_ALLOWED, message).hint("kctl node adopt")));
+        }
+
+        let known = self.publisher.consensus.with_state(|s| s.releases.contains_key(&digest));
+        self.artifacts.put(&digest, artifact).await.map_err(|f| self.fail(&f))?;
+        let copies = self.artifacts.replicate(&digest).await.map_err(|f| self.fail(&f))?;
+        self.propose(Command::RegisterRelease { release }).await?;
+        Ok(v1::UploadResponse { digest: digest.to_string(), copies: copies as u32, stored: !known })
+    }
 }
 
-fn validate(bytes: &[u8], header: &v1::UploadHeader) -> Result<(Release, PluginName), Fault> {
+pub(super) fn validate(bytes: &[u8], header: &v1::UploadHeader) -> Result<Release, Fault> {
     let plugin = request::plugin(&header.plugin)?;
     let digest: Digest =
         header.digest.parse().map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))?;
@@ -83,8 +108,8 @@ fn validate(bytes: &[u8], header: &v1::UploadHeader) -> Result<(Release, PluginN
     }
 
     let files: Vec<FileEntry> = package.files.iter().map(|f| f.entry.clone()).collect();
-    let release = Release {
-        plugin: plugin.clone(),
+    Ok(Release {
+        plugin,
         version: header.version.clone(),
         digest,
         files,
@@ -93,8 +118,17 @@ fn validate(bytes: &[u8], header: &v1::UploadHeader) -> Result<(Release, PluginN
         extras: package.extras.iter().map(|f| f.entry.clone()).collect(),
         nginx: package.nginx()?,
         signatures: Some(header.signature.clone()).filter(|s| !s.is_empty()).into_iter().collect(),
-    };
-    Ok((release, plugin))
+        origin: header.origin.clone().map(origin).transpose()?.map(Box::new),
+    })
+}
+
+fn origin(v1::RockOrigin { rock, version, server }: v1::RockOrigin) -> Result<RockOrigin, Fault> {
+    let is_plain = |text: &&String| text.len() <= MAX_ORIGIN && !text.contains(char::is_control);
+    if ![&rock, &version, &server].iter().all(is_plain) {
+        let message = format!("a text of the origin has control characters or more than {MAX_ORIGIN} bytes");
+        return Err(Fault::new(Code::BAD_UPLOAD, message).hint("upload it without an origin"));
+    }
+    Ok(RockOrigin { rock, version, server })
 }
 
 #[tonic::async_trait]
@@ -105,21 +139,17 @@ impl ArtifactService for Api {
     ) -> Result<Response<v1::UploadResponse>, Status> {
         self.as_leader().await?;
         let (bytes, header) = self.receive(r.into_inner()).await?;
-        let (release, _) = validate(&bytes, &header).map_err(|f| self.fail(&f))?;
-        let digest = release.digest;
-        if let Some(node) = caller().node().cloned()
-            && !self.publisher.inventory.collects(&node, &digest)
-        {
-            let message = format!("node {node} was not asked to upload {digest}");
-            return Err(self.fail(&Fault::new(Code::NOT_ALLOWED, message).hint("kctl node adopt")));
-        }
-        let known = self.publisher.consensus.with_state(|s| s.releases.contains_key(&digest));
-        self.artifacts.put(&digest, bytes).await.map_err(|f| self.fail(&f))?;
-        let copies = self.artifacts.replicate(&digest).await.map_err(|f| self.fail(&f))?;
-        self.propose(Command::RegisterRelease { release }).await?;
-        let response =
-            v1::UploadResponse { digest: digest.to_string(), copies: copies as u32, stored: !known };
-        Ok(Response::new(response))
+        let release = validate(&bytes, &header).map_err(|f| self.fail(&f))?;
+        self.register(release, bytes).await.map(Response::new)
+    }
+
+    async fn import(&self, r: Request<v1::ImportRequest>) -> Result<Response<v1::ImportResponse>, Status> {
+        self.as_leader().await?;
+        let Packed { release, artifact, warnings } = pack(r.into_inner()).await.map_err(|f| self.fail(&f))?;
+
+        let (plugin, version) = (release.plugin.to_string(), release.version.clone());
+        let v1::UploadResponse { digest, copies, stored } = self.register(release, artifact).await?;
+        Ok(Response::new(v1::ImportResponse { plugin, version, digest, copies, stored, warnings }))
     }
 
     type DownloadStream = Pin<Box<dyn Stream<Item = Result<v1::Chunk, Status>> + Send>>;

@@ -33,6 +33,7 @@ fn backup(dir: &Path) -> PathBuf {
         registered_at: Timestamp(7),
         retained: true,
         signatures: Default::default(),
+        origin: None,
         extras: Vec::new(),
         nginx: Vec::new(),
     };

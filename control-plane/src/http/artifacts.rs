@@ -1,4 +1,4 @@
-//! Serves artifacts of releases to agents. HTTP/1.1 transfers them at a third of the cost of gRPC messages.
+//! Serves artifacts of releases over HTTP, for scripts and for agents of older versions.
 
 use axum::Extension;
 use axum::body::Body;

@@ -1,24 +1,22 @@
-//! `/events`: sends the current status, then every change, as server-sent events.
+//! Server-sent events: `/events`, and the streams that keep the dashboard's pages up to date.
 //!
-//! Each change is sent twice: `status` carries the JSON of `/api/v1/status`, `fragment` the HTML that shows it. A slow
-//! reader skips states and gets the newest one; nothing is queued.
+//! `/events` sends each change twice: `status` carries the JSON of `/api/v1/status`, `fragment` the HTML of the first page. A
+//! slow reader skips states and gets the newest one; nothing is queued.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Extension;
-use axum::extract::State;
 use axum::http::{HeaderName, StatusCode};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::StatusView;
 
-use super::session::Viewer;
-use super::{Context, HandlerState, page, refuse};
+use super::page::{self, Visit};
+use super::{HandlerState, refuse};
 
 /// Most event streams that one member serves at the same time.
 pub(super) const MAX_STREAMS: usize = 256;
@@ -29,8 +27,45 @@ const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// Time until a browser reconnects after the stream broke.
 const RETRY: Duration = Duration::from_secs(1);
 
-pub(super) async fn stream(State(shared): Context, viewer: Option<Extension<Viewer>>) -> Response {
-    let viewer = viewer.map(|viewer| viewer.0).unwrap_or_default();
+pub(super) async fn stream(mut visit: Visit) -> Response {
+    let shared = visit.shared.clone();
+    let views = views(&shared, None);
+    let events = async_stream::stream! {
+        for await view in views {
+            // Views contain only strings and numbers, so this does not fail.
+            yield Event::default().event("status").data(serde_json::to_string(&*view).unwrap_or_default());
+            visit.view = view;
+            yield fragment(&page::overview(&visit).await);
+        }
+    };
+    answer(&shared, events)
+}
+
+pub(super) fn fragment(html: &str) -> Event {
+    Event::default().event("fragment").data(html)
+}
+
+/// The newest view at once, then after every change, and at the latest after `refresh`.
+pub(super) fn views(
+    shared: &HandlerState,
+    refresh: Option<Duration>,
+) -> impl Stream<Item = Arc<StatusView>> + Send + use<> {
+    let mut views = shared.state.views.clone();
+    async_stream::stream! {
+        loop {
+            let view = views.borrow_and_update().clone();
+            yield view;
+
+            tokio::time::sleep(MERGE).await;
+            if let Ok(Err(_ended)) = tokio::time::timeout(refresh.unwrap_or(Duration::MAX), views.changed()).await {
+                return;
+            }
+        }
+    }
+}
+
+/// Sends `events` until the client leaves or the member shuts down.
+pub(super) fn answer(shared: &HandlerState, events: impl Stream<Item = Event> + Send + 'static) -> Response {
     let Ok(permit) = shared.streams.clone().try_acquire_owned() else {
         let fault = Fault::new(
             Code::TOO_MANY_STREAMS,
@@ -39,49 +74,19 @@ pub(super) async fn stream(State(shared): Context, viewer: Option<Extension<View
         .hint("watch another member, or read /api/v1/status");
         return refuse(StatusCode::SERVICE_UNAVAILABLE, &fault);
     };
-    let keep_alive = KeepAlive::new().interval(KEEP_ALIVE).event(heartbeat());
-    let events = Sse::new(changes(shared, viewer, permit)).keep_alive(keep_alive);
+
+    let events = events.take_until(shared.state.shutdown.clone().cancelled_owned()).enumerate().map(
+        move |(n, event)| {
+            // Released when the client disconnects and the stream is dropped.
+            let _permit = &permit;
+            Ok::<_, Infallible>(if n == 0 { event.retry(RETRY) } else { event })
+        },
+    );
+    let events = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE).event(heartbeat()));
     ([(HeaderName::from_static("x-accel-buffering"), "no")], events).into_response()
 }
 
 /// A comment for proxies, and an event for scripts, which cannot see comments.
 fn heartbeat() -> Event {
     Event::default().comment("keep-alive").event("heartbeat").data("1")
-}
-
-fn changes(
-    shared: Arc<HandlerState>,
-    viewer: Viewer,
-    permit: tokio::sync::OwnedSemaphorePermit,
-) -> impl Stream<Item = Result<Event, Infallible>> + Send + 'static {
-    async_stream::stream! {
-        // Released when the client disconnects and the stream is dropped.
-        let _permit = permit;
-        let mut views = shared.state.views.clone();
-        let shutdown = shared.state.shutdown.clone();
-        let mut first = true;
-        loop {
-            let view = views.borrow_and_update().clone();
-            let [status, fragment] = events(&shared, &view, &viewer);
-            yield Ok(if first { status.retry(RETRY) } else { status });
-            yield Ok(fragment);
-            first = false;
-            // Cancel-safe: both arms wait for a condition that stays true.
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(MERGE) => {}
-            }
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                changed = views.changed() => if changed.is_err() { return },
-            }
-        }
-    }
-}
-
-fn events(shared: &HandlerState, view: &StatusView, viewer: &Viewer) -> [Event; 2] {
-    // Views contain only strings and numbers, so neither call fails.
-    let status = serde_json::to_string(view).unwrap_or_default();
-    let fragment = page::fragment(shared, view, viewer).unwrap_or_default();
-    [Event::default().event("status").data(status), Event::default().event("fragment").data(fragment)]
 }

@@ -1,62 +1,133 @@
-//! The dashboard: a single page that is complete without JavaScript. The same code renders its live part for the page
-//! and for the event stream, so the script only has to insert it.
+//! The dashboard. Every page has an address and is complete without JavaScript. With `?live`, the same address streams the page's
+//! main part after every change, so the script only has to insert it.
 //!
-//! Each module here prepares one part of the view for its template. Templates contain no decisions.
+//! Each module here prepares one page, or one part of several, for its template. Templates contain no decisions. No page grows
+//! with the number of nodes.
 
+mod action;
 mod attention;
+mod audit;
 mod badge;
+mod bar;
 mod catalogue;
+mod chart;
+mod configs;
+mod diff;
+mod fix;
+mod groups;
+mod link;
 mod matrix;
 mod moment;
+mod node;
+mod nodes;
 mod operation;
+mod operations;
+mod overview;
+mod paging;
+mod plugin;
 mod quorum;
+mod reach;
 mod summary;
+mod timeline;
+mod visit;
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use askama::Template;
-use axum::Extension;
-use axum::extract::State;
+use axum::Router;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Response};
-use kctl_shared::codes::Code;
+use axum::routing::get;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{OperationView, StatusView};
 
-use self::attention::Attention;
-use self::catalogue::Catalogue;
-use self::matrix::Matrix;
-use self::operation::OperationCard;
-use self::quorum::Quorum;
-use self::summary::Summary;
+use self::action::{Action, GroupAction, NodeAction, OperationAction, PluginAction};
+use self::fix::Fix;
+pub(super) use self::visit::Visit;
 use super::assets::Assets;
-use super::session::Viewer;
-use super::{Context, HandlerState, refuse};
+use super::session::status_of;
+use super::viewer::Viewer;
+use super::{HandlerState, events};
 
-/// Ended operations that are shown under the running ones.
-const RECENT: usize = 5;
+/// A live page is rendered again after this time at the latest, for what it shows besides the status.
+const REFRESH: Duration = Duration::from_secs(2);
+/// The entries of the navigation: name and address.
+const SECTIONS: [(&str, &str); 7] = [
+    ("Overview", "/"),
+    ("Nodes", "/nodes"),
+    ("Plugins", "/plugins"),
+    ("Operations", "/operations"),
+    ("Groups", "/groups"),
+    ("Audit", "/audit"),
+    ("Members", "/members"),
+];
+
+pub(super) fn routes() -> Router<Arc<HandlerState>> {
+    fn button<A: Action>() -> axum::routing::MethodRouter<Arc<HandlerState>> {
+        get(action::preview::<A>).post(action::confirm::<A>)
+    }
+
+    Router::new()
+        .route("/", get(show::<overview::Overview>))
+        .route("/problems", get(show::<attention::Problems>))
+        .route("/nodes", get(show::<nodes::Nodes>))
+        .route("/nodes/{id}", get(show::<node::Node>))
+        .route("/nodes/{id}/{verb}", button::<NodeAction>())
+        .route("/plugins", get(show::<catalogue::Plugins>))
+        .route("/plugins/{name}", get(show::<plugin::Plugin>))
+        .route("/plugins/{name}/diff", get(diff::show))
+        .route("/plugins/{name}/{verb}", button::<PluginAction>())
+        .route("/operations", get(show::<operations::Operations>))
+        .route("/operations/{id}", get(show::<timeline::Operation>))
+        .route("/operations/{id}/{verb}", button::<OperationAction>())
+        .route("/groups", get(show::<groups::Groups>))
+        .route("/groups/{name}/{verb}", button::<GroupAction>())
+        .route("/audit", get(show::<audit::Audit>))
+        .route("/members", get(show::<quorum::Members>))
+}
+
+/// A page that follows the cluster. A stream keeps its value from one rendering to the next.
+trait Page: Default + Send + 'static {
+    fn render(&mut self, visit: &Visit) -> impl Future<Output = Result<Content, Fault>> + Send;
+}
+
+/// The main part of a page.
+#[derive(Debug)]
+struct Content {
+    /// For the browser's tab.
+    title: String,
+    /// What a screen reader announces when it changes.
+    news: String,
+    html: String,
+    status: StatusCode,
+}
+
+#[derive(Template)]
+#[template(path = "fault.html")]
+struct FaultBox<'a> {
+    fault: &'a Fault,
+}
+
+#[derive(Template)]
+#[template(path = "main.html")]
+struct Main<'a> {
+    /// Changes with each build of script and style; the page then reloads itself.
+    edition: String,
+    content: &'a Content,
+}
 
 #[derive(Template)]
 #[template(path = "page.html")]
-struct Page<'a> {
+struct Frame<'a> {
     assets: &'a Assets,
     member: u64,
     version: &'a str,
     viewer: &'a Viewer,
-    live: LiveSection<'a>,
-}
-
-/// Everything that changes.
-#[derive(Template)]
-#[template(path = "live.html")]
-struct LiveSection<'a> {
-    /// Changes with each build of script and style; the page then reloads itself.
-    edition: String,
-    summary: Summary,
-    attention: Attention<'a>,
-    quorum: Quorum<'a>,
-    running: Vec<OperationCard<'a>>,
-    ended: Vec<OperationCard<'a>>,
-    matrix: Matrix<'a>,
-    catalogue: Catalogue<'a>,
+    sections: &'a [(&'a str, &'a str)],
+    /// Address of the current one.
+    section: &'a str,
+    is_live: bool,
+    main: Main<'a>,
 }
 
 /// Template types that render HTML and have escaped their content already.
@@ -64,64 +135,104 @@ macro_rules! markup {
     ($($template:ty),+ $(,)?) => { $(impl askama::filters::HtmlSafe for $template {})+ };
 }
 markup!(
-    LiveSection<'_>,
-    Quorum<'_>,
-    OperationCard<'_>,
-    Matrix<'_>,
-    Attention<'_>,
-    Catalogue<'_>,
+    Main<'_>,
+    FaultBox<'_>,
+    Fix,
+    attention::Attention<'_>,
     badge::StateBadge<'_>,
-    moment::Moment
+    bar::Bar,
+    catalogue::Catalogue<'_>,
+    chart::Chart<'_>,
+    configs::Configs,
+    link::Buttons,
+    matrix::Matrix<'_>,
+    moment::Moment,
+    nodes::StateCounts<'_>,
+    operation::OperationCard<'_>,
+    operations::OperationTable<'_>,
+    paging::Paging,
+    quorum::Quorum<'_>,
+    timeline::Timeline<'_>,
 );
 
-impl<'a> LiveSection<'a> {
-    fn new(
-        shared: &HandlerState,
-        view: &'a StatusView,
-        ended: &'a [OperationView],
-        viewer: &'a Viewer,
-    ) -> Self {
-        let (over, running): (Vec<_>, Vec<_>) = view.operations.iter().partition(|o| o.finished_at.is_some());
-        // The view and the state are read at different moments, so an operation may have ended in only one of them.
-        let unknown = over.into_iter().filter(|o| ended.iter().all(|e| e.id != o.id));
-        let known = ended.iter().filter(|e| running.iter().all(|r| r.id != e.id));
-        let ended = unknown.chain(known).map(|operation| OperationCard::new(operation, viewer)).collect();
-        Self {
-            edition: shared.assets.edition(),
-            summary: Summary::new(view),
-            attention: Attention::new(view),
-            quorum: Quorum::new(view.cluster.as_ref(), shared.state.member),
-            running: running.into_iter().map(|operation| OperationCard::new(operation, viewer)).collect(),
-            ended,
-            matrix: Matrix::new(view),
-            catalogue: Catalogue::new(view),
-        }
+impl Content {
+    fn new(title: impl Into<String>, main: &impl Template) -> Self {
+        let title = title.into();
+        // Templates only format strings and numbers into memory, which does not fail.
+        Self { news: title.clone(), title, html: main.render().unwrap_or_default(), status: StatusCode::OK }
+    }
+
+    fn of(rendered: Result<Self, Fault>) -> Self {
+        rendered.unwrap_or_else(|fault| Self {
+            status: status_of(&fault),
+            ..Self::new(format!("✖ {}", fault.code), &FaultBox { fault: &fault })
+        })
+    }
+
+    fn main(&self, shared: &HandlerState) -> Main<'_> {
+        Main { edition: shared.assets.edition(), content: self }
+    }
+
+    fn page(&self, shared: &HandlerState, viewer: &Viewer, path: &str, is_live: bool) -> Response {
+        let section = SECTIONS.iter().rev().find(|(_, address)| path.starts_with(address));
+        let frame = Frame {
+            assets: &shared.assets,
+            member: shared.state.member,
+            version: shared.state.version,
+            viewer,
+            sections: &SECTIONS,
+            section: section.map_or("", |(_, address)| address),
+            is_live,
+            main: self.main(shared),
+        };
+        (self.status, Html(frame.render().unwrap_or_default())).into_response()
     }
 }
 
-pub(super) async fn show(State(shared): Context, viewer: Option<Extension<Viewer>>) -> Response {
-    let viewer = viewer.map(|viewer| viewer.0).unwrap_or_default();
-    let view = shared.state.views.borrow().clone();
-    let ended = (shared.state.ended)(RECENT);
-    let page = Page {
-        assets: &shared.assets,
-        member: shared.state.member,
-        version: shared.state.version,
-        viewer: &viewer,
-        live: LiveSection::new(&shared, &view, &ended, &viewer),
+async fn show<P: Page>(mut visit: Visit) -> Response {
+    let mut page = P::default();
+    if visit.query.live.is_none() {
+        let content = Content::of(page.render(&visit).await);
+        return content.page(&visit.shared, &visit.viewer, visit.uri.path(), true);
+    }
+
+    let shared = visit.shared.clone();
+    let views = events::views(&shared, Some(REFRESH));
+    let fragments = async_stream::stream! {
+        let mut sent = String::new();
+        for await view in views {
+            visit.view = view;
+            let html = fragment(&mut page, &visit).await;
+            if html != sent {
+                yield events::fragment(&html);
+                sent = html;
+            }
+        }
     };
-    match page.render() {
-        Ok(html) => Html(html).into_response(),
-        Err(error) => {
-            let fault = Fault::new(Code::INTERNAL, format!("cannot render the page: {error}"))
-                .hint("GET /api/v1/status");
-            refuse(StatusCode::INTERNAL_SERVER_ERROR, &fault)
-        }
-    }
+    events::answer(&shared, fragments)
 }
 
-/// Renders only the live part.
-pub(super) fn fragment(shared: &HandlerState, view: &StatusView, viewer: &Viewer) -> askama::Result<String> {
-    let ended = (shared.state.ended)(RECENT);
-    LiveSection::new(shared, view, &ended, viewer).render()
+/// Answers with a page that does not follow the cluster.
+fn snapshot(visit: &Visit, rendered: Result<Content, Fault>) -> Response {
+    Content::of(rendered).page(&visit.shared, &visit.viewer, visit.uri.path(), false)
+}
+
+/// A page that says why a request was rejected.
+pub(super) fn refusal(shared: &HandlerState, fault: &Fault) -> Response {
+    Content::of(Err(fault.clone())).page(shared, &Viewer::default(), "", false)
+}
+
+async fn fragment(page: &mut impl Page, visit: &Visit) -> String {
+    Content::of(page.render(visit).await).main(&visit.shared).render().unwrap_or_default()
+}
+
+/// The main part of the first page.
+pub(super) async fn overview(visit: &Visit) -> String {
+    fragment(&mut overview::Overview, visit).await
+}
+
+/// The beginning of a text that may be long, such as a stack trace.
+fn clip(text: &str) -> String {
+    const CHARS: usize = 600;
+    text.char_indices().nth(CHARS).map_or_else(|| text.to_owned(), |(end, _)| format!("{} …", &text[..end]))
 }

@@ -1,4 +1,4 @@
-//! `/api/v1`: the same messages as the gRPC API, as JSON.
+//! The `GET` routes of `/api/v1`: messages of the gRPC API as JSON, from the view of this member.
 //!
 //! Lists are objects with one field, like the gRPC answers. Something that does not exist is a 404 with code and
 //! message.
@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use axum::extract::{Path, Query, State};
-use axum::http::StatusCode;
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Json, Router};
+use axum::{Json, Router, middleware};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
@@ -17,7 +17,7 @@ use kctl_shared::proto::v1::{
 };
 use serde::Deserialize;
 
-use super::{Context, HandlerState, refuse};
+use super::{Context, HandlerState, lookup, openapi, refuse};
 
 /// Most ended operations in a list; older ones can be read by id.
 const LISTED: usize = 50;
@@ -54,6 +54,19 @@ pub(super) fn routes() -> Router<Arc<HandlerState>> {
         .route("/operations", get(operations))
         .route("/operations/{id}", get(operation))
         .route("/audit", get(audit))
+        .route("/openapi.json", get(openapi::show))
+        .route_layer(middleware::map_response(rejection_as_fault))
+}
+
+/// Gives the usual form to the plain text with which axum rejects a path or query.
+async fn rejection_as_fault(response: Response) -> Response {
+    let is_json = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
+    if is_json || response.status() != StatusCode::BAD_REQUEST {
+        return response;
+    }
+    let text = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default();
+    let fault = Fault::new(Code::INVALID_REQUEST, String::from_utf8_lossy(&text)).hint(openapi::HINT);
+    refuse(StatusCode::BAD_REQUEST, &fault)
 }
 
 async fn status(State(shared): Context) -> Response {
@@ -74,9 +87,9 @@ async fn nodes(State(shared): Context, Query(within): Query<GroupQuery>) -> Resp
 
 async fn node(State(shared): Context, Path(id): Path<String>) -> Response {
     let view = shared.state.views.borrow().clone();
-    match view.nodes.iter().find(|n| n.id == id) {
-        Some(node) => Json(node).into_response(),
-        None => missing(Code::NODE_NOT_FOUND, format!("no node is called {id}"), "kctl node list"),
+    match lookup::node(&view, &id) {
+        Ok(node) => Json(node).into_response(),
+        Err(fault) => refuse(StatusCode::NOT_FOUND, &fault),
     }
 }
 
@@ -137,13 +150,9 @@ async fn audit(State(shared): Context, Query(asked): Query<AuditQuery>) -> Respo
 
 async fn operation(State(shared): Context, Path(id): Path<String>) -> Response {
     let view = shared.state.views.borrow().clone();
-    // The view contains what a running operation waits for on every member, the state only on the leader.
-    let running = view.operations.iter().find(|o| o.id == id && o.finished_at.is_none());
-    match running.cloned().or_else(|| (shared.state.operation)(&id)) {
-        Some(operation) => Json(operation).into_response(),
-        None => {
-            missing(Code::OPERATION_NOT_FOUND, format!("no operation has the id {id}"), "kctl operation list")
-        }
+    match lookup::operation(&shared.state, &view, &id) {
+        Ok(operation) => Json(operation).into_response(),
+        Err(fault) => refuse(StatusCode::NOT_FOUND, &fault),
     }
 }
 

@@ -8,20 +8,19 @@ use std::sync::Arc;
 use askama::Template;
 use axum::Form;
 use axum::body::Body;
-use axum::extract::{MatchedPath, Path, Request, State};
+use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use futures_util::StreamExt as _;
 use kctl_shared::codes::{Class, Code};
-use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use serde::Deserialize;
 
 use super::assets::Assets;
-use super::{Context, HandlerState, refuse};
-use crate::access::{Caller, ConnectionPeer, Privilege, table};
-use crate::state::access::Role;
+use super::viewer::{self, Viewer, form_value};
+use super::{Context, HandlerState, page, refuse};
+use crate::access::{ConnectionPeer, table};
 
 /// Holds the session of a person who logged in.
 const SESSION: &str = "kctl_session";
@@ -29,17 +28,6 @@ const SESSION: &str = "kctl_session";
 const VISIT: &str = "kctl_visit";
 /// Nothing else may read or send the cookie.
 const ATTRIBUTES: &str = "; Path=/; Secure; HttpOnly; SameSite=Strict";
-
-/// What a page shows and offers to the person who looks at it.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Viewer {
-    /// Empty in a cluster that needs no login.
-    pub name: String,
-    /// The value that forms have to carry.
-    pub form: String,
-    /// May change operations.
-    pub operates: bool,
-}
 
 fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let all = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
@@ -52,17 +40,8 @@ fn token(shared: &HandlerState, headers: &HeaderMap) -> Option<String> {
     shared.sessions.as_ref()?.token(cookie(headers, SESSION)?)
 }
 
-/// The value for forms of a browser that has this cookie.
-fn form_value(cookie: &str) -> String {
-    Digest::of(format!("kctl form {cookie}").as_bytes()).hex()
-}
-
 fn check_form(headers: &HeaderMap, name: &str, value: &str) -> Result<(), Fault> {
-    match cookie(headers, name) {
-        Some(cookie) if form_value(cookie) == value => Ok(()),
-        _ => Err(Fault::new(Code::FORM_OUTDATED, "this form does not belong to your session")
-            .hint("open the dashboard again, and repeat the action there")),
-    }
+    viewer::check_form(&cookie(headers, name).map(form_value).unwrap_or_default(), value)
 }
 
 pub(super) async fn admit(
@@ -94,17 +73,17 @@ pub(super) async fn admit(
 
     match authorizer.admit(row, peer.as_ref(), request.headers(), token.as_deref()) {
         Ok((caller, permit)) => {
-            let operates = matches!(caller.right, Privilege::Person { role, .. } if role >= Role::Operator);
-            let session =
-                session.filter(|_| !has_header).filter(|_| matches!(caller.right, Privilege::Person { .. }));
-            if let Some(session) = session {
-                let viewer = Viewer { name: caller.name.clone(), form: form_value(&session), operates };
+            if row.browsers {
+                let session = session.as_deref().zip(token.as_deref());
+                let viewer = Viewer::new(&caller, request.headers(), session);
                 request.extensions_mut().insert(viewer);
             }
             request.extensions_mut().insert(caller.clone());
             let response = next.run(request).await;
 
-            if row.what != "GET /events" || permit.is_none() {
+            let is_stream =
+                response.headers().get(header::CONTENT_TYPE).is_some_and(|t| t == "text/event-stream");
+            if !is_stream || permit.is_none() {
                 return response;
             }
             let authorizer = authorizer.clone();
@@ -119,21 +98,33 @@ pub(super) async fn admit(
             })
         }
         Err(fault) => {
-            let is_page = row.what == "GET /" && !has_header;
-            if is_page && fault.code.class() == Class::Unauthenticated {
+            let is_page = row.what == "GET /" || (row.browsers && wants_html(request.headers()));
+            if is_page && !has_header && fault.code.class() == Class::Unauthenticated {
                 let why = match (token, session) {
                     (Some(_), _) => fault.message,
                     (None, Some(_)) => "your session has ended".into(),
                     (None, None) => String::new(),
                 };
-                return login_page(&shared.assets, request.headers(), &why, StatusCode::UNAUTHORIZED);
+                let next = request.uri().path_and_query().map_or("/", |asked| asked.as_str());
+                return login_page(&shared.assets, request.headers(), &why, next, StatusCode::UNAUTHORIZED);
+            }
+            if row.browsers && wants_html(request.headers()) {
+                return page::refusal(&shared, &fault);
             }
             refuse(status_of(&fault), &fault)
         }
     }
 }
 
-fn status_of(fault: &Fault) -> StatusCode {
+/// Whether a browser asks for a page to show, and not a script for data.
+pub(super) fn wants_html(headers: &HeaderMap) -> bool {
+    headers
+        .get(header::ACCEPT)
+        .and_then(|value| value.to_str().ok())
+        .is_some_and(|types| types.contains("text/html"))
+}
+
+pub(super) fn status_of(fault: &Fault) -> StatusCode {
     match fault.code.class() {
         Class::Unauthenticated => StatusCode::UNAUTHORIZED,
         Class::Denied => StatusCode::FORBIDDEN,
@@ -151,6 +142,7 @@ struct LoginPage<'a> {
     assets: &'a Assets,
     form: String,
     why: &'a str,
+    next: &'a str,
 }
 
 fn set(name: &str, value: &str, more: &str) -> HeaderValue {
@@ -158,22 +150,31 @@ fn set(name: &str, value: &str, more: &str) -> HeaderValue {
         .unwrap_or_else(|_| HeaderValue::from_static(""))
 }
 
-fn login_page(assets: &Assets, headers: &HeaderMap, why: &str, status: StatusCode) -> Response {
+fn login_page(assets: &Assets, headers: &HeaderMap, why: &str, next: &str, status: StatusCode) -> Response {
     let known = cookie(headers, VISIT).filter(|value| value.len() == 32);
     let visit = known.map_or_else(|| hex::encode(rand::random::<[u8; 16]>()), str::to_owned);
-    let page = LoginPage { assets, form: form_value(&visit), why };
+    let page = LoginPage { assets, form: form_value(&visit), why, next };
     let html = page.render().unwrap_or_default();
     (status, [(header::SET_COOKIE, set(VISIT, &visit, ""))], Html(html)).into_response()
 }
 
 pub(super) async fn show_login(State(shared): Context, headers: HeaderMap) -> Response {
-    login_page(&shared.assets, &headers, "", StatusCode::OK)
+    login_page(&shared.assets, &headers, "", "/", StatusCode::OK)
 }
 
 #[derive(Deserialize)]
 pub(super) struct Login {
     token: String,
     form: String,
+    /// The page that the person asked for.
+    #[serde(default)]
+    next: String,
+}
+
+/// `path` if it leads to a page of this member, else the first page.
+fn own_page(path: &str) -> &str {
+    let is_plain = path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
+    if is_plain && path.starts_with('/') && !path.starts_with("//") { path } else { "/" }
 }
 
 pub(super) async fn login(State(shared): Context, headers: HeaderMap, Form(given): Form<Login>) -> Response {
@@ -193,23 +194,21 @@ pub(super) async fn login(State(shared): Context, headers: HeaderMap, Form(given
     match begun.await {
         Ok(session) => {
             let session = [(header::SET_COOKIE, set(SESSION, &session, ""))];
-            (session, Redirect::to("/")).into_response()
+            (session, Redirect::to(own_page(&given.next))).into_response()
         }
-        Err(fault) => login_page(&shared.assets, &headers, &fault.message, status_of(&fault)),
+        Err(fault) => login_page(&shared.assets, &headers, &fault.message, &given.next, status_of(&fault)),
     }
 }
 
 #[derive(Deserialize)]
-pub(super) struct InterventionForm {
+pub(super) struct Logout {
     form: String,
-    #[serde(default)]
-    reason: String,
 }
 
 pub(super) async fn logout(
     State(shared): Context,
     headers: HeaderMap,
-    Form(given): Form<InterventionForm>,
+    Form(given): Form<Logout>,
 ) -> Response {
     match check_form(&headers, SESSION, &given.form) {
         Ok(()) => {
@@ -223,32 +222,17 @@ pub(super) async fn logout(
     }
 }
 
-/// A button of an operation: the same as `kctl operation VERB`.
-pub(super) async fn intervene(
-    State(shared): Context,
-    Path((operation, verb)): Path<(String, String)>,
-    caller: Option<axum::Extension<Caller>>,
-    headers: HeaderMap,
-    Form(given): Form<InterventionForm>,
-) -> Response {
-    let done = async {
-        check_form(&headers, SESSION, &given.form)?;
-        let token = token(&shared, &headers).unwrap_or_default();
-        let name = caller.map(|caller| caller.0.name).unwrap_or_default();
-        tracing::info!(%operation, %verb, %name, "asked for on the dashboard");
-        (shared.state.intervene)(InterventionCall { token, operation, verb, reason: given.reason }).await
-    };
-    match done.await {
-        Ok(()) => Redirect::to("/").into_response(),
-        Err(fault) => refuse(status_of(&fault), &fault),
-    }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// A person's decision about an operation.
-#[derive(Debug)]
-pub struct InterventionCall {
-    pub token: String,
-    pub operation: String,
-    pub verb: String,
-    pub reason: String,
+    #[test]
+    fn a_login_leads_only_to_pages_of_this_member() {
+        assert_eq!(own_page("/nodes?state=Lost"), "/nodes?state=Lost");
+        for other in
+            ["", "https://other.example/", "//other.example", "/\\other.example", "/\t/other.example"]
+        {
+            assert_eq!(own_page(other), "/");
+        }
+    }
 }

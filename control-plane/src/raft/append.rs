@@ -13,31 +13,28 @@ use kctl_shared::proto::raft as pb;
 use kctl_shared::proto::raft::raft_service_client::RaftServiceClient;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tonic::transport::Channel;
-use tonic::{Status, Streaming};
+use tonic::{Response, Status, Streaming};
 
-use super::service::{RaftRpc, open_entries};
-use super::types::{FORMAT, TypeConfig, decode, encode};
+use super::service::{RaftRpc, open_entries, seal};
+use super::types::{TypeConfig, decode, encode};
 
-const KIND: &str = "append";
+pub(super) const KIND: &str = "append";
 
 /// The result of one request.
 pub(super) type AppendResult = StreamAppendResult<TypeConfig>;
 pub(super) type ResponseStream = Pin<Box<dyn Stream<Item = Result<pb::Envelope, Status>> + Send>>;
 
-fn envelope(payload: Vec<u8>, epoch: u64) -> pb::Envelope {
-    pb::Envelope { kind: KIND.into(), version: FORMAT.into(), payload, epoch }
-}
-
-/// The sending side. The connection's keep-alive detects a peer that vanished; the answers then end with an error.
+/// The sending side; `blank` is the envelope of every request. The connection's keep-alive detects a peer that vanished; the answers
+/// then end with an error.
 pub(super) async fn stream(
     mut client: RaftServiceClient<Channel>,
-    epoch: u64,
+    blank: pb::Envelope,
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
     timeout: Duration,
 ) -> Result<BoxStream<'static, Result<AppendResult, Status>>, Status> {
     // A request that cannot be encoded ends the stream, because later ones must not be sent without it.
     let sent = requests
-        .map(move |request| encode(&request).map(|payload| envelope(payload, epoch)))
+        .map(move |request| encode(&request).map(|payload| pb::Envelope { payload, ..blank.clone() }))
         .take_while(|sent| std::future::ready(sent.is_ok()))
         .filter_map(|sent| std::future::ready(sent.ok()));
     let opened = tokio::time::timeout(timeout, client.append(sent)).await;
@@ -70,7 +67,7 @@ pub(super) fn answers(rpc: RaftRpc, incoming: Streaming<pb::Envelope>) -> Respon
             rpc.lost.notify_one();
             return None;
         };
-        let request = rpc.same_cluster(&message).and_then(|()| open_entries(&message));
+        let request = rpc.admit(&message).await.and_then(|()| open_entries(&message));
         match request {
             Ok(request) => Some((request, (rpc, incoming, refused))),
             Err(status) => {
@@ -82,8 +79,7 @@ pub(super) fn answers(rpc: RaftRpc, incoming: Streaming<pb::Envelope>) -> Respon
 
     let answers = raft.stream_append(requests).map(|appended| {
         let appended = appended.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
-        let payload = encode(&appended).map_err(|e| Status::internal(e.to_string()))?;
-        Ok(envelope(payload, 0))
+        seal(KIND, &appended).map(Response::into_inner)
     });
 
     let last = stream::once(async move { refused.lock().unwrap_or_else(PoisonError::into_inner).take() });

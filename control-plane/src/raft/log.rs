@@ -19,7 +19,7 @@ use openraft::entry::RaftEntry as _;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::type_config::alias;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::disk::{Disk, DiskWrite, unreadable};
 use super::types::{Entry, LogId, TypeConfig, Vote, check_level, decode, encode};
@@ -31,6 +31,8 @@ const COMMITTED: &[u8] = b"m/committed";
 
 /// Most requests in one durable write.
 const GROUP: usize = 1_024;
+/// How long the log must be idle before the commit index is written. An earlier write would delay proposals.
+const REST: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
 struct InMemoryLog {
@@ -81,6 +83,23 @@ impl LogStore {
     /// Index of the last entry; 0 for an empty log.
     pub(super) fn last_index(&self) -> u64 {
         self.read().entries.last_key_value().map_or(0, |(index, _)| *index)
+    }
+
+    /// Whether this log never had an entry or a vote.
+    pub(super) fn is_empty(&self) -> bool {
+        let memory = self.read();
+        memory.entries.is_empty() && memory.vote.is_none() && memory.purged.is_none()
+    }
+
+    /// Writes the commit index whenever the log has come to rest. A member that restarts alone then still has the last
+    /// committed plugins for new nodes.
+    pub(super) async fn keep_committed(self, mut applied: watch::Receiver<u64>) {
+        while applied.changed().await.is_ok() {
+            while tokio::time::timeout(REST, applied.changed()).await.is_ok_and(|changed| changed.is_ok()) {}
+            if self.durable(Vec::new()).await.is_err() {
+                return;
+            }
+        }
     }
 
     fn read(&self) -> RwLockReadGuard<'_, InMemoryLog> {
@@ -226,7 +245,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.edit().committed = committed;
         let Some(committed) = committed else { return Ok(()) };
-        // Not needed for correctness, it only saves work after a restart. So it is batched with the next durable write.
+        // Raft does not need it, so it is batched with the next durable write; see also `keep_committed`.
         let change = DiskWrite::Put(COMMITTED.to_vec(), encode(&committed)?);
         self.submit(vec![change], WriteWaiter::Nobody)
     }

@@ -58,7 +58,13 @@ impl Consensus {
 
     /// Whether this member is still waiting to join a cluster.
     pub fn is_waiting(&self) -> bool {
-        self.members().is_empty()
+        self.members().is_empty() && !self.roster.is_pending()
+    }
+
+    /// Returns once this member may not take part, with the fault with which it must end: `MEMBER_ID_REUSED` if it has lost
+    /// the store that the other members know. Cancel-safe.
+    pub async fn rejected(&self) -> Fault {
+        self.roster.ended().await
     }
 
     pub fn epoch(&self) -> u64 {

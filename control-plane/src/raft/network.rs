@@ -1,10 +1,13 @@
 //! Sends the library's messages to other members, as opaque, versioned bytes over gRPC.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _};
 use kctl_net::network::{Dialer, Timeouts};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::proto::raft as pb;
 use kctl_shared::proto::raft::raft_service_client::RaftServiceClient;
 use openraft::base::{BoxFuture, BoxStream};
@@ -21,6 +24,7 @@ use tonic::transport::Channel;
 
 use super::append::{self, AppendResult};
 use super::machine::StateMachine;
+use super::roster::{Roster, StoreIds};
 use super::types::{FORMAT, MemberAddress, Snapshot, TypeConfig, Vote, decode, encode};
 
 /// Bytes in each message of a snapshot.
@@ -33,31 +37,43 @@ pub(crate) const PEER_TIMEOUTS: Timeouts =
 
 /// Pause before the next attempt to open a stream to a peer.
 const REST: Duration = Duration::from_millis(100);
+/// The kind of message with which members exchange their rosters, and its time limit.
+pub(super) const ROSTER: &str = "roster";
+const ROSTER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(super) struct Network {
     pub dialer: Dialer,
     pub machine: StateMachine,
+    pub roster: Arc<Roster>,
+}
+
+impl Network {
+    pub(super) fn peer(&self, member: u64, address: &MemberAddress) -> Peer {
+        let client = self.dialer.channel(&address.raft, PEER_TIMEOUTS).map(|c| {
+            RaftServiceClient::new(c)
+                .max_decoding_message_size(MAX_MESSAGE)
+                .max_encoding_message_size(MAX_MESSAGE)
+        });
+        Peer { member, calls_only: false, client, machine: self.machine.clone(), roster: self.roster.clone() }
+    }
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
-    async fn new_client(&mut self, _target: u64, node: &MemberAddress) -> Peer {
-        let client = self.dialer.channel(&node.raft, PEER_TIMEOUTS).map(|c| {
-            RaftServiceClient::new(c)
-                .max_decoding_message_size(MAX_MESSAGE)
-                .max_encoding_message_size(MAX_MESSAGE)
-        });
-        Peer { calls_only: false, client: client.map_err(|f| f.to_string()), machine: self.machine.clone() }
+    async fn new_client(&mut self, target: u64, node: &MemberAddress) -> Peer {
+        self.peer(target, node)
     }
 }
 
 pub(super) struct Peer {
+    member: u64,
     /// The peer runs an older version, which accepts entries only in single calls.
     calls_only: bool,
-    client: Result<RaftServiceClient<Channel>, String>,
+    client: Result<RaftServiceClient<Channel>, Fault>,
     machine: StateMachine,
+    roster: Arc<Roster>,
 }
 
 fn unreachable(what: impl ToString) -> RPCError<TypeConfig> {
@@ -69,6 +85,35 @@ impl Peer {
         self.client.clone().map_err(unreachable)
     }
 
+    fn envelope(&self, kind: &str, payload: Vec<u8>) -> pb::Envelope {
+        pb::Envelope {
+            kind: kind.into(),
+            version: FORMAT.into(),
+            payload,
+            epoch: self.machine.epoch(),
+            sender: self.roster.store_of(self.roster.member()),
+            receiver: self.roster.store_of(self.member),
+        }
+    }
+
+    /// Sends a roster and returns the peer's. `None`: the peer runs an older build, which has none.
+    pub(super) async fn exchange_rosters(&self, stores: &StoreIds) -> Result<Option<StoreIds>, Fault> {
+        let unreadable = |e: std::io::Error| Fault::new(Code::BAD_MESSAGE, format!("{ROSTER}: {e}"));
+        let mut client = self.client.clone()?;
+        let envelope = self.envelope(ROSTER, encode(stores).map_err(unreadable)?);
+        match tokio::time::timeout(ROSTER_TIMEOUT, client.call(envelope)).await {
+            Ok(Ok(answer)) => decode(&answer.into_inner().payload).map(Some).map_err(unreadable),
+            // An older member names the kind. A gRPC server that is no member does not.
+            Ok(Err(status))
+                if status.code() == tonic::Code::Unimplemented && status.message().contains(ROSTER) =>
+            {
+                Ok(None)
+            }
+            Ok(Err(status)) => Err(Fault::from_status(&status).0),
+            Err(_) => Err(Fault::new(Code::UNREACHABLE, "no answer in time")),
+        }
+    }
+
     async fn call<Q: Serialize, A: DeserializeOwned>(
         &mut self,
         kind: &str,
@@ -77,9 +122,7 @@ impl Peer {
     ) -> Result<A, RPCError<TypeConfig>> {
         let network = |e: std::io::Error| RPCError::Network(NetworkError::new(&e));
         let mut client = self.client()?;
-        let payload = encode(request).map_err(network)?;
-        let epoch = self.machine.epoch();
-        let envelope = pb::Envelope { kind: kind.into(), version: FORMAT.into(), payload, epoch };
+        let envelope = self.envelope(kind, encode(request).map_err(network)?);
         match tokio::time::timeout(ttl, client.call(envelope)).await {
             Ok(Ok(answer)) => decode(&answer.into_inner().payload).map_err(network),
             Ok(Err(status)) => Err(unreachable(status)),
@@ -111,8 +154,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             if self.calls_only {
                 return stream_append_sequential(self, input, option).await;
             }
-            let (client, epoch) = (self.client()?, self.machine.epoch());
-            match append::stream(client, epoch, input, option.hard_ttl()).await {
+            let (client, blank) = (self.client()?, self.envelope(append::KIND, Vec::new()));
+            match append::stream(client, blank, input, option.hard_ttl()).await {
                 Err(status) if status.code() == tonic::Code::Unimplemented => {
                     self.calls_only = true;
                     Err(unreachable(status))
@@ -161,17 +204,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let network = |e: std::io::Error| StreamingError::from(NetworkError::new(&e));
         let lost = |e: String| StreamingError::from(Unreachable::new(&AnyError::error(e)));
-        let mut client = self.client.clone().map_err(lost)?;
+        let mut client = self.client.clone().map_err(|fault| lost(fault.to_string()))?;
         let head = encode(&(vote, snapshot.meta)).map_err(network)?;
-        let epoch = self.machine.epoch();
-        let piece = |kind: &str, payload: Vec<u8>| pb::Envelope {
-            kind: kind.into(),
-            version: FORMAT.into(),
-            payload,
-            epoch,
-        };
-        let mut pieces = vec![piece("head", head)];
-        pieces.extend(snapshot.snapshot.chunks(PIECE).map(|c| piece("piece", c.to_vec())));
+        let mut pieces = vec![self.envelope("head", head)];
+        pieces.extend(snapshot.snapshot.chunks(PIECE).map(|c| self.envelope("piece", c.to_vec())));
         let sent = tokio::time::timeout(option.hard_ttl(), client.snapshot(tokio_stream::iter(pieces)));
         // Dropping the call cancels the stream at the peer, which discards an incomplete snapshot.
         tokio::select! {

@@ -15,6 +15,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::append::{self, ResponseStream};
 use super::machine::{EpochReader, StateMachine};
+use super::network::ROSTER;
+use super::roster::Roster;
 use super::types::{FORMAT, Snapshot, SnapshotMeta, TypeConfig, Vote, check_level, decode, encode};
 use crate::state::ClusterState;
 
@@ -25,6 +27,7 @@ const MAX_SNAPSHOT: usize = 512 * 1024 * 1024;
 pub struct RaftRpc {
     pub(super) raft: Raft<TypeConfig, StateMachine>,
     pub(super) epoch: EpochReader,
+    pub(super) roster: Arc<Roster>,
     /// Notified when a stream of entries breaks.
     pub(super) lost: Arc<Notify>,
     /// Cancelled when the member shuts down. Otherwise a stream of entries would keep its stores open until the leader
@@ -33,9 +36,43 @@ pub struct RaftRpc {
 }
 
 impl RaftRpc {
+    /// Checks a message for Raft, and holds it back until this member may take part.
+    pub(super) async fn admit(&self, envelope: &pb::Envelope) -> Result<(), Status> {
+        self.same_cluster(envelope)?;
+        self.same_store(envelope)?;
+        if let Some(sender) = &envelope.sender {
+            self.roster.check_sender(sender).map_err(|fault| fault.to_status(None))?;
+        }
+
+        let active = self.ended.run_until_cancelled(self.roster.active()).await;
+        active.ok_or_else(|| failed("this member is shutting down"))?.map_err(|fault| fault.to_status(None))
+    }
+
+    /// Rejects this member if the sender knows it by another store.
+    fn same_store(&self, envelope: &pb::Envelope) -> Result<(), Status> {
+        // A sender without a cluster may have its roster from any cluster, and the address may have had another member.
+        let is_credible = envelope.epoch != 0 || self.epoch.now() == 0;
+        match envelope
+            .receiver
+            .as_ref()
+            .filter(|receiver| is_credible && receiver.member == self.roster.member())
+        {
+            Some(receiver) => self.roster.check_own(receiver.store).map_err(|fault| fault.to_status(None)),
+            None => Ok(()),
+        }
+    }
+
+    /// Learns the sender's roster and answers with this member's.
+    fn exchange_rosters(&self, envelope: &pb::Envelope) -> Result<Response<pb::Envelope>, Status> {
+        self.same_cluster(envelope)?;
+        self.same_store(envelope)?;
+        self.roster.learn(open(envelope)?).map_err(|fault| fault.to_status(None))?;
+        seal(ROSTER, &self.roster.known())
+    }
+
     /// Rejects messages from another cluster. A cluster that was restored from a backup may have the same addresses as
     /// the original one.
-    pub(super) fn same_cluster(&self, envelope: &pb::Envelope) -> Result<(), Status> {
+    fn same_cluster(&self, envelope: &pb::Envelope) -> Result<(), Status> {
         let (theirs, ours) = (envelope.epoch, self.epoch.now());
         if theirs == 0 || ours == 0 || theirs == ours {
             return Ok(());
@@ -64,9 +101,14 @@ pub(super) fn open_entries(envelope: &pb::Envelope) -> Result<AppendEntriesReque
     Ok(request)
 }
 
-fn seal<T: Serialize>(kind: &str, answer: &T) -> Result<Response<pb::Envelope>, Status> {
+pub(super) fn seal<T: Serialize>(kind: &str, answer: &T) -> Result<Response<pb::Envelope>, Status> {
     let payload = encode(answer).map_err(|e| Status::internal(e.to_string()))?;
-    Ok(Response::new(pb::Envelope { kind: kind.into(), version: FORMAT.into(), payload, epoch: 0 }))
+    Ok(Response::new(pb::Envelope {
+        kind: kind.into(),
+        version: FORMAT.into(),
+        payload,
+        ..pb::Envelope::default()
+    }))
 }
 
 fn failed(error: impl std::fmt::Display) -> Status {
@@ -77,7 +119,11 @@ fn failed(error: impl std::fmt::Display) -> Status {
 impl RaftService for RaftRpc {
     async fn call(&self, r: Request<pb::Envelope>) -> Result<Response<pb::Envelope>, Status> {
         let r = r.into_inner();
-        self.same_cluster(&r)?;
+        if r.kind == ROSTER {
+            return self.exchange_rosters(&r);
+        }
+
+        self.admit(&r).await?;
         match r.kind.as_str() {
             "append" => seal(&r.kind, &self.raft.append_entries(open_entries(&r)?).await.map_err(failed)?),
             "vote" => seal(&r.kind, &self.raft.vote(open(&r)?).await.map_err(failed)?),
@@ -99,7 +145,7 @@ impl RaftService for RaftRpc {
         let mut stream = r.into_inner();
         let head =
             stream.message().await?.ok_or_else(|| Status::invalid_argument("the snapshot is empty"))?;
-        self.same_cluster(&head)?;
+        self.admit(&head).await?;
         let (vote, meta): (Vote, SnapshotMeta) = open(&head)?;
         let mut body = Vec::new();
         while let Some(piece) = stream.message().await? {

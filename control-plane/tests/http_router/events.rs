@@ -23,7 +23,11 @@ struct Received {
 
 impl Reader {
     async fn open(server: &Server) -> Self {
-        let answer = server.get("/events").await;
+        Self::at(server, "/events").await
+    }
+
+    async fn at(server: &Server, path: &str) -> Self {
+        let answer = server.get(path).await;
         assert_eq!(answer.headers()["content-type"], "text/event-stream");
         Self { answer, text: String::new() }
     }
@@ -119,4 +123,20 @@ async fn ends_with_the_member() {
     reader.status().await;
     server.shutdown.cancel();
     while reader.next().await.is_some() {}
+}
+
+#[tokio::test]
+async fn a_page_streams_its_own_part_with_its_filters() {
+    let server = Server::start(view()).await;
+    let mut reader = Reader::at(&server, "/nodes?state=Lost&live").await;
+    let first = reader.next().await.unwrap();
+    assert!(
+        first.event == "fragment" && server.text("/nodes?state=Lost").await.contains(first.data.trim_end())
+    );
+    assert!(first.data.contains("kong-c3") && !first.data.contains("kong-b2"));
+
+    let mut changed = view();
+    changed.nodes[1] = node("kong-b2", "Lost", "unreachable");
+    server.views.send_replace(Arc::new(changed));
+    while !reader.next().await.unwrap().data.contains("kong-b2") {}
 }

@@ -10,6 +10,7 @@ use kctl_shared::proto::v1::{
     ClusterView, Condition, ErrorView, MemberView, NodePluginView, NodeStepView, NodeView, OperationView,
     PluginView, RevisionView, StatusView, StepView, WaitingOn,
 };
+use kctl_shared::time::Timestamp;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -33,10 +34,12 @@ impl Server {
         let shutdown = CancellationToken::new();
         let state = HttpState {
             views: viewed,
+            grpc: tonic::service::Routes::default(),
             member: 2,
             version: "0.1.0",
             ready: Arc::new(move || readiness.clone()),
             gauges: Arc::new(|| Gauges { term: 7, leads: true, applied_index: 41 }),
+            counters: Default::default(),
             ended: Arc::new(|limit| vec![ended()].into_iter().take(limit).collect()),
             history: Arc::new(|group, name| {
                 let revision = RevisionView { revision: 1, plugin: name.into(), ..RevisionView::default() };
@@ -51,7 +54,7 @@ impl Server {
                 Box::pin(async { Err(lost) })
             }),
             audit: Arc::new(|_| Default::default()),
-            intervene: Arc::new(|_| Box::pin(async { Ok(()) })),
+            outlines: Arc::new(|limit, _| vec![ended()].into_iter().take(limit).collect()),
             authorizer: None,
             vault: None,
             allowed_hosts: http::hosts_for(address, []),
@@ -121,7 +124,7 @@ fn ended() -> OperationView {
         group: "default".into(),
         phase: "Failed".into(),
         error: Some(error),
-        finished_at: kctl_shared::time::Timestamp(1_700_000_000_000).to_proto().into(),
+        finished_at: Timestamp(1_700_000_000_000).to_proto().into(),
         ..Default::default()
     }
 }

@@ -8,3 +8,4 @@ mod fixture;
 mod metrics;
 mod page;
 mod rest;
+mod rpc;

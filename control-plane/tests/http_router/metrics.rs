@@ -15,13 +15,17 @@ fn parse(text: &str) -> BTreeMap<String, f64> {
             family = rest.split(' ').next().unwrap();
             assert!(helped.insert(family), "{family} is there twice");
         } else if let Some(rest) = line.strip_prefix("# TYPE ") {
-            let kind = if family.ends_with("_total") { "counter" } else { "gauge" };
+            let kind = match family {
+                _ if family.ends_with("_total") => "counter",
+                _ if family.ends_with("_duration_seconds") => "histogram",
+                _ => "gauge",
+            };
             assert_eq!(rest, format!("{family} {kind}"));
             typed.insert(family);
         } else {
             let (sample, value) = line.rsplit_once(' ').unwrap();
             let name = sample.split('{').next().unwrap();
-            assert_eq!(name, family, "{line}");
+            assert!(matches!(name.strip_prefix(family), Some("" | "_bucket" | "_sum" | "_count")), "{line}");
             assert!(name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'), "{line}");
             if let Some(labels) = sample.strip_prefix(name).filter(|l| !l.is_empty()) {
                 check_labels(labels);
@@ -78,6 +82,11 @@ async fn metrics_match_the_view() {
         ("kctl_operations{phase=\"Progressing\"}", 1.0),
         ("kctl_operations{phase=\"Paused\"}", 0.0),
         ("kctl_operation_waiting{operation=\"op-1\",node=\"kong-c3\",reason=\"AGENT_UNREACHABLE\"}", 1.0),
+        ("kctl_node_plugin_errors_total{node=\"kong-a1\",plugin=\"rate-guard\",version=\"1.2.0\"}", 0.0),
+        ("kctl_problems{severity=\"error\",code=\"NODE_LOST\"}", 1.0),
+        ("kctl_operations_ended_total{kind=\"upgrade\",outcome=\"Failed\"}", 0.0),
+        ("kctl_rollbacks_total{kind=\"install\",cause=\"failure\"}", 0.0),
+        ("kctl_node_step_duration_seconds_bucket{step=\"enable\",le=\"+Inf\"}", 0.0),
     ] {
         assert_eq!(samples.get(sample), Some(&value), "{sample}");
     }
@@ -100,4 +109,15 @@ async fn counts_open_streams() {
     let mut stream = server.get("/events").await;
     assert!(stream.chunk().await.unwrap().is_some());
     assert_eq!(parse(&server.text("/metrics").await)["kctl_http_event_streams"], 1.0);
+}
+
+#[tokio::test]
+async fn series_that_name_a_node_can_be_left_out() {
+    let server = Server::start(view()).await;
+    let mut expected = parse(&server.text("/metrics").await);
+    expected.retain(|sample, _| !sample.contains("\"kong-"));
+    assert_eq!(parse(&server.text("/metrics?per_node=false").await), expected);
+
+    assert_eq!(server.get("/metrics?per_node=no").await.status(), 400);
+    assert_eq!(server.get("/metrics?other=1").await.status(), 200);
 }

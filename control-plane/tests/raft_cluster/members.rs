@@ -57,6 +57,26 @@ impl Cluster {
         .await;
     }
 
+    /// Stops the member and deletes its store.
+    async fn wipe(&mut self, id: u64) {
+        self.stop(id).await;
+        until("the store to be deleted", || async { std::fs::remove_dir_all(self.path(id)).ok() }).await;
+    }
+
+    /// Waits until the member is rejected, and checks that it took no entry.
+    async fn assert_rejected(&self, id: u64) {
+        let member = &self.running[&id].consensus;
+        let fault = tokio::time::timeout(Duration::from_secs(30), member.rejected()).await.unwrap();
+        assert_eq!(fault.code, Code::MEMBER_ID_REUSED);
+        assert!(fault.hint.contains(&format!("kctl cluster remove {id}")), "{fault}");
+        assert_eq!(count(member), 0);
+    }
+
+    async fn until_all_have(&self, nodes: usize) {
+        let have = || self.running.values().all(|member| count(&member.consensus) == nodes);
+        until("every member to catch up", || async { have().then_some(()) }).await;
+    }
+
     async fn take_out(&self, id: u64) {
         self.dismiss(id).await.unwrap();
         until("the member to be out", || async {
@@ -145,6 +165,75 @@ async fn member_ids_are_never_reused_and_the_last_voter_cannot_be_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_may_start_late_but_not_again_with_an_empty_store() {
+    let (mut cluster, _) = Cluster::prepare(3, 1_000).await;
+    cluster.restart(1).await;
+    cluster.restart(2).await;
+    cluster.write(0).await;
+    cluster.until_all_have(1).await;
+
+    // The late founder restores the majority. It learns the store of member 2 only from member 1.
+    cluster.wipe(2).await;
+    cluster.restart(3).await;
+    cluster.write(1).await;
+    cluster.until_all_have(2).await;
+
+    // With no member in reach, the founder that lost its store waits. It makes no majority with the first that returns.
+    cluster.stop(1).await;
+    cluster.stop(3).await;
+    cluster.restart(2).await;
+    assert!(!cluster.running[&2].consensus.is_waiting(), "no other cluster may take it");
+    cluster.restart(3).await;
+    cluster.assert_rejected(2).await;
+    assert_eq!(cluster.running[&2].consensus.term(), 0);
+    cluster.restart(1).await;
+    cluster.write(2).await;
+
+    // Two founders with empty stores are a majority, but start no cluster of their own.
+    cluster.wipe(2).await;
+    cluster.wipe(3).await;
+    for id in [2, 3] {
+        cluster.restart(id).await;
+    }
+    for id in [2, 3] {
+        cluster.assert_rejected(id).await;
+    }
+
+    // The rejection also holds while the member that objected is down.
+    cluster.stop(1).await;
+    cluster.stop(2).await;
+    let refused = until("the store to be released", || async {
+        let config = ConsensusConfig::new(2, cluster.path(2), cluster.members.clone());
+        let opened = Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false)).await;
+        Some(opened.unwrap_err()).filter(|f| f.code != Code::STORE_IN_USE)
+    })
+    .await;
+    assert_eq!(refused.code, Code::MEMBER_ID_REUSED);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_of_a_cluster_that_grew_cannot_return_with_an_empty_store() {
+    let mut cluster = Cluster::start(1, 1_000).await;
+    let founders = cluster.members.clone();
+    for id in 2..=5 {
+        let address = cluster.start_waiting(id).await;
+        cluster.join(id, address).await;
+    }
+    cluster.write(0).await;
+    cluster.until_all_have(1).await;
+
+    // Neither the only founder nor a member that joined has the addresses of others to ask.
+    for (id, founders) in [(1, founders), (5, BTreeMap::new())] {
+        cluster.wipe(id).await;
+        let listener = cluster.listen(id).await;
+        cluster.run_as(id, listener, founders).await;
+        cluster.assert_rejected(id).await;
+        cluster.stop(id).await;
+        cluster.write(id).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_can_be_transferred() {
     let cluster = Cluster::start(3, 1_000).await;
     cluster.write(0).await;
@@ -177,11 +266,9 @@ async fn a_restored_cluster_continues_after_its_index_and_ignores_other_epochs()
         proposed_at: state.clock,
     };
     // Restore the stopped member as a cluster of its own, at its old address, while the others still send to it.
-    cluster.stop(1).await;
+    cluster.wipe(1).await;
     let only = BTreeMap::from([(1, cluster.members[&1].clone())]);
     restored(&mut state, at, 9, &only, captured.index);
-    let _removed =
-        until("the store to be released", || async { std::fs::remove_dir_all(cluster.path(1)).ok() }).await;
     seed(&cluster.path(1), 1, &only, at.index, &state).unwrap();
     cluster.restart(1).await;
     let alone = cluster.running[&1].consensus.clone();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::change::duration;
+use crate::complete;
 
 #[derive(Clone, Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -13,10 +14,10 @@ pub struct AuditArgs {
     #[command(subcommand)]
     pub command: Option<AuditCommand>,
     /// Only records of this plugin.
-    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true, add = complete::plugins())]
     pub plugin: String,
     /// Only records of this operation.
-    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
+    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true, add = complete::operations(complete::Operations::RecentIds))]
     pub operation: String,
     /// Only records of the last hours or days, e.g. 1h.
     #[arg(long, value_name = "DURATION", value_parser = duration)]

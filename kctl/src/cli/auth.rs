@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::change::{ReasonArgs, duration};
+use crate::complete;
 
 #[derive(Debug, Subcommand)]
 pub enum AuthCommand {
@@ -54,7 +55,7 @@ pub struct TokenArgs {
     #[arg(long, value_parser = ["viewer", "operator", "admin"])]
     pub role: String,
     /// Limit changes to this group.
-    #[arg(long, default_value = "", hide_default_value = true)]
+    #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
     pub group: String,
     /// What it is for. The audit log shows it as the author of changes.
     #[arg(long, default_value = "", hide_default_value = true)]
@@ -81,10 +82,10 @@ pub enum JoinTokenCommand {
 #[derive(Clone, Debug, Args)]
 pub struct JoinTokenArgs {
     /// Group that the nodes join. Default: the group named default.
-    #[arg(long, default_value = "", hide_default_value = true)]
+    #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
     pub group: String,
-    /// How many machines may join with it.
-    #[arg(long, default_value_t = 1)]
+    /// How many machines may join with it; for nodes also `unlimited`.
+    #[arg(long, default_value_t = 1, value_parser = uses)]
     pub uses: u32,
     #[command(flatten)]
     pub life: TtlArgs,
@@ -126,11 +127,13 @@ pub enum ContextCommand {
     /// Make a context the current one.
     Use {
         /// Its name.
+        #[arg(add = complete::contexts())]
         name: String,
     },
     /// Create or change a context.
     Set {
         /// Its name.
+        #[arg(add = complete::contexts())]
         name: String,
         /// gRPC URL of a member; repeatable.
         #[arg(long = "endpoint", value_name = "URL", required = true)]
@@ -139,4 +142,11 @@ pub enum ContextCommand {
         #[arg(long, value_name = "FILE")]
         ca_file: Option<PathBuf>,
     },
+}
+
+fn uses(text: &str) -> Result<u32, String> {
+    match text {
+        "unlimited" => Ok(kctl_shared::certificate::UNLIMITED_USES),
+        number => number.parse().map_err(|_| "give a number, or unlimited".to_owned()),
+    }
 }

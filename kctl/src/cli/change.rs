@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
+use crate::complete;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ProgressStyle {
     Auto,
@@ -33,10 +35,10 @@ pub struct TargetArgs {
     #[arg(long)]
     pub all_nodes: bool,
     /// Only this node; repeatable.
-    #[arg(long = "node", value_name = "NODE")]
+    #[arg(long = "node", value_name = "NODE", add = complete::nodes())]
     pub nodes: Vec<String>,
     /// All nodes of this group, including nodes that join later.
-    #[arg(long, value_name = "GROUP")]
+    #[arg(long, value_name = "GROUP", add = complete::groups())]
     pub group: Option<String>,
 }
 

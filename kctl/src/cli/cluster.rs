@@ -7,17 +7,23 @@ use clap::{Args, Subcommand};
 
 use super::auth::{CaCommand, JoinTokenCommand};
 use super::change::{ReasonArgs, duration};
+use super::init::MemberInitArgs;
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
+    /// Set up this machine as a member: the first of a new encrypted cluster, or a further one with --join-token.
+    ///
+    /// It needs root. It writes /etc/kctl/member.toml, creates the user kctl, starts the member and waits until it votes. On the
+    /// first member it also logs you in and prints the commands for the other machines. A repeat does only what is missing.
+    Init(MemberInitArgs),
     /// Show the members and the leader.
     Status,
     /// List members.
     Members,
-    /// Add a member to the control plane.
+    /// Add a member that waits to join.
     ///
-    /// Start the member first, with a new id, an empty data_dir and `join` in its configuration. A member that starts with a join
-    /// token is added without this command.
+    /// Start the member first, with a new id, an empty data_dir and `join` in its configuration. A member with a join token,
+    /// as from `kctl cluster init`, is added without this command.
     Join {
         /// gRPC URL of the new member.
         #[arg(value_name = "URL")]

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::change::FlowArgs;
+use super::rocks::ServerArgs;
+use crate::complete;
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
@@ -37,7 +39,7 @@ pub enum ConfigCommand {
 #[derive(Clone, Debug, Args)]
 pub struct ConfigGroupArgs {
     /// Group of the nodes whose Kong is meant. Default: the group named default.
-    #[arg(long, default_value = "", hide_default_value = true)]
+    #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
     pub group: String,
 }
 
@@ -62,6 +64,7 @@ pub struct ScopeArgs {
 #[derive(Clone, Debug, Args)]
 pub struct ConfigListArgs {
     /// Only configurations of this plugin.
+    #[arg(add = complete::plugins())]
     pub plugin: Option<String>,
     /// Only configurations that kctl manages.
     #[arg(long)]
@@ -73,7 +76,7 @@ pub struct ConfigListArgs {
 #[derive(Clone, Debug, Args)]
 pub struct ConfigGetArgs {
     /// Name of a plugin, or the id or instance name of a configuration.
-    #[arg(required_unless_present = "effective")]
+    #[arg(required_unless_present = "effective", add = complete::plugins())]
     pub name: Option<String>,
     /// Show which configurations Kong uses for a request of this scope, and which ones they override.
     #[arg(long)]
@@ -90,6 +93,7 @@ pub struct ConfigGetArgs {
 #[derive(Clone, Debug, Args)]
 pub struct ConfigSetArgs {
     /// Name of the plugin.
+    #[arg(add = complete::plugins())]
     pub plugin: String,
     /// Values to change, such as `minute=5` or `redis.host=cache`; others keep their value.
     ///
@@ -161,6 +165,8 @@ pub struct DiffArgs {
     /// Save the plan, with all secret values, for `kctl apply --plan`.
     #[arg(long, value_name = "FILE")]
     pub plan_out: Option<PathBuf>,
+    #[command(flatten)]
+    pub servers: ServerArgs,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -171,6 +177,8 @@ pub struct ApplyArgs {
     /// Apply a saved plan. An error if Kong changed since then.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["prune", "adopt", "group"])]
     pub plan: Option<PathBuf>,
+    #[command(flatten)]
+    pub servers: ServerArgs,
     #[command(flatten)]
     pub flow: FlowArgs,
 }

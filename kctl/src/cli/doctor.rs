@@ -4,10 +4,12 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use crate::complete;
+
 #[derive(Clone, Debug, Args)]
 pub struct DoctorArgs {
     /// Only this node; repeatable.
-    #[arg(long = "node", value_name = "NODE", conflicts_with = "local")]
+    #[arg(long = "node", value_name = "NODE", conflicts_with = "local", add = complete::nodes())]
     pub node: Vec<String>,
     /// Check the Kong on this machine; needs no control plane and no agent.
     #[arg(long)]

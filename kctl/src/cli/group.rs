@@ -6,6 +6,7 @@ use kctl_shared::proto::v1::SecretFields;
 use kctl_shared::signature;
 
 use super::node::ImmediateArgs;
+use crate::complete;
 
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
@@ -22,7 +23,7 @@ pub enum GroupCommand {
 #[derive(Clone, Debug, Args)]
 pub struct GroupArgs {
     /// Name of the group.
-    #[arg(default_value = "default")]
+    #[arg(default_value = "default", add = complete::groups())]
     pub group: String,
     #[command(flatten)]
     pub why: ImmediateArgs,
@@ -62,7 +63,7 @@ fn public_key(text: &str) -> Result<String, String> {
 #[command(group(ArgGroup::new("what").required(true).multiple(true)))]
 pub struct SetGroupArgs {
     /// Name of the group.
-    #[arg(default_value = "default")]
+    #[arg(default_value = "default", add = complete::groups())]
     pub group: String,
     /// Allow changes of running plugins only in this weekly window; repeatable.
     ///
@@ -103,7 +104,7 @@ pub struct SetGroupArgs {
     /// repeatable.
     ///
     /// The keys replace all existing ones. Agents check the signatures too, before a plugin's files get onto the node.
-    #[arg(long = "signed-by", value_name = "KEY", group = "what", conflicts_with = "no_signed_by", value_parser = public_key)]
+    #[arg(long = "signed-by", value_name = "KEY", group = "what", conflicts_with = "no_signed_by", value_parser = public_key, value_hint = clap::ValueHint::FilePath)]
     pub signed_by: Vec<String>,
     /// Accept plugins without a signature again.
     #[arg(long, group = "what")]

@@ -4,14 +4,22 @@ use clap::{Args, Subcommand};
 
 use super::auth::JoinTokenCommand;
 use super::change::FlowArgs;
+use super::init::NodeInitArgs;
+use crate::complete;
 
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
+    /// Set up the Kong on this machine as a node.
+    ///
+    /// It needs root. It finds Kong, writes /etc/kctl/agent.toml, installs the boot gate into Kong's systemd unit, starts the agent
+    /// and waits until the node is live. Kong keeps running. A repeat does only what is missing.
+    Init(NodeInitArgs),
     /// List nodes.
     List,
     /// Show one node.
     Get {
         /// Name of the node.
+        #[arg(add = complete::nodes())]
         id: String,
     },
     /// Create tokens with which new nodes join.
@@ -48,7 +56,7 @@ pub enum NodeCommand {
 #[derive(Clone, Debug, Args)]
 pub struct NodesArgs {
     /// Names of the nodes.
-    #[arg(required = true)]
+    #[arg(required = true, add = complete::nodes())]
     pub nodes: Vec<String>,
     #[command(flatten)]
     pub why: ImmediateArgs,
@@ -74,6 +82,7 @@ pub struct ImmediateArgs {
 #[derive(Clone, Debug, Args)]
 pub struct DecommissionArgs {
     /// Name of the node.
+    #[arg(add = complete::nodes())]
     pub node: String,
     /// Confirm that the machine no longer exists, so that kctl need not wait for it.
     ///
@@ -102,6 +111,7 @@ pub struct DecommissionArgs {
 #[derive(Clone, Debug, Args)]
 pub struct ApproveArgs {
     /// Names of the nodes.
+    #[arg(add = complete::nodes())]
     pub nodes: Vec<String>,
     /// All rejected nodes.
     #[arg(long)]
@@ -123,6 +133,7 @@ pub struct ApproveArgs {
 #[derive(Clone, Debug, Args)]
 pub struct AdoptArgs {
     /// Name of the node.
+    #[arg(add = complete::nodes())]
     pub node: String,
     /// Plugins to manage. Default: all that the agent found.
     pub plugins: Vec<String>,

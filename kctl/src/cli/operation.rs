@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::change::{ProgressStyle, duration};
+use crate::complete;
 
 #[derive(Debug, Subcommand)]
 pub enum OperationCommand {
@@ -19,7 +20,10 @@ pub enum OperationCommand {
     },
     /// Show one operation, or all operations of a batch.
     Status {
-        /// Id of an operation, or of a batch: the operations that one command started together.
+        /// Id of an operation or a batch, a unique prefix of it, or the name of a plugin.
+        ///
+        /// A name means the plugin's running operation, else its newest. A batch is the operations that one command started together.
+        #[arg(add = complete::operations(complete::Operations::Recent))]
         id: String,
         /// Watch until it ends.
         #[arg(short, long)]
@@ -30,10 +34,11 @@ pub enum OperationCommand {
     },
     /// List the events of an operation, with Kong's own error messages.
     Logs {
-        /// Id of the operation.
+        /// Id of an operation or a batch, a unique prefix of it, or the name of a plugin.
+        #[arg(add = complete::operations(complete::Operations::Recent))]
         id: String,
         /// Only events of this node.
-        #[arg(long, value_name = "NODE")]
+        #[arg(long, value_name = "NODE", add = complete::nodes())]
         node: Option<String>,
     },
     /// Start no further nodes; nodes at work finish their step.
@@ -59,7 +64,7 @@ pub enum OperationCommand {
         #[command(flatten)]
         step_in: InterventionArgs,
         /// Node to leave out.
-        #[arg(long, value_name = "NODE")]
+        #[arg(long, value_name = "NODE", add = complete::nodes())]
         node: String,
     },
     /// Cancel an operation and restore the previous state.
@@ -70,7 +75,8 @@ pub enum OperationCommand {
 
 #[derive(Clone, Debug, Args)]
 pub struct InterventionArgs {
-    /// Id of an operation or a batch.
+    /// Id of an operation or a batch, a unique prefix of it, or the name of a plugin with a running operation.
+    #[arg(add = complete::operations(complete::Operations::Running))]
     pub id: String,
     /// Reason, recorded in the audit log.
     #[arg(

@@ -1,5 +1,6 @@
 //! `kctl plugin …`.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -7,8 +8,13 @@ use kctl_shared::digest::Digest;
 use kctl_shared::nginx::NginxSetting;
 
 use super::change::{FlowArgs, RolloutArgs, TargetArgs};
+use super::installed::{InstalledArgs, source_unless_installed};
+use super::release::{PluginDiffArgs, PromoteArgs, PullArgs};
+use super::rocks::{BundleArgs, OutdatedArgs, PushArgs, RocksArgs, SearchArgs, VersionsArgs};
 use super::undo::{HistoryArgs, PinArgs, UndoArgs};
+use crate::complete;
 use crate::lint::{KongTarget, Policy, policy};
+use crate::rocks::Published;
 
 #[derive(Debug, Subcommand)]
 pub enum PluginCommand {
@@ -31,8 +37,37 @@ pub enum PluginCommand {
     /// `kctl plugin install` finds the signature beside the source. Signed is the line "NAME DIGEST", so minisign can make the
     /// signature too.
     Sign(SignArgs),
+    /// Find rocks whose names contain a word.
+    Search(SearchArgs),
+    /// List the versions that the rocks servers have of a rock.
+    Versions(VersionsArgs),
+    /// Write plugins with their dependencies into one archive, to install them without a network.
+    ///
+    /// The archive is a rocks server with its lock. `kctl plugin install` reads it, and so does `luarocks --only-server` once
+    /// it is unpacked.
+    Bundle(BundleArgs),
+    /// Publish rocks in the directory of a static rocks server.
+    Push(PushArgs),
     /// Install or upgrade plugins on the chosen nodes.
     Install(Box<InstallArgs>),
+    /// List installed plugins that have a newer version on a rocks server.
+    Outdated(OutdatedArgs),
+    /// Upgrade an installed plugin from its rocks server.
+    ///
+    /// Without a target, it changes the nodes that have the plugin. kctl resolves the dependencies again and rewrites --lock.
+    #[command(
+        mut_arg("reference", |arg| arg.value_name("NAME[@VERSION]").help("The installed plugin. Default version: the newest").long_help(None).add(complete::plugins())),
+        mut_arg("dependencies", |arg| arg.help("More rocks, archives or directories with Lua modules that it needs").long_help(None))
+    )]
+    Upgrade(Box<InstallArgs>),
+    /// Install in one group the release that another group runs.
+    ///
+    /// The release keeps its digest and its signatures. No sources are needed.
+    Promote(Box<PromoteArgs>),
+    /// Write a release of the cluster as a rock, with its signature beside it.
+    Pull(PullArgs),
+    /// Show the files and schema fields in which a source differs from a release of the cluster.
+    Diff(Box<PluginDiffArgs>),
     /// Remove plugins: delete their configurations, disable them, delete their files.
     Remove(RemoveArgs),
     /// Remove plugins from every node but keep their files.
@@ -66,9 +101,10 @@ pub enum PluginCommand {
     /// Show one plugin.
     Get {
         /// Name of the plugin.
+        #[arg(add = complete::plugins())]
         name: String,
         /// Group of the plugin. Default: the group named default.
-        #[arg(long, default_value = "", hide_default_value = true)]
+        #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
         group: String,
     },
 }
@@ -127,7 +163,10 @@ pub struct SignArgs {
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Source")]
 pub struct SourceArgs {
-    /// The plugin: a directory, .rock, .tar.gz, .zip or .rockspec file, or the URL of a rock or archive.
+    /// The plugin: a directory, .rock, .tar.gz, .zip or .rockspec file, the URL of one, a bundle, or the name of a rock.
+    ///
+    /// A name means the newest release; `NAME VERSION` and `NAME@VERSION` choose another. An existing file of that name comes
+    /// first.
     #[arg(value_name = "REF", help_heading = None::<&'static str>)]
     pub reference: PathBuf,
     /// Expected SHA-256 of the file; a different file is an error.
@@ -139,7 +178,17 @@ pub struct SourceArgs {
     /// Record this version instead of the plugin's own.
     #[arg(long = "as-version", value_name = "VERSION")]
     pub as_version: Option<String>,
-    /// More rocks, archives or directories: Lua modules that the plugin needs, or more plugins.
+    /// Make a second instance of the plugin under this name.
+    ///
+    /// Module names and the name of the schema follow. Not for plugins with tables or API routes of their own.
+    #[arg(long = "as", value_name = "NAME")]
+    pub instance: Option<String>,
+    /// Replace the handler's PRIORITY; higher runs earlier.
+    ///
+    /// An upgrade with --as keeps the priority that the installed instance was given.
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    pub priority: Option<i32>,
+    /// More rocks, archives, directories or names: Lua modules that the plugin needs, or more plugins.
     ///
     /// Modules become part of the plugin's release. Several plugins are installed together; list each plugin before those
     /// that it depends on.
@@ -165,9 +214,14 @@ pub struct SourceArgs {
     /// It becomes part of the release, like the settings in a `kctl.toml` beside the plugin's handler.lua.
     #[arg(long, value_name = "KEY=VALUE", value_parser = nginx)]
     pub nginx: Vec<NginxSetting>,
-    /// The references that were URLs before kctl downloaded them.
+    /// The references that were URLs or names before kctl downloaded them.
     #[arg(skip)]
     pub downloaded: Vec<PathBuf>,
+    /// The references that are rocks of a server.
+    #[arg(skip)]
+    pub published: BTreeMap<PathBuf, Published>,
+    #[command(flatten)]
+    pub rocks: RocksArgs,
 }
 
 /// How the linter checks a plugin before kctl uses it.
@@ -186,6 +240,7 @@ pub struct LintPolicyArgs {
 }
 
 #[derive(Clone, Debug, Args)]
+#[command(mut_args = source_unless_installed)]
 pub struct LintArgs {
     #[command(flatten)]
     pub source: SourceArgs,
@@ -197,6 +252,8 @@ pub struct LintArgs {
     /// Also report modules that clash with plugins installed in the cluster.
     #[arg(long)]
     pub against_cluster: bool,
+    #[command(flatten, next_help_heading = "Before Kong is upgraded")]
+    pub cluster: InstalledArgs,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -246,7 +303,7 @@ pub struct MethodArgs {
     #[arg(long, value_enum)]
     pub method: Option<InstallMethod>,
     /// With luarocks: tree to install into, e.g. /usr/local. Default: a separate tree for each release.
-    #[arg(long, value_name = "DIR", conflicts_with = "path")]
+    #[arg(long, value_name = "DIR", conflicts_with = "path", value_hint = clap::ValueHint::DirPath)]
     pub tree: Option<String>,
     /// With luarocks: build from source with `luarocks make`.
     #[arg(long)]
@@ -254,7 +311,7 @@ pub struct MethodArgs {
     /// With path: directory of the files on every node. Default: where Lua finds them.
     ///
     /// Either the plugin's own directory, or one that contains kong/plugins/NAME.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_hint = clap::ValueHint::DirPath)]
     pub path: Option<String>,
 }
 
@@ -300,7 +357,7 @@ pub struct RemoveArgs {
 #[derive(Clone, Debug, Args)]
 pub struct RemovalArgs {
     /// Plugins to remove. Several are removed together.
-    #[arg(value_name = "NAME", required = true)]
+    #[arg(value_name = "NAME", required = true, add = complete::plugins())]
     pub names: Vec<String>,
     #[command(flatten)]
     pub target: TargetArgs,
@@ -314,16 +371,16 @@ pub struct RemovalArgs {
 #[command(next_help_heading = "Target")]
 pub struct EnableArgs {
     /// Name of the plugin.
-    #[arg(help_heading = None::<&'static str>)]
+    #[arg(help_heading = None::<&'static str>, add = complete::plugins())]
     pub name: String,
     /// Install it on all nodes of the group, including nodes that join later.
     #[arg(long, conflicts_with = "nodes")]
     pub all_nodes: bool,
     /// Install it on this node too; repeatable.
-    #[arg(long = "node", value_name = "NODE")]
+    #[arg(long = "node", value_name = "NODE", add = complete::nodes())]
     pub nodes: Vec<String>,
     /// Group of the plugin. Default: the group named default.
-    #[arg(long, default_value = "", hide_default_value = true)]
+    #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
     pub group: String,
     #[command(flatten)]
     pub flow: FlowArgs,

@@ -3,19 +3,22 @@
 use clap::Args;
 
 use super::change::{FlowArgs, RolloutArgs, TargetArgs};
+use crate::complete;
 
 #[derive(Clone, Debug, Args)]
 pub struct HistoryArgs {
     /// Name of the plugin.
+    #[arg(add = complete::plugins())]
     pub name: String,
     /// Group of the plugin. Default: the group named default.
-    #[arg(long, default_value = "", hide_default_value = true)]
+    #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
     pub group: String,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct UndoArgs {
     /// Name of the plugin.
+    #[arg(add = complete::plugins())]
     pub name: String,
     /// Revision to restore, a number from `kctl plugin history`. Default: the one before the newest.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -31,9 +34,10 @@ pub struct UndoArgs {
 #[derive(Clone, Debug, Args)]
 pub struct PinArgs {
     /// Name of the plugin.
+    #[arg(add = complete::plugins())]
     pub name: String,
     /// Group of the plugin. Default: the group named default.
-    #[arg(long, default_value = "", hide_default_value = true)]
+    #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
     pub group: String,
     /// Show what would change; change nothing.
     #[arg(long)]

@@ -14,6 +14,7 @@ use kctl_shared::proto::v1::{
 use serde_json::json;
 
 use super::CommandContext;
+use super::setup::join_command;
 use crate::cli::{AuthCommand, CaCommand, Global, JoinTokenArgs, LoginArgs, RotateArgs, TokenCommand};
 use crate::client::{self, Client};
 use crate::context::{self, Context};
@@ -44,7 +45,7 @@ fn describe(caller: &CallerView) -> String {
     format!("{name}: {role}{limit}{until}")
 }
 
-async fn who_am_i(client: &Client) -> Result<CallerView, Fault> {
+pub async fn who_am_i(client: &Client) -> Result<CallerView, Fault> {
     let call =
         |channel| async move { Ok(client::auth(channel).who_am_i(WhoAmIRequest {}).await?.into_inner()) };
     client.call(call).await
@@ -66,7 +67,7 @@ fn given(token: Option<String>) -> Outcome<String> {
     Ok(text.trim().to_owned())
 }
 
-async fn login(global: &Global, args: LoginArgs) -> Outcome {
+pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
     let name = context::name(global)?;
     let known = context::file()?.contexts.remove(&name);
     let names_cluster = args.url.is_some() || !global.server.is_empty();
@@ -129,13 +130,13 @@ async fn logout(global: &Global, ctx: &CommandContext) -> Outcome {
     Ok(())
 }
 
-async fn create(ctx: &CommandContext, request: CreateTokenRequest) -> Result<NewToken, Fault> {
+pub async fn create(client: &Client, request: CreateTokenRequest) -> Result<NewToken, Fault> {
     // A retry after a lost answer leaves a token over. Its secret is lost with the answer, and it expires.
     let call = |channel| {
         let request = request.clone();
         async move { Ok(client::auth(channel).create_token(request).await?.into_inner()) }
     };
-    ctx.client.call(call).await
+    client.call(call).await
 }
 
 fn milliseconds(duration: std::time::Duration) -> u64 {
@@ -153,7 +154,7 @@ async fn token(ctx: &CommandContext, command: TokenCommand) -> Outcome {
                 name: args.name,
                 reason: args.life.why.reason,
             };
-            let new = create(ctx, request).await?;
+            let new = create(&ctx.client, request).await?;
             ctx.printer.one(&new, &format!("token/{}", new.id), || format!("{}\n", new.token))
         }
         TokenCommand::List => {
@@ -180,7 +181,11 @@ async fn token(ctx: &CommandContext, command: TokenCommand) -> Outcome {
 fn table(tokens: &[TokenView]) -> Table {
     let head = ["ID", "NAME", "ROLE", "GROUP", "STATE", "USED", "EXPIRES"].map(str::to_owned).to_vec();
     let row = |t: &TokenView| {
-        let used = if t.uses == 0 { "-".into() } else { format!("{} of {}", t.used, t.uses) };
+        let used = match t.uses {
+            0 => "-".into(),
+            kctl_shared::certificate::UNLIMITED_USES => t.used.to_string(),
+            uses => format!("{} of {uses}", t.used),
+        };
         let group = if t.group.is_empty() { "all".into() } else { t.group.clone() };
         vec![
             t.id.clone(),
@@ -199,18 +204,14 @@ fn table(tokens: &[TokenView]) -> Table {
 pub async fn join_token(ctx: &CommandContext, role: &str, args: JoinTokenArgs) -> Outcome {
     let request = CreateTokenRequest {
         role: role.into(),
-        group: args.group,
+        group: args.group.clone(),
         ttl_ms: milliseconds(args.life.ttl),
         uses: args.uses,
         name: String::new(),
         reason: args.life.why.reason,
     };
-    let new = create(ctx, request).await?;
-    let daemon = match role {
-        "node" => "kctl-node-agent --config /etc/kctl/agent.toml",
-        _ => "kctl-control-plane --config /etc/kctl/member.toml",
-    };
-    ctx.printer.one(&new, &format!("token/{}", new.id), || format!("{daemon} --join-token {}\n", new.token))
+    let new = create(&ctx.client, request).await?;
+    ctx.printer.one(&new, &format!("token/{}", new.id), || join_command(role, &args.group, &new.token) + "\n")
 }
 
 pub async fn ca(ctx: &CommandContext, command: CaCommand) -> Outcome {

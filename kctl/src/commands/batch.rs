@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use kctl_shared::preview;
 use kctl_shared::proto::v1::{BatchAccepted, OperationAccepted, OperationView};
 use serde_json::json;
 
-use super::{CommandContext, preview};
+use super::CommandContext;
 use crate::cli::FlowArgs;
 use crate::fail::Outcome;
 use crate::progress;
@@ -85,7 +86,7 @@ fn plan(
         let text = |(plugin, part): (&String, &OperationAccepted)| match &part.operation {
             Some(view) => {
                 let before = part.preview.as_ref().map(preview::plan).unwrap_or_default();
-                before + &super::operation::describe(view) + &super::change::below(&part.note)
+                before + &super::operation::describe(&ctx.printer, view) + &super::change::below(&part.note)
             }
             None => line(plugin, None, ""),
         };

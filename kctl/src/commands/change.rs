@@ -74,6 +74,7 @@ pub fn request_id(flow: &FlowArgs) -> Outcome<String> {
 
 pub fn parse_request_id(given: Option<&str>) -> Outcome<String> {
     match given {
+        // It becomes the id of the operation. The leader plans in the order of ids, so older operations get a node first.
         None => Ok(uuid::Uuid::now_v7().to_string()),
         Some(id) => match uuid::Uuid::parse_str(id) {
             Ok(id) => Ok(id.to_string()),
@@ -108,7 +109,9 @@ pub async fn finish(
         return ctx.printer.one(&serde_json::json!({"started": false}), name, || text(None));
     };
     if flow.dry_run {
-        return ctx.printer.one(&view, name, || super::operation::describe(&view) + &below(&accepted.note));
+        return ctx
+            .printer
+            .one(&view, name, || super::operation::describe(&ctx.printer, &view) + &below(&accepted.note));
     }
     if flow.detach {
         return ctx.printer.one(&view, &view.id, || format!("{}\n", view.id));
@@ -188,8 +191,10 @@ pub fn is_loaded(plugin: &str, view: Option<&OperationView>, note: &str) -> Stri
 /// Number of nodes that load the plugin, and of all nodes. A retried wave counts once.
 fn reached(view: &OperationView) -> (usize, usize) {
     let entries = || view.steps.iter().filter(|s| s.name == "enable").flat_map(|s| &s.nodes);
-    let all: BTreeSet<_> = view.steps.iter().flat_map(|s| &s.nodes).map(|n| n.node.as_str()).collect();
-    let loaded: BTreeSet<_> = entries().filter(|n| n.status == "verified").map(|n| n.node.as_str()).collect();
+    let named = view.steps.iter().flat_map(|s| &s.nodes).map(|n| &n.node);
+    let all: BTreeSet<_> = named.filter(|node| !view.departed.contains(node)).collect();
+    let verified = entries().filter(|n| n.status == "verified").map(|n| &n.node);
+    let loaded: BTreeSet<_> = verified.filter(|node| all.contains(node)).collect();
     let done = view.steps.iter().filter(|s| s.name == "enable" && s.phase == "Done");
     let forgotten: usize = done.map(|s| s.forgotten as usize).sum();
     (loaded.len() + forgotten, all.len() + forgotten)

@@ -1,13 +1,44 @@
-//! `kctl completion SHELL`.
+//! `kctl completion SHELL`: prints a script that asks kctl for the candidates at every key press, and answers that script.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
 
 use clap::CommandFactory as _;
+use clap_complete::env::{Bash, Elvish, EnvCompleter, Fish, Powershell, Zsh};
+use clap_complete::{CompleteEnv, Shell};
 
 use crate::cli::Cli;
 use crate::fail::Outcome;
 use crate::output::write;
 
-pub fn run(shell: clap_complete::Shell) -> Outcome {
+/// The script sets it to the name of its shell.
+const VARIABLE: &str = "KCTL_COMPLETE";
+
+/// Zsh loads a file from `fpath` as the function `_kctl`, at the first key press. Without this, that press would do nothing.
+const ZSH_AUTOLOAD: &str = "if [[ $funcstack[1] == _kctl ]]; then _clap_dynamic_completer_kctl \"$@\"; fi\n";
+
+pub fn run(shell: Shell) -> Outcome {
+    let (completer, ending): (&dyn EnvCompleter, _) = match shell {
+        Shell::Zsh => (&Zsh, ZSH_AUTOLOAD),
+        Shell::Fish => (&Fish, ""),
+        Shell::Elvish => (&Elvish, ""),
+        Shell::PowerShell => (&Powershell, ""),
+        _ => (&Bash, ""),
+    };
+
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "kctl", &mut script);
+    // The script finds kctl in PATH, because packages are built in another directory than they are installed in.
+    completer.write_registration(VARIABLE, "kctl", "kctl", "kctl", &mut script)?;
+    script.extend(ending.as_bytes());
     write(&script)
+}
+
+/// Prints the candidates if the script called; `None` otherwise.
+pub fn answer(args: &[OsString]) -> Option<ExitCode> {
+    let directory = std::env::current_dir().ok();
+    match CompleteEnv::with_factory(Cli::command).var(VARIABLE).try_complete(args, directory.as_deref()) {
+        Ok(asked) => asked.then_some(ExitCode::SUCCESS),
+        // A message would land in the middle of the user's line.
+        Err(_) => Some(ExitCode::FAILURE),
+    }
 }

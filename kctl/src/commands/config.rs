@@ -15,6 +15,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ApplyConfigsRequest, ConfigComparison, ConfigsRequest};
 
 use super::change::parse_request_id;
+use super::source::SourceRequest;
 use super::{CommandContext, consent, install};
 use crate::cli::{ApplyArgs, ConfigCommand, DiffArgs, FilesArgs, FlowArgs, Format, InstallArgs};
 use crate::client;
@@ -68,7 +69,7 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
         Err(report) => return report.print(ctx),
     };
     let files = Files { outcome: "", ..files };
-    let (installs, _) = plugins::missing(ctx, &files).await?;
+    let (installs, _) = plugins::missing(ctx, &files, &args.servers).await?;
     check_ahead(ctx, &files.only(|plugin| is_among(&installs, plugin))).await?;
     let after_installs = files.only(|plugin| is_among(&installs, plugin)).request.configs.len();
     let files = files.only(|plugin| !is_among(&installs, plugin));
@@ -105,7 +106,7 @@ async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
         Ok(files) => files,
         Err(report) => return report.print(ctx),
     };
-    let (installs, resolved) = plugins::missing(ctx, &files).await?;
+    let (installs, resolved) = plugins::missing(ctx, &files, &args.servers).await?;
     if !installs.is_empty() {
         check_ahead(ctx, &files.only(|plugin| is_among(&installs, plugin))).await?;
         let now = files.only(|plugin| !is_among(&installs, plugin));
@@ -145,7 +146,10 @@ async fn check_ahead(ctx: &CommandContext, files: &Files) -> Outcome {
 }
 
 /// `kctl plugin install --config`: applies the files once every node has the plugin.
-pub async fn install_and_apply(ctx: &CommandContext, args: InstallArgs) -> Outcome {
+pub async fn install_and_apply(ctx: &CommandContext, args: InstallArgs, sources: SourceRequest) -> Outcome {
+    if args.config.is_empty() {
+        return install::run(ctx, args, sources).await;
+    }
     let files = match Files::read(&FilesArgs::only(&args.config, args.target.group.as_deref())) {
         Ok(files) => files,
         Err(report) => return report.print(ctx),
@@ -153,7 +157,7 @@ pub async fn install_and_apply(ctx: &CommandContext, args: InstallArgs) -> Outco
     check_ahead(ctx, &files).await?;
 
     let flow = FlowArgs { timeout: None, request_id: None, yes: true, ..args.flow.clone() };
-    install::run(ctx, args).await?;
+    install::run(ctx, args, sources).await?;
     if files.request.configs.is_empty() || flow.dry_run || flow.detach {
         return Ok(());
     }

@@ -21,12 +21,7 @@ pub fn can_ask(what: &str) -> Outcome {
 /// # Errors
 /// `CONSENT_REFUSED`.
 pub fn typed(name: &str, word: &str) -> Outcome {
-    let mut err = io::stderr();
-    write!(err, "Type {name} to continue: ")?;
-    err.flush()?;
-    let mut line = String::new();
-    io::stdin().lock().read_line(&mut line)?;
-    if line.trim() == word {
+    if ask(&format!("Type {name} to continue: "))? == word {
         return Ok(());
     }
     Err(CliError::usage(
@@ -34,4 +29,21 @@ pub fn typed(name: &str, word: &str) -> Outcome {
         format!("that is not {name}; nothing was changed"),
         "run it again",
     ))
+}
+
+/// Asks a question whose default answer is no. Without a terminal the answer is no.
+pub fn agrees(question: &str) -> Outcome<bool> {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(false);
+    }
+    Ok(matches!(ask(&format!("{question} [y/N] "))?.to_lowercase().as_str(), "y" | "yes"))
+}
+
+fn ask(prompt: &str) -> io::Result<String> {
+    let mut err = io::stderr();
+    err.write_all(prompt.as_bytes())?;
+    err.flush()?;
+    let mut line = String::new();
+    io::stdin().lock().read_line(&mut line)?;
+    Ok(line.trim().to_owned())
 }

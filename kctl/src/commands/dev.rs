@@ -154,8 +154,7 @@ async fn foreground(args: &DevArgs) -> Outcome {
 
 fn hints(plan: &Plan) {
     let kctl = format!("KCTL_CONFIG={}/kctl.toml kctl", plan.dir.display());
-    eprintln!("  dashboard:  {}", plan.members.first().map(|m| m.http.as_str()).unwrap_or_default());
-    eprintln!("  its login:  cat {}/admin-token", plan.dir.display());
+    eprintln!("  dashboard:  {kctl} dashboard");
     for node in &plan.nodes {
         eprintln!("  {:<11} proxy {}   Admin API {}", format!("{}:", node.id), node.proxy, node.admin);
     }

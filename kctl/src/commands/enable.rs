@@ -38,7 +38,7 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     let view = send_abort(ctx, request).await?;
 
     if flow.dry_run {
-        return ctx.printer.one(&view, &shown, || describe(&view));
+        return ctx.printer.one(&view, &shown, || describe(&ctx.printer, &view));
     }
     if flow.detach {
         return ctx.printer.one(&view, &view.id, || format!("{}\n", view.id));

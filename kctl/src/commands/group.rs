@@ -6,7 +6,7 @@ use super::CommandContext;
 use crate::cli::{GroupArgs, GroupCommand};
 use crate::client;
 use crate::fail::Outcome;
-use crate::output::{Table, render, time};
+use crate::output::{Table, time};
 
 pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
     let hold = |args: GroupArgs, hold: &str| SetGroupRequest {
@@ -58,7 +58,7 @@ async fn set(ctx: &CommandContext, request: SetGroupRequest) -> Outcome {
     });
     let view = view.await?;
     ctx.printer.one(&view, &format!("group/{}", view.name), || {
-        let mut out = render(&table(std::slice::from_ref(&view)));
+        let mut out = ctx.printer.table(&table(std::slice::from_ref(&view)));
         if request.dry_run {
             out.push_str("nothing was changed (--dry-run)\n");
         }

@@ -1,6 +1,6 @@
 //! `kctl plugin install`, as steps that `kctl apply` uses too. Each runs once, for all plugins of the command:
 //!
-//! 1. [`resolve`] downloads and packs the sources.
+//! 1. [`resolve`] downloads the sources, resolves their dependencies and packs them.
 //! 2. [`check`] looks at signatures, lints, and compares with the installed plugins.
 //! 3. [`upload`] stores the artifacts on the members.
 //! 4. [`start`] asks the leader for the operations.
@@ -9,7 +9,9 @@
 //! The first two change nothing, so a plugin that fails there leaves no trace of the others in the cluster.
 
 mod check;
+mod instances;
 mod options;
+mod promote;
 mod resolve;
 
 use bytes::Bytes;
@@ -17,13 +19,16 @@ use kctl_package::upload::messages;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{BatchAccepted, InstallBatchRequest, InstallRequest, OperationAccepted};
 
-use super::change::{ask, finish, is_loaded};
+use super::change::{ask, finish, group_name, is_loaded};
+use super::source::{Destination, NewLock, SourceRequest};
 use super::{CommandContext, batch};
 use crate::cli::{FlowArgs, InstallArgs};
 use crate::client;
 use crate::fail::Outcome;
 use check::{CheckedPlugin, check};
+pub use instances::keep_priority;
 pub use options::InstallOptions;
+pub use promote::promote;
 pub use resolve::{ResolvedPlugin, resolve};
 
 /// The leader's answer. Several plugins start as a batch, so that every node reloads once.
@@ -32,20 +37,27 @@ enum Accepted {
     Batch(BatchAccepted),
 }
 
-pub async fn run(ctx: &CommandContext, args: InstallArgs) -> Outcome {
+pub async fn run(ctx: &CommandContext, args: InstallArgs, sources: SourceRequest) -> Outcome {
     let options = InstallOptions::of(ctx, &args).await?;
-    let plugins = resolve(args.source.clone(), options::for_one_plugin(&args)).await?;
+    let destination = Destination {
+        cluster: Some((ctx, group_name(&options.request.group))),
+        kong: args.judge.kong,
+        may_ask: !args.flow.yes,
+    };
+    let plugins = resolve(sources, &destination, options::for_one_plugin(&args)).await?;
     roll_out(ctx, plugins, &options).await
 }
 
 /// The steps after [`resolve`].
 pub async fn roll_out(
     ctx: &CommandContext,
-    plugins: Vec<ResolvedPlugin>,
+    mut plugins: Vec<ResolvedPlugin>,
     options: &InstallOptions,
 ) -> Outcome {
+    let lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
     let plugins = check(ctx, plugins, options).await?;
     if !options.flow.dry_run {
+        lock.as_ref().map_or(Ok(()), NewLock::save)?;
         upload(ctx, &plugins).await?;
     }
     let accepted = start(ctx, &plugins, options).await?;

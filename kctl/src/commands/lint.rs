@@ -1,5 +1,7 @@
 //! `kctl plugin lint`.
 
+pub mod installed;
+
 use kctl_package::{LoadOptions, LoadedPackage, Package, PackageError};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -72,7 +74,7 @@ fn reports(
         };
 
     match one(options) {
-        Err(e) if e.code == Code::MULTIPLE_PLUGINS => {
+        Err(e) if e.code == Code::MULTIPLE_PLUGINS && source.instance.is_none() => {
             let named = |name: &String| {
                 let loaded = PluginName::parse(name)
                     .map_err(PackageError::from)

@@ -14,7 +14,7 @@ use crate::fail::Outcome;
 
 pub fn run(dir: &Path) -> Outcome {
     std::fs::create_dir_all(dir)?;
-    for command in [Cli::command(), kctl_control_plane::DAEMON.command(), kctl_node_agent::DAEMON.command()] {
+    for command in [Cli::command(), kctl_control_plane::DAEMON.command(), kctl_node_agent::entry::command()] {
         clap_mangen::generate_to(command, dir)?;
     }
     Ok(())

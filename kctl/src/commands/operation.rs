@@ -1,8 +1,10 @@
 //! `kctl operation …`: shows operations and changes their course.
 
 mod batches;
+mod describe;
 mod intervention;
 mod logs;
+mod lookup;
 
 use kctl_shared::proto::v1::{GetOperationRequest, ListOperationsRequest, OperationView};
 
@@ -10,11 +12,17 @@ use super::CommandContext;
 use crate::cli::{OperationCommand, ProgressStyle};
 use crate::client;
 use crate::fail::Outcome;
-use crate::output::{render, symbol, time};
+use crate::output::time;
 use crate::progress;
+pub use describe::describe;
 pub use intervention::send_abort;
+use lookup::Purpose;
 
-pub async fn run(ctx: &CommandContext, command: OperationCommand) -> Outcome {
+pub async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome {
+    if let Some((id, purpose)) = target(&mut command) {
+        *id = lookup::resolve(ctx, id, purpose).await?;
+    }
+
     match command {
         OperationCommand::List { limit, running } => list(ctx, limit, running).await,
         OperationCommand::Status { id, watch: false, .. } => {
@@ -39,6 +47,21 @@ pub async fn run(ctx: &CommandContext, command: OperationCommand) -> Outcome {
     }
 }
 
+/// The argument that names the command's operation.
+fn target(command: &mut OperationCommand) -> Option<(&mut String, Purpose)> {
+    match command {
+        OperationCommand::List { .. } => None,
+        OperationCommand::Status { id, .. } | OperationCommand::Logs { id, .. } => Some((id, Purpose::Read)),
+        OperationCommand::Pause(step_in) | OperationCommand::Excuse { step_in, .. } => {
+            Some((&mut step_in.id, Purpose::Change))
+        }
+        OperationCommand::Resume(follow)
+        | OperationCommand::Promote(follow)
+        | OperationCommand::Retry { follow, .. }
+        | OperationCommand::Abort(follow) => Some((&mut follow.step_in.id, Purpose::Change)),
+    }
+}
+
 pub async fn get(ctx: &CommandContext, id: &str) -> Outcome<OperationView> {
     let view = ctx.client.call(|channel| {
         let request = GetOperationRequest { id: id.to_owned() };
@@ -47,7 +70,7 @@ pub async fn get(ctx: &CommandContext, id: &str) -> Outcome<OperationView> {
     Ok(view.await?)
 }
 
-async fn listed(ctx: &CommandContext, request: ListOperationsRequest) -> Outcome<Vec<OperationView>> {
+pub async fn listed(ctx: &CommandContext, request: ListOperationsRequest) -> Outcome<Vec<OperationView>> {
     let answer = ctx.client.call(|channel| {
         let request = request.clone();
         async move { Ok(client::operations(channel).list(request).await?.into_inner()) }
@@ -67,7 +90,7 @@ async fn list(ctx: &CommandContext, limit: u32, running: bool) -> Outcome {
                 head.extend(["BATCH", "REASON"].map(str::to_owned));
             }
             let row = |o: &OperationView| {
-                let phase = format!("{} {}", symbol(&o.phase), o.phase);
+                let phase = format!("{} {}", describe::mark(o), o.phase);
                 let mut row = vec![
                     o.id.clone(),
                     o.kind.clone(),
@@ -84,54 +107,4 @@ async fn list(ctx: &CommandContext, limit: u32, running: bool) -> Outcome {
             std::iter::once(head).chain(operations.iter().map(row)).collect()
         },
     )
-}
-
-/// An operation for people.
-pub fn describe(view: &OperationView) -> String {
-    let mut out = format!(
-        "{} {} {}   {} {}\n",
-        view.kind,
-        view.plugins.join(","),
-        view.version,
-        symbol(&view.phase),
-        view.phase
-    );
-    if !view.id.is_empty() {
-        out.push_str(&format!("id {}   created {}\n", view.id, time(view.created_at.as_ref())));
-    }
-    if !view.batch.is_empty() {
-        out.push_str(&format!(
-            "takes effect only together with the other operations of batch {}\n",
-            view.batch
-        ));
-    }
-    if let Some(error) = &view.error {
-        out.push_str(&format!("✖ {} {}\n", error.code, error.message));
-    }
-
-    let mut table = vec![["STEP", "WAVE", "PHASE", "NODES"].map(str::to_owned).to_vec()];
-    for step in &view.steps {
-        let wave = if step.wave > 0 { step.wave.to_string() } else { "-".into() };
-        let mut nodes: Vec<_> = step.nodes.iter().map(|n| format!("{} {}", n.node, n.status)).collect();
-        if step.forgotten > 0 && (!nodes.is_empty() || step.summary.is_empty()) {
-            nodes.push(format!("{} more without details", step.forgotten));
-        }
-        let nodes = if nodes.is_empty() { step.summary.clone() } else { nodes.join(", ") };
-        table.push(vec![step.name.clone(), wave, format!("{} {}", symbol(&step.phase), step.phase), nodes]);
-    }
-    out.push_str(&render(&table));
-
-    for excuse in &view.excused {
-        out.push_str(&format!("excused {}: {}\n", excuse.node, excuse.reason));
-    }
-    for waiting in &view.waiting_on {
-        out.push_str(&format!(
-            "waiting on {}{} since {}: {}\n",
-            if waiting.node.is_empty() { String::new() } else { format!("{} ", waiting.node) },
-            waiting.reason,
-            time(waiting.since.as_ref()),
-            waiting.message
-        ));
-    }
-    out
 }

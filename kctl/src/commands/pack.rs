@@ -39,7 +39,7 @@ pub fn run(printer: &Printer, args: &PackArgs) -> Outcome {
         PackFormat::TarGz => (rock::archive(&package).map_err(unpacked)?, "tar.gz"),
     };
     let file = args.file.clone().unwrap_or_else(|| format!("{}.{suffix}", rock::stem(&package)).into());
-    write(&file, &bytes)?;
+    write(&file, &bytes, "--file")?;
     let packed = describe(&package, file, bytes.len());
     printer.one(&packed, &packed.file.display().to_string(), || {
         let with = packed.modules.iter().map(|path| format!("  with       {path}\n"));
@@ -72,11 +72,11 @@ fn describe(package: &Package, file: PathBuf, size: usize) -> PackOutput {
     }
 }
 
-/// Writes the file atomically.
-fn write(path: &Path, bytes: &[u8]) -> Outcome {
+/// Writes the file atomically. An error suggests another path for the flag `option`.
+pub fn write(path: &Path, bytes: &[u8], option: &str) -> Outcome {
     let failed = |e: std::io::Error| {
         Fault::new(Code::PACK_FAILED, format!("{}: {e}", path.display()))
-            .hint("choose another place with --file")
+            .hint(format!("choose another place with {option}"))
     };
     let folder = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut part = tempfile::Builder::new()

@@ -10,7 +10,7 @@ use kctl_shared::proto::v1::{
 use super::CommandContext;
 use crate::client::{self, Client};
 use crate::fail::Outcome;
-use crate::output::{Table, render, symbol};
+use crate::output::{Table, natural, symbol};
 
 /// The installed plugins of all groups.
 pub async fn all_plugins(client: &Client) -> Result<Vec<PluginView>, Fault> {
@@ -18,6 +18,10 @@ pub async fn all_plugins(client: &Client) -> Result<Vec<PluginView>, Fault> {
         Ok(client::plugins(channel).list(ListPluginsRequest::default()).await?.into_inner())
     });
     Ok(list.await?.plugins)
+}
+
+pub async fn group_plugins(ctx: &CommandContext, group: &str) -> Result<Vec<PluginView>, Fault> {
+    Ok(all_plugins(&ctx.client).await?.into_iter().filter(|plugin| plugin.group == group).collect())
 }
 
 pub async fn plugins(ctx: &CommandContext) -> Outcome {
@@ -41,7 +45,13 @@ pub async fn plugin(ctx: &CommandContext, name: String, group: String) -> Outcom
         let files = view.files.iter().map(|f| format!("  {} {} bytes\n", f.path, f.size)).collect::<String>();
         let who = if view.set_nginx { "set by kctl" } else { "set it yourself in kong.conf" };
         let nginx = view.nginx.iter().map(|s| format!("  needs {s}   {who}\n")).collect::<String>();
-        format!("{}{}\n{files}{nginx}", render(&plugin_table(std::slice::from_ref(&view), true)), view.digest)
+        let origin = view.origin.iter().map(|o| format!("  from {} {} on {}\n", o.rock, o.version, o.server));
+        let origin = origin.collect::<String>();
+        format!(
+            "{}{}\n{origin}{files}{nginx}",
+            ctx.printer.table(&plugin_table(std::slice::from_ref(&view), true)),
+            view.digest
+        )
     })
 }
 
@@ -73,21 +83,32 @@ pub async fn all_nodes(ctx: &CommandContext) -> Result<Vec<NodeView>, Fault> {
     Ok(list.await?.nodes)
 }
 
+pub async fn group_nodes(ctx: &CommandContext, group: &str) -> Result<Vec<NodeView>, Fault> {
+    Ok(all_nodes(ctx).await?.into_iter().filter(|node| node.group == group).collect())
+}
+
 pub async fn nodes(ctx: &CommandContext) -> Outcome {
     let nodes = all_nodes(ctx).await?;
-    ctx.printer.many(&nodes, |n| format!("node/{}", n.id), |_| node_table(&nodes))
+    ctx.printer.many(&nodes, |n| format!("node/{}", n.id), |_| node_table(natural(&nodes, |n| &n.id)))
+}
+
+pub async fn get_node(ctx: &CommandContext, id: &str) -> Result<NodeView, Fault> {
+    let view = ctx.client.call(|channel| {
+        let request = GetNodeRequest { id: id.to_owned() };
+        async move { Ok(client::nodes(channel).get(request).await?.into_inner()) }
+    });
+    view.await
 }
 
 pub async fn node(ctx: &CommandContext, id: String) -> Outcome {
-    let view = ctx
-        .client
-        .call(|channel| {
-            let request = GetNodeRequest { id: id.clone() };
-            async move { Ok(client::nodes(channel).get(request).await?.into_inner()) }
-        })
-        .await?;
+    let view = get_node(ctx, &id).await?;
     ctx.printer.one(&view, &format!("node/{}", view.id), || {
-        let mut out = render(&node_table(std::slice::from_ref(&view)));
+        let mut out = ctx.printer.table(&node_table([&view]));
+        if !view.plugins_setting.is_empty() {
+            let origin =
+                if view.plugins_origin.is_empty() { "an unknown place" } else { &view.plugins_origin };
+            out.push_str(&format!("  plugins = {}   from {origin}\n", view.plugins_setting));
+        }
         for p in &view.plugins {
             let mark = symbol(&p.state);
             out.push_str(&format!("  {mark} {} {} {} {}\n", p.name, p.version, p.stage, p.state));
@@ -110,7 +131,7 @@ fn or_dash(text: &str) -> String {
     if text.is_empty() { "-" } else { text }.into()
 }
 
-pub fn node_table(nodes: &[NodeView]) -> Table {
+pub fn node_table<'a>(nodes: impl IntoIterator<Item = &'a NodeView>) -> Table {
     let head = ["NODE", "GROUP", "STATE", "KONG", "READY", "AGENT", "PLUGINS"].map(str::to_owned).to_vec();
     let row = |n: &NodeView| {
         let plugins: Vec<_> =
@@ -130,17 +151,19 @@ pub fn node_table(nodes: &[NodeView]) -> Table {
             plugins.join(", "),
         ]
     };
-    std::iter::once(head).chain(nodes.iter().map(row)).collect()
+    std::iter::once(head).chain(nodes.into_iter().map(row)).collect()
+}
+
+pub async fn get_cluster(client: &Client) -> Result<ClusterView, Fault> {
+    let view = client.call(|channel| async move {
+        Ok(client::cluster(channel).cluster(ClusterRequest {}).await?.into_inner())
+    });
+    view.await
 }
 
 pub async fn cluster(ctx: &CommandContext) -> Outcome {
-    let view =
-        ctx.client
-            .call(|channel| async move {
-                Ok(client::cluster(channel).cluster(ClusterRequest {}).await?.into_inner())
-            })
-            .await?;
-    ctx.printer.one(&view, "cluster", || render(&member_table(&view)))
+    let view = get_cluster(&ctx.client).await?;
+    ctx.printer.one(&view, "cluster", || ctx.printer.table(&member_table(&view)))
 }
 
 pub fn member_table(view: &ClusterView) -> Table {

@@ -2,10 +2,11 @@
 
 use std::io::{self, Write as _};
 
+use kctl_shared::preview;
 use kctl_shared::proto::v1::{OperationView, RemoveBatchRequest, RemovePreview, RemoveRequest};
 
 use super::change::{finish, policy, request_id, target, took, warn};
-use super::{CommandContext, batch, consent, preview};
+use super::{CommandContext, batch, consent};
 use crate::cli::{RemovalArgs, RemoveStep, TargetArgs};
 use crate::client;
 use crate::fail::Outcome;
@@ -88,7 +89,8 @@ fn show(ctx: &CommandContext, preview: &RemovePreview, operation: Option<&Operat
     let mut shown = serde_json::to_value(operation).unwrap_or_default();
     shown["preview"] = serde_json::to_value(preview).unwrap_or_default();
     ctx.printer.one(&shown, &format!("plugin/{}", preview.plugin), || {
-        preview::plan(preview) + &operation.map(super::operation::describe).unwrap_or_default()
+        let steps = operation.map(|view| super::operation::describe(&ctx.printer, view));
+        preview::plan(preview) + &steps.unwrap_or_default()
     })
 }
 

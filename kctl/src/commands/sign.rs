@@ -119,20 +119,21 @@ fn without_checksum(text: &str) -> Option<SecretKey> {
     SecretKey::from_bytes(&bytes).ok().filter(|_| is_such)
 }
 
-/// Where the signature of a source belongs: `rate-guard.minisig` beside `rate-guard`. That of a download is in the working
-/// directory.
-fn beside(SourceArgs { reference, downloaded, .. }: &SourceArgs, package: &Package) -> PathBuf {
+/// Where the signature of a source belongs: `rate-guard.minisig` beside `rate-guard`, or `rate-guard.NAME.minisig` with
+/// `--as NAME`. That of a download is in the working directory.
+fn beside(SourceArgs { reference, downloaded, instance, .. }: &SourceArgs, package: &Package) -> PathBuf {
     if downloaded.contains(reference) {
         return format!("{}-{}.minisig", package.plugin, package.version).into();
     }
     let clean: PathBuf = reference.components().collect();
     // `.` and `..` have no name.
     let named = if clean.file_name().is_some() { clean } else { reference.join(package.plugin.as_str()) };
-    with_suffix(&named, ".minisig")
+    let instance = instance.as_ref().map(|name| format!(".{name}")).unwrap_or_default();
+    with_suffix(&named, &format!("{instance}.minisig"))
 }
 
 /// Appends to the name, which can have a version with dots.
-fn with_suffix(path: &Path, ending: &str) -> PathBuf {
+pub fn with_suffix(path: &Path, ending: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(ending);
     name.into()
@@ -145,11 +146,18 @@ fn with_suffix(path: &Path, ending: &str) -> PathBuf {
 pub fn find(given: Option<&Path>, source: &SourceArgs, package: &Package) -> Result<String, Fault> {
     let usual = beside(source, package);
     let path = given.unwrap_or(&usual);
-    let text = match fs::read_to_string(path) {
-        Ok(text) => text,
-        Err(_) if given.is_none() => return Ok(String::new()),
-        Err(e) => return Err(failed(&path.display().to_string(), e)),
-    };
+    if given.is_none() && fs::read_to_string(path).is_err() {
+        return Ok(String::new());
+    }
+    read(path, package)
+}
+
+/// Reads a signature of the package.
+///
+/// # Errors
+/// `SIGNING_FAILED`; `SIGNATURE_INVALID` if it was made for other files.
+pub fn read(path: &Path, package: &Package) -> Result<String, Fault> {
+    let text = fs::read_to_string(path).map_err(|e| failed(&path.display().to_string(), e))?;
     signature::check_subject(&text, &package.plugin, &package.digest())
         .map_err(|fault| Fault { message: format!("{}: {}", path.display(), fault.message), ..fault })?;
     Ok(text)

@@ -1,6 +1,10 @@
 //! Reads the plugin that a command names and lints it, before the command packs or installs it.
 
-use kctl_package::{LoadOptions, LoadedPackage, PackageError, gather, load_all_about};
+mod dependencies;
+mod fetch;
+mod plan;
+
+use kctl_package::{LoadOptions, LoadedPackage, PackageError, gather, load_all_about, load_published};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
@@ -8,7 +12,34 @@ use kctl_shared::name::PluginName;
 use crate::build;
 use crate::cli::{LintPolicyArgs, SourceArgs};
 use crate::fail::Outcome;
+use crate::instance;
 use crate::lint::{self, KongTarget, SandboxEvaluator};
+pub use dependencies::Destination;
+pub use fetch::{Fetched, NewLock, SourceRequest};
+
+/// The files of a command without a cluster. Dropping this deletes the downloads.
+#[derive(Debug)]
+pub struct Localized {
+    _files: Fetched,
+    lock: Option<NewLock>,
+}
+
+impl Localized {
+    /// Writes the lock if the command has succeeded.
+    pub fn finish(self, outcome: Outcome) -> Outcome {
+        outcome.and_then(|()| self.lock.as_ref().map_or(Ok(()), NewLock::save))
+    }
+}
+
+/// Turns the URLs and names of `source` into files, and adds the dependencies.
+pub async fn localize(source: &mut SourceArgs, kong: Option<KongTarget>) -> Outcome<Localized> {
+    let mut fetched = Fetched::new(SourceRequest::of(source.clone())?).await?;
+    source.clone_from(&fetched.source);
+
+    let destination = Destination { cluster: None, kong, may_ask: false };
+    let lock = fetched.add_dependencies(std::slice::from_mut(source), &destination).await?;
+    Ok(Localized { _files: fetched, lock })
+}
 
 /// The options for reading the plugin that the arguments describe.
 pub fn options(source: &SourceArgs) -> Result<LoadOptions, Fault> {
@@ -31,6 +62,7 @@ pub fn each_plugin(source: &SourceArgs) -> Outcome<Vec<SourceArgs>> {
     let mut plugins = vec![one(source.reference.clone())];
     for path in &source.dependencies {
         let is_plugin = match load_all_about(path, &bare, &SandboxEvaluator) {
+            _ if source.published.contains_key(path) => true,
             Ok(_) => true,
             Err(e) => matches!(e.code, Code::MULTIPLE_PLUGINS | Code::NAME_UNKNOWN),
         };
@@ -51,7 +83,7 @@ pub fn take(source: &SourceArgs) -> Outcome<LoadedPackage> {
 
 /// Reads the sources; builds them first if the rockspec needs it and `--allow-build` permits it.
 pub fn read(source: &SourceArgs, options: &LoadOptions) -> Result<LoadedPackage, PackageError> {
-    match load_all_about(&source.reference, options, &SandboxEvaluator) {
+    match load(source, options) {
         Err(e) if e.code == Code::ROCKSPEC_BUILD_TYPE && source.allow_build => {
             build::built(&source.reference, options)
         }
@@ -59,7 +91,19 @@ pub fn read(source: &SourceArgs, options: &LoadOptions) -> Result<LoadedPackage,
     }
 }
 
-/// Adds the modules of the dependencies and the settings of `--nginx`.
+/// Like [`read`], but never builds.
+fn load(source: &SourceArgs, options: &LoadOptions) -> Result<LoadedPackage, PackageError> {
+    let Some(published) = source.published.get(&source.reference) else {
+        return load_all_about(&source.reference, options, &SandboxEvaluator);
+    };
+    let version = options.version.clone().or_else(|| published.version.clone());
+    let mut loaded =
+        load_published(&source.reference, &LoadOptions { version, ..options.clone() }, &SandboxEvaluator)?;
+    loaded.package.origin.clone_from(&published.origin);
+    Ok(loaded)
+}
+
+/// Adds the modules of the dependencies and the settings of `--nginx`, then applies `--as` and `--priority`.
 pub fn with_more(
     source: &SourceArgs,
     options: &LoadOptions,
@@ -70,7 +114,7 @@ pub fn with_more(
         loaded.package = gather(loaded.package, &source.dependencies, options, &SandboxEvaluator)?;
     }
     loaded.package = loaded.package.with_nginx(&source.nginx, &options.limits)?;
-    Ok(loaded)
+    instance::make(loaded, source.instance.as_deref(), source.priority)
 }
 
 /// Lints the plugin for each of `kongs` and prints the result on standard error.

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::job::{ChildMessage, Job};
+use crate::allocator;
 
 /// The hidden subcommand that runs the child.
 pub const VERB: &str = "lint-sandbox";
@@ -31,6 +32,7 @@ pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
     let mut child = Command::new(std::env::current_exe()?)
         .arg(VERB)
         .env_clear()
+        .envs([allocator::NO_RESERVE])
         .current_dir("/")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

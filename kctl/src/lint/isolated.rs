@@ -1,7 +1,7 @@
 //! The child process that runs foreign Lua. It reads one job from standard input, writes lines to standard output, and
 //! can reach nothing else. It sets its limits after reading the job and before using any of it.
 //!
-//! The child is this executable again (`kctl lint-sandbox`), with an empty environment, no right to open files or
+//! The child is this executable again (`kctl lint-sandbox`), with none of the user's environment, no right to open files or
 //! sockets, 2 seconds of processor time and a memory limit. LuaJIT runs there as an interpreter, without ffi, io or C
 //! libraries, and counts instructions.
 
@@ -14,7 +14,7 @@ use std::io::{self, BufRead as _, Read as _, Write as _};
 use std::process::ExitCode;
 use std::rc::Rc;
 
-use super::job::{ChildMessage, Job};
+use super::job::{ChildMessage, FileHeader, Job, PluginJob};
 
 /// Bytes of all files of a job: more than a release may have.
 const MOST_INPUT: u64 = 64 << 20;
@@ -53,20 +53,19 @@ pub fn obey(job: &Job, bytes: &[u8], say: LineSink) {
             Ok(globals) => ChildMessage::Rockspec(globals),
             Err((code, message)) => ChildMessage::Refused { code, message },
         }),
-        Job::Plugin(job) => {
-            let mut rest = bytes;
-            let files: Vec<Vec<u8>> = job
-                .files
-                .iter()
-                .map(|head| {
-                    let (file, left) = rest.split_at(head.size.min(rest.len()));
-                    rest = left;
-                    file.to_vec()
-                })
-                .collect();
-            plugin::judge(job, files, say);
-        }
+        Job::Plugin(job) => plugin::judge(job, files(job, bytes), say),
+        Job::Inspect(job) => plugin::inspect(job, &files(job, bytes), &say),
     }
+}
+
+/// Splits the input into the job's files.
+fn files(job: &PluginJob, mut rest: &[u8]) -> Vec<Vec<u8>> {
+    let take = |head: &FileHeader| {
+        let (file, left) = rest.split_at(head.size.min(rest.len()));
+        rest = left;
+        file.to_vec()
+    };
+    job.files.iter().map(take).collect()
 }
 
 /// Writes a line to standard output. Ignores errors: they mean that the parent is gone.

@@ -11,7 +11,12 @@ use super::target::KongTarget;
 #[serde(rename_all = "snake_case")]
 pub enum Job {
     Plugin(PluginJob),
-    Rockspec { name: String, size: usize },
+    /// Loads handler and schema, and describes them.
+    Inspect(PluginJob),
+    Rockspec {
+        name: String,
+        size: usize,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -47,6 +52,8 @@ pub enum ChildMessage {
         priority: Option<f64>,
         version: Option<String>,
     },
+    /// The JSON of an `Inspection`.
+    Inspected(String),
     Rockspec(RockspecGlobals),
     Refused {
         code: Code,

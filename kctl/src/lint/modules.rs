@@ -31,6 +31,13 @@ pub fn provides(name: &str, target: KongTarget) -> bool {
     found.is_some_and(|ranges| ranges.iter().any(|(from, to)| (*from..=*to).contains(&number)))
 }
 
+/// Whether `name` came to Kong only after `gone` had left it, so that it may be its replacement.
+pub fn succeeds(name: &str, gone: &str) -> bool {
+    let first = table().get(name).and_then(|ranges| ranges.first());
+    let last = table().get(gone).and_then(|ranges| ranges.last());
+    first.zip(last).is_some_and(|((came, _), (_, left))| came > left)
+}
+
 /// 0.14, the first version of the table.
 const FIRST: u32 = 14;
 

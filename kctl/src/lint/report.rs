@@ -28,6 +28,13 @@ pub struct Finding {
     pub help: String,
 }
 
+impl Finding {
+    /// A finding about the whole plugin.
+    pub(super) fn of_plugin(rule: Code, severity: Severity, message: String, help: String) -> Self {
+        Self { rule, severity, file: String::new(), line: 0, message, help }
+    }
+}
+
 /// One plugin's findings, errors first.
 #[derive(Clone, Debug, Serialize)]
 pub struct LintReport {
@@ -39,7 +46,7 @@ pub struct LintReport {
     /// The version of Kong that the plugin was checked for.
     pub kong: String,
     pub priority: Option<f64>,
-    /// `loads`, `loads with needs`, `uncertain` or `refused`.
+    /// `loads`, `loads with needs`, `uncertain` or `refused`; `unchecked` for an installed plugin without its files.
     pub verdict: &'static str,
     /// Modules that Kong does not include and that a node needs before Kong can load the plugin there.
     pub needs: Vec<String>,
@@ -49,34 +56,51 @@ pub struct LintReport {
 }
 
 impl LintReport {
-    fn new(plugin: &str, version: &str, digest: String, kong: KongTarget, findings: Vec<Finding>) -> Self {
-        let mut findings = findings;
-        findings.sort_by_key(|f| std::cmp::Reverse(f.severity));
-        let count = |severity| findings.iter().filter(|f| f.severity == severity).count();
-        Self {
+    pub(super) fn new(
+        plugin: &str,
+        version: &str,
+        digest: String,
+        kong: KongTarget,
+        findings: Vec<Finding>,
+    ) -> Self {
+        let empty = Self {
             plugin: plugin.to_owned(),
             version: version.to_owned(),
             digest,
             kong: kong.to_string(),
             priority: None,
-            verdict: if count(Severity::Error) > 0 { "refused" } else { "loads" },
+            verdict: "loads",
             needs: Vec::new(),
-            errors: count(Severity::Error),
-            warnings: count(Severity::Warning),
-            findings,
-        }
+            errors: 0,
+            warnings: 0,
+            findings: Vec::new(),
+        };
+        empty.with_findings(findings)
+    }
+
+    /// Replaces the findings, and derives the counts and the verdict from them.
+    pub(super) fn with_findings(self, mut findings: Vec<Finding>) -> Self {
+        findings.sort_by_key(|f| std::cmp::Reverse(f.severity));
+        let count = |severity| findings.iter().filter(|f| f.severity == severity).count();
+        let (errors, warnings) = (count(Severity::Error), count(Severity::Warning));
+        let doubt = findings.iter().any(|f| matches!(f.rule, Code::LOAD_UNCERTAIN | Code::LOAD_NEEDS_NODE));
+        let verdict = match (errors, self.needs.is_empty(), doubt) {
+            (1.., ..) => "refused",
+            (0, _, true) => "uncertain",
+            (0, false, _) => "loads with needs",
+            (0, true, _) => "loads",
+        };
+        Self { verdict, errors, warnings, findings, ..self }
     }
 
     /// The report for a plugin that could not be packed.
     pub fn refused(error: &PackageError, name: &str, kong: KongTarget) -> Self {
-        let finding = Finding {
-            rule: error.code.clone(),
-            severity: Severity::Error,
-            file: String::new(),
-            line: 0,
-            message: error.message.clone(),
-            help: error.hint.clone(),
-        };
+        let finding = Finding::of_plugin(
+            error.code.clone(),
+            Severity::Error,
+            error.message.clone(),
+            error.hint.clone(),
+        );
         Self::new(name, "", String::new(), kong, vec![finding])
     }
 
@@ -96,15 +120,9 @@ impl LintReport {
             line: 0,
             message: clash.to_string(),
         };
-        let more = findings(clashes.iter().map(raw).collect(), &[], policies);
-        self.errors += more.iter().filter(|f| f.severity == Severity::Error).count();
-        self.warnings += more.iter().filter(|f| f.severity == Severity::Warning).count();
-        self.findings.extend(more);
-        self.findings.sort_by_key(|f| std::cmp::Reverse(f.severity));
-        if self.errors > 0 {
-            self.verdict = "refused";
-        }
-        self
+        let mut all = std::mem::take(&mut self.findings);
+        all.extend(findings(clashes.iter().map(raw).collect(), &[], policies));
+        self.with_findings(all)
     }
 
     /// The first error.
@@ -121,17 +139,17 @@ impl LintReport {
     }
 }
 
-/// Checks a package in the isolated child.
-///
-/// # Errors
-/// Those of starting a process.
-pub fn judge(loaded: &LoadedPackage, kong: KongTarget, policies: &[Policy]) -> std::io::Result<LintReport> {
+/// The path under which the user knows a file of the release.
+fn origin(loaded: &LoadedPackage, key: &str) -> String {
+    let known = loaded.origins.iter().find(|(to, _)| to == key);
+    known.map_or_else(|| key.to_owned(), |(_, from)| from.clone())
+}
+
+/// The job for a package, and the contents of its files.
+pub(super) fn job(loaded: &LoadedPackage, kong: KongTarget) -> (PluginJob, Vec<&[u8]>) {
     let package = &loaded.package;
     let key = |path: &str| format!("kong/plugins/{}/{path}", package.plugin);
-    let origin = |key: &str| {
-        let known = loaded.origins.iter().find(|(to, _)| to == key);
-        known.map_or_else(|| key.to_owned(), |(_, from)| from.clone())
-    };
+    let origin = |key: &str| origin(loaded, key);
 
     let files = package.files.iter().map(|f| FileHeader {
         key: key(&f.entry.path),
@@ -156,8 +174,16 @@ pub fn judge(loaded: &LoadedPackage, kong: KongTarget, policies: &[Policy]) -> s
             .filter_map(|s| s.shared_dict().map(str::to_owned))
             .collect(),
     };
+    (job, package.files.iter().chain(&package.extras).map(|f| f.bytes.as_slice()).collect())
+}
 
-    let bytes: Vec<&[u8]> = package.files.iter().chain(&package.extras).map(|f| f.bytes.as_slice()).collect();
+/// Checks a package in the isolated child.
+///
+/// # Errors
+/// Those of starting a process.
+pub fn judge(loaded: &LoadedPackage, kong: KongTarget, policies: &[Policy]) -> std::io::Result<LintReport> {
+    let package = &loaded.package;
+    let (job, bytes) = job(loaded, kong);
     let told = child::run(&Job::Plugin(job.clone()), &bytes)?;
 
     let mut raws: Vec<RawFinding> = loaded
@@ -182,7 +208,7 @@ pub fn judge(loaded: &LoadedPackage, kong: KongTarget, policies: &[Policy]) -> s
     }
 
     let file = format!("{}.lua", loading.replace('.', "/"));
-    let file = if loading.is_empty() { String::new() } else { origin(&file) };
+    let file = if loading.is_empty() { String::new() } else { origin(loaded, &file) };
     // An error without a file belongs to the module that was being loaded.
     let dying = |r: &&mut RawFinding| r.file.is_empty() && r.rule.as_str().starts_with("LOAD_");
     raws.iter_mut().filter(dying).for_each(|r| r.file.clone_from(&file));
@@ -193,18 +219,8 @@ pub fn judge(loaded: &LoadedPackage, kong: KongTarget, policies: &[Policy]) -> s
 
     let findings = findings(raws, &job.files, policies);
     let digest = package.digest().to_string();
-    let mut report = LintReport::new(package.plugin.as_str(), &package.version, digest, kong, findings);
-    report.priority = priority;
-    let doubt =
-        report.findings.iter().any(|f| matches!(f.rule, Code::LOAD_UNCERTAIN | Code::LOAD_NEEDS_NODE));
-    report.verdict = match (report.errors, needs.is_empty(), doubt) {
-        (1.., ..) => "refused",
-        (0, _, true) => "uncertain",
-        (0, false, _) => "loads with needs",
-        (0, true, _) => "loads",
-    };
-    report.needs = needs;
-    Ok(report)
+    let report = LintReport::new(package.plugin.as_str(), &package.version, digest, kong, Vec::new());
+    Ok(LintReport { priority, needs, ..report }.with_findings(findings))
 }
 
 fn findings(raws: Vec<RawFinding>, heads: &[FileHeader], policies: &[Policy]) -> Vec<Finding> {

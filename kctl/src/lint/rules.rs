@@ -78,6 +78,7 @@ pub const RULES: &[Rule] = &[
     rule(Code::MODULE_CLASH, Warning),
     rule(Code::SHARED_DICT_UNDECLARED, Warning),
     rule(Code::MODULE_KONGS_OWN, Note),
+    rule(Code::MODULE_TAKEN, Note),
     rule(Code::DEPENDENCY, Warning),
     rule(Code::DEPENDENCY_OPTIONAL, Note),
     rule(Code::OTHER_PLUGIN, Warning),

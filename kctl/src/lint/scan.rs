@@ -1,8 +1,10 @@
 //! Scans a plugin's source text without running it: which modules it requires, and what it may do to its node.
 
+mod versions;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_package::Scan;
+use kctl_package::{Require, Scan};
 use kctl_shared::codes::Code;
 
 use super::job::{PluginJob, RawFinding};
@@ -38,13 +40,19 @@ impl<'a> Sources<'a> {
 
     /// Files that Kong loads, and those that they require, at once or later.
     pub fn reachable(&self) -> BTreeSet<&'a str> {
+        self.reachable_by(|_, _| true)
+    }
+
+    /// As [`Self::reachable`], through only some of the requires of each file.
+    fn reachable_by(&self, follows: impl Fn(&str, &Require) -> bool) -> BTreeSet<&'a str> {
         let mut found = BTreeSet::new();
         let mut todo: Vec<&str> =
             ENTRIES.iter().filter_map(|e| self.file(&format!("{}{e}", self.own()))).collect();
         while let Some(file) = todo.pop() {
             if found.insert(file) {
-                let requires = self.scans.get(file).into_iter().flat_map(Scan::modules);
-                todo.extend(requires.filter_map(|m| self.file(m)));
+                let requires = self.scans.get(file).into_iter().flat_map(|scan| &scan.requires);
+                let followed = requires.filter(|require| follows(file, require));
+                todo.extend(followed.filter_map(|require| self.file(require.module.as_ref()?)));
             }
         }
         // Migrations are required by the names in their list.
@@ -53,8 +61,9 @@ impl<'a> Sources<'a> {
         found
     }
 
-    /// All findings, without duplicates. `listed` tells whether Kong includes a module that is not its own.
-    pub fn findings(&self, listed: &dyn Fn(&str) -> bool) -> Vec<RawFinding> {
+    /// All findings, without duplicates. `listed` tells whether Kong includes a module that is not its own, and `ran`
+    /// whether loading the plugin ran a file.
+    pub fn findings(&self, listed: &dyn Fn(&str) -> bool, ran: &dyn Fn(&str) -> bool) -> Vec<RawFinding> {
         let mut found: Vec<RawFinding> = Vec::new();
         let mut seen = BTreeSet::new();
         let reachable = self.reachable();
@@ -66,6 +75,7 @@ impl<'a> Sources<'a> {
                         Code::DYNAMIC_REQUIRE,
                         "the required module is only known at run time".to_owned(),
                     )),
+                    Some(module) if self.is_gone(module) => None,
                     Some(module) => self.required(module, require.optional, listed),
                 };
                 let Some((rule, message)) = said else { continue };
@@ -94,6 +104,8 @@ impl<'a> Sources<'a> {
                 }
             }
         }
+        found.extend(self.gone(&reachable, ran));
+        found.extend(self.taken(listed));
         found
     }
 
@@ -129,20 +141,12 @@ impl<'a> Sources<'a> {
         }
 
         if module == "kong" || module.starts_with("kong.") {
-            let other =
-                module.strip_prefix("kong.plugins.").and_then(|m| m.split_once('.')).map(|(name, _)| name);
-            return match other {
+            return match plugin_of(module) {
                 Some(name) if modules::provides(module, kong) => {
                     Some((Code::BUNDLED_MODULE, format!("{module} is a part of Kong's own plugin {name}")))
                 }
-                Some(name) if !modules::bundles(name, kong) => {
-                    Some((Code::OTHER_PLUGIN, format!("{module} is a part of the plugin {name}")))
-                }
-                _ if modules::provides(module, kong) || optional => None,
-                _ => Some((
-                    Code::MODULE_GONE,
-                    format!("{module} is required, but Kong {kong} does not have it"),
-                )),
+                Some(name) => Some((Code::OTHER_PLUGIN, format!("{module} is a part of the plugin {name}"))),
+                None => None,
             };
         }
 
@@ -161,6 +165,11 @@ impl<'a> Sources<'a> {
             )),
         }
     }
+}
+
+/// The plugin in whose directory a module is.
+fn plugin_of(module: &str) -> Option<&str> {
+    Some(module.strip_prefix("kong.plugins.")?.split_once('.')?.0)
 }
 
 fn meaning(name: &str) -> (Code, &'static str) {

@@ -11,7 +11,7 @@ pub fn human(reports: &[LintReport], notes: bool) -> String {
     for report in reports {
         let mark = match report.verdict {
             "refused" => '✖',
-            "uncertain" => '?',
+            "uncertain" | "unchecked" => '?',
             _ => '✔',
         };
         let name = match (report.plugin.as_str(), report.version.as_str()) {

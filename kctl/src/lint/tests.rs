@@ -198,9 +198,38 @@ fn modules_of_kong_work_and_foreign_ones_are_simulated() {
 }
 
 #[test]
+fn a_module_that_kong_dropped_counts_only_where_the_plugin_cannot_avoid_it() {
+    for (text, expected) in [
+        ("require OLD", "MODULE_NOT_FOUND"),
+        ("local function f() return require OLD end", "MODULE_GONE"),
+        ("local function f(conf) if conf.trace then require OLD end end", "MODULE_GONE"),
+        ("local function f() require 'kong.plugins.p.old' end", "MODULE_GONE"),
+        ("local function f(name) require('kong.plugins.p.' .. name) end", "MODULE_GONE"),
+        ("pcall(function() end) for _ in pairs {} do end local function f() require OLD end", "MODULE_GONE"),
+        ("pcall(require, OLD)", "DEPENDENCY_OPTIONAL"),
+        ("pcall(function() local old = require OLD end)", "DEPENDENCY_OPTIONAL"),
+        ("pcall(require, 'kong.plugins.p.old')", "DEPENDENCY_OPTIONAL"),
+        ("if kong.version_num < 3008000 then require 'kong.plugins.p.old' end", "DEPENDENCY_OPTIONAL"),
+        ("if kong.version_num < 3008000 then require OLD end", ""),
+        ("local function f() if not pcall(require, NEW) then require OLD end end", ""),
+    ] {
+        let code = text.replace("OLD", "'kong.tracing.propagation'");
+        let code = code.replace("NEW", "'kong.observability.tracing.propagation'");
+        let handler = format!("{code}\n{HANDLER}");
+        let old = if text.contains("plugins.p.") { "require 'kong.tracing.propagation'" } else { "" };
+        let found = |kong| {
+            let all = lint(kong, &[("handler.lua", &handler), ("schema.lua", SCHEMA), ("old.lua", old)]);
+            all.into_iter().filter(|f| f.3.contains("kong.tracing.")).map(|f| f.0).collect::<String>()
+        };
+        assert_eq!((found("3.4").as_str(), found("3.9").as_str()), ("", expected), "{text}");
+    }
+}
+
+#[test]
 fn newer_modules_are_missing_in_older_versions() {
     for (text, before, since, rule) in [
         ("require 'resty.aws.config'", "3.4", "3.5", "DEPENDENCY"),
+        ("require 'resty.jwt'", "3.7", "3.8", "DEPENDENCY"),
         ("require 'resty.ada'", "3.8", "3.9", "DEPENDENCY"),
         ("local log = kong.telemetry.log", "3.7", "3.8", "LOAD_ERROR"),
     ] {

@@ -155,6 +155,19 @@ impl Agent {
         plugins.iter().for_each(|(plugin, grant)| self.wait(plugin, *grant, why.clone()));
     }
 
+    /// Makes the plugins of an unproven reload report why its rollback waits.
+    pub(super) fn report_obstacle(
+        &mut self,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+        why: &Failure,
+    ) {
+        let plugins = spec.into_iter().flat_map(|spec| spec.plugins.iter());
+        for (plugin, wanted) in plugins.filter(|(name, _)| observed.kong.unproven.contains(name.as_str())) {
+            self.ledger.remember(|r| r.attempts.note_obstacle(plugin, wanted.grant, why.clone()));
+        }
+    }
+
     /// Installs files into shared trees. A tree holds one release of a plugin: before a new one replaces the running
     /// one, the running configuration is linked to the agent's own copies, so that a rollback still finds its files.
     async fn deploy(&mut self, wanted: &WantedPlugins) -> Result<(), Failure> {

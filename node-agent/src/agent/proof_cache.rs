@@ -28,6 +28,10 @@ impl ProofCache {
             self.checked = None;
             return false;
         }
+        // A `kong reload` by others may have prepared another Lua path, even if Kong then rejected it.
+        if kong.armed_plugins.is_some() && kong.armed_generation != proven.generation {
+            self.checked = None;
+        }
         let key = (kong.facts.master_pid, proven.clone());
         if self.checked.as_ref() == Some(&key) {
             return true;

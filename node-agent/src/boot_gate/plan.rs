@@ -1,7 +1,7 @@
 //! Decides which plugins a Kong that starts now should load.
 #![deny(clippy::disallowed_methods)]
 
-use kctl_shared::spec::NodeSpec;
+use kctl_shared::spec::{NodeSpec, PluginSpec};
 
 use crate::gateway::WantedPlugins;
 use crate::ledger::LedgerState;
@@ -36,6 +36,11 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, names: &[String]) -> BootPlan
                 ));
                 record.proven.listed.get(plugin)
             }
+            (None, _) if record.attempts.was_in_use(plugin, wanted.grant) => {
+                plan.notes
+                    .push(format!("Kong's configuration still used {plugin}, so the agent removes it later"));
+                record.proven.listed.get(plugin)
+            }
             (enabled, _) => enabled.as_ref(),
         };
 
@@ -52,13 +57,37 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, names: &[String]) -> BootPlan
     plan
 }
 
+/// Records that kong.conf has `wanted` now. The agent then proves all of it at once, and does not try the plugins one by one.
+pub fn arranged(record: &mut LedgerState, spec: &NodeSpec, wanted: &WantedPlugins, is_ephemeral: bool) {
+    // The supervisor of a permanent node may still start the prepared configuration, so only a running Kong proves a removal.
+    let removes = record.proven.listed.keys().any(|plugin| !wanted.listed.contains_key(plugin));
+    if removes && !is_ephemeral {
+        return;
+    }
+
+    for (plugin, PluginSpec { grant, .. }) in &spec.plugins {
+        if wanted.listed.get(plugin) != record.proven.listed.get(plugin) {
+            record.next_start.arranged(plugin, *grant, wanted, &mut record.attempts);
+        }
+    }
+    record.proven = wanted.clone();
+}
+
+/// As [`plan`], but a restarted container gets the same plugins as a new one. It keeps none that the spec does not name,
+/// and takes the group's release of a plugin that the user has listed too.
+pub fn for_container(spec: &NodeSpec, record: &LedgerState) -> BootPlan {
+    let mut plan = plan(spec, record, &[]);
+    plan.wanted.listed.retain(|plugin, _| spec.released || spec.plugins.contains_key(plugin));
+    plan
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use kctl_shared::codes::Code;
     use kctl_shared::digest::Digest;
     use kctl_shared::name::PluginName;
-    use kctl_shared::spec::{Failure, Grant, PluginSpec, ReleaseRef};
+    use kctl_shared::spec::{Failure, Grant, ReleaseRef};
 
     fn name(name: &str) -> PluginName {
         PluginName::parse(name).unwrap()
@@ -100,11 +129,24 @@ mod tests {
                 .into();
         record.attempts.fail(&name("broken"), grant, Failure::new(Code::PREFLIGHT_FAILED, "no"));
         let names = ["bundled", "by-hand", "gone"].map(str::to_owned);
+
+        let mut used = record.clone();
+        used.attempts.wait(
+            &name("gone"),
+            grant,
+            Failure::new(Code::IN_USE_NOT_ENABLED, "used"),
+            Default::default(),
+        );
+        assert_eq!(plan(&spec, &used, &names).wanted.listed.get(&name("gone")), Some(&release("1")));
+
         let plan = plan(&spec, &record, &names);
         let listed: Vec<_> =
             plan.wanted.listed.iter().map(|(n, r)| (n.as_str(), r.version.as_str())).collect();
         assert_eq!(listed, [("broken", "1"), ("kept", "3"), ("new", "1.0.0")]);
         assert_eq!(plan.wanted.unlisted, [name("gone")].into());
         assert_eq!(plan.notes.len(), 2);
+
+        let listed = for_container(&spec, &record).wanted.listed;
+        assert_eq!(listed.keys().map(PluginName::as_str).collect::<Vec<_>>(), ["broken", "by-hand", "new"]);
     }
 }

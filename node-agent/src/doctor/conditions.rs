@@ -66,7 +66,7 @@ pub fn of(kong: &KongObservation) -> Vec<Failure> {
         }
     }
 
-    if running && !kong.facts.ready {
+    if running && !kong.facts.ready && !kong.facts.awaits_config() {
         say(Code::NOT_READY, "Kong reports that it is not ready, or does not answer".into());
     }
     found

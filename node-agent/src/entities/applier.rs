@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::REFUSED;
 use super::lease::{Lease, holds};
 use super::saved::SavedEntities;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, ingress};
 
 const SCAN_EVERY: Duration = Duration::from_secs(1);
 const SCAN_SOON: Duration = Duration::from_millis(50);
@@ -89,6 +89,16 @@ impl EntityWorker {
             return Ok(());
         }
         report.late = self.gateway.may_detach(&task.plugin, &found).await?;
+
+        // The ingress controller would re-create its entities. The scan still counts, so that a later step starts over.
+        if !task.scan_only
+            && let Some(advice) = ingress::Objects::of(&found).advice()
+        {
+            tally(report, found, None);
+            let message = format!("the ingress controller configures {}: {advice}", task.plugin);
+            return Err(Failure::new(Code::DECLARED_IN_FILE, message));
+        }
+
         let unknown: Vec<_> = unknown(task, &found).cloned().collect();
         let saved = if unknown.is_empty() { None } else { Some(self.save(task, unknown).await?) };
         for entity in found.iter().filter(|entity| is_due(task, entity)) {

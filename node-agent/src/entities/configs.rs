@@ -11,13 +11,13 @@ pub mod exchange;
 mod question;
 mod round;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_shared::configs::{ConfigReport, ConfigTask, is_about_file};
 use kctl_shared::mutant::Mutant;
-use kctl_shared::spec::NodeSpec;
+use kctl_shared::spec::{Failure, NodeSpec};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -36,6 +36,24 @@ const AGAIN: Duration = Duration::from_millis(200);
 const RETRY: Duration = Duration::from_secs(2);
 /// Pause while a person has to see to the declarative file. Each try can make Kong export all its entities.
 const RETRY_FILE: Duration = Duration::from_secs(10);
+
+/// A task whose revision this agent found in Kong, except for the configurations that Kong rejected.
+#[derive(Clone, Debug)]
+pub struct FinishedTask {
+    pub task: ConfigTask,
+    pub refused: BTreeMap<String, Failure>,
+}
+
+/// What is left to do of `task`. Once it is finished, the agent acts as it will after the leader has concluded the revision: it
+/// no longer writes the revision, and keeps reporting what Kong rejected. The leader may conclude from any later report.
+pub fn remaining(task: &ConfigTask, finished: Option<&FinishedTask>) -> ConfigTask {
+    match finished.filter(|finished| task.write && finished.task == *task) {
+        Some(FinishedTask { refused, .. }) => {
+            ConfigTask { write: false, refused: refused.clone(), ..task.clone() }
+        }
+        None => task.clone(),
+    }
+}
 
 /// Whether the agent makes Kong's entity as the task wants it. `changed`: what the revision changes.
 pub fn is_due(task: &ConfigTask, changed: &BTreeSet<String>, id: &str) -> bool {

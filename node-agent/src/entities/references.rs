@@ -13,7 +13,7 @@ use kctl_shared::proto::agent as pb;
 use kctl_shared::spec::{Entity, Failure};
 use tokio::sync::Semaphore;
 
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, POSTED, ingress};
 
 /// Time limit for an answer; the control plane waits no longer.
 const LIMIT: Duration = Duration::from_secs(4);
@@ -65,12 +65,14 @@ impl References {
         };
         let listed = &entities[..entities.len().min(LISTED)];
         let names = self.names(listed).await;
+        let declared_in = self.gateway.declared_in();
+        let in_file = declared_in.as_ref().is_some_and(|place| place != POSTED);
         pb::References {
             id: asked.id,
             total: u32::try_from(entities.len()).unwrap_or(u32::MAX),
-            first: listed.iter().map(|e| reference(e, &names)).collect(),
+            first: listed.iter().map(|e| reference(e, &names, in_file)).collect(),
             failure: None,
-            declared_in: self.gateway.declared_in().unwrap_or_default(),
+            declared_in: declared_in.unwrap_or_default(),
         }
     }
 
@@ -117,12 +119,23 @@ fn targets(target: &str) -> impl Iterator<Item = (&str, &str)> {
     target.split(',').filter_map(|part| part.split_once('='))
 }
 
-fn reference(entity: &Entity, names: &BTreeMap<(String, String, String), String>) -> pb::Reference {
+/// `in_file`: the entity is in a declarative file. That can be an export with the ingress controller's tags.
+fn reference(
+    entity: &Entity,
+    names: &BTreeMap<(String, String, String), String>,
+    in_file: bool,
+) -> pb::Reference {
     let attached_to = targets(&entity.target).map(|(kind, id)| {
         let key = (entity.workspace.clone(), kind.to_owned(), id.to_owned());
         format!("{} {}", kind.replace('_', " "), names.get(&key).map_or(id, String::as_str))
     });
     let body: serde_json::Value = serde_json::from_str(&entity.body).unwrap_or_default();
     let tagged = body["tags"].as_array().is_some_and(|tags| tags.contains(&TAG.into()));
-    pb::Reference { attached_to: attached_to.collect(), entity: Some(entity.into()), tagged }
+    pb::Reference {
+        attached_to: attached_to.collect(),
+        entity: Some(entity.into()),
+        tagged,
+        from_ingress: !in_file && ingress::owns(&body),
+        delete_command: ingress::delete_command(&body).filter(|_| !in_file).unwrap_or_default(),
+    }
 }

@@ -25,6 +25,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::conf::kong_env::KongEnv;
+use super::ingress;
 use super::listen::{Endpoint, Server};
 
 pub use credentials::Credentials;
@@ -85,6 +86,13 @@ pub enum Readiness {
     NotReady(String),
     /// This Kong has no such endpoint.
     Unknown,
+}
+
+impl Readiness {
+    /// Whether a Kong without a database has no configuration, or an empty one.
+    pub fn lacks_configuration(&self) -> bool {
+        matches!(self, Self::NotReady(reason) if reason.contains("no configuration available"))
+    }
 }
 
 impl AdminApi {
@@ -170,6 +178,26 @@ impl AdminApi {
         }
         found.sort();
         Ok(found)
+    }
+
+    /// Those of `plugins` that have entities, each with the Kubernetes objects behind them.
+    ///
+    /// # Errors
+    /// As [`Self::entities`].
+    pub async fn uses(
+        &self,
+        plugins: &BTreeSet<String>,
+    ) -> Result<BTreeMap<String, ingress::Objects>, Failure> {
+        let mut uses = BTreeMap::<String, ingress::Objects>::new();
+        for workspace in self.workspaces().await? {
+            self.each_row(&format!("{}/plugins", prefix(&workspace)), |_, row| {
+                if let Some(plugin) = row["name"].as_str().filter(|name| plugins.contains(*name)) {
+                    uses.entry(plugin.to_owned()).or_default().add(row);
+                }
+            })
+            .await?;
+        }
+        Ok(uses)
     }
 
     async fn entities_of(

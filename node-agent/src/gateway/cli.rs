@@ -15,9 +15,9 @@ use rustix::process::{Pid, Resource, Rlimit, Signal};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 
-use super::kong_messages;
 use super::resolve::permits;
 use super::start_command::TEMPLATE;
+use super::{kong_messages, supervised};
 
 /// Bytes that are kept of each output stream; the rest is read and dropped.
 const MAX_OUTPUT: usize = 256 << 10;
@@ -106,7 +106,8 @@ impl Cli {
         self.template.as_ref().map(|template| template.path.as_path())
     }
 
-    /// Runs `kong ARGS…` with PATH, HOME and `environment`, and nothing else.
+    /// Runs `kong ARGS…` with PATH, HOME and `environment`, and nothing else. Under `run`, it also gets Kong's own
+    /// environment and working directory.
     ///
     /// # Errors
     /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`. An exit code other than 0 is no error here.
@@ -116,7 +117,8 @@ impl Cli {
         environment: &BTreeMap<String, String>,
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
-        self.run_in(Path::new("/"), args, environment, limit).await
+        let directory = if supervised::is_supervised() { "." } else { "/" };
+        self.run_in(Path::new(directory), args, environment, limit).await
     }
 
     /// As [`Self::run`], but in `directory`, or in `/` if the user may not enter it. A Kong that the command starts
@@ -143,6 +145,7 @@ impl Cli {
                     .unwrap_or_else(|| "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into()),
             )
             .env("HOME", std::env::var_os("HOME").unwrap_or_else(|| "/".into()))
+            .envs(supervised::environment())
             .envs(environment)
             .current_dir(if self.may_enter(directory) { directory } else { Path::new("/") })
             .stdin(Stdio::null())

@@ -31,7 +31,7 @@ pub struct ErrorLog {
 }
 
 impl ErrorLog {
-    /// Starts at the current end of each file. Files that are not regular (a container's stderr) cannot be read back.
+    /// Starts at the current end of each file. Files that are not regular, such as pipes, cannot be read back.
     pub fn from_now(paths: &[PathBuf]) -> Self {
         let files = paths.iter().map(|path| LogFile::near_end(path, 0)).collect();
         Self { files }

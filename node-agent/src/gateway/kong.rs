@@ -6,6 +6,7 @@ mod detach;
 mod dialect;
 mod down;
 mod enact;
+mod fileless;
 mod load;
 mod migrate;
 mod observe;
@@ -17,11 +18,12 @@ mod response_counts;
 mod restart;
 mod traffic;
 mod trial;
+mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -48,10 +50,9 @@ use super::preflight::ExistingConfigs;
 use super::process::{self, ProcessTree};
 use super::working_directory;
 use super::{
-    CountPrecision, EnactError, Gateway, KongObservation, Preflight, Progress, TrafficSample, WantedPlugins,
-    scratch,
+    CountPrecision, EnactError, Gateway, KongObservation, POSTED, Preflight, Progress, TrafficSample,
+    WantedPlugins, scratch, supervised,
 };
-use detach::POSTED;
 
 /// Where a node's Kong is. All paths are absolute.
 #[derive(Clone, Debug)]
@@ -114,12 +115,16 @@ pub struct Kong {
     known: dialect::DialectCache,
     following: detach::DetachWatches,
     readable: declare::PluginNamesCache,
+    posted: fileless::PostedCache,
     directory: working_directory::WorkingDirCache,
     sampler: Mutex<traffic::Sampler>,
     migrating: migrate::MigrationCache,
     obstacle: down::Obstacle,
+    upgrade: upgrade::UpgradeWatch,
     /// The last change was the first on this node, and Kong's start command was not visible.
     start_unseen: AtomicBool,
+    /// Reloads and restarts since the agent started.
+    reloads: AtomicU64,
     /// One change at a time.
     changing: Mutex<()>,
 }
@@ -148,11 +153,14 @@ impl Kong {
             known: dialect::DialectCache::default(),
             following: detach::DetachWatches::default(),
             readable: declare::PluginNamesCache::default(),
+            posted: fileless::PostedCache::default(),
             directory: working_directory::WorkingDirCache::default(),
             sampler: Mutex::default(),
             migrating: migrate::MigrationCache::default(),
             obstacle: down::Obstacle::default(),
+            upgrade: upgrade::UpgradeWatch::default(),
             start_unseen: AtomicBool::default(),
+            reloads: AtomicU64::new(0),
             changing: Mutex::default(),
         }
     }
@@ -257,6 +265,12 @@ impl Kong {
         ours
     }
 
+    /// Passes an outcome on; see [`supervised::wait_if_stopping`].
+    async fn unless_stopping<T, E>(&self, outcome: Result<T, E>) -> Result<T, E> {
+        supervised::wait_if_stopping(self.prefix(), outcome.is_err()).await;
+        outcome
+    }
+
     /// Whether Kong restarts to load a change.
     fn restarts(&self) -> bool {
         self.config.apply == Apply::Restart || self.dialect().takes == ReloadMethod::Restart
@@ -282,16 +296,22 @@ impl Gateway for Kong {
     }
 
     async fn observe(&self) -> KongObservation {
-        self.observed().await
+        let seen = self.observed().await;
+        supervised::wait_if_stopping(self.prefix(), seen.trouble.is_some() || !seen.facts.ready).await;
+        seen
+    }
+
+    async fn watch(&self) {
+        self.watch_upgrades().await;
     }
 
     async fn proven(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         self.ask_version().await?;
-        self.proven_now(wanted).await
+        self.unless_stopping(self.proven_now(wanted).await).await
     }
 
     async fn preflight(&self, wanted: &WantedPlugins, how: Preflight) -> Result<(), Failure> {
-        self.tried(wanted, how, None).await
+        self.unless_stopping(self.tried(wanted, how, None).await).await
     }
 
     async fn preflight_upgrade(
@@ -303,13 +323,13 @@ impl Gateway for Kong {
     ) -> Result<(), Failure> {
         let stored = match self.entities_api() {
             Ok(api) if how.max(self.config.preflight) == Preflight::Boot => Some(ExistingConfigs {
-                entities: api.entities(plugin).await?,
+                entities: self.unless_stopping(api.entities(plugin).await).await?,
                 secrets: secrets.clone(),
                 owner: api,
             }),
             _ => None,
         };
-        self.tried(wanted, how, stored.as_ref()).await
+        self.unless_stopping(self.tried(wanted, how, stored.as_ref()).await).await
     }
 
     async fn preflight_start(
@@ -333,7 +353,7 @@ impl Gateway for Kong {
     ) -> Result<(), EnactError> {
         let _one = self.changing.lock().await;
         self.ask_version().await.map_err(EnactError::Refused)?;
-        self.enact_now(wanted, before, progress).await
+        self.unless_stopping(self.enact_now(wanted, before, progress).await).await
     }
 
     async fn roll_back(&self, before: &WantedPlugins, progress: Progress<'_>) -> Result<(), Failure> {
@@ -421,7 +441,7 @@ impl Gateway for Kong {
     }
 
     async fn probe(&self, probe: &Probe) -> Option<Result<(), String>> {
-        self.probed(probe).await
+        Some(self.unless_stopping(self.probed(probe).await?).await)
     }
 
     async fn put_entity(&self, entity: &Entity) -> Result<(), Failure> {

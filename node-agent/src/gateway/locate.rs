@@ -9,7 +9,7 @@ use kctl_shared::fault::Fault;
 use super::process;
 
 /// Kong's default.
-const PREFIX: &str = "/usr/local/kong";
+pub(crate) const PREFIX: &str = "/usr/local/kong";
 
 /// Prefix of the running Kong; Kong's default prefix while none runs.
 ///

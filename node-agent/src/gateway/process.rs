@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use procfs::net::TcpState;
 use procfs::process::{FDTarget, Process};
 use serde::{Deserialize, Serialize};
 
@@ -72,6 +73,12 @@ impl ProcessTree {
         master.is_some_and(|pid| rustix::process::kill_process(pid, rustix::process::Signal::HUP).is_ok())
     }
 
+    /// Whether the master shuts down gracefully: no worker takes connections, and it has closed its listeners. A
+    /// master whose workers crash keeps them open.
+    pub fn is_quitting(&self) -> bool {
+        self.starting == 0 && self.serving().next().is_none() && !listens(self.master.pid)
+    }
+
     pub fn serving(&self) -> impl Iterator<Item = ProcessId> {
         self.workers.iter().filter(|w| !w.draining).map(|w| w.id)
     }
@@ -79,6 +86,18 @@ impl ProcessTree {
     pub fn draining(&self) -> impl Iterator<Item = ProcessId> {
         self.workers.iter().filter(|w| w.draining).map(|w| w.id)
     }
+}
+
+/// Whether the process has a listening TCP socket. The sockets of another user's process count as listening.
+fn listens(pid: i32) -> bool {
+    let Ok(process) = Process::new(pid) else { return true };
+    let Ok(descriptors) = process.fd() else { return true };
+    let own: Vec<FDTarget> = descriptors.filter_map(|descriptor| Some(descriptor.ok()?.target)).collect();
+    let all = [process.tcp(), process.tcp6()].into_iter().flatten().flatten();
+    let listening: Vec<u64> = all.filter(|s| s.state == TcpState::Listen).map(|s| s.inode).collect();
+    // A process that is exiting has no descriptors, whatever ended it.
+    own.is_empty()
+        || own.iter().any(|own| matches!(own, FDTarget::Socket(inode) if listening.contains(inode)))
 }
 
 fn title(process: &Process) -> String {

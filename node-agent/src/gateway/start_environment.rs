@@ -12,6 +12,7 @@ use kctl_shared::spec::Failure;
 
 use super::WantedPlugins;
 use super::process::{self, ProcessTree};
+use super::supervised;
 use super::unit::Unit;
 
 pub type Variables = BTreeMap<String, String>;
@@ -44,6 +45,8 @@ fn started(tree: &ProcessTree) -> impl Iterator<Item = (String, String)> {
 /// `KONG_…` variables of this process, of the master's parent and of its systemd unit.
 pub fn of(tree: Option<&ProcessTree>) -> Variables {
     let mut found = own();
+    // `run` makes Kong's variables from the agent's kong.conf at every start.
+    let tree = tree.filter(|_| !supervised::is_supervised());
     found.extend(tree.into_iter().flat_map(started).filter(|(key, _)| key.starts_with("KONG_")));
     found
 }

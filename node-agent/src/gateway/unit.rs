@@ -8,8 +8,7 @@ use super::process::{self, ProcessTree};
 
 /// Units in Kong's packages.
 const PACKAGED: [&str; 2] = ["kong.service", "kong-enterprise-edition.service"];
-const PROPERTIES: &str =
-    "--property=LoadState,WorkingDirectory,Environment,EnvironmentFiles,ExecStartPre,ExecStart,ExecReload";
+const PROPERTIES: &str = "--property=Id,MainPID,LoadState,WorkingDirectory,Environment,EnvironmentFiles,ExecStartPre,ExecStart,ExecReload";
 
 /// The answer of `systemctl show` about one unit.
 #[derive(Clone, Debug)]
@@ -20,8 +19,13 @@ impl Unit {
     pub fn of(prefix: &Path, tree: Option<&ProcessTree>) -> Option<Self> {
         match tree {
             Some(tree) => Self::of_process(tree.master.pid),
-            None => show(&PACKAGED).into_iter().find(|unit| unit.starts(prefix)),
+            None => Self::packaged().find(|unit| unit.starts(prefix)),
         }
+    }
+
+    /// The units of Kong's packages that are installed.
+    pub fn packaged() -> impl Iterator<Item = Self> {
+        show(&PACKAGED).into_iter().filter(Self::is_loaded)
     }
 
     pub fn of_process(pid: i32) -> Option<Self> {
@@ -35,10 +39,21 @@ impl Unit {
         self.0.lines().filter_map(move |line| line.strip_prefix(key)?.strip_prefix('='))
     }
 
+    pub fn name(&self) -> Option<String> {
+        self.values("Id").next().map(str::to_owned)
+    }
+
+    pub fn main_pid(&self) -> Option<i32> {
+        self.values("MainPID").next()?.parse().ok()
+    }
+
+    fn is_loaded(&self) -> bool {
+        self.values("LoadState").eq(["loaded"])
+    }
+
     fn starts(&self, prefix: &Path) -> bool {
         let names = |pair: &[String]| pair[0] == "-p" && process::is_same(Path::new(&pair[1]), prefix);
-        self.values("LoadState").eq(["loaded"])
-            && self.commands().iter().any(|words| words.windows(2).any(names))
+        self.is_loaded() && self.commands().iter().any(|words| words.windows(2).any(names))
     }
 
     /// The words of the commands that start and reload it, with its variables filled in.

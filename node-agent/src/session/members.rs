@@ -30,11 +30,15 @@ impl Members {
 
     /// The member to try at this turn.
     pub fn at(&self, turn: usize) -> String {
+        let mut all = self.all();
+        all.swap_remove(turn % all.len())
+    }
+
+    pub fn all(&self) -> Vec<String> {
         let learned = self.learned.lock().unwrap_or_else(PoisonError::into_inner);
         // Learned members first. Keep the configured ones, in case the learned list is wrong.
         let others = self.configured.iter().filter(|url| !learned.contains(url));
-        let all: Vec<&String> = learned.iter().chain(others).collect();
-        all[turn % all.len()].clone()
+        learned.iter().chain(others).cloned().collect()
     }
 
     /// One of the configured members.

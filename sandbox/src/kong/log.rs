@@ -2,7 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use jiff::Zoned;
@@ -16,6 +16,11 @@ static SINK: Mutex<Option<Sink>> = Mutex::new(None);
 struct Sink {
     file: File,
     threshold: usize,
+}
+
+/// The file that a setting like `proxy_error_log` names.
+pub fn path(prefix: &Path, setting: &str) -> PathBuf {
+    prefix.join(if setting == "stderr" { "/dev/stderr" } else { setting })
 }
 
 /// Opens the log of a node and keeps everything at `level` or louder.

@@ -46,6 +46,16 @@ pub fn command(prefix: &std::path::Path) -> Command {
     command
 }
 
+/// Runs `nginx -p PREFIX -c nginx.conf`, with which the entrypoint of Kong's image ends.
+pub fn from_command_line(mut args: impl Iterator<Item = OsString>) -> ExitCode {
+    use std::os::unix::process::CommandExt;
+    match args.find(|arg| arg == "-p").and_then(|_| args.next()) {
+        Some(prefix) => eprintln!("nginx: [emerg] {}", command(prefix.as_ref()).exec()),
+        None => eprintln!("nginx: the stand-in needs -p PREFIX"),
+    }
+    ExitCode::FAILURE
+}
+
 /// Runs as the nginx of a prefix: `prefix` is what follows [`VERB`].
 pub fn main(prefix: Option<OsString>) -> ExitCode {
     let Some(prefix) = prefix.map(PathBuf::from) else { return ExitCode::FAILURE };
@@ -84,7 +94,7 @@ fn node_id(prefix: &std::path::Path, conf: &Conf) -> Result<String, String> {
 fn start(prefix: &std::path::Path, title: Option<raw::Title>) -> Result<(), String> {
     let conf = cycle::read_conf(prefix).map_err(|error| format!("nginx: [emerg] {error}\n"))?;
     let level = conf.text("log_level").to_owned();
-    let log_path = prefix.join(conf.text("proxy_error_log"));
+    let log_path = log::path(prefix, conf.text("proxy_error_log"));
     log::open(&log_path, &level).map_err(|error| {
         format!("nginx: [alert] could not open error log file: {}: {error}\n", log_path.display())
     })?;

@@ -91,7 +91,7 @@ impl LocatedEntry {
 pub struct PluginRequirement {
     pub name: String,
     pub version: Option<String>,
-    /// A path, relative to the file of `place`, or a URL.
+    /// A path, relative to the file of `place`, a URL or the name of a rock.
     pub source: Option<String>,
     pub place: FilePosition,
 }

@@ -4,21 +4,19 @@
 mod shadow;
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::Cursor;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::{PluginName, is_bundled};
 
 use super::error::{PackageError, shown};
-use super::layout::{MARKS, Search};
+use super::layout::MARKS;
 use super::limits::Limits;
-use super::rockspec::{Evaluator, Rockspec, RockspecFile};
+use super::published::RockContents;
+use super::rockspec::Evaluator;
 use super::source::LoadOptions;
-use super::tree::{Body, Node, Tree};
-use super::{FileEntry, Package, PackagedFile, archive, artifact, check, directory, path};
+use super::{FileEntry, Package, PackagedFile, artifact, check, path};
 
 pub use shadow::{refuse_shadows, shadows};
 
@@ -98,11 +96,16 @@ pub fn gather(
     lua: &dyn Evaluator,
 ) -> Result<Package, PackageError> {
     let limits = &options.limits;
-    let present = package.extras.iter().map(|f| (f.entry.path.clone(), f.bytes.clone()));
-    let mut all: BTreeMap<String, Vec<u8>> = present.collect();
+    let own = package.plugin.to_string();
+    let present = package.extras.iter().map(|f| (f.entry.path.clone(), (f.bytes.clone(), own.clone())));
+    // Each module with the name of the source that brought it.
+    let mut all: BTreeMap<String, (Vec<u8>, String)> = present.collect();
 
     for dependency in dependencies {
-        let files = read(dependency, lua, limits)?;
+        let name = dependency.file_name().unwrap_or(dependency.as_os_str()).to_string_lossy();
+        let named = |e: PackageError| PackageError { message: format!("{name}: {}", e.message), ..e };
+        let files =
+            RockContents::read(dependency, limits, lua).and_then(RockContents::library).map_err(named)?;
         if files.is_empty() {
             let message =
                 format!("{} has no modules: it is no rock, and no rockspec lists any", dependency.display());
@@ -110,144 +113,33 @@ pub fn gather(
                 .hint("give its .rock, or a directory or archive with its rockspec"));
         }
         if !options.allow_shadow {
-            refuse_shadows(files.iter().map(|(path, _)| path.as_str()))?;
+            refuse_shadows(files.iter().map(|(path, _)| path.as_str())).map_err(named)?;
         }
 
         for (path, bytes) in files {
             match all.get(&path) {
-                Some(other) if *other != bytes => {
-                    let message = format!("the module {} occurs twice, with different content", shown(&path));
+                Some((other, first)) if *other != bytes => {
+                    let message = format!(
+                        "the module {} occurs twice, with different content: in {first} and in {name}",
+                        shown(&path)
+                    );
                     return Err(PackageError::new(Code::MODULE_CONFLICT, message)
                         .hint("give only one of the dependencies that have it, or make both the same"));
                 }
-                _ => drop(all.insert(path, bytes)),
+                _ => drop(all.insert(path, (bytes, name.to_string()))),
             }
         }
     }
 
     let version = package.version.clone();
-    let mut package = package.with_extras(all.into_iter().collect(), limits)?;
+    let mut package =
+        package.with_extras(all.into_iter().map(|(path, (bytes, _))| (path, bytes)).collect(), limits)?;
     if let Some(said) = &options.version {
         package.version.clone_from(said);
     } else if !version.starts_with("0.0.0-") {
         package.version = version;
     }
     Ok(package)
-}
-
-/// Modules of a rock, source archive or directory.
-fn read(source: &Path, lua: &dyn Evaluator, limits: &Limits) -> Result<Files, PackageError> {
-    let name = source.to_string_lossy();
-    let unreadable = |e: std::io::Error| archive::unreadable(&e, &name);
-    let mut tree = Tree::new(limits);
-    if fs::metadata(source).map_err(unreadable)?.is_dir() {
-        directory::read(source, &mut tree)?;
-        let spec = rockspec(&tree, false, lua)?;
-        return modules(&tree, false, spec);
-    }
-    let mut unpacked = limits.max_unpacked;
-    archive::read(File::open(source).map_err(unreadable)?, &mut tree, &mut unpacked)?;
-    if is_rock(&tree) {
-        return modules(&tree, true, None);
-    }
-    let spec = rockspec(&tree, true, lua)?;
-    let mut inner = tree.nodes.keys().filter(|p| path::archive(p)).cloned();
-    match (&spec, inner.next(), inner.next()) {
-        // A source rock: the rockspec lies beside the archive.
-        (Some(_), Some(archive), None) => {
-            let Some(Node::File(Body::Kept(bytes))) = tree.nodes.remove(&archive) else {
-                return Ok(Files::new());
-            };
-            let mut tree = Tree::new(limits);
-            archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
-            modules(&tree, true, spec)
-        }
-        _ => modules(&tree, true, spec),
-    }
-}
-
-/// The newest rockspec of those nearest to the root.
-fn rockspec(tree: &Tree<'_>, archive: bool, lua: &dyn Evaluator) -> Result<Option<Rockspec>, PackageError> {
-    let mut newest: Option<Rockspec> = None;
-    let mut failed = None;
-    let all = Search::new(tree, archive).rockspecs(tree, lua);
-    let depth = |found: &RockspecFile| path::parts(&found.dir).count();
-    let nearest = all.first().map_or(0, depth);
-    for found in all.into_iter().filter(|f| depth(f) == nearest) {
-        match found.read {
-            Ok(spec) if newest.as_ref().is_none_or(|n| spec.newer_than(n)) => newest = Some(spec),
-            Ok(_) => {}
-            Err(error) => failed = Some(error),
-        }
-    }
-    match (newest, failed) {
-        (None, Some(error)) => Err(error),
-        (newest, _) => Ok(newest),
-    }
-}
-
-/// Whether this is a built rock, which has its modules below `lua`.
-fn is_rock(tree: &Tree<'_>) -> bool {
-    tree.nodes.contains_key("rock_manifest")
-}
-
-fn modules(tree: &Tree<'_>, archive: bool, spec: Option<Rockspec>) -> Result<Files, PackageError> {
-    let mark = |p: &&String| {
-        !path::is_in_ignored_dir(p) && path::canonical(p).is_some_and(|c| MARKS.contains(&c.rest))
-    };
-    if let Some(path) = tree.nodes.keys().find(mark) {
-        let message = format!("a dependency contains a plugin ({})", shown(path));
-        return Err(PackageError::new(Code::NOT_A_DEPENDENCY, message)
-            .hint("install each plugin separately; only modules can be packed with a plugin"));
-    }
-    let wanted = match spec {
-        _ if is_rock(tree) => built(tree)?,
-        Some(spec) => listed(tree, &Search::new(tree, archive), &spec)?,
-        None => Vec::new(),
-    };
-    let mut files = Files::new();
-    for (module, path) in wanted {
-        match tree.nodes.get(&path) {
-            Some(Node::File(Body::Kept(bytes))) => files.push((module, bytes.clone())),
-            Some(Node::File(Body::Dropped(size))) => {
-                let message = format!("{} ({size} bytes) is too large for a release", shown(&path));
-                return Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, message));
-            }
-            _ => {}
-        }
-    }
-    Ok(files)
-}
-
-/// (module's path, path in the tree) of the modules in a rock.
-fn built(tree: &Tree<'_>) -> Result<Vec<(String, String)>, PackageError> {
-    if let Some(native) = tree.nodes.keys().find(|p| p.starts_with("lib/") && path::native(p)) {
-        let message = format!("{} is a native library", shown(native));
-        return Err(PackageError::new(Code::NATIVE_NOT_ALLOWED, message));
-    }
-    let lua = tree.nodes.iter().filter(|(p, n)| matches!(n, Node::File(_)) && p.ends_with(".lua"));
-    Ok(lua.filter_map(|(p, _)| Some((p.strip_prefix("lua/")?.to_owned(), p.clone()))).collect())
-}
-
-/// (module's path, path in the tree) of the modules that a rockspec lists. All of them must exist and be Lua.
-fn listed(tree: &Tree<'_>, search: &Search, spec: &Rockspec) -> Result<Vec<(String, String)>, PackageError> {
-    if let Some(refusal) = &spec.refusal {
-        return Err(refusal.clone().hint("build it with luarocks, `luarocks pack` it, and give that rock"));
-    }
-    if let Some(module) = &spec.native {
-        let message = format!("its module {} is built from C", shown(module));
-        return Err(PackageError::new(Code::NATIVE_NOT_ALLOWED, message));
-    }
-    let bases = search.bases(tree, spec);
-    let place = |(module, file): (String, &str)| {
-        let places = bases.iter().filter_map(|base| spec.place(base, file, tree.limits.max_path));
-        let there = places.into_iter().find(|p| matches!(tree.nodes.get(p), Some(Node::File(_))));
-        there.map(|path| (module, path)).ok_or_else(|| {
-            let message = format!("the rockspec lists {}, which does not exist", shown(file));
-            PackageError::new(Code::ROCKSPEC_MODULE_MISSING, message)
-        })
-    };
-    spec.placed().map(place).collect()
 }
 
 /// Whether an artifact can hold the path of an extra module.

@@ -203,7 +203,7 @@ pub(super) fn only_plugin(tree: Tree<'_>) -> Result<(PluginName, Files, Files), 
             Node::Directory => continue,
             Node::Link => return Err(link_inside(&file)),
             Node::File(Body::Kept(bytes)) => bytes,
-            Node::File(Body::Dropped(size)) => return Err(over(&file, size)),
+            Node::File(Body::Dropped(size)) => return Err(too_large(&file, size)),
             Node::File(Body::Foreign) => {
                 return Err(artifact::not_canonical("it contains files that are not the plugin's"));
             }
@@ -245,7 +245,7 @@ fn take_listed(tree: &mut Tree<'_>, list: &Listing) -> Result<Files, PackageErro
 fn take(tree: &mut Tree<'_>, path: &str) -> Result<Vec<u8>, PackageError> {
     match tree.nodes.remove(path) {
         Some(Node::File(Body::Kept(bytes))) => Ok(bytes),
-        Some(Node::File(Body::Dropped(size))) => Err(over(path, size)),
+        Some(Node::File(Body::Dropped(size))) => Err(too_large(path, size)),
         Some(Node::Link) => Err(link_inside(path)),
         Some(Node::Directory | Node::File(Body::Foreign)) | None => {
             Err(archive::corrupt(format!("{} is not a file of the plugin", shown(path))))
@@ -306,7 +306,7 @@ fn native(path: &str) -> PackageError {
     PackageError::new(Code::NATIVE_NOT_ALLOWED, format!("{} is a native library", shown(path)))
 }
 
-fn over(path: &str, size: u64) -> PackageError {
+pub(super) fn too_large(path: &str, size: u64) -> PackageError {
     PackageError::new(
         Code::ARCHIVE_TOO_LARGE,
         format!("{} ({size} bytes) is too large for a release", shown(path)),

@@ -15,16 +15,19 @@ mod around;
 mod artifact;
 mod check;
 mod declared;
+pub mod diff;
 mod directory;
 mod error;
 mod extras;
 mod hash;
+mod import;
 mod layout;
 mod limits;
 mod links;
 mod lua;
 mod naming;
 mod path;
+mod published;
 pub mod rock;
 mod rockspec;
 mod source;
@@ -35,17 +38,20 @@ mod zip;
 
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::name::PluginName;
+use kctl_shared::proto::v1::RockOrigin;
 
 pub use around::sources_of;
 pub use declared::DECLARATION;
 pub use error::PackageError;
 pub use extras::{gather, refuse_shadows, shadows};
 pub use hash::{digest_of, digest_with, hash_release, hash_tree};
+pub use import::{ImportedPackage, import};
 pub use limits::Limits;
-pub use lua::{Mention, Require, Scan, SharedDict};
+pub use lua::{Mention, Require, Scan, SharedDict, Span, Token, tokens, visit_strings};
 pub use naming::{MAX_VERSION, is_version};
-pub use rockspec::{Evaluator, Key, NoEvaluator, RockspecGlobals, Value};
-pub use source::{LoadOptions, LoadedPackage, load, load_all_about};
+pub use published::{RockContents, is_built_rock, rockspec_of};
+pub use rockspec::{Evaluator, Key, NoEvaluator, RockSource, RockspecGlobals, RockspecInfo, Value};
+pub use source::{LoadOptions, LoadedPackage, load, load_all_about, load_published};
 
 /// One file of a release with its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +75,8 @@ pub struct Package {
     /// Files beside the plugin that are not part of the release but may have been meant to be (at most 100): Lua
     /// outside `kong/plugins/NAME`, and files other than Lua around a handler.lua that is in no `kong/plugins`.
     pub left_out: Vec<String>,
+    /// The rock of a server that it was packed from; not part of the digest or the artifact.
+    pub origin: Option<RockOrigin>,
 }
 
 impl Package {
@@ -91,8 +99,14 @@ impl Package {
             })
             .collect();
         files.sort_by(|a, b| a.entry.path.cmp(&b.entry.path));
-        let mut package =
-            Self { plugin, version: String::new(), files, extras: Vec::new(), left_out: Vec::new() };
+        let mut package = Self {
+            plugin,
+            version: String::new(),
+            files,
+            extras: Vec::new(),
+            left_out: Vec::new(),
+            origin: None,
+        };
         package.version = naming::version_of_code(&package)
             .unwrap_or_else(|| format!("0.0.0-{}", package.digest().short()));
         Ok(package)

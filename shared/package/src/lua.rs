@@ -3,11 +3,15 @@
 //! It runs no code. The scanner recognizes strings and comments, follows `local X = "…"` and `..` between constants,
 //! and otherwise looks at one token after the other.
 
+mod blocks;
+mod data;
 mod tokens;
 
 use std::collections::BTreeMap;
 
-use tokens::{Token, tokens};
+use blocks::{Block, Blocks};
+pub use data::visit_strings;
+pub use tokens::{Span, Token, tokens};
 
 /// How many bytes are scanned. Constants are at the head of a file, and the limit bounds the work on hostile input.
 const MAX_SCAN: usize = 256 * 1024;
@@ -39,6 +43,10 @@ pub struct Require {
     pub line: usize,
     /// Called in a `pcall` or similar, so the code can go on without the module.
     pub optional: bool,
+    /// In a branch of an `if`.
+    pub conditional: bool,
+    /// In a function, so loading the file may not reach it.
+    pub deferred: bool,
 }
 
 /// A name, or a member of one, that a chunk reads: `loadstring`, `os.exit`.
@@ -88,12 +96,13 @@ const WATCHED: &[&str] = &[
 impl Scan {
     /// Scans a chunk. Accepts any bytes.
     pub fn of(source: &[u8]) -> Self {
-        let (tokens, lines) = tokens(&source[..source.len().min(MAX_SCAN)]);
+        let (tokens, spans) = tokens(&source[..source.len().min(MAX_SCAN)]);
         let mut scan = Self::default();
         let mut constants = BTreeMap::new();
         let mut tables: Vec<usize> = Vec::new();
         // Local names of `ngx.shared`.
         let mut shared: Vec<&str> = Vec::new();
+        let mut blocks = Blocks::default();
 
         for (at, token) in tokens.iter().enumerate() {
             if scan.assignments.len() + scan.requires.len() + scan.mentions.len() + scan.dicts.len()
@@ -101,13 +110,16 @@ impl Scan {
             {
                 break;
             }
-            let line = lines.get(at).copied().unwrap_or_default();
+            let line = spans.get(at).map_or(0, |span| span.line);
+            blocks.follow(&tokens[..=at]);
             match token {
                 Token::Sign(b'{') => tables.push(at + 1),
                 Token::Sign(b'}') => {
                     tables.pop();
                 }
-                Token::Name("require") => scan.requires.extend(required(&tokens, at, line, &constants)),
+                Token::Name("require") => {
+                    scan.requires.extend(required(&tokens, at, line, &constants, &blocks))
+                }
                 Token::Name(name) => {
                     scan.mentions.extend(mentioned(&tokens, at, name, line));
                     if let Some(behind) = shared_at(&tokens, at, &shared) {
@@ -162,7 +174,9 @@ fn required(
     at: usize,
     line: usize,
     constants: &BTreeMap<String, String>,
+    blocks: &Blocks,
 ) -> Option<Require> {
+    let (conditional, deferred) = (blocks.is_in_if(), blocks.function().is_some());
     let before = |n: usize| at.checked_sub(n).and_then(|i| tokens.get(i));
     let name = |n: usize| match before(n) {
         Some(Token::Name(name)) => *name,
@@ -177,11 +191,10 @@ fn required(
         // xpcall takes its handler before the module.
         let from = if name(2) == "pcall" { at + 2 } else { at + 4 };
         let module = constant(tokens, from, constants).map(|(text, _)| dotted(text));
-        return Some(Require { module, line, optional: true });
+        return Some(Require { module, line, optional: true, conditional, deferred });
     }
     // `a or require "b"` can go on without the module, too.
-    let guarded = name(1) == "or"
-        || name(1) == "return" && name(4) == "function" && matches!(name(6), "pcall" | "xpcall");
+    let guarded = name(1) == "or" || blocks.function() == Some(Block::Protected);
     let (open, called) = match tokens.get(at + 1) {
         Some(Token::Sign(b'(')) => (1, true),
         Some(Token::Text(_)) => (0, true),
@@ -190,7 +203,7 @@ fn required(
     let module = constant(tokens, at + 1 + open, constants)
         .filter(|(_, next)| open == 0 || tokens.get(*next) == Some(&Token::Sign(b')')))
         .map(|(text, _)| dotted(text));
-    called.then_some(Require { module, line, optional: guarded })
+    called.then_some(Require { module, line, optional: guarded, conditional, deferred })
 }
 
 /// The one of [`WATCHED`] that begins at `at`.

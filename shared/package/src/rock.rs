@@ -42,7 +42,9 @@ fn quoted(text: &str) -> String {
 
 /// The rockspec of a release, its modules as they lie below `kong/plugins/NAME`.
 pub fn rockspec(package: &Package) -> String {
+    // A file such as `a.test.lua` has no module name: `a.test` is `a/test.lua`.
     let lua = package.files.iter().filter_map(|f| f.entry.path.strip_suffix(".lua"));
+    let lua = lua.filter(|path| !path.contains('.'));
     let module = |path: &str| {
         let dotted = path.strip_suffix("/init").unwrap_or(path).replace('/', ".");
         let key = quoted(&format!("kong.plugins.{}.{dotted}", package.plugin));
@@ -90,7 +92,7 @@ impl<'a> Manifest<'a> {
     fn add(&mut self, path: &'a str, bytes: &[u8]) {
         match path.split_once('/') {
             Some((folder, rest)) => self.folders.entry(folder).or_default().add(rest, bytes),
-            None => drop(self.files.insert(path, hex::encode(Md5::digest(bytes)))),
+            None => drop(self.files.insert(path, md5(bytes))),
         }
     }
 
@@ -120,14 +122,36 @@ pub fn rock(package: &Package) -> io::Result<Vec<u8>> {
     manifest.add(&spec_name, spec.as_bytes());
     let listed = format!("rock_manifest = {{\n{}}}\n", manifest.lua(1));
 
-    let mut zip = ::zip::ZipWriter::new(Cursor::new(Vec::new()));
     let own = [(spec_name.clone(), spec.as_bytes()), ("rock_manifest".to_owned(), listed.as_bytes())];
-    for (path, bytes) in own.iter().chain(&placed) {
+    zip(own.iter().chain(&placed).map(|(path, bytes)| (path.as_str(), *bytes)), SimpleFileOptions::default())
+}
+
+/// A source rock (`src`) of a rockspec and its sources. It is not compressed, so that its digest in a lock does not depend on
+/// the version of a compressor.
+///
+/// # Errors
+/// A path that occurs twice.
+pub fn source_rock(files: &[(String, Vec<u8>)]) -> io::Result<Vec<u8>> {
+    let stored = SimpleFileOptions::default().compression_method(::zip::CompressionMethod::Stored);
+    zip(files.iter().map(|(path, bytes)| (path.as_str(), bytes.as_slice())), stored)
+}
+
+fn zip<'a>(
+    files: impl Iterator<Item = (&'a str, &'a [u8])>,
+    options: SimpleFileOptions,
+) -> io::Result<Vec<u8>> {
+    let mut zip = ::zip::ZipWriter::new(Cursor::new(Vec::new()));
+    for (path, bytes) in files {
         // Entries without a time get the first day of the format, whatever the clock says.
-        zip.start_file(path.as_str(), SimpleFileOptions::default().unix_permissions(0o644))?;
+        zip.start_file(path, options.unix_permissions(0o644))?;
         zip.write_all(bytes)?;
     }
     Ok(zip.finish()?.into_inner())
+}
+
+/// The MD5 of a file in hex, as rockspecs and rocks state it.
+pub fn md5(bytes: &[u8]) -> String {
+    hex::encode(Md5::digest(bytes))
 }
 
 /// A gzipped tar with one folder in which the rockspec and `kong/plugins/NAME` lie.

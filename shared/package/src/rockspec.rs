@@ -7,6 +7,8 @@
 //! name and files, as for LuaRocks; copies elsewhere are ignored. The version is the newer one of rockspec and handler.
 
 mod check;
+pub(super) mod constants;
+mod info;
 mod modules;
 mod value;
 
@@ -14,6 +16,7 @@ use kctl_shared::codes::Code;
 
 use super::error::{PackageError, shown};
 use super::{naming, path};
+pub use info::{RockSource, RockspecInfo};
 pub use value::{Key, RockspecGlobals, Value};
 
 /// Runs a rockspec in an empty environment, with limited time and memory.
@@ -47,12 +50,17 @@ pub(super) struct Rockspec {
     pub version: String,
     /// (module with `.` between its parts, its Lua file relative to the sources)
     pub modules: Vec<(String, String)>,
+    /// Other files that LuaRocks puts on the Lua path: those of `install.lua` without a module name, or not in Lua. `lua/` stands
+    /// for that directory.
+    pub unnamed: Vec<String>,
     /// It lists no modules, so LuaRocks finds them by itself.
     pub detects: bool,
     /// A module that is built from C.
     pub native: Option<String>,
     /// As LuaRocks writes them, e.g. `lua-resty-http ~> 0.11`.
     pub dependencies: Vec<String>,
+    /// The directory of the sources within their archive, if the rockspec names it.
+    pub source_dir: Option<String>,
     /// Why kctl cannot follow it: it needs commands to be run.
     pub refusal: Option<PackageError>,
     /// Harmless mistakes: (rule, sentence).
@@ -91,15 +99,15 @@ impl Rockspec {
             package: text("package"),
             version: text("version"),
             modules: Vec::new(),
+            unnamed: Vec::new(),
             detects: false,
             native: None,
-            dependencies: Vec::new(),
+            dependencies: dependencies(globals),
+            source_dir: globals.get("source").and_then(|s| s.get("dir")?.text()).map(str::to_owned),
             refusal: None,
             oddities: Vec::new(),
         };
         spec.name_fits()?;
-        let dependencies = globals.get("dependencies").and_then(Value::table).unwrap_or_default();
-        spec.dependencies = dependencies.iter().filter_map(|(_, v)| v.text()).map(str::to_owned).collect();
         modules::read(&mut spec, globals);
         Ok(spec)
     }
@@ -183,6 +191,18 @@ impl Rockspec {
     pub fn release(&self) -> Option<String> {
         naming::release(&self.version)
     }
+}
+
+/// The general dependencies, and those for Unix and Linux.
+fn dependencies(globals: &RockspecGlobals) -> Vec<String> {
+    let lists = for_linux(globals.get("dependencies")).flat_map(|list| list.table().unwrap_or_default());
+    lists.filter_map(|(_, value)| value.text()).map(str::to_owned).collect()
+}
+
+/// A section of a rockspec, followed by its overrides for Unix and Linux.
+fn for_linux(section: Option<&Value>) -> impl Iterator<Item = &Value> {
+    let platform = |name| section?.get("platforms")?.get(name);
+    [section, platform("unix"), platform("linux")].into_iter().flatten()
 }
 
 /// Sort key for versions, and for names that contain a version.

@@ -15,7 +15,7 @@ use super::layout::{self, ChosenPlugin, Outcome, Query};
 use super::limits::Limits;
 use super::rockspec::Evaluator;
 use super::tree::Tree;
-use super::{Package, archive, around, artifact, directory, naming};
+use super::{Package, archive, around, artifact, directory, naming, published};
 
 /// How to load a package.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +33,30 @@ pub struct LoadOptions {
     pub limits: Limits,
 }
 
+impl LoadOptions {
+    pub(super) fn check(&self) -> Result<(), PackageError> {
+        match self.version.as_ref().filter(|version| !naming::is_version(version)) {
+            None => Ok(()),
+            Some(version) => {
+                Err(PackageError::new(Code::VERSION_INVALID, format!("{version:?} is not a valid version")))
+            }
+        }
+    }
+
+    fn query<'a>(&'a self, stem: &'a str, archive: bool) -> Query<'a> {
+        Query {
+            wanted: self.name.as_ref(),
+            allow_native: self.allow_native,
+            ignore_rockspec: self.ignore_rockspec,
+            allow_shadow: self.allow_shadow,
+            rockspec: None,
+            stem,
+            archive,
+            outer: Vec::new(),
+        }
+    }
+}
+
 /// A package, with information about its sources.
 #[derive(Clone, Debug)]
 pub struct LoadedPackage {
@@ -43,6 +67,13 @@ pub struct LoadedPackage {
     pub dependencies: Vec<String>,
     /// Harmless mistakes in the rockspec: (rule, sentence).
     pub oddities: Vec<(Code, String)>,
+}
+
+impl From<Package> for LoadedPackage {
+    /// A package whose sources are unknown, such as one from the cluster.
+    fn from(package: Package) -> Self {
+        Self { package, origins: Vec::new(), dependencies: Vec::new(), oddities: Vec::new() }
+    }
 }
 
 /// Like [`load_all_about`], but returns only the package.
@@ -77,9 +108,7 @@ pub fn load_all_about(
     options: &LoadOptions,
     lua: &dyn Evaluator,
 ) -> Result<LoadedPackage, PackageError> {
-    if let Some(version) = options.version.as_ref().filter(|v| !naming::is_version(v)) {
-        return Err(PackageError::new(Code::VERSION_INVALID, format!("{version:?} is not a valid version")));
-    }
+    options.check()?;
 
     let limits = &options.limits;
     let shown = path.to_string_lossy();
@@ -87,29 +116,19 @@ pub fn load_all_about(
     let real = fs::canonicalize(path).map_err(|e| archive::unreadable(&e, &shown))?;
     let file_name = real.file_name().unwrap_or_default().to_string_lossy();
     let mut tree = Tree::new(limits);
-    let query = |stem, archive, outer| Query {
-        wanted: options.name.as_ref(),
-        allow_native: options.allow_native,
-        ignore_rockspec: options.ignore_rockspec,
-        allow_shadow: options.allow_shadow,
-        rockspec: None,
-        stem,
-        archive,
-        outer,
-    };
 
     if found.is_file() && file_name.ends_with(".rockspec") {
         let (sources, mut rockspec) = around::named(&real, limits, lua)?;
         let stem = sources.file_name().unwrap_or_default().to_string_lossy();
         rockspec.dir = directory::read(&sources, &mut tree)?;
-        let mut query = query(&stem, false, Vec::new());
+        let mut query = options.query(&stem, false);
         query.rockspec = Some(rockspec).filter(|_| !options.ignore_rockspec);
         return package(layout::find(tree, query, lua)?, VersionHints::Rockspec, options);
     }
 
     if found.is_dir() {
         let prefix = directory::read(path, &mut tree)?;
-        let found = layout::find(tree, query(&file_name, false, Vec::new()), lua)?;
+        let found = layout::find(tree, options.query(&file_name, false), lua)?;
         let above = match &found {
             Outcome::Plugin(chosen) if !options.ignore_rockspec => above(&real, &prefix, chosen, lua),
             _ => None,
@@ -130,34 +149,67 @@ pub fn load_all_about(
             format!("{shown} is neither a file nor a directory"),
         ));
     }
-    if found.len() > limits.max_compressed {
-        let message =
-            format!("the file has {} bytes, but at most {} are allowed", found.len(), limits.max_compressed);
-        return Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, message));
-    }
+    check_size(found.len(), limits)?;
 
     let mut unpacked = limits.max_unpacked;
     let file = File::open(path).map_err(|e| archive::unreadable(&e, &shown))?;
     archive::read(file, &mut tree, &mut unpacked)?;
-    let stem = naming::stem(&file_name);
+    let (found, version) = find_in_archive(tree, unpacked, &file_name, options, lua)?;
+    package(found, version, options)
+}
+
+pub(super) fn check_size(archive: u64, limits: &Limits) -> Result<(), PackageError> {
+    if archive <= limits.max_compressed {
+        return Ok(());
+    }
+    let message = format!("the file has {archive} bytes, but at most {} are allowed", limits.max_compressed);
+    Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, message))
+}
+
+/// Finds the plugin in the tree of an archive, or in the archive inside it, which may unpack to `unpacked` bytes.
+pub(super) fn find_in_archive(
+    tree: Tree<'_>,
+    mut unpacked: u64,
+    file_name: &str,
+    options: &LoadOptions,
+    lua: &dyn Evaluator,
+) -> Result<(Outcome, VersionHints), PackageError> {
+    let stem = naming::stem(file_name);
     let rock = naming::version_of_rock(stem).filter(|_| file_name.ends_with(".rock"));
 
-    match layout::find(tree, query(stem, true, Vec::new()), lua)? {
+    let found = match layout::find(tree, options.query(stem, true), lua)? {
         Outcome::Inner { stem, bytes, rockspecs } => {
-            let mut tree = Tree::new(limits);
+            let mut tree = Tree::new(&options.limits);
             archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
-            package(
-                layout::find(tree, query(&stem, true, rockspecs), lua)?,
-                VersionHints::Name(rock),
-                options,
-            )
+            layout::find(tree, Query { outer: rockspecs, ..options.query(&stem, true) }, lua)?
         }
-        plugin => package(plugin, VersionHints::Name(rock), options),
-    }
+        plugin => plugin,
+    };
+    Ok((found, VersionHints::Name(rock)))
+}
+
+/// Packs a rock of a server. Only the rockspec at its top counts; the sources often have those of other versions too.
+///
+/// # Errors
+/// Those of [`load_all_about`].
+pub fn load_published(
+    rock: &Path,
+    options: &LoadOptions,
+    lua: &dyn Evaluator,
+) -> Result<LoadedPackage, PackageError> {
+    options.check()?;
+    let (tree, Some(rockspec)) = published::open(rock, &options.limits, lua)? else {
+        return load_all_about(rock, options, lua);
+    };
+
+    let stem = rockspec.stem.clone();
+    let rockspec = Some(rockspec).filter(|_| !options.ignore_rockspec);
+    let found = layout::find(tree, Query { rockspec, ..options.query(&stem, true) }, lua)?;
+    package(found, VersionHints::Rockspec, options)
 }
 
 /// What is known about the version from outside the tree.
-enum VersionHints {
+pub(super) enum VersionHints {
     /// The user gave a rockspec. Its version counts, whatever the handler says.
     Rockspec,
     /// The version in a rockspec above the given directory.
@@ -197,7 +249,11 @@ fn version(code: Option<String>, rockspec: Option<(String, bool)>, said: Version
     }
 }
 
-fn package(found: Outcome, said: VersionHints, options: &LoadOptions) -> Result<LoadedPackage, PackageError> {
+pub(super) fn package(
+    found: Outcome,
+    said: VersionHints,
+    options: &LoadOptions,
+) -> Result<LoadedPackage, PackageError> {
     let chosen = match found {
         Outcome::Plugin(chosen) => *chosen,
         Outcome::Inner { stem, .. } => {

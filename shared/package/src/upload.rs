@@ -16,6 +16,7 @@ pub fn messages(package: &Package, bytes: &Bytes, signature: &str) -> Vec<Upload
         digest: package.digest().to_string(),
         size: bytes.len() as u64,
         signature: signature.to_owned(),
+        origin: package.origin.clone(),
     };
     let parts = std::iter::once(Part::Header(header)).chain(pieces(bytes).map(|c| Part::Chunk(c.to_vec())));
     parts.map(|part| UploadMessage { part: Some(part) }).collect()

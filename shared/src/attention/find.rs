@@ -151,6 +151,11 @@ fn kctl_skew(view: &StatusView) -> Vec<AttentionItem> {
 fn node(view: &NodeView, remedies: &RemedyFinder<'_>) -> Vec<AttentionItem> {
     let mut found = Vec::new();
     let silent = match NodeState::parse(&view.state) {
+        NodeState::Lost if view.ephemeral => Some((
+            false,
+            Code::NODE_LOST,
+            "it went without a goodbye, or is cut off; operations go on without it",
+        )),
         NodeState::Lost => Some((
             true,
             Code::NODE_LOST,
@@ -163,7 +168,7 @@ fn node(view: &NodeView, remedies: &RemedyFinder<'_>) -> Vec<AttentionItem> {
         _ => None,
     };
     found.extend(silent.map(|(grave, code, message)| {
-        AttentionItem::new(grave, code.clone(), message, remedy::silent(&code))
+        AttentionItem::new(grave, code.clone(), message, remedy::silent(view, &code))
     }));
     found.extend(view.errors.iter().filter(|error| error.ongoing).map(throws));
     for condition in &view.conditions {
@@ -221,6 +226,7 @@ fn is_mild(code: &Code) -> bool {
             | Code::AWAITS_START
             | Code::NO_PREFLIGHT
             | Code::LEFT_OVER
+            | Code::VERSION_SKEW
             | Code::ERROR_LOG_UNREADABLE
             | Code::RENEWAL_FAILED
             | Code::SEALING_KEY_PENDING

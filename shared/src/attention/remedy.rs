@@ -20,8 +20,9 @@ impl From<String> for Remedy {
     }
 }
 
-pub fn silent(code: &Code) -> &'static str {
+pub fn silent(node: &NodeView, code: &Code) -> &'static str {
     match code {
+        _ if node.ephemeral => "nothing, if it has gone: kctl forgets it by itself",
         Code::NODE_LOST => "on the node: systemctl status kctl-node-agent",
         Code::NODE_SUSPECT => "wait a few seconds",
         _ => "wait a few seconds; then on the node: systemctl status kctl-node-agent",
@@ -64,6 +65,13 @@ impl<'a> RemedyFinder<'a> {
         match code {
             Code::IN_USE_NOT_ENABLED | Code::STALE_ITERATOR => self.in_use(node, message),
             Code::KONG_DOWN => "on the node: systemctl start kong; if it does not start: kctl doctor --local --conf KONG.CONF".into(),
+            // The message begins with the Kong on the node's disk.
+            Code::RESTART_WOULD_FAIL | Code::VERSION_SKEW => format!(
+                "do not restart or reload Kong yet; check the plugins: kctl plugin lint --installed --kong {}{}",
+                message.split(' ').nth(1).unwrap_or("VERSION"),
+                group_flag(&node.group)
+            )
+            .into(),
             Code::ERROR_LOG_UNREADABLE | Code::RENEWAL_FAILED | Code::CERTIFICATE_EXPIRING => code.todo().into(),
             // With two running copies of an agent there is nothing to approve.
             Code::NODE_ID_IN_USE if node.state != NodeState::Refused => code.todo().into(),

@@ -13,7 +13,7 @@
 //! clock. Where the product waits for a time (a lease and its margin), the model tries both: the time has passed, or
 //! not. Preflights, waves by percentage, pauses, excuses and drift are left out.
 //!
-//! [`configs`] is a model of its own: how plugin configurations get into Kong.
+//! Two models stand apart: [`configs`], how plugin configurations get into Kong, and [`ephemeral`], nodes that come and go.
 //!
 //! A planted bug ([`setup::Mutant`]) leaves out one guard.
 
@@ -23,6 +23,7 @@ pub mod check;
 pub mod cluster;
 pub mod command;
 pub mod configs;
+pub mod ephemeral;
 pub mod laws;
 pub mod machine;
 pub mod mask;

@@ -1,74 +1,66 @@
-//! Compares the agent's real loop on one node with the bare loop of the same Kong commands on another, in turns.
+//! Compares `kctl node-agent` on one node with the bare loop of the same Kong commands on another, in turns.
+
+mod leader;
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::path::Path;
-use std::sync::Arc;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use kctl_node_agent::agent::{Agent, ArtifactSource, Balancer};
-use kctl_node_agent::error_rate::meter::Meter;
-use kctl_node_agent::gateway::Preflight;
-use kctl_node_agent::gateway::kong::Apply;
-use kctl_node_agent::gateway::kong::{Kong, KongConfig};
-use kctl_node_agent::ledger::Ledger;
-use kctl_node_agent::packages::Packages;
+use kctl_net::tls::Authority;
 use kctl_package::{LoadOptions, NoEvaluator, load};
-use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Grant, NodeSpec, NodeStatus, PluginSpec, ReleaseRef};
-use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
 
 use super::baseline::BaselineLoop;
 use super::commands::now;
 use super::node::Node;
-use super::plugin;
-use super::rounds::{Change, Measurement, report};
+use super::process::ChildGuard;
+use super::report::Report;
+use super::rounds::{Change, Measurement, record};
+use super::{certificates, plugin};
+use crate::cluster::kctl_binary;
+use leader::{EPOCH, ScriptedLeader};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const NODE: &str = "n1";
 
-/// Artifacts in memory, because the network is not part of this benchmark.
-struct AtHand(BTreeMap<Digest, Bytes>);
-
-#[async_trait]
-impl ArtifactSource for AtHand {
-    async fn fetch(&self, digest: &Digest) -> Result<Bytes, Fault> {
-        self.0
-            .get(digest)
-            .cloned()
-            .ok_or_else(|| Fault::new(Code::parse("ARTIFACT_UNKNOWN"), digest.to_string()))
-    }
-}
-
-/// An agent with its node.
+/// An agent with its leader and its node.
 struct Driven {
+    _agent: ChildGuard,
+    leader: ScriptedLeader,
     node: Node,
-    specs: mpsc::Sender<NodeSpec>,
-    status: watch::Receiver<NodeStatus>,
     releases: BTreeMap<&'static str, ReleaseRef>,
     generation: u64,
-    shutdown: CancellationToken,
-    thread: Option<std::thread::JoinHandle<()>>,
 }
 
-/// Measures `rounds` of install, upgrade and remove. Returns whether the targets are met.
-pub async fn run(kong: &Path, rounds: usize) -> bool {
-    println!("agent on {}: a plugin of 100 KiB, two workers, no database", kong.display());
+/// Measures `rounds` of install, upgrade and remove, with a real Kong or the stand-in.
+pub fn run(report: &mut Report, real: Option<&Path>, rounds: usize) {
     let sources = super::directory("kctl-bench-sources-");
     for change in Change::ALL {
         change.version().map(|version| plugin::write(sources.path(), version));
     }
-    let mut driven = Driven::new(Node::start(kong).await, sources.path());
-    let mut bare = BaselineLoop::new(Node::start(kong).await, sources.path().to_owned());
-    let mut found: BTreeMap<usize, Vec<(Measurement, Measurement)>> = BTreeMap::new();
-    // The first round does not count: in it the agent detects Kong's version and creates directories.
+    // Under this name, kctl is the stand-in.
+    let stand_in = sources.path().join("kong");
+    std::os::unix::fs::symlink(kctl_binary(), &stand_in).unwrap();
+
+    let found = super::runtime().block_on(compare(real.unwrap_or(&stand_in), sources.path(), rounds));
+    for (change, rounds) in Change::ALL.into_iter().zip(found) {
+        record(report, change, &rounds);
+    }
+}
+
+/// For each change, the times of the agent and of the bare loop in each round.
+async fn compare(kong: &Path, sources: &Path, rounds: usize) -> [Vec<(Measurement, Measurement)>; 3] {
+    let mut driven = Driven::new(Node::start(kong).await, sources).await;
+    let mut bare = BaselineLoop::new(Node::start(kong).await, sources.to_owned());
+    let mut found = Change::ALL.map(|_| Vec::new());
+    // The first round does not count: in it the agent connects, detects Kong's version and creates directories.
     for round in 0..=rounds {
-        for (n, change) in Change::ALL.into_iter().enumerate() {
+        for (change, found) in Change::ALL.into_iter().zip(&mut found) {
             let (agent, loop_) = if round % 2 == 0 {
                 let agent = driven.measure(change).await;
                 (agent, measure_bare(&mut bare, change).await)
@@ -77,15 +69,11 @@ pub async fn run(kong: &Path, rounds: usize) -> bool {
                 (driven.measure(change).await, loop_)
             };
             if round > 0 {
-                found.entry(n).or_default().push((agent, loop_));
+                found.push((agent, loop_));
             }
         }
     }
-    let mut met = true;
-    for (n, change) in Change::ALL.into_iter().enumerate() {
-        met &= report(change, &found[&n]);
-    }
-    met
+    found
 }
 
 async fn measure_bare(bare: &mut BaselineLoop, change: Change) -> Measurement {
@@ -95,61 +83,38 @@ async fn measure_bare(bare: &mut BaselineLoop, change: Change) -> Measurement {
     bare.go(change, &scratch).await;
     let measured = Measurement::new(from, now(), &bare.node.kong.take());
     bare.node.drained().await;
-    std::fs::remove_dir_all(scratch).unwrap();
+    fs::remove_dir_all(scratch).unwrap();
     measured
 }
 
 impl Driven {
-    fn new(node: Node, sources: &Path) -> Self {
+    async fn new(node: Node, sources: &Path) -> Self {
         let mut artifacts = BTreeMap::new();
         let mut releases = BTreeMap::new();
         for version in Change::ALL.into_iter().filter_map(Change::version) {
             let source = sources.join(format!("{}-{version}", plugin::NAME));
             let package = load(&source, &LoadOptions::default(), &NoEvaluator).unwrap();
-            artifacts.insert(package.digest(), Bytes::from(package.to_artifact()));
+            artifacts.insert(package.digest().to_string(), Bytes::from(package.to_artifact()));
             releases.insert(version, ReleaseRef::new(version, package.digest()));
         }
-        let gateway = Arc::new(Kong::new(KongConfig {
-            bin: node.kong.bin(),
-            conf: node.conf(),
-            prefix: node.prefix(),
-            state_dir: node.path("state"),
-            lua_dir: node.path("kctl"),
-            nginx_conf: None,
-            preflight: Preflight::Parse,
-            apply: Apply::default(),
-            credentials: Default::default(),
-        }));
-        let (specs, incoming) = mpsc::channel(1);
-        let (status, reported) = watch::channel(NodeStatus::default());
-        let (accepted, _current) = watch::channel(None);
-        let (_report, entities) = watch::channel(None);
-        let agent = Agent {
-            gateway,
-            artifacts: Arc::new(AtHand(artifacts)),
-            packages: Packages::open(&node.path("kctl"), None).unwrap(),
-            ledger: Ledger::open(&node.path("state"), &NodeId::parse("n1").unwrap()).unwrap(),
-            specs: incoming,
-            status,
-            entities,
-            comparisons: watch::channel(None).1,
-            accepted,
-            policy: kctl_node_agent::reconcile::AgentPolicy::default(),
-            signers: Default::default(),
-            balancer: Balancer::default(),
-            meter: Meter::default(),
-            monitor: Default::default(),
-        };
-        let shutdown = CancellationToken::new();
-        let until = shutdown.clone();
-        // The agent has a thread of its own, like the daemon.
-        let thread = std::thread::spawn(move || {
-            // Keep the channel open, although it gets no entities: a closed channel would wake the loop all the time.
-            let _open = _report;
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            runtime.block_on(agent.run(until));
-        });
-        Self { node, specs, status: reported, releases, generation: 0, shutdown, thread: Some(thread) }
+
+        let authority = Authority::new(None).unwrap();
+        let leader = ScriptedLeader::start(certificates::issue(&authority, "member/1"), artifacts).await;
+        let certificate = certificates::issue(&authority, &format!("node/{NODE}"));
+        let [cert, key, ca] = certificates::write(&certificate, &node.path("tls"));
+        let [config, state, lua] = ["agent.toml", "state", "kctl"].map(|name| node.path(name));
+        let (url, bin, conf, prefix) = (&leader.url, node.kong.bin(), node.conf(), node.prefix());
+        let text = format!(
+            "node = {NODE:?}\ngroup = \"default\"\ncontrol_plane = [{url:?}]\nstate_dir = {state:?}\nlua_dir = {lua:?}\n\
+             [kong]\nbin = {bin:?}\nconf = {conf:?}\nprefix = {prefix:?}\nreload_interval_ms = 0\n\
+             [tls]\ncert_file = {cert:?}\nkey_file = {key:?}\nca_file = {ca:?}\n"
+        );
+        fs::write(&config, text).unwrap();
+
+        let log = File::create(node.path("agent.log")).unwrap();
+        let mut command = Command::new(kctl_binary());
+        let agent = ChildGuard::start(command.args(["node-agent", "--config"]).arg(config).stderr(log));
+        Self { _agent: agent, leader, node, releases, generation: 0 }
     }
 
     async fn measure(&mut self, change: Change) -> Measurement {
@@ -158,7 +123,7 @@ impl Driven {
         let wanted = spec.plugins[&plugin].clone();
         self.node.kong.take();
         let from = now();
-        self.specs.send(spec).await.unwrap();
+        self.leader.spec.send_replace(Some(spec));
         self.reported("the change", |status| {
             status.plugins.get(&plugin).is_some_and(|answer| {
                 let digest = |release: &Option<ReleaseRef>| release.as_ref().map(|r| r.digest);
@@ -186,8 +151,8 @@ impl Driven {
             ..PluginSpec::default()
         };
         NodeSpec {
-            node: NodeId::parse("n1").unwrap(),
-            epoch: 1,
+            node: NodeId::parse(NODE).unwrap(),
+            epoch: EPOCH,
             supersedes: None,
             generation: self.generation,
             plugins: [(PluginName::parse(plugin::NAME).unwrap(), plugin)].into(),
@@ -202,14 +167,14 @@ impl Driven {
     }
 
     async fn reported(&mut self, what: &str, done: impl Fn(&NodeStatus) -> bool) {
-        let waited = tokio::time::timeout(TIMEOUT, self.status.wait_for(done)).await.is_ok();
-        assert!(waited, "waited for {what}: {:#?}", self.status.borrow());
+        let waited = tokio::time::timeout(TIMEOUT, self.leader.status.wait_for(done)).await.is_ok();
+        let log = || fs::read_to_string(self.node.path("agent.log")).unwrap_or_default();
+        assert!(waited, "waited for {what}: {:#?}\n{}", self.leader.status.borrow(), log());
     }
 
     /// Waits until nothing of the former configuration is left, so that cleaning up does not slow the next change down.
     async fn tidied_up(&self, change: Change) {
-        let entries =
-            |dir: &str| std::fs::read_dir(self.node.path("kctl").join(dir)).map_or(0, Iterator::count);
+        let entries = |dir: &str| fs::read_dir(self.node.path("kctl").join(dir)).map_or(0, Iterator::count);
         let start = Instant::now();
         while entries("gen") != usize::from(change.version().is_some())
             || entries("trash") + entries("staging") > 0
@@ -218,14 +183,5 @@ impl Driven {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         self.node.drained().await;
-    }
-}
-
-impl Drop for Driven {
-    fn drop(&mut self) {
-        self.shutdown.cancel();
-        if let Some(thread) = self.thread.take() {
-            let _ended = thread.join();
-        }
     }
 }

@@ -1,40 +1,38 @@
 //! Compares thousands of plugin configurations with those that Kong has, and reads the memory that it costs the agent.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use reqwest::Method;
 use serde_json::json;
 
-use super::figures::{median, millis, verdict};
-use super::memory::Agent;
+use super::figures::{median, millis};
 use super::process::field;
-use crate::cluster::{Cluster, get, request};
+use super::report::{Report, Target};
+use crate::cluster::{get, request};
 use crate::plugins;
 
 const FEW: usize = 500;
 const MANY: usize = 5_000;
-/// How long `kctl diff` may take with many configurations.
-const LONGEST: Duration = Duration::from_secs(2);
-/// Memory that the agent may use more with many configurations than with a few, in KiB.
-const MORE: u64 = 28 << 10;
+/// Milliseconds of `kctl diff` with many configurations.
+const LONGEST: Target = Target::AtMost(2_000.0);
+/// Memory that the agent may use more with many configurations than with a few, in MiB.
+const MORE: Target = Target::AtMost(28.0);
 const NAME: &str = "compared";
 
-/// Measures `rounds` of `kctl diff` on a real Kong with its Postgres server, or on the stand-in. Returns whether the targets
-/// are met.
-pub fn run(real: Option<(&Path, &str)>, rounds: usize) -> bool {
-    let cluster = match real {
-        Some((kong, postgres)) => {
-            Cluster::start_with(1, 1, &["--kong", kong.to_str().unwrap(), "--pg", postgres])
-        }
-        None => Cluster::start(1, 1),
-    };
+/// Measures `rounds` of `kctl diff` on a real Kong with its Postgres server.
+pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
+    // The stand-in rewrites its whole store for each entity, so thousands of them take many minutes.
+    if real.is_none() {
+        return report.skip("All figures", "needs --kong and --pg");
+    }
+
+    let cluster = super::cluster(1, 1, real);
     let node = cluster.nodes().remove(0);
     let admin = node["admin"].as_str().unwrap().to_owned();
-    let agent = Agent::in_place_of(&node);
     assert_eq!(cluster.install(&plugins::good(cluster.temp(), NAME, "1.0.0")).code, 0);
     request(Method::PUT, &format!("{admin}/services/s"), Some(json!({"url": "http://127.0.0.1:9"}))).unwrap();
-    println!("\nconfigurations    kctl diff, ms  reading them from Kong, ms  agent, most KiB");
+
     let mut made = 0;
     let mut measure = |count: usize| {
         for n in made..count {
@@ -65,13 +63,14 @@ pub fn run(real: Option<(&Path, &str)>, rounds: usize) -> bool {
             }
             reads.push(millis(begun.elapsed()));
         }
-        let memory = field(&agent.child.id().to_string(), "VmHWM");
-        println!("  {count:<14} {:14.1} {:27.1} {memory:16}", median(&diffs), median(&reads));
-        (median(&diffs), memory)
+        let peak = field(&node["agent_pid"].to_string(), "VmHWM") as f64 / 1024.0;
+        (median(&diffs), median(&reads), peak)
     };
-    let (_, few) = measure(FEW);
-    let (took, many) = measure(MANY);
-    let met = took <= millis(LONGEST) && many <= few + MORE;
-    println!("  at most {} ms, and {MORE} KiB more than with {FEW} {}", millis(LONGEST), verdict(met));
-    met
+    let (.., few) = measure(FEW);
+    let (diff, read, many) = measure(MANY);
+
+    report.check(&format!("`kctl diff` of {MANY} configurations"), diff, "ms", LONGEST);
+    report.figure("Reading the same from Kong", read, "ms");
+    report.figure("The agent's peak memory", many, "MiB");
+    report.check(&format!("Of that, more than with {FEW} configurations"), many - few, "MiB", MORE);
 }

@@ -1,4 +1,6 @@
 //! The cost of the pure functions `plan`, `node_spec` and `apply`, and of a snapshot, with many nodes and plugins.
+//!
+//! A member cannot be asked for one of them alone, so this calls the libraries of kctl in this process.
 
 mod world;
 
@@ -13,8 +15,9 @@ use kctl_control_plane::state::operation::StepKind;
 use kctl_net::network::{Tcp, dialer};
 use kctl_shared::time::Timestamp;
 
-use super::figures::{median, millis, quantile, verdict};
+use super::figures::{median, millis, quantile};
 use super::process::memory;
+use super::report::{Report, Target};
 pub use world::kong;
 use world::{PLUGINS, World};
 
@@ -29,55 +32,42 @@ const SNAPSHOT_MS: f64 = 2_000.0;
 /// The number of nodes that the targets are for.
 const TARGET_NODES: usize = 10_000;
 
-/// Measures with each number of nodes. Returns whether the targets are met.
-pub fn run(rounds: usize, nodes: &[usize]) -> bool {
-    let met: Vec<bool> = nodes.iter().map(|nodes| one(rounds, *nodes)).collect();
-    met.into_iter().all(|met| met)
-}
-
-fn one(rounds: usize, nodes: usize) -> bool {
+/// Measures `rounds` of each function with so many nodes.
+pub fn run(report: &mut Report, rounds: usize, nodes: usize) {
     // With fewer nodes the targets shrink in proportion, but not below a tenth, because some costs are fixed.
-    let part = nodes as f64 / TARGET_NODES as f64;
-    println!("\nplan: {nodes} nodes, {PLUGINS} plugins");
-    let mut met = true;
-    let mut check = |what: &str, value: f64, most: f64, unit: &str| {
-        met &= value <= most;
-        println!("  {what:<58} {value:10.3} {unit}; at most {most:.1} {}", verdict(value <= most));
-    };
+    let scaled = |most: f64| Target::AtMost(most * (nodes as f64 / TARGET_NODES as f64).max(0.1));
+    let what = |what: &str| format!("{nodes} nodes, {PLUGINS} plugins: {what} (library call)");
+
     let before = memory("self");
     let mut world = World::new(nodes);
     let mib = memory("self").saturating_sub(before) as f64 / 1024.0;
-    check("state, all plugins installed", mib, STATE_MIB * part.max(0.1), "MiB");
     for (command, took) in world.took() {
         println!("  apply {command:<52} {:10.3} ms, 99 % below {:.3}", median(took), quantile(took, 0.99));
     }
-    snapshot(&world, rounds.min(5), &mut check, part);
+    report.check(&what("replicated state"), mib, "MiB", scaled(STATE_MIB));
+    report.check(&what("a snapshot"), snapshot(&world, rounds.min(5)), "ms", scaled(SNAPSHOT_MS));
 
-    let before = memory("self");
-    world.report();
-    println!("  reports of all nodes {:48.1} MiB", memory("self").saturating_sub(before) as f64 / 1024.0);
-    let plan = |world: &World| {
+    let mut slowest: f64 = 0.0;
+    let mut plan = |when: &str, world: &World| {
         let plans = times(rounds, || drop(black_box(rollout::plan(&world.state, &world.fleet, world.now))));
-        median(&plans)
+        println!("  plan, {when:<52} {:10.3} ms", median(&plans));
+        slowest = slowest.max(median(&plans));
     };
-    check("plan, no live operation", plan(&world), PLAN_MS * part.max(0.1), "ms");
+    world.report();
+    plan("no live operation", &world);
     world.begin();
-    check("plan, one live, its first step not dispatched yet", plan(&world), PLAN_MS * part.max(0.1), "ms");
+    plan("one live, its first step not dispatched yet", &world);
     world.dispatch(StepKind::Stage);
-    check("plan, one live, no node has answered", plan(&world), PLAN_MS * part.max(0.1), "ms");
-    let ids: Vec<_> = world.state.nodes.keys().cloned().collect();
-    let specs = |what: fn(&World, &kctl_shared::name::NodeId)| {
-        let all = times(3, || ids.iter().for_each(|id| what(&world, id)));
-        median(&all) * 1000.0 / ids.len() as f64
-    };
-    check("node_spec", specs(|w, id| drop(black_box(node_spec(&w.state, id)))), SPEC_US, "µs");
-    let hashed = specs(|w, id| drop(black_box(node_spec(&w.state, id).hash())));
-    println!("  node_spec and its hash {hashed:46.3} µs");
+    plan("one live, no node has answered", &world);
+    let specs =
+        times(3, || world.state.nodes.keys().for_each(|id| drop(black_box(node_spec(&world.state, id)))));
     world.answer(2);
-    check("plan, one live, half of the nodes have answered", plan(&world), PLAN_MS * part.max(0.1), "ms");
+    plan("one live, half of the nodes have answered", &world);
     world.answer(1);
-    check("plan, one live, all nodes have answered", plan(&world), PLAN_MS * part.max(0.1), "ms");
-    met
+    plan("one live, all nodes have answered", &world);
+
+    report.check(&what("`plan` in its slowest phase"), slowest, "ms", scaled(PLAN_MS));
+    report.check(&what("`node_spec`"), median(&specs) * 1000.0 / nodes as f64, "µs", Target::AtMost(SPEC_US));
 }
 
 /// Calls `what` and returns the milliseconds of each call.
@@ -90,8 +80,8 @@ fn times(rounds: usize, mut what: impl FnMut()) -> Vec<f64> {
     std::iter::repeat_n((), rounds).map(timed).collect()
 }
 
-/// Builds the same state in a real member, to measure the product's own snapshots.
-fn snapshot(world: &World, rounds: usize, check: &mut impl FnMut(&str, f64, f64, &str), part: f64) {
+/// Builds the same state in a real member, to measure the product's own snapshots. Returns their median milliseconds.
+fn snapshot(world: &World, rounds: usize) -> f64 {
     let temp = super::directory("kctl-bench-plan-");
     let took = super::runtime().block_on(async {
         let members = [(1, MemberAddress { raft: "http://127.0.0.1:1".into(), ..MemberAddress::default() })];
@@ -118,7 +108,7 @@ fn snapshot(world: &World, rounds: usize, check: &mut impl FnMut(&str, f64, f64,
         consensus.shutdown().await;
         took
     });
-    check("snapshot, encoded and saved", median(&took), SNAPSHOT_MS * part.max(0.1), "ms");
+    median(&took)
 }
 
 /// The time at which the simulated cluster starts.

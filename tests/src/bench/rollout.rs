@@ -4,26 +4,24 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::commands::{RecordingKong, TimedCommand, now};
-use super::figures::{median, millis, spread, verdict};
+use super::figures::{median, millis};
+use super::report::{Report, Target};
 use crate::cluster::Cluster;
 use crate::plugins;
 use crate::shapes::{attach, use_on_route};
 
 /// How long a change may take, as a multiple of the longest chain of Kong's commands in it.
-const TARGET: f64 = 1.3;
+const TARGET: Target = Target::AtMost(1.3);
 const NAME: &str = "rolled";
 
-/// Measures `rounds` of install and removal, on a real Kong with its Postgres server or on the stand-in. Returns
-/// whether both meet the target.
-pub fn run(real: Option<(&Path, &str)>, rounds: usize) -> bool {
+/// Measures `rounds` of install and removal, on a real Kong with its Postgres server or on the stand-in.
+pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
     let temp = super::directory("kctl-bench-rollout-");
     let prefix = temp.path().to_owned();
     let (cluster, kong) = match real {
         Some((kong, postgres)) => {
             let recorded = RecordingKong::new(kong, temp.path().join("bin"), prefix);
-            let bin = recorded.bin();
-            let args = ["--kong", bin.to_str().unwrap(), "--pg", postgres];
-            (Cluster::start_with(3, 3, &args), recorded)
+            (super::cluster(3, 3, Some((&recorded.bin(), postgres))), recorded)
         }
         None => {
             let cluster = Cluster::start(3, 3);
@@ -47,14 +45,11 @@ pub fn run(real: Option<(&Path, &str)>, rounds: usize) -> bool {
             removals.push(removal);
         }
     }
-    println!("\nrollout on three nodes ({rounds} rounds), medians in ms    whole  Kong's commands  ratio");
-    let met = report("install", &installs) & report("removal of a plugin in use", &removals);
+
     // The stand-in's commands take almost no time, so with it there is no target.
-    let judged = real.is_some();
-    if judged {
-        println!("  at most {TARGET} {}", verdict(met));
-    }
-    met || !judged
+    let target = real.map(|_| TARGET);
+    record(report, "Install on three nodes", &installs, target);
+    record(report, "Removal of a plugin in use", &removals, target);
 }
 
 /// Milliseconds that a user waits for the change, and those of the longest chain of Kong's commands in it.
@@ -65,11 +60,13 @@ fn measure(kong: &RecordingKong, change: impl FnOnce()) -> (f64, f64) {
     (millis(now() - from), millis(longest_chain(&kong.take())))
 }
 
-fn report(what: &str, rounds: &[(f64, f64)]) -> bool {
-    let (whole, commands): (Vec<f64>, Vec<f64>) = rounds.iter().copied().unzip();
+fn record(report: &mut Report, what: &str, rounds: &[(f64, f64)], target: Option<Target>) {
+    let seconds: Vec<f64> = rounds.iter().map(|(whole, _)| whole / 1000.0).collect();
     let ratios: Vec<f64> = rounds.iter().map(|(whole, commands)| whole / commands).collect();
-    println!("  {what:<49} {:9.1} {:16.1}  {}", median(&whole), median(&commands), spread(&ratios));
-    median(&ratios) <= TARGET
+    report.figure(what, median(&seconds), "s");
+    if target.is_some() {
+        report.check(&format!("{what} ÷ Kong's commands in it"), median(&ratios), "×", target);
+    }
 }
 
 /// The longest time spent in commands that ran one after the other, on one node or across nodes.

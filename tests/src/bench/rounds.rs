@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use super::commands::{Kind, TimedCommand};
-use super::figures::{median, millis, quantile, verdict};
+use super::figures::{median, millis};
+use super::report::{Report, Target};
 
 /// Median time that the agent may take longer than the bare loop, in milliseconds.
-const TARGET: f64 = 50.0;
+const TARGET: Target = Target::AtMost(50.0);
 /// Commands that the bare loop runs.
 const NEEDED: [Kind; 3] = [Kind::Parse, Kind::Prepare, Kind::Reload];
 /// Names of the gaps before, between and after these commands.
@@ -46,7 +47,7 @@ pub struct Measurement {
 
 impl Measurement {
     /// # Panics
-    /// If a needed command did not run.
+    /// If a needed command other than the reload did not run.
     pub fn new(from: Duration, to: Duration, ran: &[TimedCommand]) -> Self {
         let mut gaps = [0.0; 4];
         let mut needed = NEEDED.iter().peekable();
@@ -62,7 +63,8 @@ impl Measurement {
             commands += millis(command.to - command.from);
             since = command.to;
         }
-        assert_eq!(needed.len(), 0, "{ran:?}");
+        // For a removal, the agent signals Kong's master itself.
+        assert!(needed.all(|kind| *kind == Kind::Reload), "{ran:?}");
         gaps[NEEDED.len()] = millis(to.saturating_sub(since));
         Self { total: millis(to - from), commands, gaps, more }
     }
@@ -72,12 +74,11 @@ impl Measurement {
     }
 }
 
-/// Prints the times of all rounds of one change. Returns whether the target is met.
-pub fn report(change: Change, rounds: &[(Measurement, Measurement)]) -> bool {
+/// Prints the times of all rounds of one change. Records what the agent adds.
+pub fn record(report: &mut Report, change: Change, rounds: &[(Measurement, Measurement)]) {
     let all = |of: &dyn Fn(&(Measurement, Measurement)) -> f64| rounds.iter().map(of).collect::<Vec<_>>();
     let middle = |of: &dyn Fn(&(Measurement, Measurement)) -> f64| median(&all(of));
     let beyond = all(&|(agent, bare)| agent.beyond() - bare.beyond());
-    let met = median(&beyond) <= TARGET;
     println!("\n{change:?} ({} rounds), medians in ms            agent      bare      more", rounds.len());
     println!(
         "  whole                                       {:9.1} {:9.1} {:9.1}",
@@ -102,11 +103,5 @@ pub fn report(change: Change, rounds: &[(Measurement, Measurement)]) -> bool {
     if !more.is_empty() {
         println!("  the agent also ran, in {} rounds: {more:?}", rounds.len());
     }
-    println!(
-        "  beyond commands and turnover: median {:.1}, 90 % below {:.1}; at most {TARGET} {}",
-        median(&beyond),
-        quantile(&beyond, 0.9),
-        verdict(met)
-    );
-    met
+    report.check(&format!("{change:?}: time that the agent adds"), median(&beyond), "ms", TARGET);
 }

@@ -1,4 +1,6 @@
 //! Compares how kctl places a rock (read, check, write, sync, hash again) with `luarocks install` of the same rock.
+//!
+//! No command does only that, so this calls the libraries of kctl in this process.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,33 +11,38 @@ use kctl_node_agent::packages::Packages;
 use kctl_package::{LoadOptions, NoEvaluator, Package, load, rock};
 use kctl_shared::spec::ReleaseRef;
 
-use super::figures::{median, millis, verdict};
+use super::figures::{median, millis};
 use super::plugin;
+use super::report::{Report, Target};
 
 /// How many times as fast as LuaRocks kctl must be.
-const TARGET: f64 = 20.0;
+const TARGET: Target = Target::AtLeast(20.0);
 /// A file system in memory, where syncing costs nothing.
 const NO_DISK: &str = "/dev/shm";
 
-/// Measures `rounds` of each in turns. Returns whether the target is met, or true without LuaRocks.
-pub async fn run(rounds: usize) -> bool {
+/// Measures `rounds` of each in turns.
+pub fn run(report: &mut Report, rounds: usize) {
     if Command::new("luarocks").arg("--version").output().is_err() {
-        println!("\nunpack: skipped, there is no luarocks on the PATH");
-        return true;
+        return report.skip("All figures", "there is no luarocks on the PATH");
     }
+
     let sources = super::directory("kctl-bench-rock-");
     let directory = plugin::write(sources.path(), "1.0.0");
     let package = load(&directory, &LoadOptions::default(), &NoEvaluator).unwrap();
     let file = sources.path().join(format!("{}.all.rock", rock::stem(&package)));
     std::fs::write(&file, rock::rock(&package).unwrap()).unwrap();
-    let met = compare("on disk", &file, &package, &std::env::temp_dir(), rounds).await;
-    if Path::new(NO_DISK).is_dir() {
-        compare("in memory, where syncing costs nothing", &file, &package, NO_DISK.as_ref(), rounds).await;
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let places = [("on disk", std::env::temp_dir(), Some(TARGET)), ("in memory", NO_DISK.into(), None)];
+    for (place, within, target) in places.into_iter().filter(|(_, within, _)| within.is_dir()) {
+        let (native, luarocks) = runtime.block_on(compare(&file, &package, &within, rounds));
+        report.figure(&format!("Placing a rock {place} (library call)"), native, "ms");
+        report.check(&format!("`luarocks install` {place} ÷ that"), luarocks / native, "×", target);
     }
-    met
 }
 
-async fn compare(place: &str, file: &Path, package: &Package, within: &Path, rounds: usize) -> bool {
+/// The median milliseconds of kctl and of LuaRocks.
+async fn compare(file: &Path, package: &Package, within: &Path, rounds: usize) -> (f64, f64) {
     let (mut native, mut luarocks) = (Vec::new(), Vec::new());
     for _ in 0..=rounds {
         let temp = tempfile::Builder::new().prefix("kctl-bench-").tempdir_in(within).unwrap();
@@ -43,14 +50,7 @@ async fn compare(place: &str, file: &Path, package: &Package, within: &Path, rou
         luarocks.push(installed(file, temp.path()));
     }
     // The first round of each only warms the caches up.
-    let (native, luarocks) = (median(&native[1..]), median(&luarocks[1..]));
-    let ratio = luarocks / native;
-    println!("\nunpack {place} ({rounds} rounds), medians in ms");
-    println!(
-        "  luarocks install {luarocks:.1}, kctl {native:.2}: {ratio:.0} times as fast; at least {TARGET} {}",
-        verdict(ratio >= TARGET)
-    );
-    ratio >= TARGET
+    (median(&native[1..]), median(&luarocks[1..]))
 }
 
 /// Milliseconds that kctl takes from the rock to a release in the store.

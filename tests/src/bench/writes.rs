@@ -1,112 +1,89 @@
-//! Compares committed writes and linearizable reads of three members with three members of etcd: same disk, same API,
-//! same clients, in turns.
+//! Compares committed writes and linearizable reads of three members with three members of etcd: same disk, both with TLS, as
+//! many clients and connections, in turns. Each side gets requests of its own API.
 
 mod etcd;
+mod kctl;
 mod load;
-pub mod member;
-mod ours;
 
 use std::time::Duration;
 
-use super::figures::{median, spread, verdict};
+use super::figures::median;
+use super::report::{Report, Target};
 use load::{Kind, Load, LoadResult};
 
-/// etcd's v3 API, compiled from `proto/etcd.proto`.
-#[allow(missing_debug_implementations, clippy::all)]
-pub(crate) mod pb {
-    tonic::include_proto!("etcdserverpb");
-}
-
-/// The target for the median ratio to etcd.
+/// What is compared with etcd.
 #[derive(Clone, Copy, Debug)]
-enum Target {
-    /// Operations a second, at least this many times etcd's.
-    Rate(f64),
-    /// Median latency, at most this many times etcd's.
-    Latency(f64),
+enum Measure {
+    /// Operations a second.
+    Rate,
+    /// Median latency.
+    Latency,
 }
 
-/// Kind of load, number of clients, target.
-const LOADS: [(Kind, usize, Target); 5] = [
-    (Kind::Put, 1, Target::Latency(1.3)),
-    (Kind::Put, 16, Target::Rate(1.0)),
-    (Kind::Put, 64, Target::Rate(1.3)),
-    (Kind::Put, 256, Target::Rate(1.8)),
-    (Kind::Range, 64, Target::Rate(1.5)),
+/// Kind of load, number of clients, and the target for the median ratio to etcd.
+const LOADS: [(Kind, usize, Measure, Target); 5] = [
+    (Kind::Write, 1, Measure::Latency, Target::AtMost(1.3)),
+    (Kind::Write, 16, Measure::Rate, Target::AtLeast(1.0)),
+    (Kind::Write, 64, Measure::Rate, Target::AtLeast(1.3)),
+    (Kind::Write, MOST_CLIENTS, Measure::Rate, Target::AtLeast(1.8)),
+    (Kind::Read, 64, Measure::Rate, Target::AtLeast(1.5)),
 ];
+const MOST_CLIENTS: usize = 256;
 
-/// Measures `rounds` of `seconds` of each load in turns. Returns whether the targets are met. Without etcd it measures
-/// only kctl.
-pub fn run(rounds: usize, seconds: f64, only: &[usize]) -> bool {
-    let runtime = super::runtime();
-    let temp = super::directory("kctl-bench-writes-");
-    let rounds = rounds.max(3);
-    let ours = ours::KctlMembers::start(&temp.path().join("kctl"));
-    let etcd = etcd::Etcd::start(&temp.path().join("etcd"));
-    if etcd.is_none() {
-        println!("\nwrites: there is no etcd to compare with: apt install etcd-server etcd-client");
-    }
-    let duration = Duration::from_secs_f64(seconds);
-    let asked = LOADS.iter().filter(|(_, clients, _)| only.is_empty() || only.contains(clients));
-    let met: Vec<bool> = asked
-        .map(|(kind, clients, target)| {
-            let load = Load { kind: *kind, clients: *clients, duration };
+/// Measures `rounds` of `seconds` of each load, or of those with a number of clients in `only`. Without etcd it measures only kctl.
+pub fn run(report: &mut Report, rounds: usize, seconds: f64, only: &[usize]) {
+    super::runtime().block_on(async {
+        let temp = super::directory("kctl-bench-writes-");
+        let ours = kctl::Kctl::start(&temp.path().join("kctl"), MOST_CLIENTS).await;
+        let etcd = etcd::Etcd::start(&temp.path().join("etcd"));
+
+        let asked = LOADS.into_iter().filter(|(_, clients, ..)| only.is_empty() || only.contains(clients));
+        for (kind, clients, measure, target) in asked {
+            let load = Load { kind, clients, duration: Duration::from_secs_f64(seconds) };
             let (mut own, mut theirs) = (Vec::new(), Vec::new());
             for round in 0..=rounds {
                 // Each goes first in every other round, so that other work of the machine affects both equally.
                 for first in [round % 2 == 0, round % 2 != 0] {
                     if first {
-                        own.push(runtime.block_on(load.run(ours.urls())));
+                        own.push(load.run(&ours).await);
                     } else if let Some(etcd) = &etcd {
-                        theirs.push(runtime.block_on(load.run(etcd.urls())));
+                        theirs.push(load.run(etcd).await);
                     }
                 }
             }
-            // The first round of each only warms up caches and connections.
-            report(&load, *target, &own[1..], theirs.get(1..).unwrap_or_default())
-        })
-        .collect();
-    met.into_iter().all(|met| met)
+            // The first round of each only warms up caches.
+            record(report, &load, measure, target, &own[1..], theirs.get(1..));
+        }
+    });
 }
 
-fn report(load: &Load, target: Target, own: &[LoadResult], theirs: &[LoadResult]) -> bool {
-    let middle = |rounds: &[LoadResult], of: fn(&LoadResult) -> f64| {
-        median(&rounds.iter().map(of).collect::<Vec<_>>())
+fn record(
+    report: &mut Report,
+    load: &Load,
+    measure: Measure,
+    target: Target,
+    own: &[LoadResult],
+    theirs: Option<&[LoadResult]>,
+) {
+    let values = |rounds: &[LoadResult]| -> Vec<f64> {
+        let value = |round: &LoadResult| match measure {
+            Measure::Rate => round.rate,
+            Measure::Latency => round.latency,
+        };
+        rounds.iter().map(value).collect()
     };
-    let (rate, p50) = (|ran: &LoadResult| ran.rate, |ran: &LoadResult| ran.p50);
-    println!(
-        "\nwrites: {:?} by {} clients ({} rounds of {:?})",
-        load.kind,
-        load.clients,
-        own.len(),
-        load.duration
-    );
-    println!(
-        "  kctl {:9.0} a second, p50 {:8.3} ms, p99 {:8.3} ms",
-        middle(own, rate),
-        middle(own, p50),
-        middle(own, |r| r.p99)
-    );
-    if theirs.is_empty() {
-        return true;
-    }
-    println!(
-        "  etcd {:9.0} a second, p50 {:8.3} ms, p99 {:8.3} ms",
-        middle(theirs, rate),
-        middle(theirs, p50),
-        middle(theirs, |r| r.p99)
-    );
-    let ratios =
-        |of: fn(&LoadResult) -> f64| own.iter().zip(theirs).map(|(a, b)| of(a) / of(b)).collect::<Vec<_>>();
-    let (rates, latencies) = (ratios(rate), ratios(p50));
-    let met = match target {
-        Target::Rate(least) => median(&rates) >= least,
-        Target::Latency(most) => median(&latencies) <= most,
+    let (what, unit) = match (load.kind, measure) {
+        (Kind::Write, Measure::Latency) => (format!("Latency of a write, {} client", load.clients), "ms"),
+        (Kind::Write, Measure::Rate) => (format!("Writes, {} clients", load.clients), "a second"),
+        (Kind::Read, _) => (format!("Linearizable reads, {} clients", load.clients), "a second"),
     };
-    let wanted = match target {
-        Target::Rate(least) => format!("rate at least {least:.1}"),
-        Target::Latency(most) => format!("p50 at most {most:.1}"),
+
+    let (own, compared) = (values(own), format!("{what}: kctl ÷ etcd"));
+    report.figure(&format!("{what}: kctl"), median(&own), unit);
+    let Some(theirs) = theirs.map(values) else {
+        return report.skip(&compared, "there is no etcd on the PATH");
     };
-    println!("  ratio: rate {}, p50 {}; {wanted} {}", spread(&rates), spread(&latencies), verdict(met));
-    met
+    report.figure(&format!("{what}: etcd"), median(&theirs), unit);
+    let ratios: Vec<f64> = own.iter().zip(&theirs).map(|(own, theirs)| own / theirs).collect();
+    report.check(&compared, median(&ratios), "×", target);
 }

@@ -1,117 +1,154 @@
-//! Runs the benchmarks. It prints medians and ratios, and exits with 1 if a target is missed.
+//! Runs the benchmarks. It prints each figure, then all of them as a table, and exits with 1 if a target is missed.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
+use clap::builder::RangedU64ValueParser;
 use clap::{Parser, ValueEnum};
-use kctl_tests::bench::writes::member;
-use kctl_tests::bench::{agent, commands, configs, fanout, memory, plan, rollout, sibling, unpack, writes};
+use kctl_tests::bench::report::Report;
+use kctl_tests::bench::{
+    agent, commands, configs, dashboard, fanout, machine, memory, plan, resolve, rollout, start, throws,
+    unpack, writes,
+};
+use kctl_tests::cluster::use_kctl_binary;
 
-/// The allocator of a member.
+/// The allocator of kctl, for the parts that call its libraries in this process.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// In the order in which they run. `plan` reads the memory of this process, so it comes before the simulated agents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// The time that the agent adds to Kong's own commands.
-    Agent,
-    /// Placing a rock, compared with `luarocks install`.
-    Unpack,
     /// Resident memory of an idle agent and member.
     Memory,
-    /// Committed writes and linearizable reads of three members, compared with etcd.
-    Writes,
-    /// Thousands of agents connected to one leader.
-    Fanout,
+    /// The time that the agent adds to Kong's own commands.
+    Agent,
     /// Install and removal on three nodes, compared with Kong's own commands in them.
     Rollout,
-    /// Comparison of thousands of plugin configurations with Kong's.
+    /// How long clients get errors from an upgrade that throws.
+    Throws,
+    /// The time that `run` adds to the start of a Kong with five plugins.
+    Start,
+    /// Comparison of thousands of plugin configurations with Kong's. Needs a real Kong.
     Configs,
-    /// The leader's decisions and a snapshot, with thousands of nodes and 50 plugins.
+    /// Resolving a plugin from a rocks server as large as the public one, compared with `luarocks install`.
+    Resolve,
+    /// Placing a rock, compared with `luarocks install`. Calls kctl's libraries in this process.
+    Unpack,
+    /// The leader's decisions and a snapshot, with thousands of nodes and 50 plugins. Calls kctl's libraries in this process.
     Plan,
+    /// Committed writes and linearizable reads of three members, compared with etcd.
+    Writes,
+    /// Thousands of simulated agents connected to one leader.
+    Fanout,
+    /// The first page of the dashboard with thousands of simulated agents, three of them failing.
+    Dashboard,
 }
 
-/// Measure what kctl costs on top of Kong's own commands. docs/benchmarks.md explains the figures.
+/// Measure the shipped kctl. docs/benchmarks.md explains the figures.
 #[derive(Debug, Parser)]
 #[command(name = "bench")]
 struct Args {
     /// The parts to run; all by default.
     parts: Vec<Part>,
-    /// Path of a real Kong; the stand-in by default.
-    #[arg(long)]
+    /// The kctl to measure, such as that of an unpacked package; by default the one beside this program.
+    #[arg(long, value_name = "PATH")]
+    kctl: Option<PathBuf>,
+    /// A real Kong for agent, rollout, throws, start and configs; the stand-in by default.
+    #[arg(long, value_name = "PATH")]
     kong: Option<PathBuf>,
-    /// Postgres server for `rollout` and `configs` with a real Kong, such as postgres://kong:kong@127.0.0.1:5432.
-    #[arg(long, requires = "kong")]
+    /// Postgres server for rollout, throws and configs with a real Kong, such as postgres://kong:kong@127.0.0.1:5432.
+    #[arg(long, requires = "kong", value_name = "URL")]
     pg: Option<String>,
-    /// Number of rounds; by default 20 for agent, unpack and plan, and 3 for writes, fanout, rollout and configs.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    rounds: Option<u32>,
-    /// Duration of each round of `writes`, in seconds.
+    /// Number of rounds; by default 20 for unpack and plan, 10 for agent, start, resolve and dashboard, and 3 for the others.
+    #[arg(long, value_parser = at_least(1))]
+    rounds: Option<usize>,
+    /// Duration of each round of writes, in seconds.
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
-    /// Numbers of clients for `writes`, out of 1, 16, 64 and 256; all by default.
+    /// Numbers of clients for writes, out of 1, 16, 64 and 256; all by default.
     #[arg(long, value_delimiter = ',')]
     clients: Vec<usize>,
-    /// Numbers of agents for `fanout`, measured one after the other.
-    #[arg(long, value_delimiter = ',', default_values_t = [100, 1_000, 5_000, 10_000])]
+    /// Numbers of agents. fanout measures with each of them, dashboard with the largest.
+    #[arg(long, value_delimiter = ',', default_values_t = [1_000, 10_000], value_parser = at_least(10))]
     agents: Vec<usize>,
-    /// Measure `fanout` without encryption.
-    #[arg(long)]
-    plain: bool,
-    /// Numbers of nodes for `plan`, measured one after the other.
-    #[arg(long, value_delimiter = ',', default_values_t = [1_000, 10_000])]
-    nodes: Vec<usize>,
+    /// Number of nodes for plan.
+    #[arg(long, default_value_t = 10_000, value_parser = at_least(10))]
+    nodes: usize,
+    /// Keep the cluster of dashboard running for so long after the measurement, for a look with a browser.
+    #[arg(long, default_value_t = 0, value_name = "SECONDS")]
+    keep: u64,
+}
+
+fn at_least(least: u64) -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(least..)
 }
 
 fn main() -> ExitCode {
     if let Some(code) = commands::run_if_called_as_kong() {
         std::process::exit(code);
     }
-    member::run_if_called_as_member();
     let args = Args::parse();
-    let asked = |part: Part| args.parts.is_empty() || args.parts.contains(&part);
-    let kong = || args.kong.clone().unwrap_or_else(|| sibling("kong"));
-    let rounds_or = |default: u32| args.rounds.unwrap_or(default) as usize;
-    let rounds = rounds_or(20);
+    if let Err(why) = choose_kctl(args.kctl.as_deref()) {
+        eprintln!(
+            "bench: {why}; build it with `cargo build --profile dist --workspace --bin kctl`, or give --kctl PATH"
+        );
+        return ExitCode::from(2);
+    }
     if cfg!(debug_assertions) {
         eprintln!("this is a debug build, so the figures mean nothing; build with --profile dist");
     }
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            eprintln!("{error}");
-            return ExitCode::FAILURE;
+
+    let machine = machine::describe(args.kong.as_deref());
+    print!("{machine}");
+    let mut report = Report::default();
+    for part in
+        Part::value_variants().iter().filter(|part| args.parts.is_empty() || args.parts.contains(part))
+    {
+        report.begin(part.to_possible_value().map(|name| name.get_name().to_owned()).unwrap_or_default());
+        measure(*part, &args, &mut report);
+    }
+
+    print!("\n{machine}\n{report}");
+    if report.is_met() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn choose_kctl(given: Option<&Path>) -> Result<(), String> {
+    let beside = std::env::current_exe().map_err(|e| e.to_string())?.with_file_name("kctl");
+    let path = given.unwrap_or(&beside);
+    let path = path.canonicalize().map_err(|e| format!("{}: {e}", path.display()))?;
+    if !machine::first_line(&path, "--version").is_some_and(|version| version.starts_with("kctl ")) {
+        return Err(format!("{} is not kctl", path.display()));
+    }
+
+    println!("measuring {}", path.display());
+    use_kctl_binary(path);
+    Ok(())
+}
+
+fn measure(part: Part, args: &Args, report: &mut Report) {
+    let rounds = |default| args.rounds.unwrap_or(default);
+    let kong = args.kong.as_deref();
+    let with_database = kong.zip(args.pg.as_deref());
+    match part {
+        Part::Rollout | Part::Throws | Part::Configs if kong.is_some() && args.pg.is_none() => {
+            report.skip("All figures", "a real Kong needs --pg");
         }
-    };
-    let mut met = runtime.block_on(async {
-        let mut met = true;
-        if asked(Part::Agent) {
-            met &= agent::run(&kong(), rounds).await;
+        Part::Memory => memory::run(report),
+        Part::Agent => agent::run(report, kong, rounds(10)),
+        Part::Rollout => rollout::run(report, with_database, rounds(3)),
+        Part::Throws => throws::run(report, with_database, rounds(3)),
+        Part::Start => start::run(report, kong, rounds(10)),
+        Part::Configs => configs::run(report, with_database, rounds(3)),
+        Part::Resolve => resolve::run(report, rounds(10)),
+        Part::Unpack => unpack::run(report, rounds(20)),
+        Part::Plan => plan::run(report, rounds(20), args.nodes),
+        Part::Writes => writes::run(report, rounds(3), args.seconds, &args.clients),
+        Part::Fanout => args.agents.iter().for_each(|count| fanout::run(report, rounds(3), *count)),
+        Part::Dashboard => {
+            let count = args.agents.iter().copied().max().unwrap_or_default();
+            dashboard::run(report, rounds(10), count, Duration::from_secs(args.keep));
         }
-        if asked(Part::Unpack) {
-            met &= unpack::run(rounds.max(10)).await;
-        }
-        if asked(Part::Memory) {
-            met &= memory::run();
-        }
-        met
-    });
-    // These create runtimes of their own. Memory is measured before them, while this process is still small.
-    if asked(Part::Plan) {
-        met &= plan::run(rounds, &args.nodes);
     }
-    // With a real Kong these parts need a database.
-    if asked(Part::Rollout) && (args.kong.is_none() || args.pg.is_some()) {
-        met &= rollout::run(args.kong.as_deref().zip(args.pg.as_deref()), rounds_or(3));
-    }
-    if asked(Part::Configs) && (args.kong.is_none() || args.pg.is_some()) {
-        met &= configs::run(args.kong.as_deref().zip(args.pg.as_deref()), rounds_or(3));
-    }
-    if asked(Part::Writes) {
-        met &= writes::run(rounds_or(3), args.seconds, &args.clients);
-    }
-    if asked(Part::Fanout) {
-        met &= fanout::run(rounds_or(3), &args.agents, !args.plain);
-    }
-    if met { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

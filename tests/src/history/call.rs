@@ -103,6 +103,7 @@ fn release(plugin: &PluginName) -> Release {
         registered_at: Timestamp(1),
         retained: false,
         signatures: Default::default(),
+        origin: None,
         extras: Vec::new(),
         nginx: Vec::new(),
     }

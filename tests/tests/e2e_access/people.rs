@@ -138,6 +138,7 @@ fn the_cookie_of_the_dashboard_is_no_token() {
     assert!(!session.contains(&token));
     assert_eq!(status("/", &cookie), "200", "every member knows the session");
     assert_eq!(status("/api/v1/audit", &cookie), "401");
+    assert!(ask(&leader, "/api/v1/ClusterService/Status", &cookie, "{}").contains("CREDENTIALS_REQUIRED"));
     assert_eq!(status("/", &format!("Authorization: Bearer {session}")), "401");
     assert_eq!(status("/", &format!("Cookie: kctl_session={token}")), "401");
 

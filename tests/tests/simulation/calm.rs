@@ -116,7 +116,7 @@ impl World {
     fn settled(&self) -> bool {
         let known = |id: &NodeId| {
             let record = self.truth.nodes.get(id);
-            record.is_some_and(|r| r.hold.is_none() && r.leaving.is_none())
+            record.is_some_and(|r| r.hold.is_none() && r.stays()) && !self.is_awaited(id)
         };
         self.proposals.is_empty()
             && self.unconfigured().is_none()
@@ -135,6 +135,9 @@ impl World {
     pub fn calm_round(&mut self) -> Result<bool, Law> {
         self.now = self.now.plus_ms(ROUND_MS);
         self.events += 1;
+        if self.pods.exist() {
+            self.tend_pods();
+        }
         let mut busy = false;
         let used = in_use(&self.entities);
         let ids: Vec<_> = self.nodes.keys().cloned().collect();
@@ -177,6 +180,10 @@ impl World {
             if !self.plan(self.leader)? {
                 break;
             }
+        }
+        if self.pods.exist() {
+            let leader = &self.members[self.leader];
+            leader.inventory.prune(&leader.state, leader.clock(self.now));
         }
         self.serve(self.leader);
         while !self.down.is_empty() {

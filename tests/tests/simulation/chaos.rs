@@ -75,6 +75,9 @@ impl World {
         self.events += 1;
         let ms = if self.rng.random_bool(0.02) { 3_000 } else { self.rng.random_range(0..120) };
         self.now = self.now.plus_ms(ms);
+        if self.pods.exist() && self.churn()? {
+            return Ok(());
+        }
         if self.nodes.is_empty() {
             // The last nodes left because of a decision that was made when there were more.
             self.join();
@@ -244,6 +247,7 @@ impl World {
             13 => {
                 let member = self.rng.random_range(0..3);
                 self.count("clock jumped");
+                self.ghost.churn.doubt_leases(self.now);
                 self.members[member].ahead_ms = self.rng.random_range(0..40_000);
             }
             14 => {

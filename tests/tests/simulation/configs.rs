@@ -10,7 +10,7 @@ use kctl_control_plane::state::configs::{ConfigRevision, Configs, is_suspended, 
 use kctl_control_plane::state::maintenance::GroupChange;
 use kctl_control_plane::state::operation::RequestKey;
 use kctl_control_plane::state::{ClusterState, Command};
-use kctl_node_agent::entities::configs::{asks_first, is_due};
+use kctl_node_agent::entities::configs::{FinishedTask, asks_first, is_due, remaining};
 use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask};
 use kctl_shared::digest::Digest;
@@ -68,7 +68,7 @@ pub struct Work {
     looked_at: Timestamp,
     refused_at: Timestamp,
     /// The task for which the agent found that Kong has the revision.
-    done: Option<ConfigTask>,
+    done: Option<FinishedTask>,
 }
 
 #[derive(Debug)]
@@ -179,7 +179,7 @@ impl Process {
             report.except.clone_from(&round.task.except);
             report.scans += 1;
             if report.pending == 0 {
-                self.configs.done = Some(round.task);
+                self.configs.done = Some(FinishedTask { task: round.task, refused: report.refused.clone() });
             }
             self.configs.report = Some(report);
             return true;
@@ -224,12 +224,12 @@ impl Process {
         self.configs.looked_at = around.now;
         let set = &around.shop.sets[&task.set];
         let mut open = around.shop.differences(around.entities, set, &task.except);
-        let is_done = self.configs.done.as_ref() == Some(&task);
-        let present = ConfigTask { write: task.write && !is_done, ..task.clone() };
-        open.retain(|(id, _)| is_due(&present, &set.changed, id));
+        let present = remaining(&task, self.configs.done.as_ref());
+        open.retain(|(id, _)| is_due(&present, &set.changed, id) || present.refused.contains_key(id));
         // Rejected configurations are tried again now and then.
         let tried = around.now.since(self.configs.refused_at) < TRY_REFUSED_EVERY_MS;
-        let before = |id: &String| report.refused.get(id).filter(|_| tried).or(task.refused.get(id)).cloned();
+        let before =
+            |id: &String| report.refused.get(id).filter(|_| tried).or(present.refused.get(id)).cloned();
         let known = |id: &String| Some((id.clone(), before(id)?));
         let refused: BTreeMap<_, _> = open.iter().filter_map(|(id, _)| known(id)).collect();
         open.retain(|(id, _)| !refused.contains_key(id));

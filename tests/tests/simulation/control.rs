@@ -10,7 +10,9 @@ use kctl_control_plane::desired::node_spec;
 use kctl_control_plane::inventory::{Inventory, SessionHandle};
 use kctl_control_plane::rollout;
 use kctl_control_plane::rollout::detach::LEASE_MS;
+use kctl_control_plane::rollout::ephemeral::{Arrival, Newcomer, arrival};
 use kctl_control_plane::rollout::fleet::{RejectReason, RejectedAgent, stranger};
+use kctl_control_plane::state::ephemeral::EphemeralAgent;
 use kctl_control_plane::state::{ClusterState, Command, LogStamp, apply, presented};
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::NodeStatus;
@@ -54,6 +56,7 @@ pub struct Who {
     pub session: u64,
     pub nonce: String,
     pub boot: u64,
+    pub ephemeral: Option<EphemeralAgent>,
 }
 
 #[derive(Clone, Debug)]
@@ -149,11 +152,29 @@ impl Member {
         Ok(plan.commands)
     }
 
-    /// Why the agent is rejected, if it is. It then waits for approval.
-    pub fn refuses(&self, who: &Who, generation: u64, now: Timestamp) -> Option<RejectReason> {
+    fn stranger(&self, who: &Who, generation: u64) -> Option<RejectReason> {
         let connected = self.inventory.is_connected(&who.node);
         let heard = self.inventory.followed(&who.node);
-        let why = stranger(&self.state, &who.node, &who.nonce, who.boot, generation, heard, connected)?;
+        stranger(&self.state, &who.node, &who.nonce, who.boot, generation, heard, connected)
+    }
+
+    /// What to do with the agent if it is that of an ephemeral node.
+    pub fn arrival(
+        &self,
+        who: &Who,
+        status: &NodeStatus,
+        generation: u64,
+        now: Timestamp,
+    ) -> Option<Arrival> {
+        let (node, agent) = (&who.node, who.ephemeral.clone()?);
+        let (stranger, connected) = (self.stranger(who, generation), self.inventory.is_connected(node));
+        let newcomer = Newcomer { node, agent, kong: &status.kong, stranger, connected };
+        Some(self.inventory.with(|fleet| arrival(&self.state, fleet, self.clock(now), newcomer)))
+    }
+
+    /// Why the agent is rejected, if it is. It then waits for approval.
+    pub fn refuses(&self, who: &Who, generation: u64, now: Timestamp) -> Option<RejectReason> {
+        let why = self.stranger(who, generation)?;
         let (nonce, boot, since) = (who.nonce.clone(), who.boot, self.clock(now));
         let asks = RejectedAgent { why, epoch: self.state.epoch, nonce, boot, group: group(), since };
         self.inventory.refuse(&who.node, asks);
@@ -206,14 +227,14 @@ impl Member {
         }
     }
 
-    /// Specs that changed since they were last sent; `None` for a node that was decommissioned.
+    /// Specs that changed since they were last sent; `None` for a node that has gone or is silent.
     pub fn specs(&mut self) -> Vec<(NodeId, u64, Option<kctl_shared::spec::NodeSpec>)> {
         let mut out = Vec::new();
         if !std::mem::take(&mut self.unserved) {
             return out;
         }
         for (node, served) in &mut self.sessions {
-            if !self.state.nodes.contains_key(node) {
+            if self.state.nodes.get(node).is_none_or(|record| record.silent_since().is_some()) {
                 out.push((node.clone(), served.session, None));
                 continue;
             }

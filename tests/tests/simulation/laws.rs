@@ -3,7 +3,7 @@
 //!
 //! Checked here: I1, I2, I6 (through `state::invariants`), I7 to I10, I14 to I16, and the barriers B1 (as part of I2),
 //! F2, B2 and B3. For I14, one plugin is listed by hand and must stay listed and loaded. `standing.rs` has the
-//! invariants for nodes that are held, leave or return.
+//! invariants for nodes that are held, leave or return, and `churn.rs` those for ephemeral nodes.
 //!
 //! Not checked here: I4 is about consensus (`control-plane/tests/raft_cluster.rs`), I13 is in
 //! `control-plane/core/tests/core`, I5 is about migrations, and I11 about edits of kong.conf
@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_control_plane::state::ephemeral::EphemeralChange;
 use kctl_control_plane::state::maintenance::NodeChange;
 use kctl_control_plane::state::operation::{
     NodeStep, Operation, OperationKind, Phase, Step, StepKind, StepPhase, Verdict,
@@ -22,8 +23,10 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::ReleaseRef;
 
 use super::agent::Fact;
+use super::churn::Churn;
 use super::control::group;
 use super::machine::{FOREIGN, Machine};
+use super::pods::is_pod;
 use super::standing::Standing;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +58,7 @@ pub struct Ghost {
     fences: BTreeMap<String, (u64, u64)>,
     boots: BTreeMap<String, u64>,
     standing: Standing,
+    pub churn: Churn,
     /// Counts events, to compare when a reload dropped a plugin and when a scan found no entity of it.
     moment: u64,
     dropped: BTreeMap<PluginName, u64>,
@@ -103,7 +107,11 @@ impl Ghost {
             });
         }
         self.standing.accepted(command, seen)?;
+        self.churn.accepted(command, seen)?;
         match command {
+            Command::ChangeEphemeral { change: EphemeralChange::Arrive { agent, .. }, .. } => {
+                self.boots.insert(agent.start.nonce.clone(), agent.start.boot);
+            }
             Command::ChangeNode { change: NodeChange::Readmit { nonce, boot, .. }, .. } => {
                 self.boots.insert(nonce.clone(), *boot);
             }
@@ -168,7 +176,8 @@ impl Ghost {
     ) -> Judged {
         let machine = seen.machines[node];
         self.standing.did(node, nonce, fact)?;
-        let is_member = seen.is_member(node, following);
+        // A pod follows the spec of its boot gate while its name still belongs to a former one.
+        let is_member = seen.is_member(node, following) && !(is_pod(node) && machine.is_strange);
         self.moment += 1;
         match fact {
             Fact::FoundNone(plugin) => {
@@ -207,7 +216,15 @@ impl Ghost {
                     // A node that was readmitted after the purge began runs the plugin until its turn comes.
                     let purge = live.steps.iter().filter(|s| s.kind == StepKind::Purge && !s.is_over());
                     let begun = purge.flat_map(|s| s.nodes.values()).filter_map(|n| n.grant).min();
-                    let late = |n: &NodeId| seen.truth.nodes.get(n).is_some_and(|r| Some(r.since) > begun);
+                    // So does a pod that arrives after B2.
+                    let b2 =
+                        live.steps.iter().rfind(|s| s.kind == StepKind::Disable).and_then(|s| s.finished_at);
+                    let late = |n: &NodeId| {
+                        let record = seen.truth.nodes.get(n);
+                        record.is_some_and(|r| {
+                            Some(r.since) > begun || is_pod(n) && b2.is_some_and(|b2| b2 <= r.joined_at)
+                        })
+                    };
                     let known = seen.machines.iter().filter(|(n, m)| seen.is_known(n, m) && !late(n));
                     let other = known.into_iter().find(|(_, m)| on(m)).map(|(n, _)| *n);
                     hold("I1", other.is_none(), || {
@@ -272,6 +289,8 @@ fn dropped(
     let withdrawn = |s: &Step| s.kind == StepKind::Enable && s.nodes.get(node).is_some_and(|n| anew(n));
     let allowed = operation.is_none_or(|o| match o.kind {
         OperationKind::Remove => detached(o) && o.phase != Phase::Compensated,
+        // A pod that was silent during the rollback follows when it returns.
+        _ if o.phase == Phase::Aborted && is_pod(node) => true,
         _ => matches!(o.phase, Phase::RollingBack | Phase::Failed) || o.steps.iter().any(withdrawn),
     });
     hold("I2", allowed, || format!("{node} dropped {plugin} before B1"))?;
@@ -351,7 +370,9 @@ fn passed(operation: &Operation, from: usize, scanned: bool, seen: &Seen<'_>) ->
     };
     let admin = |s: &Step| s.nodes.keys().any(is_admin);
     let purges = next.is_some_and(|s| s.kind == StepKind::Purge);
-    if purges || next.is_some_and(|n| n.kind == StepKind::Disable && !admin(n)) {
+    // A wave whose pods have all gone drops nothing.
+    let drops = |s: &Step| s.kind == StepKind::Disable && !(s.nodes.is_empty() && operation.churn.is_some());
+    if purges || next.is_some_and(|n| drops(n) && !admin(n)) {
         let law = if purges { "B2" } else { "F2" };
         hold(law, scanned, || format!("no scan since the last Admin API dropped {plugin}"))?;
         let id = seen.entities.iter().find(|(_, p)| *p == plugin).map(|(id, _)| id);

@@ -10,6 +10,7 @@ use super::agent::{Agent, in_use};
 use super::control::group;
 use super::laws::Law;
 use super::machine::Machine;
+use super::pods::is_pod;
 use super::standing::is_empty;
 use super::world::World;
 
@@ -41,9 +42,9 @@ impl World {
             6 | 7 if self.may_go(&id) => {
                 self.say_of(member, &id, "decommissioned", NodeChange::Decommission { attested: false });
             }
-            8 if self.may_go(&id) => self.lose_machine(&id),
+            8 if self.may_go(&id) && !is_pod(&id) => self.lose_machine(&id),
             9 => self.attest(member, true),
-            10 => self.set_up_anew(&id),
+            10 if !is_pod(&id) => self.set_up_anew(&id),
             11 => self.remember(&id),
             12 => self.restore_image(&id),
             13.. => self.approve(member),
@@ -104,7 +105,7 @@ impl World {
     /// Attests that a lost machine is gone; if `rashly`, sometimes one that is only unreachable.
     pub fn attest(&mut self, member: usize, rashly: bool) {
         let state = &self.members[member].state;
-        let absent = |id: &&NodeId| !self.members[member].inventory.is_connected(id);
+        let absent = |id: &&NodeId| !is_pod(id) && !self.members[member].inventory.is_connected(id);
         let dead = state.nodes.keys().filter(absent).find(|id| !self.nodes.contains_key(*id)).cloned();
         let change = NodeChange::Decommission { attested: true };
         if let Some(id) = dead {
@@ -124,7 +125,9 @@ impl World {
         let connected = inventory.is_connected(&id);
         // An agent that no longer exists does not wait for approval.
         inventory.admit(&id);
-        let present = self.nodes.get(&id).is_some_and(|n| n.agent.record.nonce == asks.nonce);
+        // A pod needs no approval, unless a person decommissioned it.
+        let is_due = !is_pod(&id) || self.members[member].state.gone.contains_key(&id);
+        let present = is_due && self.nodes.get(&id).is_some_and(|n| n.agent.record.nonce == asks.nonce);
         if let Ok(command) = asks.admission(&self.members[member].state, id, connected, String::new())
             && present
         {
@@ -150,7 +153,8 @@ impl World {
 
     /// Makes an image of the machine, if nothing is changing.
     pub fn remember(&mut self, id: &NodeId) {
-        let at_rest = self.truth.live_operations().next().is_none() && self.differs(id).is_none();
+        let at_rest =
+            !is_pod(id) && self.truth.live_operations().next().is_none() && self.differs(id).is_none();
         let Some(node) = self.nodes.get_mut(id).filter(|n| at_rest && !n.machine.is_strange) else { return };
         if node.machine.up && node.agent.process.as_ref().is_some_and(super::agent::Process::is_at_rest) {
             node.memory = Some(Box::new((node.agent.record.clone(), node.machine.clone())));
@@ -211,11 +215,14 @@ impl World {
         if let Command::ConcludeConfigs { .. } = command {
             self.count("configurations applied");
         }
+        if let Command::ChangeEphemeral { node, change } = command {
+            self.pod_changed(node, change);
+        }
         let Command::ChangeNode { node, change, .. } = command else { return };
         match change {
             NodeChange::Readmit { .. } => {
                 self.count("let in again");
-                if let Some(node) = self.nodes.get_mut(node) {
+                if let Some(node) = self.nodes.get_mut(node).filter(|_| !is_pod(node)) {
                     node.machine.may_have_more = true;
                 }
             }
@@ -225,7 +232,7 @@ impl World {
                 if self.nodes.contains_key(node) && self.rng.random_bool(0.6) {
                     self.cut_off(node);
                     self.nodes.remove(node);
-                    self.buried.insert(node.clone());
+                    self.buried.extend((!is_pod(node)).then(|| node.clone()));
                 }
             }
             _ => {}

@@ -3,12 +3,15 @@
 
 use std::collections::VecDeque;
 
+use kctl_control_plane::rollout::ephemeral::Arrival;
 use kctl_control_plane::rollout::fleet::RejectReason;
+use kctl_control_plane::state::Command;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{NodeSpec, NodeStatus};
 use kctl_shared::time::Timestamp;
 
 use super::control::{LEASE, Who};
+use super::pods::is_pod;
 use super::world::World;
 
 const BEAT_MS: u64 = 2_000;
@@ -53,13 +56,19 @@ impl World {
     /// Opens a stream from an agent to a member.
     pub fn connect(&mut self, id: &NodeId, member: usize) {
         let session = self.serial();
-        let Some(node) = self.nodes.get_mut(id) else { return };
+        let Some(node) = self.nodes.get_mut(id).filter(|_| !self.pods.is_away(id)) else { return };
+        let ephemeral = is_pod(id).then(|| node.introduction());
         let Some(process) = &mut node.agent.process else { return };
         let fence = process.record.spec.as_ref().map(|s| (s.epoch, s.generation)).unwrap_or_default();
         let status = process.status.take().or_else(|| process.told.clone()).unwrap_or_default();
         process.told = Some(status.clone());
-        let who =
-            Who { node: id.clone(), session, nonce: process.record.nonce.clone(), boot: process.record.boot };
+        let who = Who {
+            node: id.clone(),
+            session,
+            nonce: process.record.nonce.clone(),
+            boot: process.record.boot,
+            ephemeral,
+        };
         node.session = Some((session, member));
         let queue = VecDeque::from([(self.now, Up::Hello(status, fence))]);
         self.streams.insert(session, Stream { to: member, who, queue, blocked: false });
@@ -112,6 +121,20 @@ impl World {
                 self.count("agent ahead of a deposed leader");
                 return self.hang_up(session);
             }
+            Up::Hello(ref status, fence)
+                if let Some(arrival @ (Arrival::New(_) | Arrival::Clone(_) | Arrival::Early(_))) =
+                    member.arrival(&who, status, fence.1, now) =>
+            {
+                match arrival {
+                    Arrival::New(command) => return self.register(to, *command, who, true, status.clone()),
+                    Arrival::Clone(_) => {
+                        member.inventory.found_clone(&who.node, member.clock(now));
+                        self.count("pod taken for a clone");
+                    }
+                    _ => self.count("pod waits for a lease"),
+                }
+                return self.hang_up(session);
+            }
             Up::Hello(_, fence) if let Some(why) = member.refuses(&who, fence.1, now) => {
                 self.count(match why {
                     RejectReason::Installation => "another installation refused",
@@ -124,17 +147,20 @@ impl World {
             Up::Status(status) => (status, false),
         };
         match member.registration(&who, &status) {
-            Some(command) => {
-                if let Some(stream) = self.streams.get_mut(&session) {
-                    stream.blocked = true;
-                }
-                self.propose(to, vec![command], Some((who, hello, status)));
-            }
+            Some(command) => self.register(to, command, who, hello, status),
             None => {
                 let taken = member.take(&who, hello, status, now);
                 self.heard(&who, to, taken);
             }
         }
+    }
+
+    /// Proposes the command that the agent's report waits for.
+    fn register(&mut self, to: usize, command: Command, who: Who, hello: bool, status: NodeStatus) {
+        if let Some(stream) = self.streams.get_mut(&who.session) {
+            stream.blocked = true;
+        }
+        self.propose(to, vec![command], Some((who, hello, status)));
     }
 
     /// Handles the member's decision whether to accept an agent's report.
@@ -160,6 +186,8 @@ impl World {
         let present = node.session.is_some_and(|(s, _)| s == session);
         let Some(process) = &mut node.agent.process else { return };
         match message {
+            // A former stream may be that of another pod of this name.
+            Down::Spec(_) if is_pod(&id) && !present => {}
             // A spec may come by any stream, because the agent's fence decides.
             Down::Spec(spec) => process.inbox.push_back(*spec),
             Down::Ack(sent) if present => process.lease_until = process.lease_until.max(sent.plus_ms(LEASE)),

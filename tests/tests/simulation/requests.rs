@@ -40,6 +40,7 @@ pub fn install(state: &ClusterState, plugin: &PluginName, version: u32, ask: &As
             registered_at: ask.now,
             retained: false,
             signatures: Default::default(),
+            origin: None,
             extras: Vec::new(),
             nginx: Vec::new(),
         },
@@ -171,5 +172,6 @@ fn blank(plugin: &PluginName, ask: &Ask) -> Operation {
         batch: None,
         allow_downgrade: true,
         force_config: false,
+        churn: None,
     }
 }

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use kctl_control_plane::state::Command;
+use kctl_control_plane::state::ephemeral::EphemeralChange;
 use kctl_control_plane::state::maintenance::NodeChange;
 use kctl_shared::name::{NodeId, PluginName};
 
@@ -32,7 +33,8 @@ impl Standing {
             Command::RegisterNode { node, nonce, .. } => {
                 (self.known.get(node) != Some(nonce)).then_some(node)
             }
-            Command::ChangeNode { node, change: NodeChange::Readmit { .. }, .. } => Some(node),
+            Command::ChangeNode { node, change: NodeChange::Readmit { .. }, .. }
+            | Command::ChangeEphemeral { node, change: EphemeralChange::Arrive { .. } } => Some(node),
             _ => None,
         }
     }
@@ -44,6 +46,10 @@ impl Standing {
             Command::RegisterNode { node, nonce, .. } => {
                 self.out.remove(nonce);
                 self.known.insert(node.clone(), nonce.clone());
+            }
+            Command::ChangeEphemeral { node, change: EphemeralChange::Arrive { agent, .. } } => {
+                self.out.remove(&agent.start.nonce);
+                self.known.insert(node.clone(), agent.start.nonce.clone());
             }
             Command::Dispatch { operation, nodes, .. } => {
                 let of_group = truth.groups.get(&group()).is_some_and(|g| g.hold.is_some());
@@ -120,10 +126,10 @@ impl Seen<'_> {
         !machine.is_strange && self.truth.stays(node)
     }
 
-    /// Whether the agent follows the cluster's present decisions: its node is not leaving, and its spec is newer than its
+    /// Whether the agent follows the cluster's present decisions: its node is neither leaving nor silent, and its spec is newer than its
     /// acceptance.
     pub fn is_member(&self, node: &NodeId, generation: u64) -> bool {
         let record = self.truth.nodes.get(node);
-        record.is_some_and(|r| r.leaving.is_none() && r.since.index <= generation)
+        record.is_some_and(|r| r.stays() && r.since.index <= generation)
     }
 }

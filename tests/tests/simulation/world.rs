@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kctl_control_plane::desired::node_spec;
 use kctl_control_plane::state::{ClusterState, Command, apply};
-use kctl_node_agent::boot_gate::plan::plan;
+use kctl_node_agent::boot_gate::plan::{arranged, plan};
 use kctl_node_agent::ledger::LedgerState;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
@@ -19,6 +19,7 @@ use super::control::{Entry, Member, Proposal, Who, group, stamped};
 use super::laws::{Ghost, Law, Seen};
 use super::machine::{Machine, Workers};
 use super::network::{Down, Stream};
+use super::pods::{Pods, is_pod};
 use super::requests::{self, Ask, PLUGINS, plugin};
 
 #[derive(Debug)]
@@ -43,6 +44,9 @@ impl Node {
         wanted.generation = self.machine.link(process.next_generation(), &wanted);
         self.machine.conf.edit(&wanted);
         self.machine.armed = self.machine.conf.clone();
+        if is_pod(&spec.node) {
+            arranged(&mut process.record, spec, &wanted, true);
+        }
         self.agent.record = process.record.clone();
     }
 }
@@ -70,6 +74,7 @@ pub struct World {
     pub configures: bool,
     /// Chance for configurations, so that the other runs stay as they were before configurations existed.
     pub dice: SmallRng,
+    pub pods: Pods,
     pub streams: BTreeMap<u64, Stream>,
     pub down: Vec<(NodeId, u64, Down)>,
     pub cut: BTreeSet<(NodeId, usize)>,
@@ -99,6 +104,7 @@ impl World {
             shop: Shop::default(),
             configures: seed % 4 == 3 && !super::ONCE_FAILED.contains(&seed),
             dice: SmallRng::seed_from_u64(!seed),
+            pods: Pods::of(seed),
             streams: BTreeMap::new(),
             down: Vec::new(),
             cut: BTreeSet::new(),
@@ -151,7 +157,10 @@ impl World {
     }
 
     pub fn join_as(&mut self, admin: bool) {
-        let n = self.nodes.len() + self.buried.len();
+        if self.joins_as_pod(admin) {
+            return;
+        }
+        let n = self.nodes.keys().filter(|id| !is_pod(id)).count() + self.buried.len();
         let mut id = NodeId::parse(&format!("n{n}")).unwrap();
         if self.rng.random_bool(0.5)
             && let Some(former) = self.buried.pop_first()
@@ -202,6 +211,7 @@ impl World {
         let fence = node.agent.record.spec.as_ref().map(|s| (s.epoch, s.generation)).unwrap_or_default();
         let nonce = node.agent.record.nonce.clone();
         self.ghost.fence(id, &nonce, fence)?;
+        self.ghost.churn.works(id, node, self.now)?;
         for fact in facts {
             if let Fact::EntityDeleted { id } = &fact {
                 self.shop.changed_by_others(id, None);
@@ -262,6 +272,7 @@ impl World {
         let proposal = self.proposals.remove(index);
         if proposal.from != self.leader {
             self.count("entry of a deposed leader");
+            self.ghost.churn.doubt_leases(self.now);
         }
         self.log.push(Entry { at: proposal.at, commands: proposal.commands });
         let index = self.log.len() as u64;
@@ -297,7 +308,8 @@ impl World {
             let session = who.session;
             let (now, member) = (self.now, &mut self.members[proposal.from]);
             let taken = accepted && member.leads && member.take(&who, hello, status, now);
-            let strange = self.nodes.get(&who.node).is_some_and(|n| n.machine.is_strange);
+            let strange =
+                is_pod(&who.node) || self.nodes.get(&who.node).is_some_and(|n| n.machine.is_strange);
             match self.streams.get_mut(&session) {
                 Some(stream) if taken && !(strange && proposal.from != self.leader) => {
                     stream.blocked = false;

@@ -211,6 +211,8 @@ fn member_config(id: u64, data_dir: PathBuf) -> MemberConfig {
         members: (1..).zip(MEMBERS).map(|(id, name): (u64, _)| (id.to_string(), address(name))).collect(),
         sealing_key_file: None,
         join: None,
+        node_tokens: Default::default(),
+        webhook: None,
     }
 }
 
@@ -230,6 +232,8 @@ fn agent(sim: &mut Sim<'_>, name: &str, root: &Path, world: &Shared) {
             kong: KongSection { reload_interval_ms: 300, ..KongSection::default() },
             signed_by: Default::default(),
             hooks: None,
+            ephemeral: false,
+            forget_after: Duration::ZERO,
         };
         let gateway = Arc::new(Kong { node: node.clone(), world: world.clone() });
         let ports = AgentPorts { gateway, network: Arc::new(Simulated) };

@@ -8,7 +8,7 @@ use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Grant, NodeStatus};
 
 use super::data_planes::{self, WaitUntil};
-use super::detach::{applier_report, busy_until, late_plane, waiting_on};
+use super::detach::{applier_report, late_plane, waiting_on};
 use super::{PlanningRound, WaitingOn};
 use crate::desired::node_spec;
 use crate::state::command::Command;
@@ -82,7 +82,7 @@ fn lingering(round: &PlanningRound<'_>) -> Option<NodeId> {
     let applier = round.operation.applier.as_ref()?;
     let knows = |node: &NodeId, since: Grant| {
         round.heard(node).is_some_and(|r| follows(round.state, node, &r.status, since))
-            || round.now >= busy_until(round, node)
+            || round.now >= round.fleet.busy_until(node)
     };
     applier.replaced.iter().find(|(node, since)| !knows(node, **since)).map(|(node, _)| node.clone())
 }

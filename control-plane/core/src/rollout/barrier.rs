@@ -34,19 +34,24 @@ pub(crate) fn judge(
     let answer = place.answer(&round.operation.plugin, grant).filter(|_| cloned.is_none());
     // A drained node is not verified, whatever it runs.
     let drained = step.kind.reloads() && place.report.is_some_and(|r| r.status.drained);
+    // A container that is starting or ending is no failure of the release. If it has gone, another one takes its place.
+    let is_ephemeral = place.record.is_some_and(|record| record.ephemeral.is_some());
+    let is_down = place.report.is_none_or(|r| r.status.kong.state != KongState::Running);
+    let may_be_going = is_ephemeral && is_down && step.kind.reloads();
 
     // The node's answer comes first, so that a proof counts even if the node is held or overdue by now.
     if let Some(answer) = answer.filter(|a| !drained || a.failure.is_some()) {
         if proof.is_given(place.node, answer) || Mutant::AppliedCountsAsVerified.is_planted() {
             return Judgement::Over(Verdict::Verified);
         }
-        if let (Some(failure), false) = (&answer.failure, step.kind.waits_for_ever()) {
+        if let (Some(failure), false) = (&answer.failure, step.kind.waits_for_ever() || may_be_going) {
             return Judgement::Over(Verdict::Failed(failure.clone()));
         }
     }
 
     // Older members would not remember what such a node has left over.
     if round.state.feature_level >= Level::THREE
+        && !is_ephemeral
         && (unstage::is_excused(round, step, place.node, dispatched)
             || answer.is_some_and(|answer| next_start::is_deferred(round, step, answer, dispatched)))
     {
@@ -62,7 +67,8 @@ pub(crate) fn judge(
     let waiting = cloned.unwrap_or_else(|| reason(round, place, answer, dispatched));
     let overdue = round.now.since(dispatched) > round.operation.policy.node_deadline_ms;
     let informed = round.now.since(round.fleet.leader_since) > GRACE_MS;
-    if overdue && informed && !step.kind.waits_for_ever() {
+    let will_be_excused = is_ephemeral && waiting.reason == Code::AGENT_UNREACHABLE;
+    if overdue && informed && !step.kind.waits_for_ever() && !will_be_excused {
         let message = format!(
             "not finished within {} s; {}",
             round.operation.policy.node_deadline_ms / 1000,
@@ -216,8 +222,8 @@ pub(crate) fn before_passing(round: &PlanningRound<'_>, step: &Step) -> Option<V
         .touched(&[StepKind::Disable])
         .iter()
         .filter(|node| !operation.interventions.excused.contains_key(*node))
-        // A decommissioned node cannot be asked any more.
-        .filter(|node| round.state.nodes.contains_key(*node))
+        // A node that has gone cannot be asked any more.
+        .filter(|node| round.state.nodes.contains_key(*node) && !operation.has_departed(node))
         .filter_map(|node| {
             let (_, message) = lingering(node)?;
             let liveness = round.fleet.liveness(node, round.now);

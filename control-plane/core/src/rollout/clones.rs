@@ -4,6 +4,7 @@
 //! (`Inventory::check_clone`). That is soft state: a new leader finds the clone again within seconds.
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
 
 use super::{PlanningRound, WaitingOn};
@@ -12,9 +13,12 @@ use crate::state::operation::Phase;
 pub const CODE: Code = Code::NODE_ID_IN_USE;
 
 pub fn message(node: &NodeId) -> String {
-    format!(
-        "two agents run as node {node} with copies of one state directory, and kctl sees the Kong of only one"
-    )
+    format!("two agents run as node {node}, and kctl sees the Kong of only one")
+}
+
+/// The answer to the second agent.
+pub fn fault(node: &NodeId) -> Fault {
+    Fault::new(CODE, message(node))
 }
 
 pub(super) fn waiting(round: &PlanningRound<'_>, node: &NodeId) -> Option<WaitingOn> {

@@ -9,7 +9,6 @@ use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::time::Timestamp;
 
 use super::data_planes::{self, WaitUntil};
-use super::detach::{LEASE_MARGIN_MS, LEASE_MS};
 use super::fleet::{Fleet, Liveness};
 use super::{WaitingOn, node_lookup};
 use crate::state::command::Command;
@@ -50,6 +49,9 @@ fn next(
     configs: &Configs,
 ) -> Option<Command> {
     let able = |node: &NodeId| state.stays(node) && fleet.configures(node, now);
+    // An ephemeral node may be back, with a new lease, just when it is taken for silent.
+    let is_silent = |node: &NodeId| state.nodes.get(node).and_then(Node::silent_since).is_some();
+    let is_unheard = |node: &NodeId| fleet.liveness(node, now) != Liveness::Live || is_silent(node);
     match &configs.applier {
         Some((node, _)) if able(node) => {
             configs.newest().filter(|r| r.applied.is_none())?;
@@ -66,9 +68,7 @@ fn next(
             Some(Command::ConcludeConfigs { group: group.clone(), answer, refused, except })
         }
         // The former applier may write until its lease has expired. One that reports that its Kong is down cannot write.
-        Some((node, _)) if fleet.liveness(node, now) != Liveness::Live && now < busy_until(fleet, node) => {
-            None
-        }
+        Some((node, _)) if is_unheard(node) && now < fleet.busy_until(node) => None,
         former => {
             let mut nodes =
                 state.staying_in(group).filter(|(_, n)| n.facts.has_admin_api && n.hold.is_none());
@@ -77,11 +77,6 @@ fn next(
             Some(Command::AssignConfigApplier { group: group.clone(), node: node.clone(), replaces })
         }
     }
-}
-
-fn busy_until(fleet: &Fleet, node: &NodeId) -> Timestamp {
-    let lease = fleet.reports.get(node).map_or(fleet.leader_since.plus_ms(LEASE_MS), |r| r.lease_until);
-    lease.plus_ms(LEASE_MARGIN_MS)
 }
 
 /// The nodes that write the configurations: the applier, or all nodes with a declarative file of their own.

@@ -124,10 +124,11 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     let others: Vec<_> = others.map(|(node, _)| node.clone()).collect();
     if !others.is_empty() {
         for node in &others {
-            let message = format!(
-                "the declarative configuration of {node} still has {}: remove it there; kctl then continues",
-                operation.plugin
-            );
+            let plugin = operation.plugin.as_str();
+            let posted = round.heard(node).and_then(|report| report.status.kong.posted.as_ref());
+            let advice = posted.and_then(|posted| posted.advice.get(plugin));
+            let advice = advice.map_or("remove it there; kctl then continues", String::as_str);
+            let message = format!("the declarative configuration of {node} still has {plugin}: {advice}");
             round.waiting.push(waiting_on(round, node, Code::DECLARED_IN_FILE, message));
         }
         return None;
@@ -210,7 +211,8 @@ pub(crate) fn fence(round: &PlanningRound<'_>, after: Timestamp) -> Option<Waiti
 /// Whether the group has only data planes. They run the configuration of another group, which had lost the plugin
 /// before this removal could begin.
 fn copies(round: &PlanningRound<'_>) -> bool {
-    let mut nodes = round.state.nodes_of(&round.operation.group).peekable();
+    let nodes = round.state.nodes_of(&round.operation.group);
+    let mut nodes = nodes.filter(|(_, node)| node.silent_since().is_none()).peekable();
     nodes.peek().is_some()
         && nodes.all(|(id, node)| {
             let role = round.fleet.status(id).map(|status| &status.kong.role);
@@ -241,13 +243,6 @@ fn is_able(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     is_at_hand(round, node) && (!attaches || stage() == Some(Stage::Enabled))
 }
 
-/// Until when a node may still work on its former task.
-pub(crate) fn busy_until(round: &PlanningRound<'_>, node: &NodeId) -> Timestamp {
-    let report = round.fleet.reports.get(node);
-    let lease = report.map_or(round.fleet.leader_since.plus_ms(LEASE_MS), |r| r.lease_until);
-    lease.plus_ms(LEASE_MARGIN_MS)
-}
-
 fn keep_applier(round: &mut PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) -> Option<Command> {
     let operation = round.operation;
 
@@ -260,7 +255,7 @@ fn keep_applier(round: &mut PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) 
         // A reachable applier that lacks the plugin has re-created nothing, so its lease does not matter. Before the
         // step ends, `attach` waits until it knows that it was replaced.
         let lives = is_at_hand(round, &applier.node);
-        if !lives && round.now < busy_until(round, &applier.node) {
+        if !lives && round.now < round.fleet.busy_until(&applier.node) {
             let message =
                 format!("{} may still work on plugin configurations until its lease expires", applier.node);
             round.waiting.push(waiting_on(round, &applier.node, lost_because(round, &applier.node), message));

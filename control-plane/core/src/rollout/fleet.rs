@@ -10,9 +10,10 @@ use kctl_shared::level::Level;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::node_state::NodeState;
-use kctl_shared::spec::{Grant, KongState, NodeStatus, PluginStatus};
+use kctl_shared::spec::{Grant, KongRocks, KongState, NodeStatus, PluginStatus};
 use kctl_shared::time::Timestamp;
 
+use super::detach::{LEASE_MARGIN_MS, LEASE_MS};
 use crate::state::ClusterState;
 use crate::state::command::Command;
 use crate::state::maintenance::{NodeChange, is_behind, known_since};
@@ -23,6 +24,8 @@ pub const SUSPECT_MS: u64 = 10_000;
 pub const LOST_MS: u64 = 15_000;
 /// How long after an election a node that has not reported yet counts as unknown rather than lost.
 pub const GRACE_MS: u64 = 30_000;
+/// How long a person can approve an unregistered agent after its last try.
+const REFUSED_MS: u64 = 3_600_000;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Fleet {
@@ -146,6 +149,8 @@ pub struct AgentReport {
     pub troubled_since: Option<Timestamp>,
     pub build: AgentBuild,
     pub certificate: Option<CertificateReport>,
+    /// Shared: all nodes with one version of Kong have the same.
+    pub kong_rocks: Option<Arc<KongRocks>>,
 }
 
 /// The version of an agent, as it introduced itself.
@@ -169,26 +174,23 @@ impl AgentReport {
 
     /// Records since when the node's Kong has not been serving. Call it with each status before storing it.
     pub fn watch_health(&mut self, status: &NodeStatus, now: Timestamp) {
-        let kong = &status.kong;
-        // Without an Admin API there may be no way to ask Kong whether it is ready.
-        let serves = kong.state == KongState::Running && (kong.ready || !kong.has_admin_api);
-        self.troubled_since = (!serves).then(|| self.troubled_since.unwrap_or(now));
+        self.troubled_since = (!status.kong.is_healthy()).then(|| self.troubled_since.unwrap_or(now));
     }
 }
 
-/// Keeps one copy of equal plugin reports: in a large fleet, most nodes report the same at any time.
+/// Keeps one copy of equal reports: in a large fleet, most nodes report the same at any time.
 #[derive(Debug, Default)]
-pub struct ReportInterner(VecDeque<Weak<PluginStatuses>>);
+pub struct ReportInterner<T = PluginStatuses>(VecDeque<Weak<T>>);
 
 type PluginStatuses = BTreeMap<PluginName, PluginStatus>;
 
 /// How many different reports are kept for comparison; during a rollout, nodes differ in a few ways at once.
 const DIFFERENT: usize = 16;
 
-impl ReportInterner {
+impl<T: PartialEq> ReportInterner<T> {
     /// The shared copy of an equal recent report if there is one, else the given report.
-    pub fn share(&mut self, said: Arc<PluginStatuses>) -> Arc<PluginStatuses> {
-        let known = |one: &Weak<PluginStatuses>| one.upgrade().filter(|one| *one == said);
+    pub fn share(&mut self, said: Arc<T>) -> Arc<T> {
+        let known = |one: &Weak<T>| one.upgrade().filter(|one| *one == said);
         if let Some((at, one)) = self.0.iter().enumerate().find_map(|(at, one)| Some((at, known(one)?))) {
             // The latest report is the most likely one to come again.
             self.0.swap(0, at);
@@ -265,6 +267,21 @@ impl Fleet {
     /// Like [`Fleet::seen`], for the node that sent this report.
     pub fn seen_of(&self, report: Option<&AgentReport>) -> Timestamp {
         report.map_or(self.leader_since, |r| r.last_seen)
+    }
+
+    /// Until when the node may still work on its former task.
+    pub fn busy_until(&self, node: &NodeId) -> Timestamp {
+        let lease = self.reports.get(node).map_or(self.leader_since.plus_ms(LEASE_MS), |r| r.lease_until);
+        lease.plus_ms(LEASE_MARGIN_MS)
+    }
+
+    /// Drops what is known about nodes that have left the cluster, once no decision needs it.
+    pub fn prune(&mut self, state: &ClusterState, now: Timestamp) {
+        self.reports
+            .retain(|node, report| state.nodes.contains_key(node) || now.since(report.last_seen) < LOST_MS);
+        self.refused
+            .retain(|node, agent| state.nodes.contains_key(node) || now.since(agent.since) < REFUSED_MS);
+        self.clones.retain(|_, tried| now.since(*tried) < LOST_MS);
     }
 
     /// Whether the node can compare and write plugin configurations now. Agents of older versions cannot.

@@ -4,13 +4,13 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::fleet::GRACE_MS;
-use super::{PlanningRound, runbook};
+use super::{PlanningRound, ephemeral, runbook};
 use crate::state::batch;
 use crate::state::command::Command;
 use crate::state::operation::{OnFailure, OperationKind, PauseCause, Phase, Step, Verdict};
 use crate::state::progress::settled;
 
-/// Stops the operation if too many nodes failed, or if no node made progress for too long.
+/// Stops the operation if too many nodes failed or vanished, or if no node made progress for too long.
 pub(crate) fn stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
     let operation = round.operation;
     if operation.phase != Phase::Progressing {
@@ -19,6 +19,9 @@ pub(crate) fn stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
     if let Some(way) = operation.stops_at(step) {
         let (node, failure) = step.failed_nodes().next()?;
         return take(round, way, Failure::new(failure.code.clone(), format!("{node}: {}", failure.message)));
+    }
+    if let Some(failure) = ephemeral::failure(round) {
+        return take(round, operation.policy.on_failure, failure);
     }
     let late = stalled(round, step)?;
     if operation.policy.on_failure != OnFailure::Continue {

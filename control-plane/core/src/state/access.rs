@@ -11,32 +11,30 @@
 //! while plain connections still work. `Require` ends that. Addresses in files and in the consensus configuration keep
 //! `http://`; `Keys::always` makes them mean TLS.
 
+mod change;
 mod holders;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-use kctl_shared::certificate::Subject;
+use kctl_shared::certificate::{Subject, UNLIMITED_USES};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+pub use change::AccessChange;
+pub(super) use change::{change, is_so};
 pub use holders::{check_agent, check_holder};
 
-use super::command::{Event, LogStamp, Rejection};
+use super::command::Rejection;
 use super::model::ClusterState;
 
 /// Most valid tokens at once.
 pub const MAX_TOKENS: usize = 10_000;
-/// More tokens for an administrator's login, so that a full cluster does not lock its owners out.
-const RESERVED: usize = 100;
-/// How long ended tokens are kept. A script that still uses one gets an error that says what happened to it.
-const KEPT_MS: u64 = 7 * 86_400_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -119,7 +117,7 @@ pub enum TokenPurpose {
         /// It is exchanged for another one at the first login.
         once: bool,
     },
-    /// Certificates for new nodes of a group.
+    /// Certificates for new nodes of a group. `uses` may be [`UNLIMITED_USES`].
     Nodes { group: GroupName, uses: u32 },
     /// Certificates for new members.
     Members { uses: u32 },
@@ -137,74 +135,9 @@ pub struct TokenRecord {
     pub revoked: bool,
     /// Hashes of the requests that got a certificate for it: key, subject and installation.
     pub keys: BTreeSet<Digest>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AccessChange {
-    /// Begins to use certificates. `token` is the first administrator's. If credentials are not `required` yet, plain connections
-    /// are accepted until [`Self::Require`].
-    Secure {
-        authority: Option<SealedAuthority>,
-        id: String,
-        token: TokenRecord,
-        required: bool,
-    },
-    /// Rejects plain connections and requests without credentials from now on.
-    Require,
-    CreateToken {
-        id: String,
-        token: TokenRecord,
-    },
-    /// Revokes the token `used` and creates another, so that of two logins with it only one succeeds.
-    ExchangeToken {
-        used: String,
-        id: String,
-        token: TokenRecord,
-    },
-    RevokeToken {
-        id: String,
-    },
-    /// Uses a token for the certificate of a key.
-    Redeem {
-        id: String,
-        hash: Digest,
-        subject: String,
-        installation: Option<Digest>,
-        key: Digest,
-    },
-    AddAuthority {
-        authority: SealedAuthority,
-    },
-    /// Accepts only certificates of the newest authority.
-    RetireAuthorities,
-}
-
-impl AccessChange {
-    pub(super) fn verb(&self) -> &'static str {
-        match self {
-            Self::Secure { .. } => "access.secure",
-            Self::Require => "access.require",
-            Self::CreateToken { .. } => "token.create",
-            Self::ExchangeToken { .. } => "token.exchange",
-            Self::RevokeToken { .. } => "token.revoke",
-            Self::Redeem { .. } => "token.use",
-            Self::AddAuthority { .. } => "authority.add",
-            Self::RetireAuthorities => "authority.retire",
-        }
-    }
-
-    pub(super) fn detail(&self) -> String {
-        match self {
-            Self::Secure { id, token, .. }
-            | Self::CreateToken { id, token }
-            | Self::ExchangeToken { id, token, .. } => {
-                format!("{id}: {}, until {}", token.purpose, token.expires_at)
-            }
-            Self::RevokeToken { id } => id.clone(),
-            Self::Redeem { id, subject, .. } => format!("{id}: {subject}"),
-            Self::Require | Self::AddAuthority { .. } | Self::RetireAuthorities => String::new(),
-        }
-    }
+    /// How many certificates a token without a limit gave. It keeps no `keys`, which would grow for ever.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joins: Option<u32>,
 }
 
 impl fmt::Display for TokenPurpose {
@@ -212,6 +145,7 @@ impl fmt::Display for TokenPurpose {
         match self {
             Self::Requests { role, group: None, .. } => write!(f, "{role}"),
             Self::Requests { role, group: Some(group), .. } => write!(f, "{role} of group {group}"),
+            Self::Nodes { group, uses: UNLIMITED_USES } => write!(f, "join as a node of group {group}"),
             Self::Nodes { group, uses } => write!(f, "join as a node of group {group}, {uses} times"),
             Self::Members { uses } => write!(f, "join as a member, {uses} times"),
         }
@@ -267,12 +201,59 @@ impl TokenRecord {
         ttl_ms: u64,
     ) -> Self {
         let expires_at = created_at.plus_ms(ttl_ms);
-        Self { hash, purpose, name, created_at, expires_at, revoked: false, keys: BTreeSet::new() }
+        Self {
+            hash,
+            purpose,
+            name,
+            created_at,
+            expires_at,
+            revoked: false,
+            keys: BTreeSet::new(),
+            joins: None,
+        }
     }
 
     /// Whether it is neither revoked nor expired.
     pub fn is_valid(&self, now: Timestamp) -> bool {
         !self.revoked && self.expires_at > now
+    }
+
+    fn is_unlimited(&self) -> bool {
+        matches!(self.purpose, TokenPurpose::Nodes { uses: UNLIMITED_USES, .. })
+    }
+
+    /// How many machines have joined with it.
+    pub fn used(&self) -> u32 {
+        self.joins.unwrap_or_else(|| u32::try_from(self.keys.len()).unwrap_or(u32::MAX))
+    }
+
+    fn count_use(&mut self, key: Digest) {
+        if self.is_unlimited() {
+            self.joins = Some(self.used().saturating_add(1));
+        } else {
+            self.keys.insert(key);
+        }
+    }
+
+    /// Checks that the token would let another node join `group`.
+    ///
+    /// # Errors
+    /// `TOKEN_WRONG_PURPOSE`, `TOKEN_USED`, `WRONG_GROUPING`.
+    pub fn admits_to(&self, group: &GroupName) -> Result<(), Fault> {
+        let uses = self.uses_for(group)?;
+        if self.keys.len() < uses as usize { Ok(()) } else { Err(used_up(uses)) }
+    }
+
+    fn uses_for(&self, wanted: &GroupName) -> Result<u32, Fault> {
+        let hint = format!("kctl node token create --group {wanted}");
+        match &self.purpose {
+            TokenPurpose::Nodes { group, uses } if group == wanted => Ok(*uses),
+            TokenPurpose::Nodes { group, .. } => {
+                let message = format!("the token is for group {group}, not for group {wanted}");
+                Err(Fault::new(Code::WRONG_GROUPING, message).hint(hint))
+            }
+            _ => Err(Fault::new(Code::TOKEN_WRONG_PURPOSE, "the token does not let a node join").hint(hint)),
+        }
     }
 
     /// # Errors
@@ -304,156 +285,17 @@ impl TokenRecord {
         if self.keys.contains(key) || self.keys.len() < uses as usize {
             return Ok(());
         }
-        Err(Rejection::new(Code::TOKEN_USED, format!("the token was used {uses} times already, its limit"))
-            .hint("create another one: kctl node token create"))
+        Err(used_up(uses))
     }
 }
 
-fn create(
-    state: &mut ClusterState,
-    at: LogStamp,
-    id: String,
-    token: TokenRecord,
-    limit: usize,
-) -> Result<(), Rejection> {
-    let now = at.proposed_at;
-    let tokens = &mut state.access.tokens;
-    if tokens.contains_key(&id) {
-        return Err(Rejection::new(Code::REQUEST_ID_REUSED, format!("there is a token {id} already")));
-    }
-    let is_kept = |token: &TokenRecord| now.since(token.expires_at) < KEPT_MS;
-    let is_full = match state.feature_level {
-        Level::ONE | Level::TWO => tokens.values().filter(|token| is_kept(token)).count() >= MAX_TOKENS,
-        _ => tokens.values().filter(|token| token.is_valid(now)).count() >= limit,
-    };
-    if is_full {
-        return Err(Rejection::new(
-            Code::TOO_MANY_TOKENS,
-            format!("a cluster has at most {MAX_TOKENS} valid tokens"),
-        )
-        .hint("revoke some, or give tokens a shorter life with --ttl"));
-    }
-
-    tokens.retain(|_, token| is_kept(token));
-    // Ended tokens only explain errors, so the oldest one makes room.
-    if tokens.len() >= 2 * MAX_TOKENS {
-        let ended = tokens.iter().filter(|(_, token)| !token.is_valid(now));
-        let oldest = ended.min_by_key(|(_, token)| token.created_at).map(|(id, _)| id.clone());
-        oldest.and_then(|id| tokens.remove(&id));
-    }
-    tokens.insert(id, token);
-    Ok(())
+fn used_up(uses: u32) -> Fault {
+    Fault::new(Code::TOKEN_USED, format!("the token was used {uses} times already, its limit"))
+        .hint("create another one; for nodes: kctl node token create; for members: kctl cluster token create")
 }
 
 /// The answer of a plain cluster to a request about credentials.
 pub fn not_secured() -> Fault {
     Fault::new(Code::NOT_SECURED, "this cluster has no encryption and needs no credentials")
         .hint("turn it on first: kctl cluster encrypt")
-}
-
-/// Whether the change was made already.
-pub(super) fn is_so(state: &ClusterState, change: &AccessChange) -> bool {
-    let tokens = &state.access.tokens;
-    match change {
-        AccessChange::RevokeToken { id } => tokens.get(id).is_some_and(|token| token.revoked),
-        AccessChange::Require => state.access.required,
-        AccessChange::Redeem { id, key, .. } => tokens.get(id).is_some_and(|token| token.keys.contains(key)),
-        _ => false,
-    }
-}
-
-pub(super) fn change(
-    state: &mut ClusterState,
-    at: LogStamp,
-    change: AccessChange,
-) -> Result<Vec<Event>, Rejection> {
-    let event = Event::AccessChanged { verb: change.verb().into() };
-    if !state.access.is_secured() && !matches!(change, AccessChange::Secure { .. }) {
-        return Err(not_secured());
-    }
-
-    match change {
-        AccessChange::Secure { authority, id, token, required } => {
-            if state.access.is_secured() {
-                return Err(Rejection::new(Code::SUPERSEDED, "the cluster uses certificates already"));
-            }
-            create(state, at, id, token, MAX_TOKENS)?;
-            state.access.required = required;
-            state.access.authorities.extend(authority);
-        }
-        AccessChange::Require => state.access.required = true,
-        AccessChange::CreateToken { id, token } => {
-            let is_login = matches!(token.purpose, TokenPurpose::Requests { once: true, .. });
-            create(state, at, id, token, if is_login { MAX_TOKENS + RESERVED } else { MAX_TOKENS })?;
-        }
-        AccessChange::ExchangeToken { used, id, token } => {
-            if state.access.tokens.get(&used).is_none_or(|used| used.revoked) {
-                return Err(Rejection::new(
-                    Code::TOKEN_REVOKED,
-                    format!("the token {used} was used for a login already"),
-                )
-                .hint("ask an administrator for: kctl auth token create"));
-            }
-            create(state, at, id, token, usize::MAX)?;
-            state.access.tokens.entry(used).and_modify(|used| used.revoked = true);
-        }
-        AccessChange::RevokeToken { id } => {
-            let Some(token) = state.access.tokens.get_mut(&id) else {
-                return Err(Rejection::new(Code::TOKEN_NOT_FOUND, format!("there is no token {id}"))
-                    .hint("kctl auth token list"));
-            };
-            token.revoked = true;
-        }
-        AccessChange::Redeem { id, hash, subject, installation, key } => {
-            let subject = subject.parse()?;
-            state.access.find(&id, &hash, at.proposed_at)?.may_certify(state, &subject, &key)?;
-            let Some(token) = state.access.tokens.get_mut(&id) else { return Ok(vec![event]) };
-            token.keys.insert(key);
-            if let (TokenPurpose::Nodes { group, .. }, Subject::Node(node)) = (&token.purpose, subject) {
-                state.access.admitted.insert(node, Admission { group: group.clone(), installation });
-            }
-        }
-        AccessChange::AddAuthority { authority } => state.access.authorities.push(authority),
-        AccessChange::RetireAuthorities => {
-            let former = state.access.authorities.len().saturating_sub(1);
-            state.access.authorities.drain(..former);
-        }
-    }
-    Ok(vec![event])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_valid_tokens_count_and_an_administrator_can_always_log_in() {
-        let token = |once, ttl_ms| {
-            let purpose = TokenPurpose::Requests { role: Role::Admin, group: None, once };
-            TokenRecord::new(Digest([0; 32]), purpose, String::new(), Timestamp(0), ttl_ms)
-        };
-        let create = |state: &mut ClusterState, id: &str, once| {
-            let at = LogStamp { index: 1, offset: 0, proposed_at: Timestamp(10) };
-            let made = change(state, at, AccessChange::CreateToken { id: id.into(), token: token(once, 99) });
-            made.map(drop).map_err(|rejection| rejection.code)
-        };
-        let with = |count: usize, ttl_ms| {
-            let tokens = (0..count).map(|n| (n.to_string(), token(false, ttl_ms))).collect();
-            ClusterState {
-                access: Access { required: true, tokens, ..Access::default() },
-                ..ClusterState::current()
-            }
-        };
-
-        let mut expired = with(2 * MAX_TOKENS, 5);
-        assert_eq!(create(&mut expired, "new", false), Ok(()));
-        assert_eq!(expired.access.tokens.len(), 2 * MAX_TOKENS);
-
-        let mut full = with(MAX_TOKENS, 99);
-        assert_eq!(create(&mut full, "new", false), Err(Code::TOO_MANY_TOKENS));
-        assert_eq!(create(&mut full, "login", true), Ok(()));
-
-        let mut mixed = ClusterState { feature_level: Level::ONE, ..with(MAX_TOKENS, 5) };
-        assert_eq!(create(&mut mixed, "new", false), Err(Code::TOO_MANY_TOKENS), "as older members decide");
-    }
 }

@@ -1,5 +1,6 @@
 //! The audit log: one record for each change, made by the code that makes the change. So no change is without a record,
-//! and no record without a change.
+//! and no record without a change. The exception is that ephemeral nodes come and go without records, which would push out
+//! those of people.
 //!
 //! The state keeps the newest [`KEPT`] records and the head of the chain, so they survive restarts, snapshots and
 //! backups. To keep older records, archive them: `kctl audit -o jsonl` writes them, and `kctl audit verify --file`
@@ -12,13 +13,14 @@ use std::sync::Arc;
 
 use kctl_shared::audit::{GENESIS, Record, Subject};
 use kctl_shared::digest::Digest;
-use kctl_shared::name::GroupName;
+use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::operation_id::OperationId;
 use serde::{Deserialize, Serialize};
 
+use super::access::AccessChange;
 use super::command::{Command, LogStamp};
 use super::model::{ClusterState, Node};
-use super::operation::Operation;
+use super::operation::{Operation, Verdict};
 
 /// How many records the state keeps; about as many as a person reads.
 pub const KEPT: usize = 2_000;
@@ -128,9 +130,9 @@ pub fn is_within(state: &ClusterState, command: &Command, group: &GroupName) -> 
         || drafts(state, command).iter().all(|draft| is_inside(&draft.subject))
 }
 
-/// The record of a command that makes one change, if it is accepted. `None` for a repeated command.
+/// The record of a command that makes one change, if it is accepted. `None` for a repeated command, and for churn.
 fn draft(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
-    if is_repeated(state, command) {
+    if is_repeated(state, command) || is_churn(state, command) {
         return None;
     }
     let mut draft = of(command);
@@ -140,6 +142,32 @@ fn draft(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
         draft.subject.group = operation.group.to_string();
     }
     Some(draft)
+}
+
+/// Whether the command only follows from an ephemeral node that comes or goes.
+fn is_churn(state: &ClusterState, command: &Command) -> bool {
+    // An operation that waits for days meets any number of them.
+    let came_later = |operation: &OperationId, node: &NodeId| {
+        let record = state.nodes.get(node).filter(|record| record.ephemeral.is_some());
+        record.zip(state.operations.get(operation)).is_some_and(|(record, o)| record.joined_at > o.created_at)
+    };
+    match command {
+        Command::ChangeEphemeral { .. } => true,
+        Command::RegisterNode { node, .. }
+        | Command::AssignApplier { node, .. }
+        | Command::AssignConfigApplier { node, .. }
+        | Command::ForgetLeftover { node, .. } => state.is_ephemeral(node),
+        Command::Dispatch { operation, nodes, .. } => nodes.iter().all(|node| came_later(operation, node)),
+        Command::Settle { operation, verdicts, .. } => verdicts
+            .iter()
+            .all(|(node, verdict)| *verdict == Verdict::Verified && came_later(operation, node)),
+        // Every new node writes a file of its own.
+        Command::RecordHealed { group, node, .. } => {
+            state.is_ephemeral(node) && state.configures_files(group)
+        }
+        Command::ChangeAccess { change, .. } => matches!(**change, AccessChange::RedeemEphemeral { .. }),
+        _ => false,
+    }
 }
 
 /// Whether the command repeats an earlier one. A retry gets the result of the first try and changes nothing.
@@ -203,8 +231,8 @@ fn of(command: &Command) -> AuditDraft {
             format!("{} {}", release.version, release.digest),
         ),
         Command::StartOperation { operation } => started(operation),
-        // Has one record for each operation: see `drafts`.
-        Command::StartBatch { .. } => AuditDraft::default(),
+        // A batch has one record for each operation, an ephemeral node none: see `drafts`.
+        Command::StartBatch { .. } | Command::ChangeEphemeral { .. } => AuditDraft::default(),
         Command::Dispatch { operation, step, nodes } => {
             plain("operation.dispatch", on(operation), format!("step {step}: {}", list(nodes)))
         }
@@ -260,7 +288,7 @@ fn of(command: &Command) -> AuditDraft {
             detail: what.as_str().into(),
             who: None,
         },
-        Command::ForgetLeftover { group, plugin, node } => plain(
+        Command::ForgetLeftover { group, plugin, node, .. } => plain(
             "leftover.forget",
             Subject {
                 group: group.to_string(),

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::AccessChange;
 use super::configs::ConfigRevision;
+use super::ephemeral::EphemeralChange;
 use super::maintenance::{GroupChange, NodeChange};
 use super::members::MemberAddress;
 use super::model::{NodeFacts, Release, SealingKey};
@@ -105,7 +106,14 @@ pub enum Command {
     /// A person intervenes in the operation.
     Intervene { operation: OperationId, request: RequestKey, reason: String, what: Intervention },
     /// Forgets a leftover: the node has removed the plugin after the operation ended without it.
-    ForgetLeftover { group: GroupName, plugin: PluginName, node: NodeId },
+    ForgetLeftover {
+        group: GroupName,
+        plugin: PluginName,
+        node: NodeId,
+        /// The grant that an ephemeral node answered. Another node of its name may have the same leftover.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        answer: Option<Grant>,
+    },
     /// A person adds a member.
     AdmitMember { id: u64, address: MemberAddress, reason: String },
     /// A person removes a member permanently.
@@ -114,6 +122,8 @@ pub enum Command {
     ApproveNode { node: NodeId, epoch: u64, reason: String },
     /// A person changes how a node is treated, or the leader forgets a node that has finished leaving.
     ChangeNode { node: NodeId, change: NodeChange, reason: String },
+    /// An ephemeral node comes or goes.
+    ChangeEphemeral { node: NodeId, change: EphemeralChange },
     /// A person changes the plugin configurations that kctl manages in a group. `revision` is complete.
     SetConfigs { group: GroupName, revision: Box<ConfigRevision> },
     /// Chooses the node that writes a group's configurations. It replaces the one that has the grant `replaces`.

@@ -46,6 +46,8 @@ pub(super) fn assign_applier(
             a.replaced.into_iter().chain([last]).collect()
         });
         replaced.remove(&node);
+        // An ephemeral node that is forgotten has no lease any more.
+        replaced.retain(|former, _| operation.churn.is_none() || state.nodes.contains_key(former));
         operation.applier = Some(Applier { node: node.clone(), grant: at.grant(), replaced });
         hand_on(operation, at);
     }

@@ -106,6 +106,8 @@ pub(super) fn hold(
     if let Some(operation) = state.operations.get_mut(id) {
         put_on_hold(operation, at, cause);
         operation.interventions.notes.push(note);
+        // A person who lets it continue accepts the nodes that have vanished so far.
+        operation.churn.iter_mut().for_each(|churn| churn.vanished.clear());
     }
     Ok(vec![Event::Held { operation: id.to_owned(), step: from }])
 }
@@ -119,6 +121,8 @@ fn put_on_hold(operation: &mut Operation, at: LogStamp, cause: PauseCause) {
 fn release(operation: &mut Operation) {
     operation.phase = Phase::Progressing;
     operation.interventions.hold = None;
+    // The person has seen which nodes vanished. They must not stop the operation again.
+    operation.churn.iter_mut().for_each(|churn| churn.vanished.clear());
 }
 
 fn rolling_back(operation: &Operation) -> Result<(), Rejection> {

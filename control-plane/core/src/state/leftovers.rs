@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{EntityReport, EntityTask};
+use kctl_shared::spec::{EntityReport, EntityTask, Grant};
 
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
@@ -22,8 +22,12 @@ pub(super) fn keep(group: &mut Group, at: LogStamp, operation: &Operation, leavi
     let unstaged =
         operation.steps.iter().filter(|step| step.kind == StepKind::Unstage).flat_map(Step::entries);
     let staged = unstaged.filter(|(_, entry)| entry.verdict == Some(Verdict::Excused)).map(|(node, _)| node);
-    let excused = operation.interventions.excused.keys().chain(staged).cloned();
-    let nodes: Vec<_> = excused.chain(leaving).map(|node| (node, at.grant())).collect();
+    let excused = operation.interventions.excused.keys().chain(staged);
+    let excused = excused.filter(|node| !operation.has_departed(node)).cloned();
+    // A node that arrived meanwhile may have failed to drop the plugin while it was in use. The new grant lets it try again.
+    let former = group.leftovers.get(&operation.plugin).filter(|_| operation.churn.is_some());
+    let former = former.into_iter().flat_map(|nodes| nodes.keys().cloned());
+    let nodes: Vec<_> = excused.chain(leaving).chain(former).map(|node| (node, at.grant())).collect();
     if !nodes.is_empty() {
         group.leftovers.entry(operation.plugin.clone()).or_default().extend(nodes);
     }
@@ -80,9 +84,11 @@ pub(super) fn forget(
     group: &GroupName,
     plugin: &PluginName,
     node: &NodeId,
+    answer: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
     let left = state.groups.get_mut(group).and_then(|g| g.leftovers.get_mut(plugin));
-    let Some(nodes) = left.filter(|nodes| nodes.contains_key(node)) else {
+    let is_answered = |grant: &Grant| answer.is_none_or(|answer| answer == *grant);
+    let Some(nodes) = left.filter(|nodes| nodes.get(node).is_some_and(is_answered)) else {
         return Err(Rejection::new(Code::SUPERSEDED, format!("{plugin} is not a leftover on node {node}")));
     };
     nodes.remove(node);

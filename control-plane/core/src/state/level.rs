@@ -41,13 +41,15 @@ impl Command {
     /// The lowest level whose members decode the whole command. Every variant is named, so that a new one needs a decision.
     pub fn level(&self) -> Level {
         match self {
+            Self::RegisterRelease { release } if release.origin.is_some() => Level::THREE,
             Self::RegisterRelease { release } if !release.signatures.is_empty() => Level::TWO,
             Self::StartOperation { operation } => of_operation(operation),
             Self::StartBatch { operations } => operations.iter().map(of_operation).max().unwrap_or_default(),
             Self::ChangeNode { change, .. } => of_node_change(change),
             Self::ChangeGroup { change, .. } => of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
-            Self::ChangeSealingKey { .. } => Level::THREE,
+            Self::ChangeSealingKey { .. } | Self::ChangeEphemeral { .. } => Level::THREE,
+            Self::ChangeAccess { change, .. } if change.is_for_ephemeral_nodes() => Level::THREE,
             Self::SetConfigs { .. }
             | Self::AssignConfigApplier { .. }
             | Self::ConcludeConfigs { .. }

@@ -2,19 +2,21 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
+use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::probe::Probe;
 use kctl_shared::spec::Grant;
 use kctl_shared::version;
 
 use super::catalogue;
+use super::churn::{self, Churn};
 use super::command::{Event, LogStamp, Rejection};
 use super::grouping;
 use super::history;
 use super::interning;
 use super::leftovers;
 use super::maintenance;
-use super::model::{ClusterState, DETAILED_OPERATIONS, KEPT_OPERATIONS, Plugin, RequestRecord};
+use super::model::{ClusterState, DETAILED_OPERATIONS, KEPT_OPERATIONS, Plugin, RequestRecord, Target};
 use super::operation::{Operation, OperationKind, Phase, StepKind};
 use super::pin;
 use super::registration;
@@ -37,6 +39,8 @@ pub(super) fn start(
         };
     }
 
+    let has_ephemeral = state.nodes_of(&operation.group).any(|(_, node)| node.ephemeral.is_some());
+    operation.churn = has_ephemeral.then(Churn::default);
     check(state, &operation)?;
     grouping::check(state, &operation.group)?;
 
@@ -143,9 +147,10 @@ fn check(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
             "an operation must start with steps that are all pending",
         ));
     }
-    if let Some(stranger) =
-        operation.nodes().iter().find(|n| state.nodes.get(n).is_none_or(|r| &r.group != group))
-    {
+    // An ephemeral node may have gone since the leader expanded the steps.
+    let may_have_gone = operation.churn.is_some() && operation.target == Target::AllNodes;
+    let is_stranger = |node: &NodeId| state.nodes.get(node).map_or(!may_have_gone, |r| &r.group != group);
+    if let Some(stranger) = operation.nodes().into_iter().find(is_stranger) {
         return Err(Rejection::new(Code::NODE_NOT_FOUND, format!("node {stranger} is not in group {group}"))
             .hint("kctl node list"));
     }
@@ -207,6 +212,10 @@ pub(super) fn finish(
     if !fits || operation.cursor < operation.steps.len() {
         return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} cannot end like that now")));
     }
+
+    if phase == Phase::Succeeded {
+        churn::excuse_silent(state, at, id);
+    }
     Ok(end(state, at, id, phase))
 }
 
@@ -239,7 +248,7 @@ fn settle_plugin(state: &mut ClusterState, at: LogStamp, operation: &Operation, 
         OperationKind::Remove => succeeded,
         OperationKind::Install | OperationKind::Upgrade => !succeeded && operation.previous.is_none(),
     };
-    let leaving = state.nodes_of(&operation.group).filter(|(_, n)| n.leaving.is_some());
+    let leaving = state.nodes_of(&operation.group).filter(|(_, n)| !n.stays());
     let leaving: Vec<_> = leaving.map(|(id, _)| id.clone()).collect();
     let Some(group) = state.groups.get_mut(&operation.group) else { return };
 

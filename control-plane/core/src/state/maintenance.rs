@@ -23,8 +23,8 @@ use serde::{Deserialize, Serialize};
 
 use super::command::{Event, LogStamp, Rejection};
 use super::entities;
-use super::model::{ClusterState, Decommissioning, Hold, NodeTombstone};
-use super::operation::{Operation, Phase, Verdict};
+use super::model::{ClusterState, Decommissioning, Hold, Node, NodeTombstone};
+use super::operation::{NodeStep, Operation, Phase, Verdict};
 use super::registration;
 use super::window::Window;
 
@@ -312,22 +312,32 @@ fn no_operation(
 fn release_from_operations(state: &mut ClusterState, at: LogStamp, node: &NodeId) {
     let is_there = state.nodes.contains_key(node);
     for operation in state.operations.values_mut().filter(|o| !o.phase.has_ended()) {
-        let waited_for = operation.current().is_some_and(|s| s.nodes.contains_key(node));
-        for step in operation.steps.iter_mut().filter(|s| !s.is_over()) {
-            if step.nodes.get(node).is_some_and(|n| !is_there || n.verdict != Some(Verdict::Verified)) {
-                step.nodes.remove(node);
-            }
-        }
-        if waited_for {
-            // Until now the plugin could be configured through this node.
-            entities::scan_anew(operation, at, operation.cursor);
-        }
+        release(operation, at, node, |entry| !is_there || entry.verdict != Some(Verdict::Verified));
     }
 }
 
-/// Removes nodes that are leaving or gone from open steps. New steps may name them, because they are based on the past.
+/// Removes those of the node's entries that `goes` selects from the steps that are not over.
+pub(super) fn release(
+    operation: &mut Operation,
+    at: LogStamp,
+    node: &NodeId,
+    goes: impl Fn(&NodeStep) -> bool,
+) {
+    let waited_for = operation.current().is_some_and(|s| s.nodes.contains_key(node));
+    for step in operation.steps.iter_mut().filter(|s| !s.is_over()) {
+        if step.nodes.get(node).is_some_and(|entry| goes(entry)) {
+            step.nodes.remove(node);
+        }
+    }
+    if waited_for {
+        // Until now the plugin could be configured through this node.
+        entities::scan_anew(operation, at, operation.cursor);
+    }
+}
+
+/// Removes nodes that are leaving, silent or gone from open steps. New steps may name them, because they are based on the past.
 pub(super) fn leave_out(state: &mut ClusterState, operation: &OperationId) {
-    let stays = |node: &NodeId| state.nodes.get(node).is_some_and(|n| n.leaving.is_none());
+    let stays = |node: &NodeId| state.nodes.get(node).is_some_and(Node::stays);
     if let Some(operation) = state.operations.get_mut(operation) {
         for step in operation.steps.iter_mut().filter(|s| !s.is_over()) {
             step.nodes.retain(|node, _| stays(node));
@@ -335,17 +345,24 @@ pub(super) fn leave_out(state: &mut ClusterState, operation: &OperationId) {
     }
 }
 
-fn remove(state: &mut ClusterState, at: LogStamp, node: &NodeId) {
-    let Some(record) = state.nodes.remove(node) else { return };
+/// Removes the node for good: its installation needs approval to return.
+pub(super) fn remove(state: &mut ClusterState, at: LogStamp, node: &NodeId) {
+    let Some(record) = erase(state, node) else { return };
     release_from_operations(state, at, node);
     state.approved.remove(node);
+    state.gone.insert(node.clone(), NodeTombstone { nonce: record.nonce, at: at.proposed_at, let_in: None });
+}
+
+/// Deletes the node's record and its leftovers.
+pub(super) fn erase(state: &mut ClusterState, node: &NodeId) -> Option<Node> {
+    let record = state.nodes.remove(node)?;
     for group in state.groups.values_mut() {
         group.leftovers.retain(|_, nodes| {
             nodes.remove(node);
             !nodes.is_empty()
         });
     }
-    state.gone.insert(node.clone(), NodeTombstone { nonce: record.nonce, at: at.proposed_at, let_in: None });
+    Some(record)
 }
 
 /// The log entry since which the node has its current installation; zero for an unknown node.

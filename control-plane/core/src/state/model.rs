@@ -10,7 +10,7 @@ use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::Grant;
+use kctl_shared::spec::{Grant, KongFacts, KongState};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -228,6 +228,17 @@ pub struct Node {
     /// kctl.
     #[serde(default)]
     pub succeeds: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ephemeral: Option<Ephemeral>,
+}
+
+/// Marks a node that comes and goes without a person.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ephemeral {
+    /// How long the node may be silent until it is forgotten.
+    pub forget_after_ms: u64,
+    /// Since when operations go on without it.
+    pub silent_since: Option<Timestamp>,
 }
 
 impl Node {
@@ -243,7 +254,23 @@ impl Node {
             anew: None,
             since: Grant::default(),
             succeeds: false,
+            ephemeral: None,
         }
+    }
+
+    /// The log entry with which an ephemeral node arrived. Unlike the number of its start, it tells two nodes of one name apart.
+    pub fn arrived(&self) -> Option<Grant> {
+        self.ephemeral.is_some().then_some(self.since)
+    }
+
+    /// See [`Ephemeral::silent_since`].
+    pub fn silent_since(&self) -> Option<Timestamp> {
+        self.ephemeral.as_ref()?.silent_since
+    }
+
+    /// Whether operations include the node: it is neither leaving, nor ephemeral and silent.
+    pub fn stays(&self) -> bool {
+        self.leaving.is_none() && self.silent_since().is_none()
     }
 
     /// Whether the node is leaving with its plugins.
@@ -255,7 +282,12 @@ impl Node {
     /// the node try again. `None` if the node is not leaving.
     pub fn leaves_under(&self) -> Option<Grant> {
         let leaving = self.leaving.as_ref()?;
-        Some(leaving.grant.max(self.anew.unwrap_or_default()))
+        Some(self.retried(leaving.grant))
+    }
+
+    /// `grant`, or a later one under which a person made the node try again.
+    pub fn retried(&self, grant: Grant) -> Grant {
+        grant.max(self.anew.unwrap_or_default())
     }
 }
 
@@ -278,6 +310,20 @@ pub struct NodeFacts {
     pub propagation_ms: u64,
 }
 
+impl NodeFacts {
+    /// The facts of a node whose agent reports `kong`. A Kong that does not run reports none, so the `known` ones stay.
+    pub fn reported(known: Option<&Node>, kong: &KongFacts) -> Self {
+        match known {
+            Some(known) if kong.state != KongState::Running => known.facts.clone(),
+            _ => Self {
+                has_admin_api: kong.has_admin_api,
+                datastore: kong.datastore.clone(),
+                propagation_ms: kong.propagation_ms,
+            },
+        }
+    }
+}
+
 /// An immutable (plugin, version, digest).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
@@ -297,6 +343,17 @@ pub struct Release {
     /// See [`kctl_shared::signature`].
     #[serde(default)]
     pub signatures: BTreeSet<String>,
+    /// Only the first upload sets it, so an uploader cannot redirect the upgrades of an existing release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Box<RockOrigin>>,
+}
+
+/// The rock that a release was packed from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RockOrigin {
+    pub rock: String,
+    pub version: String,
+    pub server: String,
 }
 
 /// Remembers a request, so that a retry gets the result of the first try.
@@ -326,14 +383,18 @@ impl ClusterState {
         self.nodes.iter().filter(move |(_, n)| &n.group == group)
     }
 
-    /// Whether the node is registered and not leaving.
+    /// Whether the node is registered and [stays](Node::stays).
     pub fn stays(&self, node: &NodeId) -> bool {
-        self.nodes.get(node).is_some_and(|n| n.leaving.is_none())
+        self.nodes.get(node).is_some_and(Node::stays)
     }
 
-    /// Nodes of a group that are not leaving, in order of their ids.
+    pub fn is_ephemeral(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|record| record.ephemeral.is_some())
+    }
+
+    /// Nodes of a group that [stay](Node::stays), in order of their ids.
     pub fn staying_in<'a>(&'a self, group: &'a GroupName) -> impl Iterator<Item = (&'a NodeId, &'a Node)> {
-        self.nodes_of(group).filter(|(_, n)| n.leaving.is_none())
+        self.nodes_of(group).filter(|(_, n)| n.stays())
     }
 
     /// Operations that have not ended.
@@ -364,8 +425,10 @@ impl ClusterState {
     /// Whether aborting the operation has to re-create entities. Without a datastore, kctl cannot have deleted any:
     /// then the configuration is in files on the nodes.
     pub fn has_to_attach(&self, operation: &Operation) -> bool {
+        let nodes = || self.nodes_of(&operation.group);
+        let have_all_gone = operation.churn.is_some() && nodes().next().is_none();
         !operation.entities.is_empty()
-            && self.nodes_of(&operation.group).any(|(_, n)| !n.facts.datastore.is_empty())
+            && (have_all_gone || nodes().any(|(_, n)| !n.facts.datastore.is_empty()))
     }
 
     /// The running operation that holds `plugin` in `group`.

@@ -15,6 +15,7 @@ use kctl_shared::spec::{Failure, Grant};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::churn::Churn;
 use super::model::Target;
 
 pub use intervention::{
@@ -87,6 +88,9 @@ pub struct Operation {
     /// Install the release even if it rejects configurations that the plugin has in Kong.
     #[serde(default)]
     pub force_config: bool,
+    /// Set once the operation has met an ephemeral node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub churn: Option<Churn>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -394,9 +398,14 @@ impl Operation {
         }
     }
 
-    /// All nodes that any step names.
+    /// All nodes that any step names, except ephemeral ones that have gone.
     pub fn nodes(&self) -> BTreeSet<NodeId> {
-        self.steps.iter().flat_map(|s| s.nodes.keys().cloned()).collect()
+        self.steps
+            .iter()
+            .flat_map(|s| s.nodes.keys())
+            .filter(|node| !self.has_departed(node))
+            .cloned()
+            .collect()
     }
 
     /// Whether the operation has begun to delete files, so that it can no longer be undone.

@@ -16,7 +16,7 @@ use super::command::{Command, Event, LogStamp, Rejection};
 use super::intervene;
 use super::model::ClusterState;
 use super::operation::{Operation, OperationKind, Phase, RETRY_MS, Step, StepKind, StepPhase, Verdict};
-use super::{entities, fence};
+use super::{churn, entities, fence};
 
 fn superseded(id: &OperationId, why: &str) -> Rejection {
     Rejection::new(Code::SUPERSEDED, format!("operation {id}: {why}"))
@@ -133,9 +133,12 @@ fn guard_order(operation: &Operation, step: usize) -> Result<(), Rejection> {
     }
 }
 
-/// Sum of the start numbers of the nodes' agents.
+/// Sum of the start numbers of the nodes' agents, and of the log indexes at which ephemeral nodes arrived.
 fn starts<'a>(state: &ClusterState, nodes: impl Iterator<Item = &'a NodeId>) -> u64 {
-    nodes.filter_map(|node| state.nodes.get(node)).fold(0, |sum, record| sum.wrapping_add(record.boot))
+    let records = nodes.filter_map(|node| state.nodes.get(node));
+    records
+        .flat_map(|record| [record.boot, record.arrived().unwrap_or_default().index])
+        .fold(0, u64::wrapping_add)
 }
 
 /// The command that records `verdicts` in the operation's current step; `None` if there are none.
@@ -194,6 +197,9 @@ pub(super) fn advance(
     // The state may have changed since the leader decided, so check the barrier again.
     if let Some((node, _)) = step.open_nodes().next() {
         return Err(superseded(id, &format!("node {node} has no verdict yet")));
+    }
+    if churn::lacks_nodes(state, operation) {
+        return Err(superseded(id, "all its nodes have gone"));
     }
     let failed: Vec<_> = step.failed_nodes().map(|(node, _)| node.clone()).collect();
     if operation.stops_at(step).is_some() || (!failed.is_empty() && step.kind.waits_for_ever()) {

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kctl_shared::codes::Code;
+use kctl_shared::level::Level;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::spec::{KongFacts, KongState};
+use kctl_shared::nonce;
+use kctl_shared::spec::KongFacts;
 
 use super::command::{Command, Event, LogStamp, Rejection};
 use super::model::{ClusterState, Node, NodeFacts, Target, any_admin_api, has_admin_api};
@@ -22,15 +24,7 @@ pub fn presented(
     kong: &KongFacts,
 ) -> Option<Command> {
     let known = state.nodes.get(node);
-    let facts = match known {
-        // A Kong that does not run reports no facts, so the known ones stay.
-        Some(known) if kong.state != KongState::Running => known.facts.clone(),
-        _ => NodeFacts {
-            has_admin_api: kong.has_admin_api,
-            datastore: kong.datastore.clone(),
-            propagation_ms: kong.propagation_ms,
-        },
-    };
+    let facts = NodeFacts::reported(known, kong);
     let same =
         known.is_some_and(|k| &k.group == group && k.nonce == nonce && k.boot == boot && k.facts == facts);
     (!same).then(|| Command::RegisterNode {
@@ -51,32 +45,21 @@ pub(super) fn register_node(
     boot: u64,
     facts: NodeFacts,
 ) -> Result<Vec<Event>, Rejection> {
-    let gone = state.gone.get(&id).filter(|g| g.nonce == nonce);
-    if gone.is_some_and(|g| g.let_in.is_none()) {
-        return Err(Rejection::new(Code::NODE_DECOMMISSIONED, format!("node {id} was decommissioned"))
-            .hint(format!("to accept it again: kctl node approve {id}")));
+    check_not_gone(state, &id, &nonce)?;
+    let known = state.nodes.get(&id);
+    let has_to_arrive = nonce::group(&nonce).is_some() && known.is_none_or(|k| k.silent_since().is_some());
+    if has_to_arrive && state.feature_level >= Level::THREE {
+        return Err(Rejection::new(Code::SUPERSEDED, format!("the ephemeral node {id} has gone")));
     }
 
     // Check the installation before the start number: the numbers of two installations are not comparable.
-    let known = state.nodes.get(&id);
+    let gone = state.gone.get(&id).filter(|g| g.nonce == nonce);
     let latest = known.map(|k| k.boot).or(gone.and_then(|g| g.let_in));
     if let Some(known) = known {
         if known.nonce != nonce {
-            return Err(Rejection::new(
-                Code::NODE_ID_IN_USE,
-                format!("node {id} is registered with another installation of its agent"),
-            )
-            .hint(format!(
-                "give this node another id, or restore the agent's state directory; if the former installation no longer exists: kctl node approve {id}"
-            )));
+            return Err(in_use(&id));
         }
-        if known.group != group {
-            return Err(Rejection::new(
-                Code::WRONG_GROUPING,
-                format!("node {id} belongs to group {}, not {group}", known.group),
-            )
-            .hint("give the agent the group it was registered with"));
-        }
+        check_group(&id, known, &group)?;
     }
     if latest.is_some_and(|latest| boot < latest) && !Mutant::NoIncarnationCheck.is_planted() {
         return Err(Rejection::new(
@@ -92,17 +75,10 @@ pub(super) fn register_node(
     // Nodes with an Admin API search for configurations of leftover plugins, so the specs may change.
     let looks = turns && state.groups.get(&group).is_some_and(|g| !g.leftovers.is_empty());
 
-    // All nodes of a group share one copy of its name.
-    let shared = state.groups.get_key_value(&group).map(|(known, _)| known.clone());
-    let group = shared.unwrap_or(group);
     match state.nodes.get_mut(&id) {
         Some(node) => (node.boot, node.facts) = (boot, facts),
-        None => {
-            let node = Node::new(group.clone(), nonce, boot, at.proposed_at, facts);
-            drop(state.nodes.insert(id.clone(), Node { since: at.grant(), ..node }));
-        }
+        None => drop(state.nodes.insert(id.clone(), new_node(state, at, group.clone(), nonce, boot, facts))),
     }
-    state.gone.remove(&id);
     if looks || joined {
         state.generation = at.index;
     }
@@ -113,12 +89,60 @@ pub(super) fn register_node(
         removals.filter(|o| !o.phase.has_ended()).for_each(|o| reorder(o, &state.nodes, &id));
     }
     if joined {
-        state.groups.entry(group.clone()).or_default();
-        for operation in state.operations.values_mut().filter(|o| !o.phase.has_ended() && o.group == group) {
-            include(operation, &state.nodes, &id);
-        }
+        join(state, &id, &group);
     }
     Ok(vec![Event::NodeRegistered { node: id, joined }])
+}
+
+pub(super) fn check_not_gone(state: &ClusterState, id: &NodeId, nonce: &str) -> Result<(), Rejection> {
+    if state.gone.get(id).is_some_and(|gone| gone.nonce == nonce && gone.let_in.is_none()) {
+        return Err(Rejection::new(Code::NODE_DECOMMISSIONED, format!("node {id} was decommissioned"))
+            .hint(format!("to accept it again: kctl node approve {id}")));
+    }
+    Ok(())
+}
+
+pub(super) fn in_use(id: &NodeId) -> Rejection {
+    Rejection::new(Code::NODE_ID_IN_USE, format!("node {id} is registered with another installation of its agent"))
+        .hint(format!(
+            "give this node another id, or restore the agent's state directory; if the former installation no longer exists: kctl node approve {id}"
+        ))
+}
+
+pub(super) fn check_group(id: &NodeId, known: &Node, group: &GroupName) -> Result<(), Rejection> {
+    if known.group == *group {
+        return Ok(());
+    }
+    Err(Rejection::new(
+        Code::WRONG_GROUPING,
+        format!("node {id} belongs to group {}, not {group}", known.group),
+    )
+    .hint("give the agent the group it was registered with"))
+}
+
+pub(super) fn new_node(
+    state: &ClusterState,
+    at: LogStamp,
+    group: GroupName,
+    nonce: String,
+    boot: u64,
+    facts: NodeFacts,
+) -> Node {
+    // All nodes of a group share one copy of its name.
+    let group = state.groups.get_key_value(&group).map_or(group, |(known, _)| known.clone());
+    Node { since: at.grant(), ..Node::new(group, nonce, boot, at.proposed_at, facts) }
+}
+
+/// Makes a node that was just stored a part of its group and of the group's running operations.
+pub(super) fn join(state: &mut ClusterState, id: &NodeId, group: &GroupName) {
+    state.gone.remove(id);
+    state.groups.entry(group.clone()).or_default();
+    if !state.stays(id) {
+        return;
+    }
+    for operation in state.operations.values_mut().filter(|o| !o.phase.has_ended() && o.group == *group) {
+        include(operation, &state.nodes, id);
+    }
 }
 
 /// Allows the node's agent to move here from a cluster of `epoch`. The files on the node stay as they are.
@@ -211,7 +235,10 @@ fn stand_behind(operation: &mut Operation, at: usize, node: &NodeId) {
 /// Adds a node that joins during an operation to the last step that changes what runs and is not over. Its agent stages
 /// and preflights on its own before it enables.
 pub(super) fn include(operation: &mut Operation, nodes: &BTreeMap<NodeId, Node>, node: &NodeId) {
-    if operation.target != Target::AllNodes || operation.interventions.excused.contains_key(node) {
+    // An ephemeral node that the operation names may have gone and returned.
+    let is_target =
+        operation.target == Target::AllNodes || operation.churn.is_some() && operation.target.includes(node);
+    if !is_target || operation.interventions.excused.contains_key(node) {
         return;
     }
 

@@ -34,7 +34,7 @@ fn node(n: usize) -> NodeId {
     NodeId::parse(&format!("n{n}")).unwrap()
 }
 
-fn revision(number: u32) -> ConfigRevision {
+pub fn revision(number: u32) -> ConfigRevision {
     ConfigRevision {
         number,
         set: Digest::of(&number.to_be_bytes()),

@@ -227,6 +227,7 @@ impl World {
             registered_at: self.now,
             retained: false,
             signatures: Default::default(),
+            origin: None,
             extras: Vec::new(),
             nginx: Vec::new(),
         };
@@ -333,6 +334,7 @@ impl World {
             registered_at: Timestamp(0),
             retained: false,
             signatures: Default::default(),
+            origin: None,
             extras: vec![extra(module, content)],
             nginx: Vec::new(),
         };
@@ -403,6 +405,7 @@ impl World {
             batch: None,
             allow_downgrade: true,
             force_config: false,
+            churn: None,
         };
         let command = Command::StartOperation { operation: Box::new(operation) };
         assert!(self.propose(command.clone()));

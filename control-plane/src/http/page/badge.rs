@@ -1,5 +1,7 @@
 //! A state, shown as symbol, word and colour.
 
+use std::collections::BTreeMap;
+
 use askama::Template;
 pub(super) use kctl_shared::word::Tone;
 
@@ -16,4 +18,25 @@ impl<'a> StateBadge<'a> {
         let (tone, symbol) = kctl_shared::word::mark(text);
         Self { tone, symbol, text }
     }
+}
+
+/// How soon a state is listed: failures first, and last what needs no look.
+pub(super) fn urgency(tone: Tone) -> u8 {
+    match tone {
+        Tone::Bad => 0,
+        Tone::Warn => 1,
+        Tone::Busy => 2,
+        Tone::Idle => 3,
+        Tone::Calm => 4,
+        Tone::Good => 5,
+    }
+}
+
+/// How often each state occurs, the most urgent first.
+pub(super) fn count<'a>(words: impl Iterator<Item = &'a str>) -> Vec<(StateBadge<'a>, usize)> {
+    let mut counts = BTreeMap::<_, usize>::new();
+    words.for_each(|word| *counts.entry(word).or_default() += 1);
+    let mut counts: Vec<_> = counts.into_iter().map(|(word, count)| (StateBadge::new(word), count)).collect();
+    counts.sort_by_key(|(word, _)| urgency(word.tone));
+    counts
 }

@@ -1,38 +1,61 @@
 //! Installed plugins with their progress, and plugins that were put on nodes without kctl.
 
+use std::collections::BTreeSet;
+
 use askama::Template;
 use kctl_shared::attention::{self, UnmanagedPlugin};
-use kctl_shared::proto::v1::{PluginView, StatusView};
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::StatusView;
 
-use super::badge::StateBadge;
-
-/// Characters of a digest that are shown, enough to tell releases apart. The tooltip and the API have all of it.
-const DIGEST_CHARS: usize = 12;
+use super::fix::Fix;
+use super::reach::Reach;
+use super::{Content, Page, Visit, link};
 
 #[derive(Debug, Template)]
 #[template(path = "catalogue.html")]
 pub(super) struct Catalogue<'a> {
-    rows: Vec<Row<'a>>,
+    plugins: Vec<Reach<'a>>,
     by_hand: Vec<UnmanagedPlugin<'a>>,
 }
 
-#[derive(Debug)]
-struct Row<'a> {
-    plugin: &'a PluginView,
-    stage: StateBadge<'a>,
-    digest: &'a str,
+impl<'a> Catalogue<'a> {
+    /// At most `limit` plugins; a plugin comes first if a node lacks it.
+    pub fn new(view: &'a StatusView, limit: usize) -> Self {
+        let mut plugins = Reach::all(view);
+        plugins.sort_by_key(|r| (r.plugin.operation.is_empty() && r.is_whole(), &r.plugin.name));
+        plugins.truncate(limit);
+        Self { plugins, by_hand: attention::by_hand(view).into_iter().take(limit).collect() }
+    }
 }
 
-impl<'a> Catalogue<'a> {
-    pub fn new(view: &'a StatusView) -> Self {
-        let row = |plugin: &'a PluginView| {
-            let digest = plugin.digest.strip_prefix("sha256:").unwrap_or(&plugin.digest);
-            Row {
-                plugin,
-                stage: StateBadge::new(&plugin.stage),
-                digest: digest.get(..DIGEST_CHARS).unwrap_or(digest),
-            }
-        };
-        Self { rows: view.plugins.iter().map(row).collect(), by_hand: attention::by_hand(view) }
+/// The beginning of a digest, enough to tell releases apart. The tooltip and the API have all of it.
+pub(super) fn short(digest: &str) -> &str {
+    let digest = digest.strip_prefix("sha256:").unwrap_or(digest);
+    digest.get(..12).unwrap_or(digest)
+}
+
+/// `/plugins`.
+#[derive(Default)]
+pub(super) struct Plugins;
+
+#[derive(Template)]
+#[template(path = "plugins.html")]
+struct PluginsPage<'a> {
+    catalogue: Catalogue<'a>,
+    /// Name and group of plugins that only operations still know.
+    former: BTreeSet<(&'a String, &'a String)>,
+}
+
+impl Page for Plugins {
+    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
+        let ended = visit.ended(usize::MAX);
+        let named = ended.iter().flat_map(|o| o.plugins.iter().map(|name| (name, &o.group)));
+        let mut former: BTreeSet<_> = named.collect();
+        former.retain(|(name, group)| {
+            !visit.view.plugins.iter().any(|p| p.name == **name && p.group == **group)
+        });
+
+        let catalogue = Catalogue::new(&visit.view, usize::MAX);
+        Ok(Content::new("Plugins", &PluginsPage { catalogue, former }))
     }
 }

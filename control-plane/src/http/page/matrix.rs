@@ -4,86 +4,106 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
 use kctl_shared::attention::would_restart;
-use kctl_shared::proto::v1::{NodePluginView, NodeView, PluginView, StatusView};
+use kctl_shared::proto::v1::{NodePluginView, NodeView, StatusView};
+use kctl_shared::word::mark;
 
-use super::badge::StateBadge;
+use super::attention::mood;
+use super::badge::{self, StateBadge, Tone, urgency};
 use super::moment::Moment;
+use super::reach::{Reach, state_on};
+use super::{clip, link};
+
+/// Plugins with a column of their own. One more column counts the others.
+const COLUMNS: usize = 6;
 
 #[derive(Debug, Template)]
 #[template(path = "matrix.html")]
 pub(super) struct Matrix<'a> {
     columns: Vec<Column<'a>>,
-    groups: Vec<Group<'a>>,
+    /// Number of plugins without a column.
+    others: usize,
+    rows: Vec<Row<'a>>,
+    has_groups: bool,
+    has_nodes: bool,
 }
 
 #[derive(Debug)]
 struct Column<'a> {
     name: &'a str,
-    /// The plugin in each group that has it.
-    plugins: Vec<&'a PluginView>,
-}
-
-#[derive(Debug)]
-struct Group<'a> {
-    name: &'a str,
-    rows: Vec<Row<'a>>,
+    /// Set if exactly one group has the plugin.
+    reach: Option<Reach<'a>>,
 }
 
 #[derive(Debug)]
 struct Row<'a> {
     node: &'a NodeView,
-    agent: StateBadge<'a>,
-    /// Set if the agent is not connected.
-    last_seen: Option<Moment>,
+    /// The code of its worst problem.
+    problem: Option<StateBadge<'a>>,
     kong: StateBadge<'a>,
-    cells: Vec<Cell<'a>>,
-}
-
-#[derive(Debug)]
-struct Cell<'a> {
-    word: StateBadge<'a>,
-    /// `None` if the plugin was never on the node.
-    plugin: Option<&'a NodePluginView>,
+    /// `None` if the plugin is not on the node.
+    cells: Vec<Option<&'a NodePluginView>>,
+    others: Vec<(StateBadge<'a>, usize)>,
 }
 
 impl<'a> Matrix<'a> {
-    pub fn new(view: &'a StatusView) -> Self {
-        let known = view.plugins.iter().map(|p| p.name.as_str());
-        let seen = view.nodes.iter().flat_map(|n| n.plugins.iter().map(|p| p.name.as_str()));
-        let names: BTreeSet<&str> = known.chain(seen).collect();
-        let columns = names
-            .iter()
-            .map(|name| Column { name, plugins: view.plugins.iter().filter(|p| p.name == *name).collect() });
-        let mut groups: BTreeMap<&str, Vec<Row<'_>>> = BTreeMap::new();
-        for node in &view.nodes {
-            groups.entry(&node.group).or_default().push(Row::new(node, &names));
+    /// The plugin `wanted` gets a column in any case.
+    pub fn new(view: &'a StatusView, nodes: &[&'a NodeView], wanted: &str) -> Self {
+        let groups: BTreeSet<&String> = nodes.iter().map(|node| &node.group).collect();
+        let reaches = Reach::all(view);
+        let installed = || reaches.iter().filter(|reach| groups.contains(&reach.plugin.group));
+
+        // Columns go to the plugins that are not healthy on these nodes.
+        let calm = urgency(Tone::Good);
+        let mut ranks: BTreeMap<&str, u8> = installed().map(|r| (r.plugin.name.as_str(), calm)).collect();
+        for plugin in nodes.iter().flat_map(|node| &node.plugins) {
+            let rank = ranks.entry(&plugin.name).or_insert(calm);
+            *rank = urgency(mark(&plugin.state).0).min(*rank);
         }
+        let mut names: Vec<&str> = ranks.keys().copied().collect();
+        names.sort_by_key(|name| (*name != wanted, ranks[name]));
+        names.truncate(COLUMNS);
+        names.sort_unstable();
+
+        let column = |name: &&'a str| {
+            let mut found = installed().filter(|reach| reach.plugin.name == *name).copied();
+            Column { name, reach: found.next().filter(|_| found.next().is_none()) }
+        };
         Self {
-            columns: columns.collect(),
-            groups: groups.into_iter().map(|(name, rows)| Group { name, rows }).collect(),
+            columns: names.iter().map(column).collect(),
+            others: ranks.len() - names.len(),
+            rows: nodes.iter().map(|node| Row::new(view, node, &names)).collect(),
+            has_groups: view.groups.len() > 1,
+            has_nodes: !view.nodes.is_empty(),
         }
     }
 }
 
 impl<'a> Row<'a> {
-    fn new(node: &'a NodeView, names: &BTreeSet<&str>) -> Self {
-        let kong = match (node.kong_state.as_str(), node.ready) {
-            ("running", _) if !would_restart(node) => "would not restart",
-            ("running", true) => "ready",
-            ("running", false) => "not ready",
-            ("", _) => "unknown",
-            (other, _) => other,
-        };
-        let cells = names.iter().map(|name| {
-            let plugin = node.plugins.iter().find(|p| p.name == *name);
-            Cell { word: StateBadge::new(plugin.map_or("absent", |p| &p.state)), plugin }
-        });
+    fn new(view: &'a StatusView, node: &'a NodeView, names: &[&str]) -> Self {
+        let worst = view.attention.iter().find(|item| item.nodes.contains(&node.id));
+        let others = node.plugins.iter().filter(|p| !names.contains(&p.name.as_str()));
         Self {
             node,
-            agent: StateBadge::new(&node.state),
-            last_seen: node.last_seen.as_ref().and_then(|t| Moment::new((t.seconds, t.nanos))),
-            kong: StateBadge::new(kong),
-            cells: cells.collect(),
+            problem: worst.map(|item| StateBadge {
+                tone: mood(item).0,
+                symbol: mood(item).1,
+                text: &item.code,
+            }),
+            kong: kong_state(node),
+            cells: names.iter().map(|name| node.plugins.iter().find(|p| p.name == *name)).collect(),
+            others: badge::count(others.map(|plugin| state_on(node, plugin))),
         }
     }
+}
+
+/// The state of a node's Kong. What a silent agent last reported may no longer be true.
+pub(super) fn kong_state(node: &NodeView) -> StateBadge<'_> {
+    StateBadge::new(match (node.kong_state.as_str(), node.ready) {
+        ("running", _) if !would_restart(node) => "would not restart",
+        ("running", true) if node.last_seen.is_some() => "unknown",
+        ("running", true) => "ready",
+        ("running", false) => "not ready",
+        ("", _) => "unknown",
+        (other, _) => other,
+    })
 }

@@ -2,31 +2,38 @@
 //! clocks.
 
 use askama::Template;
-
-/// Seconds and nanoseconds since the Unix epoch, as the messages carry them.
-pub(super) type Stamp = (i64, i32);
+use prost_types::Timestamp;
 
 #[derive(Debug, Template)]
 #[template(path = "moment.html")]
 pub(super) struct Moment {
-    /// RFC 3339.
-    machine: String,
-    human: String,
+    /// `None` shows as a dash.
+    at: Option<jiff::Timestamp>,
 }
 
 impl Moment {
-    pub fn new(stamp: Stamp) -> Option<Self> {
-        let at = jiff::Timestamp::new(stamp.0, stamp.1).ok()?;
-        Some(Self { machine: format!("{at:.3}"), human: at.strftime("%Y-%m-%d %H:%M:%S UTC").to_string() })
+    pub fn of(time: &Option<Timestamp>) -> Self {
+        Self { at: time.and_then(|t| jiff::Timestamp::new(t.seconds, t.nanos).ok()) }
+    }
+
+    pub fn at(millis: u64) -> Self {
+        Self { at: i64::try_from(millis).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()) }
     }
 }
 
-/// Formats the time between two stamps, e.g. `34.9 s` or `2 m 03 s`; empty if the clock went back.
-pub(super) fn span(from: Stamp, to: Stamp) -> String {
-    let millis = |(seconds, nanos): Stamp| i128::from(seconds) * 1000 + i128::from(nanos) / 1_000_000;
-    let lasted = millis(to) - millis(from);
+/// Milliseconds since the Unix epoch.
+pub(super) fn millis(time: &Option<Timestamp>) -> Option<u64> {
+    u64::try_from(Moment::of(time).at?.as_millisecond()).ok()
+}
+
+/// The time between two moments; empty if one is missing or the clock went back.
+pub(super) fn took(from: &Option<Timestamp>, to: &Option<Timestamp>) -> String {
+    millis(from).zip(millis(to)).and_then(|(from, to)| to.checked_sub(from)).map(span).unwrap_or_default()
+}
+
+/// Formats milliseconds, e.g. `34.9 s` or `2 m 03 s`.
+pub(super) fn span(lasted: u64) -> String {
     match lasted {
-        ..0 => String::new(),
         0..60_000 => format!("{}.{} s", lasted / 1000, lasted % 1000 / 100),
         60_000..3_600_000 => format!("{} m {:02} s", lasted / 60_000, lasted / 1000 % 60),
         _ => format!("{} h {:02} m", lasted / 3_600_000, lasted / 60_000 % 60),
@@ -37,22 +44,27 @@ pub(super) fn span(from: Stamp, to: Stamp) -> String {
 mod tests {
     use super::*;
 
+    fn time(seconds: i64, nanos: i32) -> Option<Timestamp> {
+        Some(Timestamp { seconds, nanos })
+    }
+
     #[test]
     fn spans_are_formatted_by_length() {
         for (to, text) in [
-            ((0, 0), "0.0 s"),
-            ((34, 990_000_000), "34.9 s"),
-            ((123, 0), "2 m 03 s"),
-            ((7_500, 0), "2 h 05 m"),
-            ((-1, 0), ""),
+            (time(1, 0), "0.0 s"),
+            (time(35, 990_000_000), "34.9 s"),
+            (time(124, 0), "2 m 03 s"),
+            (time(7_501, 0), "2 h 05 m"),
+            (time(0, 0), ""),
+            (None, ""),
         ] {
-            assert_eq!(span((0, 0), to), text);
+            assert_eq!(took(&time(1, 0), &to), text);
         }
     }
 
     #[test]
-    fn a_moment_out_of_range_is_none() {
-        assert!(Moment::new((i64::MAX, 0)).is_none());
-        assert_eq!(Moment::new((0, 0)).unwrap().human, "1970-01-01 00:00:00 UTC");
+    fn a_moment_out_of_range_is_a_dash() {
+        assert_eq!(Moment::of(&time(i64::MAX, 0)).to_string(), "–");
+        assert!(Moment::of(&time(0, 0)).to_string().contains(">1970-01-01 00:00:00 UTC<"));
     }
 }

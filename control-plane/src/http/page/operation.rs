@@ -1,12 +1,23 @@
-//! One operation: its steps and waves, the nodes in each, and why it is waiting.
+//! The head of an operation: how far it is, why it waits, and what a person can do about it.
 
+use std::collections::BTreeMap;
+
+use alphanumeric_sort::compare_str;
 use askama::Template;
-use kctl_shared::proto::v1::{NodeStepView, OperationView, StepView, WaitingOn};
+use kctl_shared::codes::Code;
+use kctl_shared::operation_log;
+use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
-use super::badge::{StateBadge, Tone};
-use super::moment::{Moment, Stamp, span};
+use super::badge::{self, StateBadge, Tone};
+use super::bar::Bar;
+use super::fix::Fix;
+use super::link::{self, Buttons};
+use super::moment::{Moment, took};
 use super::summary::what;
-use crate::http::session::Viewer;
+use super::{Visit, clip};
+
+/// Nodes that are named for each reason to wait.
+const NAMED: usize = 3;
 
 #[derive(Debug, Template)]
 #[template(path = "operation.html")]
@@ -14,109 +25,107 @@ pub(super) struct OperationCard<'a> {
     operation: &'a OperationView,
     title: String,
     phase: StateBadge<'a>,
-    created: Option<Moment>,
-    /// How long it took; empty while it runs.
+    /// Empty while it runs.
     took: String,
-    ended: bool,
     waits: Vec<Wait<'a>>,
-    /// Verbs that the viewer may use now, as on the command line.
-    buttons: &'static [&'static str],
-    /// See [`Viewer::form`].
-    form: &'a str,
-    steps: Vec<Step<'a>>,
+    buttons: Buttons,
+    /// The step that runs, in words.
+    step: String,
+    bar: Bar,
     done: usize,
     total: usize,
 }
 
+/// Everything that the operation waits for with the same reason.
 #[derive(Debug)]
 struct Wait<'a> {
-    on: &'a WaitingOn,
-    since: Option<Moment>,
-}
-
-#[derive(Debug)]
-struct Step<'a> {
-    step: &'a StepView,
-    phase: StateBadge<'a>,
-    nodes: Vec<Node<'a>>,
-    verified: usize,
-    /// Includes nodes whose details were dropped.
-    total: usize,
-    took: String,
-    /// Whether the list of nodes is open by default.
-    open: bool,
-}
-
-#[derive(Debug)]
-struct Node<'a> {
-    node: &'a NodeStepView,
-    word: StateBadge<'a>,
-    took: String,
-}
-
-macro_rules! stamp {
-    ($time:expr) => {
-        $time.as_ref().map(|t| (t.seconds, t.nanos))
-    };
-}
-
-fn took(started: Option<Stamp>, finished: Option<Stamp>) -> String {
-    started.zip(finished).map(|(from, to)| span(from, to)).unwrap_or_default()
-}
-
-fn buttons(phase: &str) -> &'static [&'static str] {
-    match phase {
-        "Pending" | "Progressing" => &["pause", "abort"],
-        "Paused" => &["resume", "abort"],
-        _ => &[],
-    }
+    first: Vec<&'a WaitingOn>,
+    more: usize,
 }
 
 impl<'a> OperationCard<'a> {
-    pub fn new(operation: &'a OperationView, viewer: &'a Viewer) -> Self {
-        let steps: Vec<_> = operation.steps.iter().map(Step::new).collect();
-        let counted = || steps.iter().filter(|s| s.step.phase != "Skipped");
-        let waits =
-            operation.waiting_on.iter().map(|on| Wait { on, since: stamp!(on.since).and_then(Moment::new) });
+    pub fn new(operation: &'a OperationView, visit: &Visit) -> Self {
+        let counted = || operation.steps.iter().filter(|step| step.phase != "Skipped");
+        let counts = badge::count(counted().flat_map(|step| &step.nodes).map(|node| node.status.as_str()));
+        let shares: Vec<_> = counts.iter().rev().map(|(word, count)| (word.tone, *count)).collect();
+        let may_change = visit.viewer.may_change(&operation.group);
+
         Self {
             operation,
             title: what(operation),
-            phase: StateBadge::new(&operation.phase),
-            created: stamp!(operation.created_at).and_then(Moment::new),
-            took: took(stamp!(operation.created_at), stamp!(operation.finished_at)),
-            ended: operation.finished_at.is_some(),
-            waits: waits.collect(),
-            buttons: if viewer.operates { buttons(&operation.phase) } else { &[] },
-            form: &viewer.form,
-            done: counted().map(|s| s.verified).sum(),
-            total: counted().map(|s| s.total).sum(),
-            steps,
+            phase: phase(operation),
+            took: took(&operation.created_at, &operation.finished_at),
+            waits: waits(operation),
+            buttons: if may_change { buttons(operation, visit) } else { Buttons::default() },
+            step: current(operation).map(operation_log::title).unwrap_or_default(),
+            bar: Bar::shares(&shares),
+            done: counted().map(verified).sum(),
+            total: counted().map(|step| step.nodes.len() + step.forgotten as usize).sum(),
         }
     }
 }
 
-impl<'a> Step<'a> {
-    fn new(step: &'a StepView) -> Self {
-        let nodes: Vec<_> = step.nodes.iter().map(Node::new).collect();
-        Self {
-            phase: StateBadge::new(&step.phase),
-            verified: nodes.iter().filter(|n| n.node.status == "verified").count()
-                + if step.phase == "Done" { step.forgotten as usize } else { 0 },
-            total: nodes.len() + step.forgotten as usize,
-            took: took(stamp!(step.started_at), stamp!(step.finished_at)),
-            open: step.phase == "Running" || nodes.iter().any(|n| n.word.tone == Tone::Bad),
-            step,
-            nodes,
-        }
+/// An operation that left nodes out gets no ✔.
+pub(super) fn phase(operation: &OperationView) -> StateBadge<'_> {
+    if operation.phase == "Succeeded" && (operation.partial || !operation.refused.is_empty()) {
+        return StateBadge { tone: Tone::Warn, symbol: "▲", text: "Succeeded in part" };
     }
+    StateBadge::new(&operation.phase)
 }
 
-impl<'a> Node<'a> {
-    fn new(node: &'a NodeStepView) -> Self {
-        Self {
-            word: StateBadge::new(&node.status),
-            took: took(stamp!(node.started_at), stamp!(node.finished_at)),
-            node,
-        }
+/// The step that runs, or that waits to begin.
+pub(super) fn current(operation: &OperationView) -> Option<&StepView> {
+    let is_open = |step: &&StepView| matches!(step.phase.as_str(), "Running" | "Pending");
+    operation.steps.iter().find(is_open).filter(|_| operation.finished_at.is_none())
+}
+
+/// Includes nodes whose details were dropped.
+pub(super) fn verified(step: &StepView) -> usize {
+    let forgotten = if step.phase == "Done" { step.forgotten as usize } else { 0 };
+    step.nodes.iter().filter(|node| node.status == "verified").count() + forgotten
+}
+
+fn waits(operation: &OperationView) -> Vec<Wait<'_>> {
+    let mut reasons = BTreeMap::<_, Vec<_>>::new();
+    for on in &operation.waiting_on {
+        reasons.entry((on.reason == Code::IN_PROGRESS, &on.reason)).or_default().push(on);
     }
+    let mut waits = Vec::new();
+    for mut first in reasons.into_values() {
+        let more = first.len().saturating_sub(NAMED);
+        first.sort_by(|a, b| compare_str(&a.node, &b.node));
+        first.truncate(NAMED);
+        waits.push(Wait { first, more });
+    }
+    waits
+}
+
+/// The verbs that make sense now, the likeliest first.
+fn buttons(operation: &OperationView, visit: &Visit) -> Buttons {
+    let waits_for =
+        |codes: &[Code]| operation.waiting_on.iter().any(|on| codes.contains(&Code::parse(&on.reason)));
+    let has_failed =
+        current(operation).is_some_and(|step| step.nodes.iter().any(|node| node.status == "failed"));
+    let verbs: &[&str] = match operation.phase.as_str() {
+        "Paused" if waits_for(&[Code::CANARY_PAUSED, Code::WAVE_PAUSED]) => &["promote", "abort"],
+        "Paused" if has_failed && waits_for(&[Code::FAILURE_PAUSED]) => &["retry", "abort"],
+        "Paused" if has_failed => &["resume", "retry", "abort"],
+        "Paused" => &["resume", "abort"],
+        "Progressing" if waits_for(&[Code::BAKING]) => &["promote", "pause", "abort"],
+        "Pending" | "Progressing" => &["pause", "abort"],
+        "Succeeded" => return Buttons(undo(operation, visit).into_iter().collect()),
+        _ => &[],
+    };
+    Buttons(verbs.iter().map(|verb| (*verb, format!("{}/{verb}", link::operation(&operation.id)))).collect())
+}
+
+/// The button that takes back an operation, while it is the plugin's last change.
+fn undo(operation: &OperationView, visit: &Visit) -> Option<(&'static str, String)> {
+    let plugin = operation.plugins.first()?;
+    let history = (visit.shared.state.history)(Some(&operation.group), plugin);
+    let (_, earlier) = history.split_last().filter(|(newest, _)| newest.operation == operation.id)?;
+    let was_absent =
+        operation.kind != "remove" && earlier.last().is_none_or(|former| former.what == "remove");
+    let verb = if was_absent { "remove" } else { "undo" };
+    Some((verb, link::of_plugin(plugin, &operation.group, verb, &[])))
 }

@@ -1,9 +1,12 @@
 //! Members, leader and quorum.
 
 use askama::Template;
+use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ClusterView, MemberView};
 
 use super::badge::{StateBadge, Tone};
+use super::moment::Moment;
+use super::{Content, Page, Visit};
 
 #[derive(Debug, Template)]
 #[template(path = "quorum.html")]
@@ -63,5 +66,24 @@ impl<'a> Quorum<'a> {
             answers: member.id == answering,
         });
         Self { verdict, explanation, term: cluster.map_or(0, |c| c.term), members: rows.collect() }
+    }
+}
+
+/// `/members`.
+#[derive(Default)]
+pub(super) struct Members;
+
+#[derive(Template)]
+#[template(path = "members.html")]
+struct MembersPage<'a> {
+    quorum: Quorum<'a>,
+    cluster: &'a ClusterView,
+}
+
+impl Page for Members {
+    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
+        let cluster = &visit.view.cluster.clone().unwrap_or_default();
+        let quorum = Quorum::new(Some(cluster), visit.shared.state.member);
+        Ok(Content::new("Members", &MembersPage { quorum, cluster }))
     }
 }

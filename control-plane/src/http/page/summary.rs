@@ -4,12 +4,14 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::attention::{names, would_restart};
+use kctl_shared::attention::would_restart;
 use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1::{AttentionView, OperationView, StatusView};
 
-use super::attention::mood;
-use super::badge::Tone;
+use super::attention::{first_nodes, is_grave, mood};
+use super::badge::{self, Tone};
+use super::clip;
+use super::reach::Reach;
 
 #[derive(Debug)]
 pub(super) struct Summary {
@@ -25,8 +27,8 @@ pub(super) struct Tile {
     pub note: String,
     pub tone: Tone,
     pub symbol: &'static str,
-    /// Id of the section with the details.
-    pub anchor: &'static str,
+    /// The page with the details.
+    pub address: &'static str,
 }
 
 impl Summary {
@@ -52,14 +54,15 @@ impl Summary {
     }
 }
 
-fn is_grave(item: &AttentionView) -> bool {
-    item.severity == "error"
-}
-
 /// E.g. `✖ kong-2, kong-3: rate-guard is in use but not enabled in kong.conf`.
 fn headline(item: &AttentionView) -> String {
-    let nodes = if item.nodes.is_empty() { String::new() } else { format!("{}: ", names(&item.nodes)) };
-    format!("{} {nodes}{}", mood(item).1, item.message)
+    let named = first_nodes(item);
+    let nodes = match item.nodes.len() - named.len() {
+        _ if named.is_empty() => String::new(),
+        0 => format!("{}: ", named.join(", ")),
+        more => format!("{} and {more} more: ", named.join(", ")),
+    };
+    format!("{} {nodes}{}", mood(item).1, clip(&item.message))
 }
 
 fn running(view: &StatusView) -> impl Iterator<Item = &OperationView> {
@@ -73,12 +76,12 @@ pub(super) fn what(operation: &OperationView) -> String {
 
 fn tile(
     label: &'static str,
-    anchor: &'static str,
+    address: &'static str,
     value: String,
     note: String,
     (tone, symbol): (Tone, &'static str),
 ) -> Tile {
-    Tile { label, value, note, tone, symbol, anchor }
+    Tile { label, value, note, tone, symbol, address }
 }
 
 const GOOD: (Tone, &str) = (Tone::Good, "✔");
@@ -98,7 +101,7 @@ fn members(view: &StatusView) -> Tile {
         }
         Some(leader) => (format!("member {leader} leads"), GOOD),
     };
-    tile("Members", "quorum", value, note, mood)
+    tile("Members", "/members", value, note, mood)
 }
 
 fn nodes(view: &StatusView) -> Tile {
@@ -108,19 +111,18 @@ fn nodes(view: &StatusView) -> Tile {
     let broken = view.nodes.iter().filter(|n| !would_restart(n)).count();
     let grave = view.attention.iter().filter(|item| is_grave(item));
     let troubled = grave.flat_map(|item| &item.nodes).collect::<BTreeSet<_>>().len();
-    let mut others: Vec<_> = [
-        (NodeState::Lost, "lost"),
-        (NodeState::Suspect, "suspect"),
-        (NodeState::Unknown, "not connected yet"),
-    ]
-    .into_iter()
-    .filter(|(state, _)| count(state) > 0)
-    .map(|(state, word)| format!("{} {word}", count(&state)))
-    .collect();
+    let states =
+        badge::count(view.nodes.iter().map(|n| n.state.as_str()).filter(|s| *s != NodeState::Live.as_str()));
+    let in_words = |state: &str| match NodeState::parse(state) {
+        NodeState::Unknown => "not connected yet".into(),
+        _ => state.to_lowercase(),
+    };
+    let mut others: Vec<_> =
+        states.iter().map(|(state, count)| format!("{count} {}", in_words(state.text))).collect();
     if broken > 0 {
         others.push(format!("{broken} would not restart"));
     } else if troubled > count(&NodeState::Lost) {
-        others.push(format!("{troubled} need attention"));
+        others.push(format!("{troubled} with errors"));
     }
     let (note, mood) = if view.nodes.is_empty() {
         ("none registered yet".into(), IDLE)
@@ -129,22 +131,26 @@ fn nodes(view: &StatusView) -> Tile {
     } else {
         (others.join(", "), if troubled > 0 { BAD } else { WARN })
     };
-    tile("Nodes", "nodes", value, note, mood)
+    tile("Nodes", "/nodes", value, note, mood)
 }
 
 fn plugins(view: &StatusView) -> Tile {
     let value = view.plugins.len().to_string();
-    let whole = view.plugins.iter().filter(|p| p.nodes_total > 0 && p.nodes_enabled == p.nodes_total).count();
-    let held = view.plugins.iter().filter(|p| !p.operation.is_empty()).count();
+    let (changing, resting): (Vec<_>, Vec<_>) =
+        Reach::all(view).into_iter().partition(|r| !r.plugin.operation.is_empty());
+    let short = resting.iter().filter(|reach| reach.is_short()).count();
     let (note, mood) = if view.plugins.is_empty() {
         ("none installed".into(), IDLE)
-    } else if whole == view.plugins.len() {
+    } else if short == 0 && !changing.is_empty() {
+        (format!("{} being changed", changing.len()), BUSY)
+    } else if short == 0 && !resting.iter().all(Reach::is_whole) {
+        ("unknown on nodes that do not report".into(), IDLE)
+    } else if short == 0 {
         ("loaded on all their nodes".into(), GOOD)
     } else {
-        let short = view.plugins.len() - whole;
-        (format!("{short} not loaded on every node"), if held > 0 { BUSY } else { WARN })
+        (format!("{short} not loaded on every node"), WARN)
     };
-    tile("Plugins", "plugins", value, note, mood)
+    tile("Plugins", "/plugins", value, note, mood)
 }
 
 fn operations(view: &StatusView) -> Tile {
@@ -156,5 +162,5 @@ fn operations(view: &StatusView) -> Tile {
         }
         Some(first) => (what(first), BUSY),
     };
-    tile("Operations", "operations", count.to_string(), note, mood)
+    tile("Operations", "/operations", count.to_string(), note, mood)
 }

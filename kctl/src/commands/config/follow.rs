@@ -16,7 +16,7 @@ use crate::client;
 use crate::commands::CommandContext;
 use crate::commands::change::parse_request_id;
 use crate::fail::{CliError, Outcome};
-use crate::output::{Table, render, time};
+use crate::output::{Table, time};
 
 const POLL: Duration = Duration::from_millis(300);
 
@@ -86,7 +86,7 @@ pub async fn until_applied(
 pub async fn history(ctx: &CommandContext, group: &str) -> Outcome {
     let history = revisions(ctx, group).await?;
     ctx.printer.one(&history, "config", || {
-        let mut text = render(&table(&history.revisions));
+        let mut text = ctx.printer.table(&table(&history.revisions));
         if history.drifted > 0 {
             text += &format!("\n▲ changed without kctl: {}\n", history.drifted);
             text += &history.drift.iter().map(|line| format!("  {line}\n")).collect::<String>();

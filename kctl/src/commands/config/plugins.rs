@@ -3,17 +3,23 @@
 use std::path::Path;
 
 use kctl_kong_config::deck::PluginRequirement;
+use kctl_package::Package;
+use kctl_rocks::{Requirement, RockVersion};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::RockOrigin;
 use serde::Serialize;
 
 use super::files::Files;
-use crate::cli::{FlowArgs, SourceArgs};
+use crate::cli::{FlowArgs, RocksArgs, ServerArgs, SourceArgs};
 use crate::commands::CommandContext;
 use crate::commands::change::group_name;
 use crate::commands::install::{InstallOptions, ResolvedPlugin, resolve, roll_out};
-use crate::commands::read::all_plugins;
+use crate::commands::read::group_plugins;
+use crate::commands::rocks::find_installed;
+use crate::commands::source::{Destination, SourceRequest};
 use crate::fail::Outcome;
+use crate::rocks::{Reference, Servers};
 
 /// A plugin to install before its configurations.
 #[derive(Clone, Debug, Serialize)]
@@ -40,55 +46,93 @@ impl Install {
 ///
 /// # Errors
 /// Those of packing; `CONFIG_PLUGIN_VERSION` if a source has another version than the file asks for.
-pub async fn missing(ctx: &CommandContext, files: &Files) -> Outcome<(Vec<Install>, Vec<ResolvedPlugin>)> {
+pub async fn missing(
+    ctx: &CommandContext,
+    files: &Files,
+    servers: &ServerArgs,
+) -> Outcome<(Vec<Install>, Vec<ResolvedPlugin>)> {
     let (mut installs, mut resolved) = (Vec::new(), Vec::new());
     if files.plugins.is_empty() {
         return Ok((installs, resolved));
     }
 
     let group = group_name(&files.request.group);
-    let installed = all_plugins(&ctx.client).await?;
+    let installed = group_plugins(ctx, group).await?;
+    let destination = Destination { cluster: Some((ctx, group)), kong: None, may_ask: false };
     for wanted in &files.plugins {
-        let present = installed.iter().find(|p| p.group == group && p.name == wanted.name);
-        let from = present.map(|p| p.version.clone()).unwrap_or_default();
-        if present.is_some() && wanted.version.as_ref().is_none_or(|version| *version == from) {
+        let present = find_installed(&installed, &wanted.name);
+        if present.is_some_and(|plugin| has_version(wanted, &plugin.version, plugin.origin.as_ref())) {
             continue;
         }
 
-        let source = SourceArgs {
-            reference: source_of(wanted)?.into(),
-            name: Some(wanted.name.clone()),
+        let reference = reference_of(wanted, servers).await?;
+        let is_named_by_rock = matches!(&reference, Reference::Rock(rock) if rock.name == wanted.name);
+        let args = SourceArgs {
+            name: Some(wanted.name.clone()).filter(|_| !is_named_by_rock),
+            rocks: RocksArgs { servers: servers.clone(), ..RocksArgs::default() },
             ..SourceArgs::default()
         };
-        for plugin in resolve(source, None).await? {
-            let to = plugin.loaded.package.version.clone();
-            check_version(wanted, &to)?;
-            let allow_downgrade = wanted.version.is_some();
-            installs.push(Install { plugin: wanted.name.clone(), from: from.clone(), to, allow_downgrade });
+        for plugin in resolve(SourceRequest::new(args, vec![reference]), &destination, None).await? {
+            let package = &plugin.loaded.package;
+            check_version(wanted, package)?;
+            let before = find_installed(&installed, package.plugin.as_str());
+            // A file may name a rock whose plugin was first installed from a path.
+            if before.is_some_and(|before| before.digest == package.digest().to_string()) && present.is_none()
+            {
+                continue;
+            }
+            installs.push(Install {
+                plugin: package.plugin.to_string(),
+                from: before.map(|before| before.version.clone()).unwrap_or_default(),
+                to: package.version.clone(),
+                allow_downgrade: wanted.version.is_some(),
+            });
             resolved.push(plugin);
         }
     }
     Ok((installs, resolved))
 }
 
-fn check_version(wanted: &PluginRequirement, found: &str) -> Result<(), Fault> {
-    let Some(version) = wanted.version.as_ref().filter(|version| *version != found) else { return Ok(()) };
+/// Whether a release has the version that the file asks for. Without a revision, that is any revision of a rock.
+fn has_version(wanted: &PluginRequirement, version: &str, origin: Option<&RockOrigin>) -> bool {
+    let Some(wanted) = &wanted.version else { return true };
+    let rock = origin.and_then(|origin| RockVersion::parse(&origin.version));
+    wanted == version
+        || rock.zip(RockVersion::parse(wanted)).is_some_and(|(rock, wanted)| rock.equals(&wanted))
+}
+
+fn check_version(wanted: &PluginRequirement, package: &Package) -> Result<(), Fault> {
+    let found = &package.version;
+    let differs = !has_version(wanted, found, package.origin.as_ref());
+    let Some(version) = wanted.version.as_ref().filter(|_| differs) else { return Ok(()) };
     let message =
         format!("{}: the source of {} has version {found}, not {version}", wanted.place, wanted.name);
     Err(Fault::new(Code::CONFIG_PLUGIN_VERSION, message).hint("correct the version or the source"))
 }
 
-fn source_of(wanted: &PluginRequirement) -> Outcome<String> {
-    let Some(source) = &wanted.source else {
+async fn reference_of(wanted: &PluginRequirement, servers: &ServerArgs) -> Outcome<Reference> {
+    let directory = Path::new(&wanted.place.file).parent().unwrap_or(Path::new(""));
+    let reference = match &wanted.source {
+        Some(source) => Reference::parse(Path::new(source), directory)?,
+        None => Reference::Rock(Requirement::any(&rock_of(wanted, servers).await?)),
+    };
+    Ok(match (reference, wanted.version.as_deref().and_then(RockVersion::parse)) {
+        (Reference::Rock(rock), Some(version)) if rock.is_any() => {
+            Reference::Rock(Requirement::exactly(&rock.name, version))
+        }
+        (reference, _) => reference,
+    })
+}
+
+/// The rock of an entry without a source.
+async fn rock_of(wanted: &PluginRequirement, servers: &ServerArgs) -> Outcome<String> {
+    let found = Servers::open(servers)?.rock_for_plugin(&wanted.name).await?;
+    found.ok_or_else(|| {
         let message =
             format!("{}: {} is not installed, and the file names no source", wanted.place, wanted.name);
-        return Err(Fault::new(Code::CONFIG_PLUGIN_NOT_ENABLED, message)
-            .hint("add `source` with a path or URL")
-            .into());
-    };
-    Ok(match Path::new(&wanted.place.file).parent() {
-        Some(directory) if !source.contains("://") => directory.join(source).display().to_string(),
-        _ => source.clone(),
+        let hint =
+            "add `source` with a path, a URL or the name of a rock; or name its server with --rocks-server";
+        Fault::new(Code::CONFIG_PLUGIN_NOT_ENABLED, message).hint(hint).into()
     })
 }
 

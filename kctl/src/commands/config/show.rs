@@ -10,7 +10,7 @@ use crate::cli::{ConfigExportArgs, ConfigGetArgs, ConfigListArgs, ScopeArgs};
 use crate::client;
 use crate::commands::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::output::{Table, render, symbol};
+use crate::output::{Table, symbol};
 use kctl_control_plane::plugin_config::entry;
 
 pub async fn configs(
@@ -116,7 +116,7 @@ pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
         return print(ctx, &found, Vec::new);
     }
     if args.effective {
-        return ctx.printer.text(&render(&effective(&found)));
+        return ctx.printer.text(&ctx.printer.table(&effective(&found)));
     }
     ctx.printer.text(&deck_file(&found))
 }

@@ -1,15 +1,16 @@
 //! The second step of an install: finds what Kong or the control plane would reject, before anything is uploaded.
 
-use kctl_package::Package;
+use kctl_package::{LoadedPackage, Package};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginView;
 
-use super::{InstallOptions, ResolvedPlugin};
+use super::{InstallOptions, ResolvedPlugin, instances};
 use crate::commands::change::group_name;
-use crate::commands::read::{all_nodes, all_plugins};
+use crate::commands::read::{group_nodes, group_plugins};
 use crate::commands::{CommandContext, sign, source};
 use crate::fail::Outcome;
+use crate::instance::Changes;
 use crate::lint::{KongTarget as Kong, OtherRelease, clashes};
 
 pub(super) struct CheckedPlugin {
@@ -25,28 +26,39 @@ pub(super) async fn check(
 ) -> Outcome<Vec<CheckedPlugin>> {
     // What needs no cluster comes first, so that its errors do not wait for a leader.
     let mut signed = Vec::new();
-    for ResolvedPlugin { source, loaded } in plugins {
-        print_contents(&loaded.package);
-        signed.push((sign::find(options.signature.as_deref(), &source, &loaded.package)?, loaded));
+    for ResolvedPlugin { source, loaded, .. } in plugins {
+        let mut loaded = instances::as_upgrade(ctx, &source, loaded, &options.request).await?;
+        print_contents("packed", &loaded.package);
+        let signature = sign::find(options.signature.as_deref(), &source, &loaded.package)?;
+        instances::avoid_version_conflict(ctx, &source, &mut loaded.package).await?;
+        signed.push((signature, loaded));
     }
+    check_for_group(ctx, signed, options).await
+}
 
+/// Lints plugins, each with its signature, and compares them with those of the target group.
+pub(super) async fn check_for_group(
+    ctx: &CommandContext,
+    signed: Vec<(String, LoadedPackage)>,
+    options: &InstallOptions,
+) -> Outcome<Vec<CheckedPlugin>> {
+    let group = group_name(&options.request.group);
     let lint = &options.lint;
     let kongs = match lint.kong {
         Some(kong) => vec![kong],
         None if lint.no_lint => Vec::new(),
-        None => kongs(ctx).await?,
+        None => kongs(ctx, group).await?,
     };
     for (_, loaded) in &signed {
         source::check(loaded, lint, &kongs)?;
     }
 
-    let group = group_name(&options.request.group);
-    let mut installed = all_plugins(&ctx.client).await?;
-    installed.retain(|view| view.group == group);
+    let installed = group_plugins(ctx, group).await?;
     for package in signed.iter().map(|(_, loaded)| &loaded.package) {
         if !lint.no_lint {
             no_clash(package, &installed)?;
         }
+        instances::warn_of_lost_priority(ctx, package, &installed).await;
         let before = installed.iter().any(|view| view.name == package.plugin.as_str() && view.set_nginx);
         print_needs(package, options.request.set_nginx.unwrap_or(before))?;
     }
@@ -57,16 +69,17 @@ pub(super) async fn check(
         .collect())
 }
 
-fn print_contents(package: &Package) {
+pub(super) fn print_contents(verb: &str, package: &Package) {
     let size: u64 = package.files.iter().chain(&package.extras).map(|f| f.entry.size).sum();
     eprintln!(
-        "✔ packed     {} {}   {} files, {:.1} KiB   {}",
+        "✔ {verb:10} {} {}   {} files, {:.1} KiB   {}",
         package.plugin,
         package.version,
         package.files.len() + package.extras.len(),
         size as f64 / 1024.0,
         package.digest()
     );
+    eprint!("{}", Changes::of(package));
     for extra in &package.extras {
         eprintln!("  with       {}", extra.entry.path);
     }
@@ -101,10 +114,10 @@ fn print_needs(package: &Package, set: bool) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The versions of Kong in the cluster; the newest known version if no node reports one.
-async fn kongs(ctx: &CommandContext) -> Outcome<Vec<Kong>> {
-    let mut found: Vec<Kong> =
-        all_nodes(ctx).await?.iter().filter_map(|n| Kong::parse(&n.kong_version).ok()).collect();
+/// The versions of Kong in the group; the newest known version if no node reports one.
+async fn kongs(ctx: &CommandContext, group: &str) -> Outcome<Vec<Kong>> {
+    let nodes = group_nodes(ctx, group).await?;
+    let mut found: Vec<Kong> = nodes.iter().filter_map(|n| Kong::parse(&n.kong_version).ok()).collect();
     found.sort_by_key(|k| k.number());
     found.dedup();
     Ok(if found.is_empty() { vec![Kong::default()] } else { found })

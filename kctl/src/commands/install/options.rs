@@ -31,6 +31,13 @@ impl InstallOptions {
                 "write the setting into kctl.toml beside handler.lua on the nodes, see kctl explain DECLARATION_INVALID",
             ));
         }
+        if method == "path" && (args.source.instance.is_some() || args.source.priority.is_some()) {
+            return Err(CliError::usage(
+                Code::METHOD_INVALID,
+                "--as and --priority change the plugin's files, but --method path uses the files that are on the nodes",
+                "leave --method path and --path out",
+            ));
+        }
 
         let request = InstallRequest {
             policy: Some(policy(ctx, &args.rollout).await?),
@@ -77,6 +84,8 @@ pub(super) fn for_one_plugin(args: &InstallArgs) -> Option<&'static str> {
     let about_one = [
         (source.name.is_some(), "--name"),
         (source.as_version.is_some(), "--as-version"),
+        (source.instance.is_some(), "--as"),
+        (source.priority.is_some(), "--priority"),
         (!source.nginx.is_empty(), "--nginx"),
         (args.method.path.is_some(), "--path"),
         (args.signature.is_some(), "--signature"),
@@ -85,7 +94,7 @@ pub(super) fn for_one_plugin(args: &InstallArgs) -> Option<&'static str> {
 }
 
 /// Name and place of the requested method.
-fn method(args: &MethodArgs) -> Outcome<(String, String)> {
+pub(super) fn method(args: &MethodArgs) -> Outcome<(String, String)> {
     let name = args.method.map(|m| match m {
         InstallMethod::Store => "store",
         InstallMethod::Luarocks => "luarocks",

@@ -1,11 +1,10 @@
-//! The first step of an install: turns paths and URLs into packed plugins.
+//! The first step of an install: turns paths, URLs and names into packed plugins.
 
 use kctl_package::LoadedPackage;
 use kctl_shared::codes::Code;
 
 use crate::cli::SourceArgs;
-use crate::commands::source;
-use crate::download;
+use crate::commands::source::{self, Destination, Fetched, NewLock, SourceRequest};
 use crate::fail::{CliError, Outcome};
 
 /// A packed plugin, held in memory.
@@ -14,13 +13,19 @@ pub struct ResolvedPlugin {
     /// Where it came from. Its signature may be beside it.
     pub source: SourceArgs,
     pub loaded: LoadedPackage,
+    /// The lock to write once the checks have passed.
+    pub lock: Option<NewLock>,
 }
 
-/// Packs every plugin that `source` names. `for_one_plugin`: an option of the command that excludes several.
-pub async fn resolve(mut source: SourceArgs, for_one_plugin: Option<&str>) -> Outcome<Vec<ResolvedPlugin>> {
-    let _downloads = download::localize(&mut source).await?;
+/// Packs every plugin of the request. `for_one_plugin`: an option of the command that excludes several.
+pub async fn resolve(
+    request: SourceRequest,
+    destination: &Destination<'_>,
+    for_one_plugin: Option<&str>,
+) -> Outcome<Vec<ResolvedPlugin>> {
+    let mut fetched = Fetched::new(request).await?;
 
-    let sources = source::each_plugin(&source)?;
+    let mut sources = source::each_plugin(&fetched.source)?;
     if let Some(option) = for_one_plugin.filter(|_| sources.len() > 1) {
         return Err(CliError::usage(
             Code::SEVERAL_PLUGINS,
@@ -29,5 +34,7 @@ pub async fn resolve(mut source: SourceArgs, for_one_plugin: Option<&str>) -> Ou
         ));
     }
 
-    sources.into_iter().map(|source| Ok(ResolvedPlugin { loaded: source::take(&source)?, source })).collect()
+    let mut lock = fetched.add_dependencies(&mut sources, destination).await?;
+    let pack = |source| Ok(ResolvedPlugin { loaded: source::take(&source)?, source, lock: lock.take() });
+    sources.into_iter().map(pack).collect()
 }

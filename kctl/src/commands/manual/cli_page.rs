@@ -38,10 +38,15 @@ Any member will do: kctl finds the leader by itself. It shows the context's toke
 ";
 
 /// Environment variables without an option: name, reader, meaning.
-const VARIABLES: [(&str, &str, &str); 6] = [
+const VARIABLES: [(&str, &str, &str); 11] = [
     ("KCTL_CONFIG", "`kctl`", "The context file, instead of `~/.config/kctl/config.toml`"),
     ("KCTL_TOKEN", "`kctl`", "The token to show, instead of that of the context"),
     ("KCTL_TOKEN_FILE", "`kctl`", "A file with that token"),
+    ("KCTL_JOIN_TOKEN_FILE", "`kctl-node-agent run`", "A file with the join token"),
+    ("KCTL_GROUP", "`kctl-node-agent run`", "The node's group"),
+    ("KCTL_NODE", "`kctl-node-agent run`", "The node's name"),
+    ("KCTL_DIR", "`kctl-node-agent run`", "The directory for its state and the plugins' files"),
+    ("KCTL_FORGET_AFTER", "`kctl-node-agent run`", "How long the node may be silent before it is forgotten"),
     ("KCTL_LOG", "the daemons", "What is logged, e.g. `debug` or `info,openraft=debug`"),
     ("KCTL_NODE", "[hooks](configuration.md#hooks)", "Set by the agent: the node's name"),
     ("KCTL_HOOK", "[hooks](configuration.md#hooks)", "Set by the agent: `drain` or `undrain`"),
@@ -88,6 +93,8 @@ fn commands() -> Vec<(String, Command)> {
         ("kctl-control-plane", kctl_control_plane::DAEMON.command()),
         ("kctl-node-agent", agent.command()),
         ("kctl-node-agent sync", kctl_node_agent::boot_gate::command(agent)),
+        ("kctl-node-agent run", kctl_node_agent::container::command(agent)),
+        ("kctl-node-agent copy-to", kctl_node_agent::container::install::command(agent)),
     ];
     found.extend(daemons.map(|(name, command)| (name.to_owned(), command)));
     found

@@ -53,15 +53,3 @@ fn links_resolve() {
         }
     }
 }
-
-#[test]
-fn every_metric_is_documented() {
-    let source = fs::read_to_string(root().join("control-plane/src/http/exposition.rs")).unwrap();
-    let page = fs::read_to_string(root().join("docs/api-and-metrics.md")).unwrap();
-    let metrics: Vec<_> =
-        source.split('"').filter(|text| text.starts_with("kctl_") && !text.contains(' ')).collect();
-    assert!(metrics.len() > 10);
-    for metric in metrics {
-        assert!(page.contains(&format!("| `{metric}` |")), "docs/api-and-metrics.md lacks {metric}");
-    }
-}

@@ -9,7 +9,7 @@ use tonic::{Response, Status};
 
 use super::{batches, describe};
 use crate::cli::{FollowArgs, InterventionArgs};
-use crate::client::Connection;
+use crate::client::{self, Connection};
 use crate::commands::CommandContext;
 use crate::commands::change::parse_request_id;
 use crate::fail::Outcome;
@@ -32,7 +32,7 @@ where
     F: Future<Output = Result<Response<OperationView>, Status>>,
 {
     let sent = ctx.client.call(|channel| {
-        let answer = call(Client::new(channel), request.clone());
+        let answer = call(client::operations(channel), request.clone());
         async move { Ok(answer.await?.into_inner()) }
     });
     Ok(sent.await?)
@@ -88,7 +88,7 @@ fn is_of_batch(view: &OperationView, args: &InterventionArgs) -> bool {
 fn told(ctx: &CommandContext, view: &OperationView, args: &InterventionArgs, what: &str) -> Outcome {
     ctx.printer.one(view, &view.id, || {
         let named = if is_of_batch(view, args) { "batch" } else { "operation" };
-        if args.dry_run { describe(view) } else { format!("{named} {} {what}\n", args.id) }
+        if args.dry_run { describe(&ctx.printer, view) } else { format!("{named} {} {what}\n", args.id) }
     })
 }
 

@@ -23,6 +23,7 @@ const INSTRUCTIONS: u64 = 20_000_000;
 const BOOT: &str = include_str!("../lua/boot.lua");
 const META: &str = include_str!("../lua/meta.lua");
 const JUDGE: &str = include_str!("../lua/judge.lua");
+const INSPECT: &str = include_str!("../lua/inspect.lua");
 /// The linter's own replacements for modules of Kong. All others are shared with the stand-in Kong.
 const OWN: [(&str, &str); 1] = [("typedefs", include_str!("../lua/typedefs.lua"))];
 
@@ -48,16 +49,17 @@ pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: LineSink) {
         }
     });
 
-    match run(job, &files, &noted) {
-        Ok((_lua, listed)) => {
+    match run(JUDGE, job, &files, &noted) {
+        Ok((_lua, listed, ran)) => {
             let listed = |name: &str| listed.call::<bool>(name).unwrap_or(false);
+            let ran = |file: &str| ran.contains_key(file).unwrap_or(false);
             // Loading has already reported these missing modules.
             let told = |raw: &RawFinding| {
                 matches!(raw.rule, Code::MODULE_NOT_PACKAGED | Code::MODULE_GONE)
                     && missing.borrow().iter().any(|m| raw.message.starts_with(&format!("{m} ")))
             };
             sources
-                .findings(&listed)
+                .findings(&listed, &ran)
                 .into_iter()
                 .filter(|raw| !told(raw))
                 .for_each(|raw| say(ChildMessage::Found(raw)));
@@ -68,8 +70,20 @@ pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: LineSink) {
     }
 }
 
-/// Loads the plugin. Returns a function that tells whether Kong includes a module.
-fn run(job: &PluginJob, files: &[Vec<u8>], say: &LineSink) -> mlua::Result<(Lua, Function)> {
+/// Describes the plugin's handler and schema.
+pub fn inspect(job: &PluginJob, files: &[Vec<u8>], say: &LineSink) {
+    if let Err(e) = run(INSPECT, job, files, say) {
+        say(found(Code::LOAD_CRASHED, "", 0, format!("Lua failed: {}", first_line(&e.to_string()))));
+    }
+}
+
+/// Runs a script that loads the plugin. Returns a function that tells whether Kong includes a module, and the set of files that ran.
+fn run(
+    script: &str,
+    job: &PluginJob,
+    files: &[Vec<u8>],
+    say: &LineSink,
+) -> mlua::Result<(Lua, Function, Table)> {
     let libraries =
         StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::BIT | StdLib::PACKAGE | StdLib::OS;
     let (lua, budget) = vm::new(libraries)?;
@@ -96,7 +110,7 @@ fn run(job: &PluginJob, files: &[Vec<u8>], say: &LineSink) -> mlua::Result<(Lua,
     })?;
     host.set("loading", loading)?;
 
-    let ended = chunk(JUDGE, "judge")?.call::<()>((&host, &around, meta, version.get::<Function>("clean")?));
+    let ended = chunk(script, "judge")?.call::<()>((&host, &around, meta, version.get::<Function>("clean")?));
     if let Err(e) = ended {
         let message = first_line(&e.to_string());
         let rule =
@@ -105,8 +119,7 @@ fn run(job: &PluginJob, files: &[Vec<u8>], say: &LineSink) -> mlua::Result<(Lua,
     }
 
     budget.renew(u64::MAX);
-    let listed = around.get("listed")?;
-    Ok((lua, listed))
+    Ok((lua, around.get("listed")?, around.get("ran")?))
 }
 
 fn facts(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
@@ -197,6 +210,15 @@ fn reports(lua: &Lua, host: &Table, say: &LineSink, budget: &Rc<Budget>) -> mlua
         "handler",
         lua.create_function(move |_, (priority, version): (Option<f64>, Option<String>)| {
             heard(ChildMessage::Handler { priority, version });
+            Ok(())
+        })?,
+    )?;
+
+    let heard = Rc::clone(say);
+    host.set(
+        "inspected",
+        lua.create_function(move |_, json: mlua::LuaString| {
+            heard(ChildMessage::Inspected(json.to_string_lossy()));
             Ok(())
         })?,
     )?;

@@ -16,6 +16,8 @@ local M = {
   foreign = {},
   -- Files of the plugin that do not compile: file -> Lua's error.
   broken = {},
+  -- Files of the plugin whose main chunk ran to its end: file -> true.
+  ran = {},
   -- How often a stand-in was used like the real thing.
   guessed = 0,
   -- How many calls of pcall and xpcall the code is in.
@@ -265,15 +267,23 @@ function M.compile(file, text, chunk)
   return made, err
 end
 
--- The libraries that Kong includes. The list is that of the newest version, since Kong rarely removes one.
+-- The libraries that the newest version of Kong includes.
 local listed = host.prelude("provided")()
 local always = {}
 for name in ("string table math coroutine io os debug package bit jit ngx ndk _G"):gmatch("%S+") do always[name] = true end
--- Libraries that plugins use and that old versions of Kong lack, with the first version that has them.
-local first = { ["resty.aws"] = 305, ["resty.ada"] = 309 }
+-- Libraries that came later, with the first version that has them, and those that Kong dropped, with the last one.
+local first = { ["resty.events"] = 300, ["resty.lmdb"] = 300, ["resty.router"] = 300, ["resty.timerng"] = 300,
+  ["resty.aws"] = 305, ["resty.ljsonschema"] = 305, ["resty.luasocket"] = 305, ["net.url"] = 305, lxp = 305,
+  ["resty.snappy"] = 307, ["resty.gcp"] = 308, ["resty.jwt"] = 308, ["resty.jwt-validators"] = 308, ["resty.evp"] = 308,
+  ["resty.hmac"] = 308, ["resty.simdjson"] = 308, ["resty.ada"] = 309 }
+local last = { ["resty.iputils"] = 201, ["resty.mediador"] = 202, ["resty.cookie"] = 206, ["resty.dns.client"] = 206,
+  ["resty.dns.utils"] = 206, ["resty.dns.balancer"] = 206, ["resty.worker.events"] = 302, ["resty.mlcache"] = 303,
+  ["resty.cassandra"] = 303, cassandra = 303 }
 local function brought(name)
-  local since = first[match(name, "^[^.]+%.[^.]+")]
-  return listed(name) and (not since or host.kong.number >= since)
+  local library = name
+  while library and not (first[library] or last[library]) do library = match(library, "^(.+)%.") end
+  if last[library] then return host.kong.number <= last[library] end
+  return listed(name) and host.kong.number >= (first[library] or 0)
 end
 M.listed = function(name) return always[name] or preload[name] ~= nil or brought(name) end
 
@@ -330,6 +340,7 @@ _G.require = function(name)
   end
   loaded[name] = loading
   local result = loader(name)
+  M.ran[own_file(name) or ""] = true
   if result ~= nil then
     loaded[name] = result
   elseif loaded[name] == loading then

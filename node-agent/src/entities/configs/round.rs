@@ -19,6 +19,7 @@ use kctl_shared::time::Timestamp;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::FinishedTask;
 use super::exchange::Exchange;
 use crate::entities::REFUSED;
 use crate::entities::lease::{Lease, holds};
@@ -41,7 +42,7 @@ pub(super) struct ConfigWorker {
     /// Kong's entities when they were last found to be as the task wants them.
     settled: Option<LastInSync>,
     /// The task for which this agent found that Kong has the revision. What differs from then on was changed by others.
-    done: Option<ConfigTask>,
+    done: Option<FinishedTask>,
     /// When Kong last rejected a configuration.
     refused_at: Option<Instant>,
 }
@@ -99,12 +100,11 @@ impl ConfigWorker {
         if self.fetched.as_ref().is_none_or(|(of, _)| of != task) {
             self.fetched = Some((task.clone(), self.exchange.set(task).await?));
         }
-        let is_done = self.done.as_ref() == Some(task);
-        if let Some((_, set)) = self.fetched.as_mut().filter(|_| is_done || !task.write) {
+        let (asked, task) = (task, &super::remaining(task, self.done.as_ref()));
+        if let Some((_, set)) = self.fetched.as_mut().filter(|_| !task.write) {
             set.settle(|id| task.refused.contains_key(id) || report.refused.contains_key(id));
         }
         let Some((_, set)) = &self.fetched else { return Ok(false) };
-        let (asked, task) = (task, &ConfigTask { write: task.write && !is_done, ..task.clone() });
 
         // Compare. Entries that Kong rejected a short time ago are not tried again yet.
         let tried = self.refused_at.is_some_and(|at| at.elapsed() < TRY_REFUSED_EVERY);
@@ -164,7 +164,7 @@ impl ConfigWorker {
 
         // Only a round that wrote nothing shows that Kong matches. The next round checks what this one wrote.
         if !wrote && report.pending == 0 {
-            self.done = Some(asked.clone());
+            self.done = Some(FinishedTask { task: asked.clone(), refused: report.refused.clone() });
         }
         if !wrote && report.refused.is_empty() {
             self.settled = Some(LastInSync { task: asked.clone(), digest, since: Instant::now() });

@@ -25,6 +25,7 @@ use crate::gateway::cli::Cli;
 use crate::gateway::process::ProcessId;
 use crate::gateway::scratch::Scratch;
 use crate::gateway::start_environment::Variables;
+use crate::gateway::supervised;
 
 /// Settings that `kong start` of older versions, such as 2.8 and 3.4, overwrites with its `--db-timeout`.
 const SET_BY_START: [&str; 3] = ["pg_timeout", "cassandra_timeout", "cassandra_schema_consensus_timeout"];
@@ -94,7 +95,7 @@ impl EnvironmentCache {
         let conf = NodeConf::parse(text, armed.dialect.grammar)?;
         let fingerprint = fingerprint(&conf, armed, renderer.cli.template_path());
 
-        if let Some(key) = armed.secret_from_environment() {
+        if let Some(key) = armed.secret_from_environment().filter(|_| !supervised::is_supervised()) {
             let message = format!(
                 "{key} refers to an environment variable that only Kong's supervisor has, so a reload by the agent would lose its value; \
                  reload Kong through the supervisor, or keep the value in kong.conf or another vault"

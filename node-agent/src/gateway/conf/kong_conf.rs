@@ -158,6 +158,22 @@ impl KongConf {
         String::from_utf8_lossy(&line).trim_end().to_owned()
     }
 
+    pub fn text(&self) -> &[u8] {
+        &self.text
+    }
+
+    /// The file with one more line, which overrides all others for `key`.
+    ///
+    /// # Errors
+    /// `UNMANAGED_VALUE` if Kong would not read `value` from that line.
+    pub fn with_value(&self, key: &str, value: &str) -> Result<Self, ConfError> {
+        let at = self.parsed.insert_before.unwrap_or(self.text.len());
+        let before: &[u8] = if at == 0 || self.text[at - 1] == b'\n' { b"" } else { b"\n" };
+        let line = [before, key.as_bytes(), b" = ", &grammar::escape(value.as_bytes()), b"\n"].concat();
+        let added = self.again(self.spliced(vec![(at..at, line)]))?;
+        if added.get(key).as_deref() == Some(value) { Ok(added) } else { Err(unmanaged(key)) }
+    }
+
     /// The file with `change` applied. Every byte outside the two values and kctl's own lines stays the same.
     ///
     /// # Errors

@@ -22,7 +22,7 @@ use super::kong_conf::{Comments, DEFAULT_LUA_PATH, Style};
 use super::node_conf::NodeConf;
 use crate::gateway::dialect::{Dialect, Grammar};
 use crate::gateway::listen::{Listener, Server};
-use crate::gateway::process;
+use crate::gateway::{process, supervised};
 
 /// A list to which Kong adds the certificate of its cluster at every load, even if the list already has it.
 const TRUSTED: &str = "lua_ssl_trusted_certificate";
@@ -229,9 +229,12 @@ impl KongEnv {
         for value in configured {
             // `path level`; `syslog:…` and `stderr` are not files.
             let name = value.split_whitespace().next().unwrap_or_default();
-            let path = prefix.join(name);
-            if !name.is_empty() && !name.starts_with("syslog:") && name != "stderr" && !paths.contains(&path)
-            {
+            let path = match name {
+                "stderr" => supervised::stderr_copy(),
+                _ if name.is_empty() || name.starts_with("syslog:") => None,
+                _ => Some(supervised::readable(prefix.join(name))),
+            };
+            if let Some(path) = path.filter(|path| !paths.contains(path)) {
                 paths.push(path);
             }
         }

@@ -15,13 +15,12 @@ use super::Kong;
 use crate::gateway::admin_api::DataPlane;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::declarative_plugins::DeclarativePlugins;
+use crate::gateway::{POSTED, ingress};
 
 /// Scans further apart than this belong to different removals.
 const CONTINUOUS: Duration = Duration::from_secs(30);
 
-/// Name, for messages, of a declarative configuration that is in no file.
-pub(super) const POSTED: &str = "the configuration that was posted to this node's /config";
-
+const DECLARED_STRING: &str = "declarative_config_string";
 const BEHIND: Code = Code::DATA_PLANE_BEHIND;
 
 #[derive(Debug, Default)]
@@ -61,11 +60,13 @@ impl Kong {
         if armed.database() != "off" || armed.role() == KongRole::DataPlane {
             return Ok(None);
         }
-        let text = self.conf()?.conf.get("declarative_config_string");
-        let Some(text) = text.or_else(|| armed.get("declarative_config_string").map(str::to_owned)) else {
-            return Ok(None);
-        };
-        DeclarativePlugins::parse(text, "declarative_config_string".into()).map(Some)
+        let Some(text) = self.declared_string(armed)? else { return Ok(None) };
+        DeclarativePlugins::parse(text, DECLARED_STRING.into()).map(Some)
+    }
+
+    pub(super) fn declared_string(&self, armed: &KongEnv) -> Result<Option<String>, Failure> {
+        let text = self.conf()?.conf.get(DECLARED_STRING);
+        Ok(text.or_else(|| armed.get(DECLARED_STRING).map(str::to_owned)))
     }
 
     pub(super) async fn check_detach(
@@ -85,6 +86,13 @@ impl Kong {
     }
 
     fn is_declared(&self, armed: &KongEnv, plugin: &PluginName, found: &[Entity]) -> Failure {
+        if let Some(advice) = ingress::Objects::of(found).advice().filter(|_| self.is_posted(armed)) {
+            return Failure::new(
+                Code::DECLARED_IN_FILE,
+                format!("{POSTED} still configures {plugin}: {advice}"),
+            );
+        }
+
         let uses: Vec<&str> =
             found.iter().map(|e| if e.target.is_empty() { "global" } else { &e.target }).collect();
         let (place, then) = match self.declared(armed) {

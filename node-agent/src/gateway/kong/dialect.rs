@@ -1,34 +1,45 @@
-//! Finds out the version of Kong with `kong version`, and again after the executable or the master changed.
+//! Finds out the version of Kong with `kong version`, and again after its files or the master changed.
 
-use std::os::unix::fs::MetadataExt as _;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
 
 use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
+use kctl_shared::spec::{Failure, KongRocks};
 
 use super::Kong;
 use crate::gateway::cli::Cli;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::dialect::Dialect;
+use crate::gateway::installation::Installation;
 use crate::gateway::process::{ProcessId, ProcessTree};
 
-/// Identifies the executable and the master that an answer is about.
-type Stamp = (Option<(u64, u64, i64, u64)>, Option<ProcessId>);
+/// Identifies the files and the master that an answer is about.
+type Stamp = (u64, Option<ProcessId>);
 
 /// The answer of `kong version`, with the stamp for which it is valid.
+#[derive(Debug)]
+struct Answer {
+    installation: Installation,
+    /// `None` after a later `kong version` failed.
+    stamp: Option<Stamp>,
+    dialect: Dialect,
+    /// With the stamp of the manifests that they were read from.
+    rocks: Option<(u64, Arc<KongRocks>)>,
+}
+
 #[derive(Debug, Default)]
-pub(super) struct DialectCache(Mutex<Option<(Stamp, Dialect)>>);
+pub(super) struct DialectCache(Mutex<Option<Answer>>);
 
 impl DialectCache {
-    fn get(&self) -> Option<(Stamp, Dialect)> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Option<Answer>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Kong {
     /// The last dialect that was found; the newest one before the first answer.
     pub(super) fn dialect(&self) -> Dialect {
-        self.known.get().map_or_else(Dialect::default, |(_, dialect)| dialect)
+        self.known.lock().as_ref().map_or_else(Dialect::default, |answer| answer.dialect)
     }
 
     /// The dialect of this Kong. Runs `kong version` if the last answer is no longer valid.
@@ -36,12 +47,28 @@ impl Kong {
     /// # Errors
     /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`, `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
     pub(super) async fn ask_version(&self) -> Result<Dialect, Failure> {
-        let stamp = self.stamp();
-        if let Some((known, dialect)) = self.known.get()
-            && known == stamp
+        if let Some(answer) = &*self.known.lock()
+            && answer.stamp == Some(self.stamp(&answer.installation))
         {
-            return Ok(dialect);
+            return Ok(answer.dialect);
         }
+        self.ask_version_again().await
+    }
+
+    /// As [`Self::ask_version`], but always runs the command.
+    pub(super) async fn ask_version_again(&self) -> Result<Dialect, Failure> {
+        let installation = Installation::of(&self.config.bin);
+        let stamp = Some(self.stamp(&installation));
+        let answered = self.run_version().await;
+
+        let mut known = self.known.lock();
+        let dialect = answered.inspect_err(|_| known.iter_mut().for_each(|answer| answer.stamp = None))?;
+        let rocks = known.take().filter(|answer| answer.dialect == dialect).and_then(|answer| answer.rocks);
+        *known = Some(Answer { installation, stamp, dialect, rocks });
+        Ok(dialect)
+    }
+
+    async fn run_version(&self) -> Result<Dialect, Failure> {
         // The command reads and writes no files of Kong, so it can run as any user.
         let cli = Cli::plain(&self.config.bin);
         let ended = cli.run(&["version"], &Environment::new(), self.limits.command).await?;
@@ -49,14 +76,31 @@ impl Kong {
             let message = format!("`kong version` failed, so Kong's version is unknown: {}", ended.quoted());
             return Err(Failure::new(Code::KONG_NOT_RUNNABLE, message));
         }
-        let dialect = Dialect::of(&ended.stdout)?;
-        *self.known.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((stamp, dialect));
-        Ok(dialect)
+        Dialect::of(&ended.stdout)
     }
 
-    fn stamp(&self) -> Stamp {
-        let file = std::fs::metadata(&self.config.bin).ok();
-        let file = file.map(|m| (m.dev(), m.ino(), m.mtime_nsec() + m.mtime() * 1_000_000_000, m.len()));
-        (file, ProcessTree::of(self.prefix()).map(|tree| tree.master))
+    /// When the files of the Kong of the last answer came onto the disk.
+    pub(super) fn installed_at(&self) -> SystemTime {
+        self.known.lock().as_ref().map_or(SystemTime::UNIX_EPOCH, |answer| answer.installation.changed())
+    }
+
+    /// A number that changes with these files, and with the rocks in their tree.
+    pub(super) fn installation_stamp(&self) -> u64 {
+        let known = self.known.lock();
+        known.as_ref().map_or(0, |answer| answer.installation.stamp() ^ answer.installation.rocks_stamp())
+    }
+
+    /// The rocks that the Kong of the last answer ships. Reads them again only after its tree changed.
+    pub(super) fn rocks(&self) -> Arc<KongRocks> {
+        let Some(Answer { installation, dialect, rocks, .. }) = &mut *self.known.lock() else {
+            return Arc::default();
+        };
+        let stamp = installation.rocks_stamp();
+        rocks.take_if(|(read, _)| *read != stamp);
+        rocks.get_or_insert_with(|| (stamp, installation.rocks(dialect.version).into())).1.clone()
+    }
+
+    fn stamp(&self, installation: &Installation) -> Stamp {
+        (installation.stamp(), ProcessTree::of(self.prefix()).map(|tree| tree.master))
     }
 }

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, StepWord};
 
+use super::fileless::IfBroken;
 use super::prove::ReloadBaseline;
 use super::{Kong, change_for};
 use crate::durable::{self, ensure_room};
@@ -54,6 +56,7 @@ impl Kong {
         effective::check_directives(&conf, &armed, &self.ours, &self.explained(wanted)).map_err(refused)?;
         effective::check_nginx(&conf, &armed, &self.own_nginx(&conf, wanted)).map_err(refused)?;
         let names = self.names(&edited).map_err(refused)?;
+        self.posted_allows(&armed, &names, IfBroken::Wait).await.map_err(waiting)?;
         self.nothing_in_the_way(&armed, &tree, &names).await.map_err(waiting)?;
         self.reload_keeps_entities(&armed, &wanted.unlisted).await.map_err(refused)?;
         let cli = self.cli(Some(&armed), Some(&tree)).map_err(refused)?;
@@ -77,6 +80,12 @@ impl Kong {
             return Ok(());
         }
 
+        // Preparing takes seconds, in which another configuration may have been posted.
+        if let Err(failure) = self.posted_allows(&armed, &names, IfBroken::Wait).await {
+            self.restore_files(before, &cli, &environment).await;
+            return Err(waiting(failure));
+        }
+
         // Before the signal, restoring the files is enough.
         // After it, Kong may run the change and needs a full rollback.
         match self.reload(wanted, &cli, &environment, progress).await {
@@ -88,6 +97,13 @@ impl Kong {
             Err(ReloadFailure::Sent(failure)) => {
                 progress(StepWord::RollingBack);
                 match self.roll_back_now(before, progress).await {
+                    // The plugin was posted during the reload. A later configuration may be without it again.
+                    Ok(()) if failure.code == Code::IN_USE_NOT_ENABLED && self.is_posted(&armed) => {
+                        Err(waiting(failure))
+                    }
+                    // A repair after a reload by others, whose errors may have reached the log late. The rollback has
+                    // proven the same configuration.
+                    Ok(()) if wanted == before => Ok(()),
                     Ok(()) => Err(EnactError::RolledBack(failure)),
                     Err(hindered) => {
                         let message = format!(
@@ -110,11 +126,21 @@ impl Kong {
             return Ok(());
         }
 
-        // Restore the files before requiring a running Kong, so that its next start uses the former configuration.
         let change = self.rollback_change(before);
         let armed = self.armed()?;
         let tree = ProcessTree::of(self.prefix());
         let (_, edited) = self.edited(&change)?;
+        let names = self.names(&edited)?;
+
+        // A posted configuration also survives a restart, so even the files must keep a plugin that it uses.
+        if tree.is_some()
+            && let Err(failure) = self.posted_allows(&armed, &names, IfBroken::Reload).await
+            && failure.code == Code::IN_USE_NOT_ENABLED
+        {
+            return Err(failure);
+        }
+
+        // Restore the files before requiring a running Kong, so that its next start uses the former configuration.
         let cli = self.cli(Some(&armed), tree.as_ref())?;
         let environment =
             self.environment(&cli, &edited, &armed, before, tree.as_ref().map(|t| t.master)).await?;
@@ -134,7 +160,7 @@ impl Kong {
 
         let tree = self.running()?;
         // Check first: a HUP that Kong rejects would do harm once more.
-        let names = self.names(&edited)?;
+        self.posted_allows(&armed, &names, IfBroken::Reload).await?;
         self.all_in_use_are_listed(&armed, &tree, &names).await?;
         match self.reload(before, &cli, &environment, progress).await {
             Ok(()) => Ok(()),
@@ -214,7 +240,7 @@ impl Kong {
     ) -> Result<(), Failure> {
         if let Some(declared) = self.declared(armed)? {
             let missing = &declared.names() - &armed.dialect.expanded(names);
-            return if missing.is_empty() { Ok(()) } else { Err(in_use(&missing, &declared.place)) };
+            return if missing.is_empty() { Ok(()) } else { Err(in_use(&missing, &declared.place, None)) };
         }
 
         let Some(api) = self.admin(armed) else { return Ok(()) };
@@ -236,7 +262,8 @@ impl Kong {
             return Ok(());
         }
         tracing::debug!(master = tree.master.pid, ?missing, "in use but not listed");
-        Err(in_use(&missing, "an entity in Kong"))
+        let uses = api.uses(&missing).await.unwrap_or_default();
+        Err(in_use(&missing, "an entity in Kong", uses.values().find_map(|objects| objects.advice())))
     }
 
     /// Applies the change to the current kong.conf.
@@ -311,7 +338,8 @@ impl Kong {
         // The proof, even after a crash, reads only newer log lines.
         let log = ErrorLog::from_now(&armed.error_logs(self.prefix()));
         let earlier: Option<PathBuf> = self.record.memory().proof.and_then(|proof| proof.wanted.generation);
-        let is_urgent = self.signal_suffices(&armed) && self.ends_errors(wanted).await;
+        let drops = !self.dropped_from_posted(&armed, &armed.plugins().unwrap_or_default()).is_empty();
+        let is_urgent = self.signal_suffices(&armed) && (drops || self.ends_errors(wanted).await);
         self.record
             .sending(&tree, earlier, wanted.generation.clone(), log.marks(), cli.template_path())
             .map_err(ReloadFailure::NotSent)?;
@@ -324,6 +352,7 @@ impl Kong {
         };
 
         progress(StepWord::Reloading);
+        self.reloads.fetch_add(1, Ordering::Relaxed);
         if self.restarts() {
             before.restarts = true;
             // If this agent ends before Kong is up again, the next agent starts Kong.
@@ -333,7 +362,8 @@ impl Kong {
             return self.prove(wanted, &mut before).await.map_err(ReloadFailure::Sent);
         }
 
-        // While requests fail, seconds count: `kong reload` would render everything a second time.
+        // `kong reload` would render everything a second time.
+        // These seconds count while requests fail, and while a dropped plugin can still be posted.
         if is_urgent && before.tree.hang_up() {
             progress(StepWord::Proving);
             return self.prove(wanted, &mut before).await.map_err(ReloadFailure::Sent);
@@ -412,10 +442,11 @@ fn unchanged(failure: Failure) -> EnactError {
     }
 }
 
-fn in_use(missing: &BTreeSet<String>, place: &str) -> Failure {
+/// `advice` names the Kubernetes objects to delete.
+pub(super) fn in_use(missing: &BTreeSet<String>, place: &str, advice: Option<String>) -> Failure {
+    let advice = advice.as_deref().unwrap_or("remove it there first");
     let names = missing.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
-    let message =
-        format!("{names} would be in use but not enabled: {place} still uses it; remove it there first");
+    let message = format!("{names} would be in use but not enabled: {place} still uses it; {advice}");
     Failure::new(Code::IN_USE_NOT_ENABLED, message)
 }
 

@@ -6,6 +6,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::enact::ReloadFailure;
+use super::fileless::IfBroken;
 use super::{Kong, change_for};
 use crate::durable::ensure_room;
 use crate::gateway::WantedPlugins;
@@ -25,6 +26,7 @@ impl Kong {
         let armed = self.armed()?;
         let names = conf.conf.plugins()?;
         self.reload_keeps_entities(&armed, &Default::default()).await?;
+        self.posted_allows(&armed, &names, IfBroken::Reload).await?;
         match self.nothing_in_the_way(&armed, &tree, &names).await {
             // The reload may be what repairs an Admin API that does not answer.
             Err(failure) if !failure.code.as_str().starts_with("ADMIN_API_") => return Err(failure),

@@ -1,10 +1,10 @@
 //! Reads the state of Kong without changing anything.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, KongFacts, KongState};
+use kctl_shared::spec::{Failure, KongFacts, KongState, PostedConfig};
 
 use super::Kong;
 use super::prove::took;
@@ -14,7 +14,7 @@ use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::dialect::{Dialect, PreflightSupport};
 use crate::gateway::listen::{Listener, Server};
 use crate::gateway::process::ProcessTree;
-use crate::gateway::{resolve, start_command};
+use crate::gateway::{resolve, start_command, supervised};
 
 /// Limitations of this Kong compared with newer versions.
 fn limits(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
@@ -42,11 +42,15 @@ impl Kong {
             // The format of the node's file is unknown, but the running Kong can still be observed.
             Err(failure) => seen.trouble = Some(failure),
         }
+        let on_disk = seen.trouble.is_none().then_some(seen.dialect.version);
+        seen.rocks = self.rocks();
+        seen.facts.reloads = self.reloads.load(Ordering::Relaxed);
 
         let conf = match &seen.trouble {
             None => self.conf(),
             Some(failure) => Err(failure.clone()),
         };
+        let sets_plugins = conf.as_ref().is_ok_and(|file| file.conf.get("plugins").is_some());
         let read = conf
             .and_then(|file| Ok((file.conf.plugins()?, file.conf.generation(&self.ours), file.conf.nginx())));
         match read {
@@ -86,14 +90,33 @@ impl Kong {
             Err(failure) => drop(seen.trouble.get_or_insert(failure)),
         }
 
+        if let Some(armed) = seen.armed_plugins.as_ref().filter(|_| tree.is_some()) {
+            seen.facts.plugins = armed.join(",");
+            seen.facts.plugins_origin =
+                self.plugins_origin(armed, seen.conf_plugins.as_deref(), sets_plugins);
+        }
+
         seen.limits.extend(seen.conf_plugins.as_deref().and_then(|names| self.hidden_variables(names)));
         if tree.is_some() {
             *self.obstacle.lock() = None;
             seen.limits.extend(self.unfinished());
         }
         seen.limits.extend(self.obstacle.lock().clone());
+        self.observe_upgrade(tree.as_ref(), on_disk, &mut seen);
         self.observe_planes(&mut seen).await;
         seen
+    }
+
+    /// Where the list that Kong runs with is set. A variable that repeats the file leaves no trace in the running Kong.
+    fn plugins_origin(&self, armed: &[String], in_file: Option<&[String]>, file_sets_it: bool) -> String {
+        let file = self.config.conf.display();
+        match in_file.map(|names| BTreeSet::from_iter(names) == BTreeSet::from_iter(armed)) {
+            _ if supervised::is_supervised() => "the container's settings and kctl node-agent run".into(),
+            None => String::new(),
+            Some(true) if file_sets_it => file.to_string(),
+            Some(true) => "Kong's default".into(),
+            Some(false) => format!("KONG_PLUGINS, or {file} before an edit that Kong has not loaded"),
+        }
     }
 
     /// Notes before a change whether it has to warn of Kong's start. Only the first one on a node does.
@@ -105,7 +128,9 @@ impl Kong {
     /// The warning that a `KONG_PLUGINS` may override `names` at Kong's next start. One that repeats kong.conf leaves no
     /// trace in the running Kong.
     fn hidden_variables(&self, names: &[String]) -> Option<Failure> {
-        let (code, why) = if self.inferred.is_hidden() {
+        let (code, why) = if supervised::is_supervised() {
+            return None;
+        } else if self.inferred.is_hidden() {
             (
                 Code::START_ENVIRONMENT_HIDDEN,
                 "Kong takes settings from variables that the agent cannot see; if KONG_PLUGINS is one of them",
@@ -138,6 +163,7 @@ impl Kong {
             role: armed.role(),
             cluster: armed.cluster(),
             plane: armed.plane_id(self.prefix()),
+            posted: self.is_posted(armed).then(PostedConfig::default),
             ..std::mem::take(facts)
         };
 
@@ -174,6 +200,9 @@ impl Kong {
 
         if let (None, None, Some(status)) = (&readiness, &seen.trouble, self.status_api(armed)) {
             seen.trouble = status.check_certificates().await.err();
+        }
+        if let Some(posted) = &mut seen.facts.posted {
+            *posted = self.observe_posted(armed, readiness.as_ref(), &seen.facts.in_use).await;
         }
         seen.facts.ready = match readiness {
             Some(Readiness::Ready) => true,

@@ -8,9 +8,14 @@ use super::Kong;
 use crate::gateway::listen::{Endpoint, Listener, Server};
 
 impl Kong {
-    /// `None` on a node without an HTTP proxy.
+    /// `None` on a node without an HTTP proxy, and on one that has no routes yet.
     pub(super) async fn probed(&self, probe: &Probe) -> Option<Result<(), String>> {
-        let answered = match self.armed().ok()?.listener(Server::Proxy) {
+        let armed = self.armed().ok()?;
+        if self.is_posted(&armed) && self.awaits_config(self.readiness(&armed).await.as_ref()) {
+            return None;
+        }
+
+        let answered = match armed.listener(Server::Proxy) {
             Listener::Off => return None,
             Listener::Unusable => {
                 Err("proxy_listen has no IP address without proxy_protocol; add one on 127.0.0.1".into())

@@ -228,7 +228,7 @@ impl Kong {
             // Give up at once on an error that waiting cannot fix. Prefer the log's words, which name the cause.
             let broken = why.code == Code::ADMIN_API_BROKEN && new_workers;
             broken_since = broken.then(|| broken_since.unwrap_or_else(Instant::now));
-            let last = matches!(why.code, Code::KONG_DOWN | Code::KONG_RESTARTED)
+            let last = matches!(why.code, Code::KONG_DOWN | Code::KONG_RESTARTED | Code::IN_USE_NOT_ENABLED)
                 || why.code.as_str().starts_with("FILES_");
             if last
                 || broken_since.is_some_and(|since| since.elapsed() > BROKEN_AFTER)
@@ -278,6 +278,7 @@ impl Kong {
         let late = |failure| (failure, true);
         let (answers, readiness) = tokio::join!(self.answers(wanted, &armed, &tree), self.readiness(&armed));
         answers.map_err(late)?;
+        self.posted_loads(&armed, wanted).await.map_err(late)?;
         self.files(wanted, &armed, &tree).map_err(late)?;
 
         match readiness {

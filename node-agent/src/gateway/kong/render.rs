@@ -18,7 +18,7 @@ use crate::gateway::conf::rendered::NginxFiles;
 use crate::gateway::dialect::ReloadMethod;
 use crate::gateway::process::{ProcessId, ProcessTree};
 use crate::gateway::scratch::Scratch;
-use crate::gateway::{WantedPlugins, start_command};
+use crate::gateway::{WantedPlugins, start_command, supervised};
 
 impl Kong {
     pub(super) fn template(&self, tree: Option<&ProcessTree>) -> Option<Template> {
@@ -87,7 +87,10 @@ impl Kong {
         let ours = self.nginx_keys(text, wanted, armed)?;
         let renderer =
             effective::Renderer { cli, prefix: self.prefix(), limit: self.limits.command, ours: &ours };
-        self.inferred.settle(&renderer, text, armed, master).await
+        let inferred = self.inferred.settle(&renderer, text, armed, master).await;
+        let inferred = inferred.map_err(|failure| self.upgrade.explain(failure))?;
+        // A preflight reads the node's settings from the result.
+        Ok(supervised::environment().into_iter().chain(inferred).collect())
     }
 
     /// Keys whose values may differ from the running Kong. These are the keys of kctl's nginx lines, in the current

@@ -15,7 +15,9 @@ use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::log_file::LogFile;
 use crate::gateway::process::{ProcessId, ProcessTree};
 use crate::gateway::uncaught::{self, Module};
-use crate::gateway::{CountPrecision, TrafficSample, WantedPlugins, admin_api, error_log, resolve};
+use crate::gateway::{
+    CountPrecision, TrafficSample, WantedPlugins, admin_api, error_log, resolve, supervised,
+};
 
 /// Bytes of a log that are in memory at once. An agent that starts reads as many of the past.
 const CHUNK: u64 = 256 << 10;
@@ -154,8 +156,10 @@ fn has_proxy(armed: &KongEnv) -> bool {
 fn log_path(prefix: &Path, setting: &str, master: i32) -> PathBuf {
     match setting.split_whitespace().next().unwrap_or_default() {
         "/dev/stdout" => format!("/proc/{master}/fd/1").into(),
-        "/dev/stderr" | "stderr" => format!("/proc/{master}/fd/2").into(),
-        name => prefix.join(name),
+        "/dev/stderr" | "stderr" => {
+            supervised::stderr_copy().unwrap_or_else(|| format!("/proc/{master}/fd/2").into())
+        }
+        name => supervised::readable(prefix.join(name)),
     }
 }
 
@@ -177,7 +181,8 @@ fn unreadable(armed: &KongEnv, log: Option<&LogFile>, master: i32) -> Option<Str
         return Some(format!("log_level = {level} hides errors"));
     }
     let setting = armed.get("proxy_error_log").unwrap_or("logs/error.log");
-    (!is_written(log?, master))
+    let log = log.filter(|log| supervised::stderr_copy().is_none_or(|copy| copy != log.path()))?;
+    (!is_written(log, master))
         .then(|| format!("proxy_error_log = {setting} is not a readable file that Kong writes to"))
 }
 

@@ -4,6 +4,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::time::Duration;
 
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
+
 use super::tls::Tls;
 use crate::kong::conf::Conf;
 use crate::kong::template;
@@ -37,6 +39,8 @@ pub struct BoundSocket {
 /// Rounds of attempts, half a second apart, as nginx makes them.
 const ATTEMPTS: usize = 5;
 const PAUSE: Duration = Duration::from_millis(500);
+/// nginx's default.
+const BACKLOG: i32 = 511;
 
 /// Opens every listener of a configuration, taking over what `inherited` has open already. Complaints go to
 /// `complain`, line by line.
@@ -77,7 +81,7 @@ pub fn open(
                 bound.push(BoundSocket { server: *server, tls: tls.clone(), ..open.clone() });
                 continue;
             }
-            match TcpListener::bind(address) {
+            match bind(address) {
                 Ok(socket) => bound.push(BoundSocket {
                     server: *server,
                     tls: tls.clone(),
@@ -96,6 +100,19 @@ pub fn open(
         }
     }
     Err(())
+}
+
+/// As in nginx, an IPv6 socket takes no IPv4, so that `0.0.0.0` and `[::]` can share a port.
+fn bind(address: &SocketAddr) -> std::io::Result<TcpListener> {
+    if address.is_ipv4() {
+        return TcpListener::bind(address);
+    }
+    let socket = net::socket_with(AddressFamily::INET6, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    net::sockopt::set_ipv6_v6only(&socket, true)?;
+    net::sockopt::set_socket_reuseaddr(&socket, true)?;
+    net::bind(&socket, address)?;
+    net::listen(&socket, BACKLOG)?;
+    Ok(socket.into())
 }
 
 /// The operating system's text without Rust's addition.

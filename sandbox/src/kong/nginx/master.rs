@@ -132,7 +132,7 @@ impl Master<'_> {
             Ok(conf) => conf,
             Err(error) => return log::write("emerg", &error),
         };
-        let log_path = self.prefix.join(conf.text("proxy_error_log"));
+        let log_path = log::path(self.prefix, conf.text("proxy_error_log"));
         if let Err(error) = log::open(&log_path, conf.text("log_level")) {
             return log::write("emerg", &format!("open() \"{}\" failed ({error})", log_path.display()));
         }

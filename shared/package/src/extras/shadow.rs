@@ -25,6 +25,9 @@ const OTHERS: &str = "
     pl protoc random rds redis ring_balancer say socket ssl string table tablepool term version xmlua
 ";
 
+/// Modules of lua-resty-jwt. Kong ships that rock only from 3.8 on, so a plugin for an older one has to bring it.
+const OF_JWT: [&str; 2] = ["resty/evp.lua", "resty/hmac.lua"];
+
 /// The owner of the module that a path would replace; `None` if it replaces none.
 pub fn shadows(path: &str) -> Option<&'static str> {
     let module = path.strip_suffix(".lua").unwrap_or(path);
@@ -42,7 +45,8 @@ pub fn shadows(path: &str) -> Option<&'static str> {
 /// # Errors
 /// `MODULE_SHADOWS` for the first path that would replace a module that Kong itself loads.
 pub fn refuse_shadows<'a>(paths: impl IntoIterator<Item = &'a str>) -> Result<(), PackageError> {
-    let found = paths.into_iter().find_map(|path| Some((path, shadows(path)?)));
+    let found =
+        paths.into_iter().filter(|path| !OF_JWT.contains(path)).find_map(|path| Some((path, shadows(path)?)));
     let Some((path, owner)) = found else { return Ok(()) };
     let message = format!("all code in Kong would load {} instead of a module of {owner}", shown(path));
     Err(PackageError::new(Code::MODULE_SHADOWS, message)

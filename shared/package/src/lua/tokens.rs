@@ -1,7 +1,9 @@
 //! Splits a chunk into tokens. It recognizes strings and comments, so that neither counts as code.
 
+use std::ops::Range;
+
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Token<'a> {
+pub enum Token<'a> {
     Name(&'a str),
     Text(String),
     Assign,
@@ -11,9 +13,17 @@ pub(super) enum Token<'a> {
     Other,
 }
 
-/// The tokens, and the line of each.
-pub(super) fn tokens(source: &[u8]) -> (Vec<Token<'_>>, Vec<usize>) {
-    let (mut found, mut lines, mut line) = (Vec::new(), Vec::new(), 1);
+/// Where a token is in its chunk.
+#[derive(Clone, Debug)]
+pub struct Span {
+    /// From 1.
+    pub line: usize,
+    pub bytes: Range<usize>,
+}
+
+/// The tokens, and the span of each.
+pub fn tokens(source: &[u8]) -> (Vec<Token<'_>>, Vec<Span>) {
+    let (mut found, mut spans, mut line) = (Vec::new(), Vec::new(), 1);
     let mut rest = source;
     if rest.starts_with(b"#") {
         rest = &rest[rest.iter().position(|b| *b == b'\n').unwrap_or(rest.len())..];
@@ -45,12 +55,13 @@ pub(super) fn tokens(source: &[u8]) -> (Vec<Token<'_>>, Vec<usize>) {
 
         if let Some(token) = token {
             found.push(token);
-            lines.push(line);
+            let start = source.len() - rest.len();
+            spans.push(Span { line, bytes: start..start + used });
         }
         line += rest[..used].iter().filter(|b| **b == b'\n').count();
         rest = &rest[used..];
     }
-    (found, lines)
+    (found, spans)
 }
 
 fn word(source: &[u8], part: impl Fn(u8) -> bool) -> usize {

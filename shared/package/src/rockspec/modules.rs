@@ -2,8 +2,8 @@
 
 use kctl_shared::codes::Code;
 
-use super::Rockspec;
 use super::value::{Key, RockspecGlobals, Value};
+use super::{Rockspec, for_linux};
 use crate::error::{PackageError, shown};
 use crate::path;
 
@@ -32,11 +32,14 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
         spec.oddities.push((Code::ROCKSPEC_MISPLACED, message));
     }
 
-    let platform = |name: &str| build.get("platforms").and_then(|p| p.get(name));
-    for part in [Some(build), platform("unix"), platform("linux")].into_iter().flatten() {
+    for part in for_linux(Some(build)) {
         // `none` copies nothing of build.modules.
         let modules = part.get("modules").filter(|_| kind != "none");
         let install = part.get("install").and_then(|i| i.get("lua"));
+        let copied = part.get("copy_directories").and_then(Value::table).unwrap_or_default();
+        if copied.iter().any(|(_, directory)| directory.text() == Some("lua")) {
+            spec.unnamed.push("lua/".into());
+        }
         for list in [modules, install].into_iter().flatten() {
             if list.table().is_none() {
                 let message = format!("a list of modules is a {}, not a table", list.kind());
@@ -64,7 +67,7 @@ fn add(spec: &mut Rockspec, key: &Key, value: &Value) {
             if let (Key::Name(name), true) = (key, files.iter().any(|f| f.ends_with(".c"))) {
                 spec.native = Some(name.clone());
             }
-            return;
+            return spec.unnamed.extend(files.iter().map(|file| (*file).to_owned()));
         }
     };
 
@@ -77,7 +80,7 @@ fn add(spec: &mut Rockspec, key: &Key, value: &Value) {
                 let rest = rest.strip_suffix(".init").unwrap_or(&rest);
                 format!("kong.plugins.{}.{rest}", place.name)
             }
-            None => return,
+            None => return spec.unnamed.push(file.to_owned()),
         },
     };
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kctl_net::network::{Dialer, Tcp, dialer};
 use kctl_node_agent::agent::ArtifactSource as _;
@@ -14,27 +14,37 @@ use kctl_node_agent::session::members::Members;
 use kctl_node_agent::session::{Downloads, Identity, Session};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{NodeSpec, NodeStatus, PluginStatus, Stage};
+use kctl_shared::spec::{Failure, KongFacts, NodeSpec, NodeStatus, PluginStatus, Stage, StepWord};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::members::Members as Cluster;
 use crate::bench::plan::kong;
+use crate::bench::process::raise_open_files;
 
-const POLL: std::time::Duration = std::time::Duration::from_millis(5);
+const POLL: Duration = Duration::from_millis(5);
+/// Open files of a process besides one connection for each agent.
+const OTHER_FILES: u64 = 500;
+/// How long to wait for all agents before the run ends as broken.
+const TIMEOUT: Duration = Duration::from_secs(180);
+
+pub fn node_name(number: usize) -> String {
+    format!("gateway-{number:05}")
+}
 
 /// The status of a node on which everything in the spec is done and verified.
 pub fn answers(spec: &NodeSpec) -> BTreeMap<PluginName, PluginStatus> {
     let answer = |(name, plugin): (&PluginName, &kctl_shared::spec::PluginSpec)| {
-        let stage = match (&plugin.enabled, plugin.staged.is_empty()) {
-            (Some(_), _) => Stage::Enabled,
-            (None, false) => Stage::Installed,
-            (None, true) => Stage::Absent,
+        let (stage, word) = match (&plugin.enabled, plugin.staged.is_empty()) {
+            (Some(_), _) => (Stage::Enabled, StepWord::Healthy),
+            (None, false) => (Stage::Installed, StepWord::Staged),
+            (None, true) => (Stage::Absent, StepWord::Absent),
         };
         let status = PluginStatus {
             grant: plugin.grant,
             stage,
+            word,
             loaded: plugin.enabled.clone(),
             staged: plugin.staged.clone(),
             preflighted: plugin.preflight.clone(),
@@ -83,10 +93,15 @@ impl ExpectedRelease {
 }
 
 async fn poll<T>(mut probe: impl FnMut() -> Option<T>) -> T {
+    let start = Instant::now();
     loop {
         if let Some(value) = probe() {
             return value;
         }
+        assert!(
+            start.elapsed() < TIMEOUT,
+            "waited in vain for all agents; on an overloaded machine the leader may change"
+        );
         tokio::time::sleep(POLL).await;
     }
 }
@@ -94,13 +109,14 @@ async fn poll<T>(mut probe: impl FnMut() -> Option<T>) -> T {
 #[derive(Debug, Default)]
 struct Shared {
     expected: watch::Sender<Option<Arc<ExpectedRelease>>>,
-    /// The member that each agent is connected to.
+    /// The member that each agent is connected to; empty between sessions.
     homes: Mutex<Vec<String>>,
 }
 
 #[derive(Debug)]
 pub struct Agents {
     shared: Arc<Shared>,
+    statuses: Vec<watch::Sender<NodeStatus>>,
     tasks: JoinSet<()>,
     shutdown: CancellationToken,
 }
@@ -108,20 +124,38 @@ pub struct Agents {
 impl Agents {
     /// Starts agents, which begin to connect. `lua` is a place for files, but they never write any.
     pub fn start(count: usize, members: &Cluster, lua: &Path) -> Self {
+        let open = raise_open_files();
+        assert!(
+            open > count as u64 + OTHER_FILES,
+            "{count} agents need more than {open} open files: ulimit -Hn"
+        );
+
         let packages = Packages::open(lua, None).unwrap();
         let shared = Arc::new(Shared { homes: Mutex::new(vec![String::new(); count]), ..Shared::default() });
         let (mut tasks, shutdown) = (JoinSet::new(), CancellationToken::new());
+        let mut statuses = Vec::new();
         for number in 0..count {
             let agent = Agent::new(number, members, packages.clone(), shutdown.clone(), &mut tasks);
+            statuses.push(agent.status.clone());
             tasks.spawn(agent.run(shared.clone()));
         }
-        Self { shared, tasks, shutdown }
+        Self { shared, statuses, tasks, shutdown }
+    }
+
+    /// Waits until each agent has a session. An agent that found the leader too busy has it through a follower.
+    pub async fn are_connected(&self) {
+        self.are_with(|_| true).await;
     }
 
     /// Waits until each agent is connected to a member for which `right` is true.
     pub async fn are_with(&self, right: impl Fn(&String) -> bool) {
         let all = |home: &String| !home.is_empty() && right(home);
         poll(|| self.shared.homes.lock().unwrap().iter().all(all).then_some(())).await;
+    }
+
+    /// Makes an agent report a condition of its node, until it gets another spec.
+    pub fn fail(&self, number: usize, condition: Failure) {
+        self.statuses[number].send_modify(|status| status.conditions = vec![condition]);
     }
 
     pub fn expect(&self, digest: &Digest, fetching: bool) -> Arc<ExpectedRelease> {
@@ -159,7 +193,7 @@ impl Agent {
         shutdown: CancellationToken,
         tasks: &mut JoinSet<()>,
     ) -> Self {
-        let node = format!("gateway-{number:05}");
+        let node = node_name(number);
         let material =
             cluster.access.as_ref().map(|access| access.certify(&node).unwrap()).unwrap_or_default();
         let certificates = Certificates::given(node.parse().unwrap(), material).unwrap();
@@ -169,9 +203,15 @@ impl Agent {
         let (status, says) = watch::channel(NodeStatus { kong: kong(), ..NodeStatus::default() });
         let (current, at) = watch::channel(CurrentMember::default());
         let session = Session {
-            identity: Identity { node, group: "default".into(), nonce: format!("{number:032x}"), boot: 1 },
-            // These are all members, so no list of them is saved.
-            members: Members::open(cluster.urls(), Path::new("/nonexistent"), dialer.clone()),
+            identity: Identity {
+                node,
+                group: "default".into(),
+                nonce: format!("{number:032x}"),
+                boot: 1,
+                forget_after: None,
+            },
+            // Nothing can be created below this path, so the agents keep no list of members between runs.
+            members: Members::open(cluster.urls(), Path::new("/dev/null"), dialer.clone()),
             certificates,
             dialer: dialer.clone(),
             specs,
@@ -197,8 +237,8 @@ impl Agent {
                     if changed.is_err() {
                         return;
                     }
-                    let home = self.current.borrow_and_update().grpc.clone();
-                    shared.homes.lock().unwrap()[self.number] = home;
+                    let CurrentMember { grpc, channel } = self.current.borrow_and_update().clone();
+                    shared.homes.lock().unwrap()[self.number] = channel.map(|_| grpc).unwrap_or_default();
                 }
                 spec = self.specs.recv() => {
                     let Some(spec) = spec else { return };
@@ -221,10 +261,16 @@ impl Agent {
                 eprintln!("{fault}");
             }
         }
+        let plugins: Vec<&str> =
+            ["bundled"].into_iter().chain(spec.plugins.keys().map(PluginName::as_str)).collect();
         let status = NodeStatus {
             observed_generation: spec.generation,
             spec_hash: spec.hash(),
-            kong: kong(),
+            kong: KongFacts {
+                plugins: plugins.join(","),
+                plugins_origin: "/etc/kong/kong.conf".into(),
+                ..kong()
+            },
             plugins: answers(&spec).into(),
             ..NodeStatus::default()
         };

@@ -6,20 +6,23 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use kctl_net::network::Timeouts;
+use kctl_net::network::{Io, Timeouts};
 use kctl_net::tls::Bearer;
 use kctl_sandbox::dev::access::{Access, administrator};
 use kctl_shared::proto::v1::ClusterRequest;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
+use tokio::io::BufReader;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
-use crate::bench::process::ChildGuard;
+use crate::bench::process::{ChildGuard, raise_open_files};
 use crate::cluster::kctl_binary;
 use crate::members::{self, until};
+use crate::web;
 
 const MEMBERS: usize = 3;
-const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(5), keepalive: Duration::from_secs(5) };
+pub const TIMEOUTS: Timeouts =
+    Timeouts { connect: Duration::from_secs(5), keepalive: Duration::from_secs(5) };
 
 pub type Connection = InterceptedService<Channel, Bearer>;
 
@@ -47,6 +50,8 @@ pub struct Members {
 
 impl Members {
     pub fn start(dir: &Path, encrypted: bool) -> Self {
+        // The members inherit the limit.
+        raise_open_files();
         fs::create_dir_all(dir).unwrap();
         let access = encrypted.then(|| Access::new(dir).unwrap());
         let mut members = Self { dir: dir.to_owned(), access, running: BTreeMap::new() };
@@ -70,8 +75,38 @@ impl Members {
 
     /// A connection as the administrator, who needs no credentials without encryption.
     pub async fn connect(&self, url: &str) -> Option<Connection> {
-        let (dialer, bearer) = administrator(&self.dir).unwrap();
-        Some(InterceptedService::new(dialer.connect(url, TIMEOUTS).await.ok()?, bearer))
+        self.connect_as(url, administrator(&self.dir).unwrap().1).await
+    }
+
+    pub async fn connect_as(&self, url: &str, token: Bearer) -> Option<Connection> {
+        let (dialer, _) = administrator(&self.dir).unwrap();
+        Some(InterceptedService::new(dialer.connect(url, TIMEOUTS).await.ok()?, token))
+    }
+
+    /// Gets `path` as the administrator from the encrypted member with this gRPC URL, and returns the body.
+    pub async fn open(&self, url: &str, path: &str) -> BufReader<Io> {
+        let (dialer, _) = administrator(&self.dir).unwrap();
+        let page = format!("{}{path}", self.running[url].page);
+        let (status, body) =
+            web::open(&dialer, Some(&web::own_token(&self.dir)), "GET", &page).await.unwrap();
+        assert_eq!(status, 200, "{page}");
+        body
+    }
+
+    /// Writes a context for kctl, and tells a person how to get to the dashboard of the encrypted member with this gRPC URL.
+    pub fn how_to_log_in(&self, url: &str) -> String {
+        let (config, credentials) =
+            (self.dir.join("kctl.toml"), self.access.as_ref().unwrap().context_toml());
+        let context =
+            format!("current = \"bench\"\n[contexts.bench]\nendpoints = {:?}\n{credentials}", self.urls());
+        kctl_net::tls::write_private(&config, context.as_bytes()).unwrap();
+        format!(
+            "  KCTL_CONFIG={} {} dashboard\n  or open {} and log in with the token in {}",
+            config.display(),
+            kctl_binary().display(),
+            self.running[url].page,
+            self.dir.join("admin-token").display()
+        )
     }
 
     /// Starts another member, which joins the cluster, and waits until it votes.

@@ -66,6 +66,7 @@ pub fn release(number: usize) -> Command {
             registered_at: EPOCH,
             retained: false,
             signatures: Default::default(),
+            origin: None,
             extras: Vec::new(),
             nginx: Vec::new(),
         },
@@ -121,6 +122,7 @@ fn operation(number: usize, nodes: usize) -> Operation {
         undo_to: None,
         allow_downgrade: false,
         force_config: false,
+        churn: None,
         batch: Default::default(),
     }
 }

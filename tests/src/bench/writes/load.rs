@@ -3,24 +3,38 @@
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
-use tonic::transport::{Channel, Endpoint};
 
-use super::pb::{PutRequest, RangeRequest, StatusRequest};
-use super::pb::{kv_client::KvClient, maintenance_client::MaintenanceClient};
-use crate::bench::figures::{millis, quantile};
-use crate::members::until;
+use crate::bench::figures::{median, millis};
 
 /// Connections that the clients share.
-const CONNECTIONS: usize = 16;
-/// Size of a value in bytes.
-pub const VALUE: usize = 256;
+pub const CONNECTIONS: usize = 16;
+
+/// What each write stores, and each read must return.
+pub fn value() -> String {
+    "v".repeat(256)
+}
+
+/// A cluster under load.
+pub trait Store {
+    type Client: Client;
+
+    /// Connects `count` clients to the leader, over at most [`CONNECTIONS`] connections.
+    async fn clients(&self, count: usize) -> Vec<Self::Client>;
+}
+
+/// Has a record of its own. Both methods panic if the request fails.
+pub trait Client: Send + 'static {
+    fn write(&mut self) -> impl Future<Output = ()> + Send;
+
+    fn read(&mut self) -> impl Future<Output = ()> + Send;
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A committed write.
-    Put,
+    Write,
     /// A linearizable read.
-    Range,
+    Read,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -30,70 +44,44 @@ pub struct Load {
     pub duration: Duration,
 }
 
-/// The result of one round; latencies are in milliseconds.
+/// The result of one round.
 #[derive(Clone, Copy, Debug)]
 pub struct LoadResult {
     /// Operations a second.
     pub rate: f64,
-    pub p50: f64,
-    pub p99: f64,
+    /// The median, in milliseconds.
+    pub latency: f64,
 }
 
 impl Load {
-    /// Sends the load to the leader.
-    ///
-    /// # Panics
-    /// If a request fails.
-    pub async fn run(&self, urls: &[String]) -> LoadResult {
-        let leader = until("a leader that takes writes", || leader(urls)).await;
-        let mut channels = Vec::new();
-        for _ in 0..self.clients.min(CONNECTIONS) {
-            let endpoint = Endpoint::from_shared(leader.clone()).unwrap().tcp_nodelay(true);
-            channels.push(endpoint.connect().await.unwrap());
-        }
-        let mut clients = JoinSet::new();
+    pub async fn run(self, store: &impl Store) -> LoadResult {
+        // One write each is not measured. It gives the record a known value.
+        let prepare = |mut client| async move {
+            Client::write(&mut client).await;
+            client
+        };
+        let prepared: JoinSet<_> = store.clients(self.clients).await.into_iter().map(prepare).collect();
+        let clients = prepared.join_all().await;
+
         let start = Instant::now();
-        for n in 0..self.clients {
-            clients.spawn(client(*self, n, KvClient::new(channels[n % channels.len()].clone()), start));
+        let running: JoinSet<_> = clients.into_iter().map(|client| self.repeat(client, start)).collect();
+        let latencies: Vec<f64> = running.join_all().await.into_iter().flatten().collect();
+        LoadResult {
+            rate: latencies.len() as f64 / start.elapsed().as_secs_f64(),
+            latency: median(&latencies),
         }
-        let latencies: Vec<f64> = clients.join_all().await.into_iter().flatten().collect();
-        let rate = latencies.len() as f64 / start.elapsed().as_secs_f64();
-        LoadResult { rate, p50: quantile(&latencies, 0.5), p99: quantile(&latencies, 0.99) }
     }
-}
 
-async fn client(load: Load, number: usize, mut kv: KvClient<Channel>, start: Instant) -> Vec<f64> {
-    let key = format!("client-{number}").into_bytes();
-    let value = vec![b'v'; VALUE];
-    let mut latencies = Vec::new();
-    if load.kind == Kind::Range {
-        kv.put(PutRequest { key: key.clone(), value: value.clone() }).await.unwrap();
-    }
-    while start.elapsed() < load.duration {
-        let asked = Instant::now();
-        match load.kind {
-            Kind::Put => drop(kv.put(PutRequest { key: key.clone(), value: value.clone() }).await.unwrap()),
-            Kind::Range => {
-                let read = kv.range(RangeRequest { key: key.clone() }).await.unwrap().into_inner();
-                assert_eq!(read.kvs[0].value, value);
+    async fn repeat(self, mut client: impl Client, start: Instant) -> Vec<f64> {
+        let mut latencies = Vec::new();
+        while start.elapsed() < self.duration {
+            let asked = Instant::now();
+            match self.kind {
+                Kind::Write => client.write().await,
+                Kind::Read => client.read().await,
             }
+            latencies.push(millis(asked.elapsed()));
         }
-        latencies.push(millis(asked.elapsed()));
+        latencies
     }
-    latencies
-}
-
-async fn leader(urls: &[String]) -> Option<String> {
-    for url in urls {
-        let Ok(mut client) = MaintenanceClient::connect(url.clone()).await else { continue };
-        let Ok(answer) = client.status(StatusRequest {}).await else { continue };
-        let status = answer.into_inner();
-        if status.leader != 0 && status.header.is_some_and(|h| h.member_id == status.leader) {
-            // The first leader of new members can lose the next election, so a write must succeed first.
-            let mut kv = KvClient::connect(url.clone()).await.ok()?;
-            let put = PutRequest { key: b"first".to_vec(), value: vec![b'v'; VALUE] };
-            return kv.put(put).await.ok().map(|_| url.clone());
-        }
-    }
-    None
 }

@@ -28,7 +28,9 @@ pub(crate) fn suffix(round: &PlanningRound<'_>, step: &Step) -> String {
     }
     let mut nodes = TrafficCoverage::default();
     for (node, entry) in passed_waves(round).chain([step]).flat_map(Step::verified_nodes) {
-        nodes.add(round, node, watch(round, node, entry));
+        if !round.operation.has_departed(node) {
+            nodes.add(round, node, watch(round, node, entry));
+        }
     }
 
     let mut parts = match round.operation.policy.traffic {

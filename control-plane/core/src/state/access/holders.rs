@@ -8,6 +8,7 @@ use kctl_shared::certificate::{Holder, Subject};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::nonce;
 
 use crate::state::members::MemberState;
 use crate::state::model::ClusterState;
@@ -53,20 +54,29 @@ pub fn check_agent(
         return Err(revoked(node, "it was issued to another installation"));
     }
     let admission = state.access.admitted.get(node);
+    let has_joined = admission.is_some_and(|last| last.installation == holder.installation);
+
+    // An ephemeral node has no admission: its token was checked against the group in its nonce.
+    if let Some(own) = nonce::group(nonce).filter(|_| !has_joined) {
+        return if own == group.as_str() { Ok(()) } else { Err(wrong_group(node, own, group)) };
+    }
+
     // A new installation may take the id of a decommissioned node without approval, so it needs a token of its own. A cluster
     // without an authority has no such tokens.
     let succeeds = state.gone.get(node).is_some_and(|gone| gone.nonce != nonce);
-    let has_joined = admission.is_some_and(|last| last.installation == holder.installation);
     if succeeds && !has_joined && state.access.issuer().is_some() {
         return Err(revoked(node, "the node was decommissioned"));
     }
     match admission.map(|last| &last.group) {
         Some(admitted) if admitted != group && !state.nodes.contains_key(node) => {
-            let message =
-                format!("node {node} joined with a token for group {admitted}, not for group {group}");
-            Err(Fault::new(Code::WRONG_GROUPING, message)
-                .hint("correct `group` in the agent's configuration, or let it join with another token"))
+            Err(wrong_group(node, admitted.as_str(), group))
         }
         _ => Ok(()),
     }
+}
+
+fn wrong_group(node: &NodeId, admitted: &str, group: &GroupName) -> Fault {
+    let message = format!("node {node} joined with a token for group {admitted}, not for group {group}");
+    Fault::new(Code::WRONG_GROUPING, message)
+        .hint("correct `group` in the agent's configuration, or let it join with another token")
 }

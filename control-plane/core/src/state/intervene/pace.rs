@@ -6,7 +6,7 @@ use kctl_shared::operation_id::OperationId;
 use super::{put_on_hold, release, rolling_back};
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::model::ClusterState;
-use crate::state::operation::{PauseCause, Phase};
+use crate::state::operation::{Operation, PauseCause, Phase, Step, StepKind};
 use crate::state::progress::at_step;
 
 pub(super) fn pause(
@@ -44,7 +44,7 @@ pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<Vec<E
     }
     if let Some(operation) = state.operations.get_mut(id) {
         if matches!(hold.cause, PauseCause::Wave(_) | PauseCause::Step(_)) {
-            operation.interventions.promoted = Some(operation.cursor);
+            approve(operation);
         }
         release(operation);
     }
@@ -57,7 +57,9 @@ pub(super) fn promote(
     step: usize,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = at_step(state, id, step)?;
-    let over = operation.steps[step].open_nodes().next().is_none();
+    // Ephemeral nodes may enter a wave while it is paused.
+    let is_refilled = operation.churn.is_some() && operation.phase == Phase::Paused;
+    let over = is_refilled || operation.steps[step].open_nodes().next().is_none();
     let failed = operation.stops_at(&operation.steps[step]).is_some();
     let by_wave = match &operation.interventions.hold {
         Some(hold) => matches!(hold.cause, PauseCause::Wave(_)),
@@ -73,8 +75,21 @@ pub(super) fn promote(
         );
     }
     if let Some(operation) = state.operations.get_mut(id) {
-        operation.interventions.promoted = Some(step);
+        approve(operation);
         release(operation);
     }
     Ok(Vec::new())
+}
+
+/// Approves the current step, so that the operation continues after it. Does nothing if the wave's verified nodes have gone:
+/// their replacement needs its own bake and its own approval.
+fn approve(operation: &mut Operation) {
+    let is_replaced = |step: &Step| {
+        step.kind == StepKind::Enable
+            && step.verified_nodes().next().is_none()
+            && step.open_nodes().next().is_some()
+    };
+    if operation.churn.is_none() || !operation.current().is_some_and(is_replaced) {
+        operation.interventions.promoted = Some(operation.cursor);
+    }
 }

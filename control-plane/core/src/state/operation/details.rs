@@ -57,7 +57,9 @@ impl Operation {
         let ill = |entry: &NodeStep| matches!(entry.verdict, Some(Verdict::Failed(_) | Verdict::Excused));
         let told = self.steps.iter().flat_map(Step::entries).filter(|(_, entry)| ill(entry));
         let told: BTreeSet<NodeId> = told.map(|(node, _)| node.clone()).collect();
+        let departed = self.churn.take().map(|churn| churn.departed).unwrap_or_default();
         for step in &mut self.steps {
+            step.nodes.retain(|node, _| told.contains(node) || !departed.contains(node));
             let before = step.nodes.len();
             step.nodes.retain(|node, _| told.contains(node));
             step.forgotten += before - step.nodes.len();

@@ -5,10 +5,14 @@ local host, user_path, bundled, listed = ...
 
 local M = {}
 
--- Does Kong 3.9 or one of its dependencies provide this module?
+-- Does Kong 3.9 or one of its dependencies provide this module? Of older versions, only the move of tracing is known.
 local function provided(name)
   local plugin = name:match("^kong%.plugins%.([^%.]+)")
   if plugin then return bundled[plugin] == true end
+  if host.version_num < 3008000 then
+    if name:find("^kong%.observability") then return false end
+    name = name:gsub("^kong%.tracing%.", "kong.observability.tracing.")
+  end
   return listed(name)
 end
 

@@ -1,0 +1,148 @@
+//! The leader's decisions about ephemeral nodes: when one may take a name, when a silent one is excused and forgotten, and what
+//! an operation does when its nodes have gone. [`crate::state::ephemeral`] applies them.
+
+use kctl_shared::attention::names;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::NodeId;
+use kctl_shared::spec::{Failure, KongFacts};
+use kctl_shared::time::Timestamp;
+
+use super::detach::{LEASE_MARGIN_MS, LEASE_MS};
+use super::fleet::{Fleet, Liveness, RejectReason};
+use super::{PlanningRound, WaitingOn, clones};
+use crate::state::churn::{self, Departure};
+use crate::state::command::Command;
+use crate::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange, strays};
+use crate::state::maintenance::known_since;
+use crate::state::model::{ClusterState, Node, NodeFacts, Target};
+
+/// How many nodes may vanish in a wave in addition to `max_failures`. A single loss is often unrelated to the release.
+const VANISHED_BY_CHANCE: usize = 1;
+
+/// What the leader does with the agent of an ephemeral node that connects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Arrival {
+    /// The node is registered, so its agent only started or connected again.
+    Known,
+    /// The session begins once this is committed.
+    New(Box<Command>),
+    /// A person has to approve the agent: the name belongs to a permanent node, or the node was decommissioned.
+    Rejected(RejectReason),
+    /// The agent that has the name is connected. Both Kongs run, so the node counts as cloned.
+    Clone(Fault),
+    /// The agent that had the name may still write to Kong's database. The new one tries again.
+    Early(Fault),
+}
+
+/// The agent of an ephemeral node that connects, and what the leader knows about its name.
+#[derive(Clone, Debug)]
+pub struct Newcomer<'a> {
+    pub node: &'a NodeId,
+    pub agent: EphemeralAgent,
+    pub kong: &'a KongFacts,
+    /// The result of [`super::fleet::stranger`].
+    pub stranger: Option<RejectReason>,
+    /// The node has a stream.
+    pub connected: bool,
+}
+
+pub fn arrival(state: &ClusterState, fleet: &Fleet, now: Timestamp, newcomer: Newcomer<'_>) -> Arrival {
+    let Newcomer { node, agent, kong, stranger, connected } = newcomer;
+    let known = state.nodes.get(node);
+    let ephemeral = known.and_then(|known| known.ephemeral.as_ref());
+    // The leader before this one may have renewed the lease.
+    let leased_until = fleet.busy_until(node).max(fleet.leader_since.plus_ms(LEASE_MS + LEASE_MARGIN_MS));
+
+    match (stranger, ephemeral) {
+        (Some(why), None) => return Arrival::Rejected(why),
+        (Some(_), Some(_)) if connected => return Arrival::Clone(clones::fault(node)),
+        (Some(_), Some(_)) if is_applier(state, node) && now < leased_until => {
+            let message = format!("the former agent of node {node} may work until its lease expires");
+            return Arrival::Early(Fault::new(Code::NODE_ID_IN_USE, message));
+        }
+        // A node whose Kong started with the spec of a lagging member may have plugins that it did not arrive with.
+        (None, Some(same))
+            if same.silent_since.is_none()
+                && strays(state, node, &agent.group, &agent.plugins).is_empty() =>
+        {
+            return Arrival::Known;
+        }
+        _ => {}
+    }
+
+    let facts = NodeFacts::reported(known, kong);
+    let change = EphemeralChange::Arrive { agent, facts, replaces: known_since(state, node) };
+    Arrival::New(Box::new(Command::ChangeEphemeral { node: node.clone(), change }))
+}
+
+/// Whether the node has a task that only one agent may work on.
+fn is_applier(state: &ClusterState, node: &NodeId) -> bool {
+    let of_entities = state.live_operations().filter_map(|o| Some(&o.applier.as_ref()?.node));
+    let of_configs = state.groups.values().filter_map(|group| Some(&group.configs.applier.as_ref()?.0));
+    of_entities.chain(of_configs).any(|applier| applier == node)
+}
+
+/// Excuses the nodes that are lost, and later forgets them. A node is lost only after its lease has expired, and a new leader
+/// starts both times again.
+pub(super) fn expire(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<Command> {
+    let expire = |(node, record): (&NodeId, &Node)| {
+        let ephemeral = record.ephemeral.as_ref()?;
+        // The report may be that of a former node of this name.
+        let silence = now.since(fleet.seen(node).max(record.joined_at));
+        if fleet.liveness(node, now) != Liveness::Lost || silence < super::fleet::LOST_MS {
+            return None;
+        }
+
+        let start = || AgentStart { nonce: record.nonce.clone(), boot: record.boot };
+        let change = match ephemeral.silent_since {
+            _ if silence >= ephemeral.forget_after_ms => {
+                EphemeralChange::Forget { start: start(), cause: Departure::Silent }
+            }
+            None => EphemeralChange::Excuse { start: start() },
+            Some(_) => return None,
+        };
+        Some(Command::ChangeEphemeral { node: node.clone(), change })
+    };
+    state.nodes.iter().filter_map(expire).collect()
+}
+
+/// Why the nodes that have gone stop the operation, if they do.
+pub(super) fn failure(round: &PlanningRound<'_>) -> Option<Failure> {
+    let (state, operation) = (round.state, round.operation);
+    let vanished = operation.vanished();
+    if vanished.len() > operation.policy.max_failures.saturating_add(VANISHED_BY_CHANCE) {
+        let (plugin, version) = (&operation.plugin, &operation.version);
+        let message =
+            format!("{} vanished after they were told to load {plugin} {version}", names(&vanished));
+        return Some(Failure::new(Code::KONG_DOWN, message));
+    }
+
+    if !churn::lacks_nodes(state, operation) {
+        return None;
+    }
+    // The waves have no place for these nodes, and no new one need ever start beside them.
+    if state.staying_in(&operation.group).any(|(node, _)| operation.target.includes(node)) {
+        return Some(Failure::new(
+            Code::NO_NODES,
+            "the nodes that have not gone have failed or were excused",
+        ));
+    }
+    let Target::Nodes(named) = &operation.target else { return None };
+    let have_gone = !named.iter().any(|node| state.nodes.contains_key(node));
+    have_gone.then(|| Failure::new(Code::NO_NODES, "all nodes of the operation have gone"))
+}
+
+/// Why the barrier waits although no node is open.
+pub(super) fn before_passing(round: &PlanningRound<'_>) -> Option<WaitingOn> {
+    let operation = round.operation;
+    churn::lacks_nodes(round.state, operation).then(|| WaitingOn {
+        node: None,
+        reason: Code::NO_NODES,
+        message: format!(
+            "the operation has no nodes left and waits for a new node to start; to give up: kctl operation abort {}",
+            operation.id
+        ),
+        since: operation.progressed_at(),
+    })
+}

@@ -1,0 +1,220 @@
+//! Ephemeral nodes: containers and autoscaled machines, which come and go without a person.
+//!
+//! A node that arrives gets a new record, which replaces any earlier record of its name. If it has plugins that the group
+//! lacks, they become leftovers.
+//!
+//! A silent node's Kong may still run. So the node leaves the steps of operations, but stays in the state: operations name it
+//! as excused, and the plugins that they remove become its leftovers. To take part again, it has to arrive again.
+//!
+//! A forgotten node leaves no record, not even in the audit log. Otherwise the state would grow with every pod, and pods would
+//! push the changes of people out of the audit log.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::codes::Code;
+use kctl_shared::mutant::Mutant;
+use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_shared::spec::Grant;
+use serde::{Deserialize, Serialize};
+
+use super::churn::{self, Departure};
+use super::command::{Event, LogStamp, Rejection};
+use super::maintenance::{self, known_since};
+use super::model::{ClusterState, Ephemeral, NodeFacts};
+use super::operation::{OperationKind, StepKind};
+use super::registration;
+use crate::desired::node_spec;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EphemeralChange {
+    /// Creates a new record for the node. `replaces` is `Node.since` of its present record, or zero if it has none.
+    Arrive { agent: EphemeralAgent, facts: NodeFacts, replaces: Grant },
+    /// Operations go on without the silent node.
+    Excuse { start: AgentStart },
+    /// The node said goodbye, or was silent for too long.
+    Forget { start: AgentStart, cause: Departure },
+}
+
+/// What the agent of an ephemeral node says about itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EphemeralAgent {
+    pub group: GroupName,
+    pub start: AgentStart,
+    pub forget_after_ms: u64,
+    /// Plugins whose files kctl put on the node, or is about to.
+    pub plugins: BTreeSet<PluginName>,
+}
+
+/// One start of one installation of an agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AgentStart {
+    pub nonce: String,
+    pub boot: u64,
+}
+
+impl EphemeralChange {
+    pub fn verb(&self) -> &'static str {
+        match self {
+            Self::Arrive { .. } => "node.arrive",
+            Self::Excuse { .. } => "node.excuse",
+            Self::Forget { .. } => "node.forget",
+        }
+    }
+}
+
+pub(super) fn change(
+    state: &mut ClusterState,
+    at: LogStamp,
+    node: NodeId,
+    change: EphemeralChange,
+) -> Result<Vec<Event>, Rejection> {
+    let done = Event::NodeChanged { node: node.clone(), verb: change.verb().into() };
+    match change {
+        EphemeralChange::Arrive { agent, facts, replaces } => {
+            check_arrival(state, &node, &agent, replaces)?;
+            arrive(state, at, &node, agent, facts);
+        }
+        EphemeralChange::Excuse { start } => {
+            check_start(state, &node, &start)?;
+            churn::depart(state, at, &node, Departure::Silent);
+            if let Some(ephemeral) = state.nodes.get_mut(&node).and_then(|record| record.ephemeral.as_mut()) {
+                ephemeral.silent_since.get_or_insert(at.proposed_at);
+            }
+        }
+        EphemeralChange::Forget { start, cause } => {
+            check_start(state, &node, &start)?;
+            churn::depart(state, at, &node, cause);
+            // The decision of a person holds also if the node returns.
+            if state.nodes.get(&node).is_some_and(|record| record.leaving.is_some()) {
+                maintenance::remove(state, at, &node);
+            } else {
+                maintenance::erase(state, &node);
+                state.approved.remove(&node);
+                for group in state.groups.values_mut() {
+                    group.configs.healed.remove(&node);
+                }
+            }
+        }
+    }
+
+    state.generation = at.index;
+    Ok(vec![done])
+}
+
+/// Rejects a decision about a node whose agent has started again since, or was replaced.
+fn check_start(state: &ClusterState, node: &NodeId, start: &AgentStart) -> Result<(), Rejection> {
+    let known = state.nodes.get(node).filter(|known| known.ephemeral.is_some());
+    let is_same = known.map(|known| known.nonce == start.nonce && known.boot <= start.boot);
+    if is_same.is_some_and(|is_same| is_same || Mutant::StaleGoodbyeCounts.is_planted()) {
+        return Ok(());
+    }
+    Err(Rejection::new(
+        Code::SUPERSEDED,
+        format!("this start of the agent of {node} is no longer registered"),
+    ))
+}
+
+fn check_arrival(
+    state: &ClusterState,
+    node: &NodeId,
+    agent: &EphemeralAgent,
+    replaces: Grant,
+) -> Result<(), Rejection> {
+    if known_since(state, node) != replaces {
+        let message = format!("another agent was accepted as node {node} in the meantime");
+        return Err(Rejection::new(Code::SUPERSEDED, message));
+    }
+    registration::check_not_gone(state, node, &agent.start.nonce)?;
+
+    let Some(known) = state.nodes.get(node) else { return Ok(()) };
+    if known.ephemeral.is_none() && known.nonce != agent.start.nonce {
+        return Err(registration::in_use(node));
+    }
+    registration::check_group(node, known, &agent.group)
+}
+
+fn arrive(state: &mut ClusterState, at: LogStamp, node: &NodeId, agent: EphemeralAgent, facts: NodeFacts) {
+    let EphemeralAgent { group, start, forget_after_ms, plugins } = agent;
+    churn::depart(state, at, node, Departure::Replaced);
+    let former = maintenance::erase(state, node).filter(|former| former.nonce == start.nonce);
+
+    let mut record = registration::new_node(state, at, group.clone(), start.nonce, start.boot, facts);
+    record.ephemeral = Some(Ephemeral { forget_after_ms, silent_since: None });
+    if let Some(former) = former {
+        (record.hold, record.leaving) = (former.hold, former.leaving);
+    }
+    state.nodes.insert(node.clone(), record);
+    churn::welcome(state, node);
+    registration::join(state, node, &group);
+
+    if !Mutant::ReturnerKeepsRemoved.is_planted() {
+        for plugin in strays(state, node, &group, &plugins) {
+            let leftovers = &mut state.groups.entry(group.clone()).or_default().leftovers;
+            leftovers.entry(plugin).or_default().insert(node.clone(), at.grant());
+        }
+    }
+}
+
+/// Those of the node's `plugins` that the group does not want there, and that nothing would remove.
+pub(crate) fn strays(
+    state: &ClusterState,
+    node: &NodeId,
+    group: &GroupName,
+    plugins: &BTreeSet<PluginName>,
+) -> Vec<PluginName> {
+    let spec = node_spec(state, node);
+    // A removal that names the node takes the plugin away in the right order.
+    let is_being_removed = |plugin: &PluginName| {
+        let removal = state.operation_on(group, plugin).filter(|o| o.kind == OperationKind::Remove);
+        removal.is_some_and(|o| o.steps.iter().any(|step| !step.is_over() && step.nodes.contains_key(node)))
+    };
+    plugins
+        .iter()
+        .filter(|plugin| !spec.plugins.contains_key(*plugin) && !is_being_removed(plugin))
+        .cloned()
+        .collect()
+}
+
+/// An excerpt of the state in which the agent is registered, to compute the plugins of a node that cannot register or does not
+/// want to.
+pub(crate) fn as_if_arrived(state: &ClusterState, node: &NodeId, agent: EphemeralAgent) -> ClusterState {
+    let mut copy = excerpt(state, node, &agent.group);
+    let at = LogStamp { index: state.generation, offset: 0, proposed_at: state.clock };
+    arrive(&mut copy, at, node, agent, NodeFacts::default());
+    copy
+}
+
+/// Copies what the arrival of `node` and its plugins depend on: the group, its running operations and their releases.
+fn excerpt(state: &ClusterState, node: &NodeId, group: &GroupName) -> ClusterState {
+    fn pick<'a, K: Ord + Clone + 'a, V: Clone>(
+        from: &BTreeMap<K, V>,
+        keys: impl IntoIterator<Item = &'a K>,
+    ) -> BTreeMap<K, V> {
+        keys.into_iter().filter_map(|key| Some((key.clone(), from.get(key)?.clone()))).collect()
+    }
+
+    let groups = pick(&state.groups, [group]);
+    let plugins = || groups.values().flat_map(|group| group.plugins.values());
+    let operations = pick(&state.operations, plugins().filter_map(|plugin| plugin.operation.as_ref()));
+
+    let installed = plugins().filter_map(|plugin| plugin.release.as_ref());
+    let changing = operations.values().flat_map(|o| o.previous.iter().chain([&o.release]));
+    let releases = pick(&state.releases, installed.chain(changing));
+
+    // The node's place in a removal depends on which other nodes have an Admin API.
+    let steps = operations.values().flat_map(|o| &o.steps).filter(|step| step.kind == StepKind::Disable);
+    let nodes = pick(&state.nodes, steps.flat_map(|step| step.nodes.keys()).chain([node]));
+
+    ClusterState {
+        epoch: state.epoch,
+        generation: state.generation,
+        clock: state.clock,
+        feature_level: state.feature_level,
+        approved: pick(&state.approved, [node]),
+        groups,
+        operations,
+        releases,
+        nodes,
+        ..ClusterState::default()
+    }
+}

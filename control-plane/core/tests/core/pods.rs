@@ -1,0 +1,275 @@
+//! A group of ephemeral nodes whose agents follow their specs at once. Contains no tests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use kctl_core::desired::node_spec;
+use kctl_core::rollout::detach::LEASE_MS;
+use kctl_core::rollout::ephemeral::{Arrival, Newcomer, arrival};
+use kctl_core::rollout::fleet::{AgentReport, Fleet, stranger};
+use kctl_core::rollout::{WaitingOn, plan, runbook};
+use kctl_core::state::churn::Departure;
+use kctl_core::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
+use kctl_core::state::model::{NodeFacts, Target};
+use kctl_core::state::operation::{Intervention, Operation, OperationKind, Policy, RequestKey, Step};
+use kctl_core::state::{CONTROL_PLANE, ClusterState, Command, LogStamp, apply_by, invariants, presented};
+use kctl_shared::codes::Code;
+use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::nonce;
+use kctl_shared::operation_id::OperationId;
+use kctl_shared::spec::{EntityReport, KongFacts, KongState, NodeStatus, PluginStatus, Stage};
+use kctl_shared::time::Timestamp;
+
+use crate::world::{World, group};
+
+pub const PERSON: &str = "alice";
+pub const FORGET_AFTER_MS: u64 = 60_000;
+const ROUND_MS: u64 = 500;
+
+pub struct Pods {
+    pub state: ClusterState,
+    pub fleet: Fleet,
+    pub now: Timestamp,
+    /// The agents that report.
+    pub running: BTreeMap<NodeId, AgentStart>,
+    pub waiting: Vec<WaitingOn>,
+    /// How many changes people have made.
+    pub changes: usize,
+    /// Policy and target of the next operation.
+    pub policy: Policy,
+    pub target: Target,
+    /// The newest operation as it was requested.
+    requested: Operation,
+    index: u64,
+}
+
+pub fn node(name: &str) -> NodeId {
+    NodeId::parse(name).unwrap()
+}
+
+fn kong(has_admin_api: bool) -> KongFacts {
+    let datastore = "d".into();
+    KongFacts { state: KongState::Running, ready: true, has_admin_api, datastore, ..KongFacts::default() }
+}
+
+impl Pods {
+    pub fn new(names: &[&str]) -> Self {
+        let mut other = World::new(0, 1);
+        other.install("1.0.0");
+        let requested = other.operation().clone();
+
+        let waves = ["1", "100%"].map(str::to_owned).to_vec();
+        let mut pods = Self {
+            state: ClusterState::current(),
+            fleet: Fleet::default(),
+            now: Timestamp(1_000_000),
+            running: BTreeMap::new(),
+            waiting: Vec::new(),
+            changes: 0,
+            policy: Policy { waves, ..requested.policy.clone() },
+            target: Target::AllNodes,
+            index: 0,
+            requested,
+        };
+        pods.ask(Command::RegisterRelease { release: other.state.releases[&pods.requested.release].clone() });
+        names.iter().for_each(|name| pods.start(name));
+        pods
+    }
+
+    fn apply_by(&mut self, who: &str, command: Command) -> Result<(), Code> {
+        self.index += 1;
+        let at = LogStamp { index: self.index, offset: 0, proposed_at: self.now };
+        apply_by(&mut self.state, at, who, command).map_err(|rejection| rejection.code)?;
+        assert_eq!(invariants::check(&self.state), []);
+        Ok(())
+    }
+
+    pub fn apply(&mut self, command: Command) -> Result<(), Code> {
+        self.apply_by(CONTROL_PLANE, command)
+    }
+
+    /// Applies the change of a person.
+    #[track_caller]
+    pub fn ask(&mut self, command: Command) {
+        self.apply_by(PERSON, command).unwrap();
+        self.changes += 1;
+    }
+
+    /// Registers a permanent node without an Admin API.
+    pub fn add_machine(&mut self, name: &str) {
+        let (nonce, facts) = (name.to_owned(), NodeFacts::reported(None, &kong(false)));
+        self.running.insert(node(name), AgentStart { nonce: nonce.clone(), boot: 1 });
+        self.apply(Command::RegisterNode { node: node(name), group: group(), nonce, boot: 1, facts })
+            .unwrap();
+    }
+
+    /// The agent of a new pod without plugins.
+    pub fn agent(&self) -> EphemeralAgent {
+        let start = AgentStart { nonce: nonce::ephemeral(&group(), self.index), boot: 1 };
+        EphemeralAgent { group: group(), start, forget_after_ms: FORGET_AFTER_MS, plugins: BTreeSet::new() }
+    }
+
+    /// What the leader decides when the agent connects. `connected`: the name has a stream.
+    pub fn decide(&self, name: &str, agent: EphemeralAgent, connected: bool) -> Arrival {
+        let (node, AgentStart { nonce, boot }) = (&node(name), &agent.start);
+        let stranger = stranger(&self.state, node, nonce, *boot, self.state.generation, 0, connected);
+        let newcomer = Newcomer { node, agent, kong: &kong(true), stranger, connected };
+        arrival(&self.state, &self.fleet, self.now, newcomer)
+    }
+
+    #[track_caller]
+    pub fn arrive(&mut self, name: &str, agent: EphemeralAgent) {
+        let start = agent.start.clone();
+        match self.decide(name, agent, false) {
+            Arrival::New(command) => self.apply(*command).unwrap(),
+            other => panic!("{name} does not arrive: {other:?}"),
+        }
+        self.running.insert(node(name), start);
+    }
+
+    #[track_caller]
+    pub fn start(&mut self, name: &str) {
+        self.arrive(name, self.agent());
+    }
+
+    pub fn restart(&mut self, name: &str) {
+        let start = self.running.get_mut(&node(name)).unwrap();
+        start.boot += 1;
+        let command = presented(&self.state, &node(name), &group(), &start.nonce, start.boot, &kong(true));
+        self.apply(command.unwrap()).unwrap();
+    }
+
+    /// Stops the reports of the pod, and returns its agent.
+    pub fn silence(&mut self, name: &str) -> EphemeralAgent {
+        EphemeralAgent { start: self.running.remove(&node(name)).unwrap(), ..self.agent() }
+    }
+
+    pub fn goodbye(&mut self, name: &str, start: AgentStart, cause: Departure) -> Result<(), Code> {
+        self.apply(Command::ChangeEphemeral {
+            node: node(name),
+            change: EphemeralChange::Forget { start, cause },
+        })?;
+        self.fleet.reports.entry(node(name)).and_modify(|report| report.lease_until = Timestamp::default());
+        Ok(())
+    }
+
+    pub fn end(&mut self, name: &str, cause: Departure) {
+        let start = self.silence(name).start;
+        self.goodbye(name, start, cause).unwrap();
+    }
+
+    pub fn plugin(&self) -> PluginName {
+        self.requested.plugin.clone()
+    }
+
+    pub fn install(&mut self) {
+        let steps = runbook::install(&self.state, &self.targets(), &self.policy.waves).unwrap();
+        self.request(OperationKind::Install, steps);
+    }
+
+    pub fn remove(&mut self) {
+        let steps = runbook::remove(&self.state, &self.targets(), &self.policy.waves).unwrap();
+        self.request(OperationKind::Remove, steps);
+    }
+
+    fn targets(&self) -> Vec<NodeId> {
+        let nodes = self.state.nodes.iter().filter(|(id, record)| record.stays() && self.target.includes(id));
+        nodes.map(|(id, _)| id.clone()).collect()
+    }
+
+    fn request(&mut self, kind: OperationKind, steps: Vec<Step>) {
+        let request_id = format!("op-{}", self.changes);
+        let (id, policy, target) = (OperationId::new(&request_id), self.policy.clone(), self.target.clone());
+        self.requested = Operation { id, request_id, kind, steps, policy, target, ..self.requested.clone() };
+        self.ask(Command::StartOperation { operation: Box::new(self.requested.clone()) });
+    }
+
+    #[track_caller]
+    pub fn intervene(&mut self, what: Intervention) {
+        let request = RequestKey { id: format!("request-{}", self.changes), body: String::new() };
+        self.ask(Command::Intervene {
+            operation: self.requested.id.clone(),
+            request,
+            reason: "because".into(),
+            what,
+        });
+    }
+
+    pub fn operation(&self) -> &Operation {
+        &self.state.operations[&self.requested.id]
+    }
+
+    /// Whether the node's spec enables the plugin.
+    pub fn enables(&self, name: &str) -> bool {
+        node_spec(&self.state, &node(name)).plugins.get(&self.plugin()).is_some_and(|p| p.enabled.is_some())
+    }
+
+    /// Lets every running agent report that it follows its spec.
+    pub fn hear(&mut self) {
+        for (id, start) in &self.running {
+            let spec = node_spec(&self.state, id);
+            let plugins = spec.plugins.into_iter().map(|(name, wanted)| {
+                let stage = match (&wanted.enabled, wanted.staged.is_empty()) {
+                    (Some(_), _) => Stage::Enabled,
+                    (None, false) => Stage::Installed,
+                    (None, true) => Stage::Absent,
+                };
+                let (grant, loaded, staged, preflighted) =
+                    (wanted.grant, wanted.enabled, wanted.staged, wanted.preflight);
+                (name, PluginStatus { grant, stage, loaded, staged, preflighted, ..PluginStatus::default() })
+            });
+            let status = NodeStatus {
+                kong: kong(self.state.is_ephemeral(id)),
+                plugins: Arc::new(plugins.collect()),
+                task: spec.task.map(|task| EntityReport {
+                    scans: 2,
+                    empty_in_a_row: 2,
+                    ..EntityReport::of(&task)
+                }),
+                configures: true,
+                ..NodeStatus::default()
+            };
+
+            let (last_seen, lease_until) = (self.now, self.now.plus_ms(LEASE_MS));
+            let (boot, empty_since) = (start.boot, Some(self.now));
+            let report =
+                AgentReport { status, boot, last_seen, lease_until, empty_since, ..AgentReport::default() };
+            self.fleet.reports.insert(id.clone(), report);
+        }
+    }
+
+    /// Agents report, and the leader decides once.
+    pub fn round(&mut self) {
+        self.now = self.now.plus_ms(ROUND_MS);
+        self.hear();
+
+        let plan = plan(&self.state, &self.fleet, self.now);
+        self.waiting = plan.report.into_values().flatten().collect();
+        for command in plan.commands {
+            // An excuse earlier in the same plan supersedes decisions about its node.
+            assert!(matches!(self.apply(command), Ok(()) | Err(Code::SUPERSEDED)));
+        }
+    }
+
+    pub fn wait(&mut self, ms: u64) {
+        (0..ms / ROUND_MS).for_each(|_| self.round());
+    }
+
+    #[track_caller]
+    pub fn run_until(&mut self, is_there: impl Fn(&Self) -> bool) {
+        for _ in 0..1_000 {
+            if is_there(self) {
+                return;
+            }
+            self.round();
+        }
+        panic!("never got there: {:?} {:#?}", self.waiting, self.operation());
+    }
+
+    /// Runs until the operation has ended, and returns it.
+    #[track_caller]
+    pub fn finish(&mut self) -> &Operation {
+        self.run_until(|pods| pods.operation().phase.has_ended());
+        self.operation()
+    }
+}

@@ -1,0 +1,126 @@
+//! Serves ephemeral nodes: their arrival, their goodbye, and the start of a Kong that does not wait for a majority.
+
+use futures_util::StreamExt as _;
+use kctl_net::tls::Token;
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::{GroupName, NameError, NodeId, PluginName};
+use kctl_shared::nonce;
+use kctl_shared::proto::agent as pb;
+use kctl_shared::spec::NodeSpec;
+use kctl_shared::time::Timestamp;
+use tonic::{Response, Status};
+
+use super::Api;
+use super::entities::Chunks;
+use crate::access::{Privilege, caller, speaks_for};
+use crate::desired::boot_spec;
+use crate::state::access::check_agent;
+use crate::state::churn::Departure;
+use crate::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
+use crate::state::{ClusterState, Command};
+
+pub(super) fn invalid(error: NameError) -> Fault {
+    Fault::new(error.code, error.message)
+}
+
+/// Reads what the agent of an ephemeral node says about itself.
+pub(super) fn agent(
+    group: GroupName,
+    start: AgentStart,
+    told: &pb::Ephemeral,
+) -> Result<EphemeralAgent, Fault> {
+    if nonce::group(&start.nonce) != Some(group.as_str()) {
+        let message = format!("the nonce of this agent is not that of an ephemeral node of group {group}");
+        return Err(Fault::new(Code::BAD_MESSAGE, message));
+    }
+    let plugins = told.plugins.iter().filter_map(|name| PluginName::parse(name).ok()).collect();
+    Ok(EphemeralAgent { group, start, forget_after_ms: told.forget_after_ms, plugins })
+}
+
+/// Checks that the caller belongs to the agent's group, by its certificate or by a join token.
+fn may_boot(state: &ClusterState, node: &NodeId, agent: &EphemeralAgent, token: &str) -> Result<(), Fault> {
+    let caller = caller();
+    let was_decommissioned = state.gone.get(node).is_some_and(|gone| gone.nonce == agent.start.nonce);
+    match &caller.right {
+        Privilege::All => Ok(()),
+        Privilege::Machine(shown) if caller.node() == Some(node) && !was_decommissioned => {
+            check_agent(state, &shown.holder, &agent.group, &agent.start.nonce)
+        }
+        _ if token.is_empty() => Err(Fault::new(
+            Code::JOIN_TOKEN_REQUIRED,
+            format!("node {node} needs a token to get its plugins"),
+        )
+        .hint(format!("kctl node token create --group {}", agent.group))),
+        _ => {
+            let token: Token = token.parse()?;
+            state.access.find(&token.id(), &token.hash(), Timestamp::now())?.admits_to(&agent.group)
+        }
+    }
+}
+
+impl Api {
+    pub(super) async fn goodbye(
+        &self,
+        r: pb::GoodbyeRequest,
+    ) -> Result<Response<pb::GoodbyeResponse>, Status> {
+        self.as_leader().await?;
+        speaks_for(&caller(), &r.node).map_err(|f| self.fail(&f))?;
+        let node = NodeId::parse(&r.node).map_err(|e| self.fail(&invalid(e)))?;
+
+        let start = AgentStart { nonce: r.install_nonce, boot: r.boot_counter };
+        let cause = if r.crashed { Departure::Crashed } else { Departure::Stopped };
+        let change = EphemeralChange::Forget { start, cause };
+        self.propose(Command::ChangeEphemeral { node: node.clone(), change }).await?;
+
+        tracing::info!(%node, ?cause, "an ephemeral node said goodbye");
+        self.publisher.inventory.end_lease(&node);
+        Ok(Response::new(pb::GoodbyeResponse {}))
+    }
+
+    pub(super) fn boot_spec(&self, r: &pb::BootRequest) -> Result<Response<pb::BootSpecResponse>, Status> {
+        let current = self.is_current();
+        let spec = self.spec_to_boot(r, current).map_err(|f| self.fail(&f))?;
+        Ok(Response::new(pb::BootSpecResponse { spec: Some((&spec).into()), current }))
+    }
+
+    pub(super) async fn boot_artifact(&self, r: &pb::BootRequest) -> Result<Response<Chunks>, Status> {
+        let spec = self.spec_to_boot(r, self.is_current()).map_err(|f| self.fail(&f))?;
+        let mut releases = spec.plugins.values().flat_map(|plugin| &plugin.staged).map(|r| r.digest);
+        let digest: Digest = releases.find(|digest| digest.to_string() == r.digest).ok_or_else(|| {
+            self.fail(&Fault::new(
+                Code::ARTIFACT_NOT_FOUND,
+                format!("node {} does not need this release", spec.node),
+            ))
+        })?;
+
+        let loan = self.artifacts.lend(&digest).await.map_err(|f| self.fail(&f))?;
+        let chunks = loan.pieces().map(|data| Ok(pb::EntityChunk { data: data.to_vec() }));
+        Ok(Response::new(tokio_stream::iter(chunks).boxed()))
+    }
+
+    /// Whether this member follows a leader and has applied the log that it started with.
+    fn is_current(&self) -> bool {
+        let consensus = &self.publisher.consensus;
+        let has_leader = consensus.watch_leadership().borrow().leader.is_some();
+        has_leader && !consensus.is_replaying() && consensus.with_state(|s| !s.is_new())
+    }
+
+    fn spec_to_boot(&self, r: &pb::BootRequest, is_current: bool) -> Result<NodeSpec, Fault> {
+        let node = NodeId::parse(&r.node).map_err(invalid)?;
+        let group = GroupName::parse(&r.group).map_err(invalid)?;
+        let start = AgentStart { nonce: r.install_nonce.clone(), boot: 0 };
+        let agent = agent(group, start, &r.ephemeral.clone().unwrap_or_default())?;
+
+        self.publisher.consensus.with_state(|state| {
+            // The empty state of a new member must not pass for a group without plugins.
+            if !is_current && !state.groups.contains_key(&agent.group) {
+                let message = format!("this member has no leader and does not know group {}", agent.group);
+                return Err(Fault::new(Code::NO_QUORUM, message).hint("start members until a majority runs"));
+            }
+            may_boot(state, &node, &agent, &r.token)?;
+            Ok(boot_spec(state, &node, agent))
+        })
+    }
+}

@@ -1,0 +1,75 @@
+//! Packs an archive that a client sent into a release.
+
+use bytes::Bytes;
+use kctl_package::{ImportedPackage, Limits, LoadOptions, PackageError};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{ImportRequest, UploadHeader};
+use kctl_shared::runtime::spawn_blocking;
+use tokio::sync::Semaphore;
+
+use super::request;
+use super::upload::validate;
+use crate::state::model::Release;
+
+/// Limits how many archives are unpacked at the same time. Each takes a core and up to 64 MiB.
+static UNPACKING: Semaphore = Semaphore::const_new(2);
+
+const NOT_LINTED: &str = "not linted, because members run no Lua; `kctl plugin lint` checks the archive";
+
+pub(super) struct Packed {
+    pub release: Release,
+    pub artifact: Bytes,
+    pub warnings: Vec<String>,
+}
+
+/// Largest `ImportRequest`: the archive, and room for the other fields.
+pub fn max_import_message() -> usize {
+    Limits::default().max_compressed as usize + (64 << 10)
+}
+
+pub(super) async fn pack(request: ImportRequest) -> Result<Packed, Fault> {
+    // The thread keeps the permit, because it goes on when the client disconnects.
+    let permit = UNPACKING.acquire().await;
+    let packed = spawn_blocking(move || {
+        let _permit = permit;
+        pack_blocking(request)
+    });
+    packed.await.map_err(|e| Fault::new(Code::INTERNAL, format!("packing the archive failed: {e}")))?
+}
+
+fn pack_blocking(asked: ImportRequest) -> Result<Packed, Fault> {
+    let given = |text: String| Some(text).filter(|text| !text.is_empty());
+    let options = LoadOptions {
+        name: given(asked.plugin).as_deref().map(request::plugin).transpose()?,
+        version: given(asked.version),
+        ..LoadOptions::default()
+    };
+    let file_name = asked.filename.rsplit('/').next().unwrap_or_default();
+    let ImportedPackage { package, mut warnings } =
+        kctl_package::import(&asked.archive, file_name, &options).map_err(with_api_hint)?;
+    warnings.push(NOT_LINTED.into());
+
+    let artifact = Bytes::from(package.to_artifact());
+    let header = UploadHeader {
+        plugin: package.plugin.to_string(),
+        version: package.version.clone(),
+        digest: package.digest().to_string(),
+        size: artifact.len() as u64,
+        signature: asked.signature,
+        origin: None,
+    };
+    Ok(Packed { release: validate(&artifact, &header)?, artifact, warnings })
+}
+
+/// The hints of packing name flags of the command line, which a client of the API does not have.
+fn with_api_hint(error: PackageError) -> Fault {
+    let hint = match error.code {
+        Code::NAME_UNKNOWN | Code::MULTIPLE_PLUGINS => "name the plugin in the field `plugin`".into(),
+        _ if error.hint.contains(" --") => {
+            format!("{}; the flags are those of `kctl plugin pack`, whose rock you can import", error.hint)
+        }
+        _ => error.hint.clone(),
+    };
+    error.hint(hint).into()
+}

@@ -1,0 +1,28 @@
+//! Finds the node or operation that a path names, for the pages and for REST.
+
+use std::borrow::Cow;
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{NodeView, OperationView, StatusView};
+
+use super::HttpState;
+
+pub(super) fn node<'a>(view: &'a StatusView, id: &str) -> Result<&'a NodeView, Fault> {
+    view.nodes.iter().find(|node| node.id == id).ok_or_else(|| {
+        Fault::new(Code::NODE_NOT_FOUND, format!("no node is called {id}")).hint("kctl node list")
+    })
+}
+
+pub(super) fn operation<'a>(
+    state: &HttpState,
+    view: &'a StatusView,
+    id: &str,
+) -> Result<Cow<'a, OperationView>, Fault> {
+    // The view contains what a running operation waits for on every member, the state only on the leader.
+    let running = view.operations.iter().find(|o| o.id == id && o.finished_at.is_none());
+    running.map(Cow::Borrowed).or_else(|| (state.operation)(id).map(Cow::Owned)).ok_or_else(|| {
+        Fault::new(Code::OPERATION_NOT_FOUND, format!("no operation has the id {id}"))
+            .hint("kctl operation list")
+    })
+}

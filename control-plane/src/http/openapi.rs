@@ -1,0 +1,157 @@
+//! `/api/v1/openapi.json`: the OpenAPI 3.1 document, made from the protobuf descriptors and the access table.
+
+mod comments;
+mod reads;
+mod schemas;
+
+use std::sync::LazyLock;
+
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use serde_json::{Map, Value, json};
+
+use self::comments::{comment, described};
+use self::reads::{READS, Read};
+use self::schemas::Schemas;
+use super::rpc::REQUEST_ID;
+use super::rpc::method::{self, BYTES, JSON, JSON_LINES, Method, Output, PACKAGE, POOL};
+use crate::access::table::{self, AccessRule};
+
+/// The hint for a request that does not have the documented form.
+pub(super) const HINT: &str = "GET /api/v1/openapi.json describes the request";
+
+const INTRODUCTION: &str = "Each `POST` calls the gRPC method of that name; a follower forwards it to the leader. A field that \
+    is left out of a request has its default value. Each `GET` reads the view of the answering member. A cluster without \
+    encryption needs no token. Clients must accept fields and words that they do not know.";
+
+pub(super) async fn show() -> Response {
+    static DOCUMENT: LazyLock<String> = LazyLock::new(|| document().to_string());
+    ([(CONTENT_TYPE, JSON)], DOCUMENT.as_str()).into_response()
+}
+
+fn document() -> Value {
+    let mut schemas = Schemas::default();
+    let mut paths = Map::new();
+    for method in method::all() {
+        paths.insert(method.path(), json!({ "post": call(&method, &mut schemas) }));
+    }
+    for route in READS {
+        paths.insert(route.path.into(), json!({ "get": read(route, &mut schemas) }));
+    }
+
+    let services = POOL.services().filter(|service| service.package_name() == PACKAGE);
+    let tags = services.map(|s| described(json!({ "name": s.name() }), comment(&s.parent_file(), s.path())));
+    let reads = json!({ "name": reads::TAG, "description": "Reads that every member answers, also without a leader." });
+    let error = json!({
+        "description": "The request failed. 503 means that no leader answered, and that a change may have taken effect.",
+        "content": { JSON: { "schema": schemas.fault() } },
+    });
+    json!({
+        "openapi": "3.1.0",
+        "info": { "title": "kctl", "version": env!("CARGO_PKG_VERSION"), "description": INTRODUCTION },
+        "servers": [{ "url": "/" }],
+        "tags": tags.chain([reads]).collect::<Vec<_>>(),
+        "paths": paths,
+        "components": {
+            "schemas": schemas.into_components(),
+            "responses": { "Error": error },
+            "securitySchemes": {
+                "token": { "type": "http", "scheme": "bearer", "description": "From `kctl auth token create`." },
+            },
+        },
+    })
+}
+
+fn call(method: &Method, schemas: &mut Schemas) -> Value {
+    let descriptor = &method.descriptor;
+    let service = descriptor.parent_service();
+    let text = comment(&descriptor.parent_file(), descriptor.path());
+    let mut operation =
+        operation(service.name(), descriptor.name(), &text, method.rule, answer(method, schemas));
+
+    let mut input = schemas.request(&descriptor.input());
+    if descriptor.is_client_streaming() {
+        input = json!({ "type": "array", "items": input });
+    }
+    operation["requestBody"] = json!({ "required": true, "content": { JSON: { "schema": input } } });
+    if let Some(file) = method.file_field() {
+        operation["requestBody"]["description"] =
+            format!("JSON, or only the content of `{}`.", file.name()).into();
+        operation["requestBody"]["content"][BYTES] = binary();
+        let parameters = method.query_fields().into_iter().map(|field| {
+            parameter(field.name(), "query", "string", comment(&field.parent_file(), field.path()))
+        });
+        operation["parameters"] = parameters.collect();
+    }
+    operation
+}
+
+fn answer(method: &Method, schemas: &mut Schemas) -> Value {
+    let output = method.descriptor.output();
+    let mut answer = match method.output() {
+        Output::Json => json_answer(output.name(), schemas.answer(&output)),
+        Output::Bytes(_) => {
+            json!({ "description": "The content of the file.", "content": { BYTES: binary() } })
+        }
+        Output::JsonLines => json!({
+            "description": "One object a line. If the stream fails, the last line has `error` in place of `result`.",
+            "content": { JSON_LINES: { "schema": {
+                "type": "object",
+                "properties": { "result": schemas.answer(&output), "error": schemas.fault() },
+            } } },
+        }),
+    };
+    if method.request_id_path().is_some() {
+        answer["headers"][REQUEST_ID] = json!({
+            "description": "The `request_id` that the member chose, if the request had none.",
+            "schema": { "type": "string", "format": "uuid" },
+        });
+    }
+    answer
+}
+
+fn read(route: &Read, schemas: &mut Schemas) -> Value {
+    let rule = table::find(&format!("GET {}", route.path)).expect("every route has a row");
+    let message = POOL.get_message_by_name(&format!("{PACKAGE}.{}", route.answer));
+    let schema = schemas.answer(&message.expect("every route answers with a message"));
+    let mut operation =
+        operation(reads::TAG, route.name, route.text, rule, json_answer(route.answer, schema));
+
+    let in_path = route.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+    let in_path = in_path.map(|name| parameter(name, "path", "string", String::new()));
+    let in_query =
+        route.query.iter().map(|(name, kind, text)| parameter(name, "query", kind, (*text).into()));
+    operation["parameters"] = in_path.chain(in_query).collect();
+    operation
+}
+
+fn operation(tag: &str, name: &str, text: &str, rule: &AccessRule, answer: Value) -> Value {
+    let (access, security) = match rule.role {
+        _ if rule.open => ("Needs no credentials.".into(), json!([])),
+        Some(role) => (format!("Needs the role `{role}`."), json!([{ "token": [] }])),
+        None => ("Needs the client certificate of a node.".into(), json!([])),
+    };
+    let error = json!({ "$ref": "#/components/responses/Error" });
+    json!({
+        "operationId": format!("{tag}_{name}"),
+        "tags": [tag],
+        "description": format!("{text}\n\n{access}").trim_start(),
+        "security": security,
+        "responses": { "200": answer, "default": error },
+    })
+}
+
+fn json_answer(name: &str, schema: Value) -> Value {
+    json!({ "description": name, "content": { JSON: { "schema": schema } } })
+}
+
+fn parameter(name: &str, place: &str, kind: &str, text: String) -> Value {
+    described(
+        json!({ "name": name, "in": place, "required": place == "path", "schema": { "type": kind } }),
+        text,
+    )
+}
+
+fn binary() -> Value {
+    json!({ "schema": { "type": "string", "format": "binary" } })
+}

@@ -1,0 +1,58 @@
+//! `/audit`: who changed what, newest first.
+
+use askama::Template;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{AuditRecord, AuditRequest};
+
+use super::fix::Fix;
+use super::moment::Moment;
+use super::paging::Paging;
+use super::visit::{Parameters, fits};
+use super::{Content, Page, Visit, clip, link};
+use crate::state::CONTROL_PLANE;
+
+const PAGE: usize = 100;
+
+#[derive(Default)]
+pub(super) struct Audit;
+
+#[derive(Template)]
+#[template(path = "audit.html")]
+struct AuditPage<'a> {
+    /// Key, label and value.
+    filters: [(&'static str, &'static str, &'a str); 5],
+    only_people: bool,
+    records: Vec<AuditRecord>,
+    paging: Paging,
+    /// Number of records that the members have dropped.
+    dropped: u64,
+}
+
+impl Page for Audit {
+    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
+        let Parameters { who, group, plugin, node, operation, .. } = &visit.query;
+        let [who, group, plugin, node, operation] =
+            [who, group, plugin, node, operation].map(|text| text.trim());
+        let log = (visit.shared.state.audit)(&AuditRequest::default());
+        let dropped = log.count.saturating_sub(log.records.len() as u64);
+
+        let only_people = visit.query.by == "people";
+        let is_machine = |who: &str| who == CONTROL_PLANE || who.starts_with("node/");
+        let is_wanted = |r: &AuditRecord| {
+            let exact = [(group, &r.group), (plugin, &r.plugin), (node, &r.node), (operation, &r.operation)];
+            r.who.contains(who)
+                && !(only_people && is_machine(&r.who))
+                && exact.iter().all(|(filter, value)| fits(filter, value))
+        };
+        let (records, paging) =
+            Paging::cut(log.records.into_iter().rev().filter(is_wanted).collect(), PAGE, visit);
+        let filters = [
+            ("who", "Who", who),
+            ("group", "Group", group),
+            ("plugin", "Plugin", plugin),
+            ("node", "Node", node),
+            ("operation", "Operation", operation),
+        ];
+        Ok(Content::new("Audit", &AuditPage { filters, only_people, records, paging, dropped }))
+    }
+}

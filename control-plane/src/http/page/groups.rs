@@ -1,0 +1,48 @@
+//! `/groups`: the nodes that share a Kong configuration store, and the rules for their changes.
+
+use askama::Template;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::GroupView;
+
+use super::badge::StateBadge;
+use super::link::{self, Buttons};
+use super::moment::Moment;
+use super::nodes::StateCounts;
+use super::{Content, Page, Visit};
+
+#[derive(Default)]
+pub(super) struct Groups;
+
+#[derive(Template)]
+#[template(path = "groups.html")]
+struct GroupsPage<'a> {
+    rows: Vec<Row<'a>>,
+}
+
+struct Row<'a> {
+    group: &'a GroupView,
+    counts: StateCounts<'a>,
+    plugins: Vec<&'a str>,
+    buttons: Buttons,
+}
+
+impl Page for Groups {
+    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
+        let rows = visit.view.groups.iter().map(|group| Row::new(group, visit)).collect();
+        Ok(Content::new("Groups", &GroupsPage { rows }))
+    }
+}
+
+impl<'a> Row<'a> {
+    fn new(group: &'a GroupView, visit: &'a Visit) -> Self {
+        let (view, name) = (&*visit.view, group.name.as_str());
+        let verb = if group.hold.is_some() { "unhold" } else { "hold" };
+        let button = visit.viewer.may_change(name).then(|| (verb, link::of_group(name, verb)));
+        Self {
+            group,
+            counts: StateCounts::new(view, view.nodes.iter().filter(|n| n.group == name), &[("group", name)]),
+            plugins: view.plugins.iter().filter(|p| p.group == name).map(|p| p.name.as_str()).collect(),
+            buttons: Buttons(button.into_iter().collect()),
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Where a plugin runs now. The status has what each node last proved, but its Kong may have stopped since, or its agent.
+
+use kctl_shared::node_state::NodeState;
+use kctl_shared::proto::v1::{NodePluginView, NodeView, PluginView, StatusView};
+
+use super::badge::{StateBadge, Tone};
+
+/// Whether a node serves requests with the plugins that it last proved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Serving {
+    Yes,
+    Down,
+    /// Its agent does not report to the present leader, or there is no leader.
+    Unknown,
+}
+
+impl Serving {
+    pub fn of(node: &NodeView) -> Self {
+        match node.kong_state.as_str() {
+            _ if node.last_seen.is_some() || node.state == NodeState::Unknown => Self::Unknown,
+            "running" => Self::Yes,
+            "down" | "stopped" => Self::Down,
+            _ => Self::Unknown,
+        }
+    }
+}
+
+/// The state of a plugin on a node. No plugin is healthy in a Kong that does not run.
+pub(super) fn state_on<'a>(node: &NodeView, plugin: &'a NodePluginView) -> &'a str {
+    match (plugin.state.as_str(), Serving::of(node)) {
+        ("healthy", Serving::Down) => "down",
+        ("healthy", Serving::Unknown) => "unknown",
+        (state, _) => state,
+    }
+}
+
+/// The nodes that should run a plugin.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reach<'a> {
+    pub plugin: &'a PluginView,
+    pub running: u32,
+    pub down: u32,
+    pub unknown: u32,
+}
+
+impl<'a> Reach<'a> {
+    /// In the order of the view's plugins.
+    pub fn all(view: &'a StatusView) -> Vec<Self> {
+        let staying = view.nodes.iter().filter(|node| node.leaving.is_none());
+        let doubtful: Vec<_> = staying.filter(|node| Serving::of(node) != Serving::Yes).collect();
+        view.plugins.iter().map(|plugin| Self::new(plugin, &doubtful)).collect()
+    }
+
+    fn new(plugin: &'a PluginView, doubtful: &[&NodeView]) -> Self {
+        let mut reach = Self { plugin, running: plugin.nodes_enabled, down: 0, unknown: 0 };
+        let is_target = |id| plugin.target_nodes.is_empty() || plugin.target_nodes.contains(id);
+        let is_counted =
+            |p: &NodePluginView| p.name == plugin.name && p.stage == "Enabled" && p.digest == plugin.digest;
+        for node in doubtful.iter().filter(|node| node.group == plugin.group && is_target(&node.id)) {
+            reach.running = reach.running.saturating_sub(node.plugins.iter().any(is_counted).into());
+            match Serving::of(node) {
+                Serving::Down => reach.down += 1,
+                _ => reach.unknown += 1,
+            }
+        }
+        reach
+    }
+
+    /// Whether a node is known not to run it.
+    pub fn is_short(&self) -> bool {
+        self.plugin.nodes_total == 0 || self.running + self.unknown < self.plugin.nodes_total
+    }
+
+    pub fn is_whole(&self) -> bool {
+        !self.is_short() && self.unknown == 0
+    }
+
+    pub fn stage(&self) -> StateBadge<'a> {
+        match self {
+            Self { down: 1.., .. } => {
+                StateBadge { tone: Tone::Warn, symbol: "▲", text: "not on every node" }
+            }
+            Self { unknown: 1.., .. } if !self.is_short() => StateBadge::new("unknown"),
+            _ => StateBadge::new(&self.plugin.stage),
+        }
+    }
+
+    /// E.g. `1/3 enabled, 1 down, 1 unknown`.
+    pub fn count(&self) -> String {
+        let total = self.plugin.nodes_total;
+        if total > 0 && self.unknown >= total {
+            return format!("unknown on all {total}");
+        }
+        let others =
+            [(self.down, "down"), (self.unknown, "unknown")].into_iter().filter(|(nodes, _)| *nodes > 0);
+        let others: String = others.map(|(nodes, why)| format!(", {nodes} {why}")).collect();
+        format!("{}/{total} enabled{others}", self.running)
+    }
+}

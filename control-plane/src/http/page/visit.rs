@@ -1,0 +1,159 @@
+//! One request for a page: who asks, for what, and the ways to the data.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{FromRequestParts, Query, RawPathParams};
+use axum::http::Uri;
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Response};
+use kctl_net::network::MAX_MESSAGE;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::config_service_client::ConfigServiceClient;
+use kctl_shared::proto::v1::group_service_client::GroupServiceClient;
+use kctl_shared::proto::v1::node_service_client::NodeServiceClient;
+use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
+use kctl_shared::proto::v1::plugin_service_client::PluginServiceClient;
+use kctl_shared::proto::v1::{OperationView, StatusView};
+use serde::Deserialize;
+use tokio::time::Instant;
+use tonic::Status;
+use tonic::service::Routes;
+use tonic::service::interceptor::InterceptedService;
+
+use crate::http::HandlerState;
+use crate::http::viewer::{Credentials, Viewer};
+
+/// A page waits this long for a part that comes from the leader or from Kong, and then shows the rest.
+const TIMEOUT: Duration = Duration::from_secs(4);
+/// A live page asks for such a part again after this time.
+const MAX_AGE: Duration = Duration::from_secs(30);
+
+pub(in crate::http) struct Visit {
+    pub(in crate::http) shared: Arc<HandlerState>,
+    pub(in crate::http) view: Arc<StatusView>,
+    pub(super) viewer: Viewer,
+    pub(super) uri: Uri,
+    /// The id or name in the path.
+    pub(super) name: String,
+    /// The button in the path.
+    pub(super) verb: String,
+    pub(super) query: Parameters,
+}
+
+/// The query parameters of all pages. A form sends an empty field for a filter that is not used.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Parameters {
+    pub live: Option<String>,
+    pub page: String,
+    pub name: String,
+    pub state: String,
+    pub group: String,
+    pub plugin: String,
+    pub version: String,
+    pub code: String,
+    pub node: String,
+    pub operation: String,
+    pub who: String,
+    pub by: String,
+    pub from: String,
+    pub to: String,
+}
+
+impl FromRequestParts<Arc<HandlerState>> for Visit {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, shared: &Arc<HandlerState>) -> Result<Self, Response> {
+        let path =
+            RawPathParams::from_request_parts(parts, shared).await.map_err(IntoResponse::into_response)?;
+        let Query(query) = Query::try_from_uri(&parts.uri).map_err(IntoResponse::into_response)?;
+        let mut segments = path.iter().map(|(_, value)| value.to_owned());
+        Ok(Self {
+            shared: shared.clone(),
+            view: shared.state.views.borrow().clone(),
+            viewer: parts.extensions.get::<Viewer>().cloned().unwrap_or_default(),
+            uri: parts.uri.clone(),
+            name: segments.next().unwrap_or_default(),
+            verb: segments.next().unwrap_or_default(),
+            query,
+        })
+    }
+}
+
+type Connection = InterceptedService<Routes, Credentials>;
+
+/// Defines the methods that return a client of the member's own gRPC API, which acts for the viewer.
+macro_rules! clients {
+    ($($name:ident: $client:ident),+) => { $(
+        pub(super) fn $name(&self) -> $client<Connection> {
+            $client::with_interceptor(self.shared.state.grpc.clone(), self.viewer.credentials.clone())
+                .max_decoding_message_size(MAX_MESSAGE)
+        }
+    )+ };
+}
+
+impl Visit {
+    clients!(
+        plugins: PluginServiceClient,
+        operations: OperationServiceClient,
+        nodes: NodeServiceClient,
+        groups: GroupServiceClient,
+        configs: ConfigServiceClient
+    );
+
+    pub(super) fn running(&self) -> impl Iterator<Item = &OperationView> {
+        self.view.operations.iter().filter(|o| o.finished_at.is_none())
+    }
+
+    /// The newest operations that have ended, without their nodes.
+    pub(super) fn ended(&self, limit: usize) -> Vec<OperationView> {
+        let mut ended = (self.shared.state.outlines)(limit.saturating_add(self.view.operations.len()), None);
+        // The view and the state are read at different moments, so an operation may have ended in only one of them.
+        ended.retain(|o| o.finished_at.is_some() && self.running().all(|running| running.id != o.id));
+        ended.truncate(limit);
+        ended
+    }
+}
+
+/// Whether `value` passes a filter.
+pub(super) fn fits(filter: &str, value: &str) -> bool {
+    filter.is_empty() || filter == value
+}
+
+/// The message or the fault of a gRPC call.
+pub(super) fn answer<T>(called: Result<tonic::Response<T>, Status>) -> Result<T, Fault> {
+    called.map(tonic::Response::into_inner).map_err(|status| Fault::from_status(&status).0)
+}
+
+/// An answer that is too expensive to ask for after every change of the cluster.
+#[derive(Debug)]
+pub(super) struct Cached<K, T>(Option<(K, Instant, Result<T, Fault>)>);
+
+impl<K, T> Default for Cached<K, T> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
+
+impl<K: PartialEq, T> Cached<K, T> {
+    /// Makes the call, unless there is a recent answer for the same `key`.
+    pub async fn get(
+        &mut self,
+        key: K,
+        call: impl Future<Output = Result<tonic::Response<T>, Status>>,
+    ) -> &Result<T, Fault> {
+        let known = match self.0.take().filter(|(known, at, _)| *known == key && at.elapsed() < MAX_AGE) {
+            Some(known) => known,
+            None => {
+                let late = |_| {
+                    Err(Fault::new(Code::UNREACHABLE, format!("no answer within {} s", TIMEOUT.as_secs())))
+                };
+                let answered = tokio::time::timeout(TIMEOUT, call).await.map_or_else(late, answer);
+                (key, Instant::now(), answered)
+            }
+        };
+        &self.0.insert(known).2
+    }
+}

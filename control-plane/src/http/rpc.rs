@@ -1,0 +1,160 @@
+//! `POST /api/v1/SERVICE/METHOD`: every method of `kctl.v1`, transcoded from and to JSON by its descriptor.
+//!
+//! The call goes to this member's gRPC services in the same process. So the method's row in the access table decides, and a
+//! follower forwards the call to the leader.
+
+mod codec;
+pub(super) mod json;
+pub(super) mod method;
+mod request;
+mod response;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use kctl_net::network::MAX_MESSAGE;
+use kctl_shared::audit::CLIENT;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use prost_reflect::DynamicMessage;
+use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Status};
+
+use self::codec::DynamicCodec;
+use self::method::Method;
+use super::{Context, HandlerState, HttpState, no_such_method, refuse};
+use crate::access::{ConnectionPeer, MAX_ANONYMOUS_MESSAGE, Permit, Privilege};
+
+/// Largest body: the largest archive in Base64.
+const MAX_BODY: usize = 48 << 20;
+/// The header of an answer with the `request_id` that this member chose for the caller.
+pub(super) const REQUEST_ID: &str = "kctl-request-id";
+
+pub(super) fn routes() -> Router<Arc<HandlerState>> {
+    let route = |router: Router<_>, method: Method| {
+        let path = method.path();
+        let handler = move |State(shared): Context, request: Request| {
+            let method = method.clone();
+            async move { transcode(&shared.state, &method, request).await }
+        };
+        router.route(&path, post(handler).fallback(no_such_method))
+    };
+    method::all().into_iter().fold(Router::new(), route)
+}
+
+async fn transcode(state: &HttpState, method: &Method, request: Request) -> Result<Response, Rejection> {
+    reject_browsers(request.headers())?;
+    let credentials = Credentials::of(&request);
+
+    // The gRPC service decides again. This check keeps a caller without the right from making the member read a large body.
+    let (limit, permit) = admit(state, method, &credentials)?;
+    let mut messages = request::read(method, request, limit).await?;
+    drop(permit);
+
+    let request_id = messages.first_mut().and_then(|message| request::fill_request_id(method, message));
+    let mut response = call(state, method, credentials, messages).await.into_response();
+    if let Some(id) = request_id.and_then(|id| HeaderValue::try_from(id).ok()) {
+        response.headers_mut().insert(REQUEST_ID, id);
+    }
+    Ok(response)
+}
+
+/// Browsers send `Origin` with every POST, and a page cannot suppress it. Without this check, any site could change a cluster
+/// that needs no credentials. An origin that equals `Host` proves nothing, because of DNS rebinding.
+fn reject_browsers(headers: &HeaderMap) -> Result<(), Fault> {
+    if !headers.contains_key(header::ORIGIN) {
+        return Ok(());
+    }
+    Err(Fault::new(
+        Code::NOT_ALLOWED,
+        "web pages may not call this method, and the request has an Origin header",
+    )
+    .hint("call it from a program, without that header"))
+}
+
+/// All that the gRPC services learn about the caller.
+struct Credentials {
+    headers: HeaderMap,
+    peer: Option<ConnectionPeer>,
+}
+
+impl Credentials {
+    fn of(request: &Request) -> Self {
+        let names = [header::AUTHORIZATION, HeaderName::from_static(CLIENT)].into_iter();
+        let headers = names.filter_map(|name| Some((name.clone(), request.headers().get(name)?.clone())));
+        Self { headers: headers.collect(), peer: request.extensions().get().cloned() }
+    }
+}
+
+/// Returns the limit for the caller's body, and the permit that counts its request.
+fn admit(state: &HttpState, method: &Method, who: &Credentials) -> Result<(usize, Option<Permit>), Fault> {
+    let Some(authorizer) = &state.authorizer else { return Ok((MAX_BODY, None)) };
+    let (caller, permit) = authorizer.admit(method.rule, who.peer.as_ref(), &who.headers, None)?;
+    Ok((if caller.right == Privilege::Open { MAX_ANONYMOUS_MESSAGE } else { MAX_BODY }, permit))
+}
+
+async fn call(
+    state: &HttpState,
+    method: &Method,
+    credentials: Credentials,
+    messages: Vec<DynamicMessage>,
+) -> Result<Response, Rejection> {
+    let mut extensions = Extensions::new();
+    if let Some(peer) = credentials.peer {
+        extensions.insert(peer);
+    }
+    let metadata = MetadataMap::from_headers(credentials.headers);
+    let request = tonic::Request::from_parts(metadata, extensions, tokio_stream::iter(messages));
+    let path =
+        format!("/{}", method.rule.what).parse().map_err(|_| Status::internal("invalid method name"))?;
+
+    // The services are always ready. On the wire, every kind of call is a stream in both directions.
+    let mut client = tonic::client::Grpc::new(state.grpc.clone()).max_decoding_message_size(MAX_MESSAGE);
+    let answers = client.streaming(request, path, DynamicCodec(method.descriptor.output())).await?;
+    response::write(method, answers.into_inner()).await
+}
+
+/// A fault with its HTTP status.
+struct Rejection(StatusCode, Fault);
+
+impl From<Fault> for Rejection {
+    fn from(fault: Fault) -> Self {
+        Self(http_status(fault.code.class().into()), fault)
+    }
+}
+
+impl From<Status> for Rejection {
+    fn from(status: Status) -> Self {
+        match status.code() {
+            // tonic's answer to a message above the limit of the service.
+            tonic::Code::OutOfRange => request::too_large(status.message()),
+            code => Self(http_status(code), Fault::from_status(&status).0),
+        }
+    }
+}
+
+impl IntoResponse for Rejection {
+    fn into_response(self) -> Response {
+        refuse(self.0, &self.1)
+    }
+}
+
+fn http_status(code: tonic::Code) -> StatusCode {
+    use tonic::Code::*;
+    match code {
+        InvalidArgument => StatusCode::BAD_REQUEST,
+        Unauthenticated => StatusCode::UNAUTHORIZED,
+        PermissionDenied => StatusCode::FORBIDDEN,
+        NotFound => StatusCode::NOT_FOUND,
+        FailedPrecondition => StatusCode::CONFLICT,
+        ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        // An older leader lacks the method.
+        Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Unavailable | DeadlineExceeded | Cancelled => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}

@@ -1,0 +1,86 @@
+//! The methods of `kctl.v1`, and the rules that give each its form in HTTP. The transcoder and the OpenAPI document share them.
+
+use std::sync::LazyLock;
+
+use kctl_shared::proto::DESCRIPTORS;
+use prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor};
+
+use crate::access::table::{self, AccessRule};
+
+pub const PACKAGE: &str = "kctl.v1";
+
+pub const JSON: &str = "application/json";
+pub const JSON_LINES: &str = "application/x-ndjson";
+pub const BYTES: &str = "application/octet-stream";
+
+pub static POOL: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(DESCRIPTORS).expect("the build has checked the descriptors"));
+
+#[derive(Clone, Debug)]
+pub struct Method {
+    pub descriptor: MethodDescriptor,
+    pub rule: &'static AccessRule,
+}
+
+/// The body of a successful answer.
+#[derive(Debug)]
+pub enum Output {
+    /// One message.
+    Json,
+    /// A stream of messages, one a line.
+    JsonLines,
+    /// The content of this field, from a stream of messages that have no other.
+    Bytes(FieldDescriptor),
+}
+
+pub fn all() -> Vec<Method> {
+    let mut methods = Vec::new();
+    for service in POOL.services().filter(|service| service.package_name() == PACKAGE) {
+        methods.extend(service.methods().filter_map(|descriptor| {
+            let rule = table::find(&format!("{}/{}", service.full_name(), descriptor.name()))?;
+            Some(Method { descriptor, rule })
+        }));
+    }
+    methods
+}
+
+impl Method {
+    pub fn path(&self) -> String {
+        format!("/api/v1/{}/{}", self.descriptor.parent_service().name(), self.descriptor.name())
+    }
+
+    /// The field that a body other than JSON fills: the first one of the request, if it holds bytes.
+    pub fn file_field(&self) -> Option<FieldDescriptor> {
+        leading_bytes(&self.descriptor.input()).filter(|_| !self.descriptor.is_client_streaming())
+    }
+
+    /// The fields that the query may set: the strings beside a file. Other requests have all fields in the body.
+    pub fn query_fields(&self) -> Vec<FieldDescriptor> {
+        let takes_file = self.file_field().is_some();
+        let is_text = |field: &FieldDescriptor| field.kind() == Kind::String && !field.is_list();
+        self.descriptor.input().fields().filter(|field| takes_file && is_text(field)).collect()
+    }
+
+    /// The fields that lead to `request_id`, which is in the request itself or in one of its parts.
+    pub fn request_id_path(&self) -> Option<Vec<FieldDescriptor>> {
+        let input = self.descriptor.input();
+        let id = |message: &MessageDescriptor| message.get_field_by_name("request_id");
+        let nested = |part: FieldDescriptor| Some(vec![part.clone(), id(part.kind().as_message()?)?]);
+        id(&input)
+            .map(|id| vec![id])
+            .or_else(|| input.fields().filter(|part| !part.is_list()).find_map(nested))
+    }
+
+    pub fn output(&self) -> Output {
+        let message = self.descriptor.output();
+        match leading_bytes(&message) {
+            _ if !self.descriptor.is_server_streaming() => Output::Json,
+            Some(field) if message.fields().len() == 1 => Output::Bytes(field),
+            _ => Output::JsonLines,
+        }
+    }
+}
+
+fn leading_bytes(message: &MessageDescriptor) -> Option<FieldDescriptor> {
+    message.fields().next().filter(|field| field.kind() == Kind::Bytes && !field.is_list())
+}

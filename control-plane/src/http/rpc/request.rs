@@ -1,0 +1,136 @@
+//! Turns the body and query of a request into the messages of a call.
+
+use std::fmt::Display;
+
+use axum::extract::{Query, Request};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::runtime::spawn_blocking;
+use prost_reflect::{DynamicMessage, FieldDescriptor, MessageDescriptor, Value};
+use serde::de::{self, Deserializer as _, SeqAccess, Visitor};
+use serde_json::value::RawValue;
+
+use super::Rejection;
+use super::method::{JSON, Method};
+use crate::http::openapi::HINT;
+
+/// Most messages of a client's stream. The largest artifact has a hundred chunks of the usual size.
+const MAX_MESSAGES: usize = 1 << 16;
+
+pub(super) async fn read(
+    method: &Method,
+    request: Request,
+    limit: usize,
+) -> Result<Vec<DynamicMessage>, Rejection> {
+    let (head, body) = request.into_parts();
+    let query = query(method, &head.uri)?;
+    let body = match Limited::new(body, limit).collect().await {
+        Ok(body) => body.to_bytes(),
+        Err(e) if e.is::<LengthLimitError>() => return Err(too_large(format!("the limit is {limit} bytes"))),
+        Err(e) => return Err(invalid(format!("cannot read the body: {e}")).into()),
+    };
+
+    let mut messages = match (media_type(&head.headers).as_str(), method.file_field()) {
+        ("" | JSON, _) if body.is_empty() => vec![DynamicMessage::new(method.descriptor.input())],
+        (JSON, _) => parse(method, body).await?,
+        // curl calls the content of `--data-binary` a form, so the type says little.
+        (kind, Some(file)) if !kind.starts_with("multipart/") => {
+            let mut message = DynamicMessage::new(method.descriptor.input());
+            message.set_field(&file, Value::Bytes(body));
+            vec![message]
+        }
+        (_, Some(_)) => return Err(unsupported("the file itself or JSON", "curl --data-binary @FILE")),
+        (_, None) => {
+            return Err(unsupported("JSON", "send Content-Type: application/json, as curl --json does"));
+        }
+    };
+
+    if let Some(message) = messages.first_mut() {
+        query.into_iter().for_each(|(field, text)| message.set_field(&field, Value::String(text)));
+    }
+    Ok(messages)
+}
+
+/// Rejects unknown parameters: an ignored `?dry_run=true` would turn a dry run into a change.
+fn query(method: &Method, uri: &Uri) -> Result<Vec<(FieldDescriptor, String)>, Fault> {
+    let Query(pairs) =
+        Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(|e| invalid(e.body_text()))?;
+    let fields = method.query_fields();
+    let resolve = |(name, text): (String, String)| match fields.iter().find(|field| field.name() == name) {
+        Some(field) => Ok((field.clone(), text)),
+        None => Err(invalid(format!("this method has no query parameter {name:?}"))),
+    };
+    pairs.into_iter().map(resolve).collect()
+}
+
+fn media_type(headers: &HeaderMap) -> String {
+    let given = headers.get(header::CONTENT_TYPE).map(|value| String::from_utf8_lossy(value.as_bytes()));
+    given.unwrap_or_default().split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
+}
+
+/// Reads one message, or the array of a client's stream. A large body takes long, so it uses another thread.
+async fn parse(method: &Method, body: Bytes) -> Result<Vec<DynamicMessage>, Fault> {
+    let (input, is_stream) = (method.descriptor.input(), method.descriptor.is_client_streaming());
+    let parsed = spawn_blocking(move || {
+        let mut json = serde_json::Deserializer::from_slice(&body);
+        let messages = if is_stream {
+            json.deserialize_seq(MessageArray(input.clone()))
+        } else {
+            DynamicMessage::deserialize(input.clone(), &mut json).map(|message| vec![message])
+        };
+        let complete = messages.and_then(|messages| json.end().map(|()| messages));
+        complete.map_err(|e| invalid(format!("the body is not a valid {}: {e}", input.name())))
+    });
+    parsed.await.map_err(|e| Fault::new(Code::INTERNAL, format!("reading the body failed: {e}")))?
+}
+
+struct MessageArray(MessageDescriptor);
+
+impl<'de> Visitor<'de> for MessageArray {
+    type Value = Vec<DynamicMessage>;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "an array of at most {MAX_MESSAGES} messages")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Self::Value, A::Error> {
+        let mut messages = Vec::new();
+        while let Some(item) = array.next_element::<&RawValue>()? {
+            if messages.len() == MAX_MESSAGES {
+                return Err(de::Error::invalid_length(MAX_MESSAGES + 1, &self));
+            }
+            messages.push(DynamicMessage::deserialize(self.0.clone(), item).map_err(de::Error::custom)?);
+        }
+        Ok(messages)
+    }
+}
+
+/// Gives a new id to a request whose `request_id` is empty, and returns it.
+pub(super) fn fill_request_id(method: &Method, mut message: &mut DynamicMessage) -> Option<String> {
+    let mut path = method.request_id_path()?;
+    let field = path.pop()?;
+    for part in path {
+        message = message.get_field_mut(&part).as_message_mut()?;
+    }
+
+    let id = message.get_field_mut(&field).as_string_mut().filter(|id| id.is_empty())?;
+    *id = uuid::Uuid::now_v7().to_string();
+    Some(id.clone())
+}
+
+fn invalid(message: String) -> Fault {
+    Fault::new(Code::INVALID_REQUEST, message).hint(HINT)
+}
+
+fn unsupported(expected: &str, hint: &str) -> Rejection {
+    let fault = Fault::new(Code::INVALID_REQUEST, format!("the body of this method must be {expected}"));
+    Rejection(StatusCode::UNSUPPORTED_MEDIA_TYPE, fault.hint(hint))
+}
+
+pub(super) fn too_large(detail: impl Display) -> Rejection {
+    let fault = Fault::new(Code::RESOURCE_EXHAUSTED, format!("the request is too large: {detail}"));
+    Rejection(StatusCode::PAYLOAD_TOO_LARGE, fault.hint("send a smaller one"))
+}

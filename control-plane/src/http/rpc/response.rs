@@ -1,0 +1,56 @@
+//! Turns the messages that answer a call into the body of a response.
+
+use axum::body::Body;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use kctl_shared::fault::Fault;
+use prost_reflect::DynamicMessage;
+use serde::Serialize;
+use tonic::{Status, Streaming};
+
+use super::Rejection;
+use super::json::MessageJson;
+use super::method::{BYTES, JSON_LINES, Method, Output};
+
+/// A line of a stream. The wrapper tells the stream's error from a message that has a field `error`.
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Line<'a> {
+    Result(MessageJson<'a>),
+    Error(Fault),
+}
+
+pub(super) async fn write(
+    method: &Method,
+    mut answers: Streaming<DynamicMessage>,
+) -> Result<Response, Rejection> {
+    // Until the first message, an error can still have its own status.
+    let first = answers.message().await?;
+    let all = |first: Option<DynamicMessage>| stream::iter(first.map(Ok)).chain(answers);
+
+    Ok(match method.output() {
+        Output::Json => {
+            let message = first.ok_or_else(|| Status::internal("the answer has no message"))?;
+            axum::Json(MessageJson(&message)).into_response()
+        }
+        Output::JsonLines => {
+            ([(CONTENT_TYPE, JSON_LINES)], Body::from_stream(all(first).map(line))).into_response()
+        }
+        Output::Bytes(field) => {
+            // An error breaks the connection, so that no client takes a part of the file for all of it.
+            let pieces = all(first)
+                .map_ok(move |chunk| chunk.get_field(&field).as_bytes().cloned().unwrap_or_default());
+            ([(CONTENT_TYPE, BYTES)], Body::from_stream(pieces)).into_response()
+        }
+    })
+}
+
+fn line(answer: Result<DynamicMessage, Status>) -> serde_json::Result<Vec<u8>> {
+    let mut line = serde_json::to_vec(&match &answer {
+        Ok(message) => Line::Result(MessageJson(message)),
+        Err(status) => Line::Error(Fault::from_status(status).0),
+    })?;
+    line.push(b'\n');
+    Ok(line)
+}

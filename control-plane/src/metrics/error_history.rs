@@ -1,0 +1,89 @@
+//! When plugins had uncaught errors, for the dashboard's charts. It is in memory, so it begins when the member starts.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use kctl_shared::time::Timestamp;
+
+/// Errors within this many milliseconds are counted together.
+pub const SLOT_MS: u64 = 5_000;
+/// Most slots with errors that are kept for a plugin: 14 hours of errors without a pause.
+const MAX_SLOTS: usize = 10_000;
+
+/// Cheap to clone; all clones share their values.
+#[derive(Clone, Debug)]
+pub struct ErrorHistory {
+    started: Timestamp,
+    /// By group and plugin.
+    series: Arc<Mutex<BTreeMap<(String, String), Series>>>,
+}
+
+#[derive(Debug, Default)]
+struct Series {
+    /// Errors by the start of their slot.
+    slots: BTreeMap<u64, u64>,
+    /// Earlier slots were dropped.
+    since: u64,
+}
+
+/// A part of a plugin's history. Times are milliseconds since the Unix epoch.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Recorded {
+    /// Nothing is known of the time before.
+    pub since: u64,
+    /// Start of a slot, and its errors.
+    pub slots: Vec<(u64, u64)>,
+}
+
+impl Default for ErrorHistory {
+    fn default() -> Self {
+        Self { started: Timestamp::now(), series: Arc::default() }
+    }
+}
+
+impl ErrorHistory {
+    pub(super) fn add(&self, group: &str, plugin: &str, at: Timestamp, errors: u64) {
+        let mut all = self.lock();
+        let series = all.entry((group.to_owned(), plugin.to_owned())).or_default();
+        let slot = series.slots.entry(at.0 - at.0 % SLOT_MS).or_default();
+        *slot = slot.saturating_add(errors);
+
+        if series.slots.len() > MAX_SLOTS
+            && let Some((dropped, _)) = series.slots.pop_first()
+        {
+            series.since = dropped + SLOT_MS;
+        }
+    }
+
+    pub fn of(&self, group: &str, plugin: &str, times: Range<u64>) -> Recorded {
+        let all = self.lock();
+        let series = all.get(&(group.to_owned(), plugin.to_owned()));
+        let slots = series.into_iter().flat_map(|series| series.slots.range(times.clone()));
+        Recorded {
+            since: series.map_or(0, |series| series.since).max(self.started.0),
+            slots: slots.map(|(at, errors)| (*at, *errors)).collect(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(String, String), Series>> {
+        self.series.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dropped_slots_count_as_unknown() {
+        let history = ErrorHistory { started: Timestamp(0), series: Arc::default() };
+        for half in 0..2 * (MAX_SLOTS as u64 + 2) {
+            history.add("eu", "moody", Timestamp(half * SLOT_MS / 2), 3);
+        }
+
+        let expected = Recorded { since: 2 * SLOT_MS, slots: vec![(2 * SLOT_MS, 6)] };
+        assert_eq!(history.of("eu", "moody", 0..3 * SLOT_MS), expected);
+        assert_eq!(history.of("us", "moody", 0..3 * SLOT_MS), Recorded { since: 0, slots: Vec::new() });
+    }
+}

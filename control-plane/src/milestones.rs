@@ -1,0 +1,98 @@
+//! Follows the operations in the replicated state, and reports each of their milestones once.
+//!
+//! Only milestones that are reached while this member runs count. A member that replays its log, joins, or catches up
+//! after a restart reports nothing of the past.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kctl_shared::operation_id::OperationId;
+use kctl_shared::time::Timestamp;
+
+use crate::raft::Consensus;
+use crate::state::ClusterState;
+use crate::state::operation::{Operation, OperationKind, Phase, Step, StepPhase};
+
+/// Log entries closer together than this are examined together.
+const GATHER: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy, Debug)]
+pub enum Milestone<'a> {
+    StepOver(&'a Step),
+    RollbackBegan,
+    Ended,
+}
+
+/// The milestones of an operation that were seen.
+#[derive(Clone, Copy, Debug, Default)]
+struct Seen {
+    steps: usize,
+    rollback: bool,
+    end: bool,
+}
+
+/// Calls `report` for each milestone, until the member shuts down. `report` runs while the state is locked, so it must not
+/// read the state again.
+pub async fn follow(consensus: &Consensus, mut report: impl FnMut(&Operation, Milestone<'_>)) {
+    let started = Timestamp::now();
+    let mut applied = consensus.watch_applied();
+    let mut seen = BTreeMap::new();
+
+    // The start time alone does not exclude a replay, because the clock of the leader that wrote the log may be ahead.
+    while consensus.is_replaying() && applied.changed().await.is_ok() {}
+    consensus.with_state(|state| advance(&mut seen, state, |_, _, _| {}));
+
+    while applied.changed().await.is_ok() {
+        consensus.with_state(|state| {
+            advance(&mut seen, state, |operation, milestone, at| {
+                if at.is_some_and(|at| at >= started) {
+                    report(operation, milestone);
+                }
+            });
+        });
+        tokio::time::sleep(GATHER).await;
+    }
+}
+
+/// Brings `seen` up to date, and calls `reached` with each new milestone and its time.
+fn advance(
+    seen: &mut BTreeMap<OperationId, Seen>,
+    state: &ClusterState,
+    mut reached: impl FnMut(&Operation, Milestone<'_>, Option<Timestamp>),
+) {
+    for (id, operation) in &state.operations {
+        let before = seen.get(id).copied().unwrap_or_default();
+        if before.end {
+            continue;
+        }
+
+        for step in operation.steps.iter().take(operation.cursor).skip(before.steps) {
+            reached(operation, Milestone::StepOver(step), step.finished_at);
+        }
+        let rollback = rollback_began(operation);
+        if rollback.is_some() && !before.rollback {
+            reached(operation, Milestone::RollbackBegan, rollback);
+        }
+        let end = operation.phase.has_ended();
+        if end {
+            reached(operation, Milestone::Ended, operation.finished_at);
+        }
+        seen.insert(id.clone(), Seen { steps: operation.cursor, rollback: rollback.is_some(), end });
+    }
+
+    if seen.len() > state.operations.len() {
+        seen.retain(|id, _| state.operations.contains_key(id));
+    }
+}
+
+/// When the operation began to roll back, if it did. That is the end of the step that the rollback interrupted.
+pub fn rollback_began(operation: &Operation) -> Option<Timestamp> {
+    let rolls_back = match operation.phase {
+        Phase::RollingBack | Phase::Failed | Phase::Compensated => true,
+        // An aborted removal had nothing to restore.
+        Phase::Aborted => operation.kind != OperationKind::Remove,
+        Phase::Pending | Phase::Progressing | Phase::Paused | Phase::Succeeded => false,
+    };
+    let interrupted = operation.steps.iter().rfind(|step| step.phase == StepPhase::Failed);
+    interrupted.filter(|_| rolls_back)?.finished_at
+}

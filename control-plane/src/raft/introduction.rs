@@ -1,0 +1,148 @@
+//! Exchanges the [`super::roster`] with the other members.
+//!
+//! A founder with an empty store either starts for the first time or has lost its store. It asks the other founders which
+//! of the two it is, and takes part only after a majority has recorded its store.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use openraft::Raft;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::machine::StateMachine;
+use super::network::Network;
+use super::roster::{StoreIds, UNNAMED};
+use super::types::{MemberAddress, TypeConfig};
+
+/// How long a new founder waits for all others before a majority is enough. Only the slowest founder may know its former store.
+const WAIT_FOR_ALL: Duration = Duration::from_secs(3);
+/// Pause between a new founder's attempts.
+const RETRY: Duration = Duration::from_millis(100);
+/// How often a member looks for members that lack a part of its roster.
+const SPREAD_EVERY: Duration = Duration::from_secs(1);
+
+type Members = BTreeMap<u64, MemberAddress>;
+
+pub(super) struct Introduction {
+    pub raft: Raft<TypeConfig, StateMachine>,
+    pub network: Network,
+}
+
+impl Introduction {
+    /// Writes the first entry of a cluster with these founders, and lets this member take part. With no founders, it only does
+    /// the latter.
+    ///
+    /// # Errors
+    /// `STORE_WRITE_FAILED`, `INTERNAL`.
+    pub(super) async fn take_part(&self, founders: &Members) -> Result<(), Fault> {
+        self.network.roster.enrol()?;
+        if !founders.is_empty() {
+            // Every founder proposes the same first entry, so their order does not matter.
+            let first = founders.iter().map(|(id, a)| (*id, MemberAddress { founding: true, ..a.clone() }));
+            let initialized = self.raft.initialize(first.collect::<Members>()).await;
+            initialized.map_err(|e| Fault::new(Code::INTERNAL, format!("raft: {e}")))?;
+        }
+        self.network.roster.activate();
+        Ok(())
+    }
+
+    /// Founds the cluster if this member does not take part yet, then spreads the roster. Runs until the member ends.
+    pub(super) async fn run(self, founders: Members) {
+        let roster = &self.network.roster;
+        if roster.is_pending() {
+            // A message from the cluster may reject this member before any founder answers it.
+            tokio::select! {
+                biased;
+                _ = roster.ended() => return,
+                founded = self.found(&founders) => if let Err(fault) = founded { return roster.end(fault) },
+            }
+        }
+        self.spread().await;
+    }
+
+    /// Like [`Self::take_part`], once the other founders have accepted this member's store.
+    ///
+    /// # Errors
+    /// `MEMBER_ID_REUSED`, and those of [`Self::take_part`].
+    async fn found(&self, founders: &Members) -> Result<(), Fault> {
+        // Ask first, so that no member records a store that another one rejects.
+        self.ask_majority(founders, WAIT_FOR_ALL).await?;
+        self.network.roster.enrol()?;
+        self.ask_majority(founders, Duration::ZERO).await?;
+        self.take_part(founders).await
+    }
+
+    /// Exchanges rosters until all founders answer, or after `wait_for_all` a majority that includes this one.
+    async fn ask_majority(&self, founders: &Members, wait_for_all: Duration) -> Result<(), Fault> {
+        let roster = &self.network.roster;
+        let (me, begun) = (roster.member(), Instant::now());
+        let mut has_warned = false;
+        loop {
+            let others = founders.iter().filter(|(id, _)| **id != me);
+            let answers = others.map(|(id, address)| async move { (*id, self.exchange(*id, address).await) });
+            let mut silent = Vec::new();
+            for (id, answer) in join_all(answers).await {
+                match answer {
+                    Ok(stores) => stores.get(&me).map_or(Ok(()), |store| roster.check_own(*store))?,
+                    // This member was removed from an encrypted cluster.
+                    Err(fault) if fault.code == Code::CERTIFICATE_REVOKED => return Err(roster.reject()),
+                    Err(fault) => silent.push(format!("member {id}: {}", fault.message)),
+                }
+            }
+
+            let is_majority = silent.len() * 2 < founders.len();
+            if silent.is_empty() || is_majority && begun.elapsed() >= wait_for_all {
+                return Ok(());
+            }
+            if !has_warned && begun.elapsed() >= WAIT_FOR_ALL {
+                has_warned = true;
+                let silent = silent.join("; ");
+                tracing::warn!(%silent, "this member has an empty store, and waits until a majority of `members` answers");
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    /// Sends the roster to each member until that one has all of it. Never returns.
+    async fn spread(&self) {
+        // The roster only grows, so its length tells whether a member has the newest one.
+        let mut sent = BTreeMap::new();
+        let mut decided = self.network.machine.watch_decided();
+        loop {
+            let members = decided.borrow_and_update().members.clone();
+            let length = self.network.roster.known().len();
+            let mut due = self.others();
+            due.retain(|id, _| sent.get(id) != Some(&length));
+
+            let answers = due.iter().map(|(id, address)| async move {
+                self.exchange(*id, address).await.ok().map(|_| (*id, length))
+            });
+            let confirmed = join_all(answers).await;
+            sent.extend(confirmed.into_iter().flatten());
+
+            // Wake early for a new member, so that its store is known before it votes.
+            drop(timeout(SPREAD_EVERY, decided.wait_for(|now| now.members != members)).await);
+        }
+    }
+
+    fn others(&self) -> Members {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let others = metrics.membership_config.membership().nodes().filter(|(id, _)| **id != metrics.id);
+        others.map(|(id, address)| (*id, address.clone())).collect()
+    }
+
+    /// Sends this member's roster, and learns and returns the other one's.
+    async fn exchange(&self, member: u64, address: &MemberAddress) -> Result<StoreIds, Fault> {
+        let roster = &self.network.roster;
+        let answer = self.network.peer(member, address).exchange_rosters(&roster.known()).await?;
+        // An older build keeps no roster, so it cannot object.
+        let stores = answer.unwrap_or_else(|| StoreIds::from([(member, UNNAMED)]));
+        roster.learn(stores.clone())?;
+        Ok(stores)
+    }
+}

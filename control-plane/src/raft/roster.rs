@@ -1,0 +1,224 @@
+//! Detects a member that returns under its old id with another store. It has forgotten its votes and entries, so Raft is
+//! not safe with it (I18).
+//!
+//! Each store has a random id. The *roster* has the first store id that this member learned for each member, and every
+//! message names the stores that its sender expects at both ends. [`super::introduction`] spreads the roster.
+//!
+//! The roster is not replicated state: a founder must be in it before there is a log, and older builds ignore it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::raft as pb;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::disk::{Disk, DiskWrite, corrupt};
+use super::types::{decode, encode};
+
+const KEY: &[u8] = b"roster";
+/// The id of every store that an older build or a restore created.
+pub(super) const UNNAMED: u64 = 1;
+
+/// Store ids by member.
+pub(super) type StoreIds = BTreeMap<u64, u64>;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct RosterRecord {
+    own: u64,
+    known: StoreIds,
+    /// The member never starts on this store again, not even while the members that know better are down.
+    rejected: bool,
+}
+
+#[derive(Clone, Debug)]
+enum Participation {
+    /// Raft's messages wait, because the other members have not accepted this store yet.
+    Pending,
+    Active,
+    /// The member must end with this fault.
+    Ended(Fault),
+}
+
+pub(super) struct Roster {
+    member: u64,
+    /// The log was empty when this member started.
+    is_new: bool,
+    /// Weak, because a connection may outlive the member.
+    disk: Weak<dyn Disk>,
+    record: Mutex<RosterRecord>,
+    participation: watch::Sender<Participation>,
+}
+
+impl Roster {
+    /// Reads the roster, and gives a new store its id.
+    ///
+    /// # Errors
+    /// `MEMBER_ID_REUSED`, `STORE_CORRUPT`, `STORE_WRITE_FAILED`.
+    pub(super) fn open(path: &Path, disk: &Arc<dyn Disk>, member: u64, is_new: bool) -> Result<Self, Fault> {
+        let stored =
+            disk.scan(KEY).and_then(|found| found.first().map(|(_, bytes)| decode(bytes)).transpose());
+        let record: RosterRecord = match stored.map_err(|e| corrupt(path, e))? {
+            Some(record) => record,
+            None => {
+                let own = if is_new { rand::random_range(UNNAMED + 1..u64::MAX) } else { UNNAMED };
+                let record = RosterRecord { own, ..RosterRecord::default() };
+                save(&**disk, &record)?;
+                record
+            }
+        };
+        if record.rejected {
+            return Err(reused(member));
+        }
+
+        let participation = watch::Sender::new(Participation::Pending);
+        Ok(Self { member, is_new, disk: Arc::downgrade(disk), record: Mutex::new(record), participation })
+    }
+
+    fn record(&self) -> MutexGuard<'_, RosterRecord> {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes a change durable before anything can read it.
+    fn update(&self, change: impl FnOnce(&mut RosterRecord)) -> Result<(), Fault> {
+        let mut record = self.record();
+        let mut next = record.clone();
+        change(&mut next);
+        if (&next.known, next.rejected) == (&record.known, record.rejected) {
+            return Ok(());
+        }
+
+        let ended = || Fault::new(Code::UNREACHABLE, "this member is shutting down");
+        save(&*self.disk.upgrade().ok_or_else(ended)?, &next)?;
+        *record = next;
+        Ok(())
+    }
+
+    pub(super) fn member(&self) -> u64 {
+        self.member
+    }
+
+    pub(super) fn known(&self) -> StoreIds {
+        self.record().known.clone()
+    }
+
+    /// Adds the stores of other members. A member's first store stays for good.
+    pub(super) fn learn(&self, stores: StoreIds) -> Result<(), Fault> {
+        self.update(|record| {
+            for (member, store) in stores.into_iter().filter(|(member, _)| *member != self.member) {
+                record.known.entry(member).or_insert(store);
+            }
+        })
+    }
+
+    /// Adds this member's own store, so that the others learn it.
+    pub(super) fn enrol(&self) -> Result<(), Fault> {
+        self.update(|record| {
+            record.known.insert(self.member, record.own);
+        })
+    }
+
+    /// The member with its store, if that is known.
+    pub(super) fn store_of(&self, member: u64) -> Option<pb::MemberStore> {
+        self.record().known.get(&member).map(|store| pb::MemberStore { member, store: *store })
+    }
+
+    /// Rejects this member if another one knows it by another store.
+    ///
+    /// # Errors
+    /// `MEMBER_ID_REUSED`.
+    pub(super) fn check_own(&self, expected: u64) -> Result<(), Fault> {
+        // A store that has an id counts as unnamed if others first met it while an older build ran on it.
+        if expected == self.record().own || expected == UNNAMED && !self.is_new {
+            return Ok(());
+        }
+        Err(self.reject())
+    }
+
+    /// Rejects a message of a member that this one knows by another store.
+    ///
+    /// # Errors
+    /// `MEMBER_ID_REUSED`.
+    pub(super) fn check_sender(&self, sender: &pb::MemberStore) -> Result<(), Fault> {
+        match self.store_of(sender.member) {
+            Some(known) if known.store != sender.store && known.store != UNNAMED => {
+                Err(reused(sender.member))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Ends this member's part in the cluster. Returns the fault with which it must end.
+    pub(super) fn reject(&self) -> Fault {
+        // A store with a log is not marked: the objection may come from a forgotten member of a former cluster.
+        if let Err(fault) = self.update(|record| record.rejected = self.is_new) {
+            tracing::warn!(%fault, "cannot record that this member was rejected");
+        }
+        self.end(reused(self.member));
+        reused(self.member)
+    }
+
+    /// Rejects Raft's messages from now on.
+    pub(super) fn end(&self, fault: Fault) {
+        self.participation.send_replace(Participation::Ended(fault));
+    }
+
+    /// Lets Raft's messages in, unless this member was rejected.
+    pub(super) fn activate(&self) {
+        self.participation.send_modify(|now| {
+            if matches!(now, Participation::Pending) {
+                *now = Participation::Active;
+            }
+        });
+    }
+
+    /// Waits until this member may take part.
+    ///
+    /// # Errors
+    /// The fault of [`Self::ended`].
+    pub(super) async fn active(&self) -> Result<(), Fault> {
+        drop(self.participation.subscribe().wait_for(|now| !matches!(now, Participation::Pending)).await);
+        match &*self.participation.borrow() {
+            Participation::Ended(fault) => Err(fault.clone()),
+            Participation::Pending | Participation::Active => Ok(()),
+        }
+    }
+
+    /// Returns once this member must end, with the reason.
+    pub(super) async fn ended(&self) -> Fault {
+        let mut participation = self.participation.subscribe();
+        loop {
+            if let Participation::Ended(fault) = &*participation.borrow_and_update() {
+                return fault.clone();
+            }
+            // The sender lives as long as `self`.
+            let _changed = participation.changed().await;
+        }
+    }
+
+    pub(super) fn is_pending(&self) -> bool {
+        matches!(*self.participation.borrow(), Participation::Pending)
+    }
+}
+
+fn save(disk: &dyn Disk, record: &RosterRecord) -> Result<(), Fault> {
+    let written = encode(record).and_then(|bytes| disk.write(vec![DiskWrite::Put(KEY.to_vec(), bytes)]));
+    written.map_err(|e: io::Error| {
+        Fault::new(Code::STORE_WRITE_FAILED, format!("cannot write the ids of the members' stores: {e}"))
+            .hint("check the data directory")
+    })
+}
+
+fn reused(member: u64) -> Fault {
+    let message = format!(
+        "member {member} has already run with another data directory; without its votes and its log, it cannot take part again"
+    );
+    Fault::new(Code::MEMBER_ID_REUSED, message).hint(format!(
+        "put the former data directory back, or replace the member: kctl cluster remove {member}, then start it with a new id, \
+         an empty data_dir and `join` in its configuration (Helm: an entry in `joined`)"
+    ))
+}

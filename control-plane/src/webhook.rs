@@ -1,0 +1,136 @@
+//! Reports operations that end or stall to a webhook.
+//!
+//! Every member sees each event, and the leader of that moment posts it. The replicated state does not record
+//! deliveries, so an event is lost if that member dies first.
+
+mod config;
+mod delivery;
+mod event;
+mod stalls;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kctl_shared::fault::Fault;
+use kctl_shared::operation_id::OperationId;
+use kctl_shared::proto::v1::StatusView;
+use kctl_shared::time::Timestamp;
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+pub use config::WebhookConfig;
+pub(crate) use config::table;
+
+use crate::metrics::WebhookCounters;
+use crate::milestones::{self, Milestone};
+use crate::raft::Consensus;
+use crate::status_publisher::StatusPublisher;
+use delivery::Receiver;
+use event::Event;
+use stalls::Stalls;
+
+/// Most events that wait for delivery.
+const QUEUE: usize = 256;
+/// Interval of the search for stalled operations.
+const TICK: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub struct Webhook {
+    receiver: Receiver,
+    stalled_after: Duration,
+}
+
+impl Webhook {
+    /// Reads the files that `config` names.
+    ///
+    /// # Errors
+    /// `CONFIG_INVALID`.
+    pub fn open(config: &WebhookConfig) -> Result<Self, Fault> {
+        Ok(Self {
+            receiver: Receiver::new(config.url()?, config.headers()?)?,
+            stalled_after: config.stalled_after()?,
+        })
+    }
+
+    /// Reports events until `shutdown`, and then returns once the queue is empty.
+    pub async fn run(
+        self,
+        publisher: StatusPublisher,
+        views: watch::Receiver<Arc<StatusView>>,
+        counters: WebhookCounters,
+        shutdown: CancellationToken,
+    ) {
+        let (queue, mut queued) = mpsc::channel(QUEUE);
+        let dropped = |event: &Event, why: &str| {
+            tracing::warn!(event = event.id, why, "the webhook did not get an event");
+            counters.dropped().inc();
+        };
+
+        let watching = async {
+            let queue = queue;
+            let enqueue = |event| {
+                if let Err(full) = queue.try_send(event) {
+                    dropped(&full.into_inner(), "too many events are waiting");
+                }
+            };
+            tokio::select! {
+                () = shutdown.cancelled() => {}
+                () = watch_ends(&publisher, enqueue) => {}
+                () = self.watch_stalls(&publisher.consensus, &views, enqueue) => {}
+            }
+        };
+        let delivering = async {
+            while let Some(event) = queued.recv().await {
+                match self.receiver.deliver(&event).await {
+                    Ok(()) => _ = counters.delivered().inc(),
+                    Err(why) => dropped(&event, &why),
+                }
+            }
+        };
+        tokio::join!(watching, delivering);
+    }
+
+    async fn watch_stalls(
+        &self,
+        consensus: &Consensus,
+        views: &watch::Receiver<Arc<StatusView>>,
+        enqueue: impl Fn(Event),
+    ) {
+        let mut stalls = Stalls::new(self.stalled_after);
+        loop {
+            tokio::time::sleep(TICK).await;
+            let (view, now) = (views.borrow().clone(), Timestamp::now());
+            // Followers track stalls too, so that a new leader does not report them again.
+            for (operation, since) in stalls.newly_overdue(&view.operations, now) {
+                if is_elected(consensus) {
+                    enqueue(Event::stalled(operation, since, now));
+                }
+            }
+        }
+    }
+}
+
+async fn watch_ends(publisher: &StatusPublisher, enqueue: impl Fn(Event)) {
+    // The views are made outside of `follow`, which holds the lock of the state.
+    let (ended, mut ids) = mpsc::unbounded_channel::<OperationId>();
+    let following = milestones::follow(&publisher.consensus, move |operation, milestone| {
+        if matches!(milestone, Milestone::Ended) {
+            let _closed = ended.send(operation.id.clone());
+        }
+    });
+    let reporting = async {
+        while let Some(id) = ids.recv().await {
+            if is_elected(&publisher.consensus)
+                && let Some(view) = publisher.view(|s| s.state.operations.get(&id).map(|o| s.operation(o)))
+            {
+                enqueue(Event::ended(&view));
+            }
+        }
+    };
+    tokio::join!(following, reporting);
+}
+
+/// Whether this member won the last election. It applies its predecessor's last entries before a quorum has confirmed that.
+fn is_elected(consensus: &Consensus) -> bool {
+    consensus.watch_leadership().borrow().leader == Some(consensus.id())
+}

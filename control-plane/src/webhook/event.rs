@@ -1,0 +1,69 @@
+//! The JSON that the webhook gets.
+
+use kctl_shared::proto::v1::OperationView;
+use kctl_shared::time::Timestamp;
+use serde::Serialize;
+
+/// Most entries of a list that can grow with the number of nodes.
+const MAX_ENTRIES: usize = 20;
+/// Most characters of Kong's or an agent's message in `text`.
+const MAX_MESSAGE: usize = 500;
+
+#[derive(Debug, Serialize)]
+pub(super) struct Event {
+    /// The same on every member and in every retry.
+    pub id: String,
+    event: &'static str,
+    /// A summary for chats, escaped as Slack requires.
+    text: String,
+    operation: OperationView,
+}
+
+impl Event {
+    pub(super) fn ended(operation: &OperationView) -> Self {
+        let mut news = format!("ended: {}", operation.phase);
+        if operation.partial {
+            news.push_str(", but not on every node");
+        }
+        if let Some(error) = &operation.error {
+            news.push_str(&detail(&error.code, &error.message));
+        }
+        Self::new(format!("{}/ended", operation.id), "operation.ended", &news, operation)
+    }
+
+    pub(super) fn stalled(operation: &OperationView, since: Timestamp, now: Timestamp) -> Self {
+        let waited = jiff::SignedDuration::from_secs((now.since(since) / 1000).cast_signed());
+        let mut news = format!("has made no progress for {waited:#}");
+        if let Some((first, others)) = operation.waiting_on.split_first() {
+            news.push_str(&detail(&first.reason, &first.message));
+            if !others.is_empty() {
+                news.push_str(&format!(" (and {} more)", others.len()));
+            }
+        }
+        Self::new(format!("{}/stalled/{}", operation.id, since.0), "operation.stalled", &news, operation)
+    }
+
+    fn new(id: String, event: &'static str, news: &str, operation: &OperationView) -> Self {
+        let OperationView { kind, plugins, version, group, .. } = operation;
+        let text = format!(
+            "kctl: {kind} {} {version} in group {group} {news}\nkctl operation status {}",
+            plugins.join(", "),
+            operation.id
+        );
+        // Otherwise a plugin's error message could mention a whole channel or hide a link.
+        let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+
+        let mut operation = OperationView { steps: Vec::new(), ..operation.clone() };
+        operation.waiting_on.truncate(MAX_ENTRIES);
+        operation.excused.truncate(MAX_ENTRIES);
+        operation.departed.truncate(MAX_ENTRIES);
+        operation.refused.truncate(MAX_ENTRIES);
+        Self { id, event, text, operation }
+    }
+}
+
+fn detail(code: &str, message: &str) -> String {
+    let mut rest = message.chars();
+    let shown: String = rest.by_ref().take(MAX_MESSAGE).collect();
+    format!("\n{code}: {shown}{}", if rest.next().is_some() { "…" } else { "" })
+}

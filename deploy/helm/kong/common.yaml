@@ -1,0 +1,42 @@
+# Values that put Kong's own chart and image under kctl. Add one of the other files in this folder, and your own values:
+#
+#   helm install kong kong/kong -f common.yaml -f postgres.yaml
+#
+# Helm replaces lists. If your values have one of the three lists below, add these entries to it.
+customEnv:
+  # bash reads this file before Kong's entrypoint script. It starts `kctl node-agent run`, which then runs that script.
+  BASH_ENV: /kctl/hook
+  # Kongs that share a database are one group. The chart of the members creates a Secret for each of its `groups`.
+  KCTL_GROUP: default
+  KCTL_JOIN_TOKEN:
+    valueFrom:
+      secretKeyRef: {name: kctl-join-default, key: token}
+
+deployment:
+  userDefinedVolumes:
+    - {name: kctl, emptyDir: {}}
+  userDefinedVolumeMounts:
+    - {name: kctl, mountPath: /kctl}
+  initContainers:
+    - name: kctl
+      # The image that deploy/Dockerfile builds.
+      image: kctl:0.2.0
+      args: [node-agent, copy-to, /kctl]
+      volumeMounts:
+        - {name: kctl, mountPath: /kctl}
+      # The same as Kong's containerSecurityContext.
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        readOnlyRootFilesystem: true
+        allowPrivilegeEscalation: false
+        seccompProfile: {type: RuntimeDefault}
+        capabilities: {drop: [ALL]}
+
+# Kong starts once kctl has its plugins. Without this probe, Kubernetes restarts a container that waits half a minute for a member.
+startupProbe:
+  httpGet: {path: /status, port: status}
+  periodSeconds: 2
+  timeoutSeconds: 5
+  failureThreshold: 90

@@ -1,0 +1,39 @@
+//! The memory allocator, and its settings for each daemon.
+
+use std::ffi::c_long;
+
+/// Members allocate many small objects on several threads, for which this is faster than the C library's allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Number of mimalloc's option `mi_option_purge_delay`: for how many milliseconds freed memory stays with the process.
+const PURGE_DELAY: i32 = 15;
+
+/// An environment variable with which a new process reserves no address space in advance. By default mimalloc reserves
+/// 1 GiB, and a limit on address space that is set later does not cover what it allocates there.
+pub const NO_RESERVE: (&str, &str) = ("MIMALLOC_ARENA_RESERVE", "0");
+
+/// Returns memory to the kernel soon after a burst of agents, and takes no huge pages, most of which a burst leaves empty.
+///
+/// Call this before starting a second thread.
+pub fn tune_for_member() {
+    // A kernel without this switch keeps its behaviour.
+    let _switched = rustix::thread::disable_transparent_huge_pages(true);
+    set_purge_delay(10);
+}
+
+/// Returns memory to the kernel at once: mimalloc looks for expired delays only while it works, and an agent is mostly idle.
+/// Huge pages stay as they are, because a Kong that the agent starts would inherit the switch.
+///
+/// Call this before starting a second thread.
+pub fn tune_for_agent() {
+    set_purge_delay(0);
+}
+
+fn set_purge_delay(milliseconds: c_long) {
+    #[expect(unsafe_code, reason = "there is no other way to tell the allocator")]
+    // SAFETY: it sets a number. Only concurrent calls are unsound, and there is a single thread.
+    unsafe {
+        libmimalloc_sys::mi_option_set_default(PURGE_DELAY, milliseconds);
+    }
+}

@@ -1,0 +1,45 @@
+//! `kctl plugin lint --installed`.
+
+use clap::{Arg, Args};
+
+use crate::complete;
+
+#[derive(Clone, Debug, Args)]
+pub struct InstalledArgs {
+    /// Check the plugins that are installed in the cluster instead of a source, before Kong is upgraded to --kong.
+    ///
+    /// What works with the running Kong but would break with that version is an error. So is a name of a plugin or module
+    /// that this version takes for its own. --name selects one plugin.
+    #[arg(long, conflicts_with_all = SOURCE_ONLY)]
+    pub installed: bool,
+    /// With --installed: check only this group. Default: all groups.
+    #[arg(long, conflicts_with = "reference", add = complete::groups())]
+    pub group: Option<String>,
+}
+
+/// Arguments of `lint` that make sense only with a source.
+const SOURCE_ONLY: [&str; 15] = [
+    "reference",
+    "sha256",
+    "as_version",
+    "instance",
+    "priority",
+    "rocks_servers",
+    "lock",
+    "provided",
+    "allow_shadow",
+    "ignore_rockspec",
+    "allow_native",
+    "allow_build",
+    "nginx",
+    "no_lint",
+    "against_cluster",
+];
+
+/// Makes the source of `lint` optional with `--installed`. Its field needs a value, which nothing reads then.
+pub(super) fn source_unless_installed(arg: Arg) -> Arg {
+    if arg.get_id() != "reference" {
+        return arg;
+    }
+    arg.required(false).required_unless_present("installed").default_value_if("installed", "true", ".")
+}

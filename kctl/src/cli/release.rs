@@ -1,0 +1,77 @@
+//! `kctl plugin promote | pull | diff`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::change::{FlowArgs, RolloutArgs, TargetArgs};
+use super::plugin::{LintPolicyArgs, MethodArgs, SourceArgs};
+use crate::complete;
+
+/// A release in the cluster.
+#[derive(Clone, Debug, Args)]
+pub struct ClusterReleaseArgs {
+    /// Name of the plugin. Without a version: the installed release.
+    #[arg(value_name = "NAME[@VERSION]", add = complete::plugins())]
+    pub release: String,
+    /// Group that has the plugin. Default: the group named default, else any group with the plugin.
+    #[arg(long, value_name = "GROUP", add = complete::groups())]
+    pub group: Option<String>,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct PullArgs {
+    #[command(flatten)]
+    pub installed: ClusterReleaseArgs,
+    /// File to write. Default: the rock's usual name, in this directory.
+    #[arg(long, value_name = "FILE")]
+    pub file: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct PluginDiffArgs {
+    #[command(flatten)]
+    pub installed: ClusterReleaseArgs,
+    /// End with exit code 2 if there are differences.
+    #[arg(long)]
+    pub exit_code: bool,
+    #[command(flatten)]
+    pub source: SourceArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct PromoteArgs {
+    /// Name of the plugin. With a version, it is an error if the group of --from runs another one.
+    #[arg(value_name = "NAME[@VERSION]", add = complete::plugins())]
+    pub release: String,
+    /// Group that runs the release.
+    #[arg(long, value_name = "GROUP", add = complete::groups())]
+    pub from: String,
+    /// Allow a lower version than the installed one.
+    #[arg(long)]
+    pub allow_downgrade: bool,
+    /// One more signature of the release, for a group that accepts other keys.
+    #[arg(long, value_name = "FILE")]
+    pub signature: Option<PathBuf>,
+    /// Install the release even if it rejects configurations that the plugin has in Kong.
+    #[arg(long)]
+    pub force_config: bool,
+    /// Replace copies that were put on nodes without kctl.
+    #[arg(long)]
+    pub replace: bool,
+    /// Write the nginx settings that the plugin needs into kong.conf.
+    ///
+    /// Default: as for the installed release if that needs some, else as in the group of --from.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub set_nginx: Option<bool>,
+    #[command(flatten)]
+    pub judge: LintPolicyArgs,
+    #[command(flatten)]
+    pub method: MethodArgs,
+    #[command(flatten)]
+    pub target: TargetArgs,
+    #[command(flatten)]
+    pub rollout: RolloutArgs,
+    #[command(flatten)]
+    pub flow: FlowArgs,
+}

@@ -1,0 +1,88 @@
+//! Options for rocks servers, and the verbs of `kctl plugin` that work with them.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::complete;
+use crate::lint::KongTarget;
+
+#[derive(Clone, Debug, Default, Args)]
+pub struct ServerArgs {
+    /// Rocks server to use: an http(s):// or file:// URL; repeatable.
+    ///
+    /// A rock comes from the first server that has a matching version. Default: `[rocks] servers` in kctl's configuration,
+    /// else https://luarocks.org.
+    #[arg(long = "rocks-server", value_name = "URL", help_heading = "Rocks")]
+    pub rocks_servers: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Args)]
+pub struct RocksArgs {
+    #[command(flatten)]
+    pub servers: ServerArgs,
+    /// Take exactly the rocks of this file, or fail. If the file does not exist, kctl writes it.
+    #[arg(long, value_name = "FILE", help_heading = "Rocks")]
+    pub lock: Option<PathBuf>,
+    /// Dependency that the nodes have already; kctl neither checks nor packs it. Repeatable.
+    #[arg(long, value_name = "ROCK", value_delimiter = ',', value_parser = rock_name, help_heading = "Rocks")]
+    pub provided: Vec<String>,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct SearchArgs {
+    /// Part of the name.
+    pub word: String,
+    #[command(flatten)]
+    pub servers: ServerArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct VersionsArgs {
+    /// Name of the rock.
+    #[arg(value_parser = rock_name)]
+    pub name: String,
+    #[command(flatten)]
+    pub servers: ServerArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct BundleArgs {
+    /// The rocks: `NAME`, `NAME VERSION` or `NAME@VERSION`.
+    #[arg(value_name = "NAME", required = true)]
+    pub names: Vec<String>,
+    /// File to write: a .tar or .tar.gz. Default: NAME-VERSION.bundle.tar.
+    #[arg(long, value_name = "FILE")]
+    pub file: Option<PathBuf>,
+    /// Version of Kong that will run the plugins, e.g. 3.4. The bundle leaves out the rocks that it ships.
+    #[arg(long, value_name = "VERSION", value_parser = KongTarget::parse)]
+    pub kong: Option<KongTarget>,
+    #[command(flatten)]
+    pub rocks: RocksArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct PushArgs {
+    /// Rocks or rockspecs to publish.
+    #[arg(value_name = "FILE", required = true)]
+    pub files: Vec<PathBuf>,
+    /// Directory of the server; kctl creates it if it is missing.
+    #[arg(long, value_name = "DIR")]
+    pub to: PathBuf,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct OutdatedArgs {
+    /// Only the plugins of this group.
+    #[arg(long, add = complete::groups())]
+    pub group: Option<String>,
+    #[command(flatten)]
+    pub servers: ServerArgs,
+}
+
+fn rock_name(text: &str) -> Result<String, String> {
+    match kctl_rocks::is_name(text) {
+        true => Ok(text.to_lowercase()),
+        false => Err("the name of a rock has only letters, digits, `.`, `-` and `_`".into()),
+    }
+}

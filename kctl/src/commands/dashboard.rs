@@ -1,0 +1,52 @@
+//! `kctl dashboard`: serves the members' dashboard on loopback with the user's credentials, and opens it in a browser.
+
+mod browser;
+mod members;
+mod peer;
+mod proxy;
+mod session;
+
+use std::net::Ipv4Addr;
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::CommandContext;
+use crate::cli::DashboardArgs;
+use crate::fail::Outcome;
+use members::Members;
+use session::Session;
+
+pub async fn run(ctx: &CommandContext, args: DashboardArgs) -> Outcome {
+    let listener = listen(args.port.unwrap_or(0)).await?;
+    let address = listener.local_addr()?;
+    let members = Members::find(ctx.client.clone()).await?;
+    let session = Session::new(address.port());
+    let link = format!("http://{address}{}", session.link());
+
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    eprintln!("✔ serving the dashboard with your credentials until Ctrl-C; this link logs in one browser:");
+    ctx.printer.one(&json!({ "url": link }), &link, || format!("{link}\n"))?;
+    if !args.no_open {
+        tokio::spawn(browser::open(link, address.port()));
+    }
+
+    // An open page never ends its event stream, so there is no graceful shutdown to wait for.
+    tokio::select! {
+        served = proxy::serve(listener, session, members) => Ok(served?),
+        _ = interrupt.recv() => Ok(()),
+        _ = terminate.recv() => Ok(()),
+    }
+}
+
+async fn listen(port: u16) -> Result<TcpListener, Fault> {
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(|e| {
+        let code = if e.kind() == std::io::ErrorKind::AddrInUse { Code::ADDRESS_IN_USE } else { Code::IO };
+        Fault::new(code, format!("cannot listen on 127.0.0.1:{port}: {e}"))
+            .hint("choose another --port, or leave it out for a free one")
+    })
+}

@@ -1,0 +1,199 @@
+//! The side of the proxy that faces the cluster: sends a request with the user's credentials to a member that answers.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
+use axum::response::Response;
+use hyper_util::rt::TokioIo;
+use kctl_net::network::Io;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::MemberView;
+use tokio::time::timeout;
+use tokio_stream::StreamExt as _;
+
+use super::session::secret;
+use crate::client::Client;
+use crate::commands::read;
+
+/// How long a member may be silent, before its answer or within it. Idle event streams carry heartbeats more often.
+const SILENCE: Duration = Duration::from_secs(45);
+
+/// Headers that concern one connection only.
+const HOP_BY_HOP: [HeaderName; 7] = [
+    header::CONNECTION,
+    HeaderName::from_static("keep-alive"),
+    header::PROXY_AUTHORIZATION,
+    header::TE,
+    header::TRAILER,
+    header::TRANSFER_ENCODING,
+    header::UPGRADE,
+];
+
+pub struct Members {
+    client: Client,
+    credentials: HeaderMap,
+    /// URLs of the members' HTTP endpoints. The member that answered last comes first.
+    urls: Mutex<Vec<String>>,
+}
+
+impl Members {
+    /// Asks the cluster for its members, and checks that one of them serves the dashboard.
+    pub async fn find(client: Client) -> Result<Self, Fault> {
+        let mut credentials = client.headers()?;
+        // Members derive the value of their forms from the token, so they need one even in a cluster without credentials.
+        if let Ok(random) = HeaderValue::try_from(format!("Bearer {}", secret())) {
+            credentials.entry(header::AUTHORIZATION).or_insert(random);
+        }
+        let members = Self { client, credentials, urls: Mutex::default() };
+        members.refresh().await?;
+
+        let (mut probe, ()) = Request::new(()).into_parts();
+        probe.uri = Uri::from_static("/healthz");
+        members.try_each(&probe, &Bytes::new()).await?;
+        Ok(members)
+    }
+
+    fn urls(&self) -> MutexGuard<'_, Vec<String>> {
+        self.urls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn refresh(&self) -> Result<(), Fault> {
+        let cluster = read::get_cluster(&self.client).await?;
+        *self.urls() = urls(&self.client.context.endpoints, &cluster.members);
+        Ok(())
+    }
+
+    pub async fn forward(&self, head: &Parts, body: Bytes) -> Result<Response, Fault> {
+        let answer = self.try_each(head, &body).await;
+        // All members may have been replaced since the start.
+        if answer.is_err() && head.method != Method::POST && self.refresh().await.is_ok() {
+            return self.try_each(head, &body).await;
+        }
+        answer
+    }
+
+    async fn try_each(&self, head: &Parts, body: &Bytes) -> Result<Response, Fault> {
+        let urls = self.urls().clone();
+        let (mut failures, mut unavailable) = (Vec::new(), None);
+        for url in urls {
+            let io = match self.client.open(&url).await {
+                Ok(io) => io,
+                Err(fault) => {
+                    failures.push(fault.message);
+                    continue;
+                }
+            };
+
+            // A member may have acted on a form that it received, so only reads are repeated.
+            let is_read = head.method != Method::POST;
+            match exchange(io, self.request(&url, head, body)).await {
+                Ok(answer) if is_read && answer.status() == StatusCode::SERVICE_UNAVAILABLE => {
+                    unavailable = Some(answer);
+                }
+                Ok(answer) => {
+                    self.urls().sort_by_key(|other| *other != url);
+                    return Ok(answer);
+                }
+                Err(why) if is_read => failures.push(format!("{url}: {why}")),
+                Err(why) => {
+                    return Err(Fault::new(
+                        Code::UNREACHABLE,
+                        format!("{url} did not answer the form: {why}"),
+                    )
+                    .hint("it may have taken effect; check with kctl audit before you repeat it"));
+                }
+            }
+        }
+
+        unavailable.ok_or_else(|| {
+            Fault::new(Code::UNREACHABLE, format!("no member serves the dashboard: {}", failures.join("; ")))
+                .hint("check that the members run (kctl status), and that this machine can reach their HTTP port")
+        })
+    }
+
+    /// The browser's request as the member at `url` gets it.
+    fn request(&self, url: &str, head: &Parts, body: &Bytes) -> Request<Body> {
+        let mut request = Request::new(Body::from(body.clone()));
+        *request.method_mut() = head.method.clone();
+        *request.uri_mut() = head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
+
+        let headers = request.headers_mut();
+        headers.clone_from(&head.headers);
+        // The referrer may be the one-time link.
+        let private =
+            [header::COOKIE, header::ORIGIN, header::REFERER, header::CONTENT_LENGTH, header::EXPECT];
+        for name in HOP_BY_HOP.into_iter().chain(private) {
+            headers.remove(name);
+        }
+        headers.extend(self.credentials.clone());
+        if let Some(Ok(host)) = url.split('/').nth(2).map(HeaderValue::from_str) {
+            headers.insert(header::HOST, host);
+        }
+        request
+    }
+}
+
+/// Sends one request. The body of the answer is passed on as it arrives.
+async fn exchange(io: Io, request: Request<Body>) -> Result<Response, String> {
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(io)).await.map_err(|e| e.to_string())?;
+    tokio::spawn(connection);
+    let answer = timeout(SILENCE, sender.send_request(request)).await.map_err(|_| "no answer in time")?;
+    let (mut head, body) = answer.map_err(|e| e.to_string())?.into_parts();
+
+    for name in HOP_BY_HOP.into_iter().chain([header::SET_COOKIE]) {
+        head.headers.remove(name);
+    }
+    // A machine that loses power closes no connection. Ending the stream makes the page reconnect, to another member.
+    let pieces = Body::new(body).into_data_stream().timeout(SILENCE);
+    let pieces = pieces.map(|piece| piece.map_err(axum::Error::new).and_then(|piece| piece));
+    Ok(Response::from_parts(head, Body::from_stream(pieces)))
+}
+
+/// Where the dashboard may be, the likeliest address first.
+///
+/// An endpoint that is no member's own address is a load balancer or a forwarded port, and the members' addresses may be
+/// out of reach. Its HTTP port is taken to be as far from its gRPC port as on the members.
+fn urls(endpoints: &[String], members: &[MemberView]) -> Vec<String> {
+    fn split(url: &str) -> Option<(&str, i32)> {
+        let (host, port) = url.trim_end_matches('/').rsplit_once(':')?;
+        Some((host, port.parse().ok()?))
+    }
+
+    let distance = members.iter().find_map(|member| Some(split(&member.http)?.1 - split(&member.address)?.1));
+    let forwarded = endpoints.iter().filter(|url| members.iter().all(|member| member.address != **url));
+    let forwarded = forwarded.filter_map(|url| {
+        let (host, port) = split(url)?;
+        Some(format!("{host}:{}", u16::try_from(port + distance?).ok()?))
+    });
+
+    let mut members: Vec<_> = members.iter().filter(|member| !member.http.is_empty()).collect();
+    members.sort_by_key(|member| (member.state != "leader", member.state == "unreachable"));
+    forwarded.chain(members.into_iter().map(|member| member.http.clone())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forwarded_port_comes_before_the_leader_and_the_followers() {
+        let member = |host: &str, state: &str| MemberView {
+            address: format!("https://{host}:7101"),
+            http: format!("https://{host}:7102"),
+            state: state.into(),
+            ..MemberView::default()
+        };
+        let members = [member("m1", "unreachable"), member("m2", "follower"), member("m3", "leader")];
+        let own = ["https://m3:7102", "https://m2:7102", "https://m1:7102"];
+
+        assert_eq!(urls(&["https://m1:7101".into()], &members), own);
+        let forwarded = urls(&["https://127.0.0.1:17101".into()], &members);
+        assert_eq!(forwarded[0], "https://127.0.0.1:17102");
+        assert_eq!(forwarded[1..], own);
+    }
+}

@@ -1,0 +1,149 @@
+//! The side of the proxy that faces the browser: decides which requests reach a member.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::to_bytes;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::request::Parts;
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::response::{IntoResponse, Redirect, Response};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use tokio::net::TcpListener;
+
+use super::members::Members;
+use super::peer::Peer;
+use super::session::{LOGIN, Login, Session};
+
+/// More than members accept.
+const MAX_FORM: usize = 1 << 20;
+const FORM: &str = "application/x-www-form-urlencoded";
+
+struct Proxy {
+    session: Session,
+    members: Members,
+}
+
+/// An answer of the proxy itself.
+struct Rejection(StatusCode, Fault);
+
+impl Rejection {
+    fn new(status: StatusCode, code: Code, message: &str, hint: &str) -> Self {
+        Self(status, Fault::new(code, message).hint(hint))
+    }
+
+    fn logged_out(message: &str, hint: &str) -> Self {
+        Self::new(StatusCode::FORBIDDEN, Code::CREDENTIALS_REQUIRED, message, hint)
+    }
+}
+
+impl IntoResponse for Rejection {
+    fn into_response(self) -> Response {
+        let Self(status, Fault { code, message, hint, .. }) = self;
+        let headers = [(header::CACHE_CONTROL, "no-store"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+        (status, headers, format!("✖ {message}\n\n  {hint}\n\n  {code}\n")).into_response()
+    }
+}
+
+pub async fn serve(listener: TcpListener, session: Session, members: Members) -> std::io::Result<()> {
+    let router = Router::new().fallback(answer).with_state(Arc::new(Proxy { session, members }));
+    axum::serve(listener, router.into_make_service_with_connect_info::<Peer>()).await
+}
+
+async fn answer(
+    State(proxy): State<Arc<Proxy>>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    request: Request,
+) -> Result<Response, Rejection> {
+    let (head, body) = request.into_parts();
+    let host = loopback_host(&head.headers)?;
+    let link = head.uri.path().strip_prefix(LOGIN).filter(|_| head.method == Method::GET);
+    match (link, proxy.session.admits(&head.headers, peer)) {
+        (Some(_), true) => return Ok(Redirect::to("/").into_response()),
+        (Some(secret), false) => return log_in(&proxy.session, secret, peer),
+        (None, false) => {
+            return Err(Rejection::logged_out(
+                "this browser is not logged in",
+                "Open the link that `kctl dashboard` printed, or run it again for a new link.",
+            ));
+        }
+        (None, true) => check_method(&head, host)?,
+    }
+
+    let body = to_bytes(body, MAX_FORM).await.map_err(|e| {
+        let message = format!("cannot read the form: {e}");
+        Rejection::new(StatusCode::PAYLOAD_TOO_LARGE, Code::IO, &message, "Go back and shorten its text.")
+    })?;
+    proxy.members.forward(&head, body).await.map_err(|fault| Rejection(StatusCode::BAD_GATEWAY, fault))
+}
+
+fn log_in(session: &Session, secret: &str, peer: Peer) -> Result<Response, Rejection> {
+    match session.log_in(secret, peer) {
+        Login::Accepted(cookie) => Ok(([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response()),
+        Login::Used => Err(Rejection::logged_out(
+            "this link has already logged in another browser",
+            "Stop `kctl dashboard` with Ctrl-C, which logs that browser out. Run it again for a new link.",
+        )),
+        Login::Unknown => Err(Rejection::logged_out(
+            "this link is incomplete, or belongs to an earlier run of `kctl dashboard`",
+            "Open the link that the running `kctl dashboard` printed.",
+        )),
+    }
+}
+
+fn text(headers: &HeaderMap, name: impl header::AsHeaderName) -> Option<&str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or_default())
+}
+
+/// The `Host` header, unless it names a site that points its own domain at loopback (DNS rebinding). Any port is accepted,
+/// because ssh may forward another one.
+fn loopback_host(headers: &HeaderMap) -> Result<&str, Rejection> {
+    let is_loopback = |given: &&str| {
+        let authority = given.parse::<Authority>().ok().filter(|_| !given.contains('@'));
+        authority.is_some_and(|authority| matches!(authority.host(), "127.0.0.1" | "localhost" | "[::1]"))
+    };
+    text(headers, header::HOST).filter(is_loopback).ok_or_else(|| {
+        Rejection::new(
+            StatusCode::FORBIDDEN,
+            Code::HOST_NOT_ALLOWED,
+            "`kctl dashboard` serves only 127.0.0.1 and localhost",
+            "Open the link as kctl printed it.",
+        )
+    })
+}
+
+/// Accepts reads, and forms that the dashboard's own pages send.
+fn check_method(head: &Parts, host: &str) -> Result<(), Rejection> {
+    if matches!(head.method, Method::GET | Method::HEAD) {
+        return Ok(());
+    }
+
+    let is_api = head.uri.path().trim_start_matches('/').split('/').next() == Some("api");
+    let is_form = text(&head.headers, header::CONTENT_TYPE).is_some_and(|kind| kind.starts_with(FORM));
+    if head.method != Method::POST || is_api || !is_form {
+        return Err(Rejection::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            Code::METHOD_NOT_ALLOWED,
+            "`kctl dashboard` passes on only reads and the dashboard's forms",
+            "Use kctl, or call a member's API with a token.",
+        ));
+    }
+
+    // A page on another local port is the same site, so its forms carry the cookie. `Origin` is only the fallback: under the
+    // members' referrer policy, browsers send `null` even for the dashboard's own forms.
+    let is_own = match text(&head.headers, "sec-fetch-site") {
+        Some(site) => site == "same-origin",
+        None => text(&head.headers, header::ORIGIN).is_none_or(|origin| origin == format!("http://{host}")),
+    };
+    if !is_own {
+        return Err(Rejection::new(
+            StatusCode::FORBIDDEN,
+            Code::FORM_OUTDATED,
+            "the browser does not confirm that this form came from the dashboard",
+            "Open the dashboard in a current browser, and repeat the action there.",
+        ));
+    }
+    Ok(())
+}

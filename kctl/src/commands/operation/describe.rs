@@ -1,0 +1,96 @@
+//! Describes an operation for people. Long lists of nodes become counts, unless the format is wide.
+
+use std::collections::BTreeMap;
+
+use kctl_shared::attention::names;
+use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
+
+use crate::output::{Printer, counts, natural, render, symbol, time};
+
+pub fn describe(printer: &Printer, view: &OperationView) -> String {
+    let limit = printer.limit();
+    let mut out = head(view);
+
+    let mut table = vec![["STEP", "WAVE", "PHASE", "NODES"].map(str::to_owned).to_vec()];
+    for step in &view.steps {
+        let wave = if step.wave > 0 { step.wave.to_string() } else { "-".into() };
+        let phase = format!("{} {}", symbol(&step.phase), step.phase);
+        table.push(vec![step.name.clone(), wave, phase, nodes(step, limit)]);
+    }
+    out.push_str(&render(&table));
+
+    for excuse in natural(&view.excused, |excuse| &excuse.node).into_iter().take(limit) {
+        out.push_str(&format!("excused {}: {}\n", excuse.node, excuse.reason));
+    }
+    out.push_str(&waits(&view.waiting_on, limit));
+
+    let mut lengths =
+        view.steps.iter().map(|step| step.nodes.len()).chain([view.excused.len(), view.waiting_on.len()]);
+    if lengths.any(|length| length > limit) {
+        out.push_str("this is a summary; -o wide names every node\n");
+    }
+    out
+}
+
+/// The symbol of its phase. An operation that left nodes out gets no ✔.
+pub(super) fn mark(view: &OperationView) -> &'static str {
+    if view.phase == "Succeeded" && (view.partial || !view.refused.is_empty()) {
+        "▲"
+    } else {
+        symbol(&view.phase)
+    }
+}
+
+fn head(view: &OperationView) -> String {
+    let (plugins, mark) = (view.plugins.join(","), mark(view));
+    let mut out = format!("{} {plugins} {}   {mark} {}\n", view.kind, view.version, view.phase);
+    if !view.id.is_empty() {
+        out.push_str(&format!("id {}   created {}\n", view.id, time(view.created_at.as_ref())));
+    }
+    if !view.batch.is_empty() {
+        out.push_str(&format!(
+            "takes effect only together with the other operations of batch {}\n",
+            view.batch
+        ));
+    }
+    if let Some(error) = &view.error {
+        out.push_str(&format!("✖ {} {}\n", error.code, error.message));
+    }
+    out
+}
+
+fn nodes(step: &StepView, limit: usize) -> String {
+    let nodes = natural(&step.nodes, |node| &node.node);
+    let mut parts = Vec::new();
+    if nodes.len() <= limit {
+        parts.extend(nodes.iter().map(|node| format!("{} {}", node.node, node.status)));
+    } else {
+        let failed: Vec<_> =
+            nodes.iter().filter(|node| node.status == "failed").map(|node| &node.node).collect();
+        let failed = if failed.is_empty() { String::new() } else { format!("; failed: {}", names(&failed)) };
+        parts.push(counts(nodes.iter().map(|node| node.status.as_str())) + &failed);
+    }
+    if step.forgotten > 0 && (!parts.is_empty() || step.summary.is_empty()) {
+        parts.push(format!("{} more without details", step.forgotten));
+    }
+    if parts.is_empty() { step.summary.clone() } else { parts.join(", ") }
+}
+
+/// A line for each wait; above `limit`, one for each reason, with the time and message of its first node.
+fn waits(waits: &[WaitingOn], limit: usize) -> String {
+    let line = |nodes: &str, wait: &WaitingOn| {
+        let on = format!("{nodes} {}", wait.reason);
+        format!("waiting on {} since {}: {}\n", on.trim_start(), time(wait.since.as_ref()), wait.message)
+    };
+    let waits = natural(waits, |wait| &wait.node);
+    if waits.len() <= limit {
+        return waits.iter().map(|wait| line(&wait.node, wait)).collect();
+    }
+
+    let mut reasons: BTreeMap<&str, (&WaitingOn, Vec<&str>)> = BTreeMap::new();
+    for wait in waits {
+        let (_, nodes) = reasons.entry(&wait.reason).or_insert((wait, Vec::new()));
+        nodes.extend(Some(wait.node.as_str()).filter(|node| !node.is_empty()));
+    }
+    reasons.values().map(|(first, nodes)| line(&names(nodes), first)).collect()
+}

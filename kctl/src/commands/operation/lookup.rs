@@ -1,0 +1,123 @@
+//! Turns what the user typed into the id of an operation or a batch: a whole id, a plugin's name, or the start of an id.
+
+use std::collections::BTreeMap;
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{ListOperationsRequest, OperationView};
+
+use super::listed;
+use crate::commands::CommandContext;
+use crate::fail::Outcome;
+
+/// A shorter prefix is more likely a slip, or an empty variable, than a choice.
+const MIN_PREFIX: usize = 4;
+const CANDIDATES_SHOWN: usize = 10;
+
+/// What the command does with the operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// A plugin without a running operation stands for its newest one.
+    Read,
+    Change,
+}
+
+/// # Errors
+/// `OPERATION_NOT_FOUND`, also if several match; `OPERATION_ENDED`; those of the call.
+pub async fn resolve(ctx: &CommandContext, given: &str, purpose: Purpose) -> Outcome<String> {
+    if let Ok(id) = uuid::Uuid::parse_str(given) {
+        return Ok(id.to_string());
+    }
+
+    // In a large fleet the ended operations are many megabytes, so they are fetched only if no running one has the name.
+    let request = |running| ListOperationsRequest { limit: u32::MAX, running, batch: String::new() };
+    let running = listed(ctx, request(true)).await?;
+    let named =
+        running.iter().filter(|view| is_of(view, given)).map(|view| (view.id.as_str(), summary(view)));
+    if let Some(id) = only(given, named.collect())? {
+        return Ok(id);
+    }
+    Ok(among_all(&listed(ctx, request(false)).await?, given, purpose)?)
+}
+
+/// `all` has the newest operation first. A name comes before a prefix, because a plugin may be called `cafe`.
+fn among_all(all: &[OperationView], given: &str, purpose: Purpose) -> Result<String, Fault> {
+    if let Some(newest) = all.iter().find(|view| is_of(view, given)) {
+        if purpose == Purpose::Change && crate::progress::has_ended(newest) {
+            let message =
+                format!("{given} has no running operation; its newest has ended as {}", newest.phase);
+            return Err(Fault::new(Code::OPERATION_ENDED, message)
+                .hint(format!("kctl operation status {}", newest.id)));
+        }
+        return Ok(newest.id.clone());
+    }
+
+    let prefix = given.to_ascii_lowercase();
+    let operations = all.iter().map(|view| (view.id.as_str(), summary(view)));
+    let batches = all.iter().map(|view| (view.batch.as_str(), "a batch".to_owned()));
+    let matching =
+        operations.chain(batches).filter(|(id, _)| prefix.len() >= MIN_PREFIX && id.starts_with(&prefix));
+    only(given, matching.collect())?.ok_or_else(|| {
+        Fault::new(Code::OPERATION_NOT_FOUND, format!("there is no operation {given:?}")).hint(format!(
+            "give a plugin's name, or at least {MIN_PREFIX} characters of an id from kctl operation list"
+        ))
+    })
+}
+
+fn is_of(view: &OperationView, plugin: &str) -> bool {
+    view.plugins.iter().any(|name| name == plugin)
+}
+
+fn summary(view: &OperationView) -> String {
+    format!(
+        "{} {} {} in group {}, {}",
+        view.kind,
+        view.plugins.join(","),
+        view.version,
+        view.group,
+        view.phase
+    )
+}
+
+/// The id of the one candidate, if there is one.
+fn only(given: &str, candidates: BTreeMap<&str, String>) -> Result<Option<String>, Fault> {
+    if candidates.len() <= 1 {
+        return Ok(candidates.into_keys().next().map(str::to_owned));
+    }
+
+    let mut message = format!("{given:?} is ambiguous; it matches {} ids:", candidates.len());
+    message.extend(candidates.iter().take(CANDIDATES_SHOWN).map(|(id, what)| format!("\n    {id}  {what}")));
+    if candidates.len() > CANDIDATES_SHOWN {
+        message.push_str("\n    …");
+    }
+    Err(Fault::new(Code::OPERATION_NOT_FOUND, message)
+        .hint("give one of the ids; kctl operation list shows all"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ended(id: &str, plugin: &str, batch: &str) -> OperationView {
+        OperationView {
+            id: id.into(),
+            plugins: vec![plugin.into()],
+            batch: batch.into(),
+            phase: "Succeeded".into(),
+            ..OperationView::default()
+        }
+    }
+
+    #[test]
+    fn a_name_wins_over_a_prefix_and_a_batch_counts_once() {
+        let all =
+            [ended("cafe1", "one", "beef0"), ended("cafe2", "two", "beef0"), ended("dddd3", "cafe", "")];
+        let read = |given| among_all(&all, given, Purpose::Read).map_err(|fault| fault.code);
+
+        assert_eq!(read("cafe").as_deref(), Ok("dddd3"));
+        assert_eq!(read("CAFE2").as_deref(), Ok("cafe2"));
+        assert_eq!(read("beef").as_deref(), Ok("beef0"));
+        assert_eq!(read("ddd"), Err(Code::OPERATION_NOT_FOUND));
+        assert_eq!(read(""), Err(Code::OPERATION_NOT_FOUND));
+    }
+}

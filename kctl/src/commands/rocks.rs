@@ -1,0 +1,73 @@
+//! The verbs of `kctl plugin` for rocks servers. `search` and `versions` are here.
+
+mod bundle;
+mod outdated;
+mod push;
+
+use kctl_rocks::{Manifest, Requirement};
+use serde::Serialize;
+
+use crate::cli::{SearchArgs, VersionsArgs};
+use crate::fail::Outcome;
+use crate::output::{Printer, Table};
+use crate::rocks::{Offer, Servers};
+pub use bundle::bundle;
+pub use outdated::{find_installed, outdated, upgrade};
+pub use push::push;
+
+/// One version of a rock on one server.
+#[derive(Serialize)]
+struct Listed {
+    rock: String,
+    version: String,
+    /// `all`, `src`, `rockspec` or a platform.
+    files: Vec<String>,
+    server: String,
+}
+
+pub async fn search(printer: &Printer, args: &SearchArgs) -> Outcome {
+    let mut servers = Servers::open(&args.servers)?;
+    servers.load().await?;
+
+    let word = args.word.to_lowercase();
+    let mut names: Vec<&str> = servers.names().into_iter().filter(|name| name.contains(&word)).collect();
+    names.sort_by_key(|name| !name.contains("kong"));
+    let found: Vec<Listed> =
+        names.iter().filter_map(|name| listed(servers.offers(name)).into_iter().next()).collect();
+
+    if found.is_empty() && printer.is_table() {
+        let near = Manifest::near(servers.names().into_iter(), &word);
+        let near =
+            if near.is_empty() { String::new() } else { format!("; did you mean {}?", near.join(" or ")) };
+        eprintln!("no rock has {word:?} in its name{near}");
+        return Ok(());
+    }
+    printer.many(&found, |rock| rock.rock.clone(), |_| table(&found))
+}
+
+pub async fn versions(printer: &Printer, args: &VersionsArgs) -> Outcome {
+    let (mut servers, wanted) = (Servers::open(&args.servers)?, Requirement::any(&args.name));
+    let found = listed(servers.find_all(&wanted.name).await?);
+    if found.is_empty() {
+        return Err(servers.not_found(&wanted).into());
+    }
+    printer.many(&found, |rock| format!("{}@{}", rock.rock, rock.version), |_| table(&found))
+}
+
+/// Joins the files of each version.
+fn listed(offers: Vec<Offer>) -> Vec<Listed> {
+    let versions = offers.chunk_by(|a, b| a.server == b.server && a.file.version == b.file.version);
+    let one = |offers: &[Offer]| Listed {
+        rock: offers[0].file.name.clone(),
+        version: offers[0].file.version.to_string(),
+        files: offers.iter().map(|offer| offer.file.arch.clone()).collect(),
+        server: offers[0].server.label.clone(),
+    };
+    versions.map(one).collect()
+}
+
+fn table(rocks: &[Listed]) -> Table {
+    let head = ["ROCK", "VERSION", "FILES", "SERVER"].map(str::to_owned).to_vec();
+    let row = |r: &Listed| vec![r.rock.clone(), r.version.clone(), r.files.join(","), r.server.clone()];
+    std::iter::once(head).chain(rocks.iter().map(row)).collect()
+}

@@ -1,0 +1,74 @@
+//! `kctl cluster init` and `kctl node init`: set up this machine as a member or a node.
+//!
+//! ```text
+//! member, node: check the input, read the machine ──facts──▶ plan (pure) ──steps──▶ execute, or print for --dry-run
+//! ```
+//!
+//! A plan has only the steps that are still missing, so a repeat continues where a failure left off. The first step
+//! uses the join token: a token that the cluster rejects leaves the machine as it was.
+
+mod address;
+mod execute;
+mod files;
+mod join;
+mod login;
+mod machine;
+pub mod member;
+pub mod node;
+mod plan;
+mod service;
+
+use serde::Serialize;
+
+use crate::fail::Outcome;
+use crate::output::Printer;
+use plan::Plan;
+
+/// The command with which a machine joins. The token is its last word, and scripts rely on that.
+pub fn join_command(role: &str, group: &str, token: &str) -> String {
+    let noun = if role == "node" { "node" } else { "cluster" };
+    let group = if role == "node" && !group.is_empty() { format!(" --group {group}") } else { String::new() };
+    format!("kctl {noun} init{group} --join-token {token}")
+}
+
+/// The result of either command.
+#[derive(Serialize)]
+struct Report<'a, T> {
+    #[serde(flatten)]
+    subject: T,
+    dry_run: bool,
+    /// What was done, or would be.
+    steps: Vec<StepView>,
+    /// What is left for a person to do.
+    warnings: &'a [String],
+}
+
+#[derive(Serialize)]
+struct StepView {
+    action: &'static str,
+    description: String,
+}
+
+/// Prints the result. `done` is the text for a run that was not dry; its steps were printed as they ended.
+fn report(
+    printer: &Printer,
+    plan: &Plan,
+    subject: impl Serialize,
+    name: &str,
+    done: Option<String>,
+) -> Outcome {
+    let view = |step: &plan::Step| StepView { action: step.action(), description: step.to_string() };
+    let steps = plan.steps.iter().map(view).collect();
+    let report = Report { subject, dry_run: done.is_none(), steps, warnings: &plan.warnings };
+
+    printer.one(&report, name, || {
+        let warnings: String = plan.warnings.iter().map(|warning| format!("▲ {warning}\n")).collect();
+        match done {
+            Some(done) => warnings + &done,
+            None => {
+                let steps: String = plan.steps.iter().map(|step| format!("  {step}\n")).collect();
+                format!("Without --dry-run, kctl will:\n{steps}{warnings}")
+            }
+        }
+    })
+}

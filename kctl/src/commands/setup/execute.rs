@@ -1,0 +1,142 @@
+//! Runs the steps of a plan. Each step can be repeated, and leaves either a whole file or none.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read};
+use std::os::unix::fs::{PermissionsExt as _, fchown, lchown, symlink};
+use std::path::Path;
+use std::time::Duration;
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+
+use super::files::USER;
+use super::machine::{self, not_written};
+use super::plan::{Account, Plan, Readers, Step};
+use super::service::{self, Daemon};
+use crate::fail::Outcome;
+
+/// The steps that differ between members and nodes.
+pub trait Role {
+    /// Gets the machine's certificate.
+    async fn join(&self) -> Result<(), Fault>;
+
+    /// Returns once the cluster confirms that the daemon works. Fails only if waiting longer is pointless.
+    async fn ready(&self) -> Result<(), Fault>;
+
+    async fn prepare_kong(&self) {}
+
+    async fn log_in(&self) -> Outcome {
+        Ok(())
+    }
+}
+
+/// `timeout` limits each step that waits for the cluster.
+pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
+    let late = |what: &Step| {
+        Fault::new(Code::UNREACHABLE, format!("could not {what} within {timeout:?}"))
+            .hint("check that a majority of the members runs, then run this command again")
+    };
+    let mut spawned = None;
+
+    for step in &plan.steps {
+        match step {
+            Step::Join => tokio::time::timeout(timeout, role.join()).await.map_err(|_| late(step))??,
+            Step::CreateUser => create_user()?,
+            Step::OwnDataDir(path) => {
+                let owner = ids(Account::Own)?;
+                own_directory(path, owner).map_err(|e| not_written(path, &e))?;
+            }
+            Step::CopyExecutable { from, to } => {
+                File::open(from)
+                    .and_then(|file| write(to, file, 0o755, None))
+                    .map_err(|e| not_written(to, &e))?;
+            }
+            Step::Link(path) => symlink("kctl", path).map_err(|e| not_written(path, &e))?,
+            Step::Write { path, text, readers } => {
+                let (mode, group) = match readers {
+                    Readers::Everyone => (0o644, None),
+                    Readers::Member(account) => (0o640, Some(ids(*account)?.1)),
+                    Readers::RootOnly => (0o600, None),
+                };
+                write(path, text.as_bytes(), mode, group).map_err(|e| not_written(path, &e))?;
+            }
+            Step::PrepareKong => role.prepare_kong().await,
+            Step::ReloadUnits => systemctl(&["daemon-reload"])?,
+            Step::Enable(service) => systemctl(&["enable", service.unit()])?,
+            Step::Start(service) => systemctl(&["start", service.unit()])?,
+            Step::Spawn { service, program, account } => {
+                spawned = Some(service::spawn(*service, program, account.map(ids).transpose()?)?);
+            }
+            Step::Await(service) => {
+                Daemon { service: *service, spawned: spawned.take() }.watch(role.ready(), timeout).await?;
+            }
+            Step::LogIn => tokio::time::timeout(timeout, role.log_in()).await.map_err(|_| late(step))??,
+        }
+
+        match (step, &spawned) {
+            // These report their own result.
+            (Step::LogIn | Step::PrepareKong, _) => {}
+            (Step::Spawn { .. }, Some(spawned)) => eprintln!("✔ {step} (process {})", spawned.id()),
+            _ => eprintln!("✔ {step}"),
+        }
+    }
+    Ok(())
+}
+
+fn systemctl(args: &[&str]) -> Result<(), Fault> {
+    machine::run("systemctl", args).map(drop)
+}
+
+/// The user id and group id of an account.
+fn ids(account: Account) -> Result<(u32, u32), Fault> {
+    match account {
+        Account::Owner { uid, gid } => Ok((uid, gid)),
+        Account::Own => machine::own_user().ok_or_else(|| {
+            Fault::new(Code::SETUP_FAILED, format!("there is no user {USER}"))
+                .hint("create it, then run this command again")
+        }),
+    }
+}
+
+/// `deploy/debian/postinst` creates the same user.
+fn create_user() -> Result<(), Fault> {
+    let has_group = machine::run("getent", &["group", USER]).is_ok();
+    let group: &[&str] = if has_group { &["--gid", USER] } else { &["--user-group"] };
+    let no_login = ["--no-create-home", "--home-dir", "/nonexistent", "--shell", "/usr/sbin/nologin"];
+    machine::run("useradd", &[&["--system"][..], group, &no_login, &[USER]].concat()).map(drop)
+}
+
+/// Gives a data directory without a store to its user, with the certificate that may be in it.
+fn own_directory(path: &Path, (uid, gid): (u32, u32)) -> io::Result<()> {
+    create_directory(path, 0o700)?;
+    for entry in fs::read_dir(path)? {
+        lchown(entry?.path(), Some(uid), Some(gid))?;
+    }
+    fchown(File::open(path)?, Some(uid), Some(gid))
+}
+
+/// Creates a directory and its parents, and ignores the umask. An existing directory keeps its mode.
+pub fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
+    if path.is_dir() {
+        return Ok(());
+    }
+    if let Some(parent) = path.parent() {
+        create_directory(parent, 0o755)?;
+    }
+    fs::create_dir(path)?;
+    fs::set_permissions(path, Permissions::from_mode(mode))
+}
+
+fn write(path: &Path, mut content: impl Read, mode: u32, group: Option<u32>) -> io::Result<()> {
+    let directory = path.parent().unwrap_or(path);
+    create_directory(directory, 0o755)?;
+
+    let mut file = tempfile::NamedTempFile::new_in(directory)?;
+    io::copy(&mut content, file.as_file_mut())?;
+    fchown(file.as_file(), None, group)?;
+    file.as_file().set_permissions(Permissions::from_mode(mode))?;
+    file.as_file().sync_all()?;
+
+    file.persist(path).map_err(|e| e.error)?;
+    File::open(directory)?.sync_all()
+}

@@ -1,0 +1,140 @@
+//! The plans for machines with systemd. The end-to-end test `e2e_init` runs those for machines without it.
+
+use super::*;
+
+fn machine(units: &[(Service, &str)], is_enabled: bool) -> Machine {
+    let unit = |(service, user): &(Service, &str)| (*service, Unit { is_enabled, user: (*user).into() });
+    Machine {
+        bin: "/usr/bin".into(),
+        links: ["kctl-control-plane", "kctl-node-agent"].into(),
+        units: Some(units.iter().map(unit).collect()),
+        ..Machine::default()
+    }
+}
+
+fn new_member() -> MemberFacts {
+    MemberFacts {
+        new_config: Some("id = 2".into()),
+        data_dir: "/data".into(),
+        has_store: false,
+        account: Account::Own,
+        user_exists: false,
+        needs_certificate: true,
+        is_first: false,
+        is_running: false,
+        is_on_loopback: false,
+    }
+}
+
+fn old_member(account: Account) -> MemberFacts {
+    let facts = MemberFacts { new_config: None, has_store: true, needs_certificate: false, ..new_member() };
+    MemberFacts { account, user_exists: account == Account::Own, is_running: true, ..facts }
+}
+
+fn new_node(kong_unit: &str) -> NodeFacts {
+    let config = AgentConfig::Missing(String::new());
+    NodeFacts {
+        config,
+        is_running: false,
+        is_kong_running: true,
+        kong_unit: Some(kong_unit.into()),
+        has_gate: false,
+    }
+}
+
+fn lines(plan: &Plan) -> Vec<String> {
+    plan.steps.iter().map(Step::to_string).collect()
+}
+
+fn written<'a>(plan: &'a Plan, end: &str) -> Option<&'a str> {
+    plan.steps.iter().find_map(|step| match step {
+        Step::Write { path, text, .. } if path.ends_with(end) => Some(text.as_str()),
+        _ => None,
+    })
+}
+
+#[test]
+fn a_member_from_cargo_install_gets_all_that_a_package_has() {
+    let executable = Executable::Missing("/downloads/kctl".into());
+    let bare = Machine { bin: "/usr/local/bin".into(), executable, links: [].into(), ..machine(&[], false) };
+    let plan = member(&bare, &new_member());
+
+    assert_eq!(
+        lines(&plan),
+        [
+            "join the cluster",
+            "create the system user kctl",
+            "give /data to the user kctl",
+            "write /etc/kctl/member.toml",
+            "copy /downloads/kctl to /usr/local/bin/kctl",
+            "link /usr/local/bin/kctl-control-plane to kctl",
+            "write /etc/systemd/system/kctl-control-plane.service",
+            "reload systemd's units",
+            "enable kctl-control-plane.service",
+            "start kctl-control-plane.service",
+            "wait until the member votes",
+        ]
+    );
+    assert!(written(&plan, "kctl-control-plane.service").unwrap().contains("\nUser=kctl\n"));
+    assert!(plan.warnings.is_empty());
+}
+
+#[test]
+fn a_new_member_runs_as_its_own_user_and_an_old_one_as_the_owner_of_its_data() {
+    let root = old_member(Account::Owner { uid: 0, gid: 0 });
+    for (units, facts, drop_in) in [
+        (&[(Service::Member, "")][..], new_member(), Some("[Service]\nUser=kctl\n")),
+        (&[(Service::Member, "kctl")], new_member(), None),
+        (&[(Service::Member, "")], root.clone(), None),
+        (&[], root.clone(), Some("[Service]\nUser=root\n")),
+    ] {
+        assert_eq!(written(&member(&machine(units, true), &facts), "kctl.conf"), drop_in, "{units:?}");
+    }
+    assert_eq!(lines(&member(&machine(&[(Service::Member, "")], true), &root)).len(), 1);
+}
+
+#[test]
+fn a_machine_that_is_set_up_only_waits() {
+    let done = machine(&[(Service::Member, "kctl"), (Service::Agent, ""), (Service::Gate, "")], true);
+    assert_eq!(member(&done, &old_member(Account::Own)).steps, [Step::Await(Service::Member)]);
+
+    let facts = NodeFacts {
+        config: AgentConfig::Current,
+        is_running: true,
+        has_gate: true,
+        ..new_node("kong.service")
+    };
+    assert_eq!(node(&done, &facts).steps, [Step::Await(Service::Agent)]);
+}
+
+#[test]
+fn a_node_has_its_spec_before_kong_requires_the_gate() {
+    let plan = node(&machine(&[], false), &new_node("kong.service"));
+
+    assert_eq!(
+        lines(&plan),
+        [
+            "join the cluster",
+            "write /etc/kctl/agent.toml",
+            "write /etc/systemd/system/kctl-node-agent.service",
+            "write /etc/systemd/system/kctl-node-sync.service",
+            "write /etc/systemd/system/kong.service.d/kctl.conf",
+            "reload systemd's units",
+            "enable kctl-node-agent.service",
+            "start kctl-node-agent.service",
+            "wait until the node is live",
+        ]
+    );
+    assert!(written(&plan, "kctl-node-sync.service").unwrap().contains("=/usr/bin/kctl-node-agent sync"));
+}
+
+#[test]
+fn the_agent_follows_a_kong_unit_of_another_name() {
+    let mut machine = machine(&[], false);
+    let plan = node(&machine, &new_node("edge.service"));
+    assert_eq!(written(&plan, "edge.service.d/kctl.conf"), Some(GATE_DROP_IN));
+    assert!(written(&plan, "kctl-node-agent.service.d/kctl.conf").unwrap().contains("PartOf=edge.service"));
+
+    machine.drop_ins = ["edge.service", Service::Agent.unit()].map(files::drop_in_path).into();
+    assert_eq!(written(&node(&machine, &new_node("edge.service")), "kctl.conf"), None);
+}

@@ -1,0 +1,317 @@
+//! Resolves the dependencies of a command's plugins for the Kongs that will run them, and adds them to the sources.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use kctl_package::{RockContents, rock};
+use kctl_rocks::{
+    Knowledge, KongRocks, LockedRock, Need, Provided, Provider, Requirement, RockVersion, Root, Solution,
+    Step, solve,
+};
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::PluginView;
+
+use super::fetch::{Fetched, NewLock};
+use super::plan;
+use crate::cli::SourceArgs;
+use crate::commands::read::{get_node, group_nodes, group_plugins};
+use crate::commands::{CommandContext, catalogue, consent, release};
+use crate::fail::Outcome;
+use crate::lint::{KongTarget, OtherRelease};
+use crate::rocks::{self, PUBLIC, Rock};
+
+/// Where the plugins will run.
+pub struct Destination<'a> {
+    /// With the name of a group.
+    pub cluster: Option<(&'a CommandContext, &'a str)>,
+    /// Replaces the versions of the cluster.
+    pub kong: Option<KongTarget>,
+    /// Whether kctl may ask the user for the use of the public server.
+    pub may_ask: bool,
+}
+
+/// What the sources of a command need, and what they bring themselves.
+#[derive(Default)]
+struct Wanted {
+    /// One for each plugin.
+    roots: Vec<Root>,
+    given: Vec<(String, Provider)>,
+    /// Plugin → version.
+    releases: BTreeMap<String, String>,
+    /// The first dependency that cannot be read. It matters only if kctl resolves them.
+    invalid: Option<Fault>,
+}
+
+impl Fetched {
+    /// Adds to each of `plugins` the rocks that it needs, and prints them. Returns the lock, if one has to be written.
+    pub async fn add_dependencies(
+        &mut self,
+        plugins: &mut [SourceArgs],
+        destination: &Destination<'_>,
+    ) -> Outcome<Option<NewLock>> {
+        let mut wanted = Wanted::default();
+        plugins.iter().for_each(|plugin| self.add_wanted(plugin, &mut wanted));
+
+        let mut notes = Vec::new();
+        if self.may_resolve(&wanted, destination)? {
+            wanted.invalid.take().map_or(Ok(()), Err)?;
+            let installed = destination.installed(&wanted).await?;
+            let kongs = destination.kongs().await?;
+            let provided = self.provided(&kongs, &installed, &wanted);
+
+            let mut others = destination.earlier(&wanted).await?;
+            others.extend(installed.iter().map(OtherRelease::from));
+            let (solution, rocks) = self.solve(&wanted.roots, &provided, &others).await?;
+            for (plugin, needed) in plugins.iter_mut().zip(&solution.needed) {
+                let own = rocks.iter().filter(|(rock, contents)| {
+                    !contents.modules.is_empty() && needed.contains_key(&rock.entry.name)
+                });
+                plugin.dependencies.extend(own.map(|(rock, _)| rock.path.clone()));
+            }
+            notes.extend(rocks.iter().filter_map(|(rock, contents)| plan::left_out(rock, contents)));
+            self.rocks.extend(rocks.into_iter().map(|(rock, _)| rock));
+
+            let needed: BTreeSet<&String> = solution.needed.iter().flat_map(BTreeMap::keys).collect();
+            let outside = needed.into_iter().filter(|name| !solution.versions.contains_key(*name));
+            let outside: Vec<&String> =
+                outside.filter(|name| wanted.given.iter().all(|(given, _)| given != *name)).collect();
+            notes.extend(plan::on_nodes(&outside, &provided, &kongs));
+        }
+        self.check_lock_is_used()?;
+
+        plan::print(&self.rocks, &notes, &self.catalog.servers);
+        Ok(self.lock_path.clone().map(|path| NewLock { path, lock: self.lock() }))
+    }
+
+    fn add_wanted(&self, plugin: &SourceArgs, wanted: &mut Wanted) {
+        // Packing reports the errors of a source.
+        let loaded = super::options(plugin).ok().map(|options| super::load(plugin, &options));
+        let needs_build = matches!(&loaded, Some(Err(e)) if e.code == Code::ROCKSPEC_BUILD_TYPE);
+        let loaded = loaded.and_then(Result::ok);
+
+        let (mut label, mut dependencies) = (plugin.reference.display().to_string(), Vec::new());
+        if let Some(loaded) = loaded {
+            let package = loaded.package;
+            label = format!("{} {}", package.plugin, package.version);
+            dependencies = loaded.dependencies;
+            wanted
+                .given
+                .push((rock::name(&package.plugin), Provider { label: label.clone(), version: None }));
+            wanted
+                .releases
+                .insert(plugin.instance.clone().unwrap_or(package.plugin.to_string()), package.version);
+        }
+
+        // A directory may have the rockspecs of other plugins too, so there only packing knows the right one.
+        let is_rock = plugin.reference.extension().is_some_and(|extension| extension == "rock");
+        let own = Some(&plugin.reference).filter(|_| (is_rock || needs_build) && !plugin.ignore_rockspec);
+        for path in own.into_iter().chain(&plugin.dependencies) {
+            let Ok(info) = rocks::describe(path) else { continue };
+            if Some(path) == own {
+                label = format!("{} {}", info.name, info.version);
+                dependencies.clear();
+            }
+            dependencies.extend(info.dependencies);
+            let provider =
+                Provider { label: "the command".into(), version: RockVersion::parse(&info.version) };
+            wanted.given.push((info.name, provider));
+        }
+
+        let mut requirements = rocks::requirements(&label, &dependencies).unwrap_or_else(|fault| {
+            wanted.invalid.get_or_insert(fault);
+            Vec::new()
+        });
+        let is_own =
+            |path: &Path| path == plugin.reference || plugin.dependencies.iter().any(|other| other == path);
+        requirements.extend(
+            self.libraries.iter().filter(|(before, _)| is_own(before)).map(|(_, library)| library.clone()),
+        );
+        wanted.roots.push(Root { label, requirements });
+    }
+
+    /// kctl resolves the dependencies of a local plugin only with a server that the user named, or with their consent: the nodes
+    /// may have them already, and the public server may have a stranger's rock of that name.
+    fn may_resolve(&mut self, wanted: &Wanted, destination: &Destination<'_>) -> Outcome<bool> {
+        let required = || wanted.roots.iter().flat_map(|root| &root.requirements);
+        if self.catalog.servers.is_named() || !self.lock.requested.is_empty() {
+            return Ok(required().next().is_some() || wanted.invalid.is_some());
+        }
+
+        let provided = self.provided(&[destination.assumed_kong()], &[], wanted);
+        let missing = required().filter(|requirement| !provided.has(requirement));
+        let missing = missing.map(|requirement| requirement.name.as_str()).collect::<BTreeSet<_>>();
+        if missing.is_empty() {
+            return Ok(false);
+        }
+
+        let names: Vec<String> = missing.into_iter().map(str::to_owned).collect();
+        let missing = names.join(", ");
+        if destination.may_ask
+            && consent::agrees(&format!("The plugin depends on {missing}. Fetch from {PUBLIC}?"))?
+        {
+            return Ok(true);
+        }
+        eprintln!("▲ not packed {missing}: the nodes must have it, or add --rocks-server {PUBLIC}");
+        self.lock.provided.extend(names);
+        Ok(false)
+    }
+
+    fn provided(&self, kongs: &[KongRocks], installed: &[PluginView], wanted: &Wanted) -> Provided {
+        let mut provided = Provided::by(kongs);
+        for (plugin, origin) in installed.iter().filter_map(|plugin| Some((plugin, plugin.origin.as_ref()?)))
+        {
+            let label = format!("the installed plugin {}", plugin.name);
+            provided.set(&origin.rock, Provider { label, version: RockVersion::parse(&origin.version) });
+        }
+        for (name, provider) in &wanted.given {
+            provided.set(name, provider.clone());
+        }
+        for name in &self.lock.provided {
+            provided.set(name, Provider { label: "--provided".into(), version: None });
+        }
+        provided
+    }
+
+    /// Returns the solution, and each of its rocks with its modules.
+    async fn solve(
+        &mut self,
+        roots: &[Root],
+        provided: &Provided,
+        others: &[OtherRelease],
+    ) -> Result<(Solution, Vec<(Rock, RockContents)>), Fault> {
+        let mut known = Knowledge { provided: provided.clone(), ..Knowledge::default() };
+        for root in roots {
+            self.learn_versions(&root.requirements, &mut known).await?;
+        }
+
+        'solve: loop {
+            let solution = match solve(roots, &known).map_err(|fault| self.blame(fault))? {
+                Step::Done(solution) => solution,
+                Step::Fetch(Need { name, version }) => {
+                    let requirements = self.catalog.fetch(&name, &version).await?.requirements()?;
+                    self.learn_versions(&requirements, &mut known).await?;
+                    known.rocks.insert((name, version), Ok(requirements));
+                    continue;
+                }
+            };
+
+            // Only the modules show whether a version fits the installed plugins.
+            let mut rocks = Vec::new();
+            for (name, version) in &solution.versions {
+                let chain = solution.needed.iter().find_map(|needed| needed.get(name)).unwrap_or(name);
+                let rock = self.catalog.complete(name, version, chain).await?;
+                let contents = rock.contents()?;
+                refuse_plugin(&rock, &contents, chain)?;
+                if let Some(why) = clash(&contents, others) {
+                    known.rocks.insert((name.clone(), version.clone()), Err(why));
+                    continue 'solve;
+                }
+                rocks.push((rock, contents));
+            }
+            return Ok((solution, rocks));
+        }
+    }
+
+    async fn learn_versions(
+        &mut self,
+        requirements: &[Requirement],
+        known: &mut Knowledge,
+    ) -> Result<(), Fault> {
+        for requirement in requirements {
+            if !known.provided.has(requirement) {
+                known.versions.insert(requirement.name.clone(), self.catalog.versions(requirement).await?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Names the lock or the dead server that may be the reason why there is no solution.
+    fn blame(&self, fault: Fault) -> Fault {
+        match (&self.catalog.lock, self.catalog.servers.down()) {
+            (Some(lock), _) if fault.code == Code::ROCK_NOT_FOUND => lock.mismatch(&fault.message),
+            (Some(lock), _) => Fault { message: format!("with {}, {}", lock.label, fault.message), ..fault },
+            (None, Some(down)) if fault.code == Code::ROCK_NOT_FOUND => {
+                Fault { message: format!("{}\n  and {}", fault.message, down.message), ..down.clone() }
+            }
+            (None, _) => fault,
+        }
+    }
+
+    /// A release without a locked rock would have other bytes than the locked one. A bundle is meant for any Kong.
+    fn check_lock_is_used(&self) -> Result<(), Fault> {
+        let Some(file) = self.catalog.lock.as_ref().filter(|file| !file.is_bundled) else { return Ok(()) };
+        let unused = file
+            .lock
+            .rocks
+            .iter()
+            .find(|locked| self.rocks.iter().all(|rock| rock.entry.name != locked.name));
+        let Some(LockedRock { name, .. }) = unused else { return Ok(()) };
+        Err(file.mismatch(&format!("it has {name}, which this command does not need or finds on the nodes")))
+    }
+}
+
+impl Destination<'_> {
+    fn assumed_kong(&self) -> KongRocks {
+        KongRocks { version: self.kong.unwrap_or_default().to_string(), ..KongRocks::default() }
+    }
+
+    /// Each version of Kong in the group, with the rocks that one of its nodes reports.
+    async fn kongs(&self) -> Result<Vec<KongRocks>, Fault> {
+        let mut kongs = Vec::new();
+        if let (Some((ctx, group)), None) = (self.cluster, self.kong) {
+            let mut nodes = group_nodes(ctx, group).await?;
+            nodes.retain(|node| !node.kong_version.is_empty());
+            nodes.sort_by_key(|node| (node.kong_version.clone(), node.state != "Live"));
+            nodes.dedup_by(|a, b| a.kong_version == b.kong_version);
+            for node in nodes {
+                // A node may have left since the list.
+                let reported = get_node(ctx, &node.id).await.map(|node| node.kong_rocks).unwrap_or_default();
+                kongs
+                    .push(KongRocks { version: node.kong_version, reported: reported.into_iter().collect() });
+            }
+        }
+        Ok(if kongs.is_empty() { vec![self.assumed_kong()] } else { kongs })
+    }
+
+    /// The group's plugins that stay.
+    async fn installed(&self, wanted: &Wanted) -> Result<Vec<PluginView>, Fault> {
+        let Some((ctx, group)) = self.cluster else { return Ok(Vec::new()) };
+        let mut plugins = group_plugins(ctx, group).await?;
+        plugins.retain(|plugin| !wanted.releases.contains_key(&plugin.name));
+        Ok(plugins)
+    }
+
+    /// The releases of the catalogue with the wanted versions. Their modules bind the solver, so a repeated install gives the
+    /// same release even if a dependency has a newer version by then.
+    async fn earlier(&self, wanted: &Wanted) -> Result<Vec<OtherRelease>, Fault> {
+        let (Some((ctx, _)), mut earlier) = (self.cluster, Vec::new()) else { return Ok(Vec::new()) };
+        for (name, version) in &wanted.releases {
+            if let Some(same) = catalogue::with_version(ctx, name, version).await {
+                earlier
+                    .push(OtherRelease::from(&release::download(&ctx.client, &same.digest, version).await?));
+            }
+        }
+        Ok(earlier)
+    }
+}
+
+/// Why a rock does not fit the releases of the cluster.
+fn clash(contents: &RockContents, others: &[OtherRelease]) -> Option<String> {
+    let differs = |(path, sha256): &&(String, String)| {
+        contents.modules.iter().any(|(own, bytes)| own == path && Digest::of(bytes).to_string() != *sha256)
+    };
+    others.iter().find_map(|other| {
+        let (path, _) = other.modules.iter().find(differs)?;
+        Some(format!("{path} differs from that of {} {} in the cluster", other.plugin, other.version))
+    })
+}
+
+fn refuse_plugin(rock: &Rock, contents: &RockContents, chain: &str) -> Result<(), Fault> {
+    let plugins = contents.plugins();
+    let Some(plugin) = plugins.first() else { return Ok(()) };
+    let name = &rock.entry.name;
+    Err(Fault::new(Code::NOT_A_DEPENDENCY, format!("{chain} is the plugin {plugin}, not a library"))
+        .hint(format!("name {name} in the command too, after the plugin that needs it; or add --provided {name} if it is installed")))
+}

@@ -1,0 +1,78 @@
+//! Shows the rocks of a command before anything is uploaded.
+
+use kctl_package::RockContents;
+use kctl_rocks::{KongRocks, Provided};
+
+use crate::output::render;
+use crate::rocks::{Rock, Servers};
+
+/// Lines about the dependencies that are not packed.
+pub(super) fn on_nodes(names: &[&String], provided: &Provided, kongs: &[KongRocks]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for name in names.iter().filter(|name| name.as_str() != "lua") {
+        for provider in provided.providers(name) {
+            lines.push(match &provider.version {
+                Some(version) => format!("  provided   {name} {version} by {}", provider.label),
+                None => format!("▲ provided   {name} by {}; kctl did not check its version", provider.label),
+            });
+        }
+    }
+
+    if !lines.is_empty() {
+        let guessed = kongs.iter().filter(|kong| kong.is_guessed());
+        lines.extend(guessed.map(|kong| {
+            format!(
+                "▲ kctl does not know the rocks of Kong {}, and assumes those of the nearest version",
+                kong.version
+            )
+        }));
+    }
+    lines
+}
+
+/// A line for a library with files that a release cannot hold.
+pub(super) fn left_out(rock: &Rock, contents: &RockContents) -> Option<String> {
+    let files = Some(contents.left_out.join(", ")).filter(|files| !files.is_empty())?;
+    Some(format!("▲ left out   {files} of {}: kctl packs only the Lua files of a library", rock.label()))
+}
+
+pub(super) fn print(rocks: &[Rock], notes: &[String], servers: &Servers) {
+    if rocks.is_empty() {
+        return;
+    }
+    let head = ["ROCK", "VERSION", "SERVER", "LICENCE", "SHA-256"].map(str::to_owned).to_vec();
+    let row = |Rock { entry, server, .. }: &Rock| {
+        let license = if entry.license.is_empty() { "not stated" } else { &entry.license };
+        vec![
+            entry.name.clone(),
+            entry.version.to_string(),
+            server.label.clone(),
+            license.into(),
+            entry.sha256.hex(),
+        ]
+    };
+    let table = render(&std::iter::once(head).chain(rocks.iter().map(row)).collect::<Vec<_>>());
+
+    eprintln!("✔ resolved   {} rock{}", rocks.len(), if rocks.len() == 1 { "" } else { "s" });
+    table.lines().for_each(|line| eprintln!("  {line}"));
+    for (rock, source) in rocks.iter().filter_map(|rock| Some((rock, rock.entry.source.as_ref()?))) {
+        let identity = source
+            .commit
+            .as_ref()
+            .map_or_else(|| source.sha256.to_string(), |commit| format!("commit {commit}"));
+        eprintln!("  sources    {}: {}   {identity}", rock.entry.name, source.url);
+    }
+    notes.iter().for_each(|line| eprintln!("{line}"));
+    rocks.iter().filter_map(|rock| also_elsewhere(rock, servers)).for_each(|line| eprintln!("{line}"));
+}
+
+/// A line for a rock that another server has too.
+fn also_elsewhere(Rock { entry, server, .. }: &Rock, servers: &Servers) -> Option<String> {
+    let offers = servers.offers(&entry.name).into_iter();
+    let others = offers.filter(|offer| offer.server != *server && !offer.file.version.is_development());
+    let other = others.max_by(|a, b| a.file.version.cmp(&b.file.version))?;
+    Some(format!(
+        "▲ {} is also on {}, up to {}; a rock comes from the first server that has a matching version",
+        entry.name, other.server.label, other.file.version
+    ))
+}

@@ -1,0 +1,197 @@
+//! The status for people. Its length does not grow with the fleet, unless the format is wide.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::attention::{self, UnmanagedPlugin, names};
+use kctl_shared::node_state::NodeState;
+use kctl_shared::proto::v1::{AttentionView, NodeView, StatusView};
+use kctl_shared::word::{Tone, mark};
+
+use crate::commands::{operation, read};
+use crate::output::{Printer, counts, natural};
+
+pub fn describe(printer: &Printer, view: &StatusView) -> String {
+    let members = view.cluster.as_ref().map(|c| printer.table(&read::member_table(c))).unwrap_or_default();
+    let mut out = problems(&view.attention, printer.limit());
+    out.push_str(&format!("{members}\n{}", nodes(printer, view)));
+    if !view.plugins.is_empty() {
+        out.push_str(&format!("\n{}", printer.table(&read::plugin_table(&view.plugins, false))));
+    }
+    let found = attention::by_hand(view);
+    if !found.is_empty() {
+        out.push_str("\nINSTALLED BY HAND\n");
+        out.extend(found.into_iter().map(by_hand));
+    }
+
+    let mut running: Vec<_> = view.operations.iter().collect();
+    running.sort_by_key(|operation| operation.created_at.map(|at| (at.seconds, at.nanos)));
+    for running in running {
+        out.push_str(&format!("\n{}", operation::describe(printer, running)));
+    }
+    out
+}
+
+fn problems(list: &[AttentionView], limit: usize) -> String {
+    if list.is_empty() {
+        return "✔ Nothing needs attention.\n\n".into();
+    }
+
+    // Messages may differ on every node. One of each code comes first, so that a common problem does not hide a rare one.
+    let mut codes = BTreeSet::new();
+    let (firsts, repeats): (Vec<_>, Vec<_>) = (0..list.len()).partition(|at| codes.insert(&list[*at].code));
+    let shown: BTreeSet<_> = firsts.into_iter().chain(repeats).take(limit).collect();
+
+    let mut out = "NEEDS ATTENTION\n".to_owned();
+    out.extend(shown.iter().map(|at| problem(&list[*at], limit)));
+    if list.len() > shown.len() {
+        out.push_str(&format!("  and {} more: kctl status -o wide\n", list.len() - shown.len()));
+    }
+    out + "\n"
+}
+
+fn problem(item: &AttentionView, limit: usize) -> String {
+    let mark = if item.severity == "error" { "✖" } else { "▲" };
+    let nodes = natural(&item.nodes, |node| node);
+    let on = if nodes.is_empty() { String::new() } else { format!("{}: ", names(&nodes)) };
+
+    // A command with only some of the names would look complete, so it gets none.
+    let fix = match item.fix.strip_suffix(&item.nodes.join(" ")) {
+        Some(command) if nodes.len() > limit => {
+            format!("{command}NODE…   with all {} names: kctl status -o wide", nodes.len())
+        }
+        _ => item.fix.clone(),
+    };
+    format!("  {mark} {on}{}   {}\n      fix: {fix}\n", item.message, item.code)
+}
+
+fn nodes(printer: &Printer, view: &StatusView) -> String {
+    let (all, limit) = (natural(&view.nodes, |node| &node.id), printer.limit());
+    if all.len() <= limit {
+        return printer.table(&read::node_table(all));
+    }
+
+    let mut out = format!("{} nodes: {}\n", all.len(), counts(all.iter().map(|node| node.state.as_str())));
+    let exceptions = exceptions(all, &view.attention);
+    if !exceptions.is_empty() {
+        out.push_str(&printer.table(&read::node_table(exceptions.iter().copied().take(limit))));
+    }
+    if exceptions.len() > limit {
+        out.push_str(&format!("and {} more exceptions; ", exceptions.len() - limit));
+    }
+    out + "all nodes: kctl node list\n"
+}
+
+/// The nodes that a person should look at: errors before warnings, and rare problems before common ones.
+fn exceptions<'a>(mut nodes: Vec<&'a NodeView>, problems: &[AttentionView]) -> Vec<&'a NodeView> {
+    let mut affected: BTreeMap<&str, usize> = BTreeMap::new();
+    for problem in problems {
+        *affected.entry(&problem.code).or_default() += problem.nodes.len();
+    }
+    let mut ranks = BTreeMap::new();
+    for problem in problems {
+        let rank = (problem.severity != "error", affected[problem.code.as_str()]);
+        for node in &problem.nodes {
+            let best = ranks.entry(node.as_str()).or_insert(rank);
+            *best = rank.min(*best);
+        }
+    }
+
+    nodes.retain(|node| ranks.contains_key(node.id.as_str()) || is_unusual(node));
+    nodes.sort_by_key(|node| ranks.get(node.id.as_str()).copied().unwrap_or((true, usize::MAX)));
+    nodes
+}
+
+fn is_unusual(node: &NodeView) -> bool {
+    let is_troubled = |word: &str| matches!(mark(word).0, Tone::Warn | Tone::Bad);
+    node.state != NodeState::Live
+        || !node.ready
+        || node.plugins.iter().any(|plugin| is_troubled(&plugin.state))
+}
+
+fn by_hand(mut plugin: UnmanagedPlugin<'_>) -> String {
+    alphanumeric_sort::sort_str_slice(&mut plugin.nodes);
+    let versions = plugin.versions.iter().copied().collect::<Vec<_>>().join(", ");
+    let (name, nodes, loaded) = (plugin.name, plugin.places(), plugin.loaded);
+    let count = plugin.nodes.len();
+    let adopt = plugin.adopt();
+    format!("  ? {name} {versions} on {nodes}; loaded on {loaded}/{count}   let kctl manage it: {adopt}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use kctl_shared::proto::v1::{Condition, NodeStepView, OperationView, StepView, WaitingOn};
+
+    use super::*;
+    use crate::cli::Format;
+
+    /// Nodes in the order in which members send them.
+    fn fleet(count: usize) -> StatusView {
+        let node = |number| NodeView {
+            id: format!("kong-{number}"),
+            state: "Live".into(),
+            kong_state: "running".into(),
+            ready: true,
+            ..NodeView::default()
+        };
+        let mut nodes: Vec<_> = (1..=count).map(node).collect();
+        nodes.sort_by(|a, b| a.id.cmp(&b.id));
+        StatusView { nodes, ..StatusView::default() }
+    }
+
+    fn text(mut view: StatusView, format: Format) -> String {
+        view.attention = attention::list(&view);
+        describe(&Printer { format, headers: true }, &view)
+    }
+
+    fn rows(text: &str) -> Vec<&str> {
+        text.lines()
+            .filter(|line| line.starts_with("kong-"))
+            .filter_map(|line| line.split(' ').next())
+            .collect()
+    }
+
+    #[test]
+    fn a_small_fleet_is_listed_in_natural_order() {
+        let expected: Vec<_> = (1..=12).map(|number| format!("kong-{number}")).collect();
+        assert_eq!(rows(&text(fleet(12), Format::Table)), expected);
+    }
+
+    #[test]
+    fn a_large_fleet_shows_counts_and_only_its_exceptions() {
+        let mut view = fleet(10_000);
+        for node in view.nodes.iter_mut().filter(|node| ["kong-9", "kong-10"].contains(&node.id.as_str())) {
+            node.state = "Lost".into();
+        }
+
+        let summary = text(view.clone(), Format::Table);
+        assert!(summary.contains("10000 nodes: ✖ 2 Lost, ✔ 9998 Live\n"), "{summary}");
+        assert!(summary.contains("kong-9, kong-10: ") && summary.contains("kctl node list"), "{summary}");
+        assert_eq!(rows(&summary), ["kong-9", "kong-10"]);
+        assert_eq!(rows(&text(view, Format::Wide)).len(), 10_000);
+    }
+
+    #[test]
+    fn thousands_of_problems_fit_a_page_and_hide_no_rare_one() {
+        let mut view = fleet(10_000);
+        let (mut step, mut waiting_on) = (StepView::default(), Vec::new());
+        for node in &mut view.nodes {
+            let code = if node.id == "kong-9999" { "KONG_DOWN" } else { "RESTART_WOULD_FAIL" };
+            node.conditions.push(Condition { code: code.into(), message: format!("see {}.log", node.id) });
+            let (node, status) = (node.id.clone(), "pending".into());
+            waiting_on.push(WaitingOn {
+                node: node.clone(),
+                reason: "NODE_HELD".into(),
+                ..WaitingOn::default()
+            });
+            step.nodes.push(NodeStepView { node, status, ..NodeStepView::default() });
+        }
+        view.operations.push(OperationView { steps: vec![step], waiting_on, ..OperationView::default() });
+
+        let summary = text(view, Format::Table);
+        assert!(summary.lines().count() < 80 && summary.lines().all(|line| line.len() < 250), "{summary}");
+        for part in ["KONG_DOWN", "kctl node unhold NODE…", "○ 10000 pending", "9988 more NODE_HELD"] {
+            assert!(summary.contains(part), "{part} is not in {summary}");
+        }
+        assert_eq!(rows(&summary)[0], "kong-9999");
+    }
+}

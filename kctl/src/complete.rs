@@ -1,0 +1,139 @@
+//! Live names for the shell's completion. Any failure gives no names and prints nothing.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use clap::{Args as _, FromArgMatches as _};
+use clap_complete::{ArgValueCandidates, CompletionCandidate};
+use kctl_shared::proto::v1::{
+    ListGroupsRequest, ListNodesRequest, ListOperationsRequest, ListPluginsRequest,
+};
+use tonic::Status;
+
+use crate::cli::Global;
+use crate::client::{self, Client, Connection};
+use crate::context;
+
+/// How long a key press may wait for a cluster that accepts no connection or does not answer.
+const PATIENCE: Duration = Duration::from_millis(1500);
+/// How many operations are offered, the newest first.
+const OPERATIONS: u32 = 20;
+
+pub fn contexts() -> ArgValueCandidates {
+    ArgValueCandidates::new(|| sorted(context::file().unwrap_or_default().contexts.into_keys()))
+}
+
+pub fn plugins() -> ArgValueCandidates {
+    live(async |connection| {
+        let list = client::plugins(connection).list(ListPluginsRequest::default()).await?;
+        Ok(sorted(list.into_inner().plugins.into_iter().map(|plugin| plugin.name)))
+    })
+}
+
+pub fn nodes() -> ArgValueCandidates {
+    live(async |connection| {
+        let list = client::nodes(connection).list(ListNodesRequest::default()).await?;
+        Ok(sorted(list.into_inner().nodes.into_iter().map(|node| node.id)))
+    })
+}
+
+pub fn groups() -> ArgValueCandidates {
+    live(async |connection| {
+        let list = client::groups(connection).list(ListGroupsRequest::default()).await?;
+        Ok(sorted(list.into_inner().groups.into_iter().map(|group| group.name)))
+    })
+}
+
+/// What may stand for an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operations {
+    /// Ids and plugins of running operations.
+    Running,
+    /// Ids and plugins of the newest operations.
+    Recent,
+    /// Only the ids of the newest operations.
+    RecentIds,
+}
+
+pub fn operations(which: Operations) -> ArgValueCandidates {
+    live(move |connection| async move {
+        let running = which == Operations::Running;
+        let request = ListOperationsRequest { limit: OPERATIONS, running, batch: String::new() };
+        let list = client::operations(connection).list(request).await?.into_inner().operations;
+
+        let plugins = list.iter().flat_map(|o| o.plugins.clone()).filter(|_| which != Operations::RecentIds);
+        let ids = list.iter().map(|o| {
+            let help = format!("{} {} {}, {}", o.kind, o.plugins.join(","), o.version, o.phase);
+            CompletionCandidate::new(&o.id).help(Some(help.into()))
+        });
+        Ok(sorted(plugins).into_iter().chain(ids).collect())
+    })
+}
+
+fn sorted(names: impl Iterator<Item = String>) -> Vec<CompletionCandidate> {
+    let mut names = Vec::from_iter(names.collect::<BTreeSet<_>>());
+    alphanumeric_sort::sort_str_slice(&mut names);
+    names.into_iter().map(CompletionCandidate::new).collect()
+}
+
+/// Candidates from the cluster that the unfinished command would use.
+fn live<F>(fetch: impl Fn(Connection) -> F + Send + Sync + 'static) -> ArgValueCandidates
+where
+    F: Future<Output = Result<Vec<CompletionCandidate>, Status>>,
+{
+    let ask = move || {
+        let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+        let client = Client::new(context::resolve(&connection_flags(words)?).ok()?).ok()?;
+
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+        let names = async { fetch(client.connect_any().await.ok()?).await.ok() };
+        let names = runtime.block_on(async { tokio::time::timeout(PATIENCE, names).await });
+        // A plain drop would wait for a DNS lookup that hangs.
+        runtime.shutdown_background();
+        names.ok()?
+    };
+    ArgValueCandidates::new(move || ask().unwrap_or_default())
+}
+
+/// Picks the flags that choose a cluster from a line that does not parse yet, and adds their environment variables.
+fn connection_flags(line: impl Iterator<Item = String>) -> Option<Global> {
+    // Bash splits words at `=` and `:`.
+    let mut words: Vec<String> = Vec::new();
+    for word in line {
+        match words.last_mut() {
+            Some(last) if word == "=" || word == ":" || last.ends_with(['=', ':']) => last.push_str(&word),
+            _ => words.push(word),
+        }
+    }
+
+    let mut flags = Vec::new();
+    let mut words = words.into_iter();
+    while let Some(word) = words.next() {
+        if word == "--context" || word == "--server" {
+            flags.extend([word, words.next()?]);
+        } else if word == "--insecure" || word.starts_with("--context=") || word.starts_with("--server=") {
+            flags.push(word);
+        }
+    }
+
+    let parser = Global::augment_args(clap::Command::new("kctl").no_binary_name(true));
+    Global::from_arg_matches(&parser.try_get_matches_from(flags).ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connection_flags_are_found_however_the_shell_splits_them() {
+        for line in [
+            "kctl --context prod node get --server https://m1:7101 ko",
+            "kctl node hold --context=prod --server=https://m1:7101 -m",
+            "kctl --context = prod --server https : //m1 : 7101 node get",
+        ] {
+            let global = connection_flags(line.split(' ').map(str::to_owned)).unwrap();
+            assert_eq!(global.context.as_deref(), Some("prod"), "{line}");
+            assert_eq!(global.server, ["https://m1:7101"], "{line}");
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Passwords and tokens for rocks servers. Each comes from a file, and goes only to its own scheme, host and port.
+
+use std::path::PathBuf;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use reqwest::Url;
+use reqwest::header::HeaderValue;
+
+#[derive(Debug, Default)]
+pub struct Credentials(pub Vec<(Url, PathBuf)>);
+
+impl Credentials {
+    /// The header `Authorization` for a request. Of several entries for a host, the longest matching path counts.
+    ///
+    /// # Errors
+    /// `CONFIG_INVALID`.
+    pub fn of(&self, url: &Url) -> Result<Option<HeaderValue>, Fault> {
+        let of_host = self.0.iter().filter(|(server, _)| server.origin() == url.origin());
+        let best = of_host
+            .max_by_key(|(server, _)| url.path().starts_with(server.path()).then(|| server.path().len()));
+        let Some((_, file)) = best else { return Ok(None) };
+
+        let invalid = |why: String| {
+            Fault::new(Code::CONFIG_INVALID, format!("{}: {why}", file.display()))
+                .hint("a file of [rocks.credentials] has one line: USER:PASSWORD, or a token")
+        };
+        let text = std::fs::read_to_string(file).map_err(|e| invalid(e.to_string()))?;
+        let secret = text.trim_start_matches('\u{feff}').trim();
+        if secret.is_empty() || secret.contains(char::is_control) {
+            return Err(invalid("it is empty or has several lines".into()));
+        }
+
+        let header = match secret.contains(':') {
+            true => format!("Basic {}", BASE64.encode(secret)),
+            false => format!("Bearer {secret}"),
+        };
+        let mut header = HeaderValue::try_from(header).map_err(|e| invalid(e.to_string()))?;
+        header.set_sensitive(true);
+        Ok(Some(header))
+    }
+}

@@ -1,0 +1,216 @@
+//! `--as` and `--priority`: makes a second instance of a plugin, which is a release of its own.
+//!
+//! ```text
+//! LoadedPackage ─▶ rename.rs: module names ─▶ wrap.rs: schema name, PRIORITY ─▶ loaded in the linter's Lua, and compared
+//!                     └─ reader.rs, expression.rs: which names the code computes
+//! ```
+//!
+//! Every line of the sources keeps its number, so Kong's errors point at the user's own files.
+
+mod expression;
+mod reader;
+mod rename;
+mod wrap;
+
+use std::fmt;
+
+use kctl_package::{Limits, LoadedPackage, Package, PackageError, Token, tokens};
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+
+use crate::lint::{Inspection, inspect};
+
+/// Modules that Kong loads for what exists only once in a gateway.
+const SINGLETONS: [(&str, &str); 6] = [
+    ("daos", "tables"),
+    ("migrations", "tables or migrations"),
+    ("migrations/postgres", "tables or migrations"),
+    ("migrations/cassandra", "tables or migrations"),
+    ("api", "API routes"),
+    ("status_api", "API routes"),
+];
+
+/// What `--as` and `--priority` did to a release.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Changes {
+    /// The plugin that it is an instance of.
+    pub original: Option<String>,
+    pub priority: Option<i32>,
+}
+
+impl Changes {
+    pub fn of(package: &Package) -> Self {
+        module(package, "handler").map(|(_, source)| wrap::handler_parts(source).1).unwrap_or_default()
+    }
+}
+
+impl fmt::Display for Changes {
+    /// One line for each change.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.original.iter().try_for_each(|original| writeln!(f, "  instance   of {original}"))?;
+        self.priority.iter().try_for_each(|priority| writeln!(f, "  priority   {priority}"))
+    }
+}
+
+/// Gives the plugin another name, another priority or both, and checks the result by loading it.
+///
+/// # Errors
+/// `INSTANCE_UNSUPPORTED`, and those of an invalid name.
+pub fn make(
+    mut loaded: LoadedPackage,
+    name: Option<&str>,
+    priority: Option<i32>,
+) -> Result<LoadedPackage, PackageError> {
+    let old = loaded.package.plugin.clone();
+    let name = name.map(PluginName::parse).transpose();
+    let name = name
+        .map_err(|e| PackageError::from(e).hint("choose another name for --as"))?
+        .filter(|name| *name != old);
+    if name.is_none() && priority.is_none() {
+        return Ok(loaded);
+    }
+    let refuse = |why: Refusal| why.error(&old, name.as_ref());
+    let load =
+        |loaded: &LoadedPackage| inspect(loaded).map_err(|e| PackageError::new(Code::IO, e.to_string()));
+
+    if let Some(name) = &name {
+        has_no_singleton(&loaded.package).map_err(refuse)?;
+        loaded = rename::rename(loaded, name).map_err(refuse)?;
+    }
+    if let Some(priority) = priority {
+        loaded.package = with_priority(&loaded.package, priority)?;
+    }
+
+    // Many schemas derive their name, or had it as a constant. The others get it set.
+    let mut inspection = load(&loaded)?;
+    let schema_name = inspection.schema.as_ref().ok().and_then(|schema| schema.name.as_deref());
+    if let Some(name) = name.as_ref().filter(|name| schema_name.is_some_and(|own| own != name.as_str())) {
+        loaded.package = edit(&loaded.package, "schema", |source| wrap::schema(source, name))?;
+        inspection = load(&loaded)?;
+    }
+
+    verify(&inspection, &old, name.as_ref(), priority).map_err(refuse)?;
+    Ok(loaded)
+}
+
+/// Sets the priority, without checking the result.
+pub fn with_priority(package: &Package, priority: i32) -> Result<Package, PackageError> {
+    edit(package, "handler", |source| {
+        let (source, changes) = wrap::handler_parts(source);
+        wrap::handler(&source, &Changes { priority: Some(priority), ..changes })
+    })
+}
+
+/// Why a plugin cannot be changed as requested.
+#[derive(Debug)]
+enum Refusal {
+    /// The reason, and what to do.
+    Unsupported(String, &'static str),
+    Package(PackageError),
+}
+
+impl Refusal {
+    fn error(self, old: &PluginName, name: Option<&PluginName>) -> PackageError {
+        let what = match name {
+            Some(name) => format!("cannot make {name} of {old}"),
+            None => format!("cannot change the priority of {old}"),
+        };
+        match self {
+            Self::Unsupported(why, hint) => {
+                PackageError::new(Code::INSTANCE_UNSUPPORTED, format!("{what}: {why}")).hint(hint)
+            }
+            Self::Package(error) => error,
+        }
+    }
+}
+
+fn has_no_singleton(package: &Package) -> Result<(), Refusal> {
+    let is_empty =
+        |source: &[u8]| tokens(source).0 == [Token::Name("return"), Token::Sign(b'{'), Token::Sign(b'}')];
+    for (name, what) in SINGLETONS {
+        if let Some((path, _)) = module(package, name).filter(|(_, source)| !is_empty(source)) {
+            return Err(Refusal::Unsupported(
+                format!("it has {what} of its own ({path}), and two instances would claim the same ones"),
+                "install it once; --priority without --as changes its place among the plugins",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Compares the loaded instance with the request.
+fn verify(
+    inspection: &Inspection,
+    old: &PluginName,
+    name: Option<&PluginName>,
+    priority: Option<i32>,
+) -> Result<(), Refusal> {
+    let unloadable = |why: &String| {
+        Refusal::Unsupported(
+            format!("the linter cannot load the result to check it: {why}"),
+            "kctl plugin lint without --as and --priority shows whether the plugin itself loads",
+        )
+    };
+    let wrong = |why: String| Err(Refusal::Unsupported(why, "copy the plugin and change it by hand"));
+
+    let handler = inspection.handler.as_ref().map_err(unloadable)?;
+    if let Some(priority) = priority {
+        if handler.is_shared {
+            return wrong(
+                "its handler comes from a module outside the plugin, so others may get the priority too"
+                    .into(),
+            );
+        }
+        if handler.priority != Some(f64::from(priority)) {
+            return wrong(format!("its handler does not keep the PRIORITY {priority}"));
+        }
+    }
+
+    let Some(name) = name else { return Ok(()) };
+    let schema = inspection.schema.as_ref().map_err(unloadable)?;
+    if let Some(other) = schema.name.as_ref().filter(|own| *own != name.as_str()) {
+        return wrong(format!("its schema keeps the name {other:?}"));
+    }
+    match inspection.foreign.iter().find(|module| module.starts_with(&format!("kong.plugins.{old}."))) {
+        Some(module) => wrong(format!("it still requires {module}, by a name that kctl cannot follow")),
+        None => Ok(()),
+    }
+}
+
+/// The path and the source of one of the plugin's own modules.
+fn module<'p>(package: &'p Package, name: &str) -> Option<(String, &'p [u8])> {
+    let paths = [format!("{name}.lua"), format!("{name}/init.lua")];
+    paths.into_iter().find_map(|path| package.file(&path).map(|source| (path, source)))
+}
+
+/// Changes the source of one of the plugin's own modules, if it has that module.
+fn edit(package: &Package, name: &str, change: impl Fn(&[u8]) -> Vec<u8>) -> Result<Package, PackageError> {
+    let target = module(package, name).map(|(path, _)| format!("kong/plugins/{}/{path}", package.plugin));
+    let files = package.placed().map(|(path, source)| {
+        let source = if Some(&path) == target.as_ref() { change(source) } else { source.to_vec() };
+        (path, source)
+    });
+    rebuild(package, &package.plugin, files.collect())
+}
+
+/// A package like `old` with other files; their paths are relative to a Lua root.
+fn rebuild(
+    old: &Package,
+    name: &PluginName,
+    placed: Vec<(String, Vec<u8>)>,
+) -> Result<Package, PackageError> {
+    let (own, limits) = (format!("kong/plugins/{name}/"), Limits::default());
+    let (mut files, mut extras) = (Vec::new(), Vec::new());
+    for (path, bytes) in placed {
+        match path.strip_prefix(&own) {
+            Some(rest) => files.push((rest.to_owned(), bytes)),
+            None => extras.push((path, bytes)),
+        }
+    }
+
+    let new = Package::new(name.clone(), files, &limits)?.with_extras(extras, &limits)?;
+    // A version that was made of the digest follows the digest.
+    let generated = |package: &Package| format!("0.0.0-{}", package.digest().short());
+    let version = if old.version == generated(old) { generated(&new) } else { old.version.clone() };
+    Ok(Package { version, left_out: old.left_out.clone(), origin: old.origin.clone(), ..new })
+}

@@ -1,0 +1,177 @@
+//! Evaluates Lua expressions as far as names of modules need it: strings, `..`, `format`, variables, fields of constant
+//! tables, and what is derived from `...`. Everything else is unknown.
+
+use std::collections::BTreeMap;
+
+use kctl_package::Token;
+
+use super::reader::Reader;
+
+/// Limits for hostile sources, which can nest without end and double a value with each line.
+const MOST_DEPTH: usize = 16;
+const MOST_PIECES: usize = 32;
+
+/// A position in one of the package's files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Place {
+    pub file: usize,
+    pub byte: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Piece<'a> {
+    /// A text, and where the source has it; no place if it is written with escapes.
+    Literal(&'a str, Option<Place>),
+    /// Derived from `...`, the name under which Lua loaded the file.
+    FromModuleName,
+    /// A table that the file with this number builds.
+    Table(usize),
+    /// `require`, or a function that passes its argument to it.
+    Loader,
+    /// The first parameter of the function with this name.
+    Parameter(&'a str),
+    Unknown,
+}
+
+/// Pieces, joined by `..`.
+pub(super) type Value<'a> = Vec<Piece<'a>>;
+
+/// The fields of all tables of each file, by file and key.
+pub(super) type TableFields<'a> = BTreeMap<(usize, &'a str), Value<'a>>;
+
+/// The known start of a value with dots for slashes, and the first piece after it.
+pub(super) fn head<'v, 'a>(value: &'v [Piece<'a>]) -> (String, Option<&'v Piece<'a>>) {
+    let mut text = String::new();
+    for piece in value {
+        match piece {
+            Piece::Literal(literal, _) => text += &literal.replace('/', "."),
+            other => return (text, Some(other)),
+        }
+    }
+    (text, None)
+}
+
+impl<'a> Reader<'a, '_> {
+    /// The value of the expression at a token, and the token after it.
+    pub(super) fn value(&self, mut at: usize, depth: usize) -> (Value<'a>, usize) {
+        let mut value = Vec::new();
+        loop {
+            if depth > MOST_DEPTH || value.len() > MOST_PIECES {
+                return (vec![Piece::Unknown], at);
+            }
+            let (term, next) = self.term(at, depth);
+            value.extend(term);
+            match self.token(next) {
+                Some(Token::Concat) => at = next + 1,
+                Some(Token::Name("or")) if value == [Piece::FromModuleName] => return (value, next),
+                Some(Token::Name("and" | "or")) => return (vec![Piece::Unknown], next),
+                _ => return (value, next),
+            }
+        }
+    }
+
+    /// The arguments of the call whose parenthesis or string is at a token, each with its first token.
+    pub(super) fn arguments(&self, open: usize, depth: usize) -> Vec<(Value<'a>, usize)> {
+        let mut starts = Vec::new();
+        match self.token(open) {
+            Some(Token::Text(_)) => return vec![(self.term(open, depth).0, open)],
+            Some(Token::Sign(b'(')) => starts.push(open + 1),
+            _ => return Vec::new(),
+        }
+        let mut at = open + 1;
+        while at + 1 < self.after(open) && starts.len() < MOST_PIECES {
+            if self.token(at) == Some(&Token::Sign(b',')) {
+                starts.push(at + 1);
+            }
+            at = self.after(at);
+        }
+        starts.into_iter().map(|start| (self.value(start, depth + 1).0, start)).collect()
+    }
+
+    /// An operand of `..`, with its fields and calls.
+    fn term(&self, at: usize, depth: usize) -> (Value<'a>, usize) {
+        let mut at_next = self.after(at);
+        let (mut value, mut name) = match self.token(at) {
+            Some(Token::Text(text)) => return (vec![Piece::Literal(text, self.place_of_text(at))], at_next),
+            Some(Token::Sign(b'{')) if self.is_module_name(at + 1) => {
+                return (vec![Piece::FromModuleName], at_next);
+            }
+            Some(Token::Sign(b'{')) => return (vec![Piece::Table(self.file)], at_next),
+            Some(Token::Sign(b'(')) => (self.value(at + 1, depth + 1).0, ""),
+            Some(Token::Name(name)) if *name != "function" => (self.variable(name), *name),
+            _ if self.is_module_name(at) => return (vec![Piece::FromModuleName], at_next),
+            _ => return (vec![Piece::Unknown], at_next),
+        };
+
+        let mut is_method = false;
+        loop {
+            match (self.token(at_next), self.token(at_next + 1)) {
+                (Some(Token::Sign(sign @ (b'.' | b':'))), Some(Token::Name(key))) => {
+                    (name, is_method) = (key, *sign == b':');
+                    value = if is_method { value } else { self.field(&value, key) };
+                    at_next += 1;
+                }
+                (Some(Token::Sign(b'[')), Some(Token::Text(key))) => value = self.field(&value, key),
+                (Some(Token::Sign(b'[' | b'{')), _) => value = derived([&value]),
+                (Some(Token::Sign(b'(') | Token::Text(_)), _) => {
+                    let arguments = self.arguments(at_next, depth).into_iter().map(|(argument, _)| argument);
+                    let receiver = is_method.then(|| value.clone());
+                    value = self.result(&value, name, receiver.into_iter().chain(arguments).collect());
+                    (name, is_method) = ("", false);
+                }
+                _ => return (value, at_next),
+            }
+            at_next = self.after(at_next);
+        }
+    }
+
+    fn field(&self, table: &Value<'a>, key: &'a str) -> Value<'a> {
+        match table.as_slice() {
+            _ if key == "load_module_if_exists" => vec![Piece::Loader],
+            [Piece::Table(file)] => {
+                self.fields.get(&(*file, key)).cloned().unwrap_or_else(|| vec![Piece::Unknown])
+            }
+            _ => derived([table]),
+        }
+    }
+
+    /// What a call of the function with this value and name returns.
+    fn result(&self, function: &Value<'a>, name: &str, arguments: Vec<Value<'a>>) -> Value<'a> {
+        let is_format = name.ends_with("format") || name.ends_with("fmt");
+        match (function.as_slice(), arguments.split_first()) {
+            ([Piece::Loader], Some((module, _))) => match head(module) {
+                (module, None) => vec![self.file_of(&module).map_or(Piece::Unknown, Piece::Table)],
+                _ => vec![Piece::Unknown],
+            },
+            (_, Some((pattern, values))) if is_format => match pattern.as_slice() {
+                [Piece::Literal(pattern, place)] => formatted(pattern, *place, values),
+                _ => derived(&arguments),
+            },
+            _ => derived(&arguments),
+        }
+    }
+}
+
+/// The result of an unknown operation on these values.
+fn derived<'v, 'a: 'v>(values: impl IntoIterator<Item = &'v Value<'a>>) -> Value<'a> {
+    let is_derived = values.into_iter().any(|value| value.contains(&Piece::FromModuleName));
+    vec![if is_derived { Piece::FromModuleName } else { Piece::Unknown }]
+}
+
+/// `string.format`, up to the first directive other than `%s`.
+fn formatted<'a>(pattern: &'a str, place: Option<Place>, values: &[Value<'a>]) -> Value<'a> {
+    let (mut result, mut offset, mut values) = (Vec::new(), 0, values.iter());
+    loop {
+        let rest = &pattern[offset..];
+        let text = rest.split('%').next().unwrap_or(rest);
+        result.push(Piece::Literal(text, place.map(|place| Place { byte: place.byte + offset, ..place })));
+        match (&rest[text.len()..], values.next()) {
+            ("", _) => return result,
+            (directive, Some(value)) if directive.starts_with("%s") && result.len() < MOST_PIECES => {
+                result.extend(value.iter().cloned());
+            }
+            _ => return [result, vec![Piece::Unknown]].concat(),
+        }
+        offset += text.len() + 2;
+    }
+}

@@ -1,0 +1,291 @@
+//! Reads the Lua files of a package token by token, and finds the expressions that name modules or the plugin.
+//!
+//! It knows scopes but no control flow: a variable has the value of the nearest assignment above.
+
+use std::collections::BTreeMap;
+
+use kctl_package::{Span, Token, tokens};
+
+use super::expression::{Piece, Place, TableFields, Value};
+
+/// A file with its path relative to a Lua root. Only Lua files have tokens.
+pub(super) struct Chunk<'a> {
+    pub path: &'a str,
+    pub source: &'a [u8],
+    pub tokens: Vec<Token<'a>>,
+    pub spans: Vec<Span>,
+    /// For each opening bracket, the token after its closing one.
+    ends: BTreeMap<usize, usize>,
+}
+
+impl<'a> Chunk<'a> {
+    pub fn new((path, source): &'a (String, Vec<u8>)) -> Self {
+        let (tokens, spans) = if path.ends_with(".lua") { tokens(source) } else { Default::default() };
+        let (mut open, mut ends) = (Vec::new(), BTreeMap::new());
+        for (at, token) in tokens.iter().enumerate() {
+            match token {
+                Token::Sign(b'(' | b'[' | b'{') => open.push(at),
+                Token::Sign(b')' | b']' | b'}') => ends.extend(open.pop().map(|open| (open, at + 1))),
+                _ => {}
+            }
+        }
+        Self { path, source, tokens, spans, ends }
+    }
+}
+
+/// The number of the file that `require` finds for a module.
+pub(super) fn file_of(chunks: &[Chunk<'_>], module: &str) -> Option<usize> {
+    let path = module.replace('.', "/");
+    let paths = [format!("{path}.lua"), format!("{path}/init.lua")];
+    paths.iter().find_map(|path| chunks.iter().position(|chunk| chunk.path == path))
+}
+
+/// An expression, and the number of its first token.
+pub(super) struct Argument<'a> {
+    pub value: Value<'a>,
+    pub at: usize,
+}
+
+/// What one file has.
+#[derive(Default)]
+pub(super) struct Names<'a> {
+    /// Arguments of `require`.
+    pub modules: Vec<Argument<'a>>,
+    /// Keys of `ngx.shared[…]`.
+    pub dicts: Vec<Argument<'a>>,
+    /// Values of constants such as `PLUGIN_NAME`, and of the `name` beside a schema's `fields`.
+    pub plugin: Vec<Value<'a>>,
+}
+
+/// Reads all files; the result has their order.
+pub(super) fn read<'a>(chunks: &'a [Chunk<'a>]) -> Vec<Names<'a>> {
+    let pass = |fields: &TableFields<'a>| -> (Vec<Names<'a>>, Vec<TableFields<'a>>) {
+        (0..chunks.len()).map(|file| Reader::new(chunks, file, fields).run()).unzip()
+    };
+    // The first pass finds the constants that files take from each other.
+    let fields = pass(&TableFields::new()).1.into_iter().flatten().collect();
+    pass(&fields).0
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ScopeKind {
+    Block,
+    Function,
+    Table,
+}
+
+/// The variables of a block, or the fields of a table constructor.
+struct Scope<'a> {
+    kind: ScopeKind,
+    values: BTreeMap<&'a str, Value<'a>>,
+}
+
+pub(super) struct Reader<'a, 'f> {
+    chunks: &'a [Chunk<'a>],
+    pub file: usize,
+    pub fields: &'f TableFields<'a>,
+    scopes: Vec<Scope<'a>>,
+    /// Assignments that take effect after their expression: (that token, variable, whether it is new, value).
+    pending: Vec<(usize, &'a str, bool, Value<'a>)>,
+    /// Variables of a `for` whose block has not begun.
+    loop_variables: Vec<&'a str>,
+    names: Names<'a>,
+    own_fields: TableFields<'a>,
+}
+
+impl<'a, 'f> Reader<'a, 'f> {
+    fn new(chunks: &'a [Chunk<'a>], file: usize, fields: &'f TableFields<'a>) -> Self {
+        let scopes = vec![Scope { kind: ScopeKind::Block, values: BTreeMap::new() }];
+        let (pending, loop_variables, names, own_fields) = Default::default();
+        Self { chunks, file, fields, scopes, pending, loop_variables, names, own_fields }
+    }
+
+    fn run(mut self) -> (Names<'a>, TableFields<'a>) {
+        for (at, token) in self.chunks[self.file].tokens.iter().enumerate() {
+            while let Some((_, name, is_new, value)) = self.pending.pop_if(|(due, ..)| *due <= at) {
+                self.bind(name, is_new, value);
+            }
+            match token {
+                Token::Sign(b'{') => self.open(ScopeKind::Table, Vec::new()),
+                Token::Name("if" | "repeat") => self.open(ScopeKind::Block, Vec::new()),
+                Token::Name("for") => self.loop_variables = self.list(at + 1),
+                Token::Name("do") => {
+                    let variables = std::mem::take(&mut self.loop_variables);
+                    self.open(ScopeKind::Block, variables);
+                }
+                Token::Name("function") => self.function(at),
+                Token::Sign(b'}') | Token::Name("end" | "until") => self.close(),
+                Token::Name("local") => self.declaration(at),
+                Token::Name(name) => self.usage(at, name),
+                Token::Assign => self.assignment(at),
+                _ => {}
+            }
+        }
+        (self.names, self.own_fields)
+    }
+
+    pub fn token(&self, at: usize) -> Option<&'a Token<'a>> {
+        self.chunks[self.file].tokens.get(at)
+    }
+
+    fn before(&self, at: usize, distance: usize) -> Option<&'a Token<'a>> {
+        self.token(at.checked_sub(distance)?)
+    }
+
+    /// The token after this one, or after the brackets that it opens.
+    pub fn after(&self, at: usize) -> usize {
+        self.chunks[self.file].ends.get(&at).copied().unwrap_or(at + 1)
+    }
+
+    pub fn file_of(&self, module: &str) -> Option<usize> {
+        file_of(self.chunks, module)
+    }
+
+    /// Where the source has the text of a string.
+    pub fn place_of_text(&self, at: usize) -> Option<Place> {
+        let (chunk, Some(Token::Text(text))) = (&self.chunks[self.file], self.token(at)) else { return None };
+        let bytes = chunk.spans[at].bytes.clone();
+        let raw = &chunk.source[bytes.clone()];
+        let quote = if raw.starts_with(b"[") { raw[1..].iter().position(|b| *b == b'[')? + 2 } else { 1 };
+        raw[quote..]
+            .starts_with(text.as_bytes())
+            .then_some(Place { file: self.file, byte: bytes.start + quote })
+    }
+
+    /// Whether the token is the `...` of the file, and not that of a function.
+    pub fn is_module_name(&self, at: usize) -> bool {
+        let chunk = &self.chunks[self.file];
+        chunk.spans.get(at).is_some_and(|span| &chunk.source[span.bytes.clone()] == b"...")
+            && self.scopes.iter().all(|scope| scope.kind != ScopeKind::Function)
+    }
+
+    pub fn variable(&self, name: &str) -> Value<'a> {
+        if name == "require" {
+            return vec![Piece::Loader];
+        }
+        let mut blocks = self.scopes.iter().rev().filter(|scope| scope.kind != ScopeKind::Table);
+        blocks.find_map(|scope| scope.values.get(name)).cloned().unwrap_or_else(|| vec![Piece::Unknown])
+    }
+
+    fn bind(&mut self, name: &'a str, is_new: bool, value: Value<'a>) {
+        let owns =
+            |scope: &Scope<'_>| scope.kind != ScopeKind::Table && (is_new || scope.values.contains_key(name));
+        let owner = self.scopes.iter().rposition(owns).unwrap_or(0);
+        self.scopes[owner].values.insert(name, value);
+    }
+
+    fn open(&mut self, kind: ScopeKind, unknown: Vec<&'a str>) {
+        /// Lua rejects deeper nesting.
+        const MOST_SCOPES: usize = 200;
+        if self.scopes.len() < MOST_SCOPES {
+            let values = unknown.into_iter().map(|name| (name, vec![Piece::Unknown])).collect();
+            self.scopes.push(Scope { kind, values });
+        }
+    }
+
+    fn close(&mut self) {
+        let is_nested = self.scopes.len() > 1;
+        let Some(Scope { kind: ScopeKind::Table, mut values }) = self.scopes.pop_if(|_| is_nested) else {
+            return;
+        };
+        if values.contains_key("fields") {
+            self.names.plugin.extend(values.remove("name"));
+        }
+    }
+
+    /// The names in `a, b, c`.
+    fn list(&self, mut at: usize) -> Vec<&'a str> {
+        let mut names = Vec::new();
+        while let Some(Token::Name(name)) = self.token(at) {
+            names.push(*name);
+            if self.token(at + 1) != Some(&Token::Sign(b',')) {
+                break;
+            }
+            at += 2;
+        }
+        names
+    }
+
+    fn function(&mut self, at: usize) {
+        let is_name = |at: &usize| matches!(self.token(*at), Some(Token::Name(_) | Token::Sign(b'.' | b':')));
+        let open = at + 1 + (at + 1..).take(16).take_while(is_name).count();
+        let parameters = self.list(open + 1);
+        let name = match (self.before(at, 3), self.before(at, 2), self.token(at + 1)) {
+            (.., Some(Token::Name(name))) if open == at + 2 => Some(*name),
+            (Some(Token::Name("local")), Some(Token::Name(name)), _) => Some(*name),
+            _ => None,
+        };
+
+        let first = parameters.first().copied();
+        self.open(ScopeKind::Function, parameters);
+        if let Some((name, first)) = name.zip(first) {
+            self.bind(first, true, vec![Piece::Parameter(name)]);
+        }
+    }
+
+    /// `local a` and `local a, b = …`; [`Self::assignment`] reads `local a = …`.
+    fn declaration(&mut self, at: usize) {
+        if self.token(at + 2) != Some(&Token::Assign) {
+            for name in self.list(at + 1) {
+                self.bind(name, true, vec![Piece::Unknown]);
+            }
+        }
+    }
+
+    fn assignment(&mut self, at: usize) {
+        let Some(Token::Name(key)) = self.before(at, 1) else { return };
+        let (value, end) = self.value(at + 1, 0);
+        if key.replace('_', "").eq_ignore_ascii_case("pluginname") || key.trim_start_matches('_') == "NAME" {
+            self.names.plugin.push(value.clone());
+        }
+
+        let before = self.before(at, 2);
+        match (self.scopes.last_mut().filter(|scope| scope.kind == ScopeKind::Table), before) {
+            (Some(table), _) => {
+                table.values.insert(key, value.clone());
+                self.note_field(key, value);
+            }
+            (None, Some(Token::Sign(b'.'))) => self.note_field(key, value),
+            // In `a, b = …` the first value is not b's.
+            (None, Some(Token::Sign(b',') | Token::Name("for"))) => {}
+            (None, _) => self.pending.push((end, key, before == Some(&Token::Name("local")), value)),
+        }
+    }
+
+    /// A key that a file assigns twice has no known value.
+    fn note_field(&mut self, key: &'a str, value: Value<'a>) {
+        let field = self.own_fields.entry((self.file, key));
+        field.and_modify(|known| *known = vec![Piece::Unknown]).or_insert(value);
+    }
+
+    fn usage(&mut self, at: usize, name: &'a str) {
+        let owner = match (self.before(at, 2), self.before(at, 1)) {
+            (_, Some(Token::Name("function") | Token::Sign(b':'))) => return,
+            (Some(Token::Name(owner)), Some(Token::Sign(b'.'))) => *owner,
+            (_, Some(Token::Sign(b'.'))) => "",
+            _ => "_G",
+        };
+        if (owner, name, self.token(at + 1)) == ("ngx", "shared", Some(&Token::Sign(b'['))) {
+            self.names.dicts.push(Argument { value: self.value(at + 2, 0).0, at });
+        }
+
+        let is_loader = |value: &Value<'_>| *value == [Piece::Loader];
+        let position = match (owner, name) {
+            ("_G", "pcall") => 1,
+            ("_G", "xpcall") => 2,
+            (_, "load_module_if_exists") => 0,
+            ("_G", _) if is_loader(&self.variable(name)) => 0,
+            _ => return,
+        };
+        let arguments = self.arguments(at + 1, 0);
+        if position > 0 && !arguments.first().is_some_and(|(function, _)| is_loader(function)) {
+            return;
+        }
+        let Some((value, at)) = arguments.into_iter().nth(position) else { return };
+        match value.as_slice() {
+            // The calls of that function name the modules.
+            [Piece::Parameter(function)] => self.bind(function, false, vec![Piece::Loader]),
+            _ => self.names.modules.push(Argument { value, at }),
+        }
+    }
+}

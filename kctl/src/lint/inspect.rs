@@ -1,0 +1,84 @@
+//! Loads a plugin in the isolated child, and describes its handler and schema instead of judging them.
+
+use std::collections::BTreeMap;
+
+use kctl_package::LoadedPackage;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::job::{ChildMessage, Job};
+use super::target::KongTarget;
+use super::{child, report};
+
+/// Versions of Kong to try in turn: a plugin may need modules that later ones dropped.
+const KONGS: [(u32, u32); 5] = [(3, 9), (3, 4), (2, 8), (1, 5), (0, 14)];
+
+/// The attributes of a field, such as `type` and `default`, without its inner fields.
+pub type Attributes = BTreeMap<String, Value>;
+/// The fields of a schema by their paths.
+pub type Fields = BTreeMap<String, Attributes>;
+
+/// What `lua/inspect.lua` found. An error is Lua's message.
+#[derive(Debug, Deserialize)]
+pub struct Inspection {
+    pub handler: Result<Handler, String>,
+    pub schema: Result<Schema, String>,
+    /// Modules that the plugin required, and that are neither in the release nor in Kong.
+    pub foreign: Vec<String>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Handler {
+    pub priority: Option<f64>,
+    /// The table comes from outside the plugin's directory, so other plugins can have the same one.
+    pub is_shared: bool,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Schema {
+    /// `None` in the format from before Kong 1.0.
+    pub name: Option<String>,
+    pub fields: Fields,
+    /// Paths whose definitions come from modules that the linter only simulates.
+    pub simulated: Vec<String>,
+}
+
+impl Inspection {
+    fn failed(why: String) -> Self {
+        Self { handler: Err(why.clone()), schema: Err(why), foreign: Vec::new() }
+    }
+
+    fn errors(&self) -> impl Iterator<Item = &String> {
+        self.handler.as_ref().err().into_iter().chain(self.schema.as_ref().err())
+    }
+}
+
+/// Describes the plugin as the newest Kong that loads it would see it.
+///
+/// # Errors
+/// Those of starting a process.
+pub fn inspect(loaded: &LoadedPackage) -> std::io::Result<Inspection> {
+    let [newest, older @ ..] = KONGS.map(|(major, minor)| KongTarget { major, minor });
+    let first = for_kong(loaded, newest)?;
+    if first.errors().any(|error| error.contains("not found") || error.contains("typedef")) {
+        for kong in older {
+            let inspection = for_kong(loaded, kong)?;
+            if inspection.errors().count() < first.errors().count() {
+                return Ok(inspection);
+            }
+        }
+    }
+    Ok(first)
+}
+
+fn for_kong(loaded: &LoadedPackage, kong: KongTarget) -> std::io::Result<Inspection> {
+    let (job, files) = report::job(loaded, kong);
+    let output = child::run(&Job::Inspect(job), &files)?;
+    let answer = output.lines.into_iter().find_map(|line| match line {
+        ChildMessage::Inspected(json) => Some(serde_json::from_str(&json).map_err(|e| e.to_string())),
+        ChildMessage::Found(failure) => Some(Err(failure.message)),
+        _ => None,
+    });
+    let stopped = || Err(format!("loading was stopped: {}", output.death.unwrap_or_default()));
+    Ok(answer.unwrap_or_else(stopped).unwrap_or_else(Inspection::failed))
+}

@@ -1,0 +1,53 @@
+//! Keeps manifests between commands. The server confirms a copy before each use, so the cache is never out of date, and a
+//! cache that cannot be read or written only costs a download.
+
+use std::io::Write as _;
+use std::path::PathBuf;
+
+use kctl_shared::digest::Digest;
+use reqwest::Url;
+use reqwest::header::{DATE, ETAG, HeaderMap, IF_MODIFIED_SINCE, IF_NONE_MATCH, LAST_MODIFIED};
+
+use crate::download::Answer;
+
+/// A copy of a file. On disk it is a line with the ETag, a line with the time of the last change, and the content.
+#[derive(Debug)]
+pub struct Cached {
+    /// The headers that ask whether the file has changed.
+    pub conditions: HeaderMap,
+    pub body: Vec<u8>,
+}
+
+fn path(url: &Url) -> Option<PathBuf> {
+    let named = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+    let home = || Some(std::env::home_dir().filter(|home| home.is_dir())?.join(".cache"));
+    Some(named.or_else(home)?.join("kctl/manifests").join(Digest::of(url.as_str().as_bytes()).hex()))
+}
+
+pub fn read(url: &Url) -> Option<Cached> {
+    let bytes = std::fs::read(path(url)?).ok()?;
+    let mut parts = bytes.splitn(3, |byte| *byte == b'\n');
+
+    let mut conditions = HeaderMap::new();
+    for name in [IF_NONE_MATCH, IF_MODIFIED_SINCE] {
+        if let Some(value) = parts.next().filter(|value| !value.is_empty()) {
+            conditions.insert(name, value.try_into().ok()?);
+        }
+    }
+    Some(Cached { conditions, body: parts.next()?.to_vec() })
+}
+
+pub fn write(url: &Url, answer: &Answer) -> Option<()> {
+    let header = |name| answer.headers.get(name).map_or(&[][..], |value| value.as_bytes());
+    let (etag, modified, path) = (header(ETAG), header(LAST_MODIFIED), path(url)?);
+    // A file that changed in the second of the answer may change again in that second, under the same time and ETag.
+    let is_unsettled = !modified.is_empty() && modified == header(DATE);
+    if is_unsettled || (etag.is_empty() && modified.is_empty()) {
+        return std::fs::remove_file(path).ok();
+    }
+
+    std::fs::create_dir_all(path.parent()?).ok()?;
+    let mut file = tempfile::NamedTempFile::new_in(path.parent()?).ok()?;
+    file.write_all(&[etag, modified, &answer.body].join(&b'\n')).ok()?;
+    file.persist(path).ok().map(drop)
+}

@@ -1,0 +1,329 @@
+//! The rocks of one command: downloads each once, and compares it with the lock.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use kctl_package::{Limits, RockContents, RockspecInfo, rockspec_of};
+use kctl_rocks::{Lock, LockedRock, Requirement, RockFile, RockVersion};
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::RockOrigin;
+use tempfile::TempDir;
+
+use super::server::Server;
+use super::servers::{Offer, Servers};
+use super::sources::Rockspec;
+use crate::lint::SandboxEvaluator;
+
+#[derive(Debug)]
+pub struct Catalog {
+    pub servers: Servers,
+    /// With a lock, no other rock exists.
+    pub lock: Option<LockFile>,
+    rocks: BTreeMap<(String, RockVersion), Rock>,
+    /// Created with the first download; and the number of files in it.
+    folder: Option<(TempDir, usize)>,
+}
+
+#[derive(Debug)]
+pub struct LockFile {
+    /// How messages name it.
+    pub label: String,
+    pub lock: Lock,
+    pub is_bundled: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct Rock {
+    pub entry: LockedRock,
+    pub info: RockspecInfo,
+    /// Where it was downloaded from. For a bundle, the entry names the server that the bundle was made from.
+    pub server: Server,
+    /// A rock; or a rockspec, until [`Catalog::complete`] has fetched its sources.
+    pub path: PathBuf,
+}
+
+/// What a release takes from the rock that it is packed from.
+#[derive(Clone, Debug)]
+pub struct Published {
+    /// `None` for a development version, which does not identify the contents.
+    pub version: Option<String>,
+    pub origin: Option<RockOrigin>,
+}
+
+impl LockFile {
+    pub fn mismatch(&self, what: &str) -> Fault {
+        let hint = match self.is_bundled {
+            true => "write the bundle again, with --kong for the version of these nodes",
+            false => "name what the lock has, or delete the lock to resolve again",
+        };
+        Fault::new(Code::LOCK_MISMATCH, format!("{} does not fit: {what}", self.label)).hint(hint)
+    }
+
+    /// # Errors
+    /// `SHA256_MISMATCH` unless the two values are equal.
+    pub fn check(&self, what: &str, found: &dyn ToString, locked: &dyn ToString) -> Result<(), Fault> {
+        let (found, locked) = (found.to_string(), locked.to_string());
+        if found == locked {
+            return Ok(());
+        }
+        let message = format!("{what} is {found}, but {} names {locked}; nothing was changed", self.label);
+        Err(Fault::new(Code::SHA256_MISMATCH, message).hint(
+            "find out why it has changed; to accept the change, delete the lock or write the bundle again",
+        ))
+    }
+
+    fn rock(&self, wanted: &Requirement) -> Result<&LockedRock, Fault> {
+        match self.lock.rock(&wanted.name) {
+            Some(rock) if wanted.matches(&rock.version) => Ok(rock),
+            Some(rock) => Err(self.mismatch(&format!("it has {} {}, not {wanted}", rock.name, rock.version))),
+            None => Err(self.mismatch(&format!("it does not have {}", wanted.name))),
+        }
+    }
+}
+
+impl Rock {
+    /// # Errors
+    /// `ROCKSPEC_INVALID`.
+    pub fn requirements(&self) -> Result<Vec<Requirement>, Fault> {
+        requirements(&self.entry.file, &self.info.dependencies)
+    }
+
+    pub fn label(&self) -> String {
+        format!("{} {}", self.entry.name, self.entry.version)
+    }
+
+    pub fn published(&self) -> Published {
+        let LockedRock { name, version, server, .. } = &self.entry;
+        Published {
+            version: (!version.is_development()).then(|| version.release().to_owned()),
+            origin: Some(RockOrigin {
+                rock: name.clone(),
+                version: version.to_string(),
+                server: server.clone(),
+            }),
+        }
+    }
+
+    /// Reads the modules of a complete rock.
+    pub fn contents(&self) -> Result<RockContents, Fault> {
+        RockContents::read(&self.path, &Limits::default(), &SandboxEvaluator)
+            .map_err(|e| in_file(&self.entry.file, e))
+    }
+}
+
+impl Catalog {
+    pub fn new(servers: Servers) -> Self {
+        Self { servers, lock: None, rocks: BTreeMap::new(), folder: None }
+    }
+
+    /// A new directory that is deleted with the catalog.
+    pub fn new_directory(&mut self) -> Result<PathBuf, Fault> {
+        let (folder, count) = match &mut self.folder {
+            Some(folder) => folder,
+            none => none.insert((tempfile::tempdir().map_err(not_written)?, 0)),
+        };
+        *count += 1;
+        let directory = folder.path().join(count.to_string());
+        std::fs::create_dir(&directory).map_err(not_written)?;
+        Ok(directory)
+    }
+
+    /// Writes a file into a directory of its own: two files may have the same name.
+    pub fn store(&mut self, name: &str, bytes: &[u8]) -> Result<PathBuf, Fault> {
+        let path = self.new_directory()?.join(name);
+        std::fs::write(&path, bytes).map_err(not_written)?;
+        Ok(path)
+    }
+
+    /// The versions of a rock, the preferred one first.
+    pub async fn versions(&mut self, wanted: &Requirement) -> Result<Vec<RockVersion>, Fault> {
+        if let Some(file) = &self.lock {
+            return Ok(file.lock.rock(&wanted.name).map(|rock| rock.version.clone()).into_iter().collect());
+        }
+        let mut versions = Vec::new();
+        for Offer { file, .. } in self.servers.find(wanted).await? {
+            if !versions.contains(&file.version) {
+                versions.push(file.version);
+            }
+        }
+        Ok(versions)
+    }
+
+    /// The preferred version that `wanted` admits.
+    pub async fn choose(&mut self, wanted: &Requirement) -> Result<RockVersion, Fault> {
+        match &self.lock {
+            Some(file) => Ok(file.rock(wanted)?.version.clone()),
+            None => Ok(self.servers.choose(wanted).await?.file.version),
+        }
+    }
+
+    /// Downloads the rock or rockspec of a version.
+    pub async fn fetch(&mut self, name: &str, version: &RockVersion) -> Result<Rock, Fault> {
+        if let Some(rock) = self.rocks.get(&(name.to_owned(), version.clone())) {
+            return Ok(rock.clone());
+        }
+
+        let mut offers = match self.locked(name) {
+            None => self.servers.offers(name),
+            Some((_, locked)) => {
+                let mut servers: Vec<&Server> = self.servers.all().collect();
+                servers.sort_by_key(|server| server.label != locked.server);
+                let of_file = |(file, _): (RockFile, _)| {
+                    servers.iter().map(move |server| Offer { server: (*server).clone(), file: file.clone() })
+                };
+                locked.files().flat_map(of_file).collect()
+            }
+        };
+        offers.retain(|offer| offer.file.version == *version);
+        let downloaded = self.servers.download(offers).await;
+        let (offer, bytes) = downloaded.map_err(|fault| match &self.lock {
+            Some(file) => {
+                Fault { message: format!("{}; {} names this file", fault.message, file.label), ..fault }
+            }
+            None => fault,
+        })?;
+        self.add(offer, &bytes)
+    }
+
+    /// Adds a file that is at hand.
+    pub fn add(&mut self, Offer { server, file }: Offer, bytes: &[u8]) -> Result<Rock, Fault> {
+        let (name, sha256) = (file.to_string(), Digest::of(bytes));
+        let mut origin = server.label.clone();
+        if let Some(lock) = &self.lock {
+            let locked = lock.rock(&Requirement::exactly(&file.name, file.version.clone()))?;
+            let expected =
+                locked.files().find(|(known, _)| *known == file).map_or(locked.sha256, |(_, digest)| digest);
+            lock.check(&format!("the digest of {name} from {}", server.label), &sha256, &expected)?;
+            if server.is_bundle() {
+                origin.clone_from(&locked.server);
+            }
+        }
+
+        let path = self.store(&name, bytes)?;
+        let mut info = describe(&path)?;
+        if info.name != file.name || !info.version.eq_ignore_ascii_case(file.version.as_str()) {
+            let message = format!("{name} from {} contains {} {}", server.label, info.name, info.version);
+            return Err(Fault::new(Code::ROCKSPEC_NAME_MISMATCH, message)
+                .hint("tell the publisher, or name another version"));
+        }
+        if file.is_built() {
+            info.needs_build = RockContents::read(&path, &Limits::default(), &SandboxEvaluator)
+                .err()
+                .filter(|e| e.code == Code::NATIVE_NOT_ALLOWED);
+        }
+
+        let (license, version) = (info.license.clone(), file.version.clone());
+        let entry = LockedRock {
+            name: file.name.clone(),
+            version,
+            server: origin,
+            file: name,
+            sha256,
+            license,
+            source: None,
+        };
+        let rock = Rock { entry, info, server, path };
+        self.rocks.insert((file.name, file.version), rock.clone());
+        Ok(rock)
+    }
+
+    /// Like [`Self::fetch`], and follows a rockspec to its sources. `chain` says why the rock is needed.
+    ///
+    /// # Errors
+    /// Also `NATIVE_NOT_ALLOWED`, `ROCKSPEC_BUILD_TYPE` and `ROCKSPEC_HOOKS` for a rock that needs a build.
+    pub async fn complete(&mut self, name: &str, version: &RockVersion, chain: &str) -> Result<Rock, Fault> {
+        let mut rock = self.fetch(name, version).await?;
+        if let Some(obstacle) = &rock.info.needs_build {
+            return Err(needs_build(&rock, chain, obstacle));
+        }
+        if !is_rockspec(&rock.path) {
+            return Ok(rock);
+        }
+
+        let text = std::fs::read(&rock.path).map_err(not_written)?;
+        let rockspec =
+            Rockspec { file: &rock.entry.file, text: &text, source: &rock.info.source, server: &rock.server };
+        let locked = self.locked(name).map(|(file, rock)| (file, rock.source.as_ref()));
+        let commit = locked.and_then(|(_, source)| source?.commit.as_deref());
+        let (bytes, source) = rockspec.follow(&self.servers.http, commit).await?;
+        if let Some((file, locked)) = locked {
+            let locked = locked.ok_or_else(|| file.mismatch(&format!("it has no source for {name}")))?;
+            if let Some((found, locked)) = source.commit.as_ref().zip(commit) {
+                file.check(&format!("the commit of {}", source.url), found, &locked)?;
+            }
+            file.check(&format!("the digest of {}", source.url), &source.sha256, &locked.sha256)?;
+        }
+
+        rock.path = self.store(&format!("{name}-{version}.src.rock"), &bytes)?;
+        rock.entry.source = Some(source);
+        self.rocks.insert((name.to_owned(), version.clone()), rock.clone());
+        Ok(rock)
+    }
+
+    fn locked(&self, name: &str) -> Option<(&LockFile, &LockedRock)> {
+        self.lock.as_ref().and_then(|file| Some((file, file.lock.rock(name)?)))
+    }
+}
+
+/// Reads the rockspec of a rock, an archive or a directory, or a rockspec itself.
+pub fn describe(path: &Path) -> Result<RockspecInfo, Fault> {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let found = match is_rockspec(path) {
+        true => Some((name.to_string(), super::server::read(path, Limits::default().max_file_bytes)?)),
+        false => rockspec_of(path, &Limits::default()).map_err(|e| in_file(&name, e))?,
+    };
+    let (file, text) = found.ok_or_else(|| {
+        Fault::new(Code::ROCKSPEC_INVALID, format!("{name} has no rockspec"))
+            .hint("`kctl plugin pack` and `luarocks pack` write rocks")
+    })?;
+    Ok(RockspecInfo::read(&file, &text, &SandboxEvaluator)?)
+}
+
+/// Parses the dependencies of the rockspec of `whose`.
+///
+/// # Errors
+/// `ROCKSPEC_INVALID`.
+pub fn requirements(whose: &str, dependencies: &[String]) -> Result<Vec<Requirement>, Fault> {
+    let parse = |text: &String| {
+        Requirement::parse(text).ok_or_else(|| {
+            Fault::new(
+                Code::ROCKSPEC_INVALID,
+                format!("{whose}: LuaRocks cannot read the dependency {text:?}"),
+            )
+            .hint("write NAME, or NAME with constraints such as `>= 1.2, < 2` or `~> 1.2`")
+        })
+    };
+    dependencies.iter().map(parse).collect()
+}
+
+pub fn is_rockspec(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "rockspec")
+}
+
+/// `chain` is empty for a rock that the command names.
+fn needs_build(rock: &Rock, chain: &str, obstacle: &kctl_package::PackageError) -> Fault {
+    let (name, label) = (&rock.entry.name, rock.label());
+    let hint = match (chain.is_empty(), &obstacle.code) {
+        (true, _) => format!(
+            "get its sources with `luarocks unpack {label}`, then: kctl plugin pack DIR --allow-build"
+        ),
+        (false, &Code::NATIVE_NOT_ALLOWED) => format!(
+            "nodes never build anything for kctl: run `luarocks install {label}` on every node or in its image, then add --provided {name}"
+        ),
+        (false, _) => format!(
+            "build it with `luarocks build --pack-binary-rock {label}` and name that file after the plugin; or install it on every node and add --provided {name}"
+        ),
+    };
+    let chain = if chain.is_empty() { &label } else { chain };
+    Fault::new(obstacle.code.clone(), format!("{chain} needs a build: {}", obstacle.message)).hint(hint)
+}
+
+fn in_file(file: &str, error: kctl_package::PackageError) -> Fault {
+    Fault::new(error.code, format!("{file}: {}", error.message)).hint(error.hint)
+}
+
+fn not_written(error: std::io::Error) -> Fault {
+    Fault::new(Code::IO, format!("cannot keep a download: {error}")).hint("check TMPDIR and its disk")
+}

@@ -1,0 +1,145 @@
+//! Checks out the repository that a rockspec names, with this machine's git.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use kctl_package::Limits;
+use tokio::process::Command;
+
+use crate::download;
+
+/// Prefixes of `source.url`, and what git gets in their place. GitHub no longer answers `git://`.
+const SCHEMES: [(&str, &str); 6] = [
+    ("git://github.com/", "https://github.com/"),
+    ("git://", "git://"),
+    ("git+https://", "https://"),
+    ("git+http://", "http://"),
+    ("git+ssh://", "ssh://"),
+    ("git+file://", "file://"),
+];
+
+type Files = Vec<(String, Vec<u8>)>;
+
+#[derive(Debug)]
+pub struct Repository {
+    url: String,
+}
+
+impl Repository {
+    /// `None` if the URL is not that of a git repository.
+    pub fn parse(url: &str) -> Option<Self> {
+        let (scheme, rest) =
+            SCHEMES.iter().find_map(|(prefix, scheme)| Some((*scheme, url.strip_prefix(prefix)?)))?;
+        // `git+ssh://git@host:user/repo` is the short form of scp.
+        let after_colon = rest.split('/').next()?.rsplit_once(':').map(|(_, after)| after);
+        let is_short = scheme == "ssh://" && after_colon.is_some_and(|after| after.parse::<u16>().is_err());
+        Some(Self { url: if is_short { rest.to_owned() } else { format!("{scheme}{rest}") } })
+    }
+
+    pub fn is_local(&self) -> bool {
+        self.url.starts_with("file://")
+    }
+
+    /// The URL without a password.
+    pub fn shown(&self) -> String {
+        download::url(&self.url)
+            .map_or_else(|| self.url.escape_debug().to_string(), |url| download::shown(&url))
+    }
+
+    /// Returns the commit, and its files below the directory that LuaRocks expects. If the server no longer has the `locked`
+    /// commit, it returns the commit of the tag or branch.
+    pub async fn check_out(
+        &self,
+        reference: Option<&str>,
+        locked: Option<&str>,
+    ) -> Result<(String, Files), String> {
+        let folder = tempfile::tempdir().map_err(|e| e.to_string())?;
+        let git = async |args: &[&str]| self.git(folder.path(), args).await;
+        git(&["init", "--quiet"]).await?;
+        git(&["remote", "add", "--", "origin", &self.url]).await?;
+
+        let reference = reference.unwrap_or("HEAD");
+        let shallow = async |what| git(&["fetch", "--quiet", "--depth=1", "--", "origin", what]).await;
+        let has_locked = match locked {
+            Some(commit) => shallow(commit).await.is_ok(),
+            None => false,
+        };
+        if !has_locked && let Err(why) = shallow(reference).await {
+            // A server of plain files has no shallow fetch.
+            if !why.contains("shallow") {
+                return Err(why);
+            }
+            git(&["fetch", "--quiet", "--", "origin", reference]).await?;
+        }
+
+        git(&["checkout", "--quiet", "--detach", "FETCH_HEAD"]).await?;
+        if folder.path().join(".gitmodules").exists()
+            && let Err(why) = git(&["submodule", "--quiet", "update", "--init", "--recursive"]).await
+        {
+            eprintln!("▲ skipped    the submodules of {}: {why}", self.shown());
+        }
+
+        let name = self.url.trim_end_matches('/').rsplit(['/', ':']).next().unwrap_or_default();
+        let name = Some(name.trim_end_matches(".git")).filter(|name| kctl_rocks::is_name(name));
+        let (mut files, mut left) = (Files::new(), Limits::default().max_compressed);
+        let root = folder.path().canonicalize().map_err(|e| e.to_string())?;
+        collect(&root, &root, name.unwrap_or("sources"), &mut files, &mut left).map_err(|e| e.to_string())?;
+        files.sort();
+        Ok((git(&["rev-parse", "HEAD"]).await?, files))
+    }
+
+    /// Returns what git prints, or its error.
+    async fn git(&self, directory: &Path, args: &[&str]) -> Result<String, String> {
+        let mut command = Command::new("git");
+        // The files must be the same on every machine, and no hook may run.
+        command.args(["-c", "core.autocrlf=false", "-c", "core.hooksPath=/dev/null"]).args(args);
+        command.env("GIT_ALLOW_PROTOCOL", if self.is_local() { "https:file" } else { "https:http:git:ssh" });
+        // Inside a hook, these variables name the user's own repository.
+        for variable in
+            ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_COMMON_DIR"]
+        {
+            command.env_remove(variable);
+        }
+        command.env("GIT_TERMINAL_PROMPT", "0").env("LC_ALL", "C");
+        command.current_dir(directory).stdin(Stdio::null()).kill_on_drop(true);
+
+        let output = tokio::time::timeout(download::TIMEOUT, command.output()).await;
+        let output =
+            output.map_err(|_| "git did not finish in time")?.map_err(|e| format!("cannot run git: {e}"))?;
+        let first_line = |bytes| String::from_utf8_lossy(bytes).lines().next().unwrap_or_default().to_owned();
+        if output.status.success() { Ok(first_line(&output.stdout)) } else { Err(first_line(&output.stderr)) }
+    }
+}
+
+/// Adds the files below a directory, without dotfiles and links that leave `root`. `left` counts the bytes that they may still have.
+fn collect(
+    root: &Path,
+    directory: &Path,
+    prefix: &str,
+    files: &mut Files,
+    left: &mut u64,
+) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        let Some(name) = entry.file_name().into_string().ok().filter(|name| !name.starts_with('.')) else {
+            continue;
+        };
+        let Some(real) = entry
+            .path()
+            .canonicalize()
+            .ok()
+            .filter(|real| real.starts_with(root) && !real.starts_with(root.join(".git")))
+        else {
+            continue;
+        };
+        let (path, metadata) = (format!("{prefix}/{name}"), real.metadata()?);
+        if entry.file_type()?.is_dir() {
+            collect(root, &entry.path(), &path, files, left)?;
+        } else if metadata.is_file() {
+            let too_large = || std::io::Error::other("the repository is too large for a rock");
+            *left = left.checked_sub(metadata.len()).ok_or_else(too_large)?;
+            files.push((path, std::fs::read(entry.path())?));
+        }
+    }
+    Ok(())
+}

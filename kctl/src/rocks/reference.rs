@@ -1,0 +1,150 @@
+//! Tells whether a word of the command line is a path, a URL or the name of a rock.
+
+use std::path::{Path, PathBuf};
+
+use kctl_rocks::{Requirement, RockVersion, is_name};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use reqwest::Url;
+
+use crate::download;
+
+/// A word with one of these endings is a path, even if there is no such file.
+const ENDINGS: [&str; 12] =
+    [".rock", ".rockspec", ".tar", ".gz", ".tgz", ".zip", ".bz2", ".xz", ".zst", ".7z", ".minisig", ".lock"];
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reference {
+    Path(PathBuf),
+    Url(Url),
+    Rock(Requirement),
+}
+
+impl Reference {
+    /// Reads one word. A path is relative to `directory`.
+    ///
+    /// # Errors
+    /// `VERSION_INVALID`.
+    pub fn parse(word: &Path, directory: &Path) -> Result<Self, Fault> {
+        let (text, path) = (word.to_str().unwrap_or_default(), directory.join(word));
+        if let Some(url) = download::url(text) {
+            return Ok(Self::Url(url));
+        }
+        let has_ending = ENDINGS.iter().any(|ending| text.to_lowercase().ends_with(ending));
+        if has_ending || path.symlink_metadata().is_ok() {
+            return Ok(Self::Path(path));
+        }
+        Ok(Self::rock(text)?.map_or(Self::Path(path), Self::Rock))
+    }
+
+    /// Reads the words of a command, in which a version may follow a name. `one` reads any other word.
+    ///
+    /// # Errors
+    /// Those of `one`; `SOURCE_UNREADABLE` for a version after anything but a name.
+    pub fn parse_all<'a>(
+        words: impl IntoIterator<Item = &'a Path>,
+        one: impl Fn(&Path) -> Result<Self, Fault>,
+    ) -> Result<Vec<Self>, Fault> {
+        let mut references = Vec::new();
+        for word in words {
+            match (references.last_mut(), word.to_str().and_then(version)) {
+                (Some(Self::Rock(rock)), Some(version)) if rock.is_any() => {
+                    *rock = Requirement::exactly(&rock.name, version);
+                }
+                (Some(before), Some(version)) if !word.exists() => {
+                    return Err(stray_version(before, &version));
+                }
+                _ => references.push(one(word)?),
+            }
+        }
+        Ok(references)
+    }
+
+    /// Reads `NAME` or `NAME@VERSION`; `None` for any other text.
+    ///
+    /// # Errors
+    /// `VERSION_INVALID`.
+    pub fn rock(text: &str) -> Result<Option<Requirement>, Fault> {
+        let (name, version) =
+            text.split_once('@').map_or((text, None), |(name, version)| (name, Some(version)));
+        if !is_name(name) || text.contains('/') {
+            return Ok(None);
+        }
+        let Some(version) = version else { return Ok(Some(Requirement::any(name))) };
+        let parsed = RockVersion::parse(version).ok_or_else(|| {
+            Fault::new(
+                Code::VERSION_INVALID,
+                format!("{version:?} is not the version of a rock, such as 1.5.0 or 1.5.0-1"),
+            )
+            .hint(format!("kctl plugin versions {name}"))
+        })?;
+        Ok(Some(Requirement::exactly(name, parsed)))
+    }
+}
+
+/// The word as a version, unless it looks like a name such as `30log` or like a file.
+fn version(word: &str) -> Option<RockVersion> {
+    let first = word.split(['.', '-']).next()?;
+    let number = first.strip_prefix('v').unwrap_or(first);
+    let is_number = !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit());
+    let is_branch =
+        matches!(word.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-'), "scm" | "dev" | "cvs");
+    let is_file = ENDINGS.iter().any(|ending| word.ends_with(ending));
+    RockVersion::parse(word).filter(|_| (is_number || is_branch) && !is_file)
+}
+
+fn stray_version(before: &Reference, version: &RockVersion) -> Fault {
+    let message = format!("{version} is no file, and a version can only follow the name of a rock");
+    let hint = match before {
+        Reference::Path(path) if path.to_str().is_some_and(is_name) && path.exists() => {
+            format!(
+                "{0} exists here, so kctl took it as a path; for the rock write {0}@{version}",
+                path.display()
+            )
+        }
+        _ => "to give a plugin another version, use --as-version".into(),
+    };
+    Fault::new(Code::SOURCE_UNREADABLE, message).hint(hint)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_plain_name_that_is_no_file_becomes_a_download() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::create_dir(directory.path().join("here")).unwrap();
+        let parse = |line: &str| {
+            let all = Reference::parse_all(line.split(' ').map(Path::new), |word| {
+                Reference::parse(word, directory.path())
+            });
+            let shown = |reference: &Reference| match reference {
+                Reference::Path(_) => "path".to_owned(),
+                Reference::Url(_) => "url".to_owned(),
+                Reference::Rock(rock) => rock.to_string(),
+            };
+            all.map_or_else(
+                |fault| fault.code.to_string(),
+                |all| all.iter().map(shown).collect::<Vec<_>>().join("; "),
+            )
+        };
+
+        for (line, expected) in [
+            ("Kong-Plugin-X", "kong-plugin-x"),
+            ("x 1.5.0 y@2-1 30log z scm", "x == 1.5.0; y == 2-1; 30log; z == scm"),
+            ("here here@1.0 https://a.lan/x", "path; here == 1.0; url"),
+            (
+                "./x x/ a/b@1 x.rock X.TAR.GZ x.rockspec .x ~x",
+                "path; path; path; path; path; path; path; path",
+            ),
+            ("x 1.0.zip", "x; path"),
+            ("x@^1.2", "VERSION_INVALID"),
+            ("x@", "VERSION_INVALID"),
+            ("here 1.5.0", "SOURCE_UNREADABLE"),
+            ("x@1 2", "SOURCE_UNREADABLE"),
+        ] {
+            assert_eq!(parse(line), expected, "{line}");
+        }
+    }
+}

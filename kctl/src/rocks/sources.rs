@@ -1,0 +1,116 @@
+//! Follows a rockspec to its `source.url`, and makes a source rock of what is there.
+
+use std::path::Path;
+
+use kctl_package::{Limits, RockSource, rock};
+use kctl_rocks::LockedSource;
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+
+use super::git::Repository;
+use super::server::{self, Server};
+use crate::download::{self, Downloader};
+
+/// The endings by which LuaRocks and kctl recognize the sources in a rock.
+const ENDINGS: [&str; 5] = [".tar.gz", ".tgz", ".tar", ".zip", ".lua"];
+
+#[derive(Debug)]
+pub struct Rockspec<'a> {
+    pub file: &'a str,
+    pub text: &'a [u8],
+    pub source: &'a RockSource,
+    /// Where the rockspec came from.
+    pub server: &'a Server,
+}
+
+impl Rockspec<'_> {
+    /// Returns the source rock, and the sources' entry for a lock. `commit`: the one that a lock names.
+    ///
+    /// # Errors
+    /// `DOWNLOAD_FAILED`, `ARCHIVE_TOO_LARGE`, `SHA256_MISMATCH`.
+    pub async fn follow(
+        &self,
+        http: &Downloader,
+        commit: Option<&str>,
+    ) -> Result<(Vec<u8>, LockedSource), Fault> {
+        let Some(repository) = Repository::parse(&self.source.url) else {
+            let (url, archive) = self.archive(http).await?;
+            self.check_md5(&url, &archive)?;
+            let sha256 = Digest::of(&archive);
+            let rock = self.pack(vec![(self.archive_name(), archive)])?;
+            let rock_sha256 = Digest::of(&rock);
+            return Ok((rock, LockedSource { url, commit: None, sha256, rock_sha256 }));
+        };
+
+        if repository.is_local() {
+            self.local_directory()?;
+        }
+        let url = repository.shown();
+        eprintln!("… fetching   {url}");
+        let checkout = repository.check_out(self.source.reference.as_deref(), commit).await;
+        let (commit, files) = checkout.map_err(|why| self.failed(&format!("{url}: {why}")))?;
+        let rock = self.pack(files)?;
+        let sha256 = Digest::of(&rock);
+        Ok((rock, LockedSource { url, commit: Some(commit), sha256, rock_sha256: sha256 }))
+    }
+
+    /// The URL as it may be shown, and the content.
+    async fn archive(&self, http: &Downloader) -> Result<(String, Vec<u8>), Fault> {
+        let (text, limit) = (&self.source.url, Limits::default().max_inner);
+        if let Some(url) = download::url(text) {
+            eprintln!("… fetching   {}", download::shown(&url));
+            let answer = http.file(&url, limit).await;
+            let answer = answer
+                .map_err(|fault| Fault { message: format!("{}: {}", self.file, fault.message), ..fault })?;
+            return Ok((download::shown(&url), answer.body));
+        }
+
+        let path = text.strip_prefix("file://").unwrap_or(text);
+        if path.is_empty() || path.contains("://") || !ENDINGS.iter().any(|ending| path.ends_with(ending)) {
+            return Err(self.failed(&format!("kctl cannot follow source.url {text:?}")));
+        }
+        let bytes = match self.server.path() {
+            // kctl's own rockspecs name an archive beside them.
+            None if kctl_rocks::is_name(path) => self.server.file(http, path, limit).await,
+            _ => server::read(&self.local_directory()?.join(path), limit),
+        };
+        Ok((text.clone(), bytes.map_err(|failure| self.failed(&Fault::from(failure).message))?))
+    }
+
+    /// Only a rockspec on this machine may name files on this machine.
+    fn local_directory(&self) -> Result<&Path, Fault> {
+        self.server
+            .path()
+            .ok_or_else(|| self.failed("it comes from a server, but its source.url is a local file"))
+    }
+
+    fn check_md5(&self, url: &str, archive: &[u8]) -> Result<(), Fault> {
+        let found = rock::md5(archive);
+        let Some(wanted) = self.source.md5.as_ref().filter(|md5| !md5.eq_ignore_ascii_case(&found)) else {
+            return Ok(());
+        };
+        let message =
+            format!("{url} has the MD5 {found}, but {} names {wanted:?}; nothing was changed", self.file);
+        Err(Fault::new(Code::SHA256_MISMATCH, message)
+            .hint("ask the rock's publisher why the archive has changed"))
+    }
+
+    /// The name under which LuaRocks looks for the archive in a source rock.
+    fn archive_name(&self) -> String {
+        let path = self.source.file.as_deref().unwrap_or(&self.source.url).split(['?', '#']).next();
+        let name = path.and_then(|path| path.rsplit('/').next()).filter(|name| !name.starts_with('.'));
+        let name = name.filter(|name| ENDINGS.iter().any(|ending| name.ends_with(ending)));
+        name.unwrap_or("sources.tar.gz").to_owned()
+    }
+
+    fn pack(&self, mut files: Vec<(String, Vec<u8>)>) -> Result<Vec<u8>, Fault> {
+        files.insert(0, (self.file.to_owned(), self.text.to_vec()));
+        rock::source_rock(&files).map_err(|e| self.failed(&e.to_string()))
+    }
+
+    fn failed(&self, why: &str) -> Fault {
+        Fault::new(Code::DOWNLOAD_FAILED, format!("{}: {why}", self.file))
+            .hint("get the sources yourself and pass their directory; or ask the publisher for a .src.rock")
+    }
+}

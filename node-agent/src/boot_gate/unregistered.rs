@@ -1,0 +1,130 @@
+//! Gets the spec and the files for an ephemeral node without registering it. That needs no write to the log, so any one member
+//! can answer, and the join token serves in place of a certificate.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use kctl_net::network::Dialer;
+use kctl_net::tls::Material;
+use kctl_shared::codes::{Class, Code};
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::agent as pb;
+use kctl_shared::spec::NodeSpec;
+use tokio::time::Instant;
+
+use crate::agent::ArtifactSource;
+use crate::certificates::{self, Certificates};
+use crate::config::Config;
+use crate::leader::connect;
+use crate::packages::Packages;
+use crate::session::{DownloadBuffer, Identity};
+
+/// Time limit for one member's spec.
+const ANSWER: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// One member, and what to ask it.
+#[derive(Clone, Debug)]
+pub(super) struct BootSource {
+    url: String,
+    dialer: Dialer,
+    request: pb::BootRequest,
+}
+
+/// All members that the node knows.
+pub(super) fn sources(config: &Config, identity: &Identity) -> Result<Vec<BootSource>, Fault> {
+    let stored = Certificates::stored(config)?;
+    let is_own = stored.keys().holder().is_some_and(|holder| holder.fits(&identity.nonce));
+    let token = certificates::token(config)?;
+
+    let certificates = match &token {
+        Some(token) if !is_own || stored.keys().expired_at().is_some() => {
+            let pins = token.pin().into_iter().collect();
+            let members = token.members.clone();
+            let material = Material { pins, members, always: true, ..Material::default() };
+            Certificates::given(config.node.clone(), material)?
+        }
+        _ => stored,
+    };
+    // The token must not travel in the clear.
+    let is_encrypted = certificates.keys().material().always;
+    let (dialer, members) = certificates.reach(config)?;
+
+    let request = pb::BootRequest {
+        node: identity.node.clone(),
+        group: identity.group.clone(),
+        install_nonce: identity.nonce.clone(),
+        ephemeral: identity.ephemeral(&Packages::beside(&config.lua_dir), None),
+        token: token.filter(|_| is_encrypted).map(|token| token.to_string()).unwrap_or_default(),
+        digest: String::new(),
+    };
+    let source = |url| BootSource { url, dialer: dialer.clone(), request: request.clone() };
+    Ok(members.all().into_iter().map(source).collect())
+}
+
+/// Asks until a member answers or `deadline` has passed, and at least once. Moves that member to the front of `sources`.
+pub(super) async fn spec(sources: &mut [BootSource], deadline: Instant) -> Result<NodeSpec, Fault> {
+    loop {
+        match newest(sources).await {
+            Ok((member, spec)) => {
+                sources.swap(0, member);
+                return Ok(spec);
+            }
+            // Also after a rejection: a new cluster may not have stored its tokens yet.
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
+            Err(fault) => return Err(fault),
+        }
+    }
+}
+
+/// The spec of a member that has a leader, or else the newest of all. The error is the most telling one.
+async fn newest(sources: &[BootSource]) -> Result<(usize, NodeSpec), Fault> {
+    let ask = |(member, source): (usize, _)| async move { (member, BootSource::ask(source).await) };
+    let mut answers: FuturesUnordered<_> = sources.iter().enumerate().map(ask).collect();
+    let (mut specs, mut faults) = (Vec::new(), Vec::new());
+    while let Some((member, answer)) = answers.next().await {
+        match answer {
+            Ok((spec, true)) => return Ok((member, spec)),
+            Ok((spec, false)) => specs.push((member, spec)),
+            Err(fault) => faults.push(fault),
+        }
+    }
+
+    specs.into_iter().max_by_key(|(_, spec)| (spec.epoch, spec.generation)).ok_or_else(|| {
+        let telling = faults.into_iter().min_by_key(|fault| fault.code.class() == Class::Unavailable);
+        telling.unwrap_or_else(|| Fault::new(Code::UNREACHABLE, "the node knows no member"))
+    })
+}
+
+impl BootSource {
+    /// The member's spec, and whether it is current.
+    async fn ask(&self) -> Result<(NodeSpec, bool), Fault> {
+        let asked = async {
+            let answer = connect(&self.dialer, &self.url).await?.boot_spec(self.request.clone()).await;
+            let answer = answer.map_err(|status| Fault::from_status(&status).0)?.into_inner();
+            Ok((answer.spec.unwrap_or_default().try_into()?, answer.current))
+        };
+        let late = |_| Err(Fault::new(Code::UNREACHABLE, format!("{} did not answer in time", self.url)));
+        tokio::time::timeout(ANSWER, asked).await.unwrap_or_else(late)
+    }
+}
+
+#[async_trait]
+impl ArtifactSource for BootSource {
+    async fn fetch(&self, digest: &Digest) -> Result<Bytes, Fault> {
+        let fault = |status: tonic::Status| Fault::from_status(&status).0;
+        let request = pb::BootRequest { digest: digest.to_string(), ..self.request.clone() };
+        let mut client = connect(&self.dialer, &self.url).await?;
+        let mut chunks = client.boot_artifact(request).await.map_err(fault)?.into_inner();
+
+        let mut arrived = DownloadBuffer::new();
+        while let Some(chunk) = chunks.message().await.map_err(fault)? {
+            arrived.take(&chunk.data)?;
+        }
+        Ok(arrived.bytes.into())
+    }
+}

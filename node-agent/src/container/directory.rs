@@ -1,0 +1,101 @@
+//! `KCTL_DIR`: the only directory in which `run` itself writes.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use kctl_net::tls::write_private;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use rustix::fs::Access;
+
+use super::install;
+use crate::directory_lock::DirectoryLock;
+use crate::durable::make_directories;
+use crate::gateway::conf::kong_conf::is_usable_lua_dir;
+use crate::gateway::start_environment::Variables;
+
+const HINT: &str = "set KCTL_DIR to a writable directory that only this container uses";
+
+#[derive(Debug)]
+pub struct Directory(PathBuf);
+
+impl Directory {
+    /// Takes `KCTL_DIR`, else the directory of `copy-to` if it is writable, else one in the temporary directory.
+    ///
+    /// # Errors
+    /// `STATE_DIR`, `LUA_DIR_UNUSABLE`.
+    pub fn choose(variables: &Variables) -> Result<Self, Fault> {
+        let given = variables.get("KCTL_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
+        let is_writable = |dir: &PathBuf| rustix::fs::access(dir, Access::WRITE_OK).is_ok();
+        let root = match given.or_else(|| install::own_directory().filter(is_writable)) {
+            Some(root) => std::path::absolute(&root).map_err(|error| failed(&root, &error))?,
+            None => temporary()?,
+        };
+
+        if !is_usable_lua_dir(&root) {
+            let message = format!("{} cannot be used in Kong's `lua_package_path`", root.display());
+            return Err(Fault::new(Code::LUA_DIR_UNUSABLE, message)
+                .hint("set KCTL_DIR to a path with only letters, digits, `-`, `_`, `.` and `/`"));
+        }
+        Ok(Self(root))
+    }
+
+    /// Creates the directory and keeps every other `run` out of it.
+    ///
+    /// # Errors
+    /// `STATE_DIR`, `AGENT_RUNNING`.
+    pub fn lock(&self) -> Result<DirectoryLock, Fault> {
+        make_directories(&self.run()).map_err(|error| failed(&self.0, &error))?;
+        DirectoryLock::on(&[&self.run()]).map_err(|fault| fault.hint(HINT))
+    }
+
+    /// Replaces a file. Only its owner can read it, because settings may be secrets.
+    ///
+    /// # Errors
+    /// `STATE_DIR`.
+    pub fn write(path: &Path, bytes: &[u8]) -> Result<(), Fault> {
+        write_private(path, bytes).map_err(|error| failed(path, &error))
+    }
+
+    pub fn state(&self) -> PathBuf {
+        self.0.join("state")
+    }
+
+    pub fn lua(&self) -> PathBuf {
+        self.0.join("lua")
+    }
+
+    pub fn kong_conf(&self) -> PathBuf {
+        self.run().join("kong.conf")
+    }
+
+    pub fn agent_config(&self) -> PathBuf {
+        self.run().join("agent.toml")
+    }
+
+    pub fn stderr_copy(&self) -> PathBuf {
+        self.run().join("stderr.log")
+    }
+
+    /// Holds the files that every start writes anew.
+    fn run(&self) -> PathBuf {
+        self.0.join("run")
+    }
+}
+
+/// Any user can create a directory there, and its owner could replace the code that Kong runs.
+fn temporary() -> Result<PathBuf, Fault> {
+    let root = std::env::temp_dir().join("kctl");
+    let made = make_directories(&root).and_then(|()| fs::symlink_metadata(&root));
+    let made = made.map_err(|error| failed(&root, &error))?;
+    if !made.is_dir() || made.uid() != rustix::process::geteuid().as_raw() {
+        return Err(failed(&root, &io::Error::other("it is not a directory of this user")));
+    }
+    Ok(root)
+}
+
+fn failed(path: &Path, error: &io::Error) -> Fault {
+    Fault::new(Code::STATE_DIR, format!("cannot write to {}: {error}", path.display())).hint(HINT)
+}

@@ -1,0 +1,101 @@
+//! `copy-to`: puts this executable and a hook for bash into a volume, so that Kong's image needs no change.
+
+use std::ffi::OsString;
+use std::fs::{File, Permissions};
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::{Arg, Command, value_parser};
+use kctl_net::daemon::Daemon;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+
+use super::invocation::ENTRYPOINTS;
+use crate::durable::make_directories;
+use crate::gateway::start_environment::Variables;
+
+/// Names a file that bash runs before every script.
+pub const BASH_ENV: &str = "BASH_ENV";
+const EXECUTABLE: &str = "kctl";
+const HOOK: &str = "hook";
+
+/// The command line of `copy-to`.
+pub fn command(daemon: Daemon) -> Command {
+    let dir = Arg::new("dir").required(true).value_parser(value_parser!(PathBuf));
+    Command::new(daemon.name)
+        .bin_name("kctl node-agent copy-to")
+        .about("Copies this executable, and a hook that starts `run`, into a volume of Kong's container")
+        .after_help(
+            "With BASH_ENV=DIR/hook, Kong's official entrypoint runs under `DIR/kctl node-agent run`.",
+        )
+        .arg(dir.help("The volume; it gets the files `kctl` and `hook`"))
+}
+
+/// Runs `copy-to`; exit codes as [`Daemon::main`].
+pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
+    let args = match command(daemon).try_get_matches_from(args) {
+        Ok(args) => args,
+        Err(usage) => {
+            let _closed = usage.print();
+            return ExitCode::from(if usage.use_stderr() { 64 } else { 0 });
+        }
+    };
+
+    let dir = args.get_one::<PathBuf>("dir").cloned().unwrap_or_default();
+    if let Err(error) = copy_to(&dir) {
+        let fault = Fault::new(Code::STATE_DIR, format!("cannot write to {}: {error}", dir.display()));
+        eprintln!("{}: {fault}\n  mount a volume there that this container's user can write to", daemon.name);
+        return ExitCode::FAILURE;
+    }
+    println!("✔ copied kctl and its hook; start Kong with {BASH_ENV}={}", dir.join(HOOK).display());
+    ExitCode::SUCCESS
+}
+
+fn copy_to(dir: &Path) -> io::Result<()> {
+    let dir = std::path::absolute(dir)?;
+    make_directories(&dir)?;
+    place(&dir, EXECUTABLE, File::open("/proc/self/exe")?, 0o755)?;
+    place(&dir, HOOK, hook().as_bytes(), 0o644)
+}
+
+/// Replaces the file by a rename, because a running executable cannot be written.
+fn place(dir: &Path, name: &str, mut content: impl Read, mode: u32) -> io::Result<()> {
+    let mut file = tempfile::NamedTempFile::new_in(dir)?;
+    io::copy(&mut content, file.as_file_mut())?;
+    file.as_file().set_permissions(Permissions::from_mode(mode))?;
+    file.persist(dir.join(name))?;
+    Ok(())
+}
+
+/// The hook finds the executable beside itself, so Kong's container may mount the volume anywhere.
+fn hook() -> String {
+    let entrypoints = ENTRYPOINTS.join(" | ");
+    format!(
+        r#"# Written by `kctl node-agent copy-to`. With {BASH_ENV} set to this file, Kong's entrypoint runs under kctl.
+case "${{0##*/}}" in
+{entrypoints})
+    unset {BASH_ENV}
+    exec "${{BASH_SOURCE[0]%/*}}/{EXECUTABLE}" node-agent run -- "$BASH" "$0" "$@"
+    ;;
+esac
+"#
+    )
+}
+
+/// The directory of this executable, if `copy-to` put it there.
+pub fn own_directory() -> Option<PathBuf> {
+    let own = std::env::current_exe().ok()?;
+    own.parent().filter(|dir| is_installed(dir)).map(Path::to_owned)
+}
+
+/// Whether bash would run the hook, and so start a second `run` inside this one.
+pub fn is_hooked(variables: &Variables) -> bool {
+    let file = variables.get(BASH_ENV).map(Path::new);
+    file.filter(|file| file.ends_with(HOOK)).and_then(Path::parent).is_some_and(is_installed)
+}
+
+fn is_installed(dir: &Path) -> bool {
+    [EXECUTABLE, HOOK].iter().all(|name| dir.join(name).is_file())
+}

@@ -1,0 +1,151 @@
+//! Reads the container's command: whether it is a node, and where it puts Kong's files.
+#![deny(clippy::disallowed_methods)]
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use super::kong_settings::KongSettings;
+use crate::gateway::locate;
+use crate::gateway::start_command::TEMPLATE;
+
+/// The names of the entrypoint in Kong's official images.
+pub const ENTRYPOINTS: [&str; 2] = ["docker-entrypoint.sh", "entrypoint.sh"];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Invocation {
+    verb: Verb,
+    /// Kong's official entrypoint runs the command.
+    has_entrypoint: bool,
+    /// Kong's executable, if the command has its path.
+    pub bin: Option<PathBuf>,
+    pub conf: Option<PathBuf>,
+    prefix: Option<PathBuf>,
+    pub template: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Verb {
+    DockerStart,
+    Start,
+    #[default]
+    Other,
+}
+
+impl Invocation {
+    pub fn of(words: &[OsString]) -> Self {
+        let name = |word: &OsString| Path::new(word).file_name().and_then(OsStr::to_str).map(str::to_owned);
+        // An earlier `kong` may be the user for `su-exec` or `gosu`.
+        let is_kong = |word: &OsString| name(word).is_some_and(|name| name == "kong");
+        let starts =
+            |pair: &[OsString]| is_kong(&pair[0]) && (pair[1] == "docker-start" || pair[1] == "start");
+        let Some(at) = words.windows(2).position(starts).or_else(|| words.iter().position(is_kong)) else {
+            return Self::default();
+        };
+
+        let (before, kong, args) = (&words[..at], &words[at], &words[at + 1..]);
+        Self {
+            verb: match args.first().and_then(|verb| verb.to_str()) {
+                Some("docker-start") => Verb::DockerStart,
+                Some("start") => Verb::Start,
+                _ => Verb::Other,
+            },
+            has_entrypoint: before.iter().filter_map(name).any(|name| ENTRYPOINTS.contains(&name.as_str())),
+            bin: (kong != "kong" && !args.is_empty()).then(|| kong.into()),
+            conf: option(args, &["-c", "--conf"]),
+            prefix: option(args, &["-p", "--prefix"]),
+            template: option(args, &[TEMPLATE]),
+        }
+    }
+
+    /// Whether the command runs Kong for as long as the container runs.
+    pub fn is_node(&self, kong: &KongSettings) -> bool {
+        match self.verb {
+            Verb::DockerStart => true,
+            Verb::Start => {
+                let daemon = kong
+                    .get("nginx_main_daemon")
+                    .or_else(|| kong.variable("nginx_daemon"))
+                    // The entrypoint sets that variable if it is empty.
+                    .or_else(|| self.has_entrypoint.then(|| "off".to_owned()))
+                    .or_else(|| kong.get("nginx_daemon"));
+                daemon.is_some_and(|daemon| daemon == "off")
+            }
+            Verb::Other => false,
+        }
+    }
+
+    pub fn prefix(&self, kong: &KongSettings) -> PathBuf {
+        let set = match self.verb {
+            // The entrypoint ignores the prefix in kong.conf.
+            Verb::DockerStart => kong.variable("prefix"),
+            Verb::Start | Verb::Other => kong.get("prefix"),
+        };
+        self.prefix.clone().or(set.map(PathBuf::from)).unwrap_or_else(|| locate::PREFIX.into())
+    }
+}
+
+/// The value of the last option with one of these names.
+fn option(args: &[OsString], names: &[&str]) -> Option<PathBuf> {
+    args.iter().enumerate().rev().find_map(|(at, word)| {
+        match names.iter().find_map(|name| word.as_bytes().strip_prefix(name.as_bytes()))? {
+            [] => args.get(at + 1).map(PathBuf::from),
+            [b'=', value @ ..] => Some(OsStr::from_bytes(value).into()),
+            _ => None,
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn invocation(line: &str) -> Invocation {
+        Invocation::of(&line.split(' ').map(OsString::from).collect::<Vec<_>>())
+    }
+
+    fn settings(conf: &str, variables: &[(&str, &str)]) -> KongSettings {
+        let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        KongSettings::new(conf.as_bytes(), variables.collect()).unwrap()
+    }
+
+    #[test]
+    fn only_a_kong_in_the_foreground_is_a_node() {
+        let (off, on) = (&[("KONG_NGINX_DAEMON", "off")][..], &[("KONG_NGINX_DAEMON", "on")][..]);
+        for (line, conf, variables, is_node) in [
+            ("/docker-entrypoint.sh kong docker-start", "", &[][..], true),
+            ("/bin/bash /entrypoint.sh kong start", "", &[], true),
+            ("/entrypoint.sh kong start", "", on, false),
+            ("kong start", "", &[], false),
+            ("su-exec kong /usr/local/bin/kong start", "", off, true),
+            ("kong start", "nginx_daemon = off", &[], true),
+            ("kong start", "nginx_main_daemon = off", &[], true),
+            ("kong start", "nginx_daemon = off", on, false),
+            ("/entrypoint.sh kong migrations up", "", off, false),
+            ("/entrypoint.sh /bin/bash -c start", "", off, false),
+            ("kong", "", off, false),
+        ] {
+            assert_eq!(invocation(line).is_node(&settings(conf, variables)), is_node, "{line}, {conf}");
+        }
+    }
+
+    #[test]
+    fn the_prefix_is_the_one_that_kong_takes() {
+        let variable = &[("KONG_PREFIX", "/variable")][..];
+        for (line, variables, prefix) in [
+            ("kong start --prefix=/option", variable, "/option"),
+            ("kong start", variable, "/variable"),
+            ("kong start", &[], "/file"),
+            ("/entrypoint.sh kong docker-start", &[], "/usr/local/kong"),
+        ] {
+            assert_eq!(invocation(line).prefix(&settings("prefix = /file", variables)), Path::new(prefix));
+        }
+    }
+
+    #[test]
+    fn only_kongs_own_options_count() {
+        let found = invocation("tini -p SIGTERM -- /opt/kong start --nginx-conf-flags x --nginx-conf t -c k");
+        assert_eq!(found.bin, Some("/opt/kong".into()));
+        assert_eq!((found.conf, found.template, found.prefix), (Some("k".into()), Some("t".into()), None));
+    }
+}

@@ -1,0 +1,154 @@
+//! Kong's settings in a container: the user's kong.conf, if there is one, and `KONG_…` variables.
+//!
+//! A variable overrides kong.conf, so the settings that kctl changes move from their variables into a copy of that file.
+//! The agent edits the copy and does not get these variables. Kong starts with the user's command and file, and gets the
+//! edited values as variables.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::nginx::NginxSetting;
+
+use crate::gateway::conf::kong_conf::{ConfError, KongConf};
+use crate::gateway::locate;
+use crate::gateway::start_environment::Variables;
+
+const HEADER: &[u8] =
+    b"# Written by `kctl node-agent run` at every start, from kong.conf and KONG_... variables.\n";
+/// The settings that every plugin changes.
+const EDITED: [&str; 2] = ["plugins", "lua_package_path"];
+
+#[derive(Debug)]
+pub struct KongSettings {
+    /// The user's file, with the values of the moved variables.
+    conf: KongConf,
+    variables: Variables,
+    moved: BTreeSet<String>,
+}
+
+impl KongSettings {
+    /// Reads the file `conf`, or the one that Kong finds by itself.
+    ///
+    /// # Errors
+    /// `CONF_MISSING`, `CONF_UNREADABLE`, `CONFIG_INVALID`, and those of [`Self::new`].
+    pub fn read(conf: Option<PathBuf>, variables: &Variables) -> Result<Self, Fault> {
+        let conf = conf.or_else(|| Some(locate::conf()).filter(|usual| usual.exists()));
+        let text = conf.as_deref().map(read).transpose()?.unwrap_or_default();
+
+        // Other secrets stay with Kong's entrypoint. The agent takes them from the prefix, as on any node.
+        let mut variables = variables.clone();
+        for name in EDITED.into_iter().chain(["prefix"]).map(name_of) {
+            let value = super::settings::value_or_file(&variables, &name)?;
+            variables.extend(value.map(|value| (name, value)));
+        }
+        Self::new(&text, variables)
+    }
+
+    /// # Errors
+    /// `CONF_UNPARSABLE`, `CONF_TOO_LARGE`, `UNMANAGED_VALUE`.
+    pub fn new(text: &[u8], variables: Variables) -> Result<Self, Fault> {
+        let mut conf = KongConf::parse(&[HEADER, text].concat()).map_err(fault)?;
+        let mut moved: BTreeSet<String> =
+            EDITED.into_iter().map(name_of).flat_map(|name| [format!("{name}_FILE"), name]).collect();
+
+        for (name, value) in variables.iter().filter(|(_, value)| !value.trim().is_empty()) {
+            let key = name.strip_prefix("KONG_").unwrap_or_default().to_lowercase();
+            if EDITED.contains(&key.as_str()) {
+                // Kong accepts a list over several lines, as YAML's block scalars make them.
+                let line: String = value.lines().map(str::trim).collect();
+                conf = conf.with_value(&key, &line).map_err(fault)?;
+            } else if may_be_needed(&key)
+                && let Ok(with) = conf.with_value(&key, value)
+            {
+                conf = with;
+                moved.insert(name.clone());
+            }
+        }
+        Ok(Self { conf, variables, moved })
+    }
+
+    /// The value of the variable for the setting `key`, unless it is empty.
+    pub fn variable(&self, key: &str) -> Option<String> {
+        self.variables.get(&name_of(key)).filter(|value| !value.is_empty()).cloned()
+    }
+
+    /// The value in effect.
+    pub fn get(&self, key: &str) -> Option<String> {
+        self.variable(key).or_else(|| self.conf.get(key).filter(|value| !value.is_empty()))
+    }
+
+    /// The copy of kong.conf, without kctl's plugins.
+    pub fn conf_text(&self) -> &[u8] {
+        self.conf.text()
+    }
+
+    /// Names of the variables that the copy replaces.
+    pub fn moved(&self) -> &BTreeSet<String> {
+        &self.moved
+    }
+
+    /// The variables that give Kong the values of the edited `copy`. One without a value must be unset.
+    ///
+    /// # Errors
+    /// Those of reading the file.
+    pub fn to_start_with(&self, copy: &Path) -> Result<Vec<(String, Option<String>)>, Fault> {
+        let edited = KongConf::parse(&read(copy)?).map_err(fault)?;
+        let keys = EDITED.into_iter().map(str::to_owned).chain(edited.own_nginx_keys());
+        let files = EDITED.into_iter().map(|key| (format!("{}_FILE", name_of(key)), None));
+        Ok(keys.map(|key| (name_of(&key), edited.get(&key))).chain(files).collect())
+    }
+}
+
+/// Whether a plugin may ask for a setting with this key.
+fn may_be_needed(key: &str) -> bool {
+    NginxSetting::new(key, "on").is_ok()
+}
+
+fn name_of(key: &str) -> String {
+    format!("KONG_{}", key.to_uppercase())
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, Fault> {
+    fs::read(path).map_err(|error| {
+        let is_missing = error.kind() == std::io::ErrorKind::NotFound;
+        let code = if is_missing { Code::CONF_MISSING } else { Code::CONF_UNREADABLE };
+        Fault::new(code, format!("cannot read {}: {error}", path.display()))
+            .hint("mount the file so that the container's user can read it")
+    })
+}
+
+fn fault(error: ConfError) -> Fault {
+    let hint = format!("kctl explain {}", error.code);
+    Fault::new(error.code, error.message).hint(hint)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_variables_that_kctl_may_change_move_into_the_copy() {
+        let variables = [
+            ("KONG_PLUGINS", "bundled,\n  mine\n"),
+            ("KONG_LUA_PACKAGE_PATH", ""),
+            ("KONG_NGINX_HTTP_LUA_SHARED_DICT", "a#b 1m"),
+            ("KONG_NGINX_PROXY_ADD_HEADER", "a 1;\nadd_header b 2"),
+            ("KONG_PG_PASSWORD", "secret"),
+        ];
+        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let settings =
+            KongSettings::new(b"plugins = off\nlua_package_path = /x\n[section]", variables).unwrap();
+
+        let copy = KongConf::parse(settings.conf_text()).unwrap().to_map();
+        let copy: Vec<_> = copy.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        assert_eq!(
+            copy,
+            ["lua_package_path=/x", "nginx_http_lua_shared_dict=a#b 1m", "plugins=bundled,mine"]
+        );
+        assert!(settings.moved().contains("KONG_NGINX_HTTP_LUA_SHARED_DICT"));
+        assert!(!settings.moved().contains("KONG_NGINX_PROXY_ADD_HEADER"));
+    }
+}

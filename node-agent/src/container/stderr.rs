@@ -1,0 +1,119 @@
+//! Passes Kong's standard error on, and keeps its end in a file that the agent reads like any error log.
+//!
+//! Kong never waits for the agent or for the disk: if the file is slow, the copy loses text.
+
+use std::fs::{self, File};
+use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, SyncSender};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use rustix::fs::Mode;
+
+/// The capacity of a pipe.
+const CHUNK: usize = 64 << 10;
+/// Chunks that may wait for the disk.
+const QUEUE: usize = 256;
+/// The copy is rotated at this size. One former file stays.
+const ROTATE_AT: usize = 4 << 20;
+/// Pause while the container's own stream is full and does not block.
+const RETRY: Duration = Duration::from_millis(1);
+
+/// Returns the pipe for Kong, and the thread that ends when it has passed on all of it.
+///
+/// # Errors
+/// Those of creating the pipe, the file and the threads.
+pub fn tee(copy: &Path) -> io::Result<(PipeWriter, JoinHandle<()>)> {
+    let (reader, writer) = io::pipe()?;
+    // nginx opens /dev/stderr again, perhaps after an entrypoint has changed the user.
+    rustix::fs::fchmod(&writer, Mode::from_raw_mode(0o622))?;
+    // Not `io::stderr()` itself, whose lock the supervisor's own log needs.
+    let onward = File::from(io::stderr().as_fd().try_clone_to_owned()?);
+
+    let mut copy = RotatingFile::create(copy.to_owned())?;
+    let (queue, chunks) = mpsc::sync_channel::<Vec<u8>>(QUEUE);
+    thread::Builder::new().spawn(move || {
+        // After a full disk, the next chunk may fit again.
+        chunks.iter().for_each(|chunk| drop(copy.append(&chunk)));
+    })?;
+    Ok((writer, thread::Builder::new().spawn(move || pass_on(reader, onward, &queue))?))
+}
+
+fn pass_on(mut pipe: PipeReader, mut onward: File, queue: &SyncSender<Vec<u8>>) {
+    let mut buffer = vec![0; CHUNK];
+    loop {
+        let mut chunk = match pipe.read(&mut buffer) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Ok(0) | Err(_) => return,
+            Ok(count) => &buffer[..count],
+        };
+        let _full = queue.try_send(chunk.to_vec());
+
+        while !chunk.is_empty() {
+            match onward.write(chunk) {
+                Err(error)
+                    if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) =>
+                {
+                    thread::sleep(RETRY);
+                }
+                // Nobody reads the container's log. Kong must still be able to write.
+                Ok(0) | Err(_) => break,
+                Ok(count) => chunk = &chunk[count..],
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+struct RotatingFile {
+    path: PathBuf,
+    file: File,
+    size: usize,
+}
+
+impl RotatingFile {
+    fn create(path: PathBuf) -> io::Result<Self> {
+        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
+        Ok(Self { path, file, size: 0 })
+    }
+
+    fn append(&mut self, chunk: &[u8]) -> io::Result<()> {
+        if self.size + chunk.len() <= ROTATE_AT {
+            return self.write(chunk);
+        }
+
+        // End the file with a whole line, if the chunk has the end of one.
+        let whole = chunk.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let _full = self.write(&chunk[..whole]);
+        let _deleted = fs::rename(&self.path, self.path.with_extension("log.1"));
+        *self = Self::create(self.path.clone())?;
+        self.write(&chunk[whole..])
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.size += bytes.len();
+        self.file.write_all(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_copy_stays_small_and_keeps_the_newest_lines_whole() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut copy = RotatingFile::create(dir.path().join("stderr.log")).unwrap();
+        let text: String = (0..200_000).map(|number| format!("{number:099}\n")).collect();
+        text.as_bytes().chunks(CHUNK).for_each(|chunk| copy.append(chunk).unwrap());
+
+        let files =
+            ["stderr.log.1", "stderr.log"].map(|name| fs::read_to_string(dir.path().join(name)).unwrap());
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
+        assert!(files.iter().all(|file| file.len() <= ROTATE_AT + CHUNK && file.len() % 100 == 0));
+        assert!(text.ends_with(&files.concat()));
+    }
+}

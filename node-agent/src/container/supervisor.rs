@@ -1,0 +1,215 @@
+//! Runs Kong and its agent until Kong ends: forwards signals, reaps orphans, and takes the node out of its group.
+//!
+//! The node leaves as soon as Kong begins to stop. Workers may drain for long with closed listeners, and the agent would
+//! report that as a failure.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus};
+use tokio::task::JoinHandle;
+
+use super::agent::AgentProcess;
+use super::signals::{self, Signals};
+use super::stderr;
+use crate::config::Config;
+use crate::gateway::process::{self, ProcessTree};
+use crate::gateway::scratch;
+use crate::goodbye::{self, Ending};
+
+/// Time between two looks at Kong's processes.
+const TICK: Duration = Duration::from_millis(200);
+/// After this time without a master, the supervisor warns that it may look in the wrong prefix.
+const SLOW_START: Duration = Duration::from_secs(60);
+/// How long the command may outlive the master before the node leaves without its exit code.
+const LINGER: Duration = Duration::from_secs(2);
+/// How long the rest of Kong's standard error may take at the end.
+const FLUSH: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(2);
+
+#[derive(Debug)]
+pub struct Supervisor {
+    config: Config,
+    prefix: PathBuf,
+    /// The user's command. With `kong start`, nginx's master is a process below it.
+    command: Pid,
+    phase: Phase,
+    /// `None` once the node leaves.
+    agent: Option<AgentProcess>,
+    goodbye: Option<JoinHandle<()>>,
+    stderr: std::thread::JoinHandle<()>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    /// No master runs yet. An agent would take Kong for down, and change files that Kong is reading.
+    Starting { warn_at: Option<Instant> },
+    /// A stop signal came before the master.
+    Cancelled(Signal),
+    /// The master was last seen at this time.
+    Started(Instant),
+}
+
+impl Supervisor {
+    /// Starts Kong.
+    ///
+    /// # Errors
+    /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `STATE_DIR`.
+    pub fn start(
+        mut command: Command,
+        agent: AgentProcess,
+        config: &Config,
+        prefix: PathBuf,
+        stderr_copy: &Path,
+    ) -> Result<Self, Fault> {
+        // Process 1 gets the orphans anyway.
+        let _unsupported = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
+        // A restarted container reuses pids, and `kong start` would take another process for a running Kong.
+        if let (None, Some((file, _))) = (ProcessTree::of(&prefix), process::pid_file(&prefix)) {
+            let _read_only = std::fs::remove_file(file);
+        }
+
+        let (pipe, stderr) = stderr::tee(stderr_copy).map_err(|error| {
+            let message = format!("cannot copy Kong's standard error to {}: {error}", stderr_copy.display());
+            Fault::new(Code::STATE_DIR, message).hint("check KCTL_DIR")
+        })?;
+        let started = command.stderr(pipe).spawn().map(|child| Pid::from_child(&child));
+        Ok(Self {
+            config: config.clone(),
+            prefix,
+            command: started.map_err(|error| super::not_started(&command, &error))?,
+            phase: Phase::Starting { warn_at: Some(Instant::now() + SLOW_START) },
+            agent: Some(agent),
+            goodbye: None,
+            stderr,
+        })
+    }
+
+    /// Returns the exit code of the command.
+    pub async fn run(mut self, mut signals: Signals) -> i32 {
+        let code = loop {
+            // Both arms are cancel-safe.
+            tokio::select! {
+                signal = signals.next() => self.forward(signal),
+                () = tokio::time::sleep(TICK) => {}
+            }
+            if let Some(code) = self.reap() {
+                break code;
+            }
+            self.watch();
+        };
+        self.leave(if code == 0 { Ending::Stopped } else { Ending::Crashed });
+
+        // Workers of a killed master, and commands of the agent. Only the end of process 1 would end them too.
+        descendants().for_each(|pid| signals::send(pid, Signal::KILL));
+        if let Some(goodbye) = self.goodbye.take() {
+            drop(goodbye.await);
+        }
+        scratch::sweep(&self.prefix);
+
+        let deadline = Instant::now() + FLUSH;
+        while !self.stderr.is_finished() && Instant::now() < deadline {
+            tokio::time::sleep(POLL).await;
+        }
+        self.reap();
+        code
+    }
+
+    /// Sends the signal to the master itself, because `kong start` does not pass signals on.
+    fn forward(&mut self, signal: Signal) {
+        if signal == Signal::CHILD {
+            return;
+        }
+        let is_stop = signals::is_stop(signal);
+        if is_stop {
+            self.leave(Ending::Stopped);
+        }
+
+        match self.kong() {
+            Some(tree) => {
+                self.phase = Phase::Started(Instant::now());
+                signals::send(tree.master.pid, signal);
+            }
+            // No request needs draining, and an entrypoint in bash ignores SIGQUIT.
+            None if is_stop => {
+                self.phase = Phase::Cancelled(signal);
+                descendants().for_each(|pid| signals::send(pid, Signal::TERM));
+            }
+            // The signal would end the entrypoint.
+            None => {}
+        }
+    }
+
+    /// Reaps all children that have ended. Returns the exit code of the command if it is one of them.
+    fn reap(&mut self) -> Option<i32> {
+        let mut code = None;
+        while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
+            if pid == self.command {
+                code = Some(exit_code(status));
+            } else if let Some(agent) = &mut self.agent {
+                agent.reaped(pid, exit_code(status));
+            }
+        }
+        code
+    }
+
+    fn watch(&mut self) {
+        let Some(tree) = self.kong() else { return self.watch_without_master() };
+        if let Phase::Cancelled(signal) = self.phase {
+            signals::send(tree.master.pid, signal);
+        }
+        self.phase = Phase::Started(Instant::now());
+
+        if tree.is_quitting() {
+            self.leave(Ending::Stopped);
+        }
+        if let Some(agent) = &mut self.agent {
+            agent.keep_running();
+        }
+    }
+
+    fn watch_without_master(&mut self) {
+        match self.phase {
+            Phase::Starting { warn_at: Some(at) } if at <= Instant::now() => {
+                let prefix = self.prefix.display();
+                tracing::warn!(
+                    "no Kong runs in {prefix} yet, so no agent runs; if Kong uses another prefix, set KONG_PREFIX"
+                );
+                self.phase = Phase::Starting { warn_at: None };
+            }
+            Phase::Started(seen) if seen.elapsed() > LINGER => self.leave(Ending::Crashed),
+            Phase::Starting { .. } | Phase::Cancelled(_) | Phase::Started(_) => {}
+        }
+    }
+
+    /// Kong's processes, from its first worker on. Outside a container, the prefix may belong to a Kong that others
+    /// started.
+    fn kong(&self) -> Option<ProcessTree> {
+        let has_started = |tree: &ProcessTree| {
+            tree.workers.len() + tree.starting > 0 && descendants().any(|pid| pid == tree.master.pid)
+        };
+        ProcessTree::of(&self.prefix)
+            .filter(|tree| matches!(self.phase, Phase::Started(_)) || has_started(tree))
+    }
+
+    /// Ends the agent and says goodbye, unless the node has left already.
+    fn leave(&mut self, ending: Ending) {
+        let Some(agent) = self.agent.take() else { return };
+        let (killed, config) = (agent.kill(), self.config.clone());
+        self.goodbye = Some(tokio::spawn(async move {
+            killed.await;
+            goodbye::say(&config, ending).await;
+        }));
+    }
+}
+
+fn descendants() -> impl Iterator<Item = i32> {
+    process::descendants(rustix::process::getpid().as_raw_pid()).into_iter()
+}
+
+fn exit_code(status: WaitStatus) -> i32 {
+    status.exit_status().or(status.terminating_signal().map(super::killed_by)).unwrap_or(1)
+}

@@ -1,0 +1,188 @@
+//! The Kong on a node's disk: the files that an upgrade replaces, and its LuaRocks tree.
+//!
+//! Kong's executable does not say where the rest is. Packages put it into the `bin` of the tree. Other installations
+//! start it through a script, which names the tree or the next executable.
+
+mod rocks;
+
+use std::fs::{self, File};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use kctl_shared::spec::KongRocks;
+use rustix::fs::Access;
+
+use super::dialect::KongVersion;
+
+const MANIFEST: &str = "lib/luarocks/rocks-5.1/manifest";
+/// The module with Kong's version.
+const META: &str = "share/lua/5.1/kong/meta.lua";
+/// LuaJIT searches this tree by default.
+const SYSTEM_TREE: &str = "/usr/local";
+/// Limits for the scripts that start Kong.
+const MAX_SCRIPT_BYTES: u64 = 16 << 10;
+const MAX_EXECUTABLES: usize = 8;
+
+#[derive(Debug)]
+pub struct Installation {
+    /// The configured executable, and those that it names if it is a script.
+    executables: Vec<PathBuf>,
+    /// Trees that may have this Kong, the most likely one first.
+    trees: Vec<PathBuf>,
+}
+
+impl Installation {
+    pub fn of(bin: &Path) -> Self {
+        let mut executables = vec![bin.to_owned()];
+        let mut places = Vec::new();
+        let mut next = 0;
+        while let Some(file) = executables.get(next).cloned() {
+            let named = named_paths(&file);
+            for path in named.iter().filter(|path| is_executable(path)) {
+                if !executables.contains(path) && executables.len() < MAX_EXECUTABLES {
+                    executables.push(path.clone());
+                }
+            }
+            places.extend(fs::canonicalize(&file));
+            places.push(file);
+            places.extend(named);
+            next += 1;
+        }
+
+        let mut trees: Vec<PathBuf> = Vec::new();
+        for tree in places.iter().flat_map(|place| place.ancestors()) {
+            let is_tree = [MANIFEST, META].iter().any(|file| tree.join(file).is_file());
+            if is_tree && !trees.iter().any(|known| known == tree) {
+                trees.push(tree.to_owned());
+            }
+        }
+        Self { executables, trees }
+    }
+
+    /// A number that changes when Kong is upgraded.
+    pub fn stamp(&self) -> u64 {
+        stamp(self.files())
+    }
+
+    /// When its files, or a link on the way to them, last changed (ctime). Packages set an older mtime.
+    pub fn changed(&self) -> SystemTime {
+        let of_file = |file: PathBuf| {
+            let links = file.ancestors().filter_map(|step| fs::symlink_metadata(step).ok());
+            let all = links.filter(fs::Metadata::is_symlink).chain(fs::metadata(&file));
+            all.map(|m| {
+                Duration::from_secs(m.ctime().unsigned_abs())
+                    + Duration::from_nanos(m.ctime_nsec().unsigned_abs())
+            })
+            .max()
+        };
+        SystemTime::UNIX_EPOCH + self.files().filter_map(of_file).max().unwrap_or_default()
+    }
+
+    /// A number that changes when a rock is installed or removed.
+    pub fn rocks_stamp(&self) -> u64 {
+        stamp(self.manifests())
+    }
+
+    /// The rocks that this version of Kong ships; empty if no tree has it.
+    pub fn rocks(&self, version: KongVersion) -> KongRocks {
+        let mut manifests = self.manifests().filter_map(|manifest| fs::read(manifest).ok());
+        manifests.find_map(|manifest| rocks::shipped(&manifest, version)).unwrap_or_default()
+    }
+
+    fn files(&self) -> impl Iterator<Item = PathBuf> {
+        self.executables.iter().cloned().chain(self.trees.iter().map(|tree| tree.join(META)))
+    }
+
+    fn manifests(&self) -> impl Iterator<Item = PathBuf> {
+        self.trees.iter().map(|tree| tree.join(MANIFEST))
+    }
+}
+
+/// Hashes the identity, size and modification time of files. Follows links.
+pub fn stamp(files: impl IntoIterator<Item = PathBuf>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for file in files {
+        let metadata = fs::metadata(file).ok();
+        metadata.map(|m| (m.dev(), m.ino(), m.mtime(), m.mtime_nsec(), m.len())).hash(&mut hasher);
+    }
+    hasher.finish()
+}
+
+/// The absolute paths in a script, and the system's tree; none for another kind of file.
+fn named_paths(file: &Path) -> Vec<PathBuf> {
+    let mut head = Vec::new();
+    let _unreadable = File::open(file).and_then(|file| file.take(MAX_SCRIPT_BYTES).read_to_end(&mut head));
+    let Some(script) = head.strip_prefix(b"#!").map(String::from_utf8_lossy) else { return Vec::new() };
+
+    // The first line names the interpreter.
+    let lines = script.lines().skip(1);
+    let words = lines.flat_map(|line| line.split(|c: char| c.is_whitespace() || "\"'=:;(){}".contains(c)));
+    words.filter(|word| word.starts_with('/')).chain([SYSTEM_TREE]).map(PathBuf::from).collect()
+}
+
+fn is_executable(path: &Path) -> bool {
+    path.is_file() && rustix::fs::access(path, Access::EXEC_OK).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+    use super::*;
+
+    /// As LuaRocks writes it. `added` and the newer `penlight` came later; `lua` is no rock.
+    const TEXT: &str = r#"
+        dependencies = {
+           added = { ["1.0-1"] = { { constraints = {}, name = "kong" }, { constraints = {}, name = "uuid" } } },
+           kong = { ["2.7.9-0"] = {
+              { constraints = { { op = "==", version = { 1, 13, 1, string = "1.13.1" } } }, name = "penlight" },
+              { constraints = {}, name = "lua" }
+           } },
+           ["lua-fs"] = { ["1.8.0-1"] = { { constraints = {}, name = "penlight" } } },
+           penlight = { ["1.13.1-1"] = { { name = "lua-fs" } }, ["1.14.0-2"] = { { name = "uuid" } } }
+        }
+        modules = { ["pl.path"] = { "penlight/1.14.0-2", "penlight/1.13.1-1" } }
+        repository = {
+           added = { ["1.0-1"] = { { arch = "installed" } } },
+           kong = { ["2.7.9-0"] = { { arch = "installed", dependencies = { penlight = "1.13.1-1" } } } },
+           ["lua-fs"] = { ["1.8.0-1"] = { { arch = "installed" } } },
+           penlight = { ["1.14.0-2"] = { { arch = "installed" } }, ["1.13.1-1"] = { { arch = "installed" } } },
+           uuid = { ["0.3-1"] = { { arch = "installed" } } }
+        }"#;
+
+    fn write(path: &Path, text: &str) {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    #[test]
+    fn the_rocks_of_kong_are_found_through_links_and_scripts() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |path: &str| dir.path().join(path);
+        write(&at("tree").join(MANIFEST), TEXT);
+        write(&at("tree").join(META), "2.7.9");
+        write(&at("tree/bin/kong"), "#!/usr/bin/env resty\n");
+        symlink(at("tree/bin/kong"), at("link")).unwrap();
+        write(&at("inner"), &format!("#!/bin/sh\nLUA_PATH='{}/?.lua;;' resty", at("tree/share").display()));
+        write(&at("outer"), &format!("#!/bin/sh\nexec {} \"$@\"", at("inner").display()));
+        write(&at("alone"), "\x7fELF");
+
+        let version = KongVersion::new(2, 7, 9);
+        let shipped = [("kong", "2.7.9-0"), ("lua-fs", "1.8.0-1"), ("penlight", "1.13.1-1")];
+        let shipped: KongRocks = shipped.map(|(name, version)| (name.into(), version.into())).into();
+        for bin in ["tree/bin/kong", "link", "outer"] {
+            let installation = Installation::of(&at(bin));
+            assert_eq!(installation.rocks(version), shipped, "{bin}");
+            assert!(installation.rocks(KongVersion::new(2, 7, 8)).is_empty(), "{bin}");
+
+            let before = installation.stamp();
+            write(&at("tree").join(META), bin);
+            assert_ne!(installation.stamp(), before, "{bin}");
+        }
+        assert!(Installation::of(&at("alone")).rocks(version).is_empty());
+    }
+}

@@ -1,0 +1,89 @@
+//! Tells the control plane that an ephemeral node has ended, so that nothing waits for it. A goodbye that does not arrive only
+//! costs time: the node is then forgotten for its silence.
+
+use std::time::Duration;
+
+use futures_util::future::select_ok;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::agent as pb;
+use kctl_shared::spec::KongState;
+
+use crate::certificates::Certificates;
+use crate::config::Config;
+use crate::gateway::Gateway;
+use crate::leader::connect;
+use crate::ledger::Ledger;
+
+/// A container has only seconds to end.
+const LIMIT: Duration = Duration::from_secs(3);
+/// How long to wait for a Kong that was asked to end together with its agent.
+const TOGETHER: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// How the node's Kong ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// It was asked to.
+    Stopped,
+    Crashed,
+}
+
+/// Whether the node ends with its agent. An agent that only restarts must not hide a Kong that still serves.
+pub async fn is_due(gateway: &dyn Gateway) -> bool {
+    let is_down = async {
+        while gateway.observe().await.facts.state != KongState::Down {
+            tokio::time::sleep(PAUSE).await;
+        }
+    };
+    is_shutting_down().await || tokio::time::timeout(TOGETHER, is_down).await.is_ok()
+}
+
+/// At a shutdown, systemd stops the agent before Kong.
+async fn is_shutting_down() -> bool {
+    let mut systemctl = tokio::process::Command::new("systemctl");
+    let asked =
+        tokio::time::timeout(TOGETHER, systemctl.arg("is-system-running").kill_on_drop(true).output());
+    matches!(asked.await, Ok(Ok(output)) if output.stdout.starts_with(b"stopping"))
+}
+
+/// Removes the node from the cluster. Call it once the agent has ended: the control plane hands its tasks on at once.
+pub async fn say(config: &Config, ending: Ending) {
+    let late = |_| Err(Fault::new(Code::UNREACHABLE, "no leader answered in time"));
+    match tokio::time::timeout(LIMIT, tell(config, ending)).await.unwrap_or_else(late) {
+        Ok(()) => tracing::info!("this node has left the cluster"),
+        Err(fault) => {
+            tracing::warn!(%fault, "cannot say goodbye; the cluster will forget this node by itself")
+        }
+    }
+}
+
+async fn tell(config: &Config, ending: Ending) -> Result<(), Fault> {
+    let record = Ledger::peek(&config.state_dir)?;
+    let (dialer, members) = Certificates::stored(config)?.reach(config)?;
+    let request = pb::GoodbyeRequest {
+        node: config.node.to_string(),
+        install_nonce: record.nonce,
+        boot_counter: record.boot,
+        crashed: ending == Ending::Crashed,
+    };
+
+    // All members at once, because one that is down would take all the time.
+    let (dialer, request) = (&dialer, &request);
+    let ask = |url: String| {
+        Box::pin(async move {
+            let answer = connect(dialer, &url).await?.goodbye(request.clone()).await;
+            match answer.map_err(|status| Fault::from_status(&status).0) {
+                Ok(_) | Err(Fault { code: Code::SUPERSEDED, .. }) => Ok(()),
+                Err(fault) => Err(fault),
+            }
+        })
+    };
+    loop {
+        match select_ok(members.all().into_iter().map(ask)).await {
+            Ok(_) => return Ok(()),
+            Err(Fault { code: Code::NO_QUORUM | Code::NOT_LEADER, .. }) => tokio::time::sleep(PAUSE).await,
+            Err(fault) => return Err(fault),
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! The files in which two releases differ.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::Serialize;
+use similar::TextDiff;
+
+use crate::Package;
+
+/// After this time for one file, its diff is still correct but no longer the shortest.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Change {
+    Added,
+    Removed,
+    Changed,
+}
+
+impl Change {
+    /// `None` if both are equal.
+    pub fn between<T: PartialEq>(old: Option<T>, new: Option<T>) -> Option<Self> {
+        match (&old, &new) {
+            _ if old == new => None,
+            (None, _) => Some(Self::Added),
+            (_, None) => Some(Self::Removed),
+            _ => Some(Self::Changed),
+        }
+    }
+
+    pub fn sign(self) -> char {
+        match self {
+            Self::Added => '+',
+            Self::Removed => '-',
+            Self::Changed => '~',
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub struct FileChange {
+    /// Relative to a Lua root.
+    pub path: String,
+    pub change: Change,
+    /// In the unified format.
+    pub diff: String,
+}
+
+impl FileChange {
+    pub fn line(&self) -> String {
+        format!("  {} {}\n", self.change.sign(), self.path)
+    }
+}
+
+pub fn changes(old: &Package, new: &Package) -> Vec<FileChange> {
+    let (old, new): (BTreeMap<_, _>, BTreeMap<_, _>) = (old.placed().collect(), new.placed().collect());
+    let paths: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
+    let change = |path: &String| {
+        let (old, new) = (old.get(path).copied(), new.get(path).copied());
+        Some(FileChange {
+            path: path.clone(),
+            change: Change::between(old, new)?,
+            diff: unified(path, old, new),
+        })
+    };
+    paths.into_iter().filter_map(change).collect()
+}
+
+fn unified(path: &str, old: Option<&[u8]>, new: Option<&[u8]>) -> String {
+    let name =
+        |side: &str, bytes: Option<_>| bytes.map_or("/dev/null".to_owned(), |_| format!("{side}/{path}"));
+    let (from, to) = (name("a", old), name("b", new));
+    let (Some(old), Some(new)) = (text(old), text(new)) else {
+        return format!("Binary files {from} and {to} differ\n");
+    };
+    TextDiff::configure().timeout(TIMEOUT).diff_lines(old, new).unified_diff().header(&from, &to).to_string()
+}
+
+/// A missing file is an empty text.
+fn text(bytes: Option<&[u8]>) -> Option<&str> {
+    std::str::from_utf8(bytes.unwrap_or_default()).ok().filter(|text| !text.contains('\0'))
+}

@@ -1,0 +1,85 @@
+//! Packs an archive in a process without Lua.
+//!
+//! A rockspec can decide which files a release has. If one needs Lua, the import fails rather than give another digest than
+//! `kctl` would. Only a built rock is exempt: its files are already in place.
+
+use std::cell::OnceCell;
+use std::io::Cursor;
+
+use super::error::PackageError;
+use super::layout::Outcome;
+use super::rockspec::{Evaluator, RockspecGlobals, constants};
+use super::source::{self, LoadOptions, LoadedPackage};
+use super::tree::Tree;
+use super::{Package, archive, published};
+
+#[derive(Clone, Debug)]
+pub struct ImportedPackage {
+    pub package: Package,
+    /// What was left out or guessed, one sentence each.
+    pub warnings: Vec<String>,
+}
+
+/// Reads rockspecs that only assign constants, and remembers the first other one.
+#[derive(Default)]
+struct ConstantEvaluator {
+    unread: OnceCell<PackageError>,
+}
+
+impl Evaluator for ConstantEvaluator {
+    fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, PackageError> {
+        constants::read(name, source).inspect_err(|error| {
+            self.unread.get_or_init(|| error.clone());
+        })
+    }
+}
+
+/// Packs a rock, zip or tar as [`crate::load_all_about`] packs the file `file_name` with these bytes. The name may be empty. Blocks.
+///
+/// # Errors
+/// `ROCKSPEC_UNREAD`, and those of [`crate::load_all_about`].
+pub fn import(bytes: &[u8], file_name: &str, options: &LoadOptions) -> Result<ImportedPackage, PackageError> {
+    options.check()?;
+    source::check_size(bytes.len() as u64, &options.limits)?;
+
+    let (mut tree, mut unpacked) = (Tree::new(&options.limits), options.limits.max_unpacked);
+    archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
+    let is_built = published::is_built(&tree);
+    let lua = ConstantEvaluator::default();
+    let mut found = source::find_in_archive(tree, unpacked, file_name, options, &lua);
+
+    let mut warnings = Vec::new();
+    match lua.unread.into_inner() {
+        Some(unread) if is_built => {
+            warnings.push(format!("{unread}, so its dependencies and hooks were not read"));
+            // LuaRocks built the plugin from this rockspec, and named the file after its version.
+            if let Ok((Outcome::Plugin(chosen), _)) = &mut found
+                && let Some((_, lists_plugin)) = &mut chosen.version
+            {
+                *lists_plugin = true;
+            }
+        }
+        Some(unread) => {
+            return Err(unread.hint("import a built rock, from `luarocks pack NAME` or `kctl plugin pack`"));
+        }
+        None => {}
+    }
+
+    let (found, version) = found?;
+    let is_bare = matches!(&found, Outcome::Plugin(chosen) if chosen.is_bare);
+    let LoadedPackage { package, dependencies, oddities, .. } = source::package(found, version, options)?;
+
+    if is_bare && options.name.is_none() && file_name.is_empty() {
+        warnings.push(format!("the name {} was guessed without the archive's file name", package.plugin));
+    }
+    let libraries = dependencies.iter().filter(|dependency| !is_platform(dependency));
+    warnings.extend(libraries.map(|library| format!("not packed: {library}; the nodes must have it")));
+    warnings.extend(package.left_out.iter().map(|path| format!("left out: {path}")));
+    warnings.extend(oddities.into_iter().map(|(_, sentence)| sentence));
+    Ok(ImportedPackage { package, warnings })
+}
+
+/// Whether a dependency such as `lua >= 5.1` names something that every node has.
+fn is_platform(dependency: &str) -> bool {
+    matches!(dependency.trim_start().split([' ', '<', '>', '=', '~']).next(), Some("lua" | "kong"))
+}

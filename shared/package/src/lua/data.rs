@@ -1,0 +1,121 @@
+//! Reads Lua files that only assign nested tables, such as the manifests of LuaRocks. It keeps no tokens in memory: the
+//! manifest of the public server is too large even for LuaJIT.
+
+/// A server's manifest has four levels; that of a tree has a few more.
+const MAX_DEPTH: usize = 16;
+
+/// Calls `visit` for every string value, with the keys that lead to it. An item of a list has the key `""`. Returns the names
+/// that the file assigns.
+///
+/// # Errors
+/// The number of the first line that is no such assignment.
+pub fn visit_strings(source: &[u8], visit: impl FnMut(&[&str], &str)) -> Result<Vec<String>, usize> {
+    let text = String::from_utf8_lossy(source);
+    let mut reader = Reader { rest: text.trim_start_matches('\u{feff}'), keys: Vec::new(), visit };
+    reader.assignments().ok_or_else(|| text[..text.len() - reader.rest.len()].matches('\n').count() + 1)
+}
+
+struct Reader<'a, V> {
+    rest: &'a str,
+    /// The keys that lead to the current value.
+    keys: Vec<&'a str>,
+    visit: V,
+}
+
+impl<'a, V: FnMut(&[&str], &str)> Reader<'a, V> {
+    fn assignments(&mut self) -> Option<Vec<String>> {
+        let mut names = Vec::new();
+        while self.peek().is_some() {
+            let name = self.key()?;
+            self.value(name)?;
+            self.eat(b';');
+            names.push(name.to_owned());
+        }
+        Some(names)
+    }
+
+    fn value(&mut self, key: &'a str) -> Option<()> {
+        self.keys.push(key);
+        match self.peek()? {
+            b'{' if self.keys.len() < MAX_DEPTH => self.table()?,
+            b'"' | b'\'' => {
+                let text = self.string()?;
+                (self.visit)(&self.keys, text);
+            }
+            _ => self.word().map(|_| ())?,
+        }
+        self.keys.pop();
+        Some(())
+    }
+
+    fn table(&mut self) -> Option<()> {
+        self.eat(b'{');
+        while !self.eat(b'}') {
+            let before = self.rest;
+            let key = self.key().unwrap_or_else(|| {
+                self.rest = before;
+                ""
+            });
+            self.value(key)?;
+            if !self.eat(b',') && !self.eat(b';') && self.peek()? != b'}' {
+                return None;
+            }
+        }
+        Some(())
+    }
+
+    /// Reads `name =`, `["name"] =` or `[1] =`.
+    fn key(&mut self) -> Option<&'a str> {
+        let key = if self.eat(b'[') {
+            let key = self.string().or_else(|| self.word())?;
+            self.eat(b']').then_some(key)?
+        } else {
+            self.word()?
+        };
+        self.eat(b'=').then_some(key)
+    }
+
+    /// Reads a name or a number.
+    fn word(&mut self) -> Option<&'a str> {
+        self.peek()?;
+        let end = self.rest.bytes().take_while(|b| b.is_ascii_alphanumeric() || b"_.+-".contains(b)).count();
+        let (word, rest) = self.rest.split_at(end);
+        self.rest = rest;
+        (end > 0).then_some(word)
+    }
+
+    /// Reads a quoted string. Escapes stay as they are written: no valid name has one.
+    fn string(&mut self) -> Option<&'a str> {
+        let quote = self.peek().filter(|b| matches!(b, b'"' | b'\''))?;
+        let mut end = 1;
+        loop {
+            match *self.rest.as_bytes().get(end)? {
+                b'\\' => end += 2,
+                b if b == quote => break,
+                _ => end += 1,
+            }
+        }
+        let text = &self.rest[1..end];
+        self.rest = &self.rest[end + 1..];
+        Some(text)
+    }
+
+    fn eat(&mut self, sign: u8) -> bool {
+        let is_next = self.peek() == Some(sign);
+        if is_next {
+            self.rest = &self.rest[1..];
+        }
+        is_next
+    }
+
+    /// The next byte after blanks and comments.
+    fn peek(&mut self) -> Option<u8> {
+        loop {
+            self.rest = self.rest.trim_ascii_start();
+            if !self.rest.starts_with("--") {
+                return self.rest.bytes().next();
+            }
+            self.rest = self.rest.split_once('\n').map_or("", |(_, rest)| rest);
+        }
+    }
+}

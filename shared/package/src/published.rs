@@ -1,0 +1,242 @@
+//! Reads a rock as LuaRocks installs it: the rockspec at its top decides, whatever other rockspecs the sources have.
+//!
+//! A built rock has its modules below `lua`. A source rock has its sources beside the rockspec, as a directory, an archive or
+//! a single file. A directory or an archive with a rockspec is read like a source rock.
+
+use std::fs::{self, File};
+use std::io::Cursor;
+use std::path::Path;
+
+use kctl_shared::codes::Code;
+
+use super::error::{PackageError, shown};
+use super::layout::{Listing, MARKS, Search, too_large};
+use super::limits::Limits;
+use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
+use super::tree::{Body, Node, Tree};
+use super::{archive, directory, path};
+
+/// Where LuaRocks looks for the modules of a rockspec that lists none.
+const MODULE_DIRS: [&str; 3] = ["src", "lua", "lib"];
+
+/// The Lua modules that a rock installs.
+#[derive(Clone, Debug)]
+pub struct RockContents {
+    /// (path below a Lua root, content)
+    pub modules: Vec<(String, Vec<u8>)>,
+    /// Files that LuaRocks installs beside the modules, but that are not Lua.
+    pub left_out: Vec<String>,
+}
+
+impl RockContents {
+    /// Reads a rock, a source archive or a directory. Without a rockspec, only handlers and schemas count as modules.
+    ///
+    /// # Errors
+    /// Those of reading an archive or a rockspec; `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_MODULE_MISSING`, `NATIVE_NOT_ALLOWED`.
+    pub fn read(source: &Path, limits: &Limits, lua: &dyn Evaluator) -> Result<Self, PackageError> {
+        let (tree, rockspec) = open(source, limits, lua)?;
+        let listing = match rockspec {
+            _ if is_built(&tree) => built(&tree)?,
+            Some(file) => listed(&tree, &file.read?)?,
+            None => marks(&tree),
+        };
+
+        let (mut modules, mut left_out) = (Vec::new(), Vec::new());
+        for (module, path) in listing {
+            match tree.nodes.get(&path) {
+                _ if !module.ends_with(".lua") => left_out.push(module),
+                Some(Node::File(Body::Kept(bytes))) => modules.push((module, bytes.clone())),
+                Some(Node::File(Body::Dropped(size))) => return Err(too_large(&path, *size)),
+                _ => {}
+            }
+        }
+        Ok(Self { modules, left_out })
+    }
+
+    /// The names of the plugins among the modules.
+    pub fn plugins(&self) -> Vec<&str> {
+        let places = self.modules.iter().filter_map(|(module, _)| path::canonical(module));
+        let mut names: Vec<&str> =
+            places.filter(|c| c.above.is_empty() && MARKS.contains(&c.rest)).map(|c| c.name).collect();
+        names.sort_unstable();
+        names.dedup();
+        names
+    }
+
+    /// The modules, unless they contain a plugin.
+    pub(super) fn library(self) -> Result<Vec<(String, Vec<u8>)>, PackageError> {
+        let Some(plugin) = self.plugins().first().map(|name| shown(name)) else { return Ok(self.modules) };
+        Err(PackageError::new(Code::NOT_A_DEPENDENCY, format!("a dependency contains a plugin ({plugin})"))
+            .hint("install each plugin separately; only modules can be packed with a plugin"))
+    }
+}
+
+/// The file name and text of the rockspec of a rock, an archive or a directory: the newest of those nearest to the root.
+///
+/// # Errors
+/// Those of reading an archive or a directory.
+pub fn rockspec_of(source: &Path, limits: &Limits) -> Result<Option<(String, Vec<u8>)>, PackageError> {
+    let tree = read(source, limits, &mut limits.max_unpacked.clone())?;
+    let found = nearest_rockspec(&tree);
+    Ok(found.map(|(path, text)| (path.rsplit('/').next().unwrap_or(path).to_owned(), text.to_vec())))
+}
+
+/// Whether a rock has its modules in place, and not their sources.
+///
+/// # Errors
+/// Those of reading an archive.
+pub fn is_built_rock(rock: &Path) -> Result<bool, PackageError> {
+    let limits = Limits::default();
+    read(rock, &limits, &mut limits.max_unpacked.clone()).map(|tree| is_built(&tree))
+}
+
+/// The files of a built rock; or else the sources, and the rockspec with the directory that its paths are relative to.
+pub(super) fn open<'a>(
+    source: &Path,
+    limits: &'a Limits,
+    lua: &dyn Evaluator,
+) -> Result<(Tree<'a>, Option<RockspecFile>), PackageError> {
+    let mut unpacked = limits.max_unpacked;
+    let mut tree = read(source, limits, &mut unpacked)?;
+    let found = nearest_rockspec(&tree).filter(|_| !is_built(&tree));
+    let Some(mut rockspec) = found.map(|(path, text)| RockspecFile::read(path, text, lua)) else {
+        return Ok((tree, None));
+    };
+
+    let mut top = tree.nodes.keys().filter(|p| !p.contains('/') && !p.ends_with(".rockspec"));
+    let (Some(sources), None, "") = (top.next().cloned(), top.next(), rockspec.dir.as_str()) else {
+        return Ok((tree, Some(rockspec)));
+    };
+    if [".bz2", ".xz", ".zst"].iter().any(|ending| sources.ends_with(ending)) {
+        return Err(PackageError::new(
+            Code::NOT_AN_ARCHIVE,
+            format!("kctl cannot unpack its sources {}", shown(&sources)),
+        )
+        .hint("build it with `luarocks build --pack-binary-rock`, and name that file"));
+    }
+    if path::archive(&sources) {
+        match tree.nodes.remove(&sources) {
+            Some(Node::File(Body::Kept(bytes))) => {
+                tree = Tree::new(limits);
+                archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
+            }
+            Some(Node::File(Body::Dropped(size))) => return Err(too_large(&sources, size)),
+            _ => {}
+        }
+    }
+
+    if let Ok(spec) = &mut rockspec.read {
+        spec.dir = sources_root(&tree, spec);
+        rockspec.dir.clone_from(&spec.dir);
+        if spec.detects {
+            spec.modules = detected(&tree, &spec.dir);
+            spec.detects = false;
+        }
+    }
+    Ok((tree, Some(rockspec)))
+}
+
+fn read<'a>(source: &Path, limits: &'a Limits, unpacked: &mut u64) -> Result<Tree<'a>, PackageError> {
+    let unreadable = |e: std::io::Error| archive::unreadable(&e, &source.to_string_lossy());
+    let mut tree = Tree::new(limits);
+    if fs::metadata(source).map_err(unreadable)?.is_dir() {
+        directory::read(source, &mut tree)?;
+    } else {
+        archive::read(File::open(source).map_err(unreadable)?, &mut tree, unpacked)?;
+    }
+    Ok(tree)
+}
+
+fn nearest_rockspec<'t>(tree: &'t Tree<'_>) -> Option<(&'t str, &'t [u8])> {
+    let search = Search::new(tree, true);
+    let rockspecs = tree.nodes.iter().filter_map(|(path, node)| match node {
+        Node::File(Body::Kept(text)) if path.ends_with(".rockspec") && search.usable(path) => {
+            Some((path.as_str(), text.as_slice()))
+        }
+        _ => None,
+    });
+    rockspecs.max_by_key(|(file, _)| (std::cmp::Reverse(path::parts(file).count()), version_key(file)))
+}
+
+/// The directory that the rockspec names, else the only one at the top.
+fn sources_root(tree: &Tree<'_>, spec: &Rockspec) -> String {
+    let named = spec.source_dir.as_ref().and_then(|dir| spec.place("", dir, tree.limits.max_path));
+    let mut top =
+        tree.nodes.keys().filter(|p| !p.contains('/') && !p.ends_with(".rockspec") && !path::hidden(p));
+    let only = top.next().filter(|_| top.next().is_none()).cloned();
+    let is_directory = |dir: &String| matches!(tree.nodes.get(dir), Some(Node::Directory));
+    named.filter(is_directory).or(only.filter(is_directory)).unwrap_or_default()
+}
+
+/// (module, file below `root`) for a rockspec that lists no modules.
+fn detected(tree: &Tree<'_>, root: &str) -> Vec<(String, String)> {
+    let root = if root.is_empty() { String::new() } else { format!("{root}/") };
+    let start = MODULE_DIRS.iter().find(|dir| tree.nodes.contains_key(&format!("{root}{dir}")));
+    let start = start.map_or_else(String::new, |dir| format!("{dir}/"));
+
+    let module = |path: &String| {
+        let file = path.strip_prefix(&root)?;
+        let module = file.strip_prefix(&start)?.strip_suffix(".lua")?;
+        let is_module = !path::hidden(file) && !path::is_in_ignored_dir(file) && !module.contains('.');
+        is_module.then(|| (module.replace('/', "."), file.to_owned()))
+    };
+    tree.nodes.keys().filter_map(module).collect()
+}
+
+fn marks(tree: &Tree<'_>) -> Listing {
+    let mark = |file: &String| {
+        let place =
+            path::canonical(file).filter(|c| MARKS.contains(&c.rest) && !path::is_in_ignored_dir(file))?;
+        Some((format!("kong/plugins/{}/{}", place.name, place.rest), file.clone()))
+    };
+    tree.nodes.keys().filter_map(mark).collect()
+}
+
+pub(super) fn is_built(tree: &Tree<'_>) -> bool {
+    tree.nodes.contains_key("rock_manifest")
+}
+
+fn built(tree: &Tree<'_>) -> Result<Listing, PackageError> {
+    if let Some(native) = tree.nodes.keys().find(|p| p.starts_with("lib/") && path::native(p)) {
+        let message = format!("{} is a native library", shown(native));
+        return Err(PackageError::new(Code::NATIVE_NOT_ALLOWED, message));
+    }
+    let lua = tree.nodes.iter().filter(|(_, node)| matches!(node, Node::File(_)));
+    Ok(lua.filter_map(|(p, _)| Some((p.strip_prefix("lua/")?.to_owned(), p.clone()))).collect())
+}
+
+/// The modules that a rockspec lists. All of them must exist and be Lua.
+fn listed(tree: &Tree<'_>, spec: &Rockspec) -> Result<Listing, PackageError> {
+    if let Some(refusal) = &spec.refusal {
+        return Err(refusal.clone().hint("build it with luarocks, `luarocks pack` it, and give that rock"));
+    }
+    if let Some(module) = &spec.native {
+        let message = format!("its module {} is built from C", shown(module));
+        return Err(PackageError::new(Code::NATIVE_NOT_ALLOWED, message));
+    }
+
+    let bases = Search::new(tree, true).bases(tree, spec);
+    let place = |(module, file): (String, &str)| {
+        let places = bases.iter().filter_map(|base| spec.place(base, file, tree.limits.max_path));
+        let there = places.into_iter().find(|p| matches!(tree.nodes.get(p), Some(Node::File(_))));
+        there.map(|path| (module, path)).ok_or_else(|| {
+            let message = format!("the rockspec lists {}, which does not exist", shown(file));
+            PackageError::new(Code::ROCKSPEC_MODULE_MISSING, message)
+        })
+    };
+    let named = spec.unnamed.iter().filter(|file| !file.ends_with('/'));
+    let named = named.map(|file| (file.rsplit('/').next().unwrap_or(file).to_owned(), file.as_str()));
+    let mut listing: Listing = spec.placed().map(place).collect::<Result<_, _>>()?;
+    listing.extend(named.filter_map(|file| place(file).ok()));
+
+    if let Some(copied) = spec
+        .place(&spec.dir, "lua", tree.limits.max_path)
+        .filter(|_| spec.unnamed.iter().any(|file| file == "lua/"))
+    {
+        let files = tree.nodes.iter().filter(|(_, node)| matches!(node, Node::File(_)));
+        listing.extend(
+            files.filter_map(|(p, _)| Some((p.strip_prefix(&format!("{copied}/"))?.to_owned(), p.clone()))),
+        );
+    }
+    Ok(listing)
+}

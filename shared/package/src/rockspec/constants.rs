@@ -1,0 +1,214 @@
+//! Reads a rockspec without Lua, if it only assigns constants.
+//!
+//! It understands variables, strings, whole numbers, booleans, tables, `..`, `==`, `and` and `or`. For anything else it gives up
+//! instead of guessing, so its result always equals Lua's.
+
+use std::collections::BTreeMap;
+
+use kctl_shared::codes::Code;
+
+use super::value::{Key, RockspecGlobals, Value};
+use crate::error::{PackageError, shown};
+use crate::lua::{Span, Token, tokens};
+
+/// Bytes of a rockspec. Its tokens take some fifty times as much memory.
+const MAX_SOURCE: usize = 128 << 10;
+/// Bytes that reading variables may copy. `a = a .. a` doubles a value with every line.
+const MAX_COPIED: usize = 1 << 20;
+const MAX_DEPTH: usize = 16;
+const KEYWORDS: [&str; 21] = [
+    "and", "break", "do", "else", "elseif", "end", "false", "for", "function", "if", "in", "local", "nil",
+    "not", "or", "repeat", "return", "then", "true", "until", "while",
+];
+
+/// # Errors
+/// `ROCKSPEC_UNREAD`, with the first line that needs Lua.
+pub(crate) fn read(name: &str, source: &[u8]) -> Result<RockspecGlobals, PackageError> {
+    let unread = |why: String| PackageError::new(Code::ROCKSPEC_UNREAD, format!("{} {why}", shown(name)));
+    if source.len() > MAX_SOURCE {
+        return Err(unread(format!("has more than {MAX_SOURCE} bytes, too many to read without Lua")));
+    }
+
+    let (tokens, spans) = tokens(source);
+    let mut reader = Reader { source, tokens: &tokens, spans: &spans, ..Reader::default() };
+    while reader.at < tokens.len() {
+        if reader.statement().is_none() {
+            let line = spans.get(reader.at).or(spans.last()).map_or(1, |span| span.line);
+            return Err(unread(format!("needs Lua to evaluate line {line}")));
+        }
+    }
+
+    let globals = reader.globals.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+    Ok(RockspecGlobals { globals, undefined: Vec::new() })
+}
+
+#[derive(Default)]
+struct Reader<'a> {
+    source: &'a [u8],
+    tokens: &'a [Token<'a>],
+    spans: &'a [Span],
+    /// Index of the next token.
+    at: usize,
+    depth: usize,
+    copied: usize,
+    locals: BTreeMap<&'a str, Value>,
+    globals: BTreeMap<&'a str, Value>,
+}
+
+impl<'a> Reader<'a> {
+    fn statement(&mut self) -> Option<()> {
+        let is_local = self.eat("local");
+        let name = self.name()?;
+        self.expect("=")?;
+        let value = self.expression()?;
+        self.eat(";");
+
+        let is_local = is_local || self.locals.contains_key(name);
+        if is_local { &mut self.locals } else { &mut self.globals }.insert(name, value);
+        Some(())
+    }
+
+    fn expression(&mut self) -> Option<Value> {
+        self.depth = Some(self.depth + 1).filter(|depth| *depth <= MAX_DEPTH)?;
+        let mut value = self.conjunction()?;
+        while self.eat("or") {
+            let other = self.conjunction()?;
+            if value == Value::Bool(false) {
+                value = other;
+            }
+        }
+        self.depth -= 1;
+        Some(value)
+    }
+
+    fn conjunction(&mut self) -> Option<Value> {
+        let mut value = self.comparison()?;
+        while self.eat("and") {
+            let other = self.comparison()?;
+            if value != Value::Bool(false) {
+                value = other;
+            }
+        }
+        Some(value)
+    }
+
+    fn comparison(&mut self) -> Option<Value> {
+        let left = self.concatenation()?;
+        if !self.eat("==") {
+            return Some(left);
+        }
+        Some(Value::Bool(left.text()? == self.concatenation()?.text()?))
+    }
+
+    fn concatenation(&mut self) -> Option<Value> {
+        let text = |value| match value {
+            Value::Text(text) => Some(text),
+            Value::Number(number) => Some(number.to_string()),
+            _ => None,
+        };
+        let mut value = self.operand()?;
+        while self.eat("..") {
+            value = Value::Text(text(value)? + &text(self.operand()?)?);
+        }
+        Some(value)
+    }
+
+    fn operand(&mut self) -> Option<Value> {
+        if self.eat("{") {
+            return self.table();
+        }
+        if self.eat("(") {
+            let value = self.expression()?;
+            return self.expect(")").map(|()| value);
+        }
+
+        let written = self.written(self.at)?;
+        let value = match self.tokens.get(self.at)? {
+            // The tokenizer does not decode the other escapes exactly.
+            Token::Text(text) if written.windows(2).all(|w| w[0] != b'\\' || b"nrt\\\"'".contains(&w[1])) => {
+                Value::Text(text.clone())
+            }
+            Token::Name("true") => Value::Bool(true),
+            Token::Name("false") => Value::Bool(false),
+            Token::Name(name) => {
+                let value = self.locals.get(name).or_else(|| self.globals.get(name))?;
+                self.copied = Some(self.copied + size(value)).filter(|copied| *copied <= MAX_COPIED)?;
+                value.clone()
+            }
+            _ => Value::Number(std::str::from_utf8(written).ok()?.parse::<u32>().ok()?.into()),
+        };
+        self.at += 1;
+        Some(value)
+    }
+
+    fn table(&mut self) -> Option<Value> {
+        let (mut list, mut fields) = (Vec::new(), BTreeMap::new());
+        while !self.eat("}") {
+            let key = if self.eat("[") {
+                let key = self.expression()?.text()?.to_owned();
+                self.expect("]")?;
+                Some(key)
+            } else if self.written(self.at + 1) == Some(b"=") {
+                Some(self.name()?.to_owned())
+            } else {
+                None
+            };
+
+            if let Some(key) = key {
+                self.expect("=")?;
+                let value = self.expression()?;
+                // Lua does not define which of two values for one key counts.
+                if fields.get(&key).is_some_and(|first| *first != value) {
+                    return None;
+                }
+                fields.insert(key, value);
+            } else {
+                list.push(self.expression()?);
+            }
+
+            if !self.eat(",") && !self.eat(";") {
+                self.expect("}")?;
+                break;
+            }
+        }
+
+        let list = (1..).map(Key::Index).zip(list);
+        Some(Value::Table(
+            list.chain(fields.into_iter().map(|(key, value)| (Key::Name(key), value))).collect(),
+        ))
+    }
+
+    fn name(&mut self) -> Option<&'a str> {
+        match self.tokens.get(self.at)? {
+            Token::Name(name) if !KEYWORDS.contains(name) => {
+                self.at += 1;
+                Some(name)
+            }
+            _ => None,
+        }
+    }
+
+    fn written(&self, token: usize) -> Option<&'a [u8]> {
+        self.source.get(self.spans.get(token)?.bytes.clone())
+    }
+
+    fn eat(&mut self, word: &str) -> bool {
+        let is_next = self.written(self.at) == Some(word.as_bytes());
+        self.at += usize::from(is_next);
+        is_next
+    }
+
+    fn expect(&mut self, word: &str) -> Option<()> {
+        self.eat(word).then_some(())
+    }
+}
+
+/// Roughly the bytes of a copy.
+fn size(value: &Value) -> usize {
+    let entry = |(key, value): &(Key, Value)| match key {
+        Key::Name(name) => name.len() + size(value),
+        Key::Index(_) => size(value),
+    };
+    let entries: usize = value.table().unwrap_or_default().iter().map(entry).sum();
+    size_of::<(Key, Value)>() + value.text().map_or(0, str::len) + entries
+}

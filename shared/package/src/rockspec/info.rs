@@ -1,0 +1,88 @@
+//! What a rockspec says about its rock: enough to resolve its dependencies and to fetch its sources.
+
+use kctl_shared::codes::Code;
+
+use super::{Evaluator, Rockspec, Value, for_linux};
+use crate::error::{PackageError, shown};
+
+#[derive(Clone, Debug)]
+pub struct RockspecInfo {
+    /// In lower case, as on a server.
+    pub name: String,
+    /// `VERSION-REVISION`.
+    pub version: String,
+    /// Empty if the rockspec names none.
+    pub license: String,
+    /// As LuaRocks writes them, e.g. `lua-resty-http ~> 0.11`.
+    pub dependencies: Vec<String>,
+    pub source: RockSource,
+    /// The Lua files that it lists, relative to the sources.
+    pub files: Vec<String>,
+    /// Why kctl cannot take the modules from the sources: they need a C compiler, other commands or patches.
+    pub needs_build: Option<PackageError>,
+}
+
+/// The table `source` of a rockspec.
+#[derive(Clone, Debug)]
+pub struct RockSource {
+    pub url: String,
+    pub md5: Option<String>,
+    /// The archive's file name, if it is not that of the URL.
+    pub file: Option<String>,
+    /// The directory of the sources within the archive or repository.
+    pub dir: Option<String>,
+    /// The tag or branch of a repository.
+    pub reference: Option<String>,
+}
+
+impl RockspecInfo {
+    /// Runs and checks a rockspec; `file` is its file name.
+    ///
+    /// # Errors
+    /// `ROCKSPEC_INVALID`, `ROCKSPEC_ENDLESS`, `ROCKSPEC_NAME_MISMATCH`.
+    pub fn read(file: &str, text: &[u8], lua: &dyn Evaluator) -> Result<Self, PackageError> {
+        let globals = lua.evaluate(file, text)?;
+        let spec = Rockspec::of("", file.strip_suffix(".rockspec").unwrap_or(file), &globals)?;
+
+        let source = |key: &str| {
+            for_linux(globals.get("source"))
+                .filter_map(|part| part.get(key)?.text())
+                .last()
+                .map(str::to_owned)
+        };
+        let license = globals.get("description").and_then(|d| d.get("license")).and_then(Value::text);
+        let native = spec.native.map(|module| {
+            PackageError::new(
+                Code::NATIVE_NOT_ALLOWED,
+                format!("its module {} is built from C", shown(&module)),
+            )
+        });
+        let has = |field: &&str| {
+            for_linux(globals.get("build")).any(|build| {
+                build.get(field).and_then(Value::table).is_some_and(|entries| !entries.is_empty())
+            })
+        };
+        let changes = ["patches", "extra_files"].into_iter().find(has).map(|field| {
+            PackageError::new(
+                Code::ROCKSPEC_BUILD_TYPE,
+                format!("its rockspec changes the sources with build.{field}"),
+            )
+        });
+
+        Ok(Self {
+            name: spec.package.to_lowercase(),
+            version: spec.version,
+            license: license.unwrap_or_default().chars().filter(|c| !c.is_control()).take(80).collect(),
+            dependencies: spec.dependencies,
+            source: RockSource {
+                url: source("url").unwrap_or_default(),
+                md5: source("md5"),
+                file: source("file"),
+                dir: source("dir"),
+                reference: source("tag").or_else(|| source("branch")),
+            },
+            files: spec.modules.into_iter().map(|(_, file)| file).collect(),
+            needs_build: native.or(spec.refusal).or(changes),
+        })
+    }
+}

@@ -1,0 +1,78 @@
+//! A bundle: a static rocks server and its lock in one tar, for machines without a network.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, Read, Write as _};
+
+use flate2::bufread::MultiGzDecoder;
+
+use crate::{Lock, MANIFESTS, Manifest, RockFile};
+
+pub const LOCK: &str = "kctl.lock";
+/// Bytes that a bundle may unpack to.
+const MAX_UNPACKED: u64 = 256 << 20;
+
+/// File name → content.
+pub type Files = BTreeMap<String, Vec<u8>>;
+
+/// Writes a tar of the rocks, their manifests and their lock. The same input gives the same bytes.
+///
+/// # Errors
+/// None in practice: it writes to memory.
+pub fn write(lock: &Lock, mut files: Files, gzip: bool) -> io::Result<Vec<u8>> {
+    let mut manifest = Manifest::default();
+    files.keys().filter_map(|file| RockFile::parse(file)).for_each(|file| manifest.add(&file));
+    // `luarocks-admin make_manifest` would leave a zipped manifest out of date.
+    for name in MANIFESTS.into_iter().filter(|name| !name.ends_with(".zip")) {
+        files.insert(name.into(), manifest.write(name)?);
+    }
+    files.insert(LOCK.into(), lock.text().into_bytes());
+
+    let mut tar = tar::Builder::new(Vec::new());
+    for (name, bytes) in &files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(bytes.len() as u64);
+        header.set_mode(0o644);
+        tar.append_data(&mut header, name, bytes.as_slice())?;
+    }
+    let tar = tar.into_inner()?;
+    if !gzip {
+        return Ok(tar);
+    }
+
+    let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+    packed.write_all(&tar)?;
+    packed.finish()
+}
+
+/// Reads the lock and the rocks of a bundle. `None` for any other file, such as the archive of a plugin.
+///
+/// # Errors
+/// The bundle is damaged.
+pub fn read(mut input: impl BufRead) -> io::Result<Option<Files>> {
+    let is_gzip = input.fill_buf()?.starts_with(&[0x1f, 0x8b]);
+    let input: Box<dyn Read> = if is_gzip { Box::new(MultiGzDecoder::new(input)) } else { Box::new(input) };
+
+    let mut files = Files::new();
+    let read = entries(input.take(MAX_UNPACKED), &mut files);
+    // A plugin's repository may have a lock too, but no manifest.
+    let has_manifest = MANIFESTS.iter().any(|name| files.contains_key(*name));
+    let has_rock = files.keys().any(|name| name.ends_with(".rock"));
+    match read {
+        Ok(()) => Ok((files.contains_key(LOCK) && has_manifest).then_some(files)),
+        Err(error) if files.contains_key(LOCK) && has_rock => Err(error),
+        Err(_) => Ok(None),
+    }
+}
+
+/// Keeps only files at the top with the names of a server, so no name can lead out of a directory.
+fn entries(input: impl Read, files: &mut Files) -> io::Result<()> {
+    for entry in tar::Archive::new(input).entries()? {
+        let mut entry = entry?;
+        let name = String::from_utf8_lossy(&entry.path_bytes()).trim_start_matches("./").to_owned();
+        let is_known = name == LOCK || MANIFESTS.contains(&name.as_str()) || RockFile::parse(&name).is_some();
+        if is_known && entry.header().entry_type().is_file() {
+            entry.read_to_end(files.entry(name).or_default())?;
+        }
+    }
+    Ok(())
+}

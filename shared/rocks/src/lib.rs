@@ -1,0 +1,20 @@
+//! The formats and rules of LuaRocks: versions, manifests, and the choice of one version for each rock.
+//!
+//! The crate is pure. `kctl/src/rocks` talks to the servers.
+
+#![deny(clippy::disallowed_methods)]
+
+pub mod bundle;
+mod lock;
+mod manifest;
+mod provided;
+mod requirement;
+mod solve;
+mod version;
+
+pub use lock::{Lock, LockedDownload, LockedRock, LockedSource};
+pub use manifest::{MANIFESTS, MAX_MANIFEST, Manifest, RockFile};
+pub use provided::{KongRocks, Provided, Provider};
+pub use requirement::{Requirement, is_name};
+pub use solve::{Knowledge, Need, Root, Solution, Step, solve};
+pub use version::RockVersion;

@@ -1,0 +1,118 @@
+//! The lock: the files of one install with their digests, so that the next install gets the same bytes.
+
+use std::collections::BTreeSet;
+
+use kctl_shared::digest::Digest;
+use serde::{Deserialize, Serialize};
+
+use crate::{RockFile, RockVersion};
+
+const FORMAT: u32 = 1;
+const HEAD: &str = "# Written by kctl. Delete this file to resolve the versions again.\n";
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lock {
+    format: u32,
+    /// The rocks that the command named, in its order.
+    #[serde(default)]
+    pub requested: Vec<String>,
+    /// The rocks of `--provided`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub provided: BTreeSet<String>,
+    #[serde(default, rename = "rock", skip_serializing_if = "Vec::is_empty")]
+    pub rocks: Vec<LockedRock>,
+    #[serde(default, rename = "download", skip_serializing_if = "Vec::is_empty")]
+    pub downloads: Vec<LockedDownload>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockedRock {
+    pub name: String,
+    pub version: RockVersion,
+    pub server: String,
+    /// The rock or rockspec on the server.
+    pub file: String,
+    pub sha256: Digest,
+    #[serde(default)]
+    pub license: String,
+    /// Set if the file is a rockspec.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<LockedSource>,
+}
+
+/// The sources that a rockspec's `source.url` led to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockedSource {
+    pub url: String,
+    /// Set for a git repository.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
+    /// Of the archive; for a repository, the same as `rock_sha256`.
+    pub sha256: Digest,
+    /// Of the source rock that kctl makes of rockspec and sources. A bundle has that rock.
+    pub rock_sha256: Digest,
+}
+
+/// A file that the command named by its URL.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockedDownload {
+    pub url: String,
+    pub sha256: Digest,
+}
+
+impl Default for Lock {
+    fn default() -> Self {
+        Self {
+            format: FORMAT,
+            requested: Vec::new(),
+            provided: BTreeSet::new(),
+            rocks: Vec::new(),
+            downloads: Vec::new(),
+        }
+    }
+}
+
+impl LockedRock {
+    /// The files that can stand for the rock, each with its digest.
+    pub fn files(&self) -> impl Iterator<Item = (RockFile, Digest)> {
+        let packed = self.source.as_ref().map(|source| {
+            (
+                RockFile { name: self.name.clone(), version: self.version.clone(), arch: "src".into() },
+                source.rock_sha256,
+            )
+        });
+        RockFile::parse(&self.file).map(|file| (file, self.sha256)).into_iter().chain(packed)
+    }
+}
+
+impl Lock {
+    /// # Errors
+    /// Why the text is no lock.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let lock: Self =
+            toml::from_str(text.trim_start_matches('\u{feff}')).map_err(|e| e.message().to_owned())?;
+        if lock.format != FORMAT {
+            return Err(format!("it has format {}, and this kctl reads format {FORMAT}", lock.format));
+        }
+
+        let mut names = BTreeSet::new();
+        for rock in &lock.rocks {
+            if !RockFile::parse(&rock.file).is_some_and(|f| f.name == rock.name && f.version == rock.version)
+            {
+                return Err(format!("{:?} is not a file of {:?} {}", rock.file, rock.name, rock.version));
+            }
+            if !names.insert(&rock.name) {
+                return Err(format!("it has {} twice", rock.name));
+            }
+        }
+        Ok(lock)
+    }
+
+    pub fn text(&self) -> String {
+        format!("{HEAD}{}", toml::to_string(self).unwrap_or_default())
+    }
+
+    pub fn rock(&self, name: &str) -> Option<&LockedRock> {
+        self.rocks.iter().find(|rock| rock.name == name)
+    }
+}

@@ -1,0 +1,209 @@
+//! The manifest of a rocks server: which files it has of which rock and version.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Write as _};
+use std::io::{Cursor, Read as _, Write as _};
+
+use kctl_package::visit_strings;
+use serde_json::{Value, json};
+
+use crate::{RockVersion, is_name};
+
+/// The names of a server's manifest, in the order in which to try them. LuaRocks does not update the one in JSON, so those that
+/// it writes come first. The last one also lists rocks that exclude Lua 5.1.
+pub const MANIFESTS: [&str; 4] = ["manifest-5.1.zip", "manifest-5.1", "manifest-5.1.json", "manifest"];
+/// Bytes of a manifest, packed or unpacked. That of the public server has about 5 MiB.
+pub const MAX_MANIFEST: u64 = 64 << 20;
+/// The kinds of files that need no compiler, the most convenient first.
+const PORTABLE: [&str; 3] = ["all", "src", "rockspec"];
+
+/// One file on a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RockFile {
+    pub name: String,
+    pub version: RockVersion,
+    /// `all`, `src`, `rockspec` or a platform such as `linux-x86_64`.
+    pub arch: String,
+}
+
+impl RockFile {
+    /// Parses `NAME-VERSION-REVISION.ARCH.rock` and `NAME-VERSION-REVISION.rockspec`.
+    pub fn parse(file: &str) -> Option<Self> {
+        let (stem, arch) = match file.strip_suffix(".rockspec") {
+            Some(stem) => (stem, "rockspec"),
+            None => file.strip_suffix(".rock")?.rsplit_once('.')?,
+        };
+        let (name, _) = stem.rsplit_once('-')?.0.rsplit_once('-')?;
+        let version = RockVersion::parse(&stem[name.len() + 1..]).filter(|v| v.revision().is_some())?;
+        (is_name(name) && is_name(arch)).then(|| Self { name: name.into(), version, arch: arch.into() })
+    }
+
+    /// The files that a server may have of a version that its manifest does not list.
+    pub fn guesses(name: &str, version: &RockVersion) -> [Self; 3] {
+        PORTABLE.map(|arch| Self { name: name.into(), version: version.clone(), arch: arch.into() })
+    }
+
+    pub fn is_rockspec(&self) -> bool {
+        self.arch == "rockspec"
+    }
+
+    /// Whether its modules are ready, and need no build.
+    pub fn is_built(&self) -> bool {
+        !matches!(self.arch.as_str(), "src" | "rockspec")
+    }
+}
+
+impl fmt::Display for RockFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, version, arch } = self;
+        match self.is_rockspec() {
+            true => write!(f, "{name}-{version}.rockspec"),
+            false => write!(f, "{name}-{version}.{arch}.rock"),
+        }
+    }
+}
+
+/// Name → version → architectures.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Manifest(BTreeMap<String, BTreeMap<String, BTreeSet<String>>>);
+
+impl Manifest {
+    /// Reads a manifest in Lua, zipped or not, or in JSON. It runs no Lua.
+    ///
+    /// # Errors
+    /// Why the bytes are no manifest.
+    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
+        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+        match bytes.trim_ascii_start() {
+            [b'P', b'K', 3, 4, ..] => Self::from_lua(&unzip(bytes)?),
+            [b'{', ..] => Self::from_json(bytes),
+            _ => Self::from_lua(bytes),
+        }
+    }
+
+    fn from_lua(bytes: &[u8]) -> Result<Self, String> {
+        let mut manifest = Self::default();
+        let assigned = visit_strings(bytes, |keys, arch| {
+            if let ["repository", name, version, _, "arch"] = keys {
+                manifest.insert(name, version, arch);
+            }
+        });
+        let assigned = assigned.map_err(|line| format!("line {line} is not part of a manifest"))?;
+        if assigned.iter().any(|name| name == "repository") {
+            Ok(manifest)
+        } else {
+            Err("it has no repository".into())
+        }
+    }
+
+    fn from_json(bytes: &[u8]) -> Result<Self, String> {
+        let json: Value = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
+        let repository = json.get("repository").ok_or("it has no repository")?;
+
+        let mut manifest = Self::default();
+        for (name, versions) in repository.as_object().into_iter().flatten() {
+            for (version, files) in versions.as_object().into_iter().flatten() {
+                let archs = files.as_array().into_iter().flatten().filter_map(|file| file["arch"].as_str());
+                archs.for_each(|arch| manifest.insert(name, version, arch));
+            }
+        }
+        Ok(manifest)
+    }
+
+    /// Skips an entry with characters that are not safe in a path or in Lua's quotes.
+    fn insert(&mut self, name: &str, version: &str, arch: &str) {
+        if [name, version, arch].into_iter().all(is_name) {
+            let versions = self.0.entry(name.to_ascii_lowercase()).or_default();
+            versions.entry(version.into()).or_default().insert(arch.into());
+        }
+    }
+
+    pub fn add(&mut self, file: &RockFile) {
+        self.insert(&file.name, file.version.as_str(), &file.arch);
+    }
+
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
+    }
+
+    /// The files of a rock: the newest version first, and of each version the most convenient file first. Files for other
+    /// systems than Linux are left out.
+    pub fn files(&self, name: &str) -> Vec<RockFile> {
+        let mut files = Vec::new();
+        for (version, archs) in self.0.get(name).into_iter().flatten() {
+            let Some(version) = RockVersion::parse(version) else { continue };
+            let portable = PORTABLE.into_iter().filter(|arch| archs.contains(*arch));
+            let native = archs.iter().map(String::as_str).filter(|arch| arch.starts_with("linux-"));
+            let file =
+                |arch: &str| RockFile { name: name.into(), version: version.clone(), arch: arch.into() };
+            files.extend(portable.chain(native).map(file));
+        }
+        files.sort_by(|a, b| b.version.cmp(&a.version));
+        files
+    }
+
+    /// Names that the user may have meant, the most likely first.
+    pub fn near<'a>(names: impl Iterator<Item = &'a str>, wanted: &str) -> Vec<&'a str> {
+        fn bare(name: &str) -> &str {
+            name.strip_prefix("kong-plugin-").or_else(|| name.strip_prefix("kong-")).unwrap_or(name)
+        }
+
+        let wanted = bare(wanted);
+        let most = (wanted.len() / 4).clamp(1, 3);
+        let similar = names.filter(|name| bare(name).len().abs_diff(wanted.len()) <= most);
+        let ranked = similar.map(|name| {
+            (strsim::damerau_levenshtein(bare(name), wanted), !name.starts_with("kong-plugin-"), name)
+        });
+        let ranked: BTreeSet<_> = ranked.filter(|(mistakes, ..)| *mistakes <= most).collect();
+        ranked.into_iter().take(3).map(|(.., name)| name).collect()
+    }
+
+    /// The manifest in the format that its file name, one of [`MANIFESTS`], calls for.
+    ///
+    /// # Errors
+    /// None in practice: it writes to memory.
+    pub fn write(&self, file: &str) -> std::io::Result<Vec<u8>> {
+        if file.ends_with(".json") {
+            return Ok(self.to_json().to_string().into_bytes());
+        }
+        let Some(inner) = file.strip_suffix(".zip") else { return Ok(self.to_lua().into_bytes()) };
+        let mut zip = zip::ZipWriter::new(Cursor::new(Vec::new()));
+        zip.start_file(inner, zip::write::SimpleFileOptions::default().unix_permissions(0o644))?;
+        zip.write_all(self.to_lua().as_bytes())?;
+        Ok(zip.finish()?.into_inner())
+    }
+
+    fn to_lua(&self) -> String {
+        let mut lua = String::from("commands = {}\nmodules = {}\nrepository = {\n");
+        for (name, versions) in &self.0 {
+            let _infallible = writeln!(lua, "   [\"{name}\"] = {{");
+            for (version, archs) in versions {
+                let files: Vec<String> =
+                    archs.iter().map(|arch| format!("{{ arch = \"{arch}\" }}")).collect();
+                let _infallible = writeln!(lua, "      [\"{version}\"] = {{ {} }},", files.join(", "));
+            }
+            lua.push_str("   },\n");
+        }
+        lua + "}\n"
+    }
+
+    fn to_json(&self) -> Value {
+        let files =
+            |archs: &BTreeSet<String>| archs.iter().map(|arch| json!({"arch": arch})).collect::<Value>();
+        let rocks = self.0.iter().map(|(name, versions)| {
+            (name, versions.iter().map(|(version, archs)| (version, files(archs))).collect::<Value>())
+        });
+        json!({"commands": {}, "modules": {}, "repository": rocks.collect::<Value>()})
+    }
+}
+
+fn unzip(bytes: &[u8]) -> Result<Vec<u8>, String> {
+    let mut archive = zip::ZipArchive::new(Cursor::new(bytes)).map_err(|e| e.to_string())?;
+    let mut text = Vec::new();
+    let first = archive.by_index(0).map_err(|e| e.to_string())?;
+    first.take(MAX_MANIFEST + 1).read_to_end(&mut text).map_err(|e| e.to_string())?;
+    if text.len() as u64 > MAX_MANIFEST {
+        return Err(format!("it unpacks to more than {MAX_MANIFEST} bytes"));
+    }
+    Ok(text)
+}

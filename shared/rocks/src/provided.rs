@@ -1,0 +1,141 @@
+//! The rocks that are on the nodes already. kctl checks their versions, and never packs them.
+
+use std::collections::BTreeMap;
+
+use crate::{Requirement, RockVersion};
+
+/// Lines `NAME KONG=VERSION …`: the rock's version from that Kong on. `-` ends it, and `?` is a version that varies with
+/// the day of Kong's build.
+const KONG: &str = include_str!("provided/kong.txt");
+/// The same for OpenResty and LuaJIT, whose libraries are in no tree of LuaRocks.
+const OPENRESTY: &str = include_str!("provided/openresty.txt");
+/// The first and last version of the tables.
+const KNOWN: [(u32, u32); 2] = [(2, 8), (3, 9)];
+/// Kong's forks, and the rocks whose modules they have.
+const FORKS: [(&str, &str); 2] = [("kong-pgmoon", "pgmoon"), ("kong-lapis", "lapis")];
+
+/// One version of Kong.
+#[derive(Clone, Debug, Default)]
+pub struct KongRocks {
+    /// `3.9.1`, `3.9`, `3.4.3.5-enterprise-edition`.
+    pub version: String,
+    /// Name → version, as a node found them in Kong's tree. They replace those of kctl's table.
+    pub reported: BTreeMap<String, String>,
+}
+
+/// A source of rocks that is not a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Provider {
+    /// `Kong 3.9.1`, or the file that the command names.
+    pub label: String,
+    /// `None`: kctl cannot check the version.
+    pub version: Option<RockVersion>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Provided {
+    rocks: BTreeMap<String, Vec<Provider>>,
+    /// Rocks that only some of the Kongs ship, each with a Kong that lacks it.
+    partial: BTreeMap<String, String>,
+}
+
+impl KongRocks {
+    fn numbers(&self) -> &str {
+        self.version.split(|c: char| !c.is_ascii_digit() && c != '.').next().unwrap_or_default()
+    }
+
+    fn minor(&self) -> (u32, u32) {
+        minor(self.numbers()).unwrap_or(KNOWN[1])
+    }
+
+    /// Whether the versions are those of another Kong, the nearest one that kctl knows.
+    pub fn is_guessed(&self) -> bool {
+        self.reported.is_empty() && !self.is_known()
+    }
+
+    fn is_known(&self) -> bool {
+        (KNOWN[0]..=KNOWN[1]).contains(&self.minor())
+    }
+
+    fn rocks(&self) -> BTreeMap<String, Option<RockVersion>> {
+        let kong = self.minor().max(KNOWN[0]);
+        // A tree may lack the indirect dependencies in its manifest, so the table of a known version counts too.
+        let mut rocks = BTreeMap::new();
+        if self.reported.is_empty() || self.is_known() {
+            rocks.extend(table(KONG, kong));
+        }
+        rocks.extend(
+            self.reported.iter().map(|(name, version)| (name.to_lowercase(), RockVersion::parse(version))),
+        );
+        rocks.extend(table(OPENRESTY, kong));
+        for (fork, original) in FORKS {
+            if let Some(version) = rocks.get(fork).cloned() {
+                rocks.insert(original.into(), version);
+            }
+        }
+        rocks.insert("kong".into(), RockVersion::parse(self.numbers()));
+        rocks
+    }
+}
+
+fn minor(version: &str) -> Option<(u32, u32)> {
+    let mut numbers = version.split('.').map(|number| number.parse().ok());
+    Some((numbers.next()??, numbers.next()??))
+}
+
+fn table(text: &str, kong: (u32, u32)) -> impl Iterator<Item = (String, Option<RockVersion>)> {
+    text.lines().filter_map(move |line| {
+        let (name, changes) = line.split_once(' ')?;
+        let mut changes = changes.split(' ').filter_map(|change| change.split_once('='));
+        let (_, version) = changes.rfind(|(since, _)| minor(since).is_some_and(|since| since <= kong))?;
+        (version != "-").then(|| (name.to_owned(), RockVersion::parse(version)))
+    })
+}
+
+impl Provided {
+    /// What these Kongs ship. A requirement has to hold on each of them.
+    pub fn by(kongs: &[KongRocks]) -> Self {
+        let all: Vec<_> = kongs.iter().map(|kong| (format!("Kong {}", kong.version), kong.rocks())).collect();
+
+        let mut provided = Self::default();
+        for (label, rocks) in &all {
+            for (name, version) in rocks {
+                let provider = Provider { label: label.clone(), version: version.clone() };
+                provided.rocks.entry(name.clone()).or_default().push(provider);
+                if let Some((lacking, _)) = all.iter().find(|(_, rocks)| !rocks.contains_key(name)) {
+                    provided.partial.insert(name.clone(), lacking.clone());
+                }
+            }
+        }
+        provided
+    }
+
+    /// Makes `provider` the only source of a rock.
+    pub fn set(&mut self, name: &str, provider: Provider) {
+        self.partial.remove(name);
+        self.rocks.insert(name.to_owned(), vec![provider]);
+    }
+
+    /// Whether the required rock is provided, in any version.
+    pub fn has(&self, requirement: &Requirement) -> bool {
+        self.rocks.contains_key(&requirement.name)
+    }
+
+    /// Empty for a rock that has to come from a server.
+    pub fn providers(&self, name: &str) -> &[Provider] {
+        self.rocks.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    /// Why a provided rock does not satisfy the requirement.
+    pub fn objection(&self, requirement: &Requirement) -> Option<String> {
+        let name = &requirement.name;
+        let providers = self.providers(name);
+        if let (Some(lacking), Some(having)) = (self.partial.get(name), providers.first()) {
+            return Some(format!("{} has its own {name}, and {lacking} has none", having.label));
+        }
+        providers.iter().find_map(|Provider { label, version }| {
+            let version = version.as_ref().filter(|version| !requirement.matches(version))?;
+            Some(format!("{label} has {name} {version}"))
+        })
+    }
+}

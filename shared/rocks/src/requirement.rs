@@ -1,0 +1,123 @@
+//! A dependency as a rockspec writes it: a name, and constraints that must all hold.
+
+use std::fmt;
+
+use crate::RockVersion;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Requirement {
+    /// In lower case, without a `user/` before it.
+    pub name: String,
+    constraints: Vec<(Operator, RockVersion)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operator {
+    Equal,
+    NotEqual,
+    Greater,
+    Less,
+    AtLeast,
+    AtMost,
+    StartsWith,
+}
+
+/// The first sign of each operator is the one that is printed.
+const OPERATORS: [(&str, Operator); 10] = [
+    ("==", Operator::Equal),
+    ("=", Operator::Equal),
+    ("", Operator::Equal),
+    ("~=", Operator::NotEqual),
+    ("!=", Operator::NotEqual),
+    (">", Operator::Greater),
+    ("<", Operator::Less),
+    (">=", Operator::AtLeast),
+    ("<=", Operator::AtMost),
+    ("~>", Operator::StartsWith),
+];
+
+/// Whether a rock can have this name. Such a name is safe in a path and in a URL.
+pub fn is_name(text: &str) -> bool {
+    text.len() <= 128 && text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.chars().all(is_in_word)
+}
+
+fn is_in_word(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_')
+}
+
+/// Splits the text after its leading characters of one class.
+fn leading(text: &str, class: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !class(c)).unwrap_or(text.len()))
+}
+
+impl Requirement {
+    /// Every version of a rock.
+    pub fn any(name: &str) -> Self {
+        Self { name: name.to_lowercase(), constraints: Vec::new() }
+    }
+
+    /// One version of a rock; without a revision, every revision of it.
+    pub fn exactly(name: &str, version: RockVersion) -> Self {
+        Self { constraints: vec![(Operator::Equal, version)], ..Self::any(name) }
+    }
+
+    /// Parses `lua-resty-http >= 0.11, < 1`. `None` if LuaRocks rejects the text.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (name, rest) = leading(text.trim(), |c| is_in_word(c) || c == '/');
+        let name = name.split_once('/').map_or(name, |(_user, name)| name);
+        let mut requirement = Self::any(Some(name).filter(|name| is_name(name))?);
+
+        let mut rest = rest.trim_start();
+        while !rest.is_empty() {
+            // `@` forbids an upgrade of an installed rock, which kctl never does.
+            let (sign, after) = leading(rest.strip_prefix('@').unwrap_or(rest), |c| "<>=~!".contains(c));
+            let (version, after) = leading(after.trim_start(), is_in_word);
+            let (_, operator) = OPERATORS.iter().find(|(known, _)| *known == sign)?;
+            requirement.constraints.push((*operator, RockVersion::parse(version)?));
+            rest = after.trim_start_matches(|c: char| c == ',' || c.is_whitespace());
+        }
+        Some(requirement)
+    }
+
+    /// The version, if it asks for one only.
+    pub fn version(&self) -> Option<&RockVersion> {
+        match self.constraints.as_slice() {
+            [(Operator::Equal, version)] => Some(version),
+            _ => None,
+        }
+    }
+
+    pub fn is_any(&self) -> bool {
+        self.constraints.is_empty()
+    }
+
+    /// Whether the constraints hold, by the rules of LuaRocks.
+    pub fn matches(&self, version: &RockVersion) -> bool {
+        self.constraints.iter().all(|(operator, bound)| match operator {
+            Operator::Equal => version.equals(bound),
+            Operator::NotEqual => !version.equals(bound),
+            Operator::Greater => version.compare(bound).is_gt(),
+            Operator::Less => version.compare(bound).is_lt(),
+            Operator::AtLeast => version.compare(bound).is_ge(),
+            Operator::AtMost => version.compare(bound).is_le(),
+            Operator::StartsWith => version.starts_with(bound),
+        })
+    }
+
+    /// Whether kctl may choose this version: it matches, and is no development version unless the constraints name one.
+    pub fn admits(&self, version: &RockVersion) -> bool {
+        let names_one = || self.constraints.iter().any(|(_, bound)| bound.is_development());
+        self.matches(version) && (!version.is_development() || names_one())
+    }
+}
+
+impl fmt::Display for Requirement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)?;
+        for (n, (operator, version)) in self.constraints.iter().enumerate() {
+            let sign = OPERATORS.iter().find(|(_, known)| known == operator).map_or("", |(sign, _)| sign);
+            write!(f, "{} {sign} {version}", if n > 0 { "," } else { "" })?;
+        }
+        Ok(())
+    }
+}

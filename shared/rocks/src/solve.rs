@@ -1,0 +1,181 @@
+//! Chooses one version of each rock, because a Kong loads one module of each name.
+//!
+//! LuaRocks never goes back on a choice, and installs two versions if two rocks disagree. Here PubGrub searches all choices.
+//! [`solve`] does no input or output: it returns what it needs to know next, and the caller fetches that and calls it again.
+
+mod explain;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::fault::Fault;
+use pubgrub::{Dependencies, DependencyProvider, PackageResolutionStatistics, PubGrubError, Ranges};
+
+use crate::{Provided, Requirement, RockVersion};
+
+/// The package that depends on all roots. No rock has an empty name.
+const COMMAND: &str = "";
+
+/// A plugin of the command.
+#[derive(Clone, Debug)]
+pub struct Root {
+    /// How messages name it.
+    pub label: String,
+    pub requirements: Vec<Requirement>,
+}
+
+/// What the caller has learnt so far.
+#[derive(Clone, Debug, Default)]
+pub struct Knowledge {
+    pub provided: Provided,
+    /// The versions of every rock that a known requirement names, the preferred one first.
+    pub versions: BTreeMap<String, Vec<RockVersion>>,
+    /// The dependencies of a version, or why it cannot be used.
+    pub rocks: BTreeMap<(String, RockVersion), Result<Vec<Requirement>, String>>,
+}
+
+/// The version of a rock whose dependencies the solver needs next.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("the dependencies of {name} {version} are not known")]
+pub struct Need {
+    pub name: String,
+    pub version: RockVersion,
+}
+
+#[derive(Clone, Debug)]
+pub enum Step {
+    Fetch(Need),
+    Done(Solution),
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Solution {
+    pub versions: BTreeMap<String, RockVersion>,
+    /// For each root: all rocks that it needs, provided ones too, each with the chain that leads to it.
+    pub needed: Vec<BTreeMap<String, String>>,
+}
+
+/// # Errors
+/// `DEPENDENCY_CONFLICT` with the chain to each requirement of the conflict; `ROCK_NOT_FOUND` if one of them has no version.
+pub fn solve(roots: &[Root], known: &Knowledge) -> Result<Step, Fault> {
+    let problem = Problem { roots, known };
+    match pubgrub::resolve(&problem, COMMAND.to_owned(), 0_usize) {
+        Ok(chosen) => {
+            let rocks = chosen.into_iter().filter(|(name, _)| name != COMMAND);
+            let versions =
+                rocks.map(|(name, rank)| (name.clone(), problem.versions(&name)[rank].clone())).collect();
+            let needed = roots.iter().map(|root| problem.chains(root, &versions)).collect();
+            Ok(Step::Done(Solution { versions, needed }))
+        }
+        Err(PubGrubError::NoSolution(proof)) => Err(explain::conflict(&problem, &proof)),
+        Err(
+            PubGrubError::ErrorRetrievingDependencies { source, .. }
+            | PubGrubError::ErrorChoosingVersion { source, .. }
+            | PubGrubError::ErrorInShouldCancel(source),
+        ) => Ok(Step::Fetch(source)),
+    }
+}
+
+/// The solver's version of a rock is its rank among [`Knowledge::versions`]: the constraints of LuaRocks are no intervals of
+/// any order.
+struct Problem<'a> {
+    roots: &'a [Root],
+    known: &'a Knowledge,
+}
+
+impl Problem<'_> {
+    fn versions(&self, name: &str) -> &[RockVersion] {
+        self.known.versions.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    fn requirements(&self, name: &str, version: &RockVersion) -> Option<&Result<Vec<Requirement>, String>> {
+        self.known.rocks.get(&(name.to_owned(), version.clone()))
+    }
+
+    /// The ranks of the versions that a requirement admits.
+    fn ranks(&self, requirement: &Requirement) -> impl Iterator<Item = usize> {
+        let versions = self.versions(&requirement.name).iter().enumerate();
+        versions.filter(|(_, version)| requirement.admits(version)).map(|(rank, _)| rank)
+    }
+
+    /// Walks the solution breadth first, so each chain is a shortest one.
+    fn chains(&self, root: &Root, chosen: &BTreeMap<String, RockVersion>) -> BTreeMap<String, String> {
+        let mut chains = BTreeMap::new();
+        let mut queue = std::collections::VecDeque::from([(root.label.clone(), &root.requirements)]);
+        while let Some((chain, requirements)) = queue.pop_front() {
+            for Requirement { name, .. } in requirements {
+                if chains.contains_key(name) {
+                    continue;
+                }
+                let version = chosen.get(name);
+                let chain =
+                    version.map_or(format!("{chain} → {name}"), |v| format!("{chain} → {name} {v}"));
+                if let Some(Ok(next)) = version.and_then(|version| self.requirements(name, version)) {
+                    queue.push_back((chain.clone(), next));
+                }
+                chains.insert(name.clone(), chain);
+            }
+        }
+        chains
+    }
+}
+
+impl DependencyProvider for Problem<'_> {
+    type P = String;
+    type V = usize;
+    type VS = Ranges<usize>;
+    /// The name breaks ties, so the same servers always give the same solution.
+    type Priority = Reverse<(usize, String)>;
+    type M = &'static str;
+    type Err = Need;
+
+    fn prioritize(
+        &self,
+        name: &String,
+        ranks: &Ranges<usize>,
+        _: &PackageResolutionStatistics,
+    ) -> Self::Priority {
+        Reverse(((0..self.versions(name).len()).filter(|rank| ranks.contains(rank)).count(), name.clone()))
+    }
+
+    fn choose_version(&self, name: &String, ranks: &Ranges<usize>) -> Result<Option<usize>, Need> {
+        let count = if name == COMMAND { 1 } else { self.versions(name).len() };
+        Ok((0..count).find(|rank| ranks.contains(rank)))
+    }
+
+    fn get_dependencies(
+        &self,
+        name: &String,
+        rank: &usize,
+    ) -> Result<Dependencies<String, Ranges<usize>, Self::M>, Need> {
+        const UNUSABLE: Dependencies<String, Ranges<usize>, &str> = Dependencies::Unavailable("unusable");
+
+        let requirements: Vec<&Requirement> = match self.versions(name).get(*rank) {
+            None => self.roots.iter().flat_map(|root| &root.requirements).collect(),
+            Some(version) => match self.requirements(name, version) {
+                None => return Err(Need { name: name.clone(), version: version.clone() }),
+                Some(Err(_)) => return Ok(UNUSABLE),
+                Some(Ok(requirements)) => requirements.iter().filter(|r| r.name != *name).collect(),
+            },
+        };
+        if requirements.iter().any(|requirement| self.known.provided.objection(requirement).is_some()) {
+            return Ok(UNUSABLE);
+        }
+
+        let mut admitted: BTreeMap<String, BTreeSet<usize>> = BTreeMap::new();
+        for requirement in
+            requirements.into_iter().filter(|requirement| !self.known.provided.has(requirement))
+        {
+            let ranks: BTreeSet<usize> = self.ranks(requirement).collect();
+            admitted.entry(requirement.name.clone()).and_modify(|all| *all = &*all & &ranks).or_insert(ranks);
+        }
+        if admitted.values().any(BTreeSet::is_empty) {
+            return Ok(UNUSABLE);
+        }
+
+        let set = |ranks: BTreeSet<usize>| {
+            ranks.into_iter().fold(Ranges::empty(), |set, rank| set.union(&Ranges::singleton(rank)))
+        };
+        Ok(Dependencies::Available(admitted.into_iter().map(|(name, ranks)| (name, set(ranks))).collect()))
+    }
+}

@@ -1,0 +1,133 @@
+//! Turns the solver's proof that there is no solution into chains of dependencies that a person can follow.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use pubgrub::{DerivationTree, External, Ranges};
+
+use super::Problem;
+use crate::Requirement;
+
+/// A proof may go through every version of a rock; the newest ones explain it.
+const MAX_REASONS: usize = 4;
+
+type Proof = DerivationTree<String, Ranges<usize>, &'static str>;
+
+enum Reason {
+    /// No server has a version that a requirement admits.
+    Missing(String),
+    /// A requirement does not hold for a rock on the nodes, or for another requirement; with the name of that rock.
+    Conflict(String, String),
+}
+
+pub(super) fn conflict(problem: &Problem<'_>, proof: &Proof) -> Fault {
+    let reasons = reasons(problem, &involved(proof));
+    let mut lines: Vec<&str> = Vec::new();
+    for Reason::Missing(line) | Reason::Conflict(line, _) in &reasons {
+        if !lines.contains(&line.as_str()) {
+            lines.push(line);
+        }
+    }
+    let more = match lines.len().saturating_sub(MAX_REASONS) {
+        0 => String::new(),
+        more => format!("\n    and {more} more, with older versions"),
+    };
+    let lines: String = lines.iter().take(MAX_REASONS).map(|line| format!("\n    {line}")).collect();
+
+    match reasons.first() {
+        Some(Reason::Conflict(_, name)) => {
+            Fault::new(Code::DEPENDENCY_CONFLICT, format!("the dependencies conflict:{lines}{more}")).hint(format!(
+                "install another version of the plugin; or, if the nodes have a {name} that works for it, add --provided {name}"
+            ))
+        }
+        _ => Fault::new(Code::ROCK_NOT_FOUND, format!("a dependency is missing:{lines}{more}"))
+            .hint("add its server with another --rocks-server; or, if the nodes have it, add --provided NAME"),
+    }
+}
+
+/// The versions of each rock whose dependencies or defects the proof uses.
+fn involved(proof: &Proof) -> BTreeMap<&str, Ranges<usize>> {
+    let mut rocks: BTreeMap<&str, Ranges<usize>> = BTreeMap::new();
+    let (mut todo, mut seen) = (vec![proof], BTreeSet::new());
+    while let Some(step) = todo.pop() {
+        match step {
+            DerivationTree::External(
+                External::FromDependencyOf(name, ranks, ..) | External::Custom(name, ranks, _),
+            ) => {
+                rocks.entry(name).and_modify(|all| *all = all.union(ranks)).or_insert_with(|| ranks.clone());
+            }
+            DerivationTree::Derived(derived) if derived.shared_id.is_none_or(|id| seen.insert(id)) => {
+                todo.extend([&*derived.cause1, &*derived.cause2]);
+            }
+            _ => {}
+        }
+    }
+    rocks
+}
+
+/// Walks from the roots through the involved versions, the preferred ones first, and collects each requirement that fails.
+fn reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> Vec<Reason> {
+    let mut queue: VecDeque<(String, &Vec<Requirement>)> =
+        problem.roots.iter().map(|root| (root.label.clone(), &root.requirements)).collect();
+    let (mut reasons, mut visited) = (Vec::new(), BTreeSet::new());
+    let mut asked: Vec<(String, &Requirement)> = Vec::new();
+
+    while let Some((chain, requirements)) = queue.pop_front() {
+        for requirement in requirements {
+            let (name, line) = (&requirement.name, format!("{chain} needs {requirement}"));
+            if problem.known.provided.has(requirement) {
+                let objection = problem.known.provided.objection(requirement);
+                reasons.extend(
+                    objection.map(|why| Reason::Conflict(format!("{line}, but {why}"), name.clone())),
+                );
+                continue;
+            }
+            let ranks: BTreeSet<usize> = problem.ranks(requirement).collect();
+            if ranks.is_empty() {
+                reasons.push(Reason::Missing(format!("{line}, {}", on_offer(problem, name))));
+                continue;
+            }
+
+            let excludes = |other: &Requirement| {
+                other.name == *name && problem.ranks(other).all(|r| !ranks.contains(&r))
+            };
+            if let Some((other, _)) = asked.iter().find(|(_, other)| excludes(other)) {
+                reasons.push(Reason::Conflict(format!("{other}, but\n    {line}"), name.clone()));
+            }
+            asked.push((line.clone(), requirement));
+
+            let is_involved =
+                |rank: &usize| involved.get(name.as_str()).is_some_and(|set| set.contains(rank));
+            for rank in ranks.into_iter().filter(|rank| is_involved(rank) && visited.insert((name, *rank))) {
+                let version = &problem.versions(name)[rank];
+                match problem.requirements(name, version) {
+                    Some(Ok(next)) => queue.push_back((format!("{chain} → {name} {version}"), next)),
+                    Some(Err(why)) => {
+                        reasons
+                            .push(Reason::Conflict(format!("{line}, but in {version} {why}"), name.clone()));
+                    }
+                    None => {}
+                }
+            }
+        }
+    }
+
+    // Three requirements can exclude each other although any two of them agree.
+    if reasons.is_empty() {
+        let is_shared = |name: &str| asked.iter().filter(|(_, other)| other.name == name).count() > 1;
+        let shared = asked.iter().filter(|(_, requirement)| is_shared(&requirement.name));
+        reasons.extend(
+            shared.map(|(line, requirement)| Reason::Conflict(line.clone(), requirement.name.clone())),
+        );
+    }
+    reasons
+}
+
+fn on_offer(problem: &Problem<'_>, name: &str) -> String {
+    let versions: Vec<&str> = problem.versions(name).iter().take(5).map(|version| version.as_str()).collect();
+    match versions.is_empty() {
+        true => "which is not available".into(),
+        false => format!("but only these are available: {}", versions.join(", ")),
+    }
+}

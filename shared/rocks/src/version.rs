@@ -1,0 +1,146 @@
+//! Versions of rocks, with the order that LuaRocks gives them. Releases of plugins have another: [`kctl_shared::version`].
+
+use std::cmp::Ordering;
+use std::fmt;
+
+/// Words that name a branch. They are newer than every number.
+const BRANCHES: [(&str, f64); 3] = [("dev", 1.2e8), ("scm", 1.1e8), ("cvs", 1e8)];
+const PRE_RELEASES: [(&str, f64); 4] = [("rc", -1e3), ("pre", -1e4), ("beta", -1e5), ("alpha", -1e6)];
+/// A number after a word, as in `rc2`, is this much smaller than the word.
+const AFTER_WORD: f64 = 1e5;
+
+/// A version such as `1.2.0`, with or without a revision (`1.2.0-1`).
+///
+/// `Ord` and `Eq` are total: where LuaRocks neither orders two versions nor calls them equal (`1.2` and `1.2.0`), the text
+/// decides. Constraints use [`Self::compare`] and [`Self::equals`].
+#[derive(Clone, Debug)]
+pub struct RockVersion {
+    text: String,
+    parts: Vec<f64>,
+    revision: Option<u64>,
+}
+
+impl RockVersion {
+    /// `None` unless the text is letters and digits, separated by `.`, `-` and `_`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let is_separator = |c: char| matches!(c, '.' | '-' | '_');
+        let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || is_separator(c));
+        if !is_plain || text.len() > 64 || !text.starts_with(|c: char| c.is_ascii_alphanumeric()) {
+            return None;
+        }
+        let revised = text.rsplit_once('-').and_then(|(main, revision)| Some((main, revision.parse().ok()?)));
+        let (mut rest, revision) = revised.map_or((text, None), |(main, revision)| (main, Some(revision)));
+
+        // A word does not end its part: the next number is added to it, and the next word replaces it.
+        let (mut parts, mut word) = (Vec::new(), None);
+        while let Some(first) = rest.chars().next() {
+            let is_same_kind =
+                |c: char| c.is_ascii_alphanumeric() && c.is_ascii_digit() == first.is_ascii_digit();
+            let (token, after) = rest.split_at(rest.find(|c| !is_same_kind(c)).unwrap_or(rest.len()));
+            if first.is_ascii_digit() {
+                let number: f64 = token.parse().ok()?;
+                parts.push(word.take().map_or(number, |word| word + number / AFTER_WORD));
+            } else {
+                let known = BRANCHES.iter().chain(&PRE_RELEASES).find(|(name, _)| *name == token);
+                word = Some(known.map_or(f64::from(u32::from(first)) / 1000.0, |(_, value)| *value));
+            }
+            rest = after.trim_start_matches(is_separator);
+        }
+        parts.extend(word);
+        Some(Self { text: text.to_owned(), parts, revision })
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.text
+    }
+
+    pub fn revision(&self) -> Option<u64> {
+        self.revision
+    }
+
+    /// The version of the release that is packed from this rock. It has the revision from the second one on, because that
+    /// may have other files.
+    pub fn release(&self) -> &str {
+        match (self.revision, self.text.rsplit_once('-')) {
+            (Some(0 | 1), Some((main, _))) => main,
+            _ => &self.text,
+        }
+    }
+
+    /// Whether it names a branch, such as `scm-1` or `main-1`, and not fixed contents.
+    pub fn is_development(&self) -> bool {
+        let is_branch = |part: &f64| BRANCHES.iter().any(|(_, value)| part.floor() == *value);
+        let main = self.text.split('-').next().unwrap_or_default();
+        self.parts.iter().any(is_branch) || !main.contains(|c: char| c.is_ascii_digit())
+    }
+
+    pub fn is_pre_release(&self) -> bool {
+        self.parts.iter().any(|part| *part < 0.0)
+    }
+
+    /// LuaRocks' `<` and `>`: a missing part is 0, and revisions count only if both versions have one.
+    pub fn compare(&self, other: &Self) -> Ordering {
+        let by_revision = self.revision.zip(other.revision).map_or(Ordering::Equal, |(a, b)| a.cmp(&b));
+        self.compare_parts(other).then(by_revision)
+    }
+
+    /// LuaRocks' `==`, for which `1.0` is not `1.0.0`.
+    pub fn equals(&self, other: &Self) -> bool {
+        self.parts.len() == other.parts.len() && self.compare(other).is_eq()
+    }
+
+    /// LuaRocks' `~>`. An unknown revision, as of a library in OpenResty, matches every one.
+    pub fn starts_with(&self, prefix: &Self) -> bool {
+        let has_parts = prefix.parts.iter().enumerate().all(|(n, part)| *part == self.part(n));
+        has_parts && prefix.revision.zip(self.revision).is_none_or(|(wanted, own)| wanted == own)
+    }
+
+    fn part(&self, n: usize) -> f64 {
+        self.parts.get(n).copied().unwrap_or(0.0)
+    }
+
+    fn compare_parts(&self, other: &Self) -> Ordering {
+        let all = 0..self.parts.len().max(other.parts.len());
+        all.map(|n| self.part(n).total_cmp(&other.part(n))).find(|o| o.is_ne()).unwrap_or(Ordering::Equal)
+    }
+}
+
+impl Ord for RockVersion {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let by_revision = self.revision.cmp(&other.revision);
+        self.compare_parts(other).then(by_revision).then_with(|| self.text.cmp(&other.text))
+    }
+}
+
+impl PartialOrd for RockVersion {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for RockVersion {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
+impl Eq for RockVersion {}
+
+impl fmt::Display for RockVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl serde::Serialize for RockVersion {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.text)
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for RockVersion {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        Self::parse(&text).ok_or_else(|| serde::de::Error::custom(format!("{text:?} is not a version")))
+    }
+}

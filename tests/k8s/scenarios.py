@@ -1,0 +1,241 @@
+"""The scenarios of tests/kubernetes. They run one after another, on one release of the members."""
+
+import sys
+import traceback
+from collections.abc import Callable
+
+import gateway
+import members
+import plugin
+import traffic
+from commands import Failure, attempt, check, eventually, query, rejected, run, say
+from gateway import Release, name
+from traffic import ROUTE, SERVICE, Traffic
+
+# Keeps an operation running while pods come and go.
+BAKE = ("--bake", "10s")
+
+
+def postgres() -> None:
+    """The life of a plugin under traffic, while pods come and go."""
+    gateway.start_database()
+    kong = Release("kong", ["postgres"], replicas=2)
+    kong.install()
+    first_pods = {name(pod) for pod in kong.ready_pods()}
+    add_route(kong)
+    plugin.await_answers(None, kong)
+    # The job and wait-for-db have run, and are no nodes.
+    plugin.await_nodes(None, kong)
+    proxy = await_proxy(kong)
+
+    def settle(version: str | None) -> None:
+        plugin.await_answers(version, kong)
+        plugin.await_nodes(version, kong)
+
+    say("install, while scaling from 2 to 4 pods")
+    with Traffic(proxy):
+        with plugin.during(plugin.install("0.1.0", *BAKE)):
+            kong.scale(4)
+        plugin.await_nodes("0.1.0", kong)
+        configure()
+        settle("0.1.0")
+    pods = {name(pod) for pod in kong.pods()}
+    check(first_pods < pods, "the install replaced pods")
+
+    say("upgrade, while its first pod is deleted")
+    with Traffic(proxy):
+        operation = plugin.install("0.2.0", *BAKE)
+        canary = plugin.canary(operation)
+        deleted = next(pod for pod in pods if canary.startswith(pod))
+        with plugin.during(operation):
+            run("kubectl", "delete", "pod", deleted, "--wait=false")
+        settle("0.2.0")
+    check(pods - {name(pod) for pod in kong.pods()} == {deleted}, "the upgrade replaced pods")
+
+    say("throwing upgrade, while scaling from 4 pods to 1")
+    with Traffic(proxy, statuses=(200, 500)):
+        with plugin.during(plugin.install("0.3.0", *BAKE, throws=True), code="PLUGIN_THROWS"):
+            kong.scale(1)
+        settle("0.2.0")
+
+    say("a new pod, while only one member runs")
+    with Traffic(proxy):
+        members.scale(1)
+        kong.scale(2)
+        plugin.await_answers("0.2.0", kong)
+        members.scale(3)
+        members.await_voters(1, 2, 3)
+        settle("0.2.0")
+
+    say("removal, during helm upgrade")
+    with Traffic(proxy):
+        with plugin.during(plugin.remove(*BAKE)):
+            kong.upgrade()
+        run("kubectl", "rollout", "status", "deployment/kong-kong")
+        settle(None)
+
+    uninstall(kong)
+
+
+def dbless() -> None:
+    """A removal waits until the posted configuration no longer uses the plugin."""
+    kong = Release("kong", ["dbless"], replicas=2)
+    kong.install()
+    plugin.await_nodes(None, kong)
+
+    def post(*plugins: str) -> None:
+        service = {**SERVICE, "routes": [ROUTE], "plugins": [{"name": used} for used in plugins]}
+        for pod in kong.pods():
+            gateway.admin(pod, "/config", {"_format_version": "3.0", "services": [service]})
+
+    eventually(post)
+    plugin.await_answers(None, kong)
+    proxy = await_proxy(kong)
+
+    say("install and upgrade")
+    with Traffic(proxy):
+        plugin.await_end(plugin.install("1.0.0"))
+        post("hello")
+        plugin.await_answers("1.0.0", kong)
+        plugin.await_end(plugin.install("1.1.0"))
+        plugin.await_answers("1.1.0", kong)
+
+    say("removal")
+    with Traffic(proxy):
+        operation = plugin.remove()
+        eventually(
+            lambda: check("DECLARED" in str(plugin.status(operation)["waiting_on"]), "the removal does not wait")
+        )
+        plugin.await_answers("1.1.0", kong)
+        with plugin.during(operation):
+            post()
+        plugin.await_answers(None, kong)
+        plugin.await_nodes(None, kong)
+
+    uninstall(kong)
+
+
+def hybrid() -> None:
+    """A control plane and its data planes are one group."""
+    gateway.start_database()
+    gateway.create_cluster_certificate()
+    control = Release("kong-cp", ["postgres", "hybrid-control-plane"], replicas=1)
+    data = Release("kong-dp", ["hybrid-data-plane"], replicas=1)
+    control.install()
+    data.install()
+    add_route(control)
+    plugin.await_answers(None, data)
+    plugin.await_nodes(None, control, data)
+
+    with Traffic(await_proxy(data)):
+        say("install, and a second data plane")
+        plugin.await_end(plugin.install("2.0.0"))
+        configure()
+        data.scale(2)
+        plugin.await_answers("2.0.0", data)
+        plugin.await_nodes("2.0.0", control, data)
+
+        say("removal")
+        plugin.await_end(plugin.remove())
+        plugin.await_answers(None, data)
+        plugin.await_nodes(None, control, data)
+
+    uninstall(control, data)
+
+
+def members_change() -> None:
+    """The members' chart keeps its Secrets, and replaces a member."""
+    say("upgrade with another group")
+    before = members.secrets()
+    members.upgrade("--set", "groups={default,edge}")
+    members.await_voters(1, 2, 3)
+    after = members.secrets()
+    check(after.pop("kctl-join-edge", None) and after == before, "the upgrade changed Secrets")
+    rejected("helm", "upgrade", *members.HELM_ARGUMENTS, "--set", "replicas=5", saying="needs an entry in `joined`")
+    rejected("helm", "upgrade", *members.HELM_ARGUMENTS, "--set", "replicas=1", saying="kctl cluster remove")
+
+    say("replace a member and its volume")
+    run("kctl", "cluster", "remove", "2", "--yes")
+    token = query("kctl", "cluster", "token", "create")["token"]
+    members.upgrade("--set", f"joined.kctl-1=4,memberToken={token}")
+    members.add_volume()
+    run("kubectl", "delete", "pvc/data-kctl-1", "pod/kctl-1")
+    members.await_voters(1, 3, 4)
+    rejected("helm", "upgrade", *members.HELM_ARGUMENTS, saying="needs an entry in `joined`")
+
+    say("uninstall, and install on the same volumes")
+    run("helm", "uninstall", "kctl", "--wait", "--cascade", "foreground")
+    run("helm", "install", *members.HELM_ARGUMENTS, "--set", "joined.kctl-1=4")
+    members.await_voters(1, 3, 4)
+    check(before.items() <= members.secrets().items(), "the new release changed Secrets")
+
+
+def add_route(kong: Release) -> None:
+    pod = kong.ready_pods()[0]
+    gateway.admin(pod, "/services", SERVICE)
+    gateway.admin(pod, "/services/demo/routes", ROUTE)
+
+
+def await_proxy(kong: Release) -> str:
+    """The address of the proxy's Service, once kube-proxy leads it to the pods."""
+    proxy = kong.proxy()
+    eventually(lambda: traffic.ask(proxy))
+    return proxy
+
+
+def configure() -> None:
+    run("kctl", "config", "set", "hello", f"header={traffic.HEADER}", "--route", "demo", "--yes")
+
+
+def uninstall(*releases: Release) -> None:
+    for release in releases:
+        release.uninstall()
+    plugin.await_nodes(None)
+
+
+def show_cluster() -> None:
+    """Prints what may explain a failure."""
+    commands = [["kubectl", "get", "pods"], ["kubectl", "events", "--types", "Warning"], ["kctl", "status"]]
+    for pod in attempt("kubectl", "get", "pods", "-o", "name").stdout.split():
+        logs = ["kubectl", "logs", pod, "--all-containers", "--ignore-errors"]
+        commands += [logs, [*logs, "--previous"]]
+
+    for command in commands:
+        done = attempt(*command)
+        lines = [line for line in done.stdout.splitlines() if ' HTTP/1.1" ' not in line and not line.startswith("error: previous")]
+        if lines:
+            print(f"--- {' '.join(command)}", *lines[-40:], sep="\n")
+
+
+# `members` is last, because it changes the ids.
+SCENARIOS: dict[str, Callable[[], None]] = {
+    "postgres": postgres,
+    "dbless": dbless,
+    "hybrid": hybrid,
+    "members": members_change,
+}
+
+
+def main(arguments: list[str]) -> None:
+    if unknown := set(arguments) - set(SCENARIOS):
+        sys.exit(f"there is no scenario {min(unknown)}; choose from: {', '.join(SCENARIOS)}")
+
+    passed = 0
+    try:
+        members.install()
+        for title, scenario in SCENARIOS.items():
+            if title in arguments or not arguments:
+                say(f"== {title}")
+                scenario()
+                passed += 1
+    except (Failure, AssertionError, OSError):
+        show_cluster()
+        traceback.print_exc(file=sys.stdout)
+        print(f"{passed} passed, 1 failed")
+        sys.exit(1)
+    say("done")
+    print(f"{passed} passed, 0 failed")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

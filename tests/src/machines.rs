@@ -1,0 +1,142 @@
+//! Empty machines without systemd: simulated hosts with their own processes, host name and system directories.
+//!
+//! kctl uses its real default paths there, and nothing of this machine changes. If this machine does not allow namespaces, the
+//! tests are skipped, unless `KCTL_TESTS_STRICT` is 1.
+
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use tempfile::TempDir;
+
+use crate::cluster::{KctlOutput, kctl_binary};
+use crate::hosts::{Daemon, Hosts};
+use crate::skip;
+
+/// Process 1 of a machine; `$1` is kctl and `$2` the host name. It ends, with all other processes, when its input closes.
+const BOOT: &str = r#"
+mount -t tmpfs -o mode=755 run /run
+touch /run/kctl && mount --bind "$1" /run/kctl
+
+cp -a /etc /run/etc
+rm -rf /run/etc/kctl /run/etc/kong /run/etc/kong.conf
+sed -i '/^kctl:/d' /run/etc/passwd /run/etc/group /run/etc/*shadow
+mount --rbind /run/etc /etc
+for directory in /var/lib /var/log /opt /usr/local; do mount -t tmpfs -o mode=755 empty $directory; done
+mount -t tmpfs -o mode=700 empty ~root
+
+mkdir /usr/local/bin
+echo "$2" >/proc/sys/kernel/hostname
+echo up
+cat >/dev/null
+"#;
+
+/// What root's shell begins with. `HOME` is not exported, as under cloud-init.
+const LOGIN: &str = "umask 077; HOME=~root; PATH=$HOME/.cargo/bin:$PATH";
+
+const KONG_CONF: &str = "database = postgres
+pg_host = $SHARED/datastore
+pg_database = kong
+proxy_listen = 127.0.0.1:8000
+admin_listen = 127.0.0.1:8001
+status_listen = 127.0.0.1:8007
+admin_gui_listen = off
+nginx_main_worker_processes = 1
+plugins = bundled";
+
+/// Where a machine's kctl came from.
+#[derive(Clone, Copy, Debug)]
+pub enum Source {
+    Archive,
+    CargoInstall,
+}
+
+#[derive(Debug)]
+pub struct Machines {
+    inits: Vec<Daemon>,
+    pub hosts: Hosts,
+    /// All machines see it.
+    pub shared: TempDir,
+}
+
+impl Machines {
+    /// Boots the machines `m1`, `m2`, …, one for each source.
+    pub fn boot(sources: &[Source]) -> Option<Self> {
+        let hosts = Hosts::new(u8::try_from(sources.len()).unwrap()).map_err(skip).ok()?;
+        let shared = tempfile::Builder::new().prefix("kctl-machines-").tempdir_in("/tmp").unwrap();
+        let mut machines = Self { inits: Vec::new(), hosts, shared };
+
+        for (n, source) in (1..).zip(sources) {
+            let mut init = machines.hosts.command(n, Path::new("unshare"));
+            init.args([
+                "--mount",
+                "--uts",
+                "--pid",
+                "--kill-child",
+                "--mount-proc",
+                "sh",
+                "-ec",
+                BOOT,
+                "boot",
+            ]);
+            init.arg(kctl_binary()).arg(format!("m{n}")).stdin(Stdio::piped()).stdout(Stdio::piped());
+            let mut init = Daemon(init.spawn().unwrap());
+
+            let said = BufReader::new(init.0.stdout.take().unwrap()).lines().next();
+            if said.is_none() {
+                skip("cannot create mount and process namespaces");
+                return None;
+            }
+            machines.inits.push(init);
+
+            let bin = match source {
+                Source::Archive => "/usr/local/bin",
+                Source::CargoInstall => "$HOME/.cargo/bin",
+            };
+            machines
+                .sh(n, &format!("mkdir -p {bin}; touch {bin}/kctl; mount --bind /run/kctl {bin}/kctl"))
+                .ok();
+        }
+        machines.sh(1, "chmod 755 \"$SHARED\"; mkdir \"$SHARED/datastore\"").ok();
+        Some(machines)
+    }
+
+    /// Runs a command line as root on machine `n`, with a strict umask.
+    pub fn sh(&self, n: u8, line: &str) -> KctlOutput {
+        let init = self.inits[usize::from(n) - 1].0.id();
+        let mut command = Command::new("nsenter");
+        command.args(["--mount", "--uts", "--net", &format!("--target={init}")]);
+        command.arg(format!("--pid=/proc/{init}/ns/pid_for_children"));
+        command.args(["sh", "-ec", &format!("{LOGIN}; {line}")]).env_clear().stdin(Stdio::null());
+        command.env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
+        command.env("SHARED", self.shared.path()).output().unwrap().into()
+    }
+
+    /// Installs the stand-in as the machine's Kong, with its settings in the file `conf`. All Kongs share one database.
+    pub fn install_kong(&self, n: u8, conf: &str) {
+        self.sh(n, "umask 022; ln -s /run/kctl /usr/local/bin/kong; mkdir /etc/kong /usr/local/kong").ok();
+        self.sh(n, &format!("umask 022; echo \"{KONG_CONF}\" >{conf}")).ok();
+    }
+
+    /// Installs Kong and starts it from a shell.
+    pub fn start_kong(&self, n: u8, conf: &str) {
+        self.install_kong(n, conf);
+        let start = format!("umask 022; kong start -c {conf} >/var/log/kong 2>&1");
+        self.sh(n, &format!("{start} || {{ cat /var/log/kong; exit 1; }}")).ok();
+    }
+
+    /// Names, owners and modes of all that `init` could create, and the content of its configuration.
+    pub fn footprint(&self, n: u8) -> String {
+        // A member deletes the used token of the first login in its own time.
+        let names = "find /etc /var/lib /var/log /usr/local/bin /opt ~ -maxdepth 2 ! -name admin-token \
+                     -printf '%p %u %m\\n' | sort";
+        self.sh(n, &format!("{names}; cat /etc/passwd; cat /etc/kctl/*.toml 2>/dev/null || true")).ok()
+    }
+
+    /// The ids of the processes on machine `n` that run `program`.
+    pub fn processes(&self, n: u8, program: &str) -> Vec<String> {
+        let found =
+            self.sh(n, &format!("grep -las '^/usr/local/bin/{program}' /proc/[0-9]*/cmdline || true")).ok();
+        found.lines().map(|path| path.split('/').nth(2).unwrap().to_owned()).collect()
+    }
+}

@@ -1,0 +1,142 @@
+//! Which dependencies a release gets, and what kctl says if there is no choice.
+
+use kctl_package::rock::source_rock;
+use kctl_tests::rocks::{TestRock, publish, write_files};
+
+use super::{CHAIN, Home, chain, refused};
+
+#[test]
+fn the_solver_goes_back_and_a_conflict_names_both_chains() {
+    let home = Home::with(&[
+        TestRock::plugin("guard", "1.0-1", &["left", "right"], None),
+        TestRock::plugin("guard", "2.0-1", &["left >= 2", "right"], None),
+        TestRock::library("left", "1-1", &["shared < 2"]),
+        TestRock::library("left", "2-1", &["shared >= 2"]),
+        TestRock::library("right", "1-1", &["shared ~> 1"]),
+        TestRock::library("shared", "1.5-1", &[]),
+        TestRock::library("shared", "2.0-1", &[]),
+        TestRock::library("shared", "scm-1", &[]),
+    ]);
+
+    assert_eq!(home.packed("kong-plugin-guard 1.0"), "1.0, left 1-1, right 1-1, shared 1.5-1");
+    refused(
+        &home.plugin("pack kong-plugin-guard"),
+        &[
+            "DEPENDENCY_CONFLICT",
+            "kong-plugin-guard 2.0-1 → left 2-1 needs shared >= 2",
+            "kong-plugin-guard 2.0-1 → right 1-1 needs shared ~> 1",
+        ],
+    );
+}
+
+#[test]
+fn what_kong_ships_is_checked_and_never_packed() {
+    let home = Home::with(&[
+        TestRock::plugin("oidc", "1.0-1", &["openidc", "lua-cjson >= 2.1", "kong >= 2.8"], None),
+        TestRock::library("openidc", "1.7-1", &["lua-resty-session <= 3.10"]),
+        TestRock::library("lua-resty-session", "3.10-1", &[]),
+    ]);
+
+    let words = ["→ openidc 1.7-1 needs lua-resty-session <= 3.10, but Kong 3.9 has lua-resty-session 4.0.5"];
+    refused(&home.plugin("pack kong-plugin-oidc"), &words);
+    assert_eq!(home.packed("kong-plugin-oidc --kong 3.1"), "1.0, openidc 1.7-1");
+
+    TestRock::library("openidc", "1.8-1", &["lua-resty-session >= 4"]).publish(&home.path("server"));
+    assert_eq!(home.packed("kong-plugin-oidc"), "1.0, openidc 1.8-1");
+    assert_eq!(home.packed("kong-plugin-oidc --kong 3.1"), "1.0, openidc 1.7-1");
+}
+
+#[test]
+fn a_dependency_that_cannot_be_packed_is_named() {
+    let with_files = |name, file: &str| TestRock {
+        files: vec![(file.into(), format!("return {name:?}").into_bytes())],
+        ..TestRock::library(name, "1-1", &[])
+    };
+    let home = Home::with(&[
+        TestRock::plugin("guard", "1-1", &["zlib"], None),
+        TestRock::plugin("guard", "2-1", &["one", "two"], None),
+        TestRock::plugin("guard", "3-1", &["kong-plugin-base"], None),
+        TestRock::plugin("guard", "4-1", &["absent"], None),
+        TestRock::plugin("guard", "5-1", &["one ^1.2"], None),
+        TestRock::plugin("base", "1-1", &[], None),
+        with_files("zlib", "zlib.c"),
+        with_files("one", "json.lua"),
+        with_files("two", "json.lua"),
+    ]);
+
+    for (version, words) in [
+        (1, ["NATIVE_NOT_ALLOWED", "1-1 → zlib 1-1 needs a build", "luarocks install zlib 1-1"]),
+        (2, ["MODULE_CONFLICT", "in one-1-1.src.rock", "in two-1-1.src.rock"]),
+        (3, ["NOT_A_DEPENDENCY", "3-1 → kong-plugin-base 1-1", "the plugin base"]),
+        (4, ["ROCK_NOT_FOUND", "4-1 needs absent", "--rocks-server"]),
+        (5, ["ROCKSPEC_INVALID", "kong-plugin-guard 5-1", "one ^1.2"]),
+    ] {
+        refused(&home.plugin(&format!("pack kong-plugin-guard {version}")), &words);
+    }
+    assert_eq!(home.packed("kong-plugin-guard 1 --provided zlib"), "1");
+}
+
+#[test]
+fn a_local_plugin_gets_its_dependencies_only_from_a_named_server() {
+    let (home, guard) = (Home::with(&chain()), &chain()[0]);
+    write_files(&home.path("local"), &[guard.files.clone(), vec![guard.rockspec()]].concat());
+    let own = TestRock::library("middle", "2.9-1", &["bottom"]).publish(&home.path("own"));
+
+    assert_eq!(home.packed("local"), CHAIN);
+    assert_eq!(home.packed("server/kong-plugin-guard-1.0.0-1.src.rock"), CHAIN);
+    assert_eq!(home.packed(&format!("local {}", own.display())), "1.0.0, bottom 0.3-1, middle 2.9-1");
+
+    home.configure("");
+    let ran = home.plugin("pack local");
+    assert!(
+        ran.code == 0 && ran.err.contains("not packed middle") && !ran.out.contains("middle.lua"),
+        "{ran:?}"
+    );
+}
+
+#[test]
+fn the_rockspec_of_the_server_decides_over_those_in_the_sources() {
+    let (home, guard) = (Home::with(&chain()[1..2]), &chain()[0]);
+    let (newer, text) = TestRock::plugin("guard", "9.0-1", &["absent"], None).rockspec();
+    let archive = source_rock(&[guard.sources(), vec![(format!("sources/{newer}"), text)]].concat()).unwrap();
+    let rock = source_rock(&[guard.rockspec(), ("v1.zip".into(), archive)]).unwrap();
+    publish(&home.path("server"), "kong-plugin-guard-1.0.0-1.src.rock", &rock);
+
+    // This one lists no modules, and has them in a directory that it names.
+    let rockspec = "rockspec_format = '3.0' package = 'bottom' version = '0.3-1' source = { url = 'x', dir = 'all/bottom' }";
+    let files = [
+        ("bottom-0.3-1.rockspec", rockspec),
+        ("all/bottom/src/bottom.lua", "return \"0.3-1\""),
+        ("all/other.lua", ""),
+    ];
+    let rock = source_rock(&files.map(|(path, text)| (path.into(), text.into()))).unwrap();
+    publish(&home.path("server"), "bottom-0.3-1.src.rock", &rock);
+
+    assert_eq!(home.packed("kong-plugin-guard"), CHAIN);
+}
+
+#[test]
+fn a_library_is_packed_as_luarocks_installs_it_or_kctl_says_what_differs() {
+    let home = Home::with(&[TestRock::plugin("guard", "1-1", &["odd"], None)]);
+    let with_build = |build: &str| {
+        let rockspec =
+            format!("package = 'odd' version = '1-1' source = {{ url = 'x' }} build = {{ {build} }}");
+        let files = [
+            ("odd-1-1.rockspec", &*rockspec),
+            ("x/a.lua", "return \"a\""),
+            ("x/lua/b.lua", "return \"b\""),
+            ("x/d.json", ""),
+        ];
+        let rock = source_rock(&files.map(|(path, text)| (path.into(), text.into()))).unwrap();
+        publish(&home.path("server"), "odd-1-1.src.rock", &rock);
+    };
+
+    with_build(
+        "type = 'none', copy_directories = { 'lua' }, install = { lua = { 'a.lua', ['odd.d'] = 'd.json' } }",
+    );
+    assert_eq!(home.packed("kong-plugin-guard"), "1, a a, b b");
+    assert!(home.plugin("pack kong-plugin-guard").err.contains("left out   d.json of odd 1-1"));
+
+    with_build("type = 'builtin', modules = { a = 'a.lua' }, patches = { ['fix.diff'] = '' }");
+    refused(&home.plugin("pack kong-plugin-guard"), &["odd 1-1 needs a build", "build.patches"]);
+}

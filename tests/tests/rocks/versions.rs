@@ -1,0 +1,89 @@
+//! The order of versions and the constraints are those of LuaRocks.
+
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+
+use kctl_rocks::{Requirement, RockVersion};
+use proptest::prelude::*;
+
+fn holds(version: &str, constraint: &str) -> bool {
+    Requirement::parse(&format!("x {constraint}")).unwrap().matches(&RockVersion::parse(version).unwrap())
+}
+
+#[test]
+fn constraints_hold_as_in_luarocks() {
+    for (version, constraint, expected) in [
+        ("1.0.0-1", "== 1.0", false),
+        ("1.2.0-3", "1.2.0", true),
+        ("1.2.0-3", "1.2.0-1", false),
+        ("1.2.0-3", "!= 1.2", true),
+        ("1.2.0-3", "> 1.2.0", false),
+        ("1.2.0-1", ">= 1.2.0-2", false),
+        ("3.0rc1-2", "== 3.0-rc1", true),
+        ("5.1-1", "== 5.1.0", false),
+        ("1.7.6-1", "~> 1.7.5-1", false),
+        ("1.7.5-2", "~> 1.7.5-1", false),
+        ("1.7.6-3", "~> 1.7", true),
+        ("1.8.0-1", "~> 1.7", false),
+        ("3.0rc1-2", "~> 3.0", true),
+        ("3.0rc1-2", ">= 3.0", false),
+        ("scm-1", ">= 9", true),
+        ("1.0b-1", "> 1.0", true),
+        ("1.5-1", "@>=1, <2 ~= 1.4", true),
+    ] {
+        assert_eq!(holds(version, constraint), expected, "{version} {constraint}");
+    }
+    assert_eq!(Requirement::parse("User/Lua-X = 1").unwrap().to_string(), "lua-x == 1");
+    for text in ["x ^1.2", "x => 1", "x >=", "", "a/../x"] {
+        assert_eq!(Requirement::parse(text), None, "{text}");
+    }
+}
+
+const OPERATORS: [&str; 7] = ["<", "<=", "==", "~=", ">=", ">", "~>"];
+
+/// Prints for each line `A B` a digit for each operator: whether `A` satisfies the constraint with `B`.
+const JUDGE: &str = r#"
+local vers = require "luarocks.core.vers"
+for line in io.lines() do
+  local a, b = line:match "(%S+) (%S+)"
+  for _, op in ipairs { "<", "<=", "==", "~=", ">=", ">", "~>" } do
+    io.write(vers.match_constraints(vers.parse_version(a), { { op = op, version = b } }) and 1 or 0)
+  end
+  io.write "\n"
+end"#;
+
+fn ask_luarocks(lua: &str, pairs: &[(String, String)]) -> Option<Vec<String>> {
+    let mut command = Command::new(lua);
+    command.args(["-e", JUDGE]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut child = command.spawn().ok()?;
+    let lines: String = pairs.iter().map(|(a, b)| format!("{a} {b}\n")).collect();
+    child.stdin.take()?.write_all(lines.as_bytes()).ok()?;
+    let output = child.wait_with_output().ok().filter(|output| output.status.success())?;
+    Some(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect())
+}
+
+#[test]
+fn versions_compare_as_in_the_real_luarocks() {
+    // Few digits, so that many pairs are equal in their first parts.
+    const VERSION: &str = "(0|1|2|10|scm|dev|v1)([._-]?(0|1|2|01|rc|pre|beta|alpha|cvs|b|RC)){0,3}";
+    let Some(lua) = ["lua5.1", "lua", "luajit"].into_iter().find(|lua| ask_luarocks(lua, &[]).is_some())
+    else {
+        return kctl_tests::skip("there is no Lua with LuaRocks");
+    };
+    // On a server every version has a revision; in a constraint it may have one.
+    let pair =
+        (VERSION, "-[0-2]", VERSION, "(-[0-2])?").prop_map(|(a, of_a, b, of_b)| (a + &of_a, b + &of_b));
+
+    proptest!(ProptestConfig::with_cases(20), |(pairs in prop::collection::vec(pair, 1..500))| {
+        let theirs = ask_luarocks(lua, &pairs).unwrap();
+        prop_assert_eq!(theirs.len(), pairs.len());
+        for ((a, b), theirs) in pairs.iter().zip(theirs) {
+            let ours = OPERATORS.map(|operator| u8::from(holds(a, &format!("{operator} {b}"))).to_string());
+            prop_assert_eq!(ours.concat(), theirs, "{} and {}", a, b);
+
+            // The total order only breaks ties.
+            let (a, b) = (RockVersion::parse(a).unwrap(), RockVersion::parse(b).unwrap());
+            prop_assert!(a.compare(&b).is_eq() || a.compare(&b) == a.cmp(&b));
+        }
+    });
+}

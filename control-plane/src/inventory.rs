@@ -345,9 +345,8 @@ impl Inventory {
             }
             (_, None) => report.empty_since = None,
         }
-        report.watch_health(&status, now);
         let changed = report.status != status;
-        report.status = status;
+        report.set_status(status, now);
         drop(guard);
         if changed {
             self.bump();
@@ -374,5 +373,19 @@ mod tests {
             assert_eq!((report.boot, report.status.observed_generation), (2, 7));
             assert_eq!(report.last_seen, Timestamp(2));
         });
+    }
+
+    #[test]
+    fn the_version_of_kong_is_kept_until_a_report_has_another() {
+        let (inventory, node) = (Inventory::default(), NodeId::parse("n1").unwrap());
+        let session = inventory.open(node.clone(), 1, 0, AgentBuild::default(), Timestamp(1)).unwrap().0;
+        for (reported, known) in
+            [("", ""), ("3.4.2", "3.4.2"), ("", "3.4.2"), ("", "3.4.2"), ("3.9.1", "3.9.1")]
+        {
+            let mut status = NodeStatus::default();
+            status.kong.version = reported.into();
+            inventory.ingest(&session, status, Timestamp(2));
+            inventory.with(|fleet| assert_eq!(fleet.reports[&node].kong_version(), known));
+        }
     }
 }

@@ -169,7 +169,7 @@ impl ViewSources<'_> {
             view.conditions.extend(certificate.condition("its certificate", self.now));
         }
 
-        view.kong_version = status.kong.version.clone();
+        view.kong_version = report.kong_version().into();
         view.kong_state = status.kong.state.as_str().into();
         view.ready = status.kong.ready;
         view.has_admin_api = status.kong.has_admin_api;

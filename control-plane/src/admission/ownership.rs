@@ -14,7 +14,7 @@ pub(super) fn check(s: ViewSources<'_>, operation: &Operation) -> Result<(), Fau
     let plugin = &operation.plugin;
     let nodes = operation.nodes();
     let bundled = nodes.iter().find_map(|node| {
-        let kong = &s.fleet.status(node)?.kong.version;
+        let kong = s.fleet.reports.get(node)?.kong_version();
         is_bundled(plugin.as_str(), kong).then_some((node, kong))
     });
     if let Some((node, kong)) = bundled {

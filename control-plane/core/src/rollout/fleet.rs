@@ -151,6 +151,8 @@ pub struct AgentReport {
     pub certificate: Option<CertificateReport>,
     /// Shared: all nodes with one version of Kong have the same.
     pub kong_rocks: Option<Arc<KongRocks>>,
+    /// The version that its Kong reported last, while the status has none.
+    pub former_kong_version: Option<Box<str>>,
 }
 
 /// The version of an agent, as it introduced itself.
@@ -172,9 +174,16 @@ impl AgentReport {
             .or(has_followed.then_some(Level::ONE))
     }
 
-    /// Records since when the node's Kong has not been serving. Call it with each status before storing it.
-    pub fn watch_health(&mut self, status: &NodeStatus, now: Timestamp) {
+    /// The last known version of the node's Kong. A status has none while the Admin API does not answer, as during a restart.
+    pub fn kong_version(&self) -> &str {
+        self.former_kong_version.as_deref().unwrap_or(&self.status.kong.version)
+    }
+
+    /// Stores a new status, and since when the node's Kong has not been serving.
+    pub fn set_status(&mut self, status: NodeStatus, now: Timestamp) {
         self.troubled_since = (!status.kong.is_healthy()).then(|| self.troubled_since.unwrap_or(now));
+        self.former_kong_version = status.kong.version.is_empty().then(|| self.kong_version().into());
+        self.status = status;
     }
 }
 

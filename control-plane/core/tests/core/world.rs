@@ -766,8 +766,7 @@ impl World {
             let empty = task.entities.is_empty() && task.empty_in_a_row >= 2;
             report.empty_since = empty.then(|| report.empty_since.filter(|_| same).unwrap_or(now));
         }
-        report.watch_health(&status, now);
-        report.status = status;
+        report.set_status(status, now);
         report.boot = 1;
         report.last_seen = now;
         report.lease_until = now.plus_ms(10_000);

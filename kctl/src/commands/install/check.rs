@@ -120,5 +120,16 @@ async fn kongs(ctx: &CommandContext, group: &str) -> Outcome<Vec<Kong>> {
     let mut found: Vec<Kong> = nodes.iter().filter_map(|n| Kong::parse(&n.kong_version).ok()).collect();
     found.sort_by_key(|k| k.number());
     found.dedup();
-    Ok(if found.is_empty() { vec![Kong::default()] } else { found })
+
+    if found.is_empty() {
+        let assumed = Kong::default();
+        if !nodes.is_empty() {
+            eprintln!(
+                "▲ no node of group {group} has reported its version of Kong, so the linter assumes {assumed}; \
+                 name another with --kong"
+            );
+        }
+        found.push(assumed);
+    }
+    Ok(found)
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::{Failure, NodeStatus};
+use kctl_shared::spec::{Failure, KongState, NodeStatus};
 use kctl_shared::traffic::{LuaError, WATCH_MS, WATCH_REQUESTS, Watch};
 
 use super::fleet::{Fleet, Liveness};
@@ -168,7 +168,9 @@ fn is_in_use(round: &PlanningRound<'_>) -> bool {
         if status.kong.in_use.contains(operation.plugin.as_str()) || watch.is_some_and(|w| w.configured) {
             return true;
         }
-        is_known |= status.kong.has_admin_api && !status.kong.version.is_empty();
+        // A running Kong has a version if its Admin API answered. A stopped Kong has the version on its disk.
+        let kong = &status.kong;
+        is_known |= kong.state == KongState::Running && kong.has_admin_api && !kong.version.is_empty();
     }
     !is_known
 }

@@ -3,6 +3,7 @@
 use kctl_core::rollout::traffic::summary;
 use kctl_core::state::operation::{OnFailure, Phase, Policy, TrafficCheck};
 use kctl_shared::codes::Code;
+use kctl_shared::spec::{KongFacts, KongState};
 use kctl_shared::traffic::{LuaError, WATCH_MS, Watch};
 
 use crate::world::World;
@@ -56,6 +57,28 @@ fn a_complete_or_needless_watch_holds_nothing_up() {
         let mut world = installing(&watch, OnFailure::Rollback);
         world.run_until("the end", |w| w.waits_for(WATCHING) || w.phase().has_ended());
         assert_eq!((world.phase(), summary::of(world.operation())), (Phase::Succeeded, checked));
+    }
+}
+
+#[test]
+fn only_a_running_admin_api_shows_that_a_plugin_needs_no_watch() {
+    for (state, is_watched) in [(KongState::Running, false), (KongState::Down, true)] {
+        let mut world = installing(&Watch { configured: false, ..busy(5, 0) }, OnFailure::Rollback);
+        world.heal();
+
+        let proxy = KongFacts {
+            state: KongState::Running,
+            ready: true,
+            version: "3.9.1".into(),
+            ..KongFacts::default()
+        };
+        (0..NODES - 1).for_each(|n| world.reports_kong(n, proxy.clone()));
+        world.reports_kong(NODES - 1, KongFacts { state, has_admin_api: true, ..proxy });
+        world.run(10);
+        world.install("2.0.0");
+
+        world.run_until("the end", |w| w.waits_for(WATCHING) || w.phase().has_ended());
+        assert_eq!(world.waits_for(WATCHING), is_watched, "{state:?}");
     }
 }
 

@@ -45,6 +45,8 @@ struct Agent {
     reloaded: Option<Grant>,
     answers: Option<(ResponseCounts, ResponseCounts)>,
     watch: Watch,
+    /// Replaces the facts of a running Kong with an Admin API.
+    kong: Option<KongFacts>,
     /// The node has lost the plugin, and does not load it again until it gets another grant.
     lost: bool,
     lost_at: Option<Grant>,
@@ -559,6 +561,10 @@ impl World {
         self.agent(n).watch = watch;
     }
 
+    pub fn reports_kong(&mut self, n: usize, kong: KongFacts) {
+        self.agent(n).kong = Some(kong);
+    }
+
     /// Makes the node's Kong lose the plugin, as if a person had removed it by hand.
     pub fn lose(&mut self, n: usize) {
         let agent = self.agent(n);
@@ -901,12 +907,12 @@ impl Agent {
 
     fn status(&self) -> NodeStatus {
         let mut status = NodeStatus {
-            kong: KongFacts {
+            kong: self.kong.clone().unwrap_or_else(|| KongFacts {
                 state: KongState::Running,
                 ready: !self.unready,
                 has_admin_api: true,
                 ..KongFacts::default()
-            },
+            }),
             task: self.task.clone(),
             served: self.answers.map(|(before, since)| ReloadCounts {
                 grants: self.reloaded.into_iter().collect(),

@@ -6,7 +6,7 @@
 //! - [`proto`], [`codec`]: the generated messages. The `kctl.v1` views double as the JSON that users see.
 //! - [`convert`], [`saved_entities`]: the agent protocol, from domain to protobuf and back.
 //! - [`fault`], [`codes`]: errors, and the catalogue of their stable codes.
-//! - [`attention`], [`node_state`], [`word`]: problems of a cluster with their fixes, and how a state is shown.
+//! - [`attention`], [`node_state`], [`reach`], [`word`]: problems of a cluster with their fixes, and how a state is shown.
 //! - [`preview`], [`operation_log`]: what a removal would do and what an operation did, for the terminal and the dashboard.
 //! - [`open_enum`]: enums that keep the unknown words of newer peers.
 //! - [`audit`]: records of changes, chained by hashes.
@@ -37,6 +37,7 @@ pub mod operation_log;
 pub mod preview;
 pub mod probe;
 pub mod proto;
+pub mod reach;
 pub mod response_counts;
 pub mod runtime;
 pub mod saved_entities;

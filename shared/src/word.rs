@@ -48,7 +48,7 @@ pub fn mark(word: &str) -> (Tone, &'static str) {
         "drifted" | "drift" | "missing" | "invalid" => (Tone::Warn, "≠"),
         "excused" => (Tone::Warn, "~"),
         "draining" => (Tone::Warn, "▽"),
-        "not ready" | "starting" => (Tone::Warn, "▲"),
+        "not ready" | "starting" | "degraded" => (Tone::Warn, "▲"),
         "Aborted" => (Tone::Warn, "■"),
         "would not restart" | "failed" | "Failed" | "down" | "unreachable" | "quarantined" | "throwing" => {
             (Tone::Bad, "✖")

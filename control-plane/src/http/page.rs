@@ -26,7 +26,6 @@ mod overview;
 mod paging;
 mod plugin;
 mod quorum;
-mod reach;
 mod summary;
 mod timeline;
 mod visit;

@@ -6,6 +6,7 @@ use kctl_shared::proto::v1::{
     ClusterRequest, ClusterView, GetNodeRequest, GetPluginRequest, ListNodesRequest, ListPluginsRequest,
     NodeView, PluginView,
 };
+use kctl_shared::reach::{Reach, state_on};
 
 use super::CommandContext;
 use crate::client::{self, Client};
@@ -26,7 +27,13 @@ pub async fn group_plugins(ctx: &CommandContext, group: &str) -> Result<Vec<Plug
 
 pub async fn plugins(ctx: &CommandContext) -> Outcome {
     let plugins = all_plugins(&ctx.client).await?;
-    ctx.printer.many(&plugins, |p| format!("plugin/{}", p.name), |wide| plugin_table(&plugins, wide))
+    let nodes = nodes_for_table(ctx).await?;
+    ctx.printer.many(&plugins, |p| format!("plugin/{}", p.name), |wide| plugin_table(&plugins, &nodes, wide))
+}
+
+/// The nodes that [`plugin_table`] needs; none if the output is no table.
+async fn nodes_for_table(ctx: &CommandContext) -> Result<Vec<NodeView>, Fault> {
+    if ctx.printer.is_table() { all_nodes(ctx).await } else { Ok(Vec::new()) }
 }
 
 /// # Errors
@@ -41,6 +48,7 @@ pub async fn get_plugin(ctx: &CommandContext, name: &str, group: &str) -> Outcom
 
 pub async fn plugin(ctx: &CommandContext, name: String, group: String) -> Outcome {
     let view = get_plugin(ctx, &name, &group).await?;
+    let nodes = nodes_for_table(ctx).await?;
     ctx.printer.one(&view, &format!("plugin/{}", view.name), || {
         let files = view.files.iter().map(|f| format!("  {} {} bytes\n", f.path, f.size)).collect::<String>();
         let who = if view.set_nginx { "set by kctl" } else { "set it yourself in kong.conf" };
@@ -49,31 +57,32 @@ pub async fn plugin(ctx: &CommandContext, name: String, group: String) -> Outcom
         let origin = origin.collect::<String>();
         format!(
             "{}{}\n{origin}{files}{nginx}",
-            ctx.printer.table(&plugin_table(std::slice::from_ref(&view), true)),
+            ctx.printer.table(&plugin_table(std::slice::from_ref(&view), &nodes, true)),
             view.digest
         )
     })
 }
 
-pub fn plugin_table(plugins: &[PluginView], wide: bool) -> Table {
+pub fn plugin_table(plugins: &[PluginView], nodes: &[NodeView], wide: bool) -> Table {
     let mut head: Vec<String> = ["NAME", "VERSION", "GROUP", "STAGE", "NODES"].map(str::to_owned).to_vec();
     if wide {
         head.extend(["OPERATION".into(), "DIGEST".into()]);
     }
-    let row = |p: &PluginView| {
+    let row = |reach: Reach<'_>| {
+        let p = reach.plugin;
         let mut row = vec![
             p.name.clone(),
             p.version.clone(),
             p.group.clone(),
-            format!("{} {}", symbol(&p.stage), p.stage),
-            format!("{}/{}", p.nodes_enabled, p.nodes_total),
+            format!("{} {}", symbol(reach.stage()), reach.stage()),
+            format!("{}/{}", reach.running, p.nodes_total),
         ];
         if wide {
             row.extend([p.operation.clone(), p.digest.clone()]);
         }
         row
     };
-    std::iter::once(head).chain(plugins.iter().map(row)).collect()
+    std::iter::once(head).chain(Reach::all(plugins, nodes).into_iter().map(row)).collect()
 }
 
 pub async fn all_nodes(ctx: &CommandContext) -> Result<Vec<NodeView>, Fault> {
@@ -110,8 +119,8 @@ pub async fn node(ctx: &CommandContext, id: String) -> Outcome {
             out.push_str(&format!("  plugins = {}   from {origin}\n", view.plugins_setting));
         }
         for p in &view.plugins {
-            let mark = symbol(&p.state);
-            out.push_str(&format!("  {mark} {} {} {} {}\n", p.name, p.version, p.stage, p.state));
+            let state = state_on(&view, p);
+            out.push_str(&format!("  {} {} {} {} {state}\n", symbol(state), p.name, p.version, p.stage));
         }
         for f in &view.found {
             let place = if f.dir.is_empty() { "files not found" } else { &f.dir };
@@ -134,8 +143,11 @@ fn or_dash(text: &str) -> String {
 pub fn node_table<'a>(nodes: impl IntoIterator<Item = &'a NodeView>) -> Table {
     let head = ["NODE", "GROUP", "STATE", "KONG", "READY", "AGENT", "PLUGINS"].map(str::to_owned).to_vec();
     let row = |n: &NodeView| {
-        let plugins: Vec<_> =
-            n.plugins.iter().map(|p| format!("{} {} {}", symbol(&p.state), p.name, p.version)).collect();
+        let plugins: Vec<_> = n
+            .plugins
+            .iter()
+            .map(|p| format!("{} {} {}", symbol(state_on(n, p)), p.name, p.version))
+            .collect();
         vec![
             n.id.clone(),
             n.group.clone(),

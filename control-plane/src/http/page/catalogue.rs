@@ -6,9 +6,10 @@ use askama::Template;
 use kctl_shared::attention::{self, UnmanagedPlugin};
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::StatusView;
+use kctl_shared::reach::Reach;
 
+use super::badge::StateBadge;
 use super::fix::Fix;
-use super::reach::Reach;
 use super::{Content, Page, Visit, link};
 
 #[derive(Debug, Template)]
@@ -21,7 +22,7 @@ pub(super) struct Catalogue<'a> {
 impl<'a> Catalogue<'a> {
     /// At most `limit` plugins; a plugin comes first if a node lacks it.
     pub fn new(view: &'a StatusView, limit: usize) -> Self {
-        let mut plugins = Reach::all(view);
+        let mut plugins = Reach::all(&view.plugins, &view.nodes);
         plugins.sort_by_key(|r| (r.plugin.operation.is_empty() && r.is_whole(), &r.plugin.name));
         plugins.truncate(limit);
         Self { plugins, by_hand: attention::by_hand(view).into_iter().take(limit).collect() }

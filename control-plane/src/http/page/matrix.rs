@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use askama::Template;
 use kctl_shared::attention::would_restart;
 use kctl_shared::proto::v1::{NodePluginView, NodeView, StatusView};
+use kctl_shared::reach::{Reach, state_on};
 use kctl_shared::word::mark;
 
 use super::attention::mood;
 use super::badge::{self, StateBadge, Tone, urgency};
 use super::moment::Moment;
-use super::reach::{Reach, state_on};
 use super::{clip, link};
 
 /// Plugins with a column of their own. One more column counts the others.
@@ -49,7 +49,7 @@ impl<'a> Matrix<'a> {
     /// The plugin `wanted` gets a column in any case.
     pub fn new(view: &'a StatusView, nodes: &[&'a NodeView], wanted: &str) -> Self {
         let groups: BTreeSet<&String> = nodes.iter().map(|node| &node.group).collect();
-        let reaches = Reach::all(view);
+        let reaches = Reach::all(&view.plugins, &view.nodes);
         let installed = || reaches.iter().filter(|reach| groups.contains(&reach.plugin.group));
 
         // Columns go to the plugins that are not healthy on these nodes.

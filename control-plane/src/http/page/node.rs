@@ -6,6 +6,7 @@ use askama::Template;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_log;
 use kctl_shared::proto::v1::{AttentionView, AuditRequest, GetNodeRequest, NodeView};
+use kctl_shared::reach::state_on;
 use prost_types::Timestamp;
 
 use super::attention::Attention;
@@ -15,7 +16,6 @@ use super::fix::Fix;
 use super::link::{self, Buttons};
 use super::matrix::kong_state;
 use super::moment::{Moment, millis};
-use super::reach::state_on;
 use super::summary::what;
 use super::visit::Cached;
 use super::{Content, Page, Visit};

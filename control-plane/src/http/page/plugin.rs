@@ -8,6 +8,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
     AttentionView, OperationView, PluginView, ReleaseView, ReleasesRequest, ReleasesResponse, RevisionView,
 };
+use kctl_shared::reach::{Reach, state_on};
 
 use super::attention::Attention;
 use super::badge::{StateBadge, urgency};
@@ -17,7 +18,6 @@ use super::configs::{Configs, ConfigsSource};
 use super::link::{self, Buttons};
 use super::moment::Moment;
 use super::operation::OperationCard;
-use super::reach::{Reach, state_on};
 use super::visit::Cached;
 use super::{Content, Page, Visit};
 
@@ -133,7 +133,7 @@ impl Page for Plugin {
             name,
             group,
             groups: &subject.groups,
-            installed: Reach::all(&visit.view)
+            installed: Reach::all(&visit.view.plugins, &visit.view.nodes)
                 .into_iter()
                 .find(|r| r.plugin.name == name && r.plugin.group == group),
             buttons: if may_change { buttons(name, &subject) } else { Buttons::default() },

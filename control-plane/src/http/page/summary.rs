@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use kctl_shared::attention::would_restart;
 use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1::{AttentionView, OperationView, StatusView};
+use kctl_shared::reach::Reach;
 
 use super::attention::{first_nodes, is_grave, mood};
 use super::badge::{self, Tone};
 use super::clip;
-use super::reach::Reach;
 
 #[derive(Debug)]
 pub(super) struct Summary {
@@ -137,7 +137,7 @@ fn nodes(view: &StatusView) -> Tile {
 fn plugins(view: &StatusView) -> Tile {
     let value = view.plugins.len().to_string();
     let (changing, resting): (Vec<_>, Vec<_>) =
-        Reach::all(view).into_iter().partition(|r| !r.plugin.operation.is_empty());
+        Reach::all(&view.plugins, &view.nodes).into_iter().partition(|r| !r.plugin.operation.is_empty());
     let short = resting.iter().filter(|reach| reach.is_short()).count();
     let (note, mood) = if view.plugins.is_empty() {
         ("none installed".into(), IDLE)

@@ -15,7 +15,7 @@ pub fn describe(printer: &Printer, view: &StatusView) -> String {
     let mut out = problems(&view.attention, printer.limit());
     out.push_str(&format!("{members}\n{}", nodes(printer, view)));
     if !view.plugins.is_empty() {
-        out.push_str(&format!("\n{}", printer.table(&read::plugin_table(&view.plugins, false))));
+        out.push_str(&format!("\n{}", printer.table(&read::plugin_table(&view.plugins, &view.nodes, false))));
     }
     let found = attention::by_hand(view);
     if !found.is_empty() {
@@ -119,7 +119,9 @@ fn by_hand(mut plugin: UnmanagedPlugin<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kctl_shared::proto::v1::{Condition, NodeStepView, OperationView, StepView, WaitingOn};
+    use kctl_shared::proto::v1::{
+        Condition, NodePluginView, NodeStepView, OperationView, PluginView, StepView, WaitingOn,
+    };
 
     use super::*;
     use crate::cli::Format;
@@ -154,6 +156,33 @@ mod tests {
     fn a_small_fleet_is_listed_in_natural_order() {
         let expected: Vec<_> = (1..=12).map(|number| format!("kong-{number}")).collect();
         assert_eq!(rows(&text(fleet(12), Format::Table)), expected);
+    }
+
+    #[test]
+    fn a_plugin_gets_no_check_mark_where_kong_is_down() {
+        let mut view = fleet(2);
+        let (name, version, stage) = ("guard".to_owned(), "1.0.0".to_owned(), "Enabled".to_owned());
+        for node in &mut view.nodes {
+            let (name, version, stage, state) =
+                (name.clone(), version.clone(), stage.clone(), "healthy".into());
+            node.plugins.push(NodePluginView { name, version, stage, state, ..NodePluginView::default() });
+        }
+        view.plugins.push(PluginView {
+            name,
+            version,
+            stage,
+            nodes_enabled: 2,
+            nodes_total: 2,
+            ..PluginView::default()
+        });
+        let healthy = text(view.clone(), Format::Table);
+        assert!(healthy.contains("✔ Enabled  2/2") && !healthy.contains('✖'), "{healthy}");
+
+        view.nodes[1].kong_state = "down".into();
+        let shown = text(view, Format::Table);
+        for part in ["✔ guard 1.0.0\nkong-2", "✖ guard 1.0.0", "▲ degraded  1/2"] {
+            assert!(shown.contains(part), "{part} is not in {shown}");
+        }
     }
 
     #[test]

@@ -1,13 +1,11 @@
 //! Where a plugin runs now. The status has what each node last proved, but its Kong may have stopped since, or its agent.
 
-use kctl_shared::node_state::NodeState;
-use kctl_shared::proto::v1::{NodePluginView, NodeView, PluginView, StatusView};
-
-use super::badge::{StateBadge, Tone};
+use crate::node_state::NodeState;
+use crate::proto::v1::{NodePluginView, NodeView, PluginView};
 
 /// Whether a node serves requests with the plugins that it last proved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Serving {
+enum Serving {
     Yes,
     Down,
     /// Its agent does not report to the present leader, or there is no leader.
@@ -15,7 +13,7 @@ pub(super) enum Serving {
 }
 
 impl Serving {
-    pub fn of(node: &NodeView) -> Self {
+    fn of(node: &NodeView) -> Self {
         match node.kong_state.as_str() {
             _ if node.last_seen.is_some() || node.state == NodeState::Unknown => Self::Unknown,
             "running" => Self::Yes,
@@ -26,7 +24,7 @@ impl Serving {
 }
 
 /// The state of a plugin on a node. No plugin is healthy in a Kong that does not run.
-pub(super) fn state_on<'a>(node: &NodeView, plugin: &'a NodePluginView) -> &'a str {
+pub fn state_on<'a>(node: &NodeView, plugin: &'a NodePluginView) -> &'a str {
     match (plugin.state.as_str(), Serving::of(node)) {
         ("healthy", Serving::Down) => "down",
         ("healthy", Serving::Unknown) => "unknown",
@@ -36,7 +34,7 @@ pub(super) fn state_on<'a>(node: &NodeView, plugin: &'a NodePluginView) -> &'a s
 
 /// The nodes that should run a plugin.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reach<'a> {
+pub struct Reach<'a> {
     pub plugin: &'a PluginView,
     pub running: u32,
     pub down: u32,
@@ -44,11 +42,11 @@ pub(super) struct Reach<'a> {
 }
 
 impl<'a> Reach<'a> {
-    /// In the order of the view's plugins.
-    pub fn all(view: &'a StatusView) -> Vec<Self> {
-        let staying = view.nodes.iter().filter(|node| node.leaving.is_none());
+    /// In the order of `plugins`.
+    pub fn all(plugins: &'a [PluginView], nodes: &[NodeView]) -> Vec<Self> {
+        let staying = nodes.iter().filter(|node| node.leaving.is_none());
         let doubtful: Vec<_> = staying.filter(|node| Serving::of(node) != Serving::Yes).collect();
-        view.plugins.iter().map(|plugin| Self::new(plugin, &doubtful)).collect()
+        plugins.iter().map(|plugin| Self::new(plugin, &doubtful)).collect()
     }
 
     fn new(plugin: &'a PluginView, doubtful: &[&NodeView]) -> Self {
@@ -75,13 +73,12 @@ impl<'a> Reach<'a> {
         !self.is_short() && self.unknown == 0
     }
 
-    pub fn stage(&self) -> StateBadge<'a> {
+    /// The plugin's stage, unless one of its nodes is down or does not report.
+    pub fn stage(&self) -> &'a str {
         match self {
-            Self { down: 1.., .. } => {
-                StateBadge { tone: Tone::Warn, symbol: "▲", text: "not on every node" }
-            }
-            Self { unknown: 1.., .. } if !self.is_short() => StateBadge::new("unknown"),
-            _ => StateBadge::new(&self.plugin.stage),
+            Self { down: 1.., .. } => "degraded",
+            Self { unknown: 1.., .. } if !self.is_short() => "unknown",
+            _ => &self.plugin.stage,
         }
     }
 

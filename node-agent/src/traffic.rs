@@ -26,6 +26,8 @@ use tally::Tally;
 const WATCH: Duration = Duration::from_millis(WATCH_MS);
 /// Time between two samples during the first [`WATCH`] of a release.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// How long Kong may take to count the probes that it has answered. It never counts those of a route without a log.
+const PROBE_COUNT_LIMIT: Duration = Duration::from_secs(2);
 /// Counts alone cause a report at most this often: while a wave may wait for them, and otherwise.
 const REPORT_INTERVAL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
 
@@ -108,10 +110,10 @@ impl Monitor {
         self.watches.values().any(|watching| watching.began.elapsed() < WATCH + REPORT_INTERVAL.0)
     }
 
-    /// `probes`: how many requests the agent itself has sent since the last sample.
-    async fn sample(&mut self, gateway: &dyn Gateway, probes: u64) {
+    /// `probes`: how many requests of the agent itself Kong has not counted yet. Returns how many of them remain.
+    async fn sample(&mut self, gateway: &dyn Gateway, probes: u64) -> u64 {
         let counting = if self.watches.is_empty() { CountPrecision::Any } else { CountPrecision::Each };
-        let Some(sample) = gateway.traffic(counting).await else { return };
+        let Some(sample) = gateway.traffic(counting).await else { return 0 };
         let (now, requests) = (Timestamp::now(), sample.requests.map(|count| count.saturating_sub(probes)));
         (self.unreadable, self.restarts) = (sample.unreadable, sample.restarts);
 
@@ -130,6 +132,7 @@ impl Monitor {
                 watching.errors.record(error, release, None);
             }
         }
+        sample.requests.map_or(0, |count| probes.saturating_sub(count))
     }
 
     async fn probe(&mut self, gateway: &dyn Gateway, plugin: &PluginName, probes: &[Probe]) {
@@ -139,9 +142,16 @@ impl Monitor {
             return;
         }
 
-        // Kong runs the log phase after it has answered.
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
-        self.sample(gateway, answers.len() as u64).await;
+        // Kong runs the log phase between its answer and the line in its access log. A failed probe is reported at once.
+        let (deadline, has_failed) = (Instant::now() + PROBE_COUNT_LIMIT, answers.iter().any(Result::is_err));
+        let mut uncounted = answers.len() as u64;
+        loop {
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            uncounted = self.sample(gateway, uncounted).await;
+            if uncounted == 0 || has_failed || Instant::now() >= deadline {
+                break;
+            }
+        }
 
         if let Some(ActiveWatch { watch, .. }) = self.watches.get_mut(plugin) {
             watch.probes_passed = answers.iter().map(|answer| u32::from(answer.is_ok())).sum();

@@ -206,3 +206,19 @@ async fn the_generation_of_old_workers_stays_in_use() {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
 }
+
+/// Otherwise the proof would never hold, and the agent would repeat the change on every turn.
+#[tokio::test]
+async fn a_proven_plugin_is_seen_as_loaded_if_the_admin_listener_is_unusable() {
+    let node = Node::new("");
+    node.write_conf(&node.read_conf().replace("\nstatus_listen", " proxy_protocol\nstatus_listen"));
+    assert!(node.kong(&["start", "-c", node.conf().to_str().unwrap()]).status.success());
+    let status = format!("http://127.0.0.1:{}/status", node.ports[2]);
+    kctl_tests::until("the Status API", 30, || get(&status).ok());
+    let kong = node.gateway();
+    enact(&kong, &node.plugin("hello", "1.0.0", ""), &without("hello", None)).await.unwrap();
+
+    let seen = kong.observe().await;
+    assert_eq!(seen.trouble.map(|trouble| trouble.code), Some(Code::ADMIN_API_UNREACHABLE));
+    assert!(seen.loaded.is_some_and(|loaded| loaded.contains_key("hello")));
+}

@@ -191,6 +191,7 @@ impl Kong {
             None if listener == Listener::Unusable => {
                 let message = "the agent cannot use any listener of admin_listen; add one on 127.0.0.1 without proxy_protocol";
                 seen.trouble.get_or_insert_with(|| Failure::new(Code::ADMIN_API_UNREACHABLE, message));
+                seen.loaded = self.started_with(armed);
             }
             None => {
                 seen.facts.version = seen.dialect.version.to_string();

@@ -158,12 +158,15 @@ impl Kong {
     pub(super) async fn proven_soon(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         let deadline = Instant::now() + READY_GRACE;
         loop {
+            // A master has no workers while it loads the plugins.
+            let is_starting = ProcessTree::of(self.prefix()).is_some_and(|tree| tree.workers.is_empty());
+            let may_pass = |code: &Code| match code {
+                Code::RELOAD_NOT_TAKEN => is_starting,
+                code => matches!(code, Code::NOT_READY | Code::WORKER_GENERATION_INCOMPLETE),
+            };
             match self.proven_now(wanted).await {
-                // Another program may have reloaded Kong a moment ago.
-                Err(failure)
-                    if matches!(failure.code, Code::NOT_READY | Code::WORKER_GENERATION_INCOMPLETE)
-                        && Instant::now() < deadline =>
-                {
+                // Another program may have started or reloaded Kong a moment ago.
+                Err(failure) if may_pass(&failure.code) && Instant::now() < deadline => {
                     tokio::time::sleep(POLL * 4).await
                 }
                 verdict => return verdict,

@@ -37,7 +37,7 @@ struct Upgrade {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The oldest serving worker, and the version that it runs.
+    /// The oldest serving worker, or the master before its first worker, and the version that it runs.
     worker: Option<(ProcessId, Option<KongVersion>)>,
     upgrade: Option<Upgrade>,
     /// The result of the last test of `upgrade`.
@@ -144,7 +144,7 @@ impl Kong {
         let worker = tree.serving().min_by_key(|worker| worker.started).unwrap_or(tree.master);
         let answered = KongVersion::parse(&seen.facts.version).ok().filter(|_| seen.facts.has_admin_api);
         let running = answered.or_else(|| match state.worker {
-            Some((known, version)) if known == worker => version,
+            Some((known, version)) if known == worker || known == tree.master => version,
             _ => (process::ticks_of(self.installed_at()) <= tree.master.started).then_some(on_disk),
         });
         state.worker = Some((worker, running));

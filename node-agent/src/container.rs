@@ -44,8 +44,6 @@ use signals::Signals;
 
 /// How long the boot gate waits for the control plane.
 const GATE_WAIT: Duration = Duration::from_secs(30);
-/// Time for the goodbye of a node whose Kong never started. The control plane may be why it did not.
-const EARLY_GOODBYE: Duration = Duration::from_secs(1);
 
 const AFTER_HELP: &str = "\
 `kong docker-start`, and `kong start` in the foreground, are a node. Any other command only gets the group's plugins. \
@@ -188,7 +186,7 @@ fn for_container(fault: Fault) -> Fault {
 
 /// Takes back the registration that the boot gate may have made.
 async fn leave_early(config: &Config) {
-    let _late = tokio::time::timeout(EARLY_GOODBYE, goodbye::say(config, Ending::Stopped)).await;
+    goodbye::say(config, Ending::Stopped).await;
 }
 
 /// The exit code that a shell gives a process that a signal ended.

@@ -59,9 +59,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const SCHEDULES: u64 = 2_000;
 /// Seeds that once violated an invariant. A run from seed 0 always includes them.
-const ONCE_FAILED: [u64; 18] = [
-    3_799, 20_117, 50_361, 71_128, 124_576, 128_900, 192_363, 210_383, 212_355, 221_142, 237_865, 239_135,
-    241_554, 241_730, 274_461, 301_035, 518_060, 827_757,
+const ONCE_FAILED: [u64; 20] = [
+    3_799, 7_536, 10_070, 20_117, 50_361, 71_128, 124_576, 128_900, 192_363, 210_383, 212_355, 221_142,
+    237_865, 239_135, 241_554, 241_730, 274_461, 301_035, 518_060, 827_757,
 ];
 /// The test stops after so many seeds with a violation. It does not stop at the first, so that a long run reports more.
 const ENOUGH: usize = 10;

@@ -260,7 +260,7 @@ impl Ghost {
                     if machine.admin {
                         self.dropped.insert(plugin.clone(), self.moment);
                     }
-                    if proven.listed.contains_key(plugin) {
+                    if proven.listed.contains_key(plugin) && !self.standing.was_leaving(node, following) {
                         dropped(node, plugin, following, &self.admins, seen)?;
                     }
                 }

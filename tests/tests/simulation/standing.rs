@@ -6,6 +6,7 @@
 //!   gets nothing. A node that has left receives no later decision.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use kctl_control_plane::state::Command;
 use kctl_control_plane::state::ephemeral::EphemeralChange;
@@ -24,6 +25,10 @@ pub struct Standing {
     out: BTreeMap<String, (u64, bool)>,
     /// The installation that each node is registered with.
     known: BTreeMap<NodeId, String>,
+    /// The generation with which each node's decommission began.
+    leaving: BTreeMap<NodeId, u64>,
+    /// The generations whose specs told a node to leave, before its decommission was cancelled.
+    cancelled: Vec<(NodeId, Range<u64>)>,
 }
 
 impl Standing {
@@ -42,6 +47,17 @@ impl Standing {
     /// Checks a command that was accepted.
     pub fn accepted(&mut self, command: &Command, seen: &Seen<'_>) -> Judged {
         let truth = seen.truth;
+        if let Command::ChangeNode { node, change, .. } = command {
+            match (truth.nodes.get(node).and_then(|record| record.leaves_under()), self.leaving.remove(node))
+            {
+                (Some(grant), since) => drop(self.leaving.insert(node.clone(), since.unwrap_or(grant.index))),
+                (None, Some(since)) if *change == NodeChange::Stay => {
+                    self.cancelled.push((node.clone(), since..truth.generation));
+                }
+                (None, _) => {}
+            }
+        }
+
         match command {
             Command::RegisterNode { node, nonce, .. } => {
                 self.out.remove(nonce);
@@ -86,6 +102,11 @@ impl Standing {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Whether the spec of this generation told the node to leave. An agent follows it until the cancellation reaches it.
+    pub fn was_leaving(&self, node: &NodeId, generation: u64) -> bool {
+        self.cancelled.iter().any(|(id, generations)| id == node && generations.contains(&generation))
     }
 
     /// Checks that an agent may follow a spec of this generation.

@@ -121,7 +121,8 @@ async fn watch_ends(publisher: &StatusPublisher, enqueue: impl Fn(Event)) {
     let reporting = async {
         while let Some(id) = ids.recv().await {
             if is_elected(&publisher.consensus)
-                && let Some(view) = publisher.view(|s| s.state.operations.get(&id).map(|o| s.operation(o)))
+                && let Some(view) =
+                    publisher.view(|s| s.state.operations.get(&id).map(|o| s.operation_outline(o, None)))
             {
                 enqueue(Event::ended(&view));
             }

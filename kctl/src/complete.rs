@@ -15,7 +15,7 @@ use crate::client::{self, Client, Connection};
 use crate::context;
 
 /// How long a key press may wait for a cluster that accepts no connection or does not answer.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const TIMEOUT: Duration = Duration::from_millis(1500);
 /// How many operations are offered, the newest first.
 const OPERATIONS: u32 = 20;
 
@@ -87,7 +87,7 @@ where
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
         let names = async { fetch(client.connect_any().await.ok()?).await.ok() };
-        let names = runtime.block_on(async { tokio::time::timeout(PATIENCE, names).await });
+        let names = runtime.block_on(async { tokio::time::timeout(TIMEOUT, names).await });
         // A plain drop would wait for a DNS lookup that hangs.
         runtime.shutdown_background();
         names.ok()?

@@ -13,11 +13,17 @@ use serde_json::Value;
 const THROWS: &str = "function Handler:access(conf) return conf.limits.minute end";
 const WORDS: &str = "kong/plugins/moody/handler.lua:2: attempt to index field 'limits'";
 
-fn in_use(nodes: usize) -> Cluster {
+/// A cluster with the plugin on a route. No proxy has had a request yet.
+fn configured(nodes: usize) -> Cluster {
     let cluster = Cluster::start_with(1, nodes, &["--no-restart"]);
     let first = install(&cluster, "1.0.0", "", &[]);
     assert!(first.out.contains("no traffic seen (the plugin has no configurations)"), "{first:?}");
     use_on_route(&cluster, "moody");
+    cluster
+}
+
+fn in_use(nodes: usize) -> Cluster {
+    let cluster = configured(nodes);
     until_served(&cluster.nodes(), Some("1.0.0"));
     cluster
 }
@@ -44,7 +50,9 @@ fn until_throwing(cluster: &Cluster, nodes: usize) -> Value {
 
 #[test]
 fn a_release_that_throws_stops_at_the_node_with_traffic() {
-    let cluster = in_use(3);
+    // The other nodes get no request: one would make them count as busy from their agent's next sample.
+    let cluster = configured(3);
+    until_served(&cluster.nodes()[2..], Some("1.0.0"));
     let _clients = Clients::of(&cluster.nodes()[2..]);
     until("the node with traffic to come first", 30, || {
         let plan: Value =

@@ -35,6 +35,15 @@ pub fn reports(cluster: &Cluster, member: &Value, expected: &[(&str, u64)]) {
     });
 }
 
+/// Waits until all members have applied the same entries.
+pub fn until_caught_up(cluster: &Cluster) {
+    until("all members to apply the same entries", 60, || {
+        let applied = |member: &Value| sum(&scrape(cluster, member), "kctl_raft_applied_index");
+        let indexes: BTreeSet<_> = cluster.members().iter().map(applied).collect();
+        (indexes.len() == 1).then_some(())
+    });
+}
+
 fn repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }

@@ -14,7 +14,7 @@ use kctl_tests::shapes::text;
 use serde_json::Value;
 
 use crate::begin;
-use crate::metrics::reports;
+use crate::metrics::{reports, until_caught_up};
 
 const SECRET: &str = "opensesame";
 
@@ -111,6 +111,9 @@ fn each_event_arrives_once_although_the_leader_changes() {
     let log = kill_leader();
     assert!(log.contains("404 Not Found") && !log.contains(SECRET), "{log}");
 
+    // A member ignores operations that end before it has replayed its log.
+    until_caught_up(&cluster);
+
     // On a slow machine, any step may stall for a second.
     cluster.kctl(&["group", "unhold", "default"]).ok();
     let is_end = |event: &Value| event["event"] == "operation.ended";
@@ -118,7 +121,10 @@ fn each_event_arrives_once_although_the_leader_changes() {
         [hook.next(is_end), hook.next(is_end)].map(|event| text(&event["operation"], "id").to_owned());
     assert_eq!(BTreeSet::from(ended), BTreeSet::from([first, second]));
 
-    // The next leader does not repeat them.
+    // The next leader does not repeat them, if it saw them end while it was a follower.
+    for member in cluster.members() {
+        reports(&cluster, &member, &[("kctl_operations_ended_total", 2)]);
+    }
     kill_leader();
     let broken = begin(&cluster, &plugins::broken_init_worker(root, "broken", "1.0.0"), &[]);
     let failed = hook.next(is_end);

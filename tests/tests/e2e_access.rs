@@ -156,6 +156,12 @@ fn every_method_and_route_answers_only_those_that_the_table_names() {
     let member = cluster.follower();
     let url = |port: &str| member[port].as_str().unwrap().to_owned();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let newest = callers.last().unwrap();
+    until("the follower to know all tokens", 30, || {
+        let metrics = url("http") + "/metrics";
+        let answer = runtime.block_on(status(&newest.dialer, newest.token.as_deref(), "GET", &metrics));
+        (answer == 200).then_some(())
+    });
     let mut wrong = Vec::new();
     // Logging out revokes the caller's token, so it comes last.
     let (last, first): (Vec<&AccessRule>, Vec<&AccessRule>) =

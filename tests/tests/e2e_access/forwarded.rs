@@ -5,7 +5,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::StatusRequest;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
-use kctl_tests::cluster::Cluster;
+use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::{Daemon, Workstation};
 use kctl_tests::net::{DESK, MEMBERS, NODES, Net};
 use kctl_tests::newcomer::new_node;
@@ -14,6 +14,12 @@ use kctl_tests::web::block_on;
 use kctl_tests::{plugins, until};
 
 use crate::{TIMEOUTS, authority, connections, token};
+
+/// Logs in at a follower, which knows a new token a moment after the leader.
+fn log_in(login: impl Fn() -> KctlOutput) {
+    let answered = || Some(login()).filter(|ran| !ran.err.contains("TOKEN_UNKNOWN"));
+    until("the follower to know the token", 30, answered).ok();
+}
 
 #[test]
 fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
@@ -29,7 +35,7 @@ fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
     }
 
     let url = format!("https://{}:7101", net.hosts.address(follower));
-    net.kctl(&["auth", "login", &url, "--token", token.trim(), "--context", "remote"]).ok();
+    log_in(|| net.kctl(&["auth", "login", &url, "--token", token.trim(), "--context", "remote"]));
     let kctl = |args: &[&str]| net.kctl(&[&["--context", "remote"], args].concat());
     let source = plugins::good(net.dir.path(), "remote", "1.0.0");
     let installed = kctl(&["plugin", "install", source.to_str().unwrap(), "--all-nodes"]).ok();
@@ -49,7 +55,8 @@ fn a_login_and_a_join_work_through_a_forwarded_port() {
         Relay::to(cluster.follower()["grpc"].as_str().unwrap().trim_start_matches("https://")).unwrap();
     let url = format!("https://{}", relay.address);
     let desk = Workstation::default();
-    desk.kctl(&["auth", "login", &url, "--token", &token(&cluster, &["--role", "viewer"])]).ok();
+    let viewer = token(&cluster, &["--role", "viewer"]);
+    log_in(|| desk.kctl(&["auth", "login", &url, "--token", &viewer]));
 
     // The token names no address that the agent could use instead.
     let (_, config) = new_node(&cluster, "kong-9");

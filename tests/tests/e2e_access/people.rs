@@ -129,10 +129,11 @@ fn the_cookie_of_the_dashboard_is_no_token() {
 
     let page = ask(&follower, "/login", "Accept: */*", "");
     let visit = format!("Cookie: kctl_visit={}", after(&page, "kctl_visit="));
-    let session = after(
-        &ask(&follower, "/login", &visit, &format!("token={token}&form={}", form(&page))),
-        "kctl_session=",
-    );
+    let filled = format!("token={token}&form={}", form(&page));
+    let login = until("the follower to know the token", 30, || {
+        Some(ask(&follower, "/login", &visit, &filled)).filter(|answer| answer.contains("kctl_session="))
+    });
+    let session = after(&login, "kctl_session=");
     let cookie = format!("Cookie: kctl_session={session}");
     let status = |path: &str, header: &str| ask(&leader, path, header, "")[9..12].to_owned();
     assert!(!session.contains(&token));

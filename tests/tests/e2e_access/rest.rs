@@ -185,12 +185,14 @@ fn the_rows_of_the_grpc_methods_decide() {
     let [anonymous, viewer, operator] =
         [None, Some("viewer"), Some("operator")].map(|role| Curl::new(&cluster, &member, role));
 
-    let large = json!({ "token": "x".repeat(100 << 10) });
-    let (status, answer) = anonymous.post("AuthService/Certify", &large);
+    // Only the last byte exceeds the limit. The member closes the connection then, and curl would fail to send more.
+    let barely = json!({ "token": "x".repeat(65_537 - r#"{"token":""}"#.len()) });
+    let (status, answer) = anonymous.post("AuthService/Certify", &barely);
     assert!(
         status == 413 && answer["message"].as_str().unwrap().contains("limit is 65536 bytes"),
         "{answer}"
     );
+    let large = json!({ "token": "x".repeat(100 << 10) });
     assert_eq!(code(operator.post("AuthService/Certify", &large)), (413, "RESOURCE_EXHAUSTED".into()));
     assert_eq!(
         code(viewer.post("GroupService/Set", &json!({ "hold": "hold" }))),

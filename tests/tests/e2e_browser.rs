@@ -254,7 +254,8 @@ fn roles_decide_and_everything_works_without_scripts() {
     browser.go("/nodes/kong-3");
     browser.click("hold");
     confirm(&browser, "kctl node hold kong-3", "a disk is failing");
-    browser.sees("h1", "kong-3");
+    // The preview's heading names the node too. Leaving that page could cancel its form.
+    browser.sees("h1.id", "kong-3");
     reloads_until("/", ".tiles", "2/3 ▲ 1 held");
 
     browser.click("promote");

@@ -115,6 +115,8 @@ fn a_rollout_is_followed_promoted_and_undone() {
     until_served(&cluster.nodes(), Some("1.0.0"));
 
     browser.click("Audit");
+    // The log of the operation shows the reason too.
+    browser.sees("h1", "Audit");
     browser.sees(".log", "back again");
     let me = cluster.json(&["auth", "whoami"]);
     assert!(browser.text(".log").contains(text(&me, "name")) && browser.text(".log").contains(MARKUP));

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kctl_net::tls::{Token, fingerprint};
@@ -185,6 +185,12 @@ fn a_new_machine_starts_with_its_plugins_while_any_one_member_answers() {
         let all = all["cluster"]["members"].as_array()?;
         all.iter().all(|member| member["applied_index"] == all[0]["applied_index"]).then_some(())
     });
+    // An upload reaches only a majority. The other member fetches the artifact later.
+    let artifacts = Path::new(members[0]["data_dir"].as_str().unwrap()).join("artifacts");
+    until("the first member to have the artifact", 30, || {
+        let mut files = fs::read_dir(&artifacts).ok()?.flatten();
+        files.find(|file| file.path().extension().is_some_and(|extension| extension == "tar"))
+    });
 
     members[1..].iter().for_each(|member| stop(&member["pid"]));
     let (_agent, plugins) = first.boot();
@@ -195,7 +201,8 @@ fn a_new_machine_starts_with_its_plugins_while_any_one_member_answers() {
     third.sync().fails_with("NO_SPEC");
 
     // A member that has restarted alone still knows the last change.
-    let _alone = Daemon::member(&cluster.member_config(1));
+    let alone = Daemon::member(&cluster.member_config(1));
+    alone.until_said("member is up");
     assert!(second.sync().ok().contains("probe 1.0.0"));
 
     let _majority = Daemon::member(&cluster.member_config(2));

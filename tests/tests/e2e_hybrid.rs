@@ -5,7 +5,7 @@
 use std::fs;
 
 use kctl_tests::cluster::{Cluster, get, signal};
-use kctl_tests::daemon::Daemon;
+use kctl_tests::daemon::{Daemon, until_ended};
 use kctl_tests::newcomer::new_node_in;
 use kctl_tests::relay::Relay;
 use kctl_tests::shapes::{comes, goes, kong, reshape, text, until_served, use_on_route};
@@ -180,6 +180,7 @@ fn a_revision_that_a_data_plane_lacks_survives_the_agent_and_can_be_undone() {
     relay.cut();
     assert_eq!(set("key-auth", "3s").code, 8);
     signal(&control["agent_pid"], "KILL");
+    until_ended(&control["agent_pid"]);
     let _agent = Daemon::agent(&std::path::Path::new(text(&control, "conf")).with_file_name("agent.toml"));
     // Data planes never get a disabled plugin, so this waits only for the revision before.
     let waits = until("the new agent", 30, || {

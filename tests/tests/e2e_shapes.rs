@@ -17,6 +17,7 @@ use std::path::Path;
 use std::process::Command;
 
 use kctl_tests::cluster::Cluster;
+use kctl_tests::daemon::until_ended;
 use kctl_tests::shapes::{comes, goes, kong, reshape, text, until_served, use_on_route};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
@@ -97,7 +98,9 @@ fn settings_from_the_environment_are_kept() {
     let settings: Vec<_> = nodes.iter().map(|node| fs::read_to_string(text(node, "conf")).unwrap()).collect();
     let restart = |more: &[(&str, &str)]| {
         for (node, settings) in nodes.iter().zip(&settings) {
+            let master = fs::read_to_string(Path::new(text(node, "prefix")).join("pids/nginx.pid")).unwrap();
             kong(node, &["stop", "-p", text(node, "prefix")]);
+            until_ended(&master.trim().parse().unwrap());
             start_from_environment(node, settings, more);
         }
     };

@@ -94,8 +94,11 @@ fn a_plugin_that_differs_between_nodes_is_replaced_not_adopted() {
     let other = cluster.nodes()[1]["id"].as_str().unwrap().to_owned();
     until("both nodes to report it", 30, || {
         let (one, two) = (found(&cluster, &id), found(&cluster, &other));
-        (one[0]["name"] == "handmade" && two[0]["name"] == "handmade" && one[0]["digest"] != two[0]["digest"])
-            .then_some(())
+        // A report from between the edit of kong.conf and `kong prepare` has the name, but no digest.
+        let has_files = |found: &Value| {
+            found["name"] == "handmade" && found["digest"].as_str().is_some_and(|digest| !digest.is_empty())
+        };
+        (has_files(&one[0]) && has_files(&two[0]) && one[0]["digest"] != two[0]["digest"]).then_some(())
     });
     let refused = cluster.kctl(&["node", "adopt", &id, "--yes"]);
     assert!(refused.code != 0 && refused.err.contains("ADOPT_DIFFERS"), "{refused:?}");

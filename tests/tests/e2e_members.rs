@@ -44,14 +44,17 @@ fn a_member_is_replaced_while_a_plugin_is_installed() {
         (!ran.err.contains("MEMBER_UNREACHABLE")).then_some(ran)
     });
     assert_eq!(ran.code, 0, "{ran:?}");
-    let fourth = member(&cluster, 4).unwrap();
+    let held = std::fs::read_dir(root.join("data-4/artifacts")).unwrap().count();
+    assert!(held >= 2, "it became a voter with only {held} artifacts");
+    // A new leader knows this only after it has asked the members.
+    let fourth = until("the leader to know the fourth member's artifacts", 30, || {
+        member(&cluster, 4).filter(|fourth| fourth["artifacts_missing"].is_u64())
+    });
     assert_eq!(
         (fourth["role"].as_str(), fourth["artifacts_missing"].as_u64()),
         (Some("voter"), Some(0)),
         "{fourth}"
     );
-    let held = std::fs::read_dir(root.join("data-4/artifacts")).unwrap().count();
-    assert!(held >= 2, "it became a voter with only {held} artifacts");
 
     if cluster.leader_id() == 4 {
         assert_eq!(cluster.kctl(&["cluster", "transfer-leader"]).code, 0);

@@ -297,6 +297,8 @@ impl Drop for Cluster {
 
 /// Sends a signal, named as for `kill`: `KILL`, `STOP`.
 pub fn signal(pid: &Value, signal: &str) {
+    // `dev.json` has 0 for a process that does not run. `kill` would take that for the test's own process group.
+    assert_ne!(pid, 0, "the process for SIG{signal} does not run");
     let done = Command::new("kill").arg(format!("-{signal}")).arg(pid.to_string()).status().unwrap();
     assert!(done.success(), "kill -{signal} {pid}");
 }

@@ -131,7 +131,7 @@ fn host_name() -> NodeId {
     node_id(std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim())
 }
 
-/// The host's name if it is a valid node id, else one that is made from its hash.
+/// The host's name if it is a valid node id, else an id made from its hash.
 fn node_id(host: &str) -> NodeId {
     let hashed = |_| format!("host-{}", hex::encode(&Digest::of(host.as_bytes()).0[..6])).parse();
     NodeId::parse(host).or_else(hashed).expect("a valid name")

@@ -25,7 +25,7 @@ pub struct Rockspec<'a> {
 }
 
 impl Rockspec<'_> {
-    /// Returns the source rock, and the sources' entry for a lock. `commit`: the one that a lock names.
+    /// Returns the source rock, and the sources' entry for a lock. `commit` comes from an existing lock.
     ///
     /// # Errors
     /// `DOWNLOAD_FAILED`, `ARCHIVE_TOO_LARGE`, `SHA256_MISMATCH`.

@@ -20,7 +20,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 /// After a life this long, the pause is short again.
 const STABLE: Duration = Duration::from_secs(60);
-/// How long to wait for a killed agent. One that hangs in the kernel must not keep the container alive.
+/// How long to wait for a killed agent. An agent that hangs in the kernel must not keep the container alive.
 const DEATH: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(5);
 

@@ -30,7 +30,7 @@ pub struct KongSettings {
 }
 
 impl KongSettings {
-    /// Reads the file `conf`, or the one that Kong finds by itself.
+    /// Reads the file `conf`, or else Kong's default file.
     ///
     /// # Errors
     /// `CONF_MISSING`, `CONF_UNREADABLE`, `CONFIG_INVALID`, and those of [`Self::new`].

@@ -28,7 +28,7 @@ const MAX_EXECUTABLES: usize = 8;
 
 #[derive(Debug)]
 pub struct Installation {
-    /// The configured executable, and those that it names if it is a script.
+    /// The configured executable and, if it is a script, the executables that it names.
     executables: Vec<PathBuf>,
     /// Trees that may have this Kong, the most likely one first.
     trees: Vec<PathBuf>,

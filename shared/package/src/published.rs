@@ -1,4 +1,4 @@
-//! Reads a rock as LuaRocks installs it: the rockspec at its top decides, whatever other rockspecs the sources have.
+//! Reads a rock as LuaRocks installs it: the rockspec at its top decides, and rockspecs in the sources are ignored.
 //!
 //! A built rock has its modules below `lua`. A source rock has its sources beside the rockspec, as a directory, an archive or
 //! a single file. A directory or an archive with a rockspec is read like a source rock.

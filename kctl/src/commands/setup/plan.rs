@@ -25,9 +25,9 @@ pub struct Machine {
 pub enum Executable {
     #[default]
     Installed,
-    /// `bin` has another build than the one that runs now.
+    /// `bin` has another build than the running kctl.
     Different,
-    /// The one that runs now is at this path, where a daemon may not be able to read it: `~/.cargo/bin`, for example.
+    /// The running kctl is at this path, where a daemon may not be able to read it: `~/.cargo/bin`, for example.
     Missing(PathBuf),
 }
 

@@ -1,4 +1,4 @@
-//! Tells the rocks that come with Kong from those that were added to its tree later.
+//! Separates the rocks that come with Kong from rocks added to its tree later.
 #![deny(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@ use super::Kong;
 use crate::gateway::listen::{Endpoint, Listener, Server};
 
 impl Kong {
-    /// `None` on a node without an HTTP proxy, and on one that has no routes yet.
+    /// `None` if the node has no HTTP proxy, or no routes yet.
     pub(super) async fn probed(&self, probe: &Probe) -> Option<Result<(), String>> {
         let armed = self.armed().ok()?;
         if self.is_posted(&armed) && self.awaits_config(self.readiness(&armed).await.as_ref()) {

@@ -218,7 +218,7 @@ impl Kong {
         stamp
     }
 
-    /// Starts the Kong on the disk in a scratch prefix, with kong.conf as it is.
+    /// Starts the Kong on the disk in a scratch prefix, with the unchanged kong.conf.
     async fn test_start(&self) -> Result<(), Failure> {
         // Older versions need the database, whose schema is still that of the running Kong.
         if self.dialect().trials != PreflightSupport::ParseAndBoot {

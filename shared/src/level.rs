@@ -21,8 +21,10 @@ impl Level {
     pub const TWO: Self = Self(2);
     /// 0.2.0: the level is replicated and stored; ephemeral nodes.
     pub const THREE: Self = Self(3);
+    /// 0.3.0: the origin of a release names the rock's namespace.
+    pub const FOUR: Self = Self(4);
     /// The highest level of this build.
-    pub const SUPPORTED: Self = Self::THREE;
+    pub const SUPPORTED: Self = Self::FOUR;
 
     /// The level in a protobuf field. Builds before level 3 leave the field out.
     pub fn reported(number: u32) -> Option<Self> {

@@ -2,6 +2,7 @@
 
 import base64
 import hashlib
+import json
 import ssl
 import tomllib
 from pathlib import Path
@@ -108,6 +109,47 @@ def test_the_webhook_reads_its_url_from_a_secret() -> None:
     volume = next(volume for volume in members_pod(objects)["spec"]["volumes"] if volume["name"] == "secrets")
     source = {"secret": {"name": "chat", "items": [{"key": "url", "path": "webhook-url"}]}}
     check(source in volume["projected"]["sources"], f"the Secret is not mounted: {volume}")
+
+
+def test_members_prefer_other_machines_and_zones_but_need_none() -> None:
+    def pod(*values: str) -> Any:
+        return members_pod(render(*MEMBERS, *values))["spec"]
+
+    labels = members_pod(render(*MEMBERS))["metadata"]["labels"]
+    for spec in pod(), pod("--set-json", 'affinity={"nodeAffinity": {}}'), pod("--set", "affinity=null"):
+        spread = {rule["topologyKey"]: rule for rule in spec["topologySpreadConstraints"]}
+        check(set(spread) == {"topology.kubernetes.io/zone", "kubernetes.io/hostname"}, f"wrong keys: {spread}")
+        for rule in spread.values():
+            check(rule["whenUnsatisfiable"] == "ScheduleAnyway", f"this can keep a member pending: {rule}")
+            check(rule["labelSelector"]["matchLabels"].items() <= labels.items(), f"this selects no member: {rule}")
+        apart = list(spec["affinity"]["podAntiAffinity"])
+        check(apart == ["preferredDuringSchedulingIgnoredDuringExecution"], f"wrong anti-affinity: {apart}")
+
+    own = {
+        "topologySpreadConstraints": [{"topologyKey": "rack"}],
+        "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": []}},
+        "priorityClassName": "gateways",
+    }
+    spec = pod(*(f"--set-json={key}={json.dumps(value)}" for key, value in own.items()))
+    check({key: spec[key] for key in own} == own, f"the user's values were changed: {spec}")
+
+
+def test_the_notes_warn_of_an_uninstall() -> None:
+    notes = run("helm", "install", "--dry-run=client", *MEMBERS[2:]).partition("NOTES:")[2]
+    check("Remove the hook" in notes and "helm uninstall kctl" in notes, f"no warning in: {notes}")
+
+
+def test_best_effort_reaches_each_of_kongs_containers() -> None:
+    values = [f"--values=deploy/helm/kong/{file}.yaml" for file in ("common", "postgres")]
+    for more, wanted in ([], "false"), (["--set-string", "customEnv.KCTL_BEST_EFFORT=true"], "true"):
+        for name, found in render("helm", "template", "kong", CHART, *values, *more).items():
+            if found["kind"] not in ("Deployment", "Job"):
+                continue
+            pod = found["spec"]["template"]["spec"]
+            for container in pod["initContainers"] + pod["containers"]:
+                variables = {variable["name"]: variable.get("value") for variable in container.get("env", [])}
+                if "BASH_ENV" in variables:
+                    check(variables.get("KCTL_BEST_EFFORT") == wanted, f"{name}: {variables}")
 
 
 def test_bad_values_are_rejected() -> None:

@@ -73,9 +73,11 @@ securityContext:
 
 podAnnotations: {}
 podLabels: {}
+# An existing PriorityClass. New pods of Kong need a member, so give members at least the priority of Kong.
 priorityClassName: ""
 nodeSelector: {}
 tolerations: []
+# Default: members prefer different zones and machines. They also run on one machine, and without zones.
 topologySpreadConstraints: []
-# Default: members prefer different machines.
+# Unless this has `podAntiAffinity`, members prefer different machines.
 affinity: {}

@@ -11,6 +11,8 @@ customEnv:
   KCTL_JOIN_TOKEN:
     valueFrom:
       secretKeyRef: {name: kctl-join-default, key: token}
+  # With "true", a new pod starts without the group's plugins if no member answers, and gets them later.
+  KCTL_BEST_EFFORT: "false"
 
 deployment:
   userDefinedVolumes:
@@ -20,7 +22,7 @@ deployment:
   initContainers:
     - name: kctl
       # The image that deploy/Dockerfile builds.
-      image: kctl:0.2.0
+      image: kctl:0.3.0
       args: [node-agent, copy-to, /kctl]
       volumeMounts:
         - {name: kctl, mountPath: /kctl}

@@ -212,5 +212,6 @@ fn rebuild(
     // A version that was made of the digest follows the digest.
     let generated = |package: &Package| format!("0.0.0-{}", package.digest().short());
     let version = if old.version == generated(old) { generated(&new) } else { old.version.clone() };
-    Ok(Package { version, left_out: old.left_out.clone(), origin: old.origin.clone(), ..new })
+    let (origin, libraries) = (old.origin.clone(), old.libraries.clone());
+    Ok(Package { version, left_out: old.left_out.clone(), origin, libraries, ..new })
 }

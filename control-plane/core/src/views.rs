@@ -23,7 +23,7 @@ use kctl_shared::time::Timestamp;
 
 use crate::rollout::fleet::{Fleet, LOST_MS, Liveness, RejectedAgent};
 use crate::rollout::{WaitingOn, WaitingReport, clones, traffic};
-use crate::state::model::{ClusterState, Plugin, Target};
+use crate::state::model::{ClusterState, Plugin, RockOrigin, Target};
 use crate::state::operation::{NodeStep, Operation, Step, StepKind, StepPhase, Verdict};
 
 /// The data that views are built from.
@@ -119,11 +119,8 @@ impl ViewSources<'_> {
             nginx: release.map_or_else(Vec::new, |r| r.nginx.iter().map(ToString::to_string).collect()),
             set_nginx: installed.is_some_and(|i| i.set_nginx),
             pinned: plugin.pinned.clone().unwrap_or_default(),
-            origin: release.and_then(|r| r.origin.as_deref()).map(|origin| v1::RockOrigin {
-                rock: origin.rock.clone(),
-                version: origin.version.clone(),
-                server: origin.server.clone(),
-            }),
+            origin: release.and_then(|r| r.origin.as_deref()).map(rock_origin),
+            libraries: release.map_or_else(Vec::new, |r| r.libraries.iter().map(rock_origin).collect()),
             target_nodes: match &plugin.target {
                 Target::AllNodes => Vec::new(),
                 Target::Nodes(nodes) => nodes.iter().map(ToString::to_string).collect(),
@@ -338,6 +335,11 @@ fn word(kind: StepKind, answer: Option<&PluginStatus>) -> StepWord {
     }
 }
 
+fn rock_origin(origin: &RockOrigin) -> v1::RockOrigin {
+    let RockOrigin { rock, version, server } = origin.clone();
+    v1::RockOrigin { rock, version, server }
+}
+
 fn found(f: &FoundPlugin) -> v1::FoundPluginView {
     v1::FoundPluginView {
         name: f.plugin.to_string(),
@@ -345,6 +347,7 @@ fn found(f: &FoundPlugin) -> v1::FoundPluginView {
         digest: f.digest.map(|d| d.to_string()).unwrap_or_default(),
         dir: f.dir.clone(),
         loaded: f.loaded,
+        external: f.external,
         method: f.placed.as_ref().map(|m| m.name().to_owned()).unwrap_or_default(),
     }
 }

@@ -58,6 +58,7 @@ fn pack_blocking(asked: ImportRequest) -> Result<Packed, Fault> {
         size: artifact.len() as u64,
         signature: asked.signature,
         origin: None,
+        libraries: Vec::new(),
     };
     Ok(Packed { release: validate(&artifact, &header)?, artifact, warnings })
 }

@@ -22,6 +22,8 @@ use crate::state::model::{Release, RockOrigin};
 
 /// Bytes of each text of an origin.
 const MAX_ORIGIN: usize = 512;
+/// Libraries of a release. Real plugins have fewer than twenty.
+const MAX_LIBRARIES: usize = 256;
 
 impl Api {
     async fn receive(
@@ -61,12 +63,16 @@ impl Api {
 
     /// Stores the artifact on a majority of members, and then adds its release to the catalogue.
     async fn register(&self, mut release: Release, artifact: Bytes) -> Result<v1::UploadResponse, Status> {
-        // Older members cannot store the origin, and the install does not need it.
-        if self.publisher.consensus.with_state(|s| s.level() < Level::THREE) {
+        // Older members cannot store the origins, and the install does not need them.
+        let level = self.publisher.consensus.with_state(|s| s.level());
+        if level < Level::THREE {
             release.origin = None;
         }
+        if level < Level::FOUR {
+            release.libraries.clear();
+        }
         let digest = release.digest;
-        if let Some(node) = caller().node().cloned()
+        if let Some(node) = self.caller()?.node().cloned()
             && !self.publisher.inventory.collects(&node, &digest)
         {
             let message = format!("node {node} was not asked to upload {digest}");
@@ -106,6 +112,10 @@ pub(super) fn validate(bytes: &[u8], header: &v1::UploadHeader) -> Result<Releas
     if !header.signature.is_empty() {
         signature::check_format(&header.signature)?;
     }
+    if header.libraries.len() > MAX_LIBRARIES {
+        let message = format!("the header names more than {MAX_LIBRARIES} libraries");
+        return Err(Fault::new(Code::BAD_UPLOAD, message).hint("upload it without their origins"));
+    }
 
     let files: Vec<FileEntry> = package.files.iter().map(|f| f.entry.clone()).collect();
     Ok(Release {
@@ -119,6 +129,7 @@ pub(super) fn validate(bytes: &[u8], header: &v1::UploadHeader) -> Result<Releas
         nginx: package.nginx()?,
         signatures: Some(header.signature.clone()).filter(|s| !s.is_empty()).into_iter().collect(),
         origin: header.origin.clone().map(origin).transpose()?.map(Box::new),
+        libraries: header.libraries.iter().cloned().map(origin).collect::<Result<_, _>>()?,
     })
 }
 
@@ -163,7 +174,7 @@ impl ArtifactService for Api {
             .digest
             .parse()
             .map_err(|e| self.fail(&Fault::new(Code::INVALID_DIGEST, format!("{e}"))))?;
-        let allowed = self.publisher.consensus.with_state(|s| may_read_artifact(&caller(), s, &digest));
+        let allowed = self.publisher.consensus.with_state(|s| may_read_artifact(&caller()?, s, &digest));
         allowed.map_err(|f| self.fail(&f))?;
         let loan = self.artifacts.lend(&digest).await.map_err(|f| self.fail(&f))?;
         let chunks = loan.pieces().map(|data| Ok(v1::Chunk { data: data.to_vec() }));

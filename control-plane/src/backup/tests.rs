@@ -34,6 +34,7 @@ fn backup(dir: &Path) -> PathBuf {
         retained: true,
         signatures: Default::default(),
         origin: None,
+        libraries: Vec::new(),
         extras: Vec::new(),
         nginx: Vec::new(),
     };

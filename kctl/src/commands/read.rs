@@ -53,7 +53,8 @@ pub async fn plugin(ctx: &CommandContext, name: String, group: String) -> Outcom
         let files = view.files.iter().map(|f| format!("  {} {} bytes\n", f.path, f.size)).collect::<String>();
         let who = if view.set_nginx { "set by kctl" } else { "set it yourself in kong.conf" };
         let nginx = view.nginx.iter().map(|s| format!("  needs {s}   {who}\n")).collect::<String>();
-        let origin = view.origin.iter().map(|o| format!("  from {} {} on {}\n", o.rock, o.version, o.server));
+        let rocks = view.origin.iter().map(|o| ("from", o)).chain(view.libraries.iter().map(|o| ("with", o)));
+        let origin = rocks.map(|(word, o)| format!("  {word} {} {} on {}\n", o.rock, o.version, o.server));
         let origin = origin.collect::<String>();
         format!(
             "{}{}\n{origin}{files}{nginx}",
@@ -123,7 +124,11 @@ pub async fn node(ctx: &CommandContext, id: String) -> Outcome {
             out.push_str(&format!("  {} {} {} {} {state}\n", symbol(state), p.name, p.version, p.stage));
         }
         for f in &view.found {
-            let place = if f.dir.is_empty() { "files not found" } else { &f.dir };
+            let place = match f.dir.as_str() {
+                _ if f.external => "a plugin server runs it",
+                "" => "files not found",
+                dir => dir,
+            };
             let state = if f.loaded { "loaded" } else { "not loaded" };
             let whose =
                 if f.method.is_empty() { "not managed by kctl" } else { "unknown to this control plane" };

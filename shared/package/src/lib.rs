@@ -77,6 +77,8 @@ pub struct Package {
     pub left_out: Vec<String>,
     /// The rock of a server that it was packed from; not part of the digest or the artifact.
     pub origin: Option<RockOrigin>,
+    /// The same for the rocks of its dependencies.
+    pub libraries: Vec<RockOrigin>,
 }
 
 impl Package {
@@ -106,6 +108,7 @@ impl Package {
             extras: Vec::new(),
             left_out: Vec::new(),
             origin: None,
+            libraries: Vec::new(),
         };
         package.version = naming::version_of_code(&package)
             .unwrap_or_else(|| format!("0.0.0-{}", package.digest().short()));

@@ -17,6 +17,7 @@ pub fn messages(package: &Package, bytes: &Bytes, signature: &str) -> Vec<Upload
         size: bytes.len() as u64,
         signature: signature.to_owned(),
         origin: package.origin.clone(),
+        libraries: package.libraries.clone(),
     };
     let parts = std::iter::once(Part::Header(header)).chain(pieces(bytes).map(|c| Part::Chunk(c.to_vec())));
     parts.map(|part| UploadMessage { part: Some(part) }).collect()

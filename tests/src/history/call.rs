@@ -104,6 +104,7 @@ fn release(plugin: &PluginName) -> Release {
         retained: false,
         signatures: Default::default(),
         origin: None,
+        libraries: Vec::new(),
         extras: Vec::new(),
         nginx: Vec::new(),
     }

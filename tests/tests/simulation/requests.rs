@@ -41,6 +41,7 @@ pub fn install(state: &ClusterState, plugin: &PluginName, version: u32, ask: &As
             retained: false,
             signatures: Default::default(),
             origin: None,
+            libraries: Vec::new(),
             extras: Vec::new(),
             nginx: Vec::new(),
         },

@@ -346,11 +346,15 @@ pub struct Release {
     /// Only the first upload sets it, so an uploader cannot redirect the upgrades of an existing release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Box<RockOrigin>>,
+    /// The rocks of servers that were packed with the plugin. Only the first upload sets them, too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub libraries: Vec<RockOrigin>,
 }
 
-/// The rock that a release was packed from.
+/// A rock that a release was packed from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RockOrigin {
+    /// `NAME` or `USER/NAME`.
     pub rock: String,
     pub version: String,
     pub server: String,

@@ -230,6 +230,7 @@ impl World {
             retained: false,
             signatures: Default::default(),
             origin: None,
+            libraries: Vec::new(),
             extras: Vec::new(),
             nginx: Vec::new(),
         };
@@ -337,6 +338,7 @@ impl World {
             retained: false,
             signatures: Default::default(),
             origin: None,
+            libraries: Vec::new(),
             extras: vec![extra(module, content)],
             nginx: Vec::new(),
         };

@@ -67,6 +67,7 @@ pub fn release(number: usize) -> Command {
             retained: false,
             signatures: Default::default(),
             origin: None,
+            libraries: Vec::new(),
             extras: Vec::new(),
             nginx: Vec::new(),
         },

@@ -87,6 +87,11 @@ pub fn rocks() -> Result<RocksConfig, Fault> {
     }
 }
 
+/// The error of a configuration file that exists but cannot be read. It may name rocks servers.
+pub fn unreadable() -> Option<Fault> {
+    text(&path().filter(|path| path.is_file())?).err()
+}
+
 /// The directory that relative paths in `[rocks]` start from.
 pub fn directory() -> PathBuf {
     path().and_then(|file| Some(file.parent()?.to_owned())).unwrap_or_default()

@@ -42,9 +42,27 @@ pub struct Answer {
     pub body: Vec<u8>,
 }
 
+/// Why a request has no complete answer.
+#[derive(Debug)]
+pub struct NoAnswer {
+    pub fault: Fault,
+    /// The server sent nothing, not even a redirect or a status.
+    pub is_silent: bool,
+}
+
+impl From<Fault> for NoAnswer {
+    fn from(fault: Fault) -> Self {
+        Self { fault, is_silent: false }
+    }
+}
+
 impl Downloader {
     pub fn new(credentials: Credentials) -> Self {
         Self { credentials, client: OnceCell::new() }
+    }
+
+    pub fn has_credentials(&self, url: &Url) -> bool {
+        self.credentials.names(url)
     }
 
     /// Downloads a file of at most `limit` bytes.
@@ -52,12 +70,12 @@ impl Downloader {
     /// # Errors
     /// `DOWNLOAD_FAILED`, `ARCHIVE_TOO_LARGE`.
     pub async fn file(&self, url: &Url, limit: u64) -> Result<Answer, Fault> {
-        let answer = self.get(url, HeaderMap::new(), limit).await?;
+        let answer = self.get(url, HeaderMap::new(), limit).await.map_err(|failure| failure.fault)?;
         if answer.status.is_success() { Ok(answer) } else { Err(refused(url, answer.status)) }
     }
 
     /// Like [`Self::file`], but every status is an answer.
-    pub async fn get(&self, url: &Url, headers: HeaderMap, limit: u64) -> Result<Answer, Fault> {
+    pub async fn get(&self, url: &Url, headers: HeaderMap, limit: u64) -> Result<Answer, NoAnswer> {
         let mut response = self.follow(url, headers).await?;
         let (status, headers) = (response.status(), response.headers().clone());
         let mut answer = Answer { url: response.url().clone(), status, headers, body: Vec::new() };
@@ -67,35 +85,37 @@ impl Downloader {
         {
             answer.body.extend_from_slice(&chunk);
             if answer.body.len() as u64 > limit {
-                return Err(too_large(&shown(url), limit));
+                return Err(too_large(&shown(url), limit).into());
             }
         }
         Ok(answer)
     }
 
     /// Follows redirects itself, so that each request gets only the credentials of its own server.
-    async fn follow(&self, first: &Url, headers: HeaderMap) -> Result<Response, Fault> {
+    async fn follow(&self, first: &Url, headers: HeaderMap) -> Result<Response, NoAnswer> {
         let mut url = first.clone();
-        for _ in 0..=MAX_REDIRECTS {
-            let mut request = self.client(&url)?.get(url.clone()).headers(headers.clone());
+        for redirects in 0..=MAX_REDIRECTS {
+            let unanswered = |fault| NoAnswer { fault, is_silent: redirects == 0 };
+            let mut request =
+                self.client(&url).map_err(unanswered)?.get(url.clone()).headers(headers.clone());
             if let Some(authorization) = self.credentials.of(&url)? {
                 request = request.header(AUTHORIZATION, authorization);
             }
-            let response = request.send().await.map_err(|e| failed(first, &reason(e)))?;
+            let response = request.send().await.map_err(|e| unanswered(failed(first, &reason(e))))?;
 
             let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
             let Some(mut next) = location.and_then(|to| url.join(to.to_str().ok()?).ok()) else {
                 return Ok(response);
             };
             if url.scheme() == "https" && next.scheme() == "http" {
-                return Err(failed(first, "it redirects from https to http"));
+                return Err(failed(first, "it redirects from https to http").into());
             }
             if next.origin() == url.origin() && next.username().is_empty() {
                 let _has_host = (next.set_username(url.username()), next.set_password(url.password()));
             }
             url = next;
         }
-        Err(failed(first, &format!("it redirects more than {MAX_REDIRECTS} times")))
+        Err(failed(first, &format!("it redirects more than {MAX_REDIRECTS} times")).into())
     }
 
     fn client(&self, url: &Url) -> Result<&Client, Fault> {
@@ -168,7 +188,7 @@ fn reason(error: reqwest::Error) -> String {
     http::reason(&error.without_url())
 }
 
-fn failed(url: &Url, why: &str) -> Fault {
+pub fn failed(url: &Url, why: &str) -> Fault {
     Fault::new(Code::DOWNLOAD_FAILED, format!("{}: {why}", shown(url)))
         .hint("check the address with curl -fL; or download the file and pass its path")
 }

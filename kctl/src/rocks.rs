@@ -1,19 +1,21 @@
 //! The client of rocks servers. The formats and the solver are in `kctl-rocks`; nodes never talk to a server.
 //!
 //! ```text
-//! server ── manifest, cached ──▶ servers ── which file, from where ──▶ catalog ── checks the lock ──▶ a rock on disk
-//!                                                                         └── sources: a rockspec's `source.url`
+//! server ── manifests, cached ──▶ index ──▶ servers ── which file, from where ──▶ catalog ── checks the lock ──▶ a rock on disk
+//!                                              └── failure: when to go on            └── sources: a rockspec's `source.url`
 //! ```
 
 mod cache;
 mod catalog;
+mod failure;
 mod git;
+mod index;
 mod reference;
 mod server;
 mod servers;
 mod sources;
 
-pub use catalog::{Catalog, LockFile, Published, Rock, describe, is_rockspec, requirements};
+pub use catalog::{Catalog, LockFile, Published, Rock, describe, is_rockspec, origin, requirements};
 pub use reference::Reference;
 pub use server::Server;
 pub use servers::{Offer, PUBLIC, Servers};

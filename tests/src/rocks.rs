@@ -107,7 +107,8 @@ pub struct Served {
     pub status: u16,
 }
 
-/// Serves a directory until the process ends. A file `NAME.redirect` with a URL redirects the requests for `NAME`.
+/// Serves a directory until the process ends. A file `NAME.redirect` with a URL redirects the requests for `NAME`. As a proxy,
+/// it serves the same directory for every host.
 #[derive(Clone, Debug)]
 pub struct WebServer {
     pub url: String,
@@ -115,6 +116,8 @@ pub struct WebServer {
     /// The header `Authorization` that every request needs.
     required: Option<String>,
     served: Arc<Mutex<Vec<Served>>>,
+    /// The end of a path, and the bytes that answer it.
+    failure: Arc<Mutex<Option<(String, String)>>>,
 }
 
 impl WebServer {
@@ -125,6 +128,7 @@ impl WebServer {
             directory: directory.into(),
             required: authorization.map(str::to_owned),
             served: Arc::default(),
+            failure: Arc::default(),
         };
         let copy = server.clone();
         std::thread::spawn(move || {
@@ -138,6 +142,15 @@ impl WebServer {
         std::mem::take(&mut self.served.lock().unwrap())
     }
 
+    /// Answers the paths with this ending by these bytes, status line included. `/login` stays a web page.
+    pub fn fail(&self, ending: &str, answer: &str) {
+        *self.failure.lock().unwrap() = Some((ending.into(), answer.into()));
+    }
+
+    pub fn recover(&self) {
+        *self.failure.lock().unwrap() = None;
+    }
+
     fn answer(&self, mut stream: TcpStream) -> std::io::Result<()> {
         let lines = BufReader::new(stream.try_clone()?).lines().map_while(Result::ok);
         let lines: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
@@ -145,7 +158,18 @@ impl WebServer {
             let mut headers = lines.iter().filter_map(|line| line.split_once(": "));
             headers.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.to_owned())
         };
-        let path = lines.first().and_then(|line| line.split(' ').nth(1)).unwrap_or("/")[1..].to_owned();
+        let target = lines.first().and_then(|line| line.split(' ').nth(1)).unwrap_or("/");
+        let path = target.trim_start_matches("http://").split_once('/').unwrap_or_default().1.to_owned();
+        match self.failure.lock().unwrap().as_ref().filter(|(ending, _)| path.ends_with(ending)) {
+            _ if path == "login" && header("if-none-match").is_some() => {
+                return stream.write_all(b"HTTP/1.1 304 -\r\nConnection: close\r\n\r\n");
+            }
+            _ if path == "login" => {
+                return stream.write_all(b"HTTP/1.1 200 -\r\nConnection: close\r\n\r\n<html>");
+            }
+            Some((_, answer)) => return stream.write_all(answer.as_bytes()),
+            None => {}
+        }
 
         let authorization = header("authorization");
         let redirect = std::fs::read_to_string(self.directory.join(format!("{path}.redirect")));

@@ -6,8 +6,14 @@
 mod cluster;
 #[path = "rocks/dependencies.rs"]
 mod dependencies;
+#[path = "rocks/failures.rs"]
+mod failures;
 #[path = "rocks/locks.rs"]
 mod locks;
+#[path = "rocks/namespaces.rs"]
+mod namespaces;
+#[path = "rocks/origins.rs"]
+mod origins;
 #[path = "rocks/servers.rs"]
 mod servers;
 #[path = "rocks/solver.rs"]
@@ -20,15 +26,18 @@ use std::process::Command;
 
 use kctl_package::{Limits, NoEvaluator, RockContents};
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
-use kctl_tests::rocks::TestRock;
+use kctl_tests::rocks::{TestRock, WebServer};
 use tempfile::TempDir;
 
 /// A user's home and working directory, without a cluster. Its configuration names the server in the directory `server`.
-struct Home(TempDir);
+/// Its proxy serves the directory `public` for all other hosts, so `http://luarocks.org` is that directory.
+struct Home(TempDir, WebServer);
 
 impl Home {
     fn with(rocks: &[TestRock]) -> Self {
-        let home = Self(tempfile::tempdir().unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let proxy = WebServer::start(&directory.path().join("public"), None);
+        let home = Self(directory, proxy);
         home.configure("servers = ['server']");
         rocks.iter().for_each(|rock| drop(rock.publish(&home.path("server"))));
         home
@@ -47,6 +56,7 @@ impl Home {
         let mut command = Command::new(program.as_ref());
         command.args(line.split_whitespace()).current_dir(self.0.path()).env_clear();
         command.env("HOME", self.0.path()).env("KCTL_CONFIG", self.path("config.toml"));
+        command.env("all_proxy", &self.1.url).env("no_proxy", "127.0.0.1");
         command.env("PATH", std::env::var_os("PATH").unwrap()).output().unwrap().into()
     }
 

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum};
 use kctl_shared::digest::Digest;
 use kctl_shared::nginx::NginxSetting;
+use kctl_shared::proto::v1::RockOrigin;
 
 use super::change::{FlowArgs, RolloutArgs, TargetArgs};
 use super::installed::{InstalledArgs, source_unless_installed};
@@ -165,8 +166,8 @@ pub struct SignArgs {
 pub struct SourceArgs {
     /// The plugin: a directory, .rock, .tar.gz, .zip or .rockspec file, the URL of one, a bundle, or the name of a rock.
     ///
-    /// A name means the newest release; `NAME VERSION` and `NAME@VERSION` choose another. An existing file of that name comes
-    /// first.
+    /// A name means the newest release; `NAME VERSION` and `NAME@VERSION` choose another. `USER/NAME` is the rock of that
+    /// user. An existing file of that name comes first.
     #[arg(value_name = "REF", help_heading = None::<&'static str>)]
     pub reference: PathBuf,
     /// Expected SHA-256 of the file; a different file is an error.
@@ -220,6 +221,9 @@ pub struct SourceArgs {
     /// The references that are rocks of a server.
     #[arg(skip)]
     pub published: BTreeMap<PathBuf, Published>,
+    /// The rocks of servers that kctl added to the dependencies.
+    #[arg(skip)]
+    pub libraries: Vec<RockOrigin>,
     #[command(flatten)]
     pub rocks: RocksArgs,
 }

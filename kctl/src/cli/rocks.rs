@@ -12,7 +12,7 @@ pub struct ServerArgs {
     /// Rocks server to use: an http(s):// or file:// URL; repeatable.
     ///
     /// A rock comes from the first server that has a matching version. Default: `[rocks] servers` in kctl's configuration,
-    /// else https://luarocks.org.
+    /// else https://luarocks.org; for a rock that is installed, the server that it came from.
     #[arg(long = "rocks-server", value_name = "URL", help_heading = "Rocks")]
     pub rocks_servers: Vec<String>,
 }
@@ -25,13 +25,13 @@ pub struct RocksArgs {
     #[arg(long, value_name = "FILE", help_heading = "Rocks")]
     pub lock: Option<PathBuf>,
     /// Dependency that the nodes have already; kctl neither checks nor packs it. Repeatable.
-    #[arg(long, value_name = "ROCK", value_delimiter = ',', value_parser = rock_name, help_heading = "Rocks")]
+    #[arg(long, value_name = "ROCK", value_delimiter = ',', value_parser = provided_name, help_heading = "Rocks")]
     pub provided: Vec<String>,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct SearchArgs {
-    /// Part of the name.
+    /// Part of the name; `USER/WORD` searches the rocks of one user.
     pub word: String,
     #[command(flatten)]
     pub servers: ServerArgs,
@@ -39,7 +39,7 @@ pub struct SearchArgs {
 
 #[derive(Clone, Debug, Args)]
 pub struct VersionsArgs {
-    /// Name of the rock.
+    /// The rock: `NAME` or `USER/NAME`.
     #[arg(value_parser = rock_name)]
     pub name: String,
     #[command(flatten)]
@@ -48,7 +48,7 @@ pub struct VersionsArgs {
 
 #[derive(Clone, Debug, Args)]
 pub struct BundleArgs {
-    /// The rocks: `NAME`, `NAME VERSION` or `NAME@VERSION`.
+    /// The rocks: `NAME`, `NAME VERSION` or `NAME@VERSION`; `USER/NAME` is the rock of that user.
     #[arg(value_name = "NAME", required = true)]
     pub names: Vec<String>,
     /// File to write: a .tar or .tar.gz. Default: NAME-VERSION.bundle.tar.
@@ -81,8 +81,15 @@ pub struct OutdatedArgs {
 }
 
 fn rock_name(text: &str) -> Result<String, String> {
-    match kctl_rocks::is_name(text) {
+    match kctl_rocks::is_full_name(text) {
         true => Ok(text.to_lowercase()),
-        false => Err("the name of a rock has only letters, digits, `.`, `-` and `_`".into()),
+        false => {
+            Err("the name of a rock has only letters, digits, `.`, `-` and `_`, and may follow USER/".into())
+        }
     }
+}
+
+/// A node has one rock of each name, whatever its namespace.
+fn provided_name(text: &str) -> Result<String, String> {
+    rock_name(text).map(|name| kctl_rocks::split_name(&name).1.to_owned())
 }

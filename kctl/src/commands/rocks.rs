@@ -27,16 +27,14 @@ struct Listed {
 
 pub async fn search(printer: &Printer, args: &SearchArgs) -> Outcome {
     let mut servers = Servers::open(&args.servers)?;
-    servers.load().await?;
-
-    let word = args.word.to_lowercase();
-    let mut names: Vec<&str> = servers.names().into_iter().filter(|name| name.contains(&word)).collect();
-    names.sort_by_key(|name| !name.contains("kong"));
+    let part = Requirement::any(&args.word);
+    let mut rocks = servers.search(&part).await?;
+    rocks.sort_by_key(|rock| !rock.name.contains("kong"));
     let found: Vec<Listed> =
-        names.iter().filter_map(|name| listed(servers.offers(name)).into_iter().next()).collect();
+        rocks.iter().filter_map(|rock| listed(servers.offers(rock)).into_iter().next()).collect();
 
     if found.is_empty() && printer.is_table() {
-        let near = Manifest::near(servers.names().into_iter(), &word);
+        let (word, near) = (part.full_name(), Manifest::near(servers.names(&part).into_iter(), &part.name));
         let near =
             if near.is_empty() { String::new() } else { format!("; did you mean {}?", near.join(" or ")) };
         eprintln!("no rock has {word:?} in its name{near}");
@@ -47,7 +45,7 @@ pub async fn search(printer: &Printer, args: &SearchArgs) -> Outcome {
 
 pub async fn versions(printer: &Printer, args: &VersionsArgs) -> Outcome {
     let (mut servers, wanted) = (Servers::open(&args.servers)?, Requirement::any(&args.name));
-    let found = listed(servers.find_all(&wanted.name).await?);
+    let found = listed(servers.find_all(&wanted).await?);
     if found.is_empty() {
         return Err(servers.not_found(&wanted).into());
     }
@@ -58,7 +56,7 @@ pub async fn versions(printer: &Printer, args: &VersionsArgs) -> Outcome {
 fn listed(offers: Vec<Offer>) -> Vec<Listed> {
     let versions = offers.chunk_by(|a, b| a.server == b.server && a.file.version == b.file.version);
     let one = |offers: &[Offer]| Listed {
-        rock: offers[0].file.name.clone(),
+        rock: offers[0].rock(),
         version: offers[0].file.version.to_string(),
         files: offers.iter().map(|offer| offer.file.arch.clone()).collect(),
         server: offers[0].server.label.clone(),

@@ -2,6 +2,7 @@
 
 mod dependencies;
 mod fetch;
+mod origins;
 mod plan;
 
 use kctl_package::{LoadOptions, LoadedPackage, PackageError, gather, load_all_about, load_published};
@@ -114,6 +115,7 @@ pub fn with_more(
         loaded.package = gather(loaded.package, &source.dependencies, options, &SandboxEvaluator)?;
     }
     loaded.package = loaded.package.with_nginx(&source.nginx, &options.limits)?;
+    loaded.package.libraries.clone_from(&source.libraries);
     instance::make(loaded, source.instance.as_deref(), source.priority)
 }
 

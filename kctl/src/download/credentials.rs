@@ -13,6 +13,14 @@ use reqwest::header::HeaderValue;
 pub struct Credentials(pub Vec<(Url, PathBuf)>);
 
 impl Credentials {
+    /// Whether an entry is meant for this server. One with the wrong scheme is not sent, but still marks the server as private.
+    pub fn names(&self, url: &Url) -> bool {
+        let has_port = |server: &Url| {
+            server.port() == url.port() || server.port_or_known_default() == url.port_or_known_default()
+        };
+        self.0.iter().any(|(server, _)| server.host() == url.host() && has_port(server))
+    }
+
     /// The header `Authorization` for a request. Of several entries for a host, the longest matching path counts.
     ///
     /// # Errors

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use kctl_package::{Limits, RockContents, RockspecInfo, rockspec_of};
-use kctl_rocks::{Lock, LockedRock, Requirement, RockFile, RockVersion};
+use kctl_rocks::{Lock, LockedRock, Requirement, RockFile, RockVersion, split_name};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::RockOrigin;
 use tempfile::TempDir;
 
+use super::failure::Failure;
 use super::server::Server;
 use super::servers::{Offer, Servers};
 use super::sources::Rockspec;
@@ -21,6 +22,7 @@ pub struct Catalog {
     pub servers: Servers,
     /// With a lock, no other rock exists.
     pub lock: Option<LockFile>,
+    /// By the name that was asked for: `NAME` or `USER/NAME`.
     rocks: BTreeMap<(String, RockVersion), Rock>,
     /// Created with the first download; and the number of files in it.
     folder: Option<(TempDir, usize)>,
@@ -76,9 +78,11 @@ impl LockFile {
 
     fn rock(&self, wanted: &Requirement) -> Result<&LockedRock, Fault> {
         match self.lock.rock(&wanted.name) {
-            Some(rock) if wanted.matches(&rock.version) => Ok(rock),
-            Some(rock) => Err(self.mismatch(&format!("it has {} {}, not {wanted}", rock.name, rock.version))),
-            None => Err(self.mismatch(&format!("it does not have {}", wanted.name))),
+            Some(rock) if wanted.accepts(&rock.full_name()) && wanted.matches(&rock.version) => Ok(rock),
+            Some(rock) => {
+                Err(self.mismatch(&format!("it has {} {}, not {wanted}", rock.full_name(), rock.version)))
+            }
+            None => Err(self.mismatch(&format!("it does not have {}", wanted.full_name()))),
         }
     }
 }
@@ -91,18 +95,14 @@ impl Rock {
     }
 
     pub fn label(&self) -> String {
-        format!("{} {}", self.entry.name, self.entry.version)
+        format!("{} {}", self.entry.full_name(), self.entry.version)
     }
 
     pub fn published(&self) -> Published {
-        let LockedRock { name, version, server, .. } = &self.entry;
+        let version = &self.entry.version;
         Published {
             version: (!version.is_development()).then(|| version.release().to_owned()),
-            origin: Some(RockOrigin {
-                rock: name.clone(),
-                version: version.to_string(),
-                server: server.clone(),
-            }),
+            origin: Some(origin(&self.entry)),
         }
     }
 
@@ -140,7 +140,10 @@ impl Catalog {
     /// The versions of a rock, the preferred one first.
     pub async fn versions(&mut self, wanted: &Requirement) -> Result<Vec<RockVersion>, Fault> {
         if let Some(file) = &self.lock {
-            return Ok(file.lock.rock(&wanted.name).map(|rock| rock.version.clone()).into_iter().collect());
+            // The locks of kctl 0.2 name no namespaces. Their digests show whether the rock is that user's.
+            let fits = |rock: &&LockedRock| rock.namespace.is_none() || wanted.accepts(&rock.full_name());
+            let locked = file.lock.rock(&wanted.name).filter(fits);
+            return Ok(locked.map(|rock| rock.version.clone()).into_iter().collect());
         }
         let mut versions = Vec::new();
         for Offer { file, .. } in self.servers.find(wanted).await? {
@@ -159,44 +162,62 @@ impl Catalog {
         }
     }
 
-    /// Downloads the rock or rockspec of a version.
+    /// Downloads the rock or rockspec of a version. `name` is `NAME` or `USER/NAME`.
     pub async fn fetch(&mut self, name: &str, version: &RockVersion) -> Result<Rock, Fault> {
         if let Some(rock) = self.rocks.get(&(name.to_owned(), version.clone())) {
             return Ok(rock.clone());
         }
-
-        let mut offers = match self.locked(name) {
-            None => self.servers.offers(name),
-            Some((_, locked)) => {
-                let mut servers: Vec<&Server> = self.servers.all().collect();
-                servers.sort_by_key(|server| server.label != locked.server);
-                let of_file = |(file, _): (RockFile, _)| {
-                    servers.iter().map(move |server| Offer { server: (*server).clone(), file: file.clone() })
-                };
-                locked.files().flat_map(of_file).collect()
-            }
-        };
-        offers.retain(|offer| offer.file.version == *version);
-        let downloaded = self.servers.download(offers).await;
-        let (offer, bytes) = downloaded.map_err(|fault| match &self.lock {
-            Some(file) => {
-                Fault { message: format!("{}; {} names this file", fault.message, file.label), ..fault }
-            }
-            None => fault,
-        })?;
-        self.add(offer, &bytes)
+        if let Some((file, locked)) = self.locked(name) {
+            return self.fetch_locked(name, &locked.clone(), &file.label.clone()).await;
+        }
+        let (offer, bytes) = self.servers.download(&Requirement::exactly(name, version.clone())).await?;
+        self.add(name, offer, &bytes)
     }
 
-    /// Adds a file that is at hand.
-    pub fn add(&mut self, Offer { server, file }: Offer, bytes: &[u8]) -> Result<Rock, Fault> {
+    /// The digest identifies a locked rock, so any server may supply it after any failure of another.
+    async fn fetch_locked(&mut self, name: &str, locked: &LockedRock, label: &str) -> Result<Rock, Fault> {
+        let namespace = split_name(name).0.or(locked.namespace.as_deref());
+        let mut servers: Vec<Server> = self.servers.all().map(|server| server.of_user(namespace)).collect();
+        servers.sort_by_key(|server| server.label != locked.server);
+
+        let (mut failures, mut mismatch) = (Vec::<Failure>::new(), None::<Fault>);
+        let files: Vec<RockFile> = locked.files().map(|(file, _)| file).collect();
+        for (file, server) in files.iter().flat_map(|file| servers.iter().map(move |server| (file, server))) {
+            let read =
+                server.file(&self.servers.http, &file.to_string(), Limits::default().max_compressed).await;
+            let offer = Offer { server: server.clone(), file: file.clone() };
+            match read.map(|bytes| self.add(name, offer, &bytes)) {
+                Ok(Ok(rock)) => {
+                    failures.iter().for_each(Failure::warn);
+                    mismatch
+                        .iter()
+                        .for_each(|_| eprintln!("▲ skipped    a {file} that differs from {label}"));
+                    return Ok(rock);
+                }
+                Ok(Err(fault)) if fault.code == Code::SHA256_MISMATCH => mismatch = mismatch.or(Some(fault)),
+                Ok(Err(fault)) => return Err(fault),
+                Err(failure) => failures.push(failure),
+            }
+        }
+
+        let failed = failures.into_iter().next().map(|Failure { fault, .. }| Fault {
+            message: format!("{}; {label} names this file", fault.message),
+            ..fault
+        });
+        Err(mismatch.or(failed).unwrap_or_else(|| Fault::new(Code::ROCK_NOT_FOUND, "no server has the rock")))
+    }
+
+    /// Adds a file that is at hand, as the rock `wanted`.
+    pub fn add(&mut self, wanted: &str, Offer { server, file }: Offer, bytes: &[u8]) -> Result<Rock, Fault> {
         let (name, sha256) = (file.to_string(), Digest::of(bytes));
         let mut origin = server.label.clone();
         if let Some(lock) = &self.lock {
             let locked = lock.rock(&Requirement::exactly(&file.name, file.version.clone()))?;
             let expected =
                 locked.files().find(|(known, _)| *known == file).map_or(locked.sha256, |(_, digest)| digest);
-            lock.check(&format!("the digest of {name} from {}", server.label), &sha256, &expected)?;
-            if server.is_bundle() {
+            lock.check(&format!("the digest of {name} from {}", server.address()), &sha256, &expected)?;
+            // A server that only stands in for the locked one must not get the upgrades.
+            if server.is_bundle() || self.servers.all().any(|named| named.label == locked.server) {
                 origin.clone_from(&locked.server);
             }
         }
@@ -217,6 +238,7 @@ impl Catalog {
         let (license, version) = (info.license.clone(), file.version.clone());
         let entry = LockedRock {
             name: file.name.clone(),
+            namespace: server.namespace.clone(),
             version,
             server: origin,
             file: name,
@@ -225,7 +247,7 @@ impl Catalog {
             source: None,
         };
         let rock = Rock { entry, info, server, path };
-        self.rocks.insert((file.name, file.version), rock.clone());
+        self.rocks.insert((wanted.to_owned(), file.version), rock.clone());
         Ok(rock)
     }
 
@@ -256,15 +278,19 @@ impl Catalog {
             file.check(&format!("the digest of {}", source.url), &source.sha256, &locked.sha256)?;
         }
 
-        rock.path = self.store(&format!("{name}-{version}.src.rock"), &bytes)?;
+        rock.path = self.store(&format!("{}-{version}.src.rock", rock.entry.name), &bytes)?;
         rock.entry.source = Some(source);
         self.rocks.insert((name.to_owned(), version.clone()), rock.clone());
         Ok(rock)
     }
 
     fn locked(&self, name: &str) -> Option<(&LockFile, &LockedRock)> {
-        self.lock.as_ref().and_then(|file| Some((file, file.lock.rock(name)?)))
+        self.lock.as_ref().and_then(|file| Some((file, file.lock.rock(split_name(name).1)?)))
     }
+}
+
+pub fn origin(rock: &LockedRock) -> RockOrigin {
+    RockOrigin { rock: rock.full_name(), version: rock.version.to_string(), server: rock.server.clone() }
 }
 
 /// Reads the rockspec of a rock, an archive or a directory, or a rockspec itself.

@@ -1,8 +1,9 @@
 //! Tells whether a word of the command line is a path, a URL or the name of a rock.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use kctl_rocks::{Requirement, RockVersion, is_name};
+use kctl_rocks::{Requirement, RockVersion, is_full_name};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use reqwest::Url;
@@ -31,7 +32,9 @@ impl Reference {
             return Ok(Self::Url(url));
         }
         let has_ending = ENDINGS.iter().any(|ending| text.to_lowercase().ends_with(ending));
-        if has_ending || path.symlink_metadata().is_ok() {
+        // A path may exist below a directory that the user cannot enter.
+        let is_hidden = |e: std::io::Error| e.kind() == ErrorKind::PermissionDenied && text.contains('/');
+        if has_ending || path.symlink_metadata().err().is_none_or(is_hidden) {
             return Ok(Self::Path(path));
         }
         Ok(Self::rock(text)?.map_or(Self::Path(path), Self::Rock))
@@ -49,7 +52,7 @@ impl Reference {
         for word in words {
             match (references.last_mut(), word.to_str().and_then(version)) {
                 (Some(Self::Rock(rock)), Some(version)) if rock.is_any() => {
-                    *rock = Requirement::exactly(&rock.name, version);
+                    *rock = Requirement::exactly(&rock.full_name(), version);
                 }
                 (Some(before), Some(version)) if !word.exists() => {
                     return Err(stray_version(before, &version));
@@ -60,14 +63,14 @@ impl Reference {
         Ok(references)
     }
 
-    /// Reads `NAME` or `NAME@VERSION`; `None` for any other text.
+    /// Reads `[USER/]NAME[@VERSION]`; `None` for any other text.
     ///
     /// # Errors
     /// `VERSION_INVALID`.
     pub fn rock(text: &str) -> Result<Option<Requirement>, Fault> {
         let (name, version) =
             text.split_once('@').map_or((text, None), |(name, version)| (name, Some(version)));
-        if !is_name(name) || text.contains('/') {
+        if !is_full_name(name) || version.is_some_and(|version| version.contains('/')) {
             return Ok(None);
         }
         let Some(version) = version else { return Ok(Some(Requirement::any(name))) };
@@ -96,7 +99,7 @@ fn version(word: &str) -> Option<RockVersion> {
 fn stray_version(before: &Reference, version: &RockVersion) -> Fault {
     let message = format!("{version} is no file, and a version can only follow the name of a rock");
     let hint = match before {
-        Reference::Path(path) if path.to_str().is_some_and(is_name) && path.exists() => {
+        Reference::Path(path) if path.to_str().is_some_and(is_full_name) && path.exists() => {
             format!(
                 "{0} exists here, so kctl took it as a path; for the rock write {0}@{version}",
                 path.display()
@@ -114,7 +117,7 @@ mod tests {
     #[test]
     fn only_a_plain_name_that_is_no_file_becomes_a_download() {
         let directory = tempfile::tempdir().unwrap();
-        std::fs::create_dir(directory.path().join("here")).unwrap();
+        std::fs::create_dir_all(directory.path().join("here/too")).unwrap();
         let parse = |line: &str| {
             let all = Reference::parse_all(line.split(' ').map(Path::new), |word| {
                 Reference::parse(word, directory.path())
@@ -135,9 +138,11 @@ mod tests {
             ("x 1.5.0 y@2-1 30log z scm", "x == 1.5.0; y == 2-1; 30log; z == scm"),
             ("here here@1.0 https://a.lan/x", "path; here == 1.0; url"),
             (
-                "./x x/ a/b@1 x.rock X.TAR.GZ x.rockspec .x ~x",
+                "./x x/ a/b/c x.rock X.TAR.GZ x.rockspec .x ~x",
                 "path; path; path; path; path; path; path; path",
             ),
+            ("Al/X al/y@1 al/z 2 here/x", "al/x; al/y == 1; al/z == 2; here/x"),
+            ("here/too ../x /x al/x.rock al/x/ x@1/y", "path; path; path; path; path; path"),
             ("x 1.0.zip", "x; path"),
             ("x@^1.2", "VERSION_INVALID"),
             ("x@", "VERSION_INVALID"),

@@ -10,12 +10,18 @@ use reqwest::header::HeaderMap;
 use reqwest::{StatusCode, Url};
 
 use super::cache;
-use crate::download::{self, Downloader};
+use super::failure::{Failure, Kind};
+use crate::download::{self, Answer, Downloader};
+
+/// A file that no server has.
+const ABSENT: &str = "kctl-absent-0-0.rockspec";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
     /// The URL without its last slash, as plans and locks name it; for a bundle, its file.
     pub label: String,
+    /// Selects the rocks of one user, which are below `manifests/USER`.
+    pub namespace: Option<String>,
     location: Location,
 }
 
@@ -24,24 +30,6 @@ enum Location {
     Directory(PathBuf),
     /// Ends with a slash.
     Http(Url),
-}
-
-/// Why a server gave no file.
-#[derive(Debug)]
-pub enum Failure {
-    Missing(Fault),
-    /// The server refuses the credentials. kctl does not go on to another server: that may have a stranger's rock of the same
-    /// name.
-    Denied(Fault),
-    /// The server is down or broken.
-    Down(Fault),
-}
-
-impl From<Failure> for Fault {
-    fn from(failure: Failure) -> Self {
-        let (Failure::Missing(fault) | Failure::Denied(fault) | Failure::Down(fault)) = failure;
-        fault
-    }
 }
 
 impl Server {
@@ -74,12 +62,16 @@ impl Server {
             return Err(Fault::new(Code::ADDRESS_INVALID, message).hint(download::credentials_hint(&url)));
         }
         url.set_path(&format!("{}/", url.path().trim_end_matches('/')));
-        Ok(Self { label, location: Location::Http(url) })
+        Ok(Self { label, namespace: None, location: Location::Http(url) })
     }
 
     pub fn directory(path: &Path) -> Self {
         let path: PathBuf = std::path::absolute(path).unwrap_or_else(|_| path.into()).components().collect();
-        Self { label: format!("file://{}", path.display()), location: Location::Directory(path) }
+        Self {
+            label: format!("file://{}", path.display()),
+            namespace: None,
+            location: Location::Directory(path),
+        }
     }
 
     /// The directory that holds the file at `url`.
@@ -87,66 +79,150 @@ impl Server {
         let base = url.join(".").unwrap_or_else(|_| url.clone());
         Self {
             label: download::shown(&base).trim_end_matches('/').to_owned(),
+            namespace: None,
             location: Location::Http(base),
         }
     }
 
     /// The directory into which the bundle `file` was unpacked.
     pub fn bundle(file: String, directory: PathBuf) -> Self {
-        Self { label: file, location: Location::Directory(directory) }
+        Self { label: file, namespace: None, location: Location::Directory(directory) }
     }
 
     pub fn is_bundle(&self) -> bool {
         !self.label.contains("://")
     }
 
-    /// `None` for a server behind HTTP.
-    pub fn path(&self) -> Option<&Path> {
+    #[must_use]
+    pub fn of_user(&self, namespace: Option<&str>) -> Self {
+        Self { namespace: namespace.map(str::to_owned), ..self.clone() }
+    }
+
+    /// Whether it is luarocks.org, where anyone can publish any free name.
+    pub fn is_public(&self) -> bool {
+        let Location::Http(url) = &self.location else { return false };
+        let host = url.host_str().unwrap_or_default().trim_end_matches('.');
+        host == "luarocks.org" || host.ends_with(".luarocks.org")
+    }
+
+    pub fn has_credentials(&self, http: &Downloader) -> bool {
+        matches!(&self.location, Location::Http(url) if http.has_credentials(url))
+    }
+
+    /// Whether it is a directory that does not exist.
+    pub fn is_gone(&self) -> bool {
+        matches!(&self.location, Location::Directory(path) if !path.exists())
+    }
+
+    /// The label with the directory of the namespace.
+    pub fn address(&self) -> String {
+        format!("{}/{}", self.label, self.below("")).trim_end_matches('/').to_owned()
+    }
+
+    /// The directory with the files; `None` for a server behind HTTP.
+    pub fn path(&self) -> Option<PathBuf> {
         match &self.location {
-            Location::Directory(path) => Some(path),
+            Location::Directory(path) => Some(path.join(self.below(""))),
             Location::Http(_) => None,
         }
     }
 
+    /// The path of a file, relative to the server. kctl reads only the top of a bundle, which has all its rocks.
+    fn below(&self, name: &str) -> String {
+        let user = self.namespace.as_ref().filter(|_| !self.is_bundle());
+        user.map_or_else(|| name.to_owned(), |user| format!("manifests/{user}/{name}"))
+    }
+
     /// The first of these manifests that the server has.
     pub async fn manifest(&self, http: &Downloader, names: &[&str]) -> Result<Manifest, Failure> {
-        let mut failure = None;
+        let mut worst = Kind::Missing.of(self.broken(http, "it has no manifest"));
         for name in names {
-            let bytes = match &self.location {
-                Location::Directory(path) => read(&path.join(name), MAX_MANIFEST),
-                Location::Http(base) => cached(http, &join(base, name)).await,
+            let failure = match self.one_manifest(http, name).await {
+                Ok(manifest) => return Ok(manifest),
+                Err(failure) => failure,
             };
-            match bytes.map(|bytes| Manifest::parse(&bytes)) {
-                Ok(Ok(manifest)) => return Ok(manifest),
-                // Some servers answer every request with a page.
-                Ok(Err(why)) => {
-                    failure = failure.or(Some(self.broken(&format!("{name} is no manifest: {why}"))))
-                }
-                Err(Failure::Missing(_)) => {}
-                // Object stores also deny a file that does not exist.
-                Err(denied @ Failure::Denied(_)) => failure = Some(denied),
-                Err(down) => return Err(down),
+            // An earlier answer shows that the server is not just down.
+            if failure.kind == Kind::Down {
+                return Err(if worst.kind == Kind::Missing {
+                    failure
+                } else {
+                    Kind::Refused.of(worst.fault)
+                });
+            }
+            if failure.kind > worst.kind {
+                worst = failure;
             }
         }
-        Err(failure.unwrap_or_else(|| self.broken("it has no manifest")))
+        Err(worst)
+    }
+
+    async fn one_manifest(&self, http: &Downloader, name: &str) -> Result<Manifest, Failure> {
+        let invalid = |why: String| self.broken(http, &format!("{name} is no manifest: {why}"));
+        let url = match &self.location {
+            Location::Http(base) => join(base, &self.below(name)),
+            Location::Directory(path) => {
+                let bytes = read(&path.join(self.below(name)), MAX_MANIFEST)?;
+                return Manifest::parse(&bytes).map_err(|why| Kind::Refused.of(invalid(why)));
+            }
+        };
+
+        let copy = cache::read(&url);
+        let conditions = copy.as_ref().map(|copy| copy.conditions.clone()).unwrap_or_default();
+        let mut answer = get(http, &url, conditions, MAX_MANIFEST).await?;
+        if answer.status == StatusCode::NOT_MODIFIED {
+            // After a redirect, a login page may have confirmed the copy.
+            match copy.filter(|_| answer.url == url).map(|copy| Manifest::parse(&copy.body)) {
+                Some(Ok(manifest)) => return Ok(manifest),
+                _ => answer = get(http, &url, HeaderMap::new(), MAX_MANIFEST).await?,
+            }
+        }
+
+        success(&url, &answer)?;
+        let manifest = Manifest::parse(&answer.body).map_err(|why| match is_page(&answer) {
+            true => page(&url, &answer).of(invalid(page_text(&url, &answer))),
+            false => Kind::Refused.of(invalid(why)),
+        })?;
+        cache::write(&url, &answer);
+        Ok(manifest)
     }
 
     pub async fn file(&self, http: &Downloader, name: &str, limit: u64) -> Result<Vec<u8>, Failure> {
-        match &self.location {
-            Location::Directory(path) => read(&path.join(name), limit),
-            Location::Http(base) => {
-                let url = join(base, name);
-                let answer = get(http, &url, HeaderMap::new(), limit).await?;
-                success(&url, answer.status).map(|()| answer.body)
-            }
+        let url = match &self.location {
+            Location::Directory(path) => return read(&path.join(self.below(name)), limit),
+            Location::Http(base) => join(base, &self.below(name)),
+        };
+        let answer = get(http, &url, HeaderMap::new(), limit).await?;
+        success(&url, &answer)?;
+        if is_page(&answer) {
+            let fault = download::failed(&url, &page_text(&url, &answer));
+            return Err(page(&url, &answer).of(fault.hint(download::credentials_hint(&url))));
         }
+        Ok(answer.body)
     }
 
-    fn broken(&self, why: &str) -> Failure {
-        let fault = Fault::new(Code::DOWNLOAD_FAILED, format!("{}: {why}", self.label));
-        Failure::Down(fault.hint(
-            "check the address; `kctl plugin push` or `luarocks-admin make_manifest` writes a manifest",
-        ))
+    /// Whether the failure only means that the file does not exist: it is the server's answer for any such file.
+    pub async fn lacks(&self, http: &Downloader, failure: &Failure) -> bool {
+        if failure.kind != Kind::Unclear {
+            return failure.kind == Kind::Missing;
+        }
+        let absent = self.of_user(None).file(http, ABSENT, MAX_MANIFEST).await;
+        absent.is_err_and(|absent| absent.kind == Kind::Unclear)
+    }
+
+    fn broken(&self, http: &Downloader, why: &str) -> Fault {
+        let hint = match &self.location {
+            Location::Http(url) if http.has_credentials(url) => {
+                "check the address, and that the server still accepts its file of [rocks.credentials]".into()
+            }
+            Location::Http(url) => {
+                format!("check the address; if the server needs a login, {}", download::credentials_hint(url))
+            }
+            Location::Directory(_) => {
+                "check the address; `kctl plugin push` or `luarocks-admin make_manifest` writes a manifest"
+                    .into()
+            }
+        };
+        Fault::new(Code::DOWNLOAD_FAILED, format!("{}: {why}", self.address())).hint(hint)
     }
 }
 
@@ -161,52 +237,47 @@ pub(super) fn read(path: &Path, limit: u64) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     match std::fs::File::open(path).and_then(|file| file.take(limit + 1).read_to_end(&mut bytes)) {
         Ok(length) if length as u64 > limit => {
-            Err(Failure::Down(download::too_large(&path.to_string_lossy(), limit)))
+            Err(Kind::Refused.of(download::too_large(&path.to_string_lossy(), limit)))
         }
         Ok(_) => Ok(bytes),
         Err(e) => {
             let fault = Fault::new(Code::SOURCE_UNREADABLE, format!("{}: {e}", path.display()));
-            let fault = fault.hint("check that it exists and that you may read it");
-            Err(if e.kind() == std::io::ErrorKind::NotFound {
-                Failure::Missing(fault)
-            } else {
-                Failure::Down(fault)
-            })
+            let kind = if e.kind() == std::io::ErrorKind::NotFound { Kind::Missing } else { Kind::Refused };
+            Err(kind.of(fault.hint("check that it exists and that you may read it")))
         }
     }
 }
 
-async fn cached(http: &Downloader, url: &Url) -> Result<Vec<u8>, Failure> {
-    let copy = cache::read(url).filter(|copy| !copy.body.is_empty());
-    let conditions = copy.as_ref().map(|copy| copy.conditions.clone()).unwrap_or_default();
-    let answer = get(http, url, conditions, MAX_MANIFEST).await?;
-    if let Some(copy) = copy.filter(|_| answer.status == StatusCode::NOT_MODIFIED) {
-        return Ok(copy.body);
-    }
-
-    success(url, answer.status)?;
-    cache::write(url, &answer);
-    Ok(answer.body)
+async fn get(http: &Downloader, url: &Url, headers: HeaderMap, limit: u64) -> Result<Answer, Failure> {
+    let answer = http.get(url, headers, limit).await;
+    answer.map_err(|none| if none.is_silent { Kind::Down } else { Kind::Refused }.of(none.fault))
 }
 
-async fn get(
-    http: &Downloader,
-    url: &Url,
-    headers: HeaderMap,
-    limit: u64,
-) -> Result<download::Answer, Failure> {
-    http.get(url, headers, limit).await.map_err(|fault| match fault.code {
-        Code::CONFIG_INVALID => Failure::Denied(fault),
-        _ => Failure::Down(fault),
-    })
+fn success(url: &Url, answer: &Answer) -> Result<(), Failure> {
+    let kind = match answer.status {
+        status if status.is_success() => return Ok(()),
+        StatusCode::NOT_FOUND | StatusCode::GONE | StatusCode::BAD_REQUEST => Kind::Missing,
+        StatusCode::FORBIDDEN => Kind::Unclear,
+        status if status.is_server_error() && answer.url == *url => Kind::Down,
+        _ => Kind::Refused,
+    };
+    Err(kind.of(download::refused(url, answer.status)))
 }
 
-fn success(url: &Url, status: StatusCode) -> Result<(), Failure> {
-    let fault = || download::refused(url, status);
-    match status {
-        _ if status.is_success() => Ok(()),
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(Failure::Denied(fault())),
-        StatusCode::NOT_FOUND | StatusCode::GONE | StatusCode::BAD_REQUEST => Err(Failure::Missing(fault())),
-        _ => Err(Failure::Down(fault())),
+/// No file of a rocks server begins like HTML.
+fn is_page(answer: &Answer) -> bool {
+    let body = answer.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&answer.body);
+    body.trim_ascii_start().starts_with(b"<")
+}
+
+/// A page behind a redirect asks for a login.
+fn page(url: &Url, answer: &Answer) -> Kind {
+    if answer.url == *url { Kind::Unclear } else { Kind::Refused }
+}
+
+fn page_text(url: &Url, answer: &Answer) -> String {
+    match answer.url == *url {
+        true => "the server answers with a web page".into(),
+        false => format!("the server redirects to the web page {}", download::shown(&answer.url)),
     }
 }

@@ -1,17 +1,21 @@
 //! The rocks servers of a command, in their order.
 //!
 //! LuaRocks merges its servers and takes the highest version. Anyone can then replace a private rock by publishing its name
-//! with a higher version. Here a rock comes from the first server that has a matching version.
+//! with a higher version. Here a rock comes from the first server that has a matching version, and an installed rock from the
+//! server that it came from.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use kctl_package::Limits;
-use kctl_rocks::{MANIFESTS, Manifest, Requirement, RockFile};
+use kctl_rocks::{Manifest, Requirement, RockFile, full_name};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::RockOrigin;
 
-use super::server::{Failure, Server};
+use super::failure::{Failure, Kind};
+use super::index::Index;
+use super::server::Server;
 use crate::cli::ServerArgs;
 use crate::context;
 use crate::download::{self, Credentials, Downloader};
@@ -21,24 +25,40 @@ pub const PUBLIC: &str = "https://luarocks.org";
 #[derive(Debug)]
 pub struct Servers {
     pub http: Downloader,
-    entries: Vec<Entry>,
-    /// Whether the user chose the servers.
-    is_named: bool,
+    list: Vec<Server>,
+    choice: Choice,
+    /// By the name of the rock, without its namespace.
+    homes: BTreeMap<String, Home>,
+    /// By [`Server::address`].
+    indexes: BTreeMap<String, Index>,
 }
 
-#[derive(Debug)]
-struct Entry {
-    server: Server,
-    index: Index,
-    /// The manifest for all versions of Lua, once it was needed.
-    unfiltered: Option<Manifest>,
+/// Where the list of servers comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Choice {
+    Default,
+    /// The configuration, a lock, a bundle or an installed release.
+    Recorded,
+    CommandLine,
 }
 
-#[derive(Debug)]
-enum Index {
-    Unread,
-    Read(Manifest),
-    Down(Fault),
+/// Where an installed rock came from.
+#[derive(Debug, Default)]
+struct Home {
+    namespace: Option<String>,
+    /// `None` if the command line names the servers.
+    server: Option<Server>,
+}
+
+/// The servers that may supply a rock, as far as their manifests were read.
+#[derive(Default)]
+struct Reach<'a> {
+    manifests: Vec<(Server, &'a Manifest)>,
+    failures: Vec<(Server, &'a Failure)>,
+    /// The next server to read.
+    unread: Option<Server>,
+    /// The failure that excludes all later servers.
+    stop: Option<Fault>,
 }
 
 /// A file that a server lists.
@@ -46,6 +66,13 @@ enum Index {
 pub struct Offer {
     pub server: Server,
     pub file: RockFile,
+}
+
+impl Offer {
+    /// `NAME` or `USER/NAME`.
+    pub fn rock(&self) -> String {
+        full_name(self.server.namespace.as_deref(), &self.file.name)
+    }
 }
 
 impl Servers {
@@ -65,112 +92,219 @@ impl Servers {
         let credentials =
             Credentials(config.credentials.iter().map(credential).collect::<Result<_, Fault>>()?);
 
-        let mut servers = Self { http: Downloader::new(credentials), entries: Vec::new(), is_named: false };
-        match (&args.rocks_servers[..], &config.servers[..]) {
-            ([], []) => servers.entries.push(Entry::new(Server::parse(PUBLIC, &directory)?)),
-            ([], configured) => servers.replace(parse_all(configured, &directory)?),
-            (given, _) => servers.replace(parse_all(given, Path::new(""))?),
-        }
-        Ok(servers)
+        let (choice, list) = match (&args.rocks_servers[..], &config.servers[..]) {
+            ([], []) => (Choice::Default, vec![Server::parse(PUBLIC, &directory)?]),
+            ([], configured) => (Choice::Recorded, parse_all(configured, &directory)?),
+            (given, _) => (Choice::CommandLine, parse_all(given, Path::new(""))?),
+        };
+        let http = Downloader::new(credentials);
+        Ok(Self { http, list: distinct(list), choice, homes: BTreeMap::new(), indexes: BTreeMap::new() })
     }
 
+    /// Whether the user chose the servers.
     pub fn is_named(&self) -> bool {
-        self.is_named
+        self.choice != Choice::Default
+    }
+
+    pub fn is_from_command_line(&self) -> bool {
+        self.choice == Choice::CommandLine
     }
 
     pub fn replace(&mut self, servers: Vec<Server>) {
-        self.entries.clear();
-        for server in servers {
-            if self.entries.iter().all(|entry| entry.server != server) {
-                self.entries.push(Entry::new(server));
-            }
-        }
-        self.is_named = true;
+        (self.list, self.choice) = (distinct(servers), Choice::Recorded);
     }
 
     pub fn all(&self) -> impl Iterator<Item = &Server> {
-        self.entries.iter().map(|entry| &entry.server)
+        self.list.iter()
     }
 
-    /// Reads the manifests. A server that is down is skipped with a warning, unless all are.
-    pub async fn load(&mut self) -> Result<(), Fault> {
-        let has_several = self.entries.len() > 1;
-        for entry in self.entries.iter_mut().filter(|entry| matches!(entry.index, Index::Unread)) {
-            entry.index = match entry.server.manifest(&self.http, &MANIFESTS).await {
-                Ok(manifest) => Index::Read(manifest),
-                Err(Failure::Denied(fault)) => return Err(fault),
-                Err(Failure::Missing(fault) | Failure::Down(fault)) => {
-                    if has_several {
-                        eprintln!("▲ skipped    {}", fault.message);
-                    }
-                    Index::Down(fault)
-                }
-            };
+    /// Takes a rock only from its origin; with servers on the command line, from its namespace on those. The first origin of a
+    /// name counts.
+    ///
+    /// # Errors
+    /// `ADDRESS_INVALID`.
+    pub fn remember(&mut self, origin: &RockOrigin) -> Result<(), Fault> {
+        let Requirement { name, namespace, .. } = Requirement::any(&origin.rock);
+        let server = (!self.is_from_command_line()).then(|| server_of(origin)).transpose()?;
+        self.homes.entry(name).or_insert(Home { namespace, server });
+        Ok(())
+    }
+
+    /// Makes [`Self::remember`] ignore this name.
+    pub fn ignore_origin(&mut self, name: &str) {
+        self.homes.insert(name.to_owned(), Home::default());
+    }
+
+    pub fn forget_origins(&mut self) {
+        self.homes.clear();
+    }
+
+    /// Remembers the rocks of an installed release, and adds their servers for dependencies that it did not have.
+    ///
+    /// # Errors
+    /// `ADDRESS_INVALID`.
+    pub fn follow(&mut self, own: &RockOrigin, libraries: &[RockOrigin]) -> Result<(), Fault> {
+        let mut list = if self.is_named() { self.list.clone() } else { Vec::new() };
+        let first = server_of(own)?;
+        let is_listed = list.iter().take_while(|server| !server.is_public()).any(|server| *server == first);
+        if !first.is_public() && !is_listed {
+            list.insert(0, first);
         }
-        match self.down() {
-            Some(fault) if self.manifests().next().is_none() => Err(fault.clone()),
+
+        let mut others = Vec::new();
+        for origin in std::iter::once(own).chain(libraries) {
+            self.remember(origin)?;
+            others.push(server_of(origin)?);
+        }
+        others.sort_by_key(Server::is_public);
+        self.replace([list, others].concat());
+        Ok(())
+    }
+
+    fn home(&self, wanted: &Requirement) -> Option<&Home> {
+        let home = self.homes.get(&wanted.name);
+        home.filter(|home| wanted.namespace.is_none() || wanted.namespace == home.namespace)
+    }
+
+    /// The servers to ask for a rock, each with the rock's namespace.
+    fn route(&self, wanted: &Requirement) -> Vec<Server> {
+        let home = self.home(wanted);
+        let namespace = home.map_or(&wanted.namespace, |home| &home.namespace).as_deref();
+        let servers = home.and_then(|home| home.server.as_ref()).map_or(&self.list[..], std::slice::from_ref);
+        servers.iter().map(|server| server.of_user(namespace)).collect()
+    }
+
+    fn reach(&self, wanted: &Requirement) -> Reach<'_> {
+        let mut reach = Reach::default();
+        let mut route = self.route(wanted).into_iter();
+        loop {
+            let next = route.next();
+            let mut failures = reach.failures.iter();
+            reach.stop =
+                failures.find_map(|(failed, failure)| failure.stop(&self.http, failed, next.as_ref()));
+            let Some(server) = next.filter(|_| reach.stop.is_none()) else { return reach };
+            let Some(index) = self.indexes.get(&server.address()) else {
+                return Reach { unread: Some(server), ..reach };
+            };
+            reach.manifests.extend(index.manifest.iter().map(|manifest| (server.clone(), manifest)));
+            reach.failures.extend(index.failure.iter().map(|failure| (server.clone(), failure)));
+        }
+    }
+
+    /// Reads the manifests that may list a rock. Fails if there is none.
+    async fn load(&mut self, wanted: &Requirement) -> Result<(), Fault> {
+        // The public server must not stand in for servers that kctl cannot know.
+        if let Some(fault) = context::unreadable().filter(|_| !self.is_named()) {
+            return Err(fault);
+        }
+        while let Some(server) = self.reach(wanted).unread {
+            let index = Index::read(&server, &self.http).await;
+            self.indexes.insert(server.address(), index);
+        }
+
+        let reach = self.reach(wanted);
+        let first = reach.failures.first().map(|(_, failure)| failure.fault.clone());
+        match reach.stop.or(first) {
+            Some(fault) if reach.manifests.is_empty() => Err(self.with_home(wanted, fault)),
             _ => Ok(()),
         }
     }
 
-    fn manifests(&self) -> impl Iterator<Item = (&Server, &Manifest)> {
-        self.entries.iter().filter_map(|entry| match &entry.index {
-            Index::Read(manifest) => Some((&entry.server, manifest)),
-            _ => None,
-        })
+    fn report(&mut self, wanted: &Requirement) {
+        for server in self.route(wanted) {
+            self.indexes.get_mut(&server.address()).into_iter().for_each(Index::report);
+        }
     }
 
-    /// The error of the first server that did not answer.
+    /// Says why kctl asked only one server for a rock.
+    pub fn with_home(&self, wanted: &Requirement, mut fault: Fault) -> Fault {
+        if let Some(server) = self.home(wanted).and_then(|home| home.server.as_ref()) {
+            fault.message += &format!("; the installed {} came from {}", wanted.name, server.label);
+            fault.hint += "; if the rock has moved, name its new server with --rocks-server";
+        }
+        fault
+    }
+
+    /// The error of a server that has failed.
     pub fn down(&self) -> Option<&Fault> {
-        self.entries.iter().find_map(|entry| match &entry.index {
-            Index::Down(fault) => Some(fault),
-            _ => None,
-        })
+        self.indexes.values().find_map(|index| Some(&index.failure.as_ref()?.fault))
     }
 
-    /// The names of all rocks of the loaded manifests.
-    pub fn names(&self) -> BTreeSet<&str> {
-        self.manifests().flat_map(|(_, manifest)| manifest.names()).collect()
+    /// The names of all rocks in the namespace of `wanted`.
+    pub fn names(&self, wanted: &Requirement) -> BTreeSet<&str> {
+        self.reach(wanted).manifests.into_iter().flat_map(|(_, manifest)| manifest.names()).collect()
     }
 
     /// The files of a rock in the loaded manifests, the preferred one first: by server, releases before pre-releases, then the
     /// newest.
-    pub fn offers(&self, name: &str) -> Vec<Offer> {
-        let of_server = |(server, manifest): (&Server, &Manifest)| {
-            let mut files = manifest.files(name);
+    pub fn offers(&self, wanted: &Requirement) -> Vec<Offer> {
+        let of_server = |(server, manifest): (Server, &Manifest)| {
+            let mut files = manifest.files(&wanted.name);
             files.sort_by_key(|file| (file.version.is_development(), file.version.is_pre_release()));
-            files.into_iter().map(|file| Offer { server: server.clone(), file }).collect::<Vec<_>>()
+            files.into_iter().map(move |file| Offer { server: server.clone(), file })
         };
-        self.manifests().flat_map(of_server).collect()
+        self.reach(wanted).manifests.into_iter().flat_map(of_server).collect()
+    }
+
+    /// The rocks in the namespace of `part` whose names contain its name.
+    pub async fn search(&mut self, part: &Requirement) -> Result<Vec<Requirement>, Fault> {
+        self.load(part).await?;
+        let names = self.names(part).into_iter().filter(|name| name.contains(&part.name));
+        let found: Vec<Requirement> =
+            names.map(|name| Requirement::any(&full_name(part.namespace.as_deref(), name))).collect();
+        if let Some(fault) = self.reach(part).stop.filter(|_| found.is_empty()) {
+            return Err(fault);
+        }
+        self.report(part);
+        Ok(found)
     }
 
     /// Like [`Self::offers`], but looks beyond a server's manifest for Lua 5.1 before it goes on to the next server.
+    ///
+    /// # Errors
+    /// That of a server which may have the rock, and which kctl must not skip.
     pub async fn find(&mut self, wanted: &Requirement) -> Result<Vec<Offer>, Fault> {
-        self.load().await?;
-        for entry in &mut self.entries {
-            if !entry.has(wanted) {
-                entry.add_unlisted(&self.http, wanted).await;
-            }
-            if entry.has(wanted) {
-                break;
-            }
-        }
-        Ok(self.offers(&wanted.name))
+        self.look(wanted, false).await?;
+        self.found(wanted)
     }
 
     /// The files of a rock for all versions of Lua.
-    pub async fn find_all(&mut self, name: &str) -> Result<Vec<Offer>, Fault> {
-        self.load().await?;
-        for entry in &mut self.entries {
-            entry.add_unlisted(&self.http, &Requirement::any(name)).await;
+    pub async fn find_all(&mut self, wanted: &Requirement) -> Result<Vec<Offer>, Fault> {
+        self.look(wanted, true).await?;
+        self.found(wanted)
+    }
+
+    async fn look(&mut self, wanted: &Requirement, everywhere: bool) -> Result<(), Fault> {
+        self.load(wanted).await?;
+        for server in self.route(wanted) {
+            let is_reached = self.reach(wanted).manifests.iter().any(|(reached, _)| *reached == server);
+            let Some(index) = self.indexes.get_mut(&server.address()).filter(|_| is_reached) else {
+                continue;
+            };
+            if everywhere || !index.has(wanted) {
+                index.add_unlisted(&server, &self.http, wanted).await;
+            }
+            if !everywhere && index.has(wanted) {
+                break;
+            }
         }
-        Ok(self.offers(name))
+        Ok(())
+    }
+
+    fn found(&mut self, wanted: &Requirement) -> Result<Vec<Offer>, Fault> {
+        let offers = self.offers(wanted);
+        if self.reach(wanted).stop.is_some() && !offers.iter().any(|offer| wanted.admits(&offer.file.version))
+        {
+            return Err(self.not_found(wanted));
+        }
+        self.report(wanted);
+        Ok(offers)
     }
 
     /// The preferred file that `wanted` admits.
     ///
     /// # Errors
-    /// `ROCK_NOT_FOUND`; `DOWNLOAD_FAILED` if a server that may have it is down.
+    /// `ROCK_NOT_FOUND`; `DOWNLOAD_FAILED` if a server that may have it has failed.
     pub async fn choose(&mut self, wanted: &Requirement) -> Result<Offer, Fault> {
         let offers = self.find(wanted).await?;
         offers
@@ -179,30 +313,45 @@ impl Servers {
             .ok_or_else(|| self.not_found(wanted))
     }
 
-    /// The rock with a usual name for a plugin. It never looks on the public server unless the user named that: a stranger may
-    /// have published the name there.
-    pub async fn rock_for_plugin(&mut self, plugin: &str) -> Result<Option<String>, Fault> {
-        if !self.is_named {
+    /// The first rock with a usual name for a plugin. A stranger may have published that name on the public server. So that
+    /// server counts only if the user named it; for a plugin that is installed, only on the command line.
+    pub async fn rock_for_plugin(
+        &mut self,
+        plugin: &str,
+        is_installed: bool,
+    ) -> Result<Option<RockOrigin>, Fault> {
+        if !self.is_named() {
             return Ok(None);
         }
-        self.load().await?;
-        let usual = ["kong-plugin-", "", "kong-"].map(|prefix| format!("{prefix}{}", plugin.to_lowercase()));
-        let on_server =
-            |(_, manifest): (_, &Manifest)| usual.iter().find(|name| !manifest.files(name).is_empty());
-        Ok(self.manifests().find_map(on_server).cloned())
+        let usual =
+            ["kong-plugin-", "", "kong-"].map(|prefix| Requirement::any(&format!("{prefix}{plugin}")));
+        let mut offers = Vec::new();
+        for wanted in &usual {
+            self.look(wanted, false).await?;
+        }
+        usual.iter().for_each(|wanted| offers.extend(self.offers(wanted)));
+        offers.retain(|offer| !is_installed || self.is_from_command_line() || !offer.server.is_public());
+
+        let place = |offer: &&Offer| self.list.iter().position(|server| server.label == offer.server.label);
+        let Some(offer) = offers.iter().min_by_key(place) else {
+            return self.reach(&usual[0]).stop.or_else(|| self.down().cloned()).map_or(Ok(None), Err);
+        };
+        let version = offer.file.version.to_string();
+        Ok(Some(RockOrigin { rock: offer.rock(), version, server: offer.server.label.clone() }))
     }
 
     pub fn not_found(&self, wanted: &Requirement) -> Fault {
-        let name = &wanted.name;
+        let (name, reach) = (wanted.full_name(), self.reach(wanted));
         let rock = wanted.version().map_or_else(|| name.clone(), |version| format!("{name} {version}"));
-        let asked: Vec<&str> = self.manifests().map(|(server, _)| server.label.as_str()).collect();
+        let asked: Vec<String> = reach.manifests.iter().map(|(server, _)| server.address()).collect();
         let missing = format!("{rock} is not on {}", asked.join(" or "));
 
         let mut versions: Vec<String> =
-            self.offers(name).iter().map(|offer| offer.file.version.to_string()).collect();
+            self.offers(wanted).iter().map(|offer| offer.file.version.to_string()).collect();
         versions.dedup();
         versions.truncate(8);
-        let near = Manifest::near(self.names().into_iter(), name);
+        let near = Manifest::near(self.names(wanted).into_iter(), &wanted.name).into_iter();
+        let near: Vec<String> = near.map(|near| full_name(wanted.namespace.as_deref(), near)).collect();
         let (message, hint) = match (&versions[..], &near[..]) {
             ([], []) => (missing, format!("kctl plugin search WORD; for a directory write ./{name}")),
             ([], near) => (missing, format!("did you mean {}?", near.join(" or "))),
@@ -211,67 +360,55 @@ impl Servers {
                 format!("name one of them, e.g. {name}@{}", versions[0]),
             ),
         };
-        match self.down() {
-            Some(down) => {
-                Fault::new(down.code.clone(), format!("{message}; and {}", down.message)).hint(hint)
-            }
-            None => Fault::new(Code::ROCK_NOT_FOUND, message).hint(hint),
-        }
+
+        let and = |fault: &Fault| Fault::new(fault.code.clone(), format!("{message}; and {}", fault.message));
+        let fault = match (&reach.stop, reach.failures.first()) {
+            (Some(stop), _) => and(stop).hint(stop.hint.clone()),
+            (None, Some((_, down))) => and(&down.fault).hint(hint),
+            (None, None) => Fault::new(Code::ROCK_NOT_FOUND, message.clone()).hint(hint),
+        };
+        self.with_home(wanted, fault)
     }
 
-    /// Downloads the first of these files that arrives, so later servers are mirrors of earlier ones.
-    pub async fn download(&self, offers: Vec<Offer>) -> Result<(Offer, Vec<u8>), Fault> {
-        let mut failures: Vec<Failure> = Vec::new();
-        for offer in offers {
-            match offer
-                .server
-                .file(&self.http, &offer.file.to_string(), Limits::default().max_compressed)
-                .await
+    /// Downloads the first file of a version that arrives: another file of the same server, or that of a mirror.
+    pub async fn download(&self, wanted: &Requirement) -> Result<(Offer, Vec<u8>), Fault> {
+        let mut failures: Vec<(Server, Failure)> = Vec::new();
+        for offer in
+            self.offers(wanted).into_iter().filter(|offer| Some(&offer.file.version) == wanted.version())
+        {
+            let mut others = failures.iter().filter(|(failed, _)| *failed != offer.server);
+            if let Some(stop) =
+                others.find_map(|(failed, why)| why.stop(&self.http, failed, Some(&offer.server)))
             {
+                return Err(stop);
+            }
+
+            let name = offer.file.to_string();
+            match offer.server.file(&self.http, &name, Limits::default().max_compressed).await {
                 Ok(bytes) => {
-                    for failure in failures {
-                        eprintln!("▲ skipped    {}", Fault::from(failure).message);
-                    }
+                    failures.iter().for_each(|(_, failure)| failure.warn());
                     return Ok((offer, bytes));
                 }
-                Err(Failure::Denied(fault)) => return Err(fault),
-                Err(failure) => failures.push(failure),
+                Err(Failure { kind: Kind::Unclear | Kind::Refused, fault }) => return Err(fault),
+                Err(failure) => failures.push((offer.server, failure)),
             }
         }
         let first = failures.into_iter().next();
-        Err(first.map_or_else(|| Fault::new(Code::ROCK_NOT_FOUND, "no server has the rock"), Fault::from))
+        Err(first
+            .map_or_else(|| self.not_found(wanted), |(_, failure)| self.with_home(wanted, failure.fault)))
     }
 }
 
-impl Entry {
-    fn new(server: Server) -> Self {
-        Self { server, index: Index::Unread, unfiltered: None }
-    }
+fn server_of(origin: &RockOrigin) -> Result<Server, Fault> {
+    Server::parse(&origin.server, Path::new("")).map_err(|fault| {
+        let message = format!("the origin of {}: {}", origin.rock, fault.message);
+        Fault::new(fault.code, message).hint("name the rock's server with --rocks-server")
+    })
+}
 
-    fn has(&self, wanted: &Requirement) -> bool {
-        let Index::Read(manifest) = &self.index else { return false };
-        manifest.files(&wanted.name).iter().any(|file| wanted.admits(&file.version))
-    }
-
-    /// Adds files that the manifest leaves out: those of rocks that exclude Lua 5.1, often by mistake, and archived ones.
-    async fn add_unlisted(&mut self, http: &Downloader, wanted: &Requirement) {
-        let Index::Read(manifest) = &mut self.index else { return };
-        if self.unfiltered.is_none() {
-            self.unfiltered = Some(self.server.manifest(http, &["manifest"]).await.unwrap_or_default());
-        }
-        let listed = self.unfiltered.iter().flat_map(|all| all.files(&wanted.name));
-        let listed: Vec<RockFile> = listed.filter(|file| wanted.admits(&file.version)).collect();
-        listed.iter().for_each(|file| manifest.add(file));
-
-        let Some(version) = wanted.version().filter(|v| v.revision().is_some() && listed.is_empty()) else {
-            return;
-        };
-        for file in RockFile::guesses(&wanted.name, version) {
-            if self.server.file(http, &file.to_string(), Limits::default().max_compressed).await.is_ok() {
-                return manifest.add(&file);
-            }
-        }
-    }
+fn distinct(servers: Vec<Server>) -> Vec<Server> {
+    let mut seen = BTreeSet::new();
+    servers.into_iter().filter(|server| seen.insert(server.label.clone())).collect()
 }
 
 fn parse_all(texts: &[String], directory: &Path) -> Result<Vec<Server>, Fault> {

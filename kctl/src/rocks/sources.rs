@@ -1,6 +1,6 @@
 //! Follows a rockspec to its `source.url`, and makes a source rock of what is there.
 
-use std::path::Path;
+use std::path::PathBuf;
 
 use kctl_package::{Limits, RockSource, rock};
 use kctl_rocks::LockedSource;
@@ -79,7 +79,7 @@ impl Rockspec<'_> {
     }
 
     /// Only a rockspec on this machine may name files on this machine.
-    fn local_directory(&self) -> Result<&Path, Fault> {
+    fn local_directory(&self) -> Result<PathBuf, Fault> {
         self.server
             .path()
             .ok_or_else(|| self.failed("it comes from a server, but its source.url is a local file"))

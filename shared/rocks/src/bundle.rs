@@ -19,11 +19,17 @@ pub type Files = BTreeMap<String, Vec<u8>>;
 /// # Errors
 /// None in practice: it writes to memory.
 pub fn write(lock: &Lock, mut files: Files, gzip: bool) -> io::Result<Vec<u8>> {
-    let mut manifest = Manifest::default();
-    files.keys().filter_map(|file| RockFile::parse(file)).for_each(|file| manifest.add(&file));
-    // `luarocks-admin make_manifest` would leave a zipped manifest out of date.
-    for name in MANIFESTS.into_iter().filter(|name| !name.ends_with(".zip")) {
-        files.insert(name.into(), manifest.write(name)?);
+    // LuaRocks looks for `USER/NAME` only in the directory of that user.
+    let mut namespaces: BTreeMap<&str, Files> = BTreeMap::new();
+    for rock in &lock.rocks {
+        if let Some((user, bytes)) = rock.namespace.as_deref().zip(files.get(&rock.file)) {
+            namespaces.entry(user).or_default().insert(rock.file.clone(), bytes.clone());
+        }
+    }
+    add_manifests(&mut files)?;
+    for (user, mut own) in namespaces {
+        add_manifests(&mut own)?;
+        files.extend(own.into_iter().map(|(name, bytes)| (format!("manifests/{user}/{name}"), bytes)));
     }
     files.insert(LOCK.into(), lock.text().into_bytes());
 
@@ -42,6 +48,16 @@ pub fn write(lock: &Lock, mut files: Files, gzip: bool) -> io::Result<Vec<u8>> {
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
     packed.write_all(&tar)?;
     packed.finish()
+}
+
+fn add_manifests(files: &mut Files) -> io::Result<()> {
+    let mut manifest = Manifest::default();
+    files.keys().filter_map(|file| RockFile::parse(file)).for_each(|file| manifest.add(&file));
+    // `luarocks-admin make_manifest` would leave a zipped manifest out of date.
+    for name in MANIFESTS.into_iter().filter(|name| !name.ends_with(".zip")) {
+        files.insert(name.into(), manifest.write(name)?);
+    }
+    Ok(())
 }
 
 /// Reads the lock and the rocks of a bundle. `None` for any other file, such as the archive of a plugin.

@@ -15,6 +15,6 @@ mod version;
 pub use lock::{Lock, LockedDownload, LockedRock, LockedSource};
 pub use manifest::{MANIFESTS, MAX_MANIFEST, Manifest, RockFile};
 pub use provided::{KongRocks, Provided, Provider};
-pub use requirement::{Requirement, is_name};
+pub use requirement::{Requirement, full_name, is_full_name, is_name, split_name};
 pub use solve::{Knowledge, Need, Root, Solution, Step, solve};
 pub use version::RockVersion;

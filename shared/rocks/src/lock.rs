@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kctl_shared::digest::Digest;
 use serde::{Deserialize, Serialize};
 
-use crate::{RockFile, RockVersion};
+use crate::{RockFile, RockVersion, full_name, is_name};
 
 const FORMAT: u32 = 1;
 const HEAD: &str = "# Written by kctl. Delete this file to resolve the versions again.\n";
@@ -28,6 +28,9 @@ pub struct Lock {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockedRock {
     pub name: String,
+    /// The user of `USER/NAME`. The file is then below `manifests/USER` of the server.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
     pub version: RockVersion,
     pub server: String,
     /// The rock or rockspec on the server.
@@ -73,6 +76,10 @@ impl Default for Lock {
 }
 
 impl LockedRock {
+    pub fn full_name(&self) -> String {
+        full_name(self.namespace.as_deref(), &self.name)
+    }
+
     /// The files that can stand for the rock, each with its digest.
     pub fn files(&self) -> impl Iterator<Item = (RockFile, Digest)> {
         let packed = self.source.as_ref().map(|source| {
@@ -100,6 +107,9 @@ impl Lock {
             if !RockFile::parse(&rock.file).is_some_and(|f| f.name == rock.name && f.version == rock.version)
             {
                 return Err(format!("{:?} is not a file of {:?} {}", rock.file, rock.name, rock.version));
+            }
+            if let Some(user) = rock.namespace.as_ref().filter(|user| !is_name(user)) {
+                return Err(format!("{user:?} is not a namespace"));
             }
             if !names.insert(&rock.name) {
                 return Err(format!("it has {} twice", rock.name));

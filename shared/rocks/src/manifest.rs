@@ -98,7 +98,9 @@ impl Manifest {
 
     fn from_json(bytes: &[u8]) -> Result<Self, String> {
         let json: Value = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
-        let repository = json.get("repository").ok_or("it has no repository")?;
+        // Lua's encoders write an empty table as an array.
+        let is_table = |value: &&Value| value.is_object() || value.as_array().is_some_and(Vec::is_empty);
+        let repository = json.get("repository").filter(is_table).ok_or("it has no repository")?;
 
         let mut manifest = Self::default();
         for (name, versions) in repository.as_object().into_iter().flatten() {

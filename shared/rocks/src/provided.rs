@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Requirement, RockVersion};
+use crate::{Requirement, RockVersion, split_name};
 
 /// Lines `NAME KONG=VERSION …`: the rock's version from that Kong on. `-` ends it, and `?` is a version that varies with
 /// the day of Kong's build.
@@ -37,6 +37,8 @@ pub struct Provided {
     rocks: BTreeMap<String, Vec<Provider>>,
     /// Rocks that only some of the Kongs ship, each with a Kong that lacks it.
     partial: BTreeMap<String, String>,
+    /// The user of each rock that is known to come from a namespace.
+    namespaces: BTreeMap<String, String>,
 }
 
 impl KongRocks {
@@ -110,8 +112,13 @@ impl Provided {
         provided
     }
 
-    /// Makes `provider` the only source of a rock.
+    /// Makes `provider` the only source of the rock `NAME` or `USER/NAME`.
     pub fn set(&mut self, name: &str, provider: Provider) {
+        let (user, name) = split_name(name);
+        match user {
+            Some(user) => self.namespaces.insert(name.to_owned(), user.to_owned()),
+            None => self.namespaces.remove(name),
+        };
         self.partial.remove(name);
         self.rocks.insert(name.to_owned(), vec![provider]);
     }
@@ -119,6 +126,12 @@ impl Provided {
     /// Whether the required rock is provided, in any version.
     pub fn has(&self, requirement: &Requirement) -> bool {
         self.rocks.contains_key(&requirement.name)
+    }
+
+    /// Whether the requirement names a user, and the provided rock may be that of another.
+    pub fn has_unknown_owner(&self, requirement: &Requirement) -> bool {
+        let is_known = self.namespaces.contains_key(&requirement.name);
+        requirement.namespace.is_some() && self.has(requirement) && !is_known
     }
 
     /// Empty for a rock that has to come from a server.
@@ -132,6 +145,11 @@ impl Provided {
         let providers = self.providers(name);
         if let (Some(lacking), Some(having)) = (self.partial.get(name), providers.first()) {
             return Some(format!("{} has its own {name}, and {lacking} has none", having.label));
+        }
+        if let Some((user, provider)) = self.namespaces.get(name).zip(providers.first())
+            && requirement.namespace.as_ref().is_some_and(|wanted| wanted != user)
+        {
+            return Some(format!("{} has {user}/{name}", provider.label));
         }
         providers.iter().find_map(|Provider { label, version }| {
             let version = version.as_ref().filter(|version| !requirement.matches(version))?;

@@ -8,6 +8,8 @@ use crate::RockVersion;
 pub struct Requirement {
     /// In lower case, without a `user/` before it.
     pub name: String,
+    /// The user of `user/name`, in lower case. Without one, any user's rock of the name satisfies the requirement.
+    pub namespace: Option<String>,
     constraints: Vec<(Operator, RockVersion)>,
 }
 
@@ -41,6 +43,22 @@ pub fn is_name(text: &str) -> bool {
     text.len() <= 128 && text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.chars().all(is_in_word)
 }
 
+/// Whether the text is `NAME` or `USER/NAME`.
+pub fn is_full_name(text: &str) -> bool {
+    is_name(split_name(text).1)
+}
+
+/// Splits `USER/NAME` into namespace and name.
+pub fn split_name(text: &str) -> (Option<&str>, &str) {
+    let parts = text.split_once('/').filter(|(user, _)| is_name(user));
+    parts.map_or((None, text), |(user, name)| (Some(user), name))
+}
+
+/// `USER/NAME`, or `NAME` without a namespace.
+pub fn full_name(namespace: Option<&str>, name: &str) -> String {
+    namespace.map_or_else(|| name.to_owned(), |user| format!("{user}/{name}"))
+}
+
 fn is_in_word(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_')
 }
@@ -51,9 +69,10 @@ fn leading(text: &str, class: impl Fn(char) -> bool) -> (&str, &str) {
 }
 
 impl Requirement {
-    /// Every version of a rock.
+    /// Every version of the rock `NAME` or `USER/NAME`.
     pub fn any(name: &str) -> Self {
-        Self { name: name.to_lowercase(), constraints: Vec::new() }
+        let (user, name) = split_name(name);
+        Self { name: name.to_lowercase(), namespace: user.map(str::to_lowercase), constraints: Vec::new() }
     }
 
     /// One version of a rock; without a revision, every revision of it.
@@ -64,8 +83,7 @@ impl Requirement {
     /// Parses `lua-resty-http >= 0.11, < 1`. `None` if LuaRocks rejects the text.
     pub fn parse(text: &str) -> Option<Self> {
         let (name, rest) = leading(text.trim(), |c| is_in_word(c) || c == '/');
-        let name = name.split_once('/').map_or(name, |(_user, name)| name);
-        let mut requirement = Self::any(Some(name).filter(|name| is_name(name))?);
+        let mut requirement = Self::any(Some(name).filter(|name| is_full_name(name))?);
 
         let mut rest = rest.trim_start();
         while !rest.is_empty() {
@@ -77,6 +95,16 @@ impl Requirement {
             rest = after.trim_start_matches(|c: char| c == ',' || c.is_whitespace());
         }
         Some(requirement)
+    }
+
+    pub fn full_name(&self) -> String {
+        full_name(self.namespace.as_deref(), &self.name)
+    }
+
+    /// Whether a version of the rock `NAME` or `USER/NAME` can satisfy the requirement.
+    pub fn accepts(&self, rock: &str) -> bool {
+        let (user, name) = split_name(rock);
+        name == self.name && (self.namespace.is_none() || self.namespace.as_deref() == user)
     }
 
     /// The version, if it asks for one only.
@@ -113,7 +141,7 @@ impl Requirement {
 
 impl fmt::Display for Requirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.name)?;
+        f.write_str(&self.full_name())?;
         for (n, (operator, version)) in self.constraints.iter().enumerate() {
             let sign = OPERATORS.iter().find(|(_, known)| known == operator).map_or("", |(sign, _)| sign);
             write!(f, "{} {sign} {version}", if n > 0 { "," } else { "" })?;

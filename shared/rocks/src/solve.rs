@@ -2,6 +2,8 @@
 //!
 //! LuaRocks never goes back on a choice, and installs two versions if two rocks disagree. Here PubGrub searches all choices.
 //! [`solve`] does no input or output: it returns what it needs to know next, and the caller fetches that and calls it again.
+//!
+//! `NAME` and `USER/NAME` have the same modules, so they are one package, with the versions of both.
 
 mod explain;
 
@@ -11,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_shared::fault::Fault;
 use pubgrub::{Dependencies, DependencyProvider, PackageResolutionStatistics, PubGrubError, Ranges};
 
-use crate::{Provided, Requirement, RockVersion};
+use crate::{Provided, Requirement, RockVersion, split_name};
 
 /// The package that depends on all roots. No rock has an empty name.
 const COMMAND: &str = "";
@@ -24,7 +26,7 @@ pub struct Root {
     pub requirements: Vec<Requirement>,
 }
 
-/// What the caller has learnt so far.
+/// What the caller has learnt so far. Rocks have the names by which requirements ask for them: `NAME` or `USER/NAME`.
 #[derive(Clone, Debug, Default)]
 pub struct Knowledge {
     pub provided: Provided,
@@ -50,21 +52,24 @@ pub enum Step {
 
 #[derive(Clone, Debug, Default)]
 pub struct Solution {
+    /// By the names of [`Knowledge`].
     pub versions: BTreeMap<String, RockVersion>,
-    /// For each root: all rocks that it needs, provided ones too, each with the chain that leads to it.
+    /// For each root: all rocks that it needs, provided ones too, without namespace, each with the chain that leads to it.
     pub needed: Vec<BTreeMap<String, String>>,
 }
 
 /// # Errors
 /// `DEPENDENCY_CONFLICT` with the chain to each requirement of the conflict; `ROCK_NOT_FOUND` if one of them has no version.
 pub fn solve(roots: &[Root], known: &Knowledge) -> Result<Step, Fault> {
-    let problem = Problem { roots, known };
+    let problem = Problem::new(roots, known);
     match pubgrub::resolve(&problem, COMMAND.to_owned(), 0_usize) {
         Ok(chosen) => {
             let rocks = chosen.into_iter().filter(|(name, _)| name != COMMAND);
+            let chosen: BTreeMap<String, Candidate<'_>> =
+                rocks.map(|(name, rank)| (name.clone(), problem.versions(&name)[rank])).collect();
+            let needed = roots.iter().map(|root| problem.chains(root, &chosen)).collect();
             let versions =
-                rocks.map(|(name, rank)| (name.clone(), problem.versions(&name)[rank].clone())).collect();
-            let needed = roots.iter().map(|root| problem.chains(root, &versions)).collect();
+                chosen.values().map(|(rock, version)| ((*rock).to_owned(), (*version).clone())).collect();
             Ok(Step::Done(Solution { versions, needed }))
         }
         Err(PubGrubError::NoSolution(proof)) => Err(explain::conflict(&problem, &proof)),
@@ -76,30 +81,47 @@ pub fn solve(roots: &[Root], known: &Knowledge) -> Result<Step, Fault> {
     }
 }
 
-/// The solver's version of a rock is its rank among [`Knowledge::versions`]: the constraints of LuaRocks are no intervals of
+/// `NAME` or `USER/NAME`, and a version of that rock.
+type Candidate<'a> = (&'a str, &'a RockVersion);
+
+/// The solver's version of a rock is its rank among the candidates of its name: the constraints of LuaRocks are no intervals of
 /// any order.
 struct Problem<'a> {
     roots: &'a [Root],
     known: &'a Knowledge,
+    candidates: BTreeMap<&'a str, Vec<Candidate<'a>>>,
 }
 
-impl Problem<'_> {
-    fn versions(&self, name: &str) -> &[RockVersion] {
-        self.known.versions.get(name).map_or(&[], Vec::as_slice)
+impl<'a> Problem<'a> {
+    fn new(roots: &'a [Root], known: &'a Knowledge) -> Self {
+        let mut candidates: BTreeMap<&str, Vec<Candidate<'_>>> = BTreeMap::new();
+        for (rock, versions) in &known.versions {
+            let of_name = candidates.entry(split_name(rock).1).or_default();
+            of_name.extend(versions.iter().map(|version| (rock.as_str(), version)));
+        }
+        // A requirement without a user prefers the rock of the main manifest.
+        candidates.values_mut().for_each(|all| all.sort_by_key(|(rock, _)| rock.contains('/')));
+        Self { roots, known, candidates }
     }
 
-    fn requirements(&self, name: &str, version: &RockVersion) -> Option<&Result<Vec<Requirement>, String>> {
-        self.known.rocks.get(&(name.to_owned(), version.clone()))
+    fn versions(&self, name: &str) -> &[Candidate<'a>] {
+        self.candidates.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    fn requirements(&self, (rock, version): Candidate<'_>) -> Option<&'a Result<Vec<Requirement>, String>> {
+        self.known.rocks.get(&(rock.to_owned(), version.clone()))
     }
 
     /// The ranks of the versions that a requirement admits.
     fn ranks(&self, requirement: &Requirement) -> impl Iterator<Item = usize> {
         let versions = self.versions(&requirement.name).iter().enumerate();
-        versions.filter(|(_, version)| requirement.admits(version)).map(|(rank, _)| rank)
+        versions
+            .filter(|(_, (rock, version))| requirement.accepts(rock) && requirement.admits(version))
+            .map(|(rank, _)| rank)
     }
 
     /// Walks the solution breadth first, so each chain is a shortest one.
-    fn chains(&self, root: &Root, chosen: &BTreeMap<String, RockVersion>) -> BTreeMap<String, String> {
+    fn chains(&self, root: &Root, chosen: &BTreeMap<String, Candidate<'_>>) -> BTreeMap<String, String> {
         let mut chains = BTreeMap::new();
         let mut queue = std::collections::VecDeque::from([(root.label.clone(), &root.requirements)]);
         while let Some((chain, requirements)) = queue.pop_front() {
@@ -107,10 +129,10 @@ impl Problem<'_> {
                 if chains.contains_key(name) {
                     continue;
                 }
-                let version = chosen.get(name);
-                let chain =
-                    version.map_or(format!("{chain} → {name}"), |v| format!("{chain} → {name} {v}"));
-                if let Some(Ok(next)) = version.and_then(|version| self.requirements(name, version)) {
+                let version = chosen.get(name).copied();
+                let chain = version
+                    .map_or(format!("{chain} → {name}"), |(rock, v)| format!("{chain} → {rock} {v}"));
+                if let Some(Ok(next)) = version.and_then(|version| self.requirements(version)) {
                     queue.push_back((chain.clone(), next));
                 }
                 chains.insert(name.clone(), chain);
@@ -152,8 +174,8 @@ impl DependencyProvider for Problem<'_> {
 
         let requirements: Vec<&Requirement> = match self.versions(name).get(*rank) {
             None => self.roots.iter().flat_map(|root| &root.requirements).collect(),
-            Some(version) => match self.requirements(name, version) {
-                None => return Err(Need { name: name.clone(), version: version.clone() }),
+            Some(&(rock, version)) => match self.requirements((rock, version)) {
+                None => return Err(Need { name: rock.to_owned(), version: version.clone() }),
                 Some(Err(_)) => return Ok(UNUSABLE),
                 Some(Ok(requirements)) => requirements.iter().filter(|r| r.name != *name).collect(),
             },

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{chain, refused};
 
 /// Runs a command line in the cluster's temporary directory.
-fn kctl(cluster: &Cluster, line: &str) -> KctlOutput {
+pub fn kctl(cluster: &Cluster, line: &str) -> KctlOutput {
     let mut command = cluster.command(&Vec::from_iter(line.split_whitespace()));
     command.current_dir(cluster.temp()).env("XDG_CACHE_HOME", cluster.temp()).output().unwrap().into()
 }

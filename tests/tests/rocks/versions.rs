@@ -33,7 +33,7 @@ fn constraints_hold_as_in_luarocks() {
     ] {
         assert_eq!(holds(version, constraint), expected, "{version} {constraint}");
     }
-    assert_eq!(Requirement::parse("User/Lua-X = 1").unwrap().to_string(), "lua-x == 1");
+    assert_eq!(Requirement::parse("User/Lua-X = 1").unwrap().to_string(), "user/lua-x == 1");
     for text in ["x ^1.2", "x => 1", "x >=", "", "a/../x"] {
         assert_eq!(Requirement::parse(text), None, "{text}");
     }

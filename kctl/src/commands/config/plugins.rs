@@ -7,7 +7,7 @@ use kctl_package::Package;
 use kctl_rocks::{Requirement, RockVersion};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::RockOrigin;
+use kctl_shared::proto::v1::{PluginView, RockOrigin};
 use serde::Serialize;
 
 use super::files::Files;
@@ -65,14 +65,20 @@ pub async fn missing(
             continue;
         }
 
-        let reference = reference_of(wanted, servers).await?;
+        let found = match wanted.source {
+            Some(_) => None,
+            None => Some(rock_of(wanted, present, servers).await?),
+        };
+        let reference = reference_of(wanted, found.as_ref())?;
         let is_named_by_rock = matches!(&reference, Reference::Rock(rock) if rock.name == wanted.name);
         let args = SourceArgs {
             name: Some(wanted.name.clone()).filter(|_| !is_named_by_rock),
             rocks: RocksArgs { servers: servers.clone(), ..RocksArgs::default() },
             ..SourceArgs::default()
         };
-        for plugin in resolve(SourceRequest::new(args, vec![reference]), &destination, None).await? {
+        let request =
+            SourceRequest::new(args, vec![reference]).with_origin(found.filter(|_| present.is_some()));
+        for plugin in resolve(request, &destination, None).await? {
             let package = &plugin.loaded.package;
             check_version(wanted, package)?;
             let before = find_installed(&installed, package.plugin.as_str());
@@ -110,23 +116,31 @@ fn check_version(wanted: &PluginRequirement, package: &Package) -> Result<(), Fa
     Err(Fault::new(Code::CONFIG_PLUGIN_VERSION, message).hint("correct the version or the source"))
 }
 
-async fn reference_of(wanted: &PluginRequirement, servers: &ServerArgs) -> Outcome<Reference> {
+/// `found`: the rock of an entry without a source.
+fn reference_of(wanted: &PluginRequirement, found: Option<&RockOrigin>) -> Outcome<Reference> {
     let directory = Path::new(&wanted.place.file).parent().unwrap_or(Path::new(""));
-    let reference = match &wanted.source {
-        Some(source) => Reference::parse(Path::new(source), directory)?,
-        None => Reference::Rock(Requirement::any(&rock_of(wanted, servers).await?)),
+    let reference = match found {
+        Some(found) => Reference::Rock(Requirement::any(&found.rock)),
+        None => Reference::parse(Path::new(wanted.source.as_deref().unwrap_or_default()), directory)?,
     };
     Ok(match (reference, wanted.version.as_deref().and_then(RockVersion::parse)) {
         (Reference::Rock(rock), Some(version)) if rock.is_any() => {
-            Reference::Rock(Requirement::exactly(&rock.name, version))
+            Reference::Rock(Requirement::exactly(&rock.full_name(), version))
         }
         (reference, _) => reference,
     })
 }
 
-/// The rock of an entry without a source.
-async fn rock_of(wanted: &PluginRequirement, servers: &ServerArgs) -> Outcome<String> {
-    let found = Servers::open(servers)?.rock_for_plugin(&wanted.name).await?;
+/// The rock of an entry without a source: that of the installed plugin, else one with a usual name.
+async fn rock_of(
+    wanted: &PluginRequirement,
+    present: Option<&PluginView>,
+    servers: &ServerArgs,
+) -> Outcome<RockOrigin> {
+    if let Some(origin) = present.and_then(|plugin| plugin.origin.clone()) {
+        return Ok(origin);
+    }
+    let found = Servers::open(servers)?.rock_for_plugin(&wanted.name, present.is_some()).await?;
     found.ok_or_else(|| {
         let message =
             format!("{}: {} is not installed, and the file names no source", wanted.place, wanted.name);

@@ -23,7 +23,7 @@ pub async fn resolve(
     destination: &Destination<'_>,
     for_one_plugin: Option<&str>,
 ) -> Outcome<Vec<ResolvedPlugin>> {
-    let mut fetched = Fetched::new(request).await?;
+    let mut fetched = Fetched::new(request.replacing(destination).await?).await?;
 
     let mut sources = source::each_plugin(&fetched.source)?;
     if let Some(option) = for_one_plugin.filter(|_| sources.len() > 1) {

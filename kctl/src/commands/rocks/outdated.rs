@@ -1,17 +1,15 @@
 //! `kctl plugin outdated` and `upgrade`: compare installed plugins with the servers that they came from.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 
 use kctl_rocks::{Requirement, RockVersion};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::PluginView;
+use kctl_shared::proto::v1::{PluginView, RockOrigin};
 use serde::Serialize;
 
-use crate::cli::{InstallArgs, OutdatedArgs, ServerArgs};
+use crate::cli::{InstallArgs, OutdatedArgs};
 use crate::commands::change::group_name;
 use crate::commands::read::{all_plugins, get_plugin, group_plugins};
 use crate::commands::source::SourceRequest;
@@ -35,8 +33,9 @@ struct Outdated {
 
 /// Finds a plugin by its own name, else by the name of its rock.
 pub fn find_installed<'a>(plugins: &'a [PluginView], name: &str) -> Option<&'a PluginView> {
+    let rock = Requirement::any(name);
     let by_rock =
-        || plugins.iter().find(|plugin| plugin.origin.as_ref().is_some_and(|origin| origin.rock == name));
+        || plugins.iter().find(|plugin| plugin.origin.iter().any(|origin| rock.accepts(&origin.rock)));
     plugins.iter().find(|plugin| plugin.name == name).or_else(by_rock)
 }
 
@@ -44,14 +43,10 @@ pub async fn outdated(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
     let mut plugins = all_plugins(&ctx.client).await?;
     plugins.retain(|plugin| args.group.as_ref().is_none_or(|group| *group == plugin.group));
 
-    let (mut opened, mut rows, mut current, mut failure) = (BTreeMap::new(), Vec::new(), 0, None);
+    let mut servers = Servers::open(&args.servers)?;
+    let (mut rows, mut current, mut failure) = (Vec::new(), 0, None);
     for plugin in &plugins {
-        let chosen = servers_for(plugin, &args.servers)?;
-        let servers = match opened.entry(chosen.rocks_servers.clone()) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Servers::open(&chosen)?),
-        };
-        match newest(plugin, servers).await {
+        match newest(plugin, &mut servers).await {
             Ok(offer) if order(&offer.file.version, plugin).is_gt() => rows.push(row(plugin, offer)),
             Ok(_) => current += 1,
             Err(fault) => {
@@ -88,15 +83,20 @@ pub async fn upgrade(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
     let plugins = group_plugins(ctx, &group).await?;
     let plugin = match find_installed(&plugins, &name) {
         Some(plugin) => plugin.clone(),
+        None if name.contains('/') => {
+            let message = format!("no plugin of group {group} was installed from the rock {name}");
+            let hint = format!("kctl plugin list; or kctl plugin install {name} --group {group}");
+            return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint(hint).into());
+        }
         None => get_plugin(ctx, &name, &group).await?,
     };
 
-    args.source.rocks.servers = servers_for(&plugin, &args.source.rocks.servers)?;
     let mut servers = Servers::open(&args.source.rocks.servers)?;
+    let origin = origin_of(&plugin, &mut servers).await?;
     let wanted = match version {
-        Some(version) => Requirement::exactly(&rock_of(&plugin, &mut servers).await?, version),
+        Some(version) => Requirement::exactly(&origin.rock, version),
         None => {
-            let Offer { file, server } = newest(&plugin, &mut servers).await?;
+            let Offer { file, server } = servers.choose(&Requirement::any(&origin.rock)).await?;
             if order(&file.version, &plugin).is_le() {
                 let (name, version) = (&plugin.name, &plugin.version);
                 let line = format!(
@@ -105,7 +105,7 @@ pub async fn upgrade(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
                 );
                 return ctx.printer.one(&None::<()>, &format!("plugin/{name}"), || line);
             }
-            Requirement::exactly(&file.name, file.version)
+            Requirement::exactly(&origin.rock, file.version)
         }
     };
 
@@ -124,7 +124,8 @@ pub async fn upgrade(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
     args.source.name = changes.original.or(Some(plugin.name));
 
     let references = std::iter::once(Reference::Rock(wanted)).chain(others).collect();
-    let request = SourceRequest::new(args.source.clone(), references).renewing_lock();
+    let request =
+        SourceRequest::new(args.source.clone(), references).with_origin(Some(origin)).renewing_lock();
     config::install_and_apply(ctx, args, request).await
 }
 
@@ -151,32 +152,26 @@ fn words(args: &InstallArgs) -> Result<(String, Option<RockVersion>, Vec<Referen
     Ok((name, plugin.version().cloned(), references))
 }
 
-/// Returns the servers that the user named, else the server of the plugin's origin.
-fn servers_for(plugin: &PluginView, named: &ServerArgs) -> Result<ServerArgs, Fault> {
-    Ok(match &plugin.origin {
-        Some(origin) if !Servers::open(named)?.is_named() => {
-            ServerArgs { rocks_servers: vec![origin.server.clone()] }
-        }
-        _ => named.clone(),
-    })
-}
-
-async fn rock_of(plugin: &PluginView, servers: &mut Servers) -> Result<String, Fault> {
-    if let Some(origin) = &plugin.origin {
-        return Ok(origin.rock.to_lowercase());
-    }
+/// The rock of a plugin: the recorded one, else one with a usual name. From here on, `servers` take it from its origin.
+async fn origin_of(plugin: &PluginView, servers: &mut Servers) -> Result<RockOrigin, Fault> {
     let name = &plugin.name;
-    servers.rock_for_plugin(name).await?.ok_or_else(|| {
-        let message = format!(
-            "{name} was not installed by name, and no server of --rocks-server has a rock of its name"
-        );
-        Fault::new(Code::ROCK_NOT_FOUND, message)
-            .hint("name its server, or install its rock: kctl plugin install ROCK")
-    })
+    servers.forget_origins();
+    let origin = match &plugin.origin {
+        Some(origin) => origin.clone(),
+        None => servers.rock_for_plugin(name, true).await?.ok_or_else(|| {
+            let message = format!(
+                "{name} was not installed by name, and no server of --rocks-server has a rock of its name"
+            );
+            Fault::new(Code::ROCK_NOT_FOUND, message)
+                .hint("name its server, or install its rock: kctl plugin install ROCK")
+        })?,
+    };
+    servers.remember(&origin)?;
+    Ok(origin)
 }
 
 async fn newest(plugin: &PluginView, servers: &mut Servers) -> Result<Offer, Fault> {
-    let wanted = Requirement::any(&rock_of(plugin, servers).await?);
+    let wanted = Requirement::any(&origin_of(plugin, servers).await?.rock);
     servers.choose(&wanted).await
 }
 
@@ -192,14 +187,14 @@ fn release_version<'a>(offered: &'a RockVersion, plugin: &PluginView) -> &'a str
     if is_taken { offered.as_str() } else { offered.release() }
 }
 
-fn row(plugin: &PluginView, Offer { server, file }: Offer) -> Outdated {
+fn row(plugin: &PluginView, offer: Offer) -> Outdated {
     Outdated {
         name: plugin.name.clone(),
         group: plugin.group.clone(),
         installed: plugin.version.clone(),
-        newest: release_version(&file.version, plugin).to_owned(),
-        rock: file.name,
-        server: server.label,
+        newest: release_version(&offer.file.version, plugin).to_owned(),
+        rock: offer.rock(),
+        server: offer.server.label,
         pinned: plugin.pinned.clone(),
     }
 }

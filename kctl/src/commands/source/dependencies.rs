@@ -6,7 +6,7 @@ use std::path::Path;
 use kctl_package::{RockContents, rock};
 use kctl_rocks::{
     Knowledge, KongRocks, LockedRock, Need, Provided, Provider, Requirement, RockVersion, Root, Solution,
-    Step, solve,
+    Step, solve, split_name,
 };
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -57,7 +57,12 @@ impl Fetched {
         let mut notes = Vec::new();
         if self.may_resolve(&wanted, destination)? {
             wanted.invalid.take().map_or(Ok(()), Err)?;
-            let installed = destination.installed(&wanted).await?;
+            let is_replaced = |plugin: &PluginView| wanted.releases.contains_key(&plugin.name);
+            let (replaced, installed): (Vec<_>, Vec<_>) =
+                destination.plugins().await?.into_iter().partition(is_replaced);
+            if self.catalog.lock.is_none() {
+                self.origins.bind_libraries(&replaced, &mut self.catalog.servers)?;
+            }
             let kongs = destination.kongs().await?;
             let provided = self.provided(&kongs, &installed, &wanted);
 
@@ -65,19 +70,22 @@ impl Fetched {
             others.extend(installed.iter().map(OtherRelease::from));
             let (solution, rocks) = self.solve(&wanted.roots, &provided, &others).await?;
             for (plugin, needed) in plugins.iter_mut().zip(&solution.needed) {
-                let own = rocks.iter().filter(|(rock, contents)| {
-                    !contents.modules.is_empty() && needed.contains_key(&rock.entry.name)
-                });
-                plugin.dependencies.extend(own.map(|(rock, _)| rock.path.clone()));
+                for (rock, contents) in rocks.iter().filter(|(rock, _)| needed.contains_key(&rock.entry.name))
+                {
+                    plugin.libraries.push(rocks::origin(&rock.entry));
+                    plugin.dependencies.extend((!contents.modules.is_empty()).then(|| rock.path.clone()));
+                }
             }
             notes.extend(rocks.iter().filter_map(|(rock, contents)| plan::left_out(rock, contents)));
             self.rocks.extend(rocks.into_iter().map(|(rock, _)| rock));
 
             let needed: BTreeSet<&String> = solution.needed.iter().flat_map(BTreeMap::keys).collect();
-            let outside = needed.into_iter().filter(|name| !solution.versions.contains_key(*name));
+            let packed = solution.versions.keys().chain(wanted.given.iter().map(|(given, _)| given));
+            let packed: BTreeSet<&str> = packed.map(|name| split_name(name).1).collect();
             let outside: Vec<&String> =
-                outside.filter(|name| wanted.given.iter().all(|(given, _)| given != *name)).collect();
+                needed.into_iter().filter(|name| !packed.contains(name.as_str())).collect();
             notes.extend(plan::on_nodes(&outside, &provided, &kongs));
+            notes.extend(plan::unknown_owners(&wanted.roots, &self.rocks, &provided));
         }
         self.check_lock_is_used()?;
 
@@ -116,7 +124,8 @@ impl Fetched {
             dependencies.extend(info.dependencies);
             let provider =
                 Provider { label: "the command".into(), version: RockVersion::parse(&info.version) };
-            wanted.given.push((info.name, provider));
+            let fetched = self.rocks.iter().find(|rock| rock.path == *path);
+            wanted.given.push((fetched.map_or(info.name, |rock| rock.entry.full_name()), provider));
         }
 
         let mut requirements = rocks::requirements(&label, &dependencies).unwrap_or_else(|fault| {
@@ -141,12 +150,12 @@ impl Fetched {
 
         let provided = self.provided(&[destination.assumed_kong()], &[], wanted);
         let missing = required().filter(|requirement| !provided.has(requirement));
-        let missing = missing.map(|requirement| requirement.name.as_str()).collect::<BTreeSet<_>>();
+        let missing = missing.map(Requirement::full_name).collect::<BTreeSet<_>>();
         if missing.is_empty() {
             return Ok(false);
         }
 
-        let names: Vec<String> = missing.into_iter().map(str::to_owned).collect();
+        let names: Vec<String> = missing.into_iter().collect();
         let missing = names.join(", ");
         if destination.may_ask
             && consent::agrees(&format!("The plugin depends on {missing}. Fetch from {PUBLIC}?"))?
@@ -154,7 +163,7 @@ impl Fetched {
             return Ok(true);
         }
         eprintln!("▲ not packed {missing}: the nodes must have it, or add --rocks-server {PUBLIC}");
-        self.lock.provided.extend(names);
+        self.lock.provided.extend(names.iter().map(|name| split_name(name).1.to_owned()));
         Ok(false)
     }
 
@@ -187,7 +196,7 @@ impl Fetched {
         }
 
         'solve: loop {
-            let solution = match solve(roots, &known).map_err(|fault| self.blame(fault))? {
+            let solution = match solve(roots, &known).map_err(|fault| self.blame(fault, &known))? {
                 Step::Done(solution) => solution,
                 Step::Fetch(Need { name, version }) => {
                     let requirements = self.catalog.fetch(&name, &version).await?.requirements()?;
@@ -200,7 +209,8 @@ impl Fetched {
             // Only the modules show whether a version fits the installed plugins.
             let mut rocks = Vec::new();
             for (name, version) in &solution.versions {
-                let chain = solution.needed.iter().find_map(|needed| needed.get(name)).unwrap_or(name);
+                let chain =
+                    solution.needed.iter().find_map(|needed| needed.get(split_name(name).1)).unwrap_or(name);
                 let rock = self.catalog.complete(name, version, chain).await?;
                 let contents = rock.contents()?;
                 refuse_plugin(&rock, &contents, chain)?;
@@ -221,19 +231,28 @@ impl Fetched {
     ) -> Result<(), Fault> {
         for requirement in requirements {
             if !known.provided.has(requirement) {
-                known.versions.insert(requirement.name.clone(), self.catalog.versions(requirement).await?);
+                known.versions.insert(requirement.full_name(), self.catalog.versions(requirement).await?);
             }
         }
         Ok(())
     }
 
-    /// Names the lock or the dead server that may be the reason why there is no solution.
-    fn blame(&self, fault: Fault) -> Fault {
+    /// Names the lock, the dead server or the origin that may be the reason why there is no solution.
+    fn blame(&self, fault: Fault, known: &Knowledge) -> Fault {
         match (&self.catalog.lock, self.catalog.servers.down()) {
             (Some(lock), _) if fault.code == Code::ROCK_NOT_FOUND => lock.mismatch(&fault.message),
             (Some(lock), _) => Fault { message: format!("with {}, {}", lock.label, fault.message), ..fault },
             (None, Some(down)) if fault.code == Code::ROCK_NOT_FOUND => {
                 Fault { message: format!("{}\n  and {}", fault.message, down.message), ..down.clone() }
+            }
+            (None, _) if fault.code == Code::ROCK_NOT_FOUND => {
+                let is_needed = |name: &&String| {
+                    [' ', ','].iter().any(|end| fault.message.contains(&format!("needs {name}{end}")))
+                };
+                match known.versions.keys().find(is_needed) {
+                    Some(name) => self.catalog.servers.with_home(&Requirement::any(name), fault),
+                    None => fault,
+                }
             }
             (None, _) => fault,
         }
@@ -275,12 +294,9 @@ impl Destination<'_> {
         Ok(if kongs.is_empty() { vec![self.assumed_kong()] } else { kongs })
     }
 
-    /// The group's plugins that stay.
-    async fn installed(&self, wanted: &Wanted) -> Result<Vec<PluginView>, Fault> {
+    pub(super) async fn plugins(&self) -> Result<Vec<PluginView>, Fault> {
         let Some((ctx, group)) = self.cluster else { return Ok(Vec::new()) };
-        let mut plugins = group_plugins(ctx, group).await?;
-        plugins.retain(|plugin| !wanted.releases.contains_key(&plugin.name));
-        Ok(plugins)
+        group_plugins(ctx, group).await
     }
 
     /// The releases of the catalogue with the wanted versions. Their modules bind the solver, so a repeated install gives the
@@ -311,7 +327,7 @@ fn clash(contents: &RockContents, others: &[OtherRelease]) -> Option<String> {
 fn refuse_plugin(rock: &Rock, contents: &RockContents, chain: &str) -> Result<(), Fault> {
     let plugins = contents.plugins();
     let Some(plugin) = plugins.first() else { return Ok(()) };
-    let name = &rock.entry.name;
+    let name = rock.entry.full_name();
     Err(Fault::new(Code::NOT_A_DEPENDENCY, format!("{chain} is the plugin {plugin}, not a library"))
         .hint(format!("name {name} in the command too, after the plugin that needs it; or add --provided {name} if it is installed")))
 }

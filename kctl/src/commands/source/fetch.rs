@@ -9,14 +9,17 @@ use kctl_rocks::{Lock, LockedDownload, Requirement, RockFile, RockVersion, bundl
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::RockOrigin;
 use reqwest::Url;
 
+use super::Destination;
+use super::origins::Origins;
 use crate::cli::SourceArgs;
 use crate::commands::pack;
 use crate::download;
 use crate::fail::{CliError, Outcome};
 use crate::lint::SandboxEvaluator;
-use crate::rocks::{self, Catalog, LockFile, Offer, Published, Reference, Rock, Server, Servers};
+use crate::rocks::{self, Catalog, LockFile, Offer, PUBLIC, Published, Reference, Rock, Server, Servers};
 
 /// The sources that a command asks for.
 #[derive(Debug)]
@@ -26,6 +29,7 @@ pub struct SourceRequest {
     references: Vec<Reference>,
     /// Resolve again and replace the lock.
     renews_lock: bool,
+    origins: Origins,
 }
 
 /// The sources on disk. Dropping this deletes the downloads.
@@ -38,6 +42,7 @@ pub struct Fetched {
     /// The lock of what was fetched so far, without `rocks`.
     pub(super) lock: Lock,
     pub(super) catalog: Catalog,
+    pub(super) origins: Origins,
     /// Libraries that the command names, each with the path of the reference before it.
     pub(super) libraries: Vec<(PathBuf, Requirement)>,
     /// Where to write the lock.
@@ -52,7 +57,8 @@ pub struct NewLock {
 
 impl SourceRequest {
     pub fn new(args: SourceArgs, references: Vec<Reference>) -> Self {
-        Self { args, references, renews_lock: false }
+        let origins = Origins { target: args.instance.clone().or(args.name.clone()), ..Origins::default() };
+        Self { args, references, renews_lock: false, origins }
     }
 
     /// Reads the words of the command line.
@@ -66,6 +72,21 @@ impl SourceRequest {
     pub fn renewing_lock(self) -> Self {
         Self { renews_lock: true, ..self }
     }
+
+    /// Names the origin of a rock for which the cluster has recorded none.
+    #[must_use]
+    pub fn with_origin(mut self, origin: Option<RockOrigin>) -> Self {
+        self.origins.others.extend(origin);
+        self
+    }
+
+    /// Reads where the installed rocks came from, if the command names a rock.
+    pub async fn replacing(mut self, destination: &Destination<'_>) -> Result<Self, Fault> {
+        if self.references.iter().any(|reference| matches!(reference, Reference::Rock(_))) {
+            self.origins.installed = destination.plugins().await?;
+        }
+        Ok(self)
+    }
 }
 
 impl NewLock {
@@ -78,9 +99,10 @@ impl NewLock {
 
 impl Fetched {
     pub async fn new(request: SourceRequest) -> Outcome<Self> {
-        let SourceRequest { args, references, renews_lock } = request;
+        let SourceRequest { args, references, renews_lock, origins } = request;
         let mut fetched = Self {
             catalog: Catalog::new(Servers::open(&args.rocks.servers)?),
+            origins,
             lock: Lock::default(),
             lock_path: args.rocks.lock.clone(),
             source: SourceArgs { reference: PathBuf::new(), dependencies: Vec::new(), ..args },
@@ -124,6 +146,7 @@ impl Fetched {
         let lock = parse_lock(&label, std::fs::read(path).map_err(|e| e.to_string()))?;
         self.lock.provided.extend(lock.provided.iter().cloned());
         if renews {
+            self.origins.others.extend(lock.rocks.iter().map(rocks::origin));
             let is_named = |name: &&String| {
                 references.iter().any(|r| matches!(r, Reference::Rock(rock) if rock.name == **name))
             };
@@ -238,7 +261,7 @@ impl Fetched {
             Fault::new(Code::ROCKSPEC_INVALID, format!("{:?} is not the name of a rock", info.name))
         })?;
         let (name, version) = (file.name.clone(), file.version.clone());
-        self.catalog.add(Offer { server, file }, &std::fs::read(path)?)?;
+        self.catalog.add(&name, Offer { server, file }, &std::fs::read(path)?)?;
 
         let rock = self.catalog.complete(&name, &version, "").await?;
         if self.is_empty() || is_plugin(&rock) {
@@ -287,6 +310,9 @@ impl Fetched {
             ));
         }
         self.lock.requested.push(wanted.name.clone());
+        if self.catalog.lock.is_none() {
+            self.origins.bind_rock(&wanted, &mut self.catalog.servers)?;
+        }
 
         if !self.is_empty() && !self.is_plugin(&wanted).await? {
             // The solver chooses its version.
@@ -296,20 +322,27 @@ impl Fetched {
         }
 
         let version = self.choose(&wanted).await?;
-        let rock = self.catalog.complete(&wanted.name, &version, "").await?;
+        let rock = self.catalog.complete(&wanted.full_name(), &version, "").await?;
         self.source.published.insert(rock.path.clone(), rock.published());
         self.push_rock(rock);
         Ok(())
     }
 
     async fn choose(&mut self, wanted: &Requirement) -> Result<RockVersion, Fault> {
+        // A typing mistake in a path must not fetch a stranger's rock from the default server.
+        let (name, is_unasked) = (wanted.full_name(), wanted.is_any() && !self.catalog.servers.is_named());
+        if is_unasked && wanted.namespace.as_ref().is_some_and(|user| Path::new(user).is_dir()) {
+            let hint = format!("correct the path; for the rock of that name, add --rocks-server {PUBLIC}");
+            return Err(
+                Fault::new(Code::SOURCE_UNREADABLE, format!("{name}: no such file or directory")).hint(hint)
+            );
+        }
+
         self.catalog.choose(wanted).await.map_err(|fault| match fault.code {
             // The user may have meant a path, and not expect a download at all.
-            Code::DOWNLOAD_FAILED if wanted.is_any() && !self.catalog.servers.is_named() => {
-                let message = format!(
-                    "{} is no file here, and the rocks server failed: {}",
-                    wanted.name, fault.message
-                );
+            Code::DOWNLOAD_FAILED if is_unasked => {
+                let message =
+                    format!("{name} is no file here, and the rocks server failed: {}", fault.message);
                 Fault::new(fault.code, message)
                     .hint("correct the path, or name another server with --rocks-server")
             }
@@ -321,11 +354,11 @@ impl Fetched {
         if self.catalog.lock.as_ref().is_some_and(|file| file.lock.rock(&wanted.name).is_none()) {
             return Ok(false);
         }
-        let version = self.choose(wanted).await?;
-        if self.catalog.fetch(&wanted.name, &version).await?.info.needs_build.is_some() {
+        let (name, version) = (wanted.full_name(), self.choose(wanted).await?);
+        if self.catalog.fetch(&name, &version).await?.info.needs_build.is_some() {
             return Ok(false);
         }
-        Ok(is_plugin(&self.catalog.complete(&wanted.name, &version, "").await?))
+        Ok(is_plugin(&self.catalog.complete(&name, &version, "").await?))
     }
 
     fn push_rock(&mut self, rock: Rock) {

@@ -1,7 +1,9 @@
 //! Shows the rocks of a command before anything is uploaded.
 
+use std::collections::BTreeSet;
+
 use kctl_package::RockContents;
-use kctl_rocks::{KongRocks, Provided};
+use kctl_rocks::{KongRocks, Provided, Requirement, Root};
 
 use crate::output::render;
 use crate::rocks::{Rock, Servers};
@@ -30,6 +32,16 @@ pub(super) fn on_nodes(names: &[&String], provided: &Provided, kongs: &[KongRock
     lines
 }
 
+/// Lines about the dependencies `USER/NAME` for which a rock of that name stands in.
+pub(super) fn unknown_owners(roots: &[Root], rocks: &[Rock], provided: &Provided) -> BTreeSet<String> {
+    let of_rocks = rocks.iter().flat_map(|rock| rock.requirements().unwrap_or_default());
+    let all = roots.iter().flat_map(|root| root.requirements.clone()).chain(of_rocks);
+    let line = |wanted: Requirement| {
+        format!("▲ provided   {}; kctl cannot check that it is {}", wanted.name, wanted.full_name())
+    };
+    all.filter(|wanted| provided.has_unknown_owner(wanted)).map(line).collect()
+}
+
 /// A line for a library with files that a release cannot hold.
 pub(super) fn left_out(rock: &Rock, contents: &RockContents) -> Option<String> {
     let files = Some(contents.left_out.join(", ")).filter(|files| !files.is_empty())?;
@@ -44,7 +56,7 @@ pub(super) fn print(rocks: &[Rock], notes: &[String], servers: &Servers) {
     let row = |Rock { entry, server, .. }: &Rock| {
         let license = if entry.license.is_empty() { "not stated" } else { &entry.license };
         vec![
-            entry.name.clone(),
+            entry.full_name(),
             entry.version.to_string(),
             server.label.clone(),
             license.into(),
@@ -68,11 +80,13 @@ pub(super) fn print(rocks: &[Rock], notes: &[String], servers: &Servers) {
 
 /// A line for a rock that another server has too.
 fn also_elsewhere(Rock { entry, server, .. }: &Rock, servers: &Servers) -> Option<String> {
-    let offers = servers.offers(&entry.name).into_iter();
+    let offers = servers.offers(&Requirement::any(&entry.full_name())).into_iter();
     let others = offers.filter(|offer| offer.server != *server && !offer.file.version.is_development());
     let other = others.max_by(|a, b| a.file.version.cmp(&b.file.version))?;
     Some(format!(
         "▲ {} is also on {}, up to {}; a rock comes from the first server that has a matching version",
-        entry.name, other.server.label, other.file.version
+        entry.full_name(),
+        other.server.label,
+        other.file.version
     ))
 }

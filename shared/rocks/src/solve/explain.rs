@@ -85,7 +85,7 @@ fn reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> V
             }
             let ranks: BTreeSet<usize> = problem.ranks(requirement).collect();
             if ranks.is_empty() {
-                reasons.push(Reason::Missing(format!("{line}, {}", on_offer(problem, name))));
+                reasons.push(Reason::Missing(format!("{line}, {}", on_offer(problem, requirement))));
                 continue;
             }
 
@@ -100,9 +100,9 @@ fn reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> V
             let is_involved =
                 |rank: &usize| involved.get(name.as_str()).is_some_and(|set| set.contains(rank));
             for rank in ranks.into_iter().filter(|rank| is_involved(rank) && visited.insert((name, *rank))) {
-                let version = &problem.versions(name)[rank];
-                match problem.requirements(name, version) {
-                    Some(Ok(next)) => queue.push_back((format!("{chain} → {name} {version}"), next)),
+                let (rock, version) = problem.versions(name)[rank];
+                match problem.requirements((rock, version)) {
+                    Some(Ok(next)) => queue.push_back((format!("{chain} → {rock} {version}"), next)),
                     Some(Err(why)) => {
                         reasons
                             .push(Reason::Conflict(format!("{line}, but in {version} {why}"), name.clone()));
@@ -124,8 +124,9 @@ fn reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> V
     reasons
 }
 
-fn on_offer(problem: &Problem<'_>, name: &str) -> String {
-    let versions: Vec<&str> = problem.versions(name).iter().take(5).map(|version| version.as_str()).collect();
+fn on_offer(problem: &Problem<'_>, requirement: &Requirement) -> String {
+    let accepted = problem.versions(&requirement.name).iter().filter(|(rock, _)| requirement.accepts(rock));
+    let versions: Vec<&str> = accepted.take(5).map(|(_, version)| version.as_str()).collect();
     match versions.is_empty() {
         true => "which is not available".into(),
         false => format!("but only these are available: {}", versions.join(", ")),

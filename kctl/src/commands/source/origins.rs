@@ -1,0 +1,49 @@
+//! Keeps the rocks of an installed plugin on the servers that they came from, whichever command replaces the plugin.
+
+use kctl_rocks::Requirement;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::{PluginView, RockOrigin};
+
+use crate::rocks::Servers;
+
+/// What is known about the servers of earlier installs.
+#[derive(Debug, Default)]
+pub(super) struct Origins {
+    /// The plugins of the group.
+    pub installed: Vec<PluginView>,
+    /// The plugin that the command replaces, if it says so.
+    pub target: Option<String>,
+    /// Origins that count if the cluster has none: the rock that was found for an installed plugin, then those of a lock that
+    /// the command rewrites.
+    pub others: Vec<RockOrigin>,
+}
+
+impl Origins {
+    /// Binds a rock that the command names to its origin.
+    pub fn bind_rock(&self, wanted: &Requirement, servers: &mut Servers) -> Result<(), Fault> {
+        if servers.is_from_command_line() {
+            servers.ignore_origin(&wanted.name);
+            return Ok(());
+        }
+
+        // Instances of one rock may come from different servers.
+        let mut plugins: Vec<&PluginView> = self.installed.iter().collect();
+        plugins.sort_by_key(|plugin| {
+            (Some(&plugin.name) != self.target.as_ref(), !wanted.name.ends_with(&plugin.name))
+        });
+        let is_wanted = |origin: &&RockOrigin| wanted.accepts(&origin.rock);
+        for plugin in &plugins {
+            if let Some(origin) = plugin.origin.as_ref().filter(is_wanted) {
+                return servers.follow(origin, &plugin.libraries);
+            }
+        }
+        let mut known = plugins.iter().flat_map(|plugin| &plugin.libraries).chain(&self.others);
+        known.find(is_wanted).map_or(Ok(()), |origin| servers.remember(origin))
+    }
+
+    /// Binds the libraries of the plugins that the command replaces.
+    pub fn bind_libraries(&self, replaced: &[PluginView], servers: &mut Servers) -> Result<(), Fault> {
+        let mut known = replaced.iter().flat_map(|plugin| &plugin.libraries).chain(&self.others);
+        known.try_for_each(|origin| servers.remember(origin))
+    }
+}

@@ -19,7 +19,9 @@ pub mod table;
 
 pub use acceptor::{AcceptedConnection, Acceptor, ConnectionPeer};
 pub use authorizer::{Authorizer, MAX_ANONYMOUS_MESSAGE, Permit};
-pub use caller::{Caller, Privilege, caller, may_read_artifact, may_touch, may_use, require, speaks_for};
+pub use caller::{
+    Caller, Privilege, caller, may_read_artifact, may_touch, may_use, no_caller, require, speaks_for,
+};
 pub use connection_limits::ANONYMOUS;
 pub use forward::{FORWARDED, Forwarder};
 pub use grpc_auth::AuthorizedService;

@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::access::identity::MemberIdentity;
-use crate::access::{caller, may_touch, may_use};
+use crate::access::{Caller, caller, may_touch, may_use};
 use crate::admission::request;
 use crate::artifacts::Artifacts;
 use crate::inventory::AgentRequest;
@@ -152,16 +152,36 @@ impl Api {
         self.publisher.inventory.ask(node, ask)
     }
 
+    fn caller(&self) -> Result<Caller, Status> {
+        caller().map_err(|f| self.fail(&f))
+    }
+
     /// Checks that the caller may make the change, and that all members understand it.
     async fn may_propose(&self, command: &Command) -> Result<(), Status> {
         self.publisher.consensus.with_state(|s| may_touch(s, command)).map_err(|f| self.fail(&f))?;
+        self.require_level_of(command).await
+    }
+
+    async fn require_level_of(&self, command: &Command) -> Result<(), Status> {
         // Boxed, because it is rarely needed and every session has room for this future.
         Box::pin(self.levels.require(command.level())).await.map_err(|f| self.fail(&f))
     }
 
+    /// Commits a change in the name of the request's caller.
     async fn propose(&self, command: Command) -> Result<Vec<Event>, Status> {
         self.may_propose(&command).await?;
-        match self.publisher.consensus.propose_by(vec![command], caller().name).await {
+        let author = self.caller()?.name;
+        self.commit_by(author, command).await
+    }
+
+    /// Commits a decision of the control plane itself. It checks no caller's rights.
+    async fn propose_as_control_plane(&self, command: Command) -> Result<Vec<Event>, Status> {
+        self.require_level_of(&command).await?;
+        self.commit_by(crate::state::CONTROL_PLANE.into(), command).await
+    }
+
+    async fn commit_by(&self, author: String, command: Command) -> Result<Vec<Event>, Status> {
+        match self.publisher.consensus.propose_by(vec![command], author).await {
             Ok(mut outcomes) => match outcomes.pop() {
                 Some(Ok(events)) => Ok(events),
                 Some(Err(rejection)) => Err(self.fail(&rejection)),

@@ -61,7 +61,7 @@ pub struct Gauges {
 /// Looks an operation up by its id.
 pub type FindOperation = dyn Fn(&str) -> Option<OperationView> + Send + Sync;
 
-/// Reads an artifact.
+/// Reads an artifact for a caller. Without one, it fails.
 pub type FindArtifact = dyn Fn(Digest, Option<Caller>) -> Pin<Box<dyn Future<Output = Result<CachedArtifact, Fault>> + Send>>
     + Send
     + Sync;

@@ -8,7 +8,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::{NodeId, PluginName};
 use tonic::service::Routes;
 
-use crate::access::{Authorizer, CertificateNames, may_read_artifact};
+use crate::access::{Authorizer, CertificateNames, may_read_artifact, no_caller};
 use crate::api::Api;
 use crate::config::Config;
 use crate::http::{Gauges, HttpState, hosts_for};
@@ -49,9 +49,9 @@ pub fn http_state(
         }),
         operation: Arc::new(move |id| operation.view(|s| s.state.operations.get(id).map(|o| s.operation(o)))),
         artifact: Arc::new(move |digest, caller| {
-            let allowed = caller.map_or(Ok(()), |caller| {
-                read.consensus.with_state(|s| may_read_artifact(&caller, s, &digest))
-            });
+            let allowed = caller
+                .ok_or_else(no_caller)
+                .and_then(|caller| read.consensus.with_state(|s| may_read_artifact(&caller, s, &digest)));
             let artifacts = artifacts.clone();
             Box::pin(async move {
                 allowed?;

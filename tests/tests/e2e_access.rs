@@ -4,6 +4,8 @@
 
 #[path = "e2e_access/authorities.rs"]
 mod authorities;
+#[path = "e2e_access/callers.rs"]
+mod callers;
 #[path = "e2e_access/flood.rs"]
 mod flood;
 #[path = "e2e_access/forwarded.rs"]

@@ -14,7 +14,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
 
 use super::acceptor::ConnectionPeer;
-use super::caller::{Caller, Privilege, outside, too_low};
+use super::caller::{Caller, Privilege, anonymous, outside, too_low};
 use super::forward::{self, FORWARDED};
 use super::table::AccessRule;
 use crate::config::Config;
@@ -105,10 +105,7 @@ impl Authorizer {
         let known = match (bearer.or(token), certificate) {
             (Some(token), _) => self.person(row, token).and_then(|caller| check(row, caller)),
             (None, Some(certificate)) => self.machine(row, certificate).and_then(|caller| check(row, caller)),
-            (None, None) => {
-                Err(Fault::new(Code::CREDENTIALS_REQUIRED, "this cluster answers only with credentials")
-                    .hint("kctl auth login URL, or set KCTL_TOKEN"))
-            }
+            (None, None) => Err(anonymous()),
         };
 
         let caller = match known {

@@ -2,6 +2,9 @@
 //!
 //! A token for one group is checked where commands are proposed, by the subjects of their audit records. Handlers that
 //! reach an agent or a group's stored configurations check it with [`may_use`].
+//!
+//! Only the task of a gRPC request has a caller. In a spawned task, a response stream or an HTTP handler, [`caller`] and
+//! every check that uses it fail. Read the caller before that, and pass it on.
 
 use kctl_net::tls::VerifiedCertificate;
 use kctl_shared::certificate::Subject;
@@ -12,7 +15,7 @@ use kctl_shared::name::{GroupName, NodeId};
 
 use crate::desired::node_spec;
 use crate::state::access::{AccessChange, Role};
-use crate::state::{CONTROL_PLANE, ClusterState, Command, is_within};
+use crate::state::{ClusterState, Command, is_within};
 
 tokio::task_local! {
     static CALLER: Caller;
@@ -64,22 +67,35 @@ impl Caller {
     }
 }
 
-/// The caller of the current request; the control plane itself outside of a request.
-pub fn caller() -> Caller {
-    let itself = || Caller { name: CONTROL_PLANE.into(), right: Privilege::All };
-    CALLER.try_with(Clone::clone).unwrap_or_else(|_| itself())
+/// The caller of the current request.
+///
+/// # Errors
+/// `NOT_ALLOWED` outside of a request.
+pub fn caller() -> Result<Caller, Fault> {
+    CALLER.try_with(Clone::clone).map_err(|_| no_caller())
+}
+
+/// The error for code that needs a caller and has none.
+pub fn no_caller() -> Fault {
+    Fault::new(Code::NOT_ALLOWED, "this member cannot tell who made the request")
+        .hint("this is a bug in kctl; report it with the command that you ran")
+}
+
+pub(super) fn anonymous() -> Fault {
+    Fault::new(Code::CREDENTIALS_REQUIRED, "this cluster answers only with credentials")
+        .hint("kctl auth login URL, or set KCTL_TOKEN")
 }
 
 /// Rejects a caller with a lower role.
 ///
 /// # Errors
-/// `ROLE_TOO_LOW`.
+/// `ROLE_TOO_LOW`, `CREDENTIALS_REQUIRED`, and as [`caller`].
 pub fn require(needed: Role, what: &str) -> Result<(), Fault> {
-    match caller() {
-        Caller { name, right: Privilege::Person { role, .. } } if role < needed => {
-            Err(too_low(&name, role, needed, what))
-        }
-        _ => Ok(()),
+    let Caller { name, right } = caller()?;
+    match right {
+        Privilege::Person { role, .. } if role < needed => Err(too_low(&name, role, needed, what)),
+        Privilege::Person { .. } | Privilege::Machine(_) | Privilege::All => Ok(()),
+        Privilege::Open => Err(anonymous()),
     }
 }
 
@@ -119,9 +135,9 @@ pub(super) fn outside(name: &str, group: &GroupName) -> Fault {
 /// Rejects a change outside of the caller's group.
 ///
 /// # Errors
-/// `GROUP_NOT_ALLOWED`.
+/// `GROUP_NOT_ALLOWED`, and as [`caller`].
 pub fn may_touch(state: &ClusterState, command: &Command) -> Result<(), Fault> {
-    match caller() {
+    match caller()? {
         Caller { name, right: Privilege::Person { group: Some(group), token: (own, _), .. } }
             if !is_within(state, command, &group) && !revokes(command, &own) =>
         {
@@ -135,13 +151,13 @@ pub fn may_touch(state: &ClusterState, command: &Command) -> Result<(), Fault> {
 /// comparison tells something about a secret.
 ///
 /// # Errors
-/// `GROUP_NOT_ALLOWED`.
+/// `GROUP_NOT_ALLOWED`, `CREDENTIALS_REQUIRED`, and as [`caller`].
 pub fn may_use(group: &GroupName) -> Result<(), Fault> {
-    match caller() {
-        Caller { name, right: Privilege::Person { group: Some(own), .. } } if own != *group => {
-            Err(outside(&name, &own))
-        }
-        _ => Ok(()),
+    let Caller { name, right } = caller()?;
+    match right {
+        Privilege::Person { group: Some(own), .. } if own != *group => Err(outside(&name, &own)),
+        Privilege::Person { .. } | Privilege::Machine(_) | Privilege::All => Ok(()),
+        Privilege::Open => Err(anonymous()),
     }
 }
 

@@ -29,7 +29,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Api;
 use super::entities::Chunks;
-use crate::access::{Caller, FORWARDED, caller};
+use crate::access::{Caller, FORWARDED};
 use crate::desired::node_spec;
 use crate::rollout::detach::LEASE_MS;
 use crate::rollout::fleet::Fleet;
@@ -111,7 +111,7 @@ impl AgentService for AgentApi {
         let (out, stream) = mpsc::channel(QUEUE);
         let session = AgentStream {
             api: self.0.clone(),
-            caller: caller(),
+            caller: self.0.caller()?,
             out,
             is_forwarded: r.metadata().contains_key(FORWARDED),
         };

@@ -15,7 +15,7 @@ use kctl_shared::time::Timestamp;
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
-use crate::access::{Caller, Privilege, caller};
+use crate::access::{Caller, Privilege};
 use crate::state::access::{AccessChange, Role, TokenPurpose, TokenRecord as Record, not_secured};
 use crate::state::{ClusterState, Command};
 
@@ -158,7 +158,7 @@ fn view(id: &str, token: &Record, now: Timestamp) -> v1::TokenView {
 impl AuthService for Api {
     async fn login(&self, _: Request<v1::LoginRequest>) -> Result<Response<v1::NewToken>, Status> {
         self.as_leader().await?;
-        let Privilege::Person { token: (id, _), .. } = caller().right else {
+        let Privilege::Person { token: (id, _), .. } = self.caller()?.right else {
             return Ok(Response::new(v1::NewToken::default()));
         };
         let purpose =
@@ -172,14 +172,14 @@ impl AuthService for Api {
 
     async fn logout(&self, _: Request<v1::LogoutRequest>) -> Result<Response<v1::LogoutResponse>, Status> {
         self.as_leader().await?;
-        if let Privilege::Person { token: (id, _), .. } = caller().right {
+        if let Privilege::Person { token: (id, _), .. } = self.caller()?.right {
             self.change_access(AccessChange::RevokeToken { id }, "").await?;
         }
         Ok(Response::new(v1::LogoutResponse {}))
     }
 
     async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> Result<Response<v1::CallerView>, Status> {
-        let Caller { name, right } = caller();
+        let Caller { name, right } = self.caller()?;
         let view = match right {
             Privilege::All | Privilege::Open => {
                 v1::CallerView { name: "anonymous".into(), role: "admin".into(), ..v1::CallerView::default() }
@@ -279,7 +279,7 @@ impl AuthService for Api {
     async fn renew(&self, r: Request<v1::RenewRequest>) -> Result<Response<v1::Certificate>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();
-        let caller = caller();
+        let caller = self.caller()?;
         let node = match caller.node() {
             Some(node) => node.clone(),
             // While encryption is being turned on, agents have no certificates yet.

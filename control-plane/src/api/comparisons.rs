@@ -29,7 +29,7 @@ use tonic::{Response, Status, Streaming};
 
 use super::Api;
 use super::entities::Chunks;
-use crate::access::{caller, may_use, speaks_for};
+use crate::access::{may_use, speaks_for};
 use crate::inventory::AgentRequest;
 
 /// A little longer than an agent takes at most.
@@ -177,7 +177,7 @@ impl Api {
     /// The configurations that a task or a question of the asking node is about.
     pub(super) async fn give_configs(&self, work: pb::ConfigWork) -> Result<Response<Chunks>, Status> {
         self.as_leader().await?;
-        speaks_for(&caller(), &work.node).map_err(|f| self.fail(&f))?;
+        speaks_for(&self.caller()?, &work.node).map_err(|f| self.fail(&f))?;
         let bytes = match work.grant {
             None => self.comparisons.question(work.question, &work.node),
             Some(grant) => {
@@ -219,7 +219,7 @@ impl Api {
             Some(Part::Header(header)) => header,
             _ => return Err(bad("the message stream does not start with a header")),
         };
-        speaks_for(&caller(), &header.node).map_err(|f| self.fail(&f))?;
+        speaks_for(&self.caller()?, &header.node).map_err(|f| self.fail(&f))?;
         let mut bytes = Vec::new();
         while let Some(message) = stream.message().await? {
             let Some(Part::Chunk(chunk)) = message.part else {

@@ -35,7 +35,7 @@ impl Api {
     /// work.
     fn task(&self, work: Option<pb::EntityWork>, wanted: EntityWork) -> Result<Operation, Fault> {
         let work = work.unwrap_or_default();
-        speaks_for(&caller(), &work.node)?;
+        speaks_for(&caller()?, &work.node)?;
         let grant = work.grant.map_or_else(Grant::default, |g| Grant { index: g.index, offset: g.offset });
         let operation = self
             .publisher

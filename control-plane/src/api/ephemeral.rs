@@ -41,7 +41,7 @@ pub(super) fn agent(
 
 /// Checks that the caller belongs to the agent's group, by its certificate or by a join token.
 fn may_boot(state: &ClusterState, node: &NodeId, agent: &EphemeralAgent, token: &str) -> Result<(), Fault> {
-    let caller = caller();
+    let caller = caller()?;
     let was_decommissioned = state.gone.get(node).is_some_and(|gone| gone.nonce == agent.start.nonce);
     match &caller.right {
         Privilege::All => Ok(()),
@@ -66,7 +66,7 @@ impl Api {
         r: pb::GoodbyeRequest,
     ) -> Result<Response<pb::GoodbyeResponse>, Status> {
         self.as_leader().await?;
-        speaks_for(&caller(), &r.node).map_err(|f| self.fail(&f))?;
+        speaks_for(&self.caller()?, &r.node).map_err(|f| self.fail(&f))?;
         let node = NodeId::parse(&r.node).map_err(|e| self.fail(&invalid(e)))?;
 
         let start = AgentStart { nonce: r.install_nonce, boot: r.boot_counter };

@@ -11,7 +11,7 @@ use kctl_shared::proto::v1::{self, node_service_server::NodeService};
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
-use crate::access::{caller, speaks_for};
+use crate::access::speaks_for;
 use crate::inventory::AgentRequest;
 use crate::rollout::fleet::{RejectReason, RejectedAgent};
 use crate::state::maintenance::unknown;
@@ -62,6 +62,13 @@ impl Api {
             )
             .hint(format!("kctl node get {node}"))
         })?;
+        if here.external {
+            let message =
+                format!("{plugin} runs in a plugin server on node {node}; kctl manages only Lua plugins");
+            return Err(
+                Fault::new(Code::NOTHING_TO_ADOPT, message).hint("kctl status watches its server anyway")
+            );
+        }
         let Some(digest) = here.digest else {
             return Err(Fault::new(
                 Code::PATH_NOT_FOUND,
@@ -141,7 +148,7 @@ impl NodeService for Api {
     async fn get(&self, r: Request<v1::GetNodeRequest>) -> Result<Response<v1::NodeView>, Status> {
         self.as_leader().await?;
         let id = request::node(&r.into_inner().id).map_err(|f| self.fail(&f))?;
-        speaks_for(&caller(), id.as_str()).map_err(|f| self.fail(&f))?;
+        speaks_for(&self.caller()?, id.as_str()).map_err(|f| self.fail(&f))?;
         if !self.publisher.consensus.with_state(|s| s.nodes.contains_key(&id)) {
             return Err(self.fail(&unknown(&id)));
         }

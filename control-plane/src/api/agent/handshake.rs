@@ -167,8 +167,10 @@ impl AgentStream {
         }
     }
 
+    /// The session has checked its caller in [`Self::welcome`].
     async fn commit(&self, command: Command) -> Result<(), SessionError> {
-        self.api.propose(command).await.map(drop).map_err(|status| match Fault::from_status(&status).0 {
+        let committed = self.api.propose_as_control_plane(command).await;
+        committed.map(drop).map_err(|status| match Fault::from_status(&status).0 {
             Fault { code: Code::NOT_LEADER | Code::NO_QUORUM, .. } => SessionError::NotLeader,
             fault => SessionError::Fault(fault),
         })

@@ -22,6 +22,7 @@ use tonic::Status;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
+use crate::access::Caller;
 use crate::http::HandlerState;
 use crate::http::viewer::{Credentials, Viewer};
 
@@ -34,6 +35,7 @@ pub(in crate::http) struct Visit {
     pub(in crate::http) shared: Arc<HandlerState>,
     pub(in crate::http) view: Arc<StatusView>,
     pub(super) viewer: Viewer,
+    pub(super) caller: Option<Caller>,
     pub(super) uri: Uri,
     /// The id or name in the path.
     pub(super) name: String,
@@ -74,6 +76,7 @@ impl FromRequestParts<Arc<HandlerState>> for Visit {
             shared: shared.clone(),
             view: shared.state.views.borrow().clone(),
             viewer: parts.extensions.get::<Viewer>().cloned().unwrap_or_default(),
+            caller: parts.extensions.get::<Caller>().cloned(),
             uri: parts.uri.clone(),
             name: segments.next().unwrap_or_default(),
             verb: segments.next().unwrap_or_default(),

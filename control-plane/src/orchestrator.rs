@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::inventory::Inventory;
 use crate::raft::Consensus;
-use crate::rollout::{self, WaitingReport};
+use crate::rollout::{self, Plan, WaitingReport};
 use crate::state::command::Command;
 
 /// Deadlines and liveness change without an event that wakes the loop.
@@ -20,6 +20,10 @@ const TICK: Duration = Duration::from_millis(500);
 const PRUNE: Duration = Duration::from_secs(10);
 /// Longest pause after a round. The pause is as long as the round took, so small fleets see no delay.
 const GATHER: Duration = Duration::from_millis(50);
+/// The pause after the second rejected round in a row. It doubles with each further one.
+const FIRST_BACKOFF: Duration = Duration::from_millis(20);
+/// Other operations wait this long too, so it stays short.
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// Runs until `shutdown`; idle while this member does not lead.
 pub async fn run(
@@ -44,9 +48,10 @@ pub async fn run(
         }
         inventory.reset(Timestamp::now());
         tracing::info!(member = consensus.id(), term = consensus.term(), "this member is the leader");
+        let plan = || consensus.with_state(|s| inventory.with(|f| rollout::plan(s, f, Timestamp::now())));
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = lead(&consensus, &inventory, &report) => {}
+            () = lead(&consensus, &inventory, &report, plan) => {}
             () = consensus.deposed() => tracing::info!("this member is no longer the leader"),
         }
         report.send_replace(Arc::default());
@@ -54,10 +59,16 @@ pub async fn run(
 }
 
 /// Cancel-safe: if a proposal is dropped midway, the next leader finds it applied or not.
-async fn lead(consensus: &Consensus, inventory: &Inventory, report: &watch::Sender<Arc<WaitingReport>>) {
+async fn lead(
+    consensus: &Consensus,
+    inventory: &Inventory,
+    report: &watch::Sender<Arc<WaitingReport>>,
+    mut next_plan: impl FnMut() -> Plan,
+) {
     let mut applied = consensus.watch_applied();
     let mut heard = inventory.watch();
     let mut pruned = Instant::now();
+    let mut rejected_rounds: u32 = 0;
     loop {
         if pruned.elapsed() > PRUNE {
             consensus.with_state(|s| inventory.prune(s, Timestamp::now()));
@@ -67,7 +78,7 @@ async fn lead(consensus: &Consensus, inventory: &Inventory, report: &watch::Send
         heard.mark_unchanged();
 
         let begun = Instant::now();
-        let plan = consensus.with_state(|s| inventory.with(|f| rollout::plan(s, f, Timestamp::now())));
+        let plan = next_plan();
         report.send_if_modified(|old| {
             let changed = **old != plan.report;
             if changed {
@@ -78,16 +89,28 @@ async fn lead(consensus: &Consensus, inventory: &Inventory, report: &watch::Send
 
         let thought = begun.elapsed();
         let answers = plan.commands.iter().any(|c| matches!(c, Command::Settle { .. }));
-        if !plan.commands.is_empty() {
+        if plan.commands.is_empty() {
+            rejected_rounds = 0;
+        } else {
             match consensus.propose(plan.commands).await {
                 Ok(outcomes) => {
+                    let has_progress = outcomes.iter().any(Result::is_ok);
+                    rejected_rounds = if has_progress { 0 } else { rejected_rounds.saturating_add(1) };
+                    let pause = backoff(rejected_rounds);
                     for outcome in outcomes {
                         match outcome {
                             Ok(events) => tracing::info!(?events, "applied"),
+                            Err(rejection) if pause == Some(MAX_BACKOFF) => {
+                                tracing::warn!(%rejection, rejected_rounds, "the leader's commands are rejected again and again");
+                            }
                             Err(rejection) => {
                                 tracing::info!(%rejection, "command rejected: an earlier log entry changed the state")
                             }
                         }
+                    }
+                    // No event ends this pause: a rejected command is a log entry too, and would wake the loop.
+                    if let Some(pause) = pause {
+                        tokio::time::sleep(pause).await;
                     }
                     if answers {
                         // Thousands of agents may answer at the same moment. The pause lets one round handle many
@@ -107,5 +130,56 @@ async fn lead(consensus: &Consensus, inventory: &Inventory, report: &watch::Send
         }
         // Every report wakes this loop. The pause avoids planning a large fleet anew for each of its nodes.
         tokio::time::sleep(thought.min(GATHER)).await;
+    }
+}
+
+/// The pause after this many rounds in a row in which `apply` rejected every command. One such round is a lost race with
+/// another proposal. More mean that `plan` and `apply` disagree, and would fill the log.
+fn backoff(rejected_rounds: u32) -> Option<Duration> {
+    let doublings = rejected_rounds.checked_sub(2)?;
+    Some(FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(doublings)).min(MAX_BACKOFF))
+}
+
+#[cfg(test)]
+mod tests {
+    use kctl_net::network::{Tcp, dialer};
+    use kctl_shared::level::Level;
+
+    use super::*;
+    use crate::raft::{ConsensusConfig, MemberAddress, Sled};
+
+    #[test]
+    fn one_lost_race_costs_no_time_and_the_pause_has_a_limit() {
+        let pauses = [0, 1, 2, 3, 40, u32::MAX].map(backoff);
+        let limit = Some(MAX_BACKOFF);
+        assert_eq!(pauses, [None, None, Some(FIRST_BACKOFF), Some(FIRST_BACKOFF * 2), limit, limit]);
+    }
+
+    #[tokio::test]
+    async fn the_leader_slows_down_while_all_its_commands_are_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = ConsensusConfig::new(1, dir.path().to_owned(), [(1, MemberAddress::default())].into());
+        let (consensus, _service) =
+            Consensus::open(config, &Sled, dialer(Arc::new(Tcp), false)).await.unwrap();
+        drop(consensus.watch_leadership().wait_for(|l| l.is_leader).await.unwrap());
+
+        let (planned, mut rounds) = tokio::sync::mpsc::unbounded_channel();
+        let rejected_plan = || {
+            planned.send(Instant::now()).unwrap();
+            Plan { commands: vec![Command::RaiseFeatureLevel { level: Level::ONE }], ..Plan::default() }
+        };
+        let watched = async {
+            let mut before = rounds.recv().await.unwrap();
+            for rejected_rounds in 1..=7 {
+                let now = rounds.recv().await.unwrap();
+                assert!(now - before >= backoff(rejected_rounds).unwrap_or_default(), "{rejected_rounds}");
+                before = now;
+            }
+        };
+        let (inventory, report) = (Inventory::default(), watch::Sender::new(Arc::default()));
+        tokio::select! {
+            () = lead(&consensus, &inventory, &report, rejected_plan) => panic!("the loop ended"),
+            () = watched => {}
+        }
     }
 }

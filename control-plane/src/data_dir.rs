@@ -42,7 +42,7 @@ pub fn prepare(dir: &Path) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Marks the directory once the cluster has reached the level of this build. Runs until `shutdown`.
+/// Marks the directory with each level that the cluster reaches. Runs until `shutdown`.
 ///
 /// # Errors
 /// `STORE_UNREADABLE`.
@@ -52,12 +52,16 @@ pub async fn keep_marked(
     shutdown: &CancellationToken,
 ) -> Result<(), Fault> {
     let mut applied = consensus.watch_applied();
-    let is_reached = |_: &u64| consensus.with_state(|s| s.feature_level == Level::SUPPORTED);
-    let reached = async { applied.wait_for(is_reached).await.is_ok() };
-
-    if shutdown.run_until_cancelled(reached).await == Some(true) && marked(dir) < Level::SUPPORTED {
-        let text = format!("{}\n", Level::SUPPORTED);
-        write_private(&dir.join(MARK), text.as_bytes()).map_err(|error| failed(dir, &error))?;
+    let level = || consensus.with_state(|s| s.feature_level);
+    let mut mark = marked(dir);
+    loop {
+        let risen = async { applied.wait_for(|_| level() > mark).await.is_ok() };
+        if shutdown.run_until_cancelled(risen).await != Some(true) {
+            break;
+        }
+        mark = level();
+        write_private(&dir.join(MARK), format!("{mark}\n").as_bytes())
+            .map_err(|error| failed(dir, &error))?;
     }
     shutdown.cancelled().await;
     Ok(())

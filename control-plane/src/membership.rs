@@ -114,6 +114,13 @@ pub fn supports(
     Ok(())
 }
 
+/// The highest level above the cluster's that this build and all members support. Members below level 3 cannot decode the
+/// command that raises it.
+pub fn next_level(state: &ClusterState, holdings: &BTreeMap<u64, Holdings>) -> Option<Level> {
+    let mut levels = (Level::THREE.0..=Level::SUPPORTED.0).rev().map(Level);
+    levels.find(|level| *level > state.feature_level && supports(state, holdings, *level).is_ok())
+}
+
 /// The reachable voter with the longest log that is not leaving.
 pub fn successor(view: MembershipView<'_>) -> Option<u64> {
     let stays = |id: &u64| view.wanted.get(id).is_none_or(Member::is_wanted);

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use kctl_control_plane::raft::{MemberAddress, seed};
+use kctl_control_plane::state::members::{Member, MemberState};
 use kctl_control_plane::state::{self, ClusterState};
 use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
@@ -27,6 +28,12 @@ fn checksums(dir: &Path) -> String {
     KctlOutput::from(find.arg(dir).args(["-type", "f", "-exec", "cksum", "{}", "+"]).output().unwrap()).ok()
 }
 
+fn until_marked(data: &Path, level: Level) {
+    until(&format!("the mark of level {level}"), 30, || {
+        (std::fs::read_to_string(data.join("feature-level")).ok()? == format!("{level}\n")).then_some(())
+    });
+}
+
 #[test]
 fn a_cluster_shows_every_version_and_leaves_the_store_of_a_later_build_unchanged() {
     let cluster = Cluster::start_with(3, 1, &["--no-restart"]);
@@ -42,12 +49,37 @@ fn a_cluster_shows_every_version_and_leaves_the_store_of_a_later_build_unchanged
 
     let data = cluster.dir.join("members/1/data");
     let mark = data.join("feature-level");
-    until("the mark", 30, || (std::fs::read_to_string(&mark).ok()?.trim() == "3").then_some(()));
+    until_marked(&data, Level::SUPPORTED);
     stop(&cluster.members()[0]["pid"]);
     std::fs::write(&mark, format!("{LATER}\n")).unwrap();
     let before = checksums(&data);
     Daemon::member(&cluster.member_config(1)).fails_with("FEATURE_LEVEL");
     assert_eq!(checksums(&data), before);
+}
+
+#[test]
+fn a_cluster_at_level_3_is_marked_and_rises_once_no_member_holds_it_back() {
+    let desk = Workstation::default();
+    let member = MemberFile::write(desk.dir(), 1, "http", "");
+    let closed = format!("http://{}", Members::free_addresses(1)[0]);
+    let own = MemberAddress { grpc: member.grpc.clone(), raft: closed.clone(), ..MemberAddress::default() };
+    let silent = MemberAddress { grpc: closed.clone(), raft: closed, ..MemberAddress::default() };
+    let members = [
+        (1, Member { address: own.clone(), standing: MemberState::Voter }),
+        (2, Member { address: silent, standing: MemberState::Joining }),
+    ];
+    let mut state = ClusterState { members: members.into(), ..ClusterState::default() };
+    let at = state::LogStamp { index: 1, offset: 0, proposed_at: state.clock };
+    state::apply(&mut state, at, state::Command::RaiseFeatureLevel { level: Level::THREE }).unwrap();
+    seed(&member.data_dir, 1, &[(1, own)].into(), 7, &state).unwrap();
+
+    let _running = Daemon::member(&member.path);
+    let kctl = |args: &[&str]| desk.kctl(&[&["--server", &member.grpc], args].concat());
+    until("a leader", 30, || (kctl(&["status"]).code == 0).then_some(()));
+    until_marked(&member.data_dir, Level::THREE);
+
+    kctl(&["cluster", "remove", "2", "--yes"]).ok();
+    until_marked(&member.data_dir, Level::SUPPORTED);
 }
 
 #[test]

@@ -35,7 +35,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::{Server, Uri};
 
-const RELEASES: [&str; 2] = ["e9eeed9", "e15a81a"];
+const RELEASES: [&str; 3] = ["e9eeed9", "e15a81a", "4fc29cf"];
 
 /// The unpacked archive of a release.
 struct Released(TempDir);

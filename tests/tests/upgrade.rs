@@ -81,6 +81,9 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
     let mut up = Upgrade { replaced: Vec::new(), cluster, released };
     up.old(&format!("plugin install {} --all-nodes", up.source("going"))).ok();
     use_on_route(&up.cluster, "going");
+    // Builds below level 3 report none.
+    let former_level = up.level();
+    let reports_level = former_level >= Level::THREE.0.into();
     let _traffic = Clients::of(&up.cluster.nodes());
     let slowly = "--all-nodes --detach --waves 1,2,100% --pause-after 1,2,3";
     let begin = |words: String| up.old(&format!("{words} {slowly}")).ok().trim().to_owned();
@@ -90,11 +93,16 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
     // A new leader with two old members, which must understand every entry for a quorum.
     up.replace_member(1);
     let mixed = up.source("mixed");
-    up.cluster
-        .kctl(&["plugin", "install", &mixed, "--all-nodes", "--probe", "GET /r"])
-        .fails_with("but member 2 runs an older kctl");
-    let ran = up.cluster.kctl(&["plugin", "install", &mixed, "--all-nodes"]);
-    assert!(ran.code == 0 && ran.out.contains("not checked (a member runs an older kctl)"), "{ran:?}");
+    if reports_level {
+        up.cluster.kctl(&["plugin", "install", &mixed, "--all-nodes"]).ok();
+        assert_eq!(up.level(), former_level);
+    } else {
+        up.cluster
+            .kctl(&["plugin", "install", &mixed, "--all-nodes", "--probe", "GET /r"])
+            .fails_with("but member 2 runs an older kctl");
+        let ran = up.cluster.kctl(&["plugin", "install", &mixed, "--all-nodes"]);
+        assert!(ran.code == 0 && ran.out.contains("not checked (a member runs an older kctl)"), "{ran:?}");
+    }
     let has_configs = up.old("config --help").code == 0;
     let secret_fields = ["group", "set", "--secret-fields", "mixed=config.header"];
     match up.cluster.kctl(&secret_fields) {
@@ -141,5 +149,5 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
     // The released build must not take the store for its own.
     up.replaced.clear();
     Daemon::start(Command::new(&up.released), "control-plane", &up.cluster.member_config(1))
-        .fails_with("STORE_CORRUPT");
+        .fails_with(if reports_level { "FEATURE_LEVEL" } else { "STORE_CORRUPT" });
 }

@@ -11,7 +11,7 @@ use kctl_shared::proto::v1::WhoAmIRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
 
 use super::controller::HoldingsByMember;
-use super::supports;
+use super::{next_level, supports};
 use crate::artifacts::Artifacts;
 use crate::raft::{Consensus, PEER_TIMEOUTS};
 use crate::state::Command;
@@ -43,17 +43,17 @@ impl Levels {
     }
 }
 
-/// Raises the level to that of this build, if all members support it.
+/// Raises the level to the highest one that all members support.
 ///
 /// # Errors
 /// `NO_QUORUM`.
 pub(super) async fn raise(consensus: &Consensus, holdings: &HoldingsByMember) -> Result<(), Fault> {
-    let level = Level::SUPPORTED;
-    let is_due = || consensus.with_state(|s| s.feature_level < level && supports(s, holdings, level).is_ok());
+    let due = || consensus.with_state(|s| next_level(s, holdings));
     // A leader that has not applied its whole log yet may take the cluster for a new one, or miss a member.
-    if !is_due() || consensus.linearizable().await.is_err() || !is_due() {
+    if due().is_none() || consensus.linearizable().await.is_err() {
         return Ok(());
     }
+    let Some(level) = due() else { return Ok(()) };
 
     // A rejection means that another task raised it first.
     let proposed = consensus.propose(vec![Command::RaiseFeatureLevel { level }]).await;

@@ -86,6 +86,25 @@ fn a_level_needs_every_member_that_is_not_removed() {
 }
 
 #[test]
+fn the_level_rises_to_that_of_the_oldest_member() {
+    let later = Level(Level::SUPPORTED.0 + 1);
+    for (present, oldest, next) in [
+        (Level::ONE, Level::TWO, None),
+        (Level::ONE, Level::THREE, Some(Level::THREE)),
+        (Level::ONE, Level::FOUR, Some(Level::FOUR)),
+        (Level::THREE, Level::THREE, None),
+        (Level::THREE, Level::FOUR, Some(Level::FOUR)),
+        (Level::THREE, later, Some(Level::SUPPORTED)),
+        (Level::SUPPORTED, later, None),
+    ] {
+        let state =
+            ClusterState { members: World::new().wanted, feature_level: present, ..ClusterState::default() };
+        let holdings = BTreeMap::from([(1, of_level(later)), (2, of_level(oldest)), (3, of_level(later))]);
+        assert_eq!(next_level(&state, &holdings), next, "at {present}, with a member of {oldest}");
+    }
+}
+
+#[test]
 fn a_leaving_leader_hands_over_first() {
     let mut world = World::new();
     world.wanted.insert(1, member(MemberState::Leaving));

@@ -7,11 +7,13 @@
 //!
 //! Beside a running agent, the boot gate changes nothing.
 
+mod files;
 mod learn;
 pub mod plan;
 mod unregistered;
 
 use std::ffi::OsString;
+use std::fmt;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -20,19 +22,17 @@ use kctl_net::daemon::Daemon;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, NodeSpec, NodeStatus, ReleaseRef};
+use kctl_shared::spec::{Failure, NodeSpec, NodeStatus};
 
-use crate::agent::ArtifactSource;
 use crate::config::{Config, duration};
 use crate::gateway::kong::{Kong, Limits};
 use crate::gateway::{Gateway as _, WantedPlugins, start_environment};
 use crate::ledger::{Ledger, LedgerState};
 use crate::packages::{Links, Packages};
+use files::Files;
 pub use learn::enroll;
 use learn::{Learned, NoSpecReason, learn};
 
-/// Longest time for one artifact from one member.
-const FETCH: Duration = Duration::from_secs(60);
 /// How long a node that has left its cluster waits for a spec.
 const GLANCE: Duration = Duration::from_secs(1);
 const RELEASED: &str = "this node was decommissioned with its plugins; nothing was changed";
@@ -104,23 +104,61 @@ impl BootGateOptions {
             then: NextStep::Exits,
         }
     }
+
+    /// Whether the gate goes on without a spec or a release. A container's kong.conf is new, so leaving it unchanged would lose
+    /// the plugins that the node has.
+    fn uses_what_is_there(&self) -> bool {
+        self.best_effort && self.then == NextStep::StartsKong
+    }
+
+    /// The end of a hint: how to start Kong despite the error.
+    fn way_out(&self) -> &'static str {
+        match self.then {
+            NextStep::Exits => "or let Kong start unchanged: --best-effort",
+            NextStep::StartsKong => {
+                "or start Kong with the plugins that this container has: --best-effort, or KCTL_BEST_EFFORT=true"
+            }
+        }
+    }
 }
 
-/// Prepares the node. Returns a sentence about what Kong will start with.
+/// What Kong will start with. It displays as a sentence.
+#[derive(Clone, Debug)]
+pub struct Prepared {
+    sentence: String,
+    /// Kong may lack a plugin or a release that its group has now.
+    pub is_incomplete: bool,
+}
+
+impl Prepared {
+    fn unchanged(why: impl Into<String>) -> Self {
+        Self { sentence: why.into(), is_incomplete: false }
+    }
+}
+
+impl fmt::Display for Prepared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.sentence)
+    }
+}
+
+/// Prepares the node.
 ///
 /// # Errors
 /// `NO_SPEC`, `AGENT_RUNNING`, `FETCH_FAILED`, `FILES_CHANGED`, `ENV_OVERRIDES_CONF`, the codes of kong.conf, and those
 /// of a list that does not load. After an error kong.conf is unchanged.
-pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<String, Fault> {
+pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared, Fault> {
     let mut ledger = match Ledger::lock(config) {
-        Err(fault) if fault.code == Code::AGENT_RUNNING => return beside_agent(config),
+        Err(fault) if fault.code == Code::AGENT_RUNNING => {
+            return beside_agent(config).map(Prepared::unchanged);
+        }
         opened => opened?.start(&config.node),
     };
     let located = config.kong()?;
     let kong = Kong::with_limits(located.clone(), Limits::default());
     let seen = kong.observe().await;
     if seen.facts.master_pid != 0 {
-        return Ok("Kong is already running; nothing was changed".into());
+        return Ok(Prepared::unchanged("Kong is already running; nothing was changed"));
     }
     // A decommissioned node gets no answer, so it only looks whether the decommission was cancelled.
     let wait = if is_released(ledger.record()) { options.wait.min(GLANCE) } else { options.wait };
@@ -129,36 +167,30 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<String, 
     let record = ledger.record();
     // A container's kong.conf is new, so it needs the plugins that the node keeps.
     if is_released(record) && options.then == NextStep::Exits {
-        return Ok(RELEASED.into());
+        return Ok(Prepared::unchanged(RELEASED));
     }
-    if let Some(missed) = &missed
-        && record.spec.is_some()
-    {
-        tracing::warn!(hint = missed.hint(), "{missed}; using the last known spec");
-    }
-    let spec = record.spec.clone().ok_or_else(|| {
-        let missed = missed.clone().unwrap_or(NoSpecReason::Silence(options.wait));
-        Fault::new(Code::NO_SPEC, format!("{missed}, and node {} has no earlier spec", config.node))
-            .hint(format!("{}; or let Kong start without a spec: --best-effort", missed.hint()))
-    })?;
+    let spec = spec_to_follow(config, options, record, missed.as_ref())?;
 
     let names = match (&seen.conf_plugins, &seen.trouble) {
         (Some(names), _) => names.clone(),
         (None, Some(trouble)) => return Err(fault(trouble.clone())),
         (None, None) => Vec::new(),
     };
-    let plan = match options.then {
-        NextStep::Exits => plan::plan(&spec, record, &names),
-        NextStep::StartsKong => plan::for_container(&spec, record),
+    let plan = match (&spec, options.then) {
+        (Some(spec), NextStep::Exits) => plan::plan(spec, record, &names),
+        (Some(spec), NextStep::StartsKong) => plan::for_container(spec, record),
+        (None, _) => plan::without_spec(record),
     };
     plan.notes.iter().for_each(|note| tracing::warn!("{note}"));
-    let lua_path = seen.lua_path.as_deref();
-    let packages = Packages::open(&config.lua_dir, config.kong.luarocks.clone())?;
-    for (plugin, release) in &plan.wanted.listed {
-        ensure(config, &sources, &packages, &spec, plugin, release, lua_path).await?;
-    }
-    packages.deploy(&plan.wanted).await.map_err(fault)?;
     let mut wanted = plan.wanted;
+    let listed: Vec<PluginName> = wanted.listed.keys().cloned().collect();
+
+    let packages = Packages::open(&config.lua_dir, config.kong.luarocks.clone())?;
+    let lua_path = seen.lua_path.as_deref();
+    let files =
+        Files { config, options, sources: &sources, packages: &packages, spec: spec.as_ref(), lua_path };
+    let lacking = files.provide(&mut wanted, &record.proven).await?;
+    packages.deploy(&wanted).await.map_err(fault)?;
     let own = start_environment::own();
     if options.then == NextStep::Exits {
         start_environment::check(&own, &wanted).map_err(fault)?;
@@ -183,16 +215,47 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<String, 
         }
     }
     // Record the names before writing kong.conf. The agent leaves names alone that it has not recorded as its own.
-    let listed: Vec<PluginName> = wanted.listed.keys().cloned().collect();
-    ledger.update("ledger.managed", |r| r.managed.extend(listed));
+    ledger.update("ledger.managed", |r| {
+        r.managed.extend(listed);
+        r.takes_over = spec.is_none();
+    });
     match kong.arrange(&wanted).await {
         Ok(changed) => {
-            ledger.update("ledger.arranged", |r| plan::arranged(r, &spec, &wanted, config.ephemeral));
-            Ok(sentence(&wanted, missed.as_ref(), spec.generation, changed))
+            ledger.update("ledger.arranged", |r| match &spec {
+                Some(spec) => plan::arranged(r, spec, &wanted, config.ephemeral),
+                None => r.proven = wanted.clone(),
+            });
+            Ok(Prepared {
+                sentence: sentence(&wanted, missed.as_ref(), spec.as_ref(), &lacking, changed),
+                is_incomplete: missed.is_some() || !lacking.is_empty(),
+            })
         }
-        Err(failure) if failure.code == Code::KONG_RUNNING => Ok(failure.message),
+        Err(failure) if failure.code == Code::KONG_RUNNING => Ok(Prepared::unchanged(failure.message)),
         Err(failure) => Err(fault(failure)),
     }
+}
+
+/// The current or the last known spec; `None` if Kong may start without one.
+fn spec_to_follow(
+    config: &Config,
+    options: &BootGateOptions,
+    record: &LedgerState,
+    missed: Option<&NoSpecReason>,
+) -> Result<Option<NodeSpec>, Fault> {
+    if let Some(spec) = &record.spec {
+        if let Some(missed) = missed {
+            tracing::warn!(hint = missed.hint(), "{missed}; using the last known spec");
+        }
+        return Ok(Some(spec.clone()));
+    }
+
+    let missed = missed.cloned().unwrap_or(NoSpecReason::Silence(options.wait));
+    let fault = Fault::new(Code::NO_SPEC, format!("{missed}, and node {} has no earlier spec", config.node));
+    if !options.uses_what_is_there() {
+        return Err(fault.hint(format!("{}; {}", missed.hint(), options.way_out())));
+    }
+    tracing::warn!(hint = missed.hint(), "{fault}");
+    Ok(None)
 }
 
 fn is_released(record: &LedgerState) -> bool {
@@ -202,41 +265,6 @@ fn is_released(record: &LedgerState) -> bool {
 fn fault(failure: Failure) -> Fault {
     let hint = format!("kctl explain {}", failure.code);
     Fault::new(failure.code, failure.message).hint(hint)
-}
-
-/// Verifies the files of a release by their hash, and fetches them if they are missing or changed.
-async fn ensure(
-    config: &Config,
-    sources: &[Box<dyn ArtifactSource>],
-    packages: &Packages,
-    spec: &NodeSpec,
-    plugin: &PluginName,
-    release: &ReleaseRef,
-    lua_path: Option<&str>,
-) -> Result<(), Fault> {
-    let (placement, version) = (release.placement(), &release.version);
-    if packages.verify(plugin, &placement) {
-        return Ok(());
-    }
-    spec.signed.check(&config.signed_by, plugin, &release.digest)?;
-    let there = packages.stored().get(plugin).is_some_and(|stored| stored.contains(&placement));
-    let mut why = String::new();
-    for source in sources {
-        match tokio::time::timeout(FETCH, source.fetch(&release.digest)).await {
-            Ok(Ok(bytes)) => {
-                return packages.stage(plugin, release, bytes, lua_path).await.map_err(fault);
-            }
-            Ok(Err(fault)) => why = fault.to_string(),
-            Err(_) => why = format!("no answer within {FETCH:?}"),
-        }
-    }
-    let (code, what) = if there {
-        (Code::FILES_CHANGED, "differ from the release")
-    } else {
-        (Code::FETCH_FAILED, "are not on this node")
-    };
-    Err(Fault::new(code, format!("the files of {plugin} {version} {what}, and no member sent them ({why})"))
-        .hint("start the control plane and run this again, or let Kong start anyway: --best-effort"))
 }
 
 /// Runs while an agent holds the state directory: changes nothing, and lets Kong start if everything is in place.
@@ -281,13 +309,24 @@ fn beside_agent(config: &Config) -> Result<String, Fault> {
     Ok("a running agent manages this node, and everything is in place; nothing was changed".into())
 }
 
-fn sentence(wanted: &WantedPlugins, missed: Option<&NoSpecReason>, generation: u64, changed: bool) -> String {
+fn sentence(
+    wanted: &WantedPlugins,
+    missed: Option<&NoSpecReason>,
+    spec: Option<&NodeSpec>,
+    lacking: &[String],
+    changed: bool,
+) -> String {
     let names: Vec<String> = wanted.listed.iter().map(|(name, r)| format!("{name} {}", r.version)).collect();
     let names = if names.is_empty() { "no plugins from kctl".to_owned() } else { names.join(", ") };
-    let source = match missed {
-        None => format!("as the control plane requires (generation {generation})"),
-        Some(missed) => format!("from the last known spec (generation {generation}), because {missed}"),
+    let source = match (spec.map(|spec| spec.generation), missed) {
+        (None, _) => "without a spec".to_owned(),
+        (Some(generation), None) => format!("as the control plane requires (generation {generation})"),
+        (Some(generation), Some(missed)) => {
+            format!("from the last known spec (generation {generation}), because {missed}")
+        }
     };
+    let except =
+        if lacking.is_empty() { String::new() } else { format!("; it lacks {}", lacking.join(", ")) };
     let done = if changed { "kong.conf was updated" } else { "kong.conf was up to date" };
-    format!("{names}, {source}; {done}")
+    format!("{names}, {source}{except}; {done}")
 }

@@ -73,6 +73,12 @@ pub fn token(config: &Config) -> Result<Option<Token>, Fault> {
     Ok(Some(token))
 }
 
+/// Whether the node has a token but no certificate yet. Such a node has never registered.
+pub fn has_to_join(config: &Config) -> bool {
+    let has_none = Certificates::stored(config).is_ok_and(|stored| stored.keys.holder().is_none());
+    has_none && matches!(token(config), Ok(Some(_)))
+}
+
 impl Certificates {
     fn new(node: NodeId, material: Material, source: Source) -> Result<Self, Fault> {
         Ok(Self { node, keys: Keys::new(material)?, source, renewed: Arc::default(), spare: Arc::default() })
@@ -171,7 +177,7 @@ impl Certificates {
         if members.is_empty() {
             return Err(Fault::new(
                 Code::CONFIG_INVALID,
-                "control_plane lists no members, and there is no join token",
+                "control_plane lists no members, and this node has not joined with a token",
             )
             .hint("see deploy/agent.example.toml"));
         }

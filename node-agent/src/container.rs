@@ -6,13 +6,18 @@
 //!                                         └──▶ agent ◀── reads the copy
 //! ```
 //!
+//! With `--best-effort` the command also starts after a failed boot gate. The agent joins once a member answers, and then
+//! treats the missing plugins like any other change of its spec.
+//!
 //! The container's own files may be read-only, so the agent edits a copy of kong.conf ([`kong_settings`]).
 
 mod agent;
 mod directory;
 pub mod install;
 mod invocation;
+mod job;
 mod kong_settings;
+mod missing;
 mod settings;
 mod signals;
 mod stderr;
@@ -22,16 +27,15 @@ use std::convert::Infallible;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
-use std::time::Duration;
 
-use clap::{Arg, value_parser};
+use clap::{Arg, ArgAction, value_parser};
 use kctl_net::daemon::Daemon;
 use kctl_net::tls::JOIN_TOKEN;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use crate::boot_gate::{self, BootGateOptions, NextStep};
-use crate::config::Config;
+use crate::boot_gate::{self, BootGateOptions, NextStep, Prepared};
+use crate::config::{Config, duration};
 use crate::gateway::process::{self, ProcessTree};
 use crate::gateway::start_environment::Variables;
 use crate::goodbye::{self, Ending};
@@ -42,19 +46,18 @@ use kong_settings::KongSettings;
 use settings::{Options, Settings};
 use signals::Signals;
 
-/// How long the boot gate waits for the control plane.
-const GATE_WAIT: Duration = Duration::from_secs(30);
-
 const AFTER_HELP: &str = "\
 `kong docker-start`, and `kong start` in the foreground, are a node. Any other command only gets the group's plugins. \
 The exit code is that of the command.
 
 The settings are variables: KCTL_JOIN_TOKEN or KCTL_JOIN_TOKEN_FILE, KCTL_SERVER, KCTL_INSECURE, KCTL_GROUP, KCTL_NODE, \
-KCTL_DIR and KCTL_FORGET_AFTER.";
+KCTL_DIR, KCTL_FORGET_AFTER, KCTL_BEST_EFFORT and KCTL_WAIT.";
 
 /// The command line of `run`.
 pub fn command(daemon: Daemon) -> clap::Command {
     let words = Arg::new("command").required(true).num_args(1..).trailing_var_arg(true);
+    let best_effort = Arg::new("best-effort").long("best-effort").action(ArgAction::SetTrue);
+    let wait = Arg::new("wait").long("wait").value_name("DURATION").value_parser(duration);
     daemon
         .command()
         .bin_name("kctl node-agent run")
@@ -65,6 +68,11 @@ pub fn command(daemon: Daemon) -> clap::Command {
         .mut_arg("config", |config| {
             config.required(false).help("A TOML file with further settings of the agent")
         })
+        .arg(best_effort.help(
+            "If the group's plugins are unavailable, start with those that the container has, and join later. \
+             Also KCTL_BEST_EFFORT=true",
+        ))
+        .arg(wait.help("How long a new node waits for a member. Default: 30s, or 5s with --best-effort. Also KCTL_WAIT"))
         .arg(words.value_parser(value_parser!(OsString)).help("The container's entrypoint and its arguments"))
 }
 
@@ -76,6 +84,8 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
             file: Some(file).filter(|file| !file.as_os_str().is_empty()),
             join_token: args.get_one::<String>("join-token").cloned(),
             log_json: args.get_flag("log-json"),
+            best_effort: args.get_flag("best-effort"),
+            wait: args.get_one("wait").copied(),
         };
         async move {
             let code = run(&words, &options).await?;
@@ -91,6 +101,7 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
     let invocation = Invocation::of(words);
     let settings = Settings::read(options, &variables)?;
     let kong = KongSettings::read(invocation.conf.clone().or_else(|| settings.conf()), &variables)?;
+    let (best_effort, wait) = (settings.best_effort, settings.wait);
 
     let directory = Directory::choose(&variables)?;
     let (text, config) = settings.agent_config(&directory, &invocation, &invocation.prefix(&kong))?;
@@ -106,28 +117,26 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
     };
     Directory::write(&directory.kong_conf(), kong.conf_text())?;
 
-    let gate = BootGateOptions {
-        wait: GATE_WAIT,
-        best_effort: false,
-        registers: is_node,
-        then: NextStep::StartsKong,
-    };
+    let gate = BootGateOptions { wait, best_effort, registers: is_node, then: NextStep::StartsKong };
     let passed = tokio::select! {
         signal = signals.stop() => Ok(Err(signal)),
-        report = boot_gate::gate(&config, &gate) => report.map(Ok),
+        prepared = boot_gate::gate(&config, &gate) => announce(prepared, &gate).map(Ok),
     };
     if is_node && !matches!(passed, Ok(Ok(_))) {
         leave_early(&config).await;
     }
-    match passed.map_err(for_container)? {
-        Ok(report) => tracing::info!("{report}"),
+    let is_incomplete = match passed? {
+        Ok(is_incomplete) => is_incomplete,
         Err(signal) => return Ok(killed_by(signal.as_raw())),
-    }
+    };
 
     if !is_node {
         tracing::info!(
             "the command is not `kong docker-start` or `kong start` in the foreground, so no agent runs"
         );
+        if best_effort && is_incomplete {
+            return job::run(launch()?, &directory.stderr_copy(), signals).await;
+        }
         match exec(launch()?)? {}
     }
 
@@ -136,12 +145,43 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
         supervisor::Supervisor::start(launch()?, agent, &config, prefix, &directory.stderr_copy())
     });
     match started {
-        Ok(supervisor) => Ok(supervisor.run(signals).await),
+        Ok(supervisor) => {
+            let exit = supervisor.run(signals).await;
+            if exit.has_failed_to_start && is_incomplete {
+                missing::explain(&directory.stderr_copy());
+            }
+            Ok(exit.code)
+        }
         Err(fault) => {
             leave_early(&config).await;
             Err(fault)
         }
     }
+}
+
+/// Logs what the command starts with. Returns whether it may lack some of the group's plugins.
+fn announce(prepared: Result<Prepared, Fault>, gate: &BootGateOptions) -> Result<bool, Fault> {
+    let plugins = match prepared {
+        Ok(prepared) if gate.best_effort && prepared.is_incomplete => prepared.to_string(),
+        Ok(prepared) => {
+            tracing::info!("{prepared}");
+            return Ok(prepared.is_incomplete);
+        }
+        Err(fault) if gate.best_effort => {
+            tracing::warn!(hint = fault.hint, "{fault}");
+            "no plugins from kctl".to_owned()
+        }
+        Err(fault) => return Err(fault),
+    };
+
+    tracing::warn!("--best-effort: starting with the plugins that this container has: {plugins}");
+    if gate.registers {
+        tracing::warn!(
+            "Kong rejects a configuration that uses a missing plugin. Once a member accepts this node, \
+             its agent gets the group's plugins and reloads Kong"
+        );
+    }
+    Ok(true)
 }
 
 /// The user's command, with Kong's `settings` and without the join token.
@@ -173,15 +213,6 @@ fn not_started(command: &Command, error: &std::io::Error) -> Fault {
     };
     Fault::new(code, format!("cannot run {}: {error}", command.get_program().display()))
         .hint("name the image's entrypoint: kctl node-agent run -- /docker-entrypoint.sh kong docker-start")
-}
-
-/// Removes the advice to use `--best-effort`, which `run` does not have.
-fn for_container(fault: Fault) -> Fault {
-    if !fault.hint.contains("--best-effort") {
-        return fault;
-    }
-    let hint = format!("check that this container can reach a member; kctl explain {}", fault.code);
-    fault.hint(hint)
 }
 
 /// Takes back the registration that the boot gate may have made.

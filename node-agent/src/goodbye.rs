@@ -9,7 +9,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::agent as pb;
 use kctl_shared::spec::KongState;
 
-use crate::certificates::Certificates;
+use crate::certificates::{self, Certificates};
 use crate::config::Config;
 use crate::gateway::Gateway;
 use crate::leader::connect;
@@ -49,6 +49,10 @@ async fn is_shutting_down() -> bool {
 
 /// Removes the node from the cluster. Call it once the agent has ended: the control plane hands its tasks on at once.
 pub async fn say(config: &Config, ending: Ending) {
+    if certificates::has_to_join(config) {
+        return;
+    }
+
     let late = |_| Err(Fault::new(Code::UNREACHABLE, "no leader answered in time"));
     match tokio::time::timeout(LIMIT, tell(config, ending)).await.unwrap_or_else(late) {
         Ok(()) => tracing::info!("this node has left the cluster"),

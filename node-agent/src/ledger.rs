@@ -57,6 +57,10 @@ pub struct LedgerState {
     pub traffic: DrainState,
     #[serde(default)]
     pub next_start: NextStart,
+    /// A container started without a spec. The plugins that its first spec enables become kctl's even if the user has listed
+    /// them too, as they would have at the start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_over: bool,
 }
 
 /// Whether the node is in its load balancer, according to the hooks that succeeded.
@@ -129,6 +133,10 @@ impl LedgerState {
         }
         self.held.retain(|plugin, held| spec.plugins.get(plugin).is_none_or(|p| p.enabled == *held));
         self.attempts.retain(|p| spec.plugins.contains_key(p));
+        if std::mem::take(&mut self.takes_over) {
+            let enabled = spec.plugins.iter().filter(|(_, p)| p.enabled.is_some());
+            self.managed.extend(enabled.map(|(plugin, _)| plugin.clone()));
+        }
         self.spec = Some(spec);
     }
 }

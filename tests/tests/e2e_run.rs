@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+#[path = "e2e_run/best_effort.rs"]
+mod best_effort;
 #[path = "e2e_run/processes.rs"]
 mod processes;
 #[path = "e2e_run/settings.rs"]

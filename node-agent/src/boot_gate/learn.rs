@@ -39,6 +39,8 @@ pub(super) struct Learned {
 pub(super) enum NoSpecReason {
     #[error("no control plane member answered within {0:?}")]
     Silence(Duration),
+    #[error("no control plane member is available ({0})")]
+    Unavailable(Fault),
     #[error("this node cannot ask the control plane ({0})")]
     CannotAsk(Fault),
     #[error("the control plane rejects this agent ({0})")]
@@ -50,7 +52,9 @@ pub(super) enum NoSpecReason {
 impl NoSpecReason {
     pub fn hint(&self) -> String {
         match self {
-            Self::Silence(_) => "start the control plane".to_owned(),
+            Self::Silence(_) | Self::Unavailable(_) => {
+                "start a member, or check the network to it".to_owned()
+            }
             Self::CannotAsk(fault) | Self::Rejected(fault) | Self::BadSpec(fault) => {
                 format!("kctl explain {}", fault.code)
             }
@@ -83,7 +87,7 @@ pub(super) async fn learn(
     let mut missed = match offered {
         Ok(spec) => ledger.accept(spec).err().map(NoSpecReason::BadSpec),
         Err(fault) if fault.code.class() == Class::Unavailable || fault.code == Code::UNREACHABLE => {
-            return Learned { missed: Some(NoSpecReason::Silence(wait)), sources: Vec::new() };
+            return Learned { missed: Some(NoSpecReason::Unavailable(fault)), sources: Vec::new() };
         }
         Err(fault) => Some(NoSpecReason::Rejected(fault)),
     };
@@ -119,7 +123,9 @@ pub async fn enroll(config: &Config) -> Result<(), Fault> {
         match session(config, certificates.clone(), REGISTER, &mut ledger, status, &mut Vec::new()).await {
             Ok(()) => return Ok(()),
             // Under the same start number, the next session would look like that of a clone.
-            Err(NoSpecReason::Silence(_)) => ledger = ledger.start(&config.node),
+            Err(NoSpecReason::Silence(_) | NoSpecReason::Unavailable(_)) => {
+                ledger = ledger.start(&config.node)
+            }
             Err(
                 NoSpecReason::CannotAsk(fault) | NoSpecReason::Rejected(fault) | NoSpecReason::BadSpec(fault),
             ) => {
@@ -131,12 +137,12 @@ pub async fn enroll(config: &Config) -> Result<(), Fault> {
 
 async fn register(config: &Config, wait: Duration, ledger: &mut Ledger, status: NodeStatus) -> Learned {
     let opening = Certificates::open(config, &ledger.record().nonce, Arc::new(Tcp));
+    // Kong must be able to start without the control plane.
+    let without = || Certificates::given(config.node.clone(), Material::default());
     let (certificates, unjoined) = match tokio::time::timeout(wait, opening).await {
         Ok(Ok(certificates)) => (Ok(certificates), None),
-        // Kong must be able to start without the control plane.
-        failed => {
-            (Certificates::given(config.node.clone(), Material::default()), failed.ok().and_then(Result::err))
-        }
+        Ok(Err(fault)) => (without(), Some(NoSpecReason::CannotAsk(fault))),
+        Err(_) => (without(), Some(NoSpecReason::Silence(wait))),
     };
 
     let mut sources = Vec::new();
@@ -145,7 +151,7 @@ async fn register(config: &Config, wait: Duration, ledger: &mut Ledger, status: 
         Err(fault) => Err(NoSpecReason::CannotAsk(fault)),
     };
     // A missing certificate is the cause of whatever happened without it.
-    Learned { missed: learned.err().map(|missed| unjoined.map_or(missed, NoSpecReason::CannotAsk)), sources }
+    Learned { missed: learned.err().map(|missed| unjoined.unwrap_or(missed)), sources }
 }
 
 /// Opens a session until the spec arrives. A rejected agent keeps asking for all of `wait`, because it may be accepted or join

@@ -81,6 +81,12 @@ pub fn for_container(spec: &NodeSpec, record: &LedgerState) -> BootPlan {
     plan
 }
 
+/// Keeps the plugins that the node's directory has from an earlier start, perhaps under another name.
+pub fn without_spec(record: &LedgerState) -> BootPlan {
+    let wanted = WantedPlugins { listed: record.proven.listed.clone(), ..WantedPlugins::default() };
+    BootPlan { wanted, notes: Vec::new() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use kctl_net::endpoint;
 use kctl_net::tls::{JOIN_TOKEN, Token};
@@ -17,6 +18,10 @@ use crate::gateway::locate;
 use crate::gateway::start_environment::Variables;
 
 pub const JOIN_TOKEN_FILE: &str = "KCTL_JOIN_TOKEN_FILE";
+/// How long the boot gate waits for a member.
+const WAIT: Duration = Duration::from_secs(30);
+/// The same with `--best-effort`. The gateway may be down meanwhile, and a pod waits once for each of its containers.
+const SHORT_WAIT: Duration = Duration::from_secs(5);
 
 /// Options of the command line.
 #[derive(Debug)]
@@ -25,6 +30,8 @@ pub struct Options {
     pub file: Option<PathBuf>,
     pub join_token: Option<String>,
     pub log_json: bool,
+    pub best_effort: bool,
+    pub wait: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -34,6 +41,9 @@ pub struct Settings {
     join_token: Option<String>,
     /// The file that errors name.
     origin: Option<PathBuf>,
+    pub best_effort: bool,
+    /// How long the boot gate waits for a member.
+    pub wait: Duration,
 }
 
 impl Settings {
@@ -58,10 +68,7 @@ impl Settings {
             keys.insert("forget_after".into(), after.into());
         }
         if let Some(insecure) = get("KCTL_INSECURE") {
-            let insecure: bool = insecure
-                .parse()
-                .map_err(|_| invalid(format!("KCTL_INSECURE is {insecure:?}, not true or false")))?;
-            keys.insert("insecure".into(), insecure.into());
+            keys.insert("insecure".into(), switch("KCTL_INSECURE", insecure)?.into());
         }
         if let Some(servers) = get("KCTL_SERVER") {
             let is_insecure = keys.get("insecure").and_then(Value::as_bool).unwrap_or_default();
@@ -73,6 +80,13 @@ impl Settings {
             })?;
             keys.insert("control_plane".into(), urls.into());
         }
+
+        let best_effort =
+            get("KCTL_BEST_EFFORT").map(|value| switch("KCTL_BEST_EFFORT", value)).transpose()?;
+        let best_effort = options.best_effort || best_effort.unwrap_or_default();
+        let wait = get("KCTL_WAIT").map(config::duration).transpose();
+        let wait = wait.map_err(|why| invalid(format!("KCTL_WAIT: {why}")))?;
+        let wait = options.wait.or(wait).unwrap_or(if best_effort { SHORT_WAIT } else { WAIT });
 
         let written = keys.remove("join_token").and_then(|token| token.as_str().map(str::to_owned));
         let given = options.join_token.clone().filter(|token| !token.trim().is_empty());
@@ -86,7 +100,7 @@ impl Settings {
                     .hint("on a machine with kctl: kctl node token create --uses unlimited"));
             }
         }
-        Ok(Self { keys, join_token, origin: options.file.clone() })
+        Ok(Self { keys, join_token, origin: options.file.clone(), best_effort, wait })
     }
 
     /// The kong.conf that the file names.
@@ -104,7 +118,7 @@ impl Settings {
         invocation: &Invocation,
         prefix: &Path,
     ) -> Result<(String, Config), Fault> {
-        let Self { mut keys, join_token, origin } = self;
+        let Self { mut keys, join_token, origin, .. } = self;
         keys.entry("state_dir").or_insert(path(&directory.state())?);
         keys.entry("lua_dir").or_insert(path(&directory.lua())?);
 
@@ -142,6 +156,14 @@ pub fn value_or_file(variables: &Variables, name: &str) -> Result<Option<String>
                 .hint("mount the file so that the container's user can read it")),
         },
         (value, None) => Ok(value.cloned()),
+    }
+}
+
+fn switch(name: &str, value: &str) -> Result<bool, Fault> {
+    match value.to_lowercase().as_str() {
+        "true" | "1" | "yes" | "on" => Ok(true),
+        "false" | "0" | "no" | "off" => Ok(false),
+        _ => Err(invalid(format!("{name} is {value:?}, not true or false"))),
     }
 }
 

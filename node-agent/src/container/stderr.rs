@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, SyncSender};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::fs::Mode;
 
@@ -21,8 +21,10 @@ const QUEUE: usize = 256;
 const ROTATE_AT: usize = 4 << 20;
 /// Pause while the container's own stream is full and does not block.
 const RETRY: Duration = Duration::from_millis(1);
+/// How long the rest of the stream may take at the end.
+const FLUSH: Duration = Duration::from_secs(2);
 
-/// Returns the pipe for Kong, and the thread that ends when it has passed on all of it.
+/// Returns the pipe for Kong, and the thread that ends when it has passed on and copied all of it.
 ///
 /// # Errors
 /// Those of creating the pipe, the file and the threads.
@@ -35,11 +37,24 @@ pub fn tee(copy: &Path) -> io::Result<(PipeWriter, JoinHandle<()>)> {
 
     let mut copy = RotatingFile::create(copy.to_owned())?;
     let (queue, chunks) = mpsc::sync_channel::<Vec<u8>>(QUEUE);
-    thread::Builder::new().spawn(move || {
+    let copying = thread::Builder::new().spawn(move || {
         // After a full disk, the next chunk may fit again.
         chunks.iter().for_each(|chunk| drop(copy.append(&chunk)));
     })?;
-    Ok((writer, thread::Builder::new().spawn(move || pass_on(reader, onward, &queue))?))
+    let passing = thread::Builder::new().spawn(move || {
+        pass_on(reader, onward, &queue);
+        drop(queue);
+        let _panicked = copying.join();
+    })?;
+    Ok((writer, passing))
+}
+
+/// Waits a moment for the thread of [`tee`].
+pub async fn flush(thread: &JoinHandle<()>) {
+    let deadline = Instant::now() + FLUSH;
+    while !thread.is_finished() && Instant::now() < deadline {
+        tokio::time::sleep(RETRY).await;
+    }
 }
 
 fn pass_on(mut pipe: PipeReader, mut onward: File, queue: &SyncSender<Vec<u8>>) {

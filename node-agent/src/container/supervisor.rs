@@ -26,9 +26,6 @@ const TICK: Duration = Duration::from_millis(200);
 const SLOW_START: Duration = Duration::from_secs(60);
 /// How long the command may outlive the master before the node leaves without its exit code.
 const LINGER: Duration = Duration::from_secs(2);
-/// How long the rest of Kong's standard error may take at the end.
-const FLUSH: Duration = Duration::from_secs(2);
-const POLL: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]
 pub struct Supervisor {
@@ -41,6 +38,14 @@ pub struct Supervisor {
     agent: Option<AgentProcess>,
     goodbye: Option<JoinHandle<()>>,
     stderr: std::thread::JoinHandle<()>,
+}
+
+/// How the command ended.
+#[derive(Clone, Copy, Debug)]
+pub struct Exit {
+    pub code: i32,
+    /// It failed by itself before Kong had a worker.
+    pub has_failed_to_start: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,28 +64,22 @@ impl Supervisor {
     /// # Errors
     /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `STATE_DIR`.
     pub fn start(
-        mut command: Command,
+        command: Command,
         agent: AgentProcess,
         config: &Config,
         prefix: PathBuf,
         stderr_copy: &Path,
     ) -> Result<Self, Fault> {
-        // Process 1 gets the orphans anyway.
-        let _unsupported = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
         // A restarted container reuses pids, and `kong start` would take another process for a running Kong.
         if let (None, Some((file, _))) = (ProcessTree::of(&prefix), process::pid_file(&prefix)) {
             let _read_only = std::fs::remove_file(file);
         }
 
-        let (pipe, stderr) = stderr::tee(stderr_copy).map_err(|error| {
-            let message = format!("cannot copy Kong's standard error to {}: {error}", stderr_copy.display());
-            Fault::new(Code::STATE_DIR, message).hint("check KCTL_DIR")
-        })?;
-        let started = command.stderr(pipe).spawn().map(|child| Pid::from_child(&child));
+        let (command, stderr) = spawn(command, stderr_copy)?;
         Ok(Self {
             config: config.clone(),
             prefix,
-            command: started.map_err(|error| super::not_started(&command, &error))?,
+            command,
             phase: Phase::Starting { warn_at: Some(Instant::now() + SLOW_START) },
             agent: Some(agent),
             goodbye: None,
@@ -88,8 +87,7 @@ impl Supervisor {
         })
     }
 
-    /// Returns the exit code of the command.
-    pub async fn run(mut self, mut signals: Signals) -> i32 {
+    pub async fn run(mut self, mut signals: Signals) -> Exit {
         let code = loop {
             // Both arms are cancel-safe.
             tokio::select! {
@@ -110,12 +108,9 @@ impl Supervisor {
         }
         scratch::sweep(&self.prefix);
 
-        let deadline = Instant::now() + FLUSH;
-        while !self.stderr.is_finished() && Instant::now() < deadline {
-            tokio::time::sleep(POLL).await;
-        }
+        stderr::flush(&self.stderr).await;
         self.reap();
-        code
+        Exit { code, has_failed_to_start: code != 0 && matches!(self.phase, Phase::Starting { .. }) }
     }
 
     /// Sends the signal to the master itself, because `kong start` does not pass signals on.
@@ -206,10 +201,25 @@ impl Supervisor {
     }
 }
 
-fn descendants() -> impl Iterator<Item = i32> {
+/// Starts the command with a copy of its standard error. Returns its pid, and the thread that passes that stream on.
+///
+/// # Errors
+/// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `STATE_DIR`.
+pub fn spawn(mut command: Command, stderr_copy: &Path) -> Result<(Pid, std::thread::JoinHandle<()>), Fault> {
+    // Process 1 gets the orphans anyway.
+    let _unsupported = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
+    let (pipe, stderr) = stderr::tee(stderr_copy).map_err(|error| {
+        let message = format!("cannot copy Kong's standard error to {}: {error}", stderr_copy.display());
+        Fault::new(Code::STATE_DIR, message).hint("check KCTL_DIR")
+    })?;
+    let started = command.stderr(pipe).spawn().map(|child| Pid::from_child(&child));
+    Ok((started.map_err(|error| super::not_started(&command, &error))?, stderr))
+}
+
+pub fn descendants() -> impl Iterator<Item = i32> {
     process::descendants(rustix::process::getpid().as_raw_pid()).into_iter()
 }
 
-fn exit_code(status: WaitStatus) -> i32 {
+pub fn exit_code(status: WaitStatus) -> i32 {
     status.exit_status().or(status.terminating_signal().map(super::killed_by)).unwrap_or(1)
 }

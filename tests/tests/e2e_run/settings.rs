@@ -104,6 +104,8 @@ fn wrong_variables_are_named_and_change_nothing() {
         (&[("KCTL_JOIN_TOKEN_FILE", "nowhere")], "cannot read nowhere"),
         (&[("KCTL_SERVER", "http://kctl.invalid:7101")], "KCTL_INSECURE=true"),
         (&[server, ("KCTL_INSECURE", "maybe")], "KCTL_INSECURE"),
+        (&[server, ("KCTL_BEST_EFFORT", "maybe")], "KCTL_BEST_EFFORT"),
+        (&[server, ("KCTL_BEST_EFFORT", "1"), ("KCTL_WAIT", "long")], "KCTL_WAIT"),
         (&[server, ("KCTL_NODE", "a b")], "KCTL_NODE"),
         (&[server, ("KCTL_GROUP", "a\"b")], "KCTL_GROUP"),
         (&[server, ("KCTL_FORGET_AFTER", "soon")], "KCTL_FORGET_AFTER"),

@@ -38,7 +38,7 @@ Any member will do: kctl finds the leader by itself. It shows the context's toke
 ";
 
 /// Environment variables without an option: name, reader, meaning.
-const VARIABLES: [(&str, &str, &str); 11] = [
+const VARIABLES: [(&str, &str, &str); 13] = [
     ("KCTL_CONFIG", "`kctl`", "The context file, instead of `~/.config/kctl/config.toml`"),
     ("KCTL_TOKEN", "`kctl`", "The token to show, instead of that of the context"),
     ("KCTL_TOKEN_FILE", "`kctl`", "A file with that token"),
@@ -47,6 +47,8 @@ const VARIABLES: [(&str, &str, &str); 11] = [
     ("KCTL_NODE", "`kctl-node-agent run`", "The node's name"),
     ("KCTL_DIR", "`kctl-node-agent run`", "The directory for its state and the plugins' files"),
     ("KCTL_FORGET_AFTER", "`kctl-node-agent run`", "How long the node may be silent before it is forgotten"),
+    ("KCTL_BEST_EFFORT", "`kctl-node-agent run`", "`true` has the effect of `--best-effort`"),
+    ("KCTL_WAIT", "`kctl-node-agent run`", "The value of `--wait`"),
     ("KCTL_LOG", "the daemons", "What is logged, e.g. `debug` or `info,openraft=debug`"),
     ("KCTL_NODE", "[hooks](configuration.md#hooks)", "Set by the agent: the node's name"),
     ("KCTL_HOOK", "[hooks](configuration.md#hooks)", "Set by the agent: `drain` or `undrain`"),

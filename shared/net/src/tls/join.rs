@@ -59,6 +59,7 @@ pub async fn certify(
 
     let mut members = token.members.iter().cycle();
     let mut leader = None;
+    let mut said = std::collections::BTreeSet::new();
     loop {
         let Some(url) = leader.take().or_else(|| members.next().cloned()) else {
             return Err(Fault::new(Code::TOKEN_WRONG_PURPOSE, "the token does not let a machine join")
@@ -91,7 +92,10 @@ pub async fn certify(
             }
             Err(fault) if matches!(fault.code, Code::NOT_LEADER | Code::NO_QUORUM | Code::UNREACHABLE) => {
                 if leader.is_none() {
-                    tracing::warn!(%url, %fault, "no certificate yet; retrying");
+                    // Once for each member and cause, because the members may be down for hours.
+                    if said.insert((url.clone(), fault.code.to_string())) {
+                        tracing::warn!(%url, %fault, "no certificate yet; retrying");
+                    }
                     tokio::time::sleep(PAUSE).await;
                 }
             }

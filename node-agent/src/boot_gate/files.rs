@@ -1,0 +1,95 @@
+//! Makes sure that the node has the files of the releases that Kong will start with.
+
+use std::time::Duration;
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{NodeSpec, ReleaseRef};
+use tokio::time::Instant;
+
+use super::BootGateOptions;
+use crate::agent::ArtifactSource;
+use crate::config::Config;
+use crate::gateway::WantedPlugins;
+use crate::packages::Packages;
+
+/// Longest time for one artifact from one member; with `run --best-effort`, for all artifacts together.
+const FETCH: Duration = Duration::from_secs(60);
+
+pub(super) struct Files<'a> {
+    pub config: &'a Config,
+    pub options: &'a BootGateOptions,
+    pub sources: &'a [Box<dyn ArtifactSource>],
+    pub packages: &'a Packages,
+    /// Without a spec nothing is fetched, because it has the signatures.
+    pub spec: Option<&'a NodeSpec>,
+    pub lua_path: Option<&'a str>,
+}
+
+impl Files<'_> {
+    /// Provides every release of `wanted`. Where the options allow it, a plugin whose release is unavailable keeps its `former`
+    /// one if those files are intact, and otherwise leaves `wanted`. Returns the unavailable releases, as `NAME VERSION`.
+    pub(super) async fn provide(
+        &self,
+        wanted: &mut WantedPlugins,
+        former: &WantedPlugins,
+    ) -> Result<Vec<String>, Fault> {
+        let goes_on = self.options.uses_what_is_there();
+        let deadline = goes_on.then(|| Instant::now() + FETCH);
+        let mut lacking = Vec::new();
+        for (plugin, release) in wanted.listed.clone() {
+            match self.ensure(&plugin, &release, deadline).await {
+                Ok(()) => continue,
+                Err(fault) if goes_on => tracing::warn!("{fault}"),
+                Err(fault) => return Err(fault),
+            }
+
+            lacking.push(format!("{plugin} {}", release.version));
+            match former.listed.get(&plugin).filter(|kept| self.packages.verify(&plugin, &kept.placement())) {
+                Some(kept) => wanted.listed.insert(plugin, kept.clone()),
+                None => wanted.listed.remove(&plugin),
+            };
+        }
+        Ok(lacking)
+    }
+
+    /// Verifies the files of a release by their hash, and fetches them if they are missing or changed.
+    async fn ensure(
+        &self,
+        plugin: &PluginName,
+        release: &ReleaseRef,
+        deadline: Option<Instant>,
+    ) -> Result<(), Fault> {
+        let (placement, version) = (release.placement(), &release.version);
+        if self.packages.verify(plugin, &placement) {
+            return Ok(());
+        }
+
+        let mut why = "no member answers".to_owned();
+        if let Some(spec) = self.spec {
+            spec.signed.check(&self.config.signed_by, plugin, &release.digest)?;
+            for source in self.sources {
+                let deadline = deadline.unwrap_or_else(|| Instant::now() + FETCH);
+                match tokio::time::timeout_at(deadline, source.fetch(&release.digest)).await {
+                    Ok(Ok(bytes)) => {
+                        let staged = self.packages.stage(plugin, release, bytes, self.lua_path).await;
+                        return staged.map_err(super::fault);
+                    }
+                    Ok(Err(fault)) => why = fault.to_string(),
+                    Err(_) => why = format!("no answer within {FETCH:?}"),
+                }
+            }
+        }
+
+        let there = self.packages.stored().get(plugin).is_some_and(|stored| stored.contains(&placement));
+        let (code, what) = if there {
+            (Code::FILES_CHANGED, "differ from the release")
+        } else {
+            (Code::FETCH_FAILED, "are not on this node")
+        };
+        let message = format!("the files of {plugin} {version} {what}, and no member sent them ({why})");
+        Err(Fault::new(code, message)
+            .hint(format!("start the control plane and run this again; {}", self.options.way_out())))
+    }
+}

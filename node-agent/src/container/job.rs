@@ -1,0 +1,54 @@
+//! Runs a job that `--best-effort` started without some of its group's plugins.
+//!
+//! A job keeps the plugins that it started with. One that retries `kong start`, as `wait-for-db` in Kong's chart does, would
+//! fail forever, even after the members have returned. So `run` ends it, and its next start asks the members again.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use kctl_shared::fault::Fault;
+use rustix::process::{Signal, WaitOptions};
+
+use super::signals::{self, Signals};
+use super::{missing, stderr, supervisor};
+
+const TICK: Duration = Duration::from_millis(500);
+/// A message about a missing plugin that comes this long after the first one is from another attempt.
+const ATTEMPT: Duration = Duration::from_secs(2);
+
+/// Returns the exit code of the command.
+///
+/// # Errors
+/// As [`supervisor::spawn`].
+pub async fn run(command: Command, stderr_copy: &Path, mut signals: Signals) -> Result<i32, Fault> {
+    let (job, stderr) = supervisor::spawn(command, stderr_copy)?;
+    let mut mentions = 0;
+    let mut first_mention = None;
+    let code = 'running: loop {
+        // Both arms are cancel-safe.
+        tokio::select! {
+            signal = signals.next() => if signal != Signal::CHILD {
+                signals::send(job.as_raw_pid(), signal);
+            },
+            () = tokio::time::sleep(TICK) => {}
+        }
+        while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
+            if pid == job {
+                break 'running supervisor::exit_code(status);
+            }
+        }
+
+        let before = std::mem::replace(&mut mentions, missing::mentions(stderr_copy).len());
+        if mentions > before && first_mention.get_or_insert_with(Instant::now).elapsed() > ATTEMPT {
+            tracing::warn!("ending the command, because it retries a Kong that lacks a plugin");
+            supervisor::descendants().for_each(|pid| signals::send(pid, Signal::TERM));
+        }
+    };
+
+    stderr::flush(&stderr).await;
+    if code != 0 {
+        missing::explain(stderr_copy);
+    }
+    Ok(code)
+}

@@ -4,7 +4,7 @@
 //! With it, everything that drives a Kong node can be tested where no Kong is installed. It reproduces what an agent
 //! sees: exit codes and texts, the prefix, the error log, worker generations, the refusal of a bad reload, readiness,
 //! and propagation between the nodes of a group. It handles traffic as far as plugins need it. It has no HTTP/2, no
-//! streams, and no tables for the migrations of plugins.
+//! streams, and no tables for the migrations of plugins. Its plugin servers speak a protocol of its own.
 //!
 //! ```text
 //! cli ──► conf ──► prefix ──► nginx (master) ──fork──► nginx::worker ──► node ──► api, proxy
@@ -23,6 +23,7 @@ mod log;
 mod lua;
 mod nginx;
 mod node;
+mod plugin_servers;
 mod prefix;
 mod proxy;
 mod raw;

@@ -21,6 +21,12 @@ pub fn shared_dicts(conf: &Conf) -> Vec<String> {
     arguments(conf, "lua_shared_dict")
 }
 
+/// Whether nginx has the store that Kong 3 needs without a database. Kong's own include brings it.
+pub fn has_lmdb(conf: &Conf) -> bool {
+    let text = fs::read_to_string(conf.prefix().join("nginx.conf")).unwrap_or_default();
+    text.contains("nginx-inject.conf") || !arguments(conf, "lmdb_environment_path").is_empty()
+}
+
 /// Addresses in the rendered template that no setting names.
 pub fn listeners(conf: &Conf) -> Vec<SocketAddr> {
     let is_kongs = |address: &String| conf.settings().any(|(_, value)| value.contains(address.as_str()));

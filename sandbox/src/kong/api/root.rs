@@ -6,15 +6,20 @@ use serde_json::{Map, Value, json};
 
 use super::{Answer, tail};
 use crate::kong::db::ApiError;
-use crate::kong::log;
 use crate::kong::lua::host::hostname;
 use crate::kong::nginx::Incoming;
 use crate::kong::node::Node;
 use crate::kong::version::{simulated, since};
+use crate::kong::{log, plugin_servers};
 
 /// What a node reports about itself.
 pub fn root(node: &Rc<Node>, request: &Incoming) -> Answer {
     let host = node.engine.host();
+    // Kong 3.9 tries to encode the server's process with its configuration.
+    if since(3, 9, 0) && host.worker_id.get() == Some(0) && plugin_servers::are_started(&host.conf) {
+        return Err(ApiError::unexpected());
+    }
+
     let mut available = Map::new();
     let mut names = Vec::new();
     for (name, version, priority) in node.engine.available().map_err(|_| ApiError::unexpected())? {

@@ -3,6 +3,7 @@
 mod datastore;
 mod init;
 mod process;
+mod servers;
 mod text;
 
 use std::rc::Rc;
@@ -29,6 +30,7 @@ pub fn functions(lua: &Lua, host: &Rc<Host>) -> Result<Table> {
     text::register(lua, host, &table)?;
     datastore::register(lua, host, &table)?;
     init::register(lua, host, &table)?;
+    servers::register(lua, host, &table)?;
     Ok(table)
 }
 

@@ -28,6 +28,7 @@ const SOURCES: &[Source] = &[
     ("declarative_init", "kong/db/declarative/init.lua", include_str!("prelude/declarative_init.lua")),
     ("entities", "=entities", include_str!("prelude/entities.lua")),
     ("entity_checks", "=entity_checks", include_str!("prelude/entity_checks.lua")),
+    ("external", "kong/runloop/plugin_servers/init.lua", include_str!("prelude/external.lua")),
     ("inference", "=inference", include_str!("prelude/inference.lua")),
     ("init", "kong/init.lua", include_str!("prelude/init.lua")),
     ("init_by_lua", "=init_by_lua(nginx-kong.conf:NN)", include_str!("prelude/init_by_lua.lua")),

@@ -9,7 +9,7 @@ use crate::kong::conf::{Conf, Sources};
 use crate::kong::db::Data;
 use crate::kong::lua::{Engine, Host, Phase};
 use crate::kong::shm::{MAX_WORKERS, SharedMemory};
-use crate::kong::{prefix, version};
+use crate::kong::{prefix, template, version};
 
 /// Turns a fresh VM into one of the stream subsystem.
 const STREAM: &str = r#"
@@ -68,6 +68,9 @@ impl Cycle {
         first: bool,
     ) -> Result<Self, CycleError> {
         let search = prefix::rendered_search(prefix).map_err(|error| CycleError::Conf(error.to_string()))?;
+        if version::since(3, 0, 0) && !conf.has_database() && !template::has_lmdb(&conf) {
+            return Err(CycleError::Lua("no LMDB environment defined".into()));
+        }
         let workers = worker_count(&conf);
         let shutdown_timeout = conf.get("nginx_main_worker_shutdown_timeout").and_then(duration);
         let host = Rc::new(Host::new(conf.clone(), node_id.to_owned(), Phase::Init, None));

@@ -11,7 +11,7 @@ use super::Cycle;
 use crate::kong::lua::Phase;
 use crate::kong::node::Node;
 use crate::kong::shm::SharedMemory;
-use crate::kong::{hybrid, log, raw};
+use crate::kong::{hybrid, log, plugin_servers, raw};
 
 /// What a fork needs to become a worker.
 #[derive(Debug)]
@@ -88,6 +88,9 @@ impl Worker<'_> {
             Rc::new(Node::new(Rc::clone(&self.cycle.engine), self.shared, self.cycle.workers, self.master));
         node.start(self.number);
         super::timers::start(&node);
+        if self.number == 0 && self.cycle.conf.text("role") != "control_plane" {
+            plugin_servers::start(&self.cycle.conf);
+        }
         if self.number == 0 && self.cycle.conf.text("role") == "data_plane" {
             hybrid::follow(&node);
         }

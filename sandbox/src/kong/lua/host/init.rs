@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::kong::db::migrations::State;
 use crate::kong::db::{Data, EntityError, ParseError, UNREACHABLE, parse_declarative};
 use crate::kong::log;
-use crate::kong::lua::{Host, Phase, Refusal, complete, json};
+use crate::kong::lua::{Host, Refusal, complete, json};
 
 /// Registers these functions.
 pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
@@ -40,18 +40,6 @@ pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
             }
             let state = State::of(&it.conf, &it.store).map_err(mlua::Error::runtime)?;
             Ok(!state.new.is_empty())
-        })?,
-    )?;
-    let it = Rc::clone(host);
-    table.set(
-        "plugin_servers",
-        lua.create_function(move |_, ()| {
-            if it.phase.get() == Phase::Cli {
-                return Ok(Some("attempt to index upvalue 'kong' (a nil value)"));
-            }
-            log::write("notice", "[kong] process.lua:90 [pluginserver] loading external plugins info");
-            log::write("notice", "[kong] process.lua:101 [pluginserver] loaded #0 external plugins info");
-            Ok(None)
         })?,
     )?;
     let it = Rc::clone(host);

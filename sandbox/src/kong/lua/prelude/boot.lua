@@ -16,7 +16,7 @@ local preloaded = {
   ["kong.cmd.utils.migrations"] = "migrations",
   ["kong.db.schema.typedefs"] = "typedefs", ["kong"] = "init", ["resty.timerng"] = "timerng",
 }
-for name in string.gmatch([[ages bundled bundled_schemas dao entities entity_checks inference pdk records request runtime
+for name in string.gmatch([[ages bundled bundled_schemas dao entities entity_checks external inference pdk records request runtime
   schema schema_json typedef_records validation validators version]], "%S+") do
   preloaded["kong.standin." .. name] = name
 end

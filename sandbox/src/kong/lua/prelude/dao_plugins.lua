@@ -15,8 +15,8 @@ local function load_plugin_handler(plugin)
   local ok, handler = load_module_if_exists(module_name)
   if not ok and words.before_3_0 then return nil, words.not_installed(plugin, handler) end
   if not ok then
-    -- Kong asks its external plugin servers next; there are none.
-    local complaint = host.plugin_servers()
+    local external, complaint = require("kong.standin.external").load_plugin(plugin)
+    if external then return external end
     if complaint then error(complaint) end
     return nil, plugin .. " plugin is enabled but not installed;\nno plugin found"
   end

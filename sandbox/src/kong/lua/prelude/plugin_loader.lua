@@ -11,7 +11,8 @@ function M.load_subschema(plugin, strategy)
   local module_name = "kong.plugins." .. plugin .. ".schema"
 --@18
   local ok, schema = load_module_if_exists(module_name)
-  if not ok then
+  if not ok then schema = require("kong.standin.external").schemas[plugin] end
+  if not ok and not schema then
     return nil, ages.no_schema(plugin)
   end
   if ages.is_old_schema(schema) then schema = ages.converted(plugin, schema) end

@@ -25,10 +25,11 @@ use tokio_util::sync::CancellationToken;
 use crate::action::Action;
 use crate::error_rate::meter::Meter;
 use crate::gateway::Preflight;
-use crate::gateway::{Gateway, KongObservation, WantedPlugins};
+use crate::gateway::{Gateway, KongObservation, WantedPlugins, preflight};
 use crate::ledger::Ledger;
 use crate::packages::{Links, Packages};
 use crate::reconcile::{AgentPolicy, NodeObservation, reconcile};
+use crate::repairs::Repairs;
 use crate::status;
 use crate::traffic::Monitor;
 pub use drain::Balancer;
@@ -76,6 +77,7 @@ impl Agent {
     pub async fn run(mut self, shutdown: CancellationToken) {
         self.accepted.send_replace(self.ledger.record().spec.clone());
         let mut verified = ProofCache::default();
+        let mut repairs = Repairs::default();
         let mut pause = IDLE;
         // The last observation of Kong, kept across actions that do not touch Kong.
         let mut untouched: Option<(Instant, KongObservation)> = None;
@@ -92,7 +94,7 @@ impl Agent {
                 Some(known) => known,
                 None => (Instant::now(), self.gateway.observe().await),
             };
-            let observed = self.observed(&mut verified, kong).await;
+            let observed = self.observed(&mut verified, &mut repairs, kong).await;
 
             // Report before acting, because an action can take long.
             let spec = self.ledger.record().spec.clone();
@@ -112,7 +114,10 @@ impl Agent {
             }
 
             if let Some(action) = action {
-                tracing::info!("{action}");
+                if action != Action::RollBack || observed.repairs_stopped.is_none() {
+                    tracing::info!("{action}");
+                }
+                repairs.begin(&action, &observed);
                 let enacts = matches!(action, Action::Enact { .. });
                 self.execute(action, spec.as_ref(), &observed).await;
                 if enacts && self.ledger.record().proven != observed.proven {
@@ -149,14 +154,19 @@ impl Agent {
         }
     }
 
-    async fn observed(&self, verified: &mut ProofCache, kong: KongObservation) -> NodeObservation {
+    async fn observed(
+        &self,
+        verified: &mut ProofCache,
+        repairs: &mut Repairs,
+        kong: KongObservation,
+    ) -> NodeObservation {
         let record = self.ledger.record();
-        let proof_holds = verified.check(&*self.gateway, &record.proven, &kong).await;
+        let unproven = verified.check(&*self.gateway, &record.proven, &kong).await.err();
         let mut observed = NodeObservation {
             stored: self.packages.stored(),
             proven: record.proven.clone(),
             next_start: record.next_start.clone(),
-            proof_holds,
+            proof_holds: unproven.is_none(),
             rollback_due: record.rollback_due || kong.stopped_by_us,
             managed: record.managed.clone(),
             idle_generations: false,
@@ -170,7 +180,10 @@ impl Agent {
             policy: self.policy,
             traffic: record.traffic,
             hook_failure: self.balancer.failure(),
+            repairs_stopped: None,
         };
+        observed.repairs_stopped =
+            repairs.observe(record.spec.as_ref(), &observed, unproven, Timestamp::now());
         observed.idle_generations = !self.packages.idle_generations(&used(&observed)).is_empty();
         observed
     }
@@ -270,17 +283,7 @@ impl Agent {
                 self.drain(&plugins).await;
             }
             Action::Undrain => self.undrain().await,
-            Action::RollBack => {
-                let before = self.ledger.record().proven.clone();
-                match self.gateway.roll_back(&before, &|_| {}).await {
-                    Ok(()) => self.ledger.update("ledger.put-back", |r| r.rollback_due = false),
-                    Err(failure) => {
-                        tracing::warn!(%failure, "could not restore the previous configuration yet");
-                        self.report_obstacle(spec, observed, &failure);
-                        tokio::time::sleep(IDLE).await;
-                    }
-                }
-            }
+            Action::RollBack => self.roll_back(spec, observed).await,
             Action::Delete { plugin, placement } => {
                 self.publish(spec, observed, Some((std::slice::from_ref(&plugin), StepWord::Purging)));
                 let wanted = spec.and_then(|s| s.plugins.get(&plugin));
@@ -371,6 +374,9 @@ impl Agent {
             tracing::warn!(%error, "could not delete a temporary generation");
         }
         tried.map_err(|failure| {
+            if preflight::is_inconclusive(&failure.code) {
+                return failure;
+            }
             let message =
                 format!("this node's Kong cannot load without the files of {plugin}: {}", failure.message);
             Failure::new(Code::STILL_REQUIRED, message)

@@ -18,6 +18,9 @@ const KEPT_PASSES: usize = 2;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Attempts {
     plugins: BTreeMap<PluginName, Attempt>,
+    /// Why the last try of a rollback failed.
+    #[serde(skip)]
+    pub rollback_obstacle: Option<Failure>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -67,6 +70,11 @@ impl Attempts {
 
     pub fn waiting(&self, plugin: &PluginName, grant: Grant) -> Option<&Failure> {
         self.of(plugin, grant)?.waiting.as_ref()
+    }
+
+    /// The reason to wait, if more than one try has ended with a wait.
+    pub fn repeated_wait(&self, plugin: &PluginName, grant: Grant) -> Option<&Failure> {
+        self.of(plugin, grant).filter(|a| a.pauses > 1)?.waiting.as_ref()
     }
 
     /// Whether the last try waited because Kong's configuration uses a plugin that it would have dropped.

@@ -12,6 +12,7 @@ pub(crate) mod declarative_plugins;
 pub mod dialect;
 pub(crate) mod error_log;
 pub(crate) mod ingress;
+mod inheritance;
 mod installation;
 mod isolation;
 pub mod kong;
@@ -19,8 +20,10 @@ pub(crate) mod kong_messages;
 pub(crate) mod listen;
 pub mod locate;
 mod log_file;
+mod memory;
 pub(crate) mod migrations;
 mod plane_baselines;
+pub(crate) mod plugin_servers;
 pub(crate) mod preflight;
 pub(crate) mod process;
 pub(crate) mod resolve;
@@ -96,6 +99,8 @@ pub struct KongObservation {
     /// names that its workers were started with. `None` when neither is known.
     pub loaded: Option<BTreeMap<String, Option<String>>>,
     pub enabled_in_cluster: Option<BTreeSet<String>>,
+    /// Kong has plugin servers, so some of its plugins have no Lua files.
+    pub has_plugin_servers: bool,
     /// The user's part of `lua_package_path`, entries absolute; `None` when Kong was never prepared.
     pub lua_path: Option<String>,
     /// Generation directories that old workers may still read from.
@@ -106,7 +111,7 @@ pub struct KongObservation {
     /// Names that the agent's last edit added or removed, while that edit is neither proven nor rolled back. The
     /// running workers may differ from the files in these names.
     pub unproven: BTreeSet<String>,
-    /// Limitations of this node that users should know, such as a Kong that must restart for every change.
+    /// What else users should know, such as a Kong that must restart for every change, or a plugin server that is down.
     pub limits: Vec<Failure>,
 }
 

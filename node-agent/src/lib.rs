@@ -34,6 +34,7 @@ pub mod ledger;
 pub mod next_start;
 pub mod packages;
 pub mod reconcile;
+mod repairs;
 pub mod session;
 pub mod status;
 pub mod traffic;

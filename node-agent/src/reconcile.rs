@@ -63,6 +63,8 @@ pub struct NodeObservation {
     pub hook_failure: Option<Failure>,
     /// What a restored cluster had enabled; see [`crate::ledger::LedgerState`].
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
+    /// Why the agent no longer reloads Kong to repair it.
+    pub repairs_stopped: Option<Failure>,
 }
 
 /// Settings from the node's own configuration that control how the agent works.
@@ -245,6 +247,11 @@ pub fn foreign<'a>(
 /// Plugins that the agent does not change, because their spec is older than the move of this node to this cluster.
 pub fn held<'a>(spec: &'a NodeSpec, observed: &'a NodeObservation) -> impl Iterator<Item = &'a PluginName> {
     those(spec, observed, |round| round.is_held())
+}
+
+/// Whether the spec asks for no change of the plugin, but the node differs from what was proven.
+pub fn needs_repair(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
+    PluginRound { plugin, spec, observed, attempts: &Attempts::default(), now: Timestamp(0) }.needs_repair()
 }
 
 fn those<'a>(

@@ -40,10 +40,11 @@ pub fn compose(
     status.found.clone_from(&observed.found);
 
     if observed.rollback_due {
-        status
-            .conditions
-            .push(Failure::new(Code::PUT_BACK_DUE, "the agent is restoring the previous configuration"));
+        let why = attempts.rollback_obstacle.as_ref().map(|why| format!(", but waits: {}", why.message));
+        let message = format!("the agent is restoring the previous configuration{}", why.unwrap_or_default());
+        status.conditions.push(Failure::new(Code::PUT_BACK_DUE, message));
     }
+    status.conditions.extend(observed.repairs_stopped.clone());
     status.drained = observed.traffic != DrainState::In;
     status.conditions.extend(observed.hook_failure.clone());
 
@@ -62,7 +63,9 @@ pub fn compose(
         let mut answer = plugin_status(plugin, wanted, observed, attempts);
         if let Some((_, word)) = doing.filter(|(p, _)| p.contains(plugin)) {
             answer.word = word;
-            answer.waiting = None;
+            // Tries take longer than the pauses between them, and would hide why they repeat.
+            let is_past_it = word == StepWord::Proving;
+            answer.waiting = attempts.repeated_wait(plugin, wanted.grant).filter(|_| !is_past_it).cloned();
         } else if foreign.contains(plugin) {
             let message = format!("{plugin} is in this node's `plugins`, but kctl did not add it");
             answer.failure = Some(Failure::new(Code::PLUGIN_NOT_OURS, message));
@@ -115,7 +118,8 @@ fn drift(observed: &NodeObservation) -> impl Iterator<Item = Failure> {
         )
     });
     let tainted = observed.tainted.iter().map(|plugin| {
-        let message = format!("files of {plugin} were changed on this node and restored; a reload follows");
+        let message =
+            format!("files of {plugin} were changed on this node and restored; Kong needs a reload");
         Failure::new(Code::DRIFT_FILES, message)
     });
     undone.chain(damaged).chain(tainted)
@@ -161,8 +165,12 @@ fn plugin_status(
         (Some(proven), Some(enabled)) => proven.is(enabled),
         (proven, enabled) => proven.is_none() && enabled.is_none(),
     };
+    let repair_waits = running
+        && attempts.repeated_wait(plugin, wanted.grant).is_some()
+        && reconcile::needs_repair(plugin, wanted, observed);
     if as_wanted
         && !observed.rollback_due
+        && !repair_waits
         && staged.iter().map(ReleaseRef::placement).eq(wanted.staged.iter().map(ReleaseRef::placement))
     {
         // Nothing is left to do, so nothing is waiting.
@@ -214,4 +222,37 @@ fn plugin_status(
 
 fn unknown(wanted: &PluginSpec) -> Option<ReleaseRef> {
     wanted.staged.iter().next().cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use kctl_shared::digest::Digest;
+    use kctl_shared::spec::Grant;
+    use kctl_shared::time::Timestamp;
+
+    use super::*;
+    use crate::repairs::tests::spec_with;
+
+    #[test]
+    fn a_wait_that_repeats_shows_during_a_try_and_during_a_repair() {
+        let (plugin, release): (PluginName, _) =
+            ("hello".parse().unwrap(), ReleaseRef::new("1.0.0", Digest::of(b"")));
+        let spec = spec_with(&plugin, &release);
+        let why = Failure::new(Code::DATABASE_UNREACHABLE, "Kong cannot reach its database");
+        let mut attempts = Attempts::default();
+        (0..2).for_each(|_| attempts.wait(&plugin, Grant::default(), why.clone(), Timestamp(0)));
+        let waiting = |observed: &NodeObservation, doing| {
+            compose(Some(&spec), observed, &attempts, doing).plugins[&plugin].waiting.clone()
+        };
+
+        let mut observed = NodeObservation::default();
+        observed.kong.facts.state = KongState::Running;
+        let trying = Some((std::slice::from_ref(&plugin), StepWord::Configuring));
+        assert_eq!(waiting(&observed, trying), Some(why.clone()));
+
+        observed.proven.listed.insert(plugin.clone(), release);
+        assert_eq!(waiting(&observed, None), Some(why));
+        observed.proof_holds = true;
+        assert_eq!(waiting(&observed, None), None);
+    }
 }

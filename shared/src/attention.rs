@@ -6,7 +6,7 @@ mod remedy;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codes::Code;
-use crate::proto::v1::{AttentionView, NodeView, StatusView};
+use crate::proto::v1::{AttentionView, FoundPluginView, NodeView, StatusView};
 
 pub use find::{found, members};
 pub use remedy::group_flag;
@@ -118,11 +118,20 @@ impl UnmanagedPlugin<'_> {
     }
 }
 
-/// Plugins on the nodes that kctl does not manage, by name.
+/// Lua plugins on the nodes that kctl does not manage, by name.
 pub fn by_hand(view: &StatusView) -> Vec<UnmanagedPlugin<'_>> {
+    unmanaged(view, |found| found.method.is_empty() && !found.external)
+}
+
+/// Plugins that plugin servers run, by name. kctl cannot adopt them.
+pub fn external(view: &StatusView) -> Vec<UnmanagedPlugin<'_>> {
+    unmanaged(view, |found| found.external)
+}
+
+fn unmanaged(view: &StatusView, which: fn(&FoundPluginView) -> bool) -> Vec<UnmanagedPlugin<'_>> {
     let mut all: BTreeMap<&str, UnmanagedPlugin<'_>> = BTreeMap::new();
     for node in &view.nodes {
-        for found in node.found.iter().filter(|f| f.method.is_empty()) {
+        for found in node.found.iter().filter(|found| which(found)) {
             let none = UnmanagedPlugin {
                 name: &found.name,
                 versions: BTreeSet::new(),

@@ -341,6 +341,7 @@ fn found(f: &FoundPlugin) -> pb::FoundPlugin {
         method: f.placed.as_ref().map(|m| m.name().to_owned()).unwrap_or_default(),
         place: f.placed.as_ref().map(|m| m.place().to_owned()).unwrap_or_default(),
         make: f.placed.as_ref().is_some_and(Method::makes),
+        external: f.external,
     }
 }
 
@@ -353,6 +354,7 @@ fn found_plugin(f: pb::FoundPlugin) -> Result<FoundPlugin, Fault> {
         digest: digest.transpose()?,
         dir: f.dir,
         loaded: f.loaded,
+        external: f.external,
         placed: placed.transpose().map_err(|e| bad("method", e.message))?,
     })
 }

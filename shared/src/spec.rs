@@ -312,6 +312,9 @@ pub struct FoundPlugin {
     /// How kctl placed it, if it did: a cluster that was restored from an older backup does not know such plugins.
     #[serde(default)]
     pub placed: Option<Method>,
+    /// It has no Lua files, because a plugin server runs it.
+    #[serde(default)]
+    pub external: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

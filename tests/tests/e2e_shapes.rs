@@ -7,6 +7,10 @@
 mod down;
 #[path = "e2e_shapes/migrations.rs"]
 mod migrations;
+#[path = "e2e_shapes/repairs.rs"]
+mod repairs;
+#[path = "e2e_shapes/servers.rs"]
+mod servers;
 #[path = "e2e_shapes/tls.rs"]
 mod tls;
 #[path = "e2e_shapes/upgraded.rs"]

@@ -21,6 +21,8 @@ mod refused;
 mod relative;
 #[path = "gateway_kong/restarts.rs"]
 mod restarts;
+#[path = "gateway_kong/scratch.rs"]
+mod scratch;
 #[path = "gateway_kong/surroundings.rs"]
 mod surroundings;
 #[path = "gateway_kong/templates.rs"]

@@ -24,6 +24,13 @@ pub(super) fn check(s: ViewSources<'_>, operation: &Operation) -> Result<(), Fau
     let is_foreign = |node: &&NodeId| s.found(node).any(|f| f.plugin == *plugin && f.placed.is_none());
     match nodes.iter().find(is_foreign).filter(|_| !operation.adopt) {
         None => Ok(()),
+        Some(node) if s.found(node).any(|f| f.plugin == *plugin && f.external) => {
+            let message = format!(
+                "{plugin} is an external plugin on node {node}, and a Lua plugin would take its place"
+            );
+            Err(Fault::new(Code::PLUGIN_NOT_OURS, message)
+                .hint("give the Lua plugin another name: add --as NAME"))
+        }
         Some(node) => {
             let message = format!("node {node} has a copy of {plugin} that kctl did not install");
             Err(Fault::new(Code::PLUGIN_NOT_OURS, message).hint(format!(

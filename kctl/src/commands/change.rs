@@ -129,9 +129,10 @@ pub async fn finish(
     progress::verdict(&view)
 }
 
-/// Prints what may keep the next start of a changed node's Kong from loading the plugins.
+/// Prints what kctl could not check on a changed node, and what may keep its next start from loading the plugins.
 pub async fn warn_of_next_start(ctx: &CommandContext, ended: &[OperationView]) {
-    const CODES: [Code; 4] = [
+    const CODES: [Code; 5] = [
+        Code::NO_PREFLIGHT,
         Code::START_UNSEEN,
         Code::START_ENVIRONMENT_HIDDEN,
         Code::NODE_ALREADY_BROKEN,

@@ -8,7 +8,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Grant, NodeSpec, StepWord};
 use kctl_shared::time::Timestamp;
 
-use super::{Agent, may_pass, send};
+use super::{Agent, IDLE, may_pass, send};
 use crate::gateway::{EnactError, WantedPlugins};
 use crate::packages::Links;
 use crate::reconcile::NodeObservation;
@@ -155,17 +155,29 @@ impl Agent {
         plugins.iter().for_each(|(plugin, grant)| self.wait(plugin, *grant, why.clone()));
     }
 
-    /// Makes the plugins of an unproven reload report why its rollback waits.
-    pub(super) fn report_obstacle(
-        &mut self,
-        spec: Option<&NodeSpec>,
-        observed: &NodeObservation,
-        why: &Failure,
-    ) {
-        let plugins = spec.into_iter().flat_map(|spec| spec.plugins.iter());
-        for (plugin, wanted) in plugins.filter(|(name, _)| observed.kong.unproven.contains(name.as_str())) {
-            self.ledger.remember(|r| r.attempts.note_obstacle(plugin, wanted.grant, why.clone()));
+    /// Goes on with a rollback. Once repairs have stopped, it only checks whether a person has finished it.
+    pub(super) async fn roll_back(&mut self, spec: Option<&NodeSpec>, observed: &NodeObservation) {
+        let before = self.ledger.record().proven.clone();
+        let restored = match observed.repairs_stopped {
+            Some(_) => self.gateway.proven(&before).await,
+            None => self.gateway.roll_back(&before, &|_| {}).await,
+        };
+        self.ledger.remember(|r| r.attempts.rollback_obstacle = restored.clone().err());
+        let Err(why) = restored else {
+            return self.ledger.update("ledger.put-back", |r| r.rollback_due = false);
+        };
+
+        if observed.repairs_stopped.is_none() {
+            tracing::warn!(failure = %why, "could not restore the previous configuration yet");
         }
+        let why = observed.repairs_stopped.as_ref().unwrap_or(&why);
+        // The plugins of the unproven reload wait, and so do the operations that the rollback holds up.
+        for (plugin, wanted) in spec.into_iter().flat_map(|spec| &spec.plugins) {
+            if observed.kong.unproven.contains(plugin.as_str()) || !wanted.operation.is_empty() {
+                self.ledger.remember(|r| r.attempts.note_obstacle(plugin, wanted.grant, why.clone()));
+            }
+        }
+        tokio::time::sleep(IDLE).await;
     }
 
     /// Installs files into shared trees. A tree holds one release of a plugin: before a new one replaces the running

@@ -1,5 +1,8 @@
 //! Remembers which proof was checked in full, and for which Kong process.
 
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
 use crate::gateway::{Gateway, KongObservation, WantedPlugins};
 
 /// The last full check. For the same Kong process and proof, comparing the loaded plugins is enough.
@@ -14,37 +17,35 @@ impl ProofCache {
         self.checked = Some((before.facts.master_pid, proven));
     }
 
+    /// Checks that the proof still holds.
     pub(super) async fn check(
         &mut self,
         gateway: &dyn Gateway,
         proven: &WantedPlugins,
         kong: &KongObservation,
-    ) -> bool {
+    ) -> Result<(), Failure> {
         if proven.listed.is_empty() {
-            return true;
+            return Ok(());
         }
-        let Some(loaded) = &kong.loaded else { return false };
-        if proven.listed.keys().any(|p| !loaded.contains_key(p.as_str())) {
+        let Some(loaded) = &kong.loaded else {
+            let unknown = || Failure::new(Code::PROOF_LOST, "it is unknown which plugins Kong has loaded");
+            return Err(kong.trouble.clone().unwrap_or_else(unknown));
+        };
+        if let Some(plugin) = proven.listed.keys().find(|p| !loaded.contains_key(p.as_str())) {
             self.checked = None;
-            return false;
+            return Err(Failure::new(Code::PROOF_LOST, format!("the running Kong has not loaded {plugin}")));
         }
+
         // A `kong reload` by others may have prepared another Lua path, even if Kong then rejected it.
         if kong.armed_plugins.is_some() && kong.armed_generation != proven.generation {
             self.checked = None;
         }
         let key = (kong.facts.master_pid, proven.clone());
-        if self.checked.as_ref() == Some(&key) {
-            return true;
+        if self.checked.as_ref() != Some(&key) {
+            let proof = gateway.proven(proven).await;
+            proof.inspect_err(|failure| tracing::debug!(%failure, "the earlier proof no longer holds"))?;
+            self.checked = Some(key);
         }
-        match gateway.proven(proven).await {
-            Ok(()) => {
-                self.checked = Some(key);
-                true
-            }
-            Err(failure) => {
-                tracing::debug!(%failure, "the earlier proof no longer holds");
-                false
-            }
-        }
+        Ok(())
     }
 }

@@ -60,6 +60,7 @@ const LAYERS: &[&[Code]] = &[
     &[Code::STALE_PID_FILE, Code::NOT_PREPARED],
     &[Code::RELOAD_NOT_TAKEN],
     &[Code::STALE_ITERATOR],
+    &[Code::PLUGIN_SERVER_DOWN],
     &[Code::PLUGIN_THROWS],
     &[Code::KONG_DOWN],
     &[
@@ -140,6 +141,7 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
         }
         Code::PLUGIN_SERVER_MISSING => {
             any(&[&[Code::NO_HANDLER, Code::NO_SCHEMA]])
+                || (any(&[&[Code::PLUGIN_SERVER_DOWN]]) && same)
                 || (any(&[LOAD]) && (says("external plugin") || says("plugin info")))
                 || (any(&[&[Code::CONF_REFUSED]]) && says("pluginserver"))
         }

@@ -9,6 +9,7 @@ use super::lines::Line;
 use crate::gateway::admin_api::{Readiness, Root};
 use crate::gateway::conf::kong_conf::KongConf;
 use crate::gateway::dialect::{Dialect, ReloadMethod};
+use crate::gateway::plugin_servers::Outage;
 use crate::gateway::uncaught::UncaughtError;
 
 /// `None` in an `Option<Result<…>>`: not checked, because something before it failed.
@@ -34,15 +35,16 @@ pub struct Facts {
     pub log: LogMessages,
     /// By plugin.
     pub thrown: BTreeMap<String, RecentLuaErrors>,
-    /// The files of every plugin that is listed or in use and not bundled with Kong.
+    /// The files of every plugin that is listed or in use, and neither bundled with Kong nor external.
     pub plugins: BTreeMap<String, Files>,
-    /// Plugin servers whose command cannot run.
-    pub servers: Vec<BrokenPluginServer>,
+    pub servers: PluginServers,
     /// Bundled plugins with another copy on the user's own Lua path.
     pub shadowed: BTreeMap<String, PathBuf>,
     /// Errors of a scratch Kong with the file's list, in order; each trial leaves out the plugins that failed before.
     /// `None`: there was no trial.
     pub refused: Option<Vec<LoadFailure>>,
+    /// Why there was no trial, or only a part of it.
+    pub untested: Option<Failure>,
     pub database: Database,
     /// Kong's error about the file with the declarative configuration.
     pub declarative: Option<Failure>,
@@ -177,6 +179,16 @@ pub struct SimilarName {
     pub name: String,
     /// The same plugin in another spelling, such as the name of its rock. If false, it may be a different plugin.
     pub same: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct PluginServers {
+    /// Whether the node has any.
+    pub are_used: bool,
+    pub broken: Vec<BrokenPluginServer>,
+    pub outages: Vec<Outage>,
+    /// The plugins that they run: those that have no Lua files and load all the same.
+    pub plugins: BTreeSet<String>,
 }
 
 /// A setting whose command Kong cannot run.

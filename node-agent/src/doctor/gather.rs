@@ -54,12 +54,13 @@ pub struct KongLocation {
 
 impl KongLocation {
     pub(super) fn cli(&self, prefix: &Path, env: Option<&KongEnv>) -> Cli {
-        let path = self
-            .nginx_conf
-            .clone()
-            .or_else(|| start_command::template(prefix, ProcessTree::of(prefix).as_ref()));
+        let tree = ProcessTree::of(prefix);
+        let path = self.nginx_conf.clone().or_else(|| start_command::template(prefix, tree.as_ref()));
         let template = path.map(|path| Template { path, prefix: prefix.to_owned() });
-        Cli { user: user(env), template, ..Cli::plain(&self.bin) }
+        // Only root can switch to Kong's user.
+        let is_root = rustix::process::geteuid().is_root();
+        let user = env.map(|env| env.user(tree.as_ref())).filter(|(user, _)| is_root && *user != 0);
+        Cli { user, template, ..Cli::plain(&self.bin) }
     }
 
     pub fn prefix(&self, grammar: Grammar) -> PathBuf {
@@ -131,8 +132,7 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
     }
 
     progress("the plugins' files");
-    let values = facts.conf().map(|conf| conf.values.clone()).unwrap_or_default();
-    facts.servers = servers::broken(&values, &facts.environment, &facts.directory);
+    facts.servers = servers::look(&facts, env.as_ref().ok(), tree.as_ref()).await;
     plugins::look(&mut facts, &place.bin, &reader);
     lost::look(&mut facts);
 
@@ -148,12 +148,6 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
         facts.api.uses = uses(place, env, facts.api.root.as_ref().is_some_and(Result::is_ok), unknown).await;
     }
     facts
-}
-
-/// The user to run Kong's commands as: the owner of the rendered configuration, if this process is root.
-fn user(env: Option<&KongEnv>) -> Option<(u32, u32)> {
-    let root = rustix::process::geteuid().is_root();
-    env.map(|env| env.owner).filter(|owner| root && owner.0 != 0)
 }
 
 /// The configuration that the next reload loads.

@@ -1,20 +1,18 @@
 //! Reads from Kong's error log what happened when it last loaded a configuration, or failed to.
 
-use std::fs::File;
-use std::io::{Read as _, Seek as _, SeekFrom};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::facts::LogMessages;
 use crate::gateway::error_log::{self, LoggedError};
 use crate::gateway::kong_messages;
 
 /// Bytes to read from the end of each file, where the newest entries are.
-const TAIL: u64 = 4 << 20;
+pub(super) const TAIL: u64 = 4 << 20;
 
 /// Merges the messages of all log files.
 pub fn read(paths: &[PathBuf]) -> LogMessages {
     let mut all = LogMessages::default();
-    for words in paths.iter().map(|path| of(&tail(path))) {
+    for words in paths.iter().map(|path| of(&error_log::tail(path, TAIL).0)) {
         all.refused = all.refused.or(words.refused);
         all.emergency = all.emergency.or(words.emergency);
         all.worker_init = all.worker_init.or(words.worker_init);
@@ -22,19 +20,6 @@ pub fn read(paths: &[PathBuf]) -> LogMessages {
         all.runtime = all.runtime.or(words.runtime);
     }
     all
-}
-
-/// Reads only regular files, because opening a pipe could block forever.
-pub fn tail(path: &Path) -> String {
-    let open = || {
-        let mut file = std::fs::metadata(path).ok()?.is_file().then(|| File::open(path).ok())??;
-        let length = file.metadata().ok()?.len();
-        file.seek(SeekFrom::Start(length.saturating_sub(TAIL))).ok()?;
-        let mut bytes = Vec::new();
-        file.take(TAIL).read_to_end(&mut bytes).ok()?;
-        Some(String::from_utf8_lossy(&bytes).into_owned())
-    };
-    open().unwrap_or_default()
 }
 
 /// Reads the log in order; each successful load discards the messages before it.

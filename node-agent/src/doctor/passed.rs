@@ -38,7 +38,7 @@ pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     if let (Some(refused), Some(conf)) = (&facts.refused, facts.conf()) {
         let count = conf.names.iter().filter(|name| *name != "bundled").count();
         say(
-            refused.is_empty() && none(&["PLUGINS_EMPTY", "PLUGINS_OFF"]),
+            refused.is_empty() && facts.untested.is_none() && none(&["PLUGINS_EMPTY", "PLUGINS_OFF"]),
             format!("the list of plugins loads in a scratch Kong ({count} besides the bundled ones)"),
         );
     }
@@ -52,6 +52,12 @@ pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     say(
         !facts.plugins.is_empty() && facts.plugins.values().all(|f| !f.handlers.is_empty()) && none(&files),
         "all plugin files exist exactly once, and Kong's workers can read them".into(),
+    );
+
+    let external = facts.servers.plugins.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+    say(
+        !external.is_empty() && facts.is_running() && none(&["PLUGIN_SERVER_"]),
+        format!("no plugin server is down (external plugins: {external})"),
     );
 
     say(

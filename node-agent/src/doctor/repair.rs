@@ -26,7 +26,7 @@ use crate::gateway::dialect::{PreflightSupport, ReloadMethod};
 use crate::gateway::kong::Apply;
 use crate::gateway::kong::{Kong, KongConfig, Limits};
 use crate::gateway::migrations::{Migrations, custom_plugins};
-use crate::gateway::preflight::Trial;
+use crate::gateway::preflight::{self, Trial};
 use crate::gateway::process::ProcessTree;
 use crate::gateway::{Gateway as _, WantedPlugins};
 
@@ -234,6 +234,7 @@ impl<'a> Repairer<'a> {
             environment: &self.environment,
             how,
             limit,
+            memory: preflight::MEMORY,
             dialect: self.facts.dialect,
             directory: &self.facts.directory,
             declared: None,
@@ -242,7 +243,7 @@ impl<'a> Repairer<'a> {
         };
         match trial.load(text).await {
             Err(failure) if failure.code == Code::INIT_WORKER_FAILED && self.facts.database.used => Ok(()),
-            verdict => verdict,
+            verdict => verdict.map(drop),
         }
     }
 

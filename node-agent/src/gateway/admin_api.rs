@@ -9,6 +9,7 @@ mod declarative;
 mod hybrid;
 mod metrics;
 mod page;
+mod root;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
@@ -31,6 +32,7 @@ use super::listen::{Endpoint, Server};
 pub use credentials::Credentials;
 pub use hybrid::DataPlane;
 pub use metrics::requests_sent;
+pub use root::Root;
 
 /// Largest answer read, in bytes: a page of a thousand plugins with large configurations fits.
 const MAX_BODY: usize = 64 << 20;
@@ -50,32 +52,7 @@ pub struct AdminApi {
     /// Time limit for one request.
     limit: Duration,
     credentials: Credentials,
-}
-
-/// The fields of `GET /` that the agent needs.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Root {
-    pub version: String,
-    /// Loaded plugins with the version that Kong read from the handler.
-    pub available: BTreeMap<String, Option<String>>,
-    /// Names that any entity of the datastore uses.
-    pub enabled: BTreeSet<String>,
-    /// `plugins` and `lua_package_path` as the answering worker was started with.
-    pub configured_plugins: Option<Vec<String>>,
-    pub lua_package_path: Option<String>,
-}
-
-impl Root {
-    /// Whether this Kong has loaded the plugin although its list does not name it, and keeps it with a new list that
-    /// has `bundled` or not. This holds for plugins that come with Kong, and for those that Enterprise streams or
-    /// clones.
-    pub fn has_untold(&self, plugin: &str, bundled: bool) -> bool {
-        let Some(list) = &self.configured_plugins else {
-            return bundled && self.available.contains_key(plugin);
-        };
-        let told = |name: &str| list.iter().any(|told| told == name);
-        self.available.contains_key(plugin) && !told(plugin) && (bundled || !told("bundled"))
-    }
+    detour: Option<root::Detour>,
 }
 
 /// The answer of `/status/ready`.
@@ -97,7 +74,7 @@ impl Readiness {
 
 impl AdminApi {
     pub fn new(endpoint: Endpoint, limit: Duration) -> Self {
-        Self { endpoint, limit, credentials: Credentials::default() }
+        Self { endpoint, limit, credentials: Credentials::default(), detour: None }
     }
 
     /// The Admin API of a Kong, if it has one that the agent can use.
@@ -106,40 +83,14 @@ impl AdminApi {
             endpoint: armed.listener(Server::Admin).endpoint()?,
             limit,
             credentials: credentials.clone(),
+            detour: root::Detour::of(armed),
         })
     }
 
     /// The Status API, which needs no token.
     pub fn status(armed: &KongEnv, credentials: &Credentials, limit: Duration) -> Option<Self> {
         let credentials = Credentials { token_file: None, ..credentials.clone() };
-        Some(Self { endpoint: armed.listener(Server::Status).endpoint()?, limit, credentials })
-    }
-
-    /// # Errors
-    /// `ADMIN_API_UNREACHABLE`, `ADMIN_API_REFUSED` (401, 403), `ADMIN_API_BROKEN` (5xx), `ADMIN_API_BAD_ANSWER`, and
-    /// those of [`Self::check_certificates`].
-    pub async fn root(&self) -> Result<Root, Failure> {
-        let value = self.json("/").await?;
-        let object = value.as_object().ok_or_else(|| bad("GET / is not an object"))?;
-        let plugins =
-            object.get("plugins").and_then(Value::as_object).ok_or_else(|| bad("GET / names no plugins"))?;
-        let available =
-            plugins.get("available_on_server").ok_or_else(|| bad("GET / names no loaded plugins"))?;
-        let configuration = object.get("configuration");
-        let text =
-            |key: &str| configuration.and_then(|c| c.get(key)).and_then(Value::as_str).map(str::to_owned);
-        Ok(Root {
-            version: object.get("version").and_then(Value::as_str).unwrap_or_default().to_owned(),
-            available: versions(available),
-            enabled: strings(plugins.get("enabled_in_cluster")).into_iter().collect(),
-            configured_plugins: configuration.map(|c| {
-                // Before 0.14 `plugins` is everything that is loaded, as an object, and what was added has its own
-                // list.
-                let lists = ["plugins", "custom_plugins"].map(|key| strings(c.get(key)));
-                lists.concat()
-            }),
-            lua_package_path: text("lua_package_path"),
-        })
+        Some(Self { endpoint: armed.listener(Server::Status).endpoint()?, limit, credentials, detour: None })
     }
 
     /// Whether the database answers; `None` for a node without one.
@@ -447,21 +398,6 @@ fn message(body: &[u8]) -> String {
 /// One line of bounded length, without control characters that could affect a terminal.
 fn plain(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(200).collect()
-}
-
-/// Since Kong 3.0 name → `{version, priority}`, since 0.9 name → `true`, before it a list of names.
-fn versions(value: &Value) -> BTreeMap<String, Option<String>> {
-    let Some(object) = value.as_object() else {
-        return strings(Some(value)).into_iter().map(|name| (name, None)).collect();
-    };
-    let version = |v: &Value| v.get("version").and_then(Value::as_str).map(str::to_owned);
-    object.iter().map(|(name, v)| (name.clone(), version(v))).collect()
-}
-
-/// An array of strings; Lua's empty table is an empty object in JSON.
-fn strings(value: Option<&Value>) -> Vec<String> {
-    let array = value.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    array.iter().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 /// Path prefix of a workspace.

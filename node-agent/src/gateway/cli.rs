@@ -15,6 +15,7 @@ use rustix::process::{Pid, Resource, Rlimit, Signal};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 
+use super::conf::effective::Environment;
 use super::resolve::permits;
 use super::start_command::TEMPLATE;
 use super::{kong_messages, supervised};
@@ -40,13 +41,14 @@ pub struct Template {
 #[derive(Clone, Debug)]
 pub struct Cli {
     pub bin: PathBuf,
-    /// User and group that own the prefix, when the agent runs as root and must switch to them: the master must be able
-    /// to read the rendered files.
+    /// User and group of Kong's master, when the agent runs as root and must switch to them.
     pub user: Option<(u32, u32)>,
     /// Soft limit on open files; Kong renders its worker connections from it.
     pub open_files: Option<u64>,
     /// Every command that writes nginx.conf gets it.
     pub template: Option<Template>,
+    /// Variables that every command gets: under `run`, Kong's own environment.
+    pub variables: Environment,
 }
 
 #[derive(Clone, Debug)]
@@ -99,15 +101,21 @@ impl Drop for KongProcessGuard {
 impl Cli {
     /// For commands that touch no prefix.
     pub fn plain(bin: &Path) -> Self {
-        Self { bin: bin.to_owned(), user: None, open_files: None, template: None }
+        Self {
+            bin: bin.to_owned(),
+            user: None,
+            open_files: None,
+            template: None,
+            variables: supervised::environment(),
+        }
     }
 
     pub fn template_path(&self) -> Option<&Path> {
         self.template.as_ref().map(|template| template.path.as_path())
     }
 
-    /// Runs `kong ARGS…` with PATH, HOME and `environment`, and nothing else. Under `run`, it also gets Kong's own
-    /// environment and working directory.
+    /// Runs `kong ARGS…` with PATH, HOME, its variables and `environment`, and nothing else. Under `run`, it also gets
+    /// Kong's working directory.
     ///
     /// # Errors
     /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`. An exit code other than 0 is no error here.
@@ -145,7 +153,7 @@ impl Cli {
                     .unwrap_or_else(|| "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into()),
             )
             .env("HOME", std::env::var_os("HOME").unwrap_or_else(|| "/".into()))
-            .envs(supervised::environment())
+            .envs(&self.variables)
             .envs(environment)
             .current_dir(if self.may_enter(directory) { directory } else { Path::new("/") })
             .stdin(Stdio::null())

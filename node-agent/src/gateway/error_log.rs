@@ -1,6 +1,11 @@
 //! Reads Kong's error log from a given position, to find the errors of a reload or of a new worker.
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use jiff::civil::DateTime;
 
 use super::kong_messages;
 use super::log_file::LogFile;
@@ -8,6 +13,7 @@ pub use super::log_file::LogMark;
 
 /// Bytes that are read at once. A reload that writes more has logged its errors in the first part.
 const MAX_READ: u64 = 8 << 20;
+const RECENT: Duration = Duration::from_secs(60);
 
 /// An error in the log, with Kong's own message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,6 +100,34 @@ pub(crate) fn entries(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
+/// The last `bytes` of a log, and the time since it was last written. Reads only regular files, because opening a pipe could
+/// block forever.
+pub(crate) fn tail(path: &Path, bytes: u64) -> (String, Duration) {
+    let read = || {
+        let metadata = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
+        let mut file = File::open(path).ok()?;
+        file.seek(SeekFrom::Start(metadata.len().saturating_sub(bytes))).ok()?;
+        let mut text = Vec::new();
+        file.take(bytes).read_to_end(&mut text).ok()?;
+        Some((
+            String::from_utf8_lossy(&text).into_owned(),
+            metadata.modified().ok()?.elapsed().unwrap_or_default(),
+        ))
+    };
+    read().unwrap_or_default()
+}
+
+/// The entries of the last minute, in a log that was last written `idle` ago. Ages count back from the last entry, because
+/// Kong's time zone may differ from that of this process.
+pub(crate) fn recent(text: &str, idle: Duration) -> impl Iterator<Item = &str> {
+    let time = |entry: &str| DateTime::strptime("%Y/%m/%d %H:%M:%S", entry.get(..19)?).ok();
+    let last = entries(text).last().and_then(time);
+    entries(text).filter(move |entry| {
+        last.zip(time(entry))
+            .is_some_and(|(last, at)| last.duration_since(at).unsigned_abs() + idle <= RECENT)
+    })
+}
+
 pub(crate) fn finding(entry: &str) -> Option<LoggedError> {
     let says = |part: &str| entry.contains(part);
     if says("init_by_lua error: ") {
@@ -169,6 +203,14 @@ mod tests {
         log.poll();
         fs::write(&path, REFUSED).unwrap();
         assert_eq!(log.poll(), [words()]);
+    }
+
+    #[test]
+    fn entries_age_while_the_log_is_idle() {
+        let text = "2026/11/20 23:58:00 [error] 1#0: a\n\
+                    2026/11/20 23:59:40 [error] 1#0: b\n\
+                    2026/11/21 00:00:10 [error] 1#0: c\n";
+        assert_eq!([0, 40, 61].map(|idle| recent(text, Duration::from_secs(idle)).count()), [2, 1, 0]);
     }
 
     #[test]

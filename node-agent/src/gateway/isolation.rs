@@ -8,9 +8,11 @@ use std::path::{Component, Path, PathBuf};
 
 use super::conf::nginx_conf::{self, Directive};
 use super::conf::rendered::{self, MAIN};
+use super::dialect::Dialect;
 
 /// Depth to which includes are followed. It also ends a cycle.
 const MAX_DEPTH: usize = 8;
+const LMDB: [(&str, &str); 2] = [("lmdb_environment_path", "dbless.lmdb"), ("lmdb_map_size", "128m")];
 
 /// The owner's files in `prefix` that its nginx configuration names by a relative path. nginx looks for them in a
 /// scratch prefix too.
@@ -68,8 +70,51 @@ fn fits(mask: &[u8], name: &[u8]) -> bool {
 
 /// The configuration that is rendered in the prefix `scratch`, as one text that writes only there. It listens on
 /// `addresses`, and on sockets in that prefix in place of all others.
-pub fn isolated(scratch: &Path, addresses: &[String]) -> String {
-    Isolation { scratch, addresses, moved: 0 }.file(&scratch.join(MAIN), 0)
+pub fn isolated(scratch: &Path, addresses: &[String], dialect: &Dialect) -> String {
+    let text = Isolation { scratch, addresses, moved: 0 }.file(&scratch.join(MAIN), 0);
+    completed(text, &rendered::read(&scratch.join("nginx-kong.conf")).unwrap_or_default(), dialect)
+}
+
+/// Adds what a Kong without a database needs, and what a template for one with a database may lack. `kongs` is the text that
+/// Kong's own template gives for the `http` block.
+fn completed(mut text: String, kongs: &str, dialect: &Dialect) -> String {
+    let present = nginx_conf::parse(&text);
+
+    if let Some(http) = present.iter().find(|directive| directive.name == "http") {
+        let has = |name: &str| {
+            present.iter().any(|d| d.name == "lua_shared_dict" && d.first() == name && d.context == ["http"])
+        };
+        let own = nginx_conf::parse(kongs).into_iter().filter(|d| d.name == "lua_shared_dict");
+        let missing = own.filter(|d| d.first().starts_with("kong_") && !has(d.first()));
+        text.insert_str(http.span.end, &missing.map(|d| &kongs[d.span]).collect::<String>());
+    }
+
+    for (name, value) in LMDB.iter().filter(|_| dialect.is_modern()) {
+        if present.iter().all(|directive| directive.name != *name) {
+            text.push_str(&format!("{name} {value};\n"));
+        }
+    }
+    text
+}
+
+/// Whether the setting `nginx_<block>_<directive> = value` could make a scratch Kong use a port, file or peer of the running one.
+pub fn concerns(key: &str, value: &str) -> bool {
+    let Some((_, name)) = key.strip_prefix("nginx_").and_then(|rest| rest.split_once('_')) else {
+        return false;
+    };
+    nginx_conf::parse(&format!("{name} {value};")).iter().any(|directive| reaches_out(&directive.name))
+}
+
+/// Whether a directive names, or may bring, something outside the prefix that nginx uses without a request.
+fn reaches_out(directive: &str) -> bool {
+    let (first, last) = (directive.split('_').next(), directive.rsplit('_').next());
+    matches!(
+        directive,
+        "include" | "server" | "pid" | "lock_file" | "master_process" | "lmdb_environment_path"
+    ) || directive.ends_with("_cache_path")
+        || directive.ends_with("_temp_path")
+        || matches!(last, Some("listen" | "log" | "dump" | "cmd" | "command" | "exec" | "socket" | "url"))
+        || matches!(first, Some("exec"))
 }
 
 struct Isolation<'a> {
@@ -83,14 +128,15 @@ impl Isolation<'_> {
     fn file(&mut self, path: &Path, depth: usize) -> String {
         let mut text = rendered::read(path).filter(|_| depth <= MAX_DEPTH).unwrap_or_default();
         for directive in nginx_conf::parse(&text).into_iter().rev() {
-            if let Some(new) = self.replacement(&directive, depth) {
+            let is_block = text[directive.span.clone()].ends_with('{');
+            if let Some(new) = self.replacement(&directive, is_block, depth) {
                 text.replace_range(directive.span, &new);
             }
         }
         text + "\n"
     }
 
-    fn replacement(&mut self, directive: &Directive, depth: usize) -> Option<String> {
+    fn replacement(&mut self, directive: &Directive, is_block: bool, depth: usize) -> Option<String> {
         let (name, first) = (directive.name.as_str(), directive.first());
         let is_own = self.addresses.iter().any(|address| address == first)
             || Path::new(first.trim_start_matches("unix:")).starts_with(self.scratch);
@@ -106,7 +152,9 @@ impl Isolation<'_> {
             "server" if directive.args.is_empty() => {
                 return Some(format!("server {{ listen unix:{};", self.place()));
             }
-            "listen" if !is_own => return Some(String::new()),
+            "listen" if is_own => return None,
+            // A member of an `upstream`.
+            "server" => return None,
             "pid" => "pids/nginx.pid".to_owned(),
             "daemon" | "master_process" => "on".to_owned(),
             "worker_processes" => "1".to_owned(),
@@ -116,7 +164,8 @@ impl Isolation<'_> {
             _ if name.ends_with("_cache_path") || name.ends_with("_temp_path") => {
                 format!("{} {}", self.place(), directive.args.get(1..)?.join(" "))
             }
-            _ => return None,
+            // Other modules' directives of these kinds are left out. The head of a block has to stay.
+            _ => return (reaches_out(name) && !is_block).then(String::new),
         };
         Some(format!("{name} {value};"))
     }
@@ -144,10 +193,10 @@ mod tests {
         write(
             "conf.d/mine.conf",
             "lua_shared_dict mine 1m; proxy_cache_path /real/cache keys_zone=z:1m;\n\
-             server { listen 9000 reuseport; access_log /real/log; } # end",
+             vhost_traffic_status_dump /real/dump; server { listen 9000 reuseport; access_log /real/log; } # end",
         );
 
-        let text = isolated(prefix.path(), &["127.0.0.1:7".into()]);
+        let text = isolated(prefix.path(), &["127.0.0.1:7".into()], &Dialect::default());
         for gone in ["/real", "9000", "daemon off"] {
             assert!(!text.contains(gone), "{gone}: {text}");
         }
@@ -155,5 +204,26 @@ mod tests {
             assert!(text.contains(kept), "{kept}: {text}");
         }
         assert_eq!(owners_files(prefix.path()), [Path::new("conf.d/mine.conf")]);
+    }
+
+    #[test]
+    fn a_template_for_a_database_gets_what_kong_needs_without_one() {
+        let kongs =
+            "lua_shared_dict kong_locks 8m; lua_shared_dict kong_db_cache_2 1m; lua_shared_dict mine 1m;";
+        let text = completed("http { lua_shared_dict kong_locks 1m; }\n".into(), kongs, &Dialect::default());
+        assert_eq!(
+            text,
+            "http {lua_shared_dict kong_db_cache_2 1m; lua_shared_dict kong_locks 1m; }\n\
+             lmdb_environment_path dbless.lmdb;\nlmdb_map_size 128m;\n"
+        );
+        assert_eq!(completed(text.clone(), kongs, &Dialect::default()), text);
+    }
+
+    #[test]
+    fn settings_for_nginx_are_isolated_like_a_template() {
+        assert!(concerns("nginx_http_proxy_cache_path", "/cache keys_zone=z:1m"));
+        assert!(concerns("nginx_admin_listen", "9001"));
+        assert!(concerns("nginx_http_lua_shared_dict", "a 1m; access_log /log"));
+        assert!(!concerns("nginx_http_lua_shared_dict", "a 1m") && !concerns("nginx_user", "kong"));
     }
 }

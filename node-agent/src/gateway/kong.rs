@@ -16,6 +16,7 @@ mod prove;
 mod render;
 mod response_counts;
 mod restart;
+mod servers;
 mod traffic;
 mod trial;
 mod upgrade;
@@ -24,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -46,7 +48,7 @@ use super::conf::kong_conf::{ConfChange, ManagedLuaPath};
 use super::conf::kong_env::KongEnv;
 use super::dialect::ReloadMethod;
 use super::locate;
-use super::preflight::ExistingConfigs;
+use super::preflight::{self, ExistingConfigs};
 use super::process::{self, ProcessTree};
 use super::working_directory;
 use super::{
@@ -92,6 +94,8 @@ pub struct Limits {
     pub http: Duration,
     /// Generations of old workers that may still run when Kong is reloaded again.
     pub old_generations: usize,
+    /// Bytes of memory that must be free in the agent's cgroup to start a scratch Kong.
+    pub scratch_memory: u64,
 }
 
 impl Default for Limits {
@@ -101,7 +105,18 @@ impl Default for Limits {
             proof: Duration::from_secs(30),
             http: Duration::from_secs(5),
             old_generations: 4,
+            scratch_memory: preflight::MEMORY,
         }
+    }
+}
+
+/// A result of a change that later observations report.
+#[derive(Debug, Default)]
+struct Notice(std::sync::Mutex<Option<Failure>>);
+
+impl Notice {
+    fn lock(&self) -> MutexGuard<'_, Option<Failure>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -119,7 +134,11 @@ pub struct Kong {
     directory: working_directory::WorkingDirCache,
     sampler: Mutex<traffic::Sampler>,
     migrating: migrate::MigrationCache,
-    obstacle: down::Obstacle,
+    /// What still keeps Kong from starting after the last fix.
+    obstacle: Notice,
+    /// What the last preflight could not check.
+    unchecked: Notice,
+    server_outages: servers::OutageCache,
     upgrade: upgrade::UpgradeWatch,
     /// The last change was the first on this node, and Kong's start command was not visible.
     start_unseen: AtomicBool,
@@ -157,7 +176,9 @@ impl Kong {
             directory: working_directory::WorkingDirCache::default(),
             sampler: Mutex::default(),
             migrating: migrate::MigrationCache::default(),
-            obstacle: down::Obstacle::default(),
+            obstacle: Notice::default(),
+            unchecked: Notice::default(),
+            server_outages: servers::OutageCache::default(),
             upgrade: upgrade::UpgradeWatch::default(),
             start_unseen: AtomicBool::default(),
             reloads: AtomicU64::new(0),
@@ -199,20 +220,16 @@ impl Kong {
     /// Kong's command line, with the user and the limits that this prefix needs.
     fn cli(&self, armed: Option<&KongEnv>, tree: Option<&ProcessTree>) -> Result<Cli, Failure> {
         let me = rustix::process::geteuid().as_raw();
-        let user = match armed {
-            Some(armed) if armed.owner.0 != me && me == 0 => Some(armed.owner),
-            Some(armed) if armed.owner.0 != me => {
-                let message = format!(
-                    "{} belongs to user {}, and the agent runs as {me}; run the agent as that user or as root",
-                    KongEnv::path(self.prefix(), &self.dialect()).display(),
-                    armed.owner.0
-                );
-                return Err(Failure::new(Code::WRONG_USER, message));
-            }
-            _ => None,
-        };
+        let user = armed.map(|armed| armed.user(tree)).filter(|(user, _)| *user != me);
+        if let Some((user, _)) = user.filter(|_| me != 0) {
+            let message = format!(
+                "the Kong in {} belongs to user {user}, and the agent runs as {me}; run the agent as that user or as root",
+                self.prefix().display()
+            );
+            return Err(Failure::new(Code::WRONG_USER, message));
+        }
         let open_files = tree.and_then(|tree| process::open_files_limit(tree.master.pid));
-        Ok(Cli { bin: self.config.bin.clone(), user, open_files, template: self.template(tree) })
+        Ok(Cli { user, open_files, template: self.template(tree), ..Cli::plain(&self.config.bin) })
     }
 
     fn admin(&self, armed: &KongEnv) -> Option<AdminApi> {

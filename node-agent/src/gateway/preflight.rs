@@ -5,8 +5,11 @@
 //! what the real init rejects (timers, sockets) and rejects what init accepts (`kong.db`, `ngx.sleep`). For a missing
 //! plugin, its message is useless. When it rejects a list, a Kong is started for a moment, and that result counts.
 //! The same goes for a node with `stream_listen`: only a started Kong loads plugins in the stream subsystem too.
+//!
+//! Without memory for a second Kong, `kong config parse` is the only check, and the result says so.
 
 mod existing_configs;
+mod settings;
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,26 +19,61 @@ pub use existing_configs::ExistingConfigs;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use super::Preflight;
 use super::admin_api::AdminApi;
 use super::cli::{Cli, CommandOutput, Template};
 use super::conf::effective::Environment;
-use super::conf::node_conf::NodeConf;
 use super::dialect::{Dialect, PreflightSupport};
 use super::error_log::{ErrorLog, LoggedError};
-use super::isolation;
+use super::inheritance::Inherited;
 use super::kong_messages::{self, quote};
 use super::listen::Endpoint;
 use super::process::ProcessTree;
-use super::resolve;
 use super::scratch::{Scratch, free_ports};
+use super::{Preflight, isolation, memory};
+use settings::Settings;
 
 const POLL: Duration = Duration::from_millis(10);
 /// A port that was free may be taken a moment later.
 const BOOT_TRIES: usize = 3;
 pub const ALREADY_BROKEN: Code = Code::NODE_ALREADY_BROKEN;
-const STREAM_LISTEN: &str = "KONG_STREAM_LISTEN";
 pub const DECLARED_INVALID: Code = Code::DECLARATIVE_CONFIG_INVALID;
+
+/// Bytes that a scratch Kong and the command that starts it take at their peak.
+pub const MEMORY: u64 = 160 << 20;
+
+/// How far a list that passed was checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Checked {
+    /// As the trial asked.
+    Fully,
+    /// By `kong config parse`, although the trial asked for a started Kong.
+    ByParsing(Failure),
+}
+
+impl Checked {
+    /// What was left out, and why.
+    pub fn gap(self) -> Option<Failure> {
+        match self {
+            Self::Fully => None,
+            Self::ByParsing(gap) => Some(gap),
+        }
+    }
+}
+
+/// Whether the test itself failed, which says nothing about the plugins.
+pub fn is_inconclusive(code: &Code) -> bool {
+    matches!(
+        code,
+        Code::NO_PREFLIGHT
+            | Code::SCRATCH_FAILED
+            | Code::DISK_FULL
+            | Code::WRONG_USER
+            | Code::CONF_UNREADABLE
+            | Code::EFFECTIVE_CONFIG_DIFFERS
+            | Code::KONG_HANGS
+            | Code::ADMIN_API_UNREACHABLE
+    )
+}
 
 /// What to load, and how.
 #[derive(Debug)]
@@ -47,6 +85,8 @@ pub struct Trial<'a> {
     /// Check that a Kong starts with the list, even if `how` does not ask for one.
     pub must_start: bool,
     pub limit: Duration,
+    /// Bytes that must be free to start a Kong; see [`MEMORY`].
+    pub memory: u64,
     pub dialect: Dialect,
     /// Working directory of the node's Kong.
     pub directory: &'a Path,
@@ -61,14 +101,17 @@ impl Trial<'_> {
     ///
     /// # Errors
     /// `NODE_ALREADY_BROKEN`, and those of [`Self::load`].
-    pub async fn judge(&self, edited: &[u8], present: &[u8]) -> Result<(), Failure> {
-        let Err(refused) = self.load(edited).await else { return Ok(()) };
-        // The list loads; only the configurations do not fit.
-        if [CONFIG_BREAKS, DECLARED_INVALID].contains(&refused.code) {
+    pub async fn judge(&self, edited: &[u8], present: &[u8]) -> Result<Checked, Failure> {
+        let refused = match self.load(edited).await {
+            Ok(checked) => return Ok(checked),
+            Err(refused) => refused,
+        };
+        // With the first two, the list loads; only the configurations do not fit.
+        if [CONFIG_BREAKS, DECLARED_INVALID].contains(&refused.code) || is_inconclusive(&refused.code) {
             return Err(refused);
         }
         if edited != present
-            && let Err(before) = self.load(present).await
+            && let Some(before) = self.rejection(present).await
         {
             let message = format!("the node's present plugins do not load either: {}", before.message);
             return Err(Failure::new(ALREADY_BROKEN, message));
@@ -76,71 +119,93 @@ impl Trial<'_> {
         Err(refused)
     }
 
+    /// Kong's error, if it is certain that the list of `conf` does not load.
+    pub async fn rejection(&self, conf: &[u8]) -> Option<Failure> {
+        self.load(conf).await.err().filter(|failure| !is_inconclusive(&failure.code))
+    }
+
     /// Loads the list of `conf`, the text of a kong.conf.
     ///
     /// # Errors
-    /// Kong's message, with a code that names the cause.
-    pub async fn load(&self, conf: &[u8]) -> Result<(), Failure> {
-        let environment = resolve::spelled_out(self.environment, conf, self.dialect.grammar, self.directory);
+    /// Kong's message, with a code that names the cause, or a code that [`is_inconclusive`].
+    pub async fn load(&self, conf: &[u8]) -> Result<Checked, Failure> {
+        let settings = Settings::of(self, conf)?;
         if self.dialect.trials == PreflightSupport::BootOnDatabase {
-            return self.boot(conf, &environment).await;
+            return self.boot(&settings).await.map(|()| Checked::Fully);
         }
-        let mut parsed = self.parse(conf, &environment, self.declared).await?;
+
+        let without_database = settings.to_parse();
+        let mut parsed = self.parse(&without_database, self.declared).await?;
         if let (Err(words), Some(file)) = (&parsed, self.declared) {
-            let without = self.parse(conf, &environment, None).await?;
+            let without = self.parse(&without_database, None).await?;
             if without.is_ok() {
                 let message = format!("Kong rejects {}: {words}", file.display());
                 return Err(Failure::new(DECLARED_INVALID, message));
             }
             parsed = without;
         }
-        if parsed.is_err() || self.how == Preflight::Boot {
-            return self.boot(conf, &environment).await;
+
+        let boot_decides = parsed.is_err() || self.how == Preflight::Boot;
+        if !boot_decides && !self.must_start && !settings.streams {
+            return Ok(Checked::Fully);
         }
-        if !self.must_start && !self.streams(conf) {
-            return Ok(());
+        if memory::room() <= self.memory {
+            return self.without_boot(&settings, parsed).await;
         }
-        match self.boot(conf, &environment).await {
+        match self.boot(&settings).await {
             // Kong has started. `parse` is the choice for plugins whose `init_worker` needs the real node.
-            Err(failure) if failure.code == Code::INIT_WORKER_FAILED => Ok(()),
-            verdict => verdict,
+            Err(failure) if failure.code == Code::INIT_WORKER_FAILED && !boot_decides => Ok(Checked::Fully),
+            verdict => verdict.map(|()| Checked::Fully),
         }
     }
 
-    /// The node's settings from the file `conf` and from its environment, named as variables.
-    fn settings(&self, conf: &[u8]) -> Environment {
-        let written =
-            NodeConf::parse(conf, self.dialect.grammar).map(|conf| conf.to_map()).unwrap_or_default();
-        let written = written.into_iter().map(|(key, value)| (format!("KONG_{}", key.to_uppercase()), value));
-        written.chain(self.environment.clone()).collect()
+    /// The verdict where no Kong may be started, from the result of [`Self::parse`].
+    async fn without_boot(
+        &self,
+        settings: &Settings,
+        mut parsed: Result<(), String>,
+    ) -> Result<Checked, Failure> {
+        // The command of Kong 3.9 fails at the first external plugin.
+        if let Some(lua_only) = settings.without_external_plugins().filter(|_| parsed.is_err()) {
+            parsed = self.parse(&lua_only, None).await?;
+        }
+
+        let why = format!("the memory limit leaves less than {} MiB for a scratch Kong", self.memory >> 20);
+        let Err(words) = parsed else {
+            let message = format!(
+                "{why}, so kctl checked the plugins only with `kong config parse`, which runs no `init_worker` and validates no \
+                 configurations in a database"
+            );
+            return Ok(Checked::ByParsing(Failure::new(Code::NO_PREFLIGHT, message)));
+        };
+        Err(match kong_messages::load_failure_code(&words, Code::NO_PREFLIGHT) {
+            Code::NO_PREFLIGHT => {
+                let message =
+                    format!("{why}, and `kong config parse` rejects the plugins, perhaps wrongly: {words}");
+                Failure::new(Code::NO_PREFLIGHT, message)
+            }
+            code => Failure::new(code, words),
+        })
     }
 
-    fn streams(&self, conf: &[u8]) -> bool {
-        self.settings(conf).get(STREAM_LISTEN).is_some_and(|value| !matches!(value.as_str(), "" | "off"))
+    /// Kong's command line without the node's variables. A scratch Kong has only those that it inherits.
+    fn bare_cli(&self) -> Cli {
+        Cli { variables: Environment::new(), ..self.cli.clone() }
     }
 
-    /// Whether nginx gets configuration from the node's owner that may have servers of its own.
-    fn is_customized(&self, conf: &[u8]) -> bool {
-        let includes = |key: &String| key.starts_with("KONG_NGINX_") && key.ends_with("_INCLUDE");
-        self.cli.template.is_some() || self.settings(conf).keys().any(includes)
-    }
-
-    /// Has Kong read a declarative configuration with this conf, an empty one if there is no `declared`. The outer error means
-    /// that the test could not run.
+    /// Has Kong read a declarative configuration, an empty one if there is no `declared`. The outer error means that the test
+    /// could not run.
     async fn parse(
         &self,
-        conf: &[u8],
-        environment: &Environment,
+        settings: &Inherited,
         declared: Option<&Path>,
     ) -> Result<Result<(), String>, Failure> {
         let scratch = Scratch::new(self.prefix, self.cli.user)?;
-        let conf = scratch.write("kong.conf", conf)?;
+        let conf = scratch.write("kong.conf", &settings.conf)?;
         let empty = format!("_format_version: \"{}\"\n", self.dialect.format_version);
         let empty = scratch.write("empty.yml", empty.as_bytes())?;
         let file = declared.map_or(empty, Path::to_owned);
         let prefix = scratch.prefix();
-        let mut environment = environment.clone();
-        environment.extend(isolated());
         let args = [
             "config",
             "parse",
@@ -150,18 +215,19 @@ impl Trial<'_> {
             "-p",
             &*prefix.to_string_lossy(),
         ];
-        let ended = self.cli.run(&args, &environment, self.limit).await?;
+
+        let ended = self.bare_cli().run(&args, &settings.environment, self.limit).await?;
         // A plugin that calls `os.exit(0)` ends the command before it prints its result.
         let loaded = ended.succeeded() && ended.stdout.contains("parse successful");
         Ok(if loaded { Ok(()) } else { Err(ended.quoted()) })
     }
 
-    async fn boot(&self, conf: &[u8], environment: &Environment) -> Result<(), Failure> {
+    async fn boot(&self, settings: &Settings) -> Result<(), Failure> {
         let mut tries = 0;
         loop {
             tries += 1;
             let scratch = Scratch::for_nginx(self.prefix, self.cli)?;
-            let verdict = self.boot_in(&scratch, conf, environment).await;
+            let verdict = self.boot_in(&scratch, settings).await;
             scratch.stop().await;
             match verdict {
                 Err(failure) if failure.message.contains("Address already in use") && tries < BOOT_TRIES => {}
@@ -170,26 +236,10 @@ impl Trial<'_> {
         }
     }
 
-    async fn boot_in(
-        &self,
-        scratch: &Scratch,
-        conf: &[u8],
-        environment: &Environment,
-    ) -> Result<(), Failure> {
+    async fn boot_in(&self, scratch: &Scratch, settings: &Settings) -> Result<(), Failure> {
         let prefix = scratch.prefix();
-        let ports @ [admin, status, proxy, stream] = free_ports()?;
-        let mut environment = environment.clone();
-        if self.dialect.trials == PreflightSupport::BootOnDatabase {
-            environment.extend(beside(proxy));
-        } else {
-            environment.extend(isolated());
-        }
-        environment.extend(alone(admin, status, &self.dialect));
-        if self.streams(conf) {
-            environment.insert(STREAM_LISTEN.into(), format!("127.0.0.1:{stream}"));
-        }
-
-        self.start(scratch, conf, &environment, ports).await?;
+        let ports @ [admin, _, _, _] = free_ports()?;
+        self.start(scratch, settings, ports).await?;
 
         let api = AdminApi::new(Endpoint::plain(([127, 0, 0, 1], admin).into()), self.limit);
         let asked = self.ask(&api, &prefix).await;
@@ -202,37 +252,39 @@ impl Trial<'_> {
             stored.check(&api).await?;
         }
         asked.map_err(|failure| match findings.iter().find_map(runtime) {
-            Some(words) => Failure::new(Code::ADMIN_API_BROKEN, quote(&words)),
-            None => failure,
+            Some(words) if failure.code != Code::KONG_HANGS => {
+                Failure::new(Code::ADMIN_API_BROKEN, quote(&words))
+            }
+            _ => failure,
         })
     }
 
     /// Starts the scratch Kong. It listens only on `ports`; the first is that of its Admin API.
-    async fn start(
-        &self,
-        scratch: &Scratch,
-        conf: &[u8],
-        environment: &Environment,
-        ports: [u16; 4],
-    ) -> Result<(), Failure> {
-        let (file, prefix) = (scratch.write("kong.conf", conf)?, scratch.prefix());
+    async fn start(&self, scratch: &Scratch, settings: &Settings, ports: [u16; 4]) -> Result<(), Failure> {
+        let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
+        let Inherited { conf, environment } = settings.to_start(&addresses);
+        let (file, prefix) = (scratch.write("kong.conf", &conf)?, scratch.prefix());
         let (file, there) = (file.to_string_lossy(), prefix.to_string_lossy());
         let args = |verb| [verb, "-c", &*file, "-p", &*there];
 
-        let mut cli = self.cli.clone();
-        if self.is_customized(conf) {
-            succeeded(&cli.run(&args("prepare"), environment, self.limit).await?)?;
-            let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
-            let text = isolation::isolated(&prefix, &addresses);
+        let mut cli = self.bare_cli();
+        if cli.template.is_some() || settings.nginx_reaches_out {
+            succeeded(&cli.run(&args("prepare"), &environment, self.limit).await?)?;
+            let mut text = isolation::isolated(&prefix, &addresses, &self.dialect);
+            if !text.contains(&addresses[0]) {
+                // A template that ignores `admin_listen` would leave nothing to ask.
+                cli.template = None;
+                succeeded(&cli.run(&args("prepare"), &environment, self.limit).await?)?;
+                text = isolation::isolated(&prefix, &addresses, &self.dialect);
+            }
             // Kong must not take the rendered text for a template again.
             let whole = scratch.write("isolated.conf", text.as_bytes())?;
             let path =
                 scratch.write("isolated.template", format!("include '{}';\n", whole.display()).as_bytes())?;
-            // A template that ignores `admin_listen` would leave nothing to ask.
-            cli.template = text.contains(&addresses[0]).then(|| Template { path, prefix: prefix.clone() });
+            cli.template = Some(Template { path, prefix: prefix.clone() });
         }
 
-        succeeded(&cli.run(&args("start"), environment, self.limit).await?)
+        succeeded(&cli.run(&args("start"), &environment, self.limit).await?)
     }
 
     /// Waits for the Admin API's first answer.
@@ -248,7 +300,11 @@ impl Trial<'_> {
                         "Kong exited without a message while it loaded this list; a plugin may call os.exit";
                     return Err(Failure::new(Code::PREFLIGHT_FAILED, message));
                 }
-                Err(failure) if tokio::time::Instant::now() > deadline => return Err(failure),
+                Err(_) if tokio::time::Instant::now() > deadline => {
+                    let message =
+                        format!("the scratch Kong did not answer within {:?} and was stopped", self.limit);
+                    return Err(Failure::new(Code::KONG_HANGS, message));
+                }
                 Err(_) => tokio::time::sleep(POLL).await,
             }
         }
@@ -291,56 +347,4 @@ pub fn runtime(finding: &LoggedError) -> Option<String> {
         LoggedError::Runtime(words) if !words.contains("loop or previous error") => Some(words.clone()),
         _ => None,
     }
-}
-
-/// Settings that keep a scratch Kong away from the database and files of the real one.
-fn isolated() -> Environment {
-    settings(&[
-        ("DATABASE", "off"),
-        ("ROLE", "traditional"),
-        // Only data planes may have labels.
-        ("CLUSTER_DP_LABELS", ""),
-        ("DECLARATIVE_CONFIG", ""),
-        ("DECLARATIVE_CONFIG_STRING", ""),
-        ("LMDB_ENVIRONMENT_PATH", "dbless.lmdb"),
-        ("ANONYMOUS_REPORTS", "off"),
-    ])
-}
-
-/// Settings that keep a started scratch Kong small, and away from the ports and logs of the real one.
-fn alone(admin: u16, status: u16, dialect: &Dialect) -> Environment {
-    let mut environment = settings(&[
-        ("STREAM_LISTEN", "off"),
-        ("ADMIN_GUI_LISTEN", "off"),
-        ("NGINX_WORKER_PROCESSES", "1"),
-        ("NGINX_MAIN_WORKER_PROCESSES", "1"),
-        ("NGINX_DAEMON", "on"),
-        ("NGINX_MAIN_DAEMON", "on"),
-        ("LOG_LEVEL", "notice"),
-        ("PROXY_ACCESS_LOG", "off"),
-        ("ADMIN_ACCESS_LOG", "off"),
-        ("STATUS_ACCESS_LOG", "off"),
-        ("PROXY_STREAM_ACCESS_LOG", "off"),
-        ("PROXY_STREAM_ERROR_LOG", "logs/error.log"),
-        ("PROXY_ERROR_LOG", "logs/error.log"),
-        ("ADMIN_ERROR_LOG", "logs/error.log"),
-        ("STATUS_ERROR_LOG", "logs/error.log"),
-    ]);
-    if dialect.trials != PreflightSupport::BootOnDatabase {
-        environment.insert("KONG_PROXY_LISTEN".into(), "off".into());
-    }
-    environment.insert("KONG_ADMIN_LISTEN".into(), format!("127.0.0.1:{admin}"));
-    environment.insert("KONG_STATUS_LISTEN".into(), format!("127.0.0.1:{status}"));
-    environment
-}
-
-/// Settings for a scratch Kong of a version that needs its database and a port for requests.
-fn beside(proxy: u16) -> Environment {
-    let mut environment = settings(&[("ANONYMOUS_REPORTS", "off"), ("SSL", "off"), ("ADMIN_SSL", "off")]);
-    environment.insert("KONG_PROXY_LISTEN".into(), format!("127.0.0.1:{proxy}"));
-    environment
-}
-
-fn settings(pairs: &[(&str, &str)]) -> Environment {
-    pairs.iter().map(|(key, value)| (format!("KONG_{key}"), (*value).to_owned())).collect()
 }

@@ -67,6 +67,12 @@ impl ProcessTree {
         Some(tree)
     }
 
+    /// Effective user and group of the master.
+    pub fn user(&self) -> Option<(u32, u32)> {
+        let status = Process::new(self.master.pid).ok()?.status().ok()?;
+        Some((status.euid, status.egid))
+    }
+
     /// Sends SIGHUP to the master; returns whether it was delivered.
     pub fn hang_up(&self) -> bool {
         let master = rustix::process::Pid::from_raw(self.master.pid);

@@ -18,6 +18,9 @@ use super::dialect::Grammar;
 /// Both must exist, in the same directory.
 const MODULES: [&str; 2] = ["handler", "schema"];
 
+/// Default entries that LuaJIT appends to `lua_package_path`. LuaRocks installs modules there by default.
+pub const BUILTIN: &str = "/usr/local/share/lua/5.1/?.lua;/usr/local/share/lua/5.1/?/init.lua";
+
 /// Overrides the line in kong.conf.
 const LUA_PATH: &str = "KONG_LUA_PACKAGE_PATH";
 

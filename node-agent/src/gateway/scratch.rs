@@ -130,7 +130,9 @@ impl Drop for Scratch {
 /// agent's or Kong's own user, because any user can create one with such a name.
 pub fn sweep(prefix: &Path) {
     let tag = tag(prefix);
-    let owners = [Some(rustix::process::geteuid().as_raw()), fs::metadata(prefix).ok().map(|m| m.uid())];
+    let master = ProcessTree::of(prefix).and_then(|tree| tree.user()).map(|(user, _)| user);
+    let owners =
+        [Some(rustix::process::geteuid().as_raw()), fs::metadata(prefix).ok().map(|m| m.uid()), master];
     let entries = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten();
     for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&tag)) {
         if !fs::symlink_metadata(entry.path()).is_ok_and(|m| m.is_dir() && owners.contains(&Some(m.uid()))) {

@@ -70,6 +70,10 @@ pub fn parse(entry: &str, kong: KongVersion, modules: &[Module]) -> Option<Uncau
     };
     let first = error.lines().next().unwrap_or_default();
     let raised = position(first);
+    // Kong's own error about a plugin server is no fault in a plugin's code.
+    if raised.is_some_and(|at| at.path.contains("/runloop/plugin_servers/")) {
+        return None;
+    }
     let stack = error.rsplit_once("stack traceback:").map_or("", |(_, stack)| stack);
     let frames = || raised.into_iter().chain(stack.lines().filter_map(|l| position(l.strip_prefix('\t')?)));
 

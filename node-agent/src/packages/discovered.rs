@@ -59,6 +59,7 @@ impl Packages {
                 None => place.as_ref().and_then(|dir| digest(&mut known, &plugin, dir)),
             };
             FoundPlugin {
+                external: kong.has_plugin_servers && ours.is_none() && place.is_none(),
                 version: running.cloned().flatten().unwrap_or_default(),
                 loaded: running.is_some(),
                 dir: place.map(|dir| dir.display().to_string()).unwrap_or_default(),

@@ -9,8 +9,8 @@ use kctl_shared::digest::FileEntry;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
-/// Default entries that LuaJIT appends to `lua_package_path`. LuaRocks installs modules there by default.
-const BUILTIN: &str = "/usr/local/share/lua/5.1/?.lua;/usr/local/share/lua/5.1/?/init.lua";
+use crate::gateway::resolve::BUILTIN;
+
 /// Most files that a message names.
 const MAX_NAMED: usize = 5;
 

@@ -110,12 +110,30 @@ impl PluginRound<'_> {
         if self.observed.kong.facts.state != KongState::Running || self.is_as_wanted() || self.is_foreign() {
             return None;
         }
+        if self.observed.repairs_stopped.is_some() && self.needs_repair() && !self.only_conf_differs() {
+            return None;
+        }
         let enabled = self.spec.enabled.as_ref();
         let is_arranged = self.observed.next_start.awaits(self.plugin) && self.has_release();
         if !is_arranged && !self.passed(enabled, Preflight::Parse) {
             return Some(Next::now(self.preflight(enabled, Preflight::Parse)));
         }
         Some(Next::Turn)
+    }
+
+    /// Whether the spec asks for what was proven, but the node differs from it.
+    pub(super) fn needs_repair(&self) -> bool {
+        let was_proven = match self.spec.enabled {
+            Some(_) => self.has_release(),
+            None => !self.observed.proven.listed.contains_key(self.plugin),
+        };
+        was_proven && !self.is_as_wanted() && !self.is_foreign() && !self.is_held()
+    }
+
+    /// Whether restoring kong.conf is all the repair, so that it takes no reload.
+    fn only_conf_differs(&self) -> bool {
+        let seen = self.observed;
+        seen.proof_holds && seen.tainted.is_empty() && undone(seen).any(|p| p == self.plugin)
     }
 
     /// Whether the plugin is in use and ready, but not in the directive. Kong rejects every list without it.

@@ -135,6 +135,7 @@ fn unmanaged<'a>(
             nodes.first()?,
             check.target
         );
+        let help = if plugin.external { "a plugin server runs it; try it on a test node".to_owned() } else { help };
         let report = check.unchecked(&PluginName::parse(name).ok()?, &plugin.version, why, help);
         Some(InstalledReport { group, nodes, report })
     })

@@ -22,6 +22,15 @@ pub fn describe(printer: &Printer, view: &StatusView) -> String {
         out.push_str("\nINSTALLED BY HAND\n");
         out.extend(found.into_iter().map(by_hand));
     }
+    let external = attention::external(view);
+    if !external.is_empty() {
+        out.push_str("\nEXTERNAL PLUGINS\n");
+        out.extend(
+            external
+                .into_iter()
+                .map(|mut plugin| format!("  · {}   a plugin server runs it\n", spread(&mut plugin))),
+        );
+    }
 
     let mut running: Vec<_> = view.operations.iter().collect();
     running.sort_by_key(|operation| operation.created_at.map(|at| (at.seconds, at.nanos)));
@@ -109,12 +118,21 @@ fn is_unusual(node: &NodeView) -> bool {
 }
 
 fn by_hand(mut plugin: UnmanagedPlugin<'_>) -> String {
+    format!("  ? {}   let kctl manage it: {}\n", spread(&mut plugin), plugin.adopt())
+}
+
+/// Name and versions of the plugin, and its nodes, which this sorts.
+fn spread(plugin: &mut UnmanagedPlugin<'_>) -> String {
     alphanumeric_sort::sort_str_slice(&mut plugin.nodes);
     let versions = plugin.versions.iter().copied().collect::<Vec<_>>().join(", ");
-    let (name, nodes, loaded) = (plugin.name, plugin.places(), plugin.loaded);
-    let count = plugin.nodes.len();
-    let adopt = plugin.adopt();
-    format!("  ? {name} {versions} on {nodes}; loaded on {loaded}/{count}   let kctl manage it: {adopt}\n")
+    let release = format!("{} {versions}", plugin.name);
+    format!(
+        "{} on {}; loaded on {}/{}",
+        release.trim_end(),
+        plugin.places(),
+        plugin.loaded,
+        plugin.nodes.len()
+    )
 }
 
 #[cfg(test)]

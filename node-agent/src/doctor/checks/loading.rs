@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
 
 use super::misplaced;
 use crate::doctor::facts::{Files, LoadFailure};
@@ -15,6 +16,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     if facts.refused.is_none() {
         found.extend(missing(facts));
     }
+    found.extend(facts.untested.as_ref().map(untested));
     found.extend(in_use(facts));
     found.extend(declarative(facts));
     let fatal = found.iter().any(|f| f.severity == Severity::Error);
@@ -31,6 +33,12 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         );
     }
     found
+}
+
+/// A check that could not finish says nothing about the node, so it is only a warning.
+fn untested(failure: &Failure) -> Finding {
+    let message = format!("kctl could not fully test whether the plugins load: {}", failure.message);
+    Finding::warning(failure.code.clone(), message).fix(failure.code.todo())
 }
 
 /// The names that the next start loads.
@@ -147,7 +155,7 @@ fn dropped(facts: &Facts, finding: Finding, name: &str) -> Finding {
             // Ask first if healthy workers still run the plugin, or if it may be in use.
             let serves = facts.is_loaded(name) && facts.log.worker_init.is_none();
             let unknown = used.is_none() && facts.is_running();
-            let there = facts.plugins.get(name).is_some_and(Files::are_there) || has_servers(facts);
+            let there = facts.plugins.get(name).is_some_and(Files::are_there) || facts.servers.are_used;
             if serves || unknown || there {
                 finding.repair_if_allowed(repair)
             } else {
@@ -155,12 +163,6 @@ fn dropped(facts: &Facts, finding: Finding, name: &str) -> Finding {
             }
         }
     }
-}
-
-/// Whether Kong has plugin servers: they run plugins that have no Lua files.
-fn has_servers(facts: &Facts) -> bool {
-    let named = facts.conf().and_then(|conf| conf.values.get("pluginserver_names"));
-    named.is_some_and(|names| !names.is_empty() && names != "off")
 }
 
 /// Finds missing plugins from the files alone, for when no scratch Kong could run.
@@ -228,6 +230,7 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
     }
 
     let there = facts.dialect.has(name)
+        || facts.servers.plugins.contains(name)
         || facts.plugins.get(name).is_some_and(|f| !f.handlers.is_empty() && !f.schemas.is_empty());
     let managed = facts.conf().is_some_and(|conf| conf.unmanaged.is_none());
     if let (false, Some(miss)) = (there, misplaced::misplaced(facts, name)) {

@@ -5,7 +5,13 @@ use kctl_shared::codes::Code;
 use crate::doctor::{Facts, Finding};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
-    let broken = facts.servers.iter();
+    let down = facts.servers.outages.iter().map(|outage| {
+        Finding::of(&outage.failure).about(&outage.server).fix(format!(
+            "run its start command by hand as the user of Kong's workers, to see why it ends; if it works: {}",
+            facts.reload_command()
+        ))
+    });
+    let broken = facts.servers.broken.iter();
     broken
         .map(|server| {
             let (name, key, why) = (&server.name, &server.key, &server.why);
@@ -21,5 +27,6 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
                     facts.load_command()
                 ))
         })
+        .chain(down)
         .collect()
 }

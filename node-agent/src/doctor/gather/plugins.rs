@@ -88,6 +88,16 @@ pub fn look(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
         names.into_iter().map(|name| (name.clone(), place.files(&name))).collect();
 
     let missing = |files: &Files| files.folders.is_empty() && files.handlers.is_empty();
+    if facts.servers.are_used {
+        let is_refused =
+            |name: &String| facts.refused.iter().flatten().any(|r| r.plugin.as_ref() == Some(name));
+        let loads =
+            |name: &String| facts.is_loaded(name) || (listed.contains(name) && facts.refused.is_some());
+        let external =
+            found.iter().filter(|(name, files)| missing(files) && loads(name) && !is_refused(name));
+        facts.servers.plugins = external.map(|(name, _)| name.clone()).collect();
+        found.retain(|name, _| !facts.servers.plugins.contains(name));
+    }
     if found.values().any(missing) {
         let conf = facts.conf_path.parent().unwrap_or(Path::new("/"));
         let begin = misplaced::around(&own, &directory, conf);

@@ -1,37 +1,65 @@
-//! Checks that the commands of plugin servers exist and can run.
+//! Finds the plugin servers of a node, and checks that their commands can run and that they listen.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use crate::doctor::facts::BrokenPluginServer;
+use crate::doctor::facts::{BrokenPluginServer, Facts, PluginServers};
+use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::dialect::KongVersion;
+use crate::gateway::plugin_servers::{self, PROGRAMS, PluginServer};
+use crate::gateway::process::ProcessTree;
 
-/// Settings that Kong passes to a shell; the query comes first.
-const COMMANDS: [&str; 2] = ["query_cmd", "start_cmd"];
 /// Programs that run the command after them.
 const WRAPPERS: [&str; 4] = ["env", "exec", "nice", "nohup"];
+const POLL: Duration = Duration::from_millis(100);
 
-/// Servers in `pluginserver_names` whose command cannot run. `KONG_…` variables override the `values` of kong.conf.
-pub fn broken(
+/// `env` and `tree` are the prepared configuration and the processes of the node's Kong.
+pub async fn look(facts: &Facts, env: Option<&KongEnv>, tree: Option<&ProcessTree>) -> PluginServers {
+    let values = facts.conf().map(|conf| conf.values.clone()).unwrap_or_default();
+    let written = configured(&values, &facts.environment, facts.dialect.version);
+    let mut found = PluginServers {
+        are_used: !written.is_empty() || env.is_some_and(|env| !plugin_servers::of(env).is_empty()),
+        broken: broken(&written, &facts.directory),
+        ..PluginServers::default()
+    };
+
+    let Some((env, tree)) = env.zip(tree).filter(|_| facts.is_running()) else { return found };
+    let deadline = tokio::time::Instant::now() + plugin_servers::start_time_left(tree);
+    loop {
+        found.outages = plugin_servers::outages(env, tree, &facts.prefix, &facts.directory).await;
+        if found.outages.is_empty() || tokio::time::Instant::now() >= deadline {
+            return found;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// The servers of Kong's next start. `KONG_…` variables override the `values` of kong.conf.
+fn configured(
     values: &BTreeMap<String, String>,
     environment: &BTreeMap<String, String>,
-    directory: &Path,
-) -> Vec<BrokenPluginServer> {
+    kong: KongVersion,
+) -> Vec<PluginServer> {
     let get =
         |key: &str| environment.get(&format!("KONG_{}", key.to_uppercase())).or_else(|| values.get(key));
-    let names = get("pluginserver_names").map(String::as_str).unwrap_or_default();
-    let names = names.split(',').map(str::trim).filter(|name| !name.is_empty() && *name != "off");
-    let of = |name: &str| {
-        COMMANDS.iter().find_map(|command| {
-            let key = format!("pluginserver_{name}_{command}");
-            // Without a setting, Kong runs a program with the server's name.
-            let own = || format!("/usr/local/bin/{name}");
-            let text = get(&key).filter(|text| !text.is_empty()).cloned().unwrap_or_else(own);
-            Some(BrokenPluginServer { name: name.to_owned(), why: trouble(&text, directory)?, key })
-        })
+    plugin_servers::configured(|key| get(key).cloned(), kong)
+}
+
+/// The servers whose query or start command cannot run. A server needs no start command if something else starts it.
+fn broken(servers: &[PluginServer], directory: &Path) -> Vec<BrokenPluginServer> {
+    let of = |PluginServer { name, start, query, .. }: &PluginServer| {
+        let query = query.clone().unwrap_or_else(|| format!("{PROGRAMS}/{name}"));
+        [("query_cmd", Some(&query)), ("start_cmd", start.as_ref())].into_iter().find_map(
+            |(setting, command)| {
+                let why = trouble(command?, directory)?;
+                Some(BrokenPluginServer { name: name.clone(), key: plugin_servers::key(name, setting), why })
+            },
+        )
     };
-    names.filter_map(of).collect()
+    servers.iter().filter_map(of).collect()
 }
 
 /// Why a command cannot run in `directory`; `None` if it can or if that is unclear.
@@ -101,7 +129,10 @@ mod tests {
             ("pluginserver_js_query_cmd", "/bin/sh -c x"),
             ("pluginserver_js_start_cmd", "/bin/sh"),
         ]);
-        let found = broken(&file, &BTreeMap::new(), Path::new("/"));
+        let broken =
+            |file, variables| broken(&configured(file, variables, KongVersion::new(3, 9, 1)), Path::new("/"));
+        let none = BTreeMap::new();
+        let found = broken(&file, &none);
         let expected = BrokenPluginServer {
             name: "snake".into(),
             key: "pluginserver_snake_query_cmd".into(),
@@ -110,8 +141,12 @@ mod tests {
         assert_eq!(found, [expected]);
         let outside =
             values(&[("KONG_PLUGINSERVER_NAMES", "js"), ("KONG_PLUGINSERVER_JS_START_CMD", "/nowhere/js")]);
-        let found = broken(&file, &outside, Path::new("/"));
+        let found = broken(&file, &outside);
         assert_eq!(found.iter().map(|s| s.key.as_str()).collect::<Vec<_>>(), ["pluginserver_js_start_cmd"]);
-        assert!(broken(&BTreeMap::new(), &BTreeMap::new(), Path::new("/")).is_empty());
+        assert!(broken(&none, &none).is_empty());
+
+        let started_by_others =
+            values(&[("pluginserver_names", "a-b"), ("pluginserver_a_b_query_cmd", "sh")]);
+        assert!(broken(&started_by_others, &none).is_empty());
     }
 }

@@ -19,7 +19,7 @@ use crate::gateway::conf::node_conf::NodeConf;
 use crate::gateway::dialect::{Dialect, Grammar, PreflightSupport as Tries, ReloadMethod};
 use crate::gateway::kong_messages::{self, SAID, quote};
 use crate::gateway::migrations::DueMigrations;
-use crate::gateway::preflight::Trial;
+use crate::gateway::preflight::{self, Trial};
 use crate::gateway::resolve;
 use crate::gateway::scratch::Scratch;
 
@@ -69,7 +69,8 @@ impl Trials<'_> {
             (self.progress)("what Kong makes of kong.conf");
             facts.rendered = Some(self.rendered(facts).await);
             self.rendered_again(facts).await;
-            if !matches!(facts.rendered, Some(Ok(_))) {
+            if let Some(Err(failure)) = &facts.rendered {
+                facts.untested = (failure.code == Code::KONG_HANGS).then(|| failure.clone());
                 return;
             }
         }
@@ -82,7 +83,7 @@ impl Trials<'_> {
             return;
         }
         (self.progress)("the plugins in a scratch Kong");
-        facts.refused = self.load(facts, &environment).await;
+        (facts.refused, facts.untested) = self.load(facts, &environment).await;
         if facts.dialect.trials == Tries::BootOnDatabase {
             self.without_database(facts);
             return;
@@ -160,13 +161,18 @@ impl Trials<'_> {
         resolve::spelled_out(&outside, &self.file.text, facts.dialect.grammar, &facts.directory)
     }
 
-    async fn load(&self, facts: &Facts, environment: &Environment) -> Option<Vec<LoadFailure>> {
-        let conf = facts.conf()?;
+    /// Returns [`Facts::refused`] and [`Facts::untested`].
+    async fn load(
+        &self,
+        facts: &Facts,
+        environment: &Environment,
+    ) -> (Option<Vec<LoadFailure>>, Option<Failure>) {
+        let Some(conf) = facts.conf() else { return (None, None) };
         let mut refused = Vec::new();
         if conf.unmanaged.is_some()
             || (conf.names.is_empty() && LISTS.iter().all(|l| !environment.contains_key(*l)))
         {
-            return Some(refused);
+            return (Some(refused), None);
         }
 
         let (mut environment, mut text) = (environment.clone(), self.file.text.clone());
@@ -179,13 +185,20 @@ impl Trials<'_> {
                 environment: &environment,
                 how,
                 limit,
+                memory: preflight::MEMORY,
                 dialect: facts.dialect,
                 directory: &facts.directory,
                 declared: None,
                 stored: None,
                 must_start: false,
             };
-            let Err(failure) = trial.load(&text).await else { break };
+            let failure = match trial.load(&text).await {
+                Ok(checked) => return (Some(refused), checked.gap()),
+                Err(failure) if preflight::is_inconclusive(&failure.code) => {
+                    return ((!refused.is_empty()).then_some(refused), Some(failure));
+                }
+                Err(failure) => failure,
+            };
 
             let plugin = super::subject(&failure.message);
             // Leave this plugin out and try the others, which may fail too.
@@ -195,7 +208,7 @@ impl Trials<'_> {
             let Some(rest) = rest else { break };
             (environment, text) = rest;
         }
-        Some(refused)
+        (Some(refused), None)
     }
 
     /// Runs a Kong command on the node's own file, in a scratch prefix.

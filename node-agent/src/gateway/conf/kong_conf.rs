@@ -103,6 +103,12 @@ impl KongConf {
         self.entry(key).map(|entry| String::from_utf8_lossy(&entry.value).into_owned())
     }
 
+    /// A file with only the lines of the keys to `keep`, each as it is written.
+    pub fn only(&self, keep: impl Fn(&str) -> bool) -> Vec<u8> {
+        let kept = self.parsed.entries.iter().filter(|entry| keep(&entry.key));
+        kept.flat_map(|entry| self.text[entry.line.span.clone()].iter().copied()).collect()
+    }
+
     /// Whether this Kong takes plugins from the list `key`.
     pub fn reads(&self, key: &str) -> bool {
         self.style.lists.keys().contains(&key)

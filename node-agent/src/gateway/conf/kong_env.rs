@@ -22,7 +22,8 @@ use super::kong_conf::{Comments, DEFAULT_LUA_PATH, Style};
 use super::node_conf::NodeConf;
 use crate::gateway::dialect::{Dialect, Grammar};
 use crate::gateway::listen::{Listener, Server};
-use crate::gateway::{process, supervised};
+use crate::gateway::process::{self, ProcessTree};
+use crate::gateway::supervised;
 
 /// A list to which Kong adds the certificate of its cluster at every load, even if the list already has it.
 const TRUSTED: &str = "lua_ssl_trusted_certificate";
@@ -36,7 +37,7 @@ pub struct KongEnv {
     /// The dialect of the Kong that rendered it.
     pub dialect: Dialect,
     pub modified: SystemTime,
-    /// User and group that rendered it. Kong's commands must run as this user, or the master cannot read the next file.
+    /// User and group that own the file.
     pub owner: (u32, u32),
 }
 
@@ -107,6 +108,12 @@ impl KongEnv {
         values.insert("lua_package_path".into(), rendered_lua_path(prefix).unwrap_or_default());
         let owner = fs::metadata(prefix).map_or(file.owner, |m| (m.uid(), m.gid()));
         Ok(Self { values, conf: conf.clone(), dialect, modified: file.modified, owner })
+    }
+
+    /// User and group for Kong's commands: those of the master, which must accept their signals and read their files. The
+    /// file's owner is only a guess for a Kong that is down, because every upgrade of Kong's package changes it.
+    pub fn user(&self, tree: Option<&ProcessTree>) -> (u32, u32) {
+        tree.and_then(ProcessTree::user).unwrap_or(self.owner)
     }
 
     pub fn get(&self, key: &str) -> Option<&str> {

@@ -1,7 +1,5 @@
 //! Changes a plugin for the next start of a Kong that is down, perhaps because of that plugin.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
@@ -9,18 +7,8 @@ use super::{Kong, change_for};
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::dialect::PreflightSupport;
 use crate::gateway::error_log::ErrorLog;
-use crate::gateway::preflight::{ALREADY_BROKEN, DECLARED_INVALID, Trial};
+use crate::gateway::preflight::{ALREADY_BROKEN, DECLARED_INVALID, Trial, is_inconclusive};
 use crate::gateway::{Preflight, WantedPlugins, migrations, start_environment};
-
-/// What still keeps Kong from starting after the last fix.
-#[derive(Debug, Default)]
-pub(super) struct Obstacle(Mutex<Option<Failure>>);
-
-impl Obstacle {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Option<Failure>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 impl Kong {
     /// Tests `plugin` with the list of `wanted`. Returns the environment in which it loads, and the error of any other plugin.
@@ -49,14 +37,15 @@ impl Kong {
         let directory = self.running_in();
         let trial = self.trial(&cli, &environment, &directory, how);
         let trial = Trial { declared: declared.as_deref(), must_start: true, ..trial };
-        let Err(failure) = trial.load(&edited).await else { return Ok((environment, None)) };
+        let Err(failure) = self.noted(trial.load(&edited).await) else { return Ok((environment, None)) };
         let rejects_file = failure.code == DECLARED_INVALID && !failure.message.contains("not enabled");
-        if rejects_file || trial.load(&conf.text).await.is_ok() {
+        if rejects_file || is_inconclusive(&failure.code) || trial.rejection(&conf.text).await.is_none() {
             return Err(failure);
         }
 
         environment.insert("KONG_PLUGINS".into(), format!("bundled,{plugin}"));
-        Trial { must_start: true, ..self.trial(&cli, &environment, &directory, how) }.load(&edited).await?;
+        let alone = Trial { must_start: true, ..self.trial(&cli, &environment, &directory, how) };
+        self.noted(alone.load(&edited).await)?;
         let message = format!("another plugin still keeps Kong from starting: {}", failure.message);
         Ok((environment, Some(Failure::new(ALREADY_BROKEN, message))))
     }

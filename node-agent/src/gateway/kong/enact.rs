@@ -12,7 +12,7 @@ use super::prove::ReloadBaseline;
 use super::{Kong, change_for};
 use crate::durable::{self, ensure_room};
 use crate::gateway::adapter_state::PendingEdit;
-use crate::gateway::cli::Cli;
+use crate::gateway::cli::{Cli, CommandOutput};
 use crate::gateway::conf::effective::{self, Environment};
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_conf::ConfChange;
@@ -94,6 +94,8 @@ impl Kong {
                 self.restore_files(before, &cli, &environment).await;
                 Err(unchanged(failure))
             }
+            // A repair has nothing to roll back to. The agent tries again, a limited number of times.
+            Err(ReloadFailure::Sent(failure)) if wanted == before => Err(waiting(failure)),
             Err(ReloadFailure::Sent(failure)) => {
                 progress(StepWord::RollingBack);
                 match self.roll_back_now(before, progress).await {
@@ -101,9 +103,6 @@ impl Kong {
                     Ok(()) if failure.code == Code::IN_USE_NOT_ENABLED && self.is_posted(&armed) => {
                         Err(waiting(failure))
                     }
-                    // A repair after a reload by others, whose errors may have reached the log late. The rollback has
-                    // proven the same configuration.
-                    Ok(()) if wanted == before => Ok(()),
                     Ok(()) => Err(EnactError::RolledBack(failure)),
                     Err(hindered) => {
                         let message = format!(
@@ -255,7 +254,11 @@ impl Kong {
 
         let listed: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         let bundled = listed.contains("bundled");
-        let came = |name: &str| (bundled && armed.dialect.has(name)) || root.has_untold(name, bundled);
+        let dropped = self.record.memory().pending.unwrap_or_default().removed;
+        let came = |name: &str| {
+            (bundled && armed.dialect.has(name))
+                || (root.has_untold(name, bundled) && !dropped.contains(name))
+        };
         let missing = root.enabled.iter().filter(|n| !listed.contains(n.as_str()) && !came(n));
         let missing: BTreeSet<String> = missing.cloned().collect();
         if missing.is_empty() {
@@ -331,6 +334,20 @@ impl Kong {
         environment: &Environment,
         progress: Progress<'_>,
     ) -> Result<(), ReloadFailure> {
+        let outcome = self.signal_and_prove(wanted, cli, environment, progress).await;
+        if !matches!(outcome, Err(ReloadFailure::NotSent(_))) {
+            self.reloads.fetch_add(1, Ordering::Relaxed);
+        }
+        outcome
+    }
+
+    async fn signal_and_prove(
+        &self,
+        wanted: &WantedPlugins,
+        cli: &Cli,
+        environment: &Environment,
+        progress: Progress<'_>,
+    ) -> Result<(), ReloadFailure> {
         let armed = self.armed().map_err(ReloadFailure::NotSent)?;
         let tree = self.running().map_err(ReloadFailure::NotSent)?;
 
@@ -352,7 +369,6 @@ impl Kong {
         };
 
         progress(StepWord::Reloading);
-        self.reloads.fetch_add(1, Ordering::Relaxed);
         if self.restarts() {
             before.restarts = true;
             // If this agent ends before Kong is up again, the next agent starts Kong.
@@ -379,17 +395,7 @@ impl Kong {
         passed("kong.reload", "before").map_err(ReloadFailure::NotSent)?;
         match cli.run(&["reload", "-p", &prefix], &environment, self.limits.command).await {
             Ok(ended) if ended.succeeded() => {}
-            Ok(ended) => {
-                let words = ended.words();
-                let code = if words.contains("nginx not running") {
-                    Code::KONG_DOWN
-                } else if kong_messages::is_about_database(&words) {
-                    Code::DATABASE_UNREACHABLE
-                } else {
-                    Code::RELOAD_FAILED
-                };
-                return Err(ReloadFailure::NotSent(Failure::new(code, ended.quoted())));
-            }
+            Ok(ended) => return Err(ReloadFailure::NotSent(self.not_reloaded(&ended, &before.tree))),
             // The command may have been stopped before or after it sent the signal. Only the processes show which.
             Err(failure) if failure.code == Code::KONG_HANGS => {
                 tracing::warn!(%failure, "checking whether `kong reload` sent the signal")
@@ -401,6 +407,28 @@ impl Kong {
         passed("kong.reload", "done").map_err(ReloadFailure::Sent)?;
         progress(StepWord::Proving);
         self.prove(wanted, &mut before).await.map_err(ReloadFailure::Sent)
+    }
+
+    /// Why `kong reload` sent no signal to the master of `tree`.
+    fn not_reloaded(&self, ended: &CommandOutput, tree: &ProcessTree) -> Failure {
+        let words = ended.words();
+        if !words.contains("nginx not running") {
+            let is_database = kong_messages::is_about_database(&words);
+            let code = if is_database { Code::DATABASE_UNREACHABLE } else { Code::RELOAD_FAILED };
+            return Failure::new(code, ended.quoted());
+        }
+        if ProcessTree::of(self.prefix()).is_none_or(|now| now.master != tree.master || now.is_quitting()) {
+            return Failure::new(Code::KONG_DOWN, ended.quoted());
+        }
+
+        // Kong says the same of a master that it cannot find or may not signal.
+        let message = format!(
+            "Kong runs, but `kong reload` cannot signal its master; {} must hold {}: {}",
+            self.prefix().join("pids/nginx.pid").display(),
+            tree.master.pid,
+            ended.quoted()
+        );
+        Failure::new(Code::RELOAD_FAILED, message)
     }
 
     /// Whether a HUP after `kong prepare` does all that `kong reload` does. That command also tests the database, which

@@ -14,7 +14,7 @@ use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::dialect::{Dialect, PreflightSupport};
 use crate::gateway::listen::{Listener, Server};
 use crate::gateway::process::ProcessTree;
-use crate::gateway::{resolve, start_command, supervised};
+use crate::gateway::{plugin_servers, resolve, start_command, supervised};
 
 /// Limitations of this Kong compared with newer versions.
 fn limits(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
@@ -85,8 +85,15 @@ impl Kong {
             seen.old_generations = self.record.old_generations(tree, self.ours.generations());
         }
 
+        let mut hides_version = false;
         match self.armed() {
-            Ok(armed) => self.observe_armed(&armed, &mut seen).await,
+            Ok(armed) => {
+                self.observe_armed(&armed, &mut seen).await;
+                if let Some(tree) = tree.as_ref().filter(|tree| !tree.stopped) {
+                    hides_version = !seen.facts.has_admin_api || seen.loaded.is_some();
+                    seen.limits.extend(self.server_outages(&armed, tree).await);
+                }
+            }
             Err(failure) => drop(seen.trouble.get_or_insert(failure)),
         }
 
@@ -102,7 +109,8 @@ impl Kong {
             seen.limits.extend(self.unfinished());
         }
         seen.limits.extend(self.obstacle.lock().clone());
-        self.observe_upgrade(tree.as_ref(), on_disk, &mut seen);
+        seen.limits.extend(self.unchecked.lock().clone());
+        self.observe_upgrade(tree.as_ref(), on_disk, hides_version, &mut seen);
         self.observe_planes(&mut seen).await;
         seen
     }
@@ -151,6 +159,7 @@ impl Kong {
         seen.armed_plugins = armed.plugins().ok();
         seen.armed_generation = armed.generation(&self.ours);
         seen.armed_nginx = armed.nginx();
+        seen.has_plugin_servers = !plugin_servers::of(armed).is_empty();
         seen.lua_path = Some(resolve::absolute(&armed.users_lua_path(&self.ours), &self.running_in()));
 
         let listener = armed.listener(Server::Admin);
@@ -193,10 +202,7 @@ impl Kong {
                 seen.trouble.get_or_insert_with(|| Failure::new(Code::ADMIN_API_UNREACHABLE, message));
                 seen.loaded = self.started_with(armed);
             }
-            None => {
-                seen.facts.version = seen.dialect.version.to_string();
-                seen.loaded = self.started_with(armed);
-            }
+            None => seen.loaded = self.started_with(armed),
         }
 
         if let (None, None, Some(status)) = (&readiness, &seen.trouble, self.status_api(armed)) {

@@ -9,7 +9,7 @@ use crate::gateway::cli::Cli;
 use crate::gateway::conf::effective::{self, Environment};
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::dialect::PreflightSupport;
-use crate::gateway::preflight::{ExistingConfigs, Trial};
+use crate::gateway::preflight::{Checked, ExistingConfigs, Trial};
 use crate::gateway::process::ProcessTree;
 use crate::gateway::{Preflight, WantedPlugins, start_environment};
 
@@ -57,7 +57,13 @@ impl Kong {
             stored,
             ..self.trial(&cli, &environment, &directory, how)
         };
-        trial.judge(&edited, &conf.text).await
+        self.noted(trial.judge(&edited, &conf.text).await)
+    }
+
+    /// Keeps what a passed trial could not check, for the node's status.
+    pub(super) fn noted(&self, verdict: Result<Checked, Failure>) -> Result<(), Failure> {
+        *self.unchecked.lock() = verdict?.gap();
+        Ok(())
     }
 
     /// Tests the plugin list of `wanted` in a scratch Kong. From the prepared configuration, it uses only the settings
@@ -73,9 +79,12 @@ impl Kong {
             return Ok(());
         }
         let armed = self.armed().ok();
-        let cli = self.cli(armed.as_ref(), None)?;
+        let cli = self.cli(armed.as_ref(), ProcessTree::of(self.prefix()).as_ref())?;
         let environment = self.start_settings(&cli, &conf, wanted, own).await?;
-        self.trial(&cli, &environment, &self.running_in(), Preflight::Parse).judge(&edited, &conf.text).await
+        let directory = self.running_in();
+        self.noted(
+            self.trial(&cli, &environment, &directory, Preflight::Parse).judge(&edited, &conf.text).await,
+        )
     }
 
     /// The settings of Kong's next start that are not in kong.conf: prepared ones, and the visible variables `own`.
@@ -112,6 +121,7 @@ impl Kong {
             how: how.max(self.config.preflight),
             must_start: false,
             limit: self.limits.command,
+            memory: self.limits.scratch_memory,
             dialect: self.dialect(),
             directory,
             declared: None,

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::Kong;
 use crate::gateway::dialect::{KongVersion, PreflightSupport};
-use crate::gateway::preflight::Trial;
+use crate::gateway::preflight::{Trial, is_inconclusive};
 use crate::gateway::process::{self, ProcessId, ProcessTree};
 use crate::gateway::{KongObservation, Preflight, WantedPlugins, installation, resolve, start_environment};
 
@@ -100,21 +100,6 @@ impl Upgrade {
     }
 }
 
-/// Whether the test itself failed, which says nothing about Kong's next start.
-fn is_inconclusive(code: &Code) -> bool {
-    matches!(
-        code,
-        Code::NO_PREFLIGHT
-            | Code::SCRATCH_FAILED
-            | Code::DISK_FULL
-            | Code::WRONG_USER
-            | Code::CONF_UNREADABLE
-            | Code::EFFECTIVE_CONFIG_DIFFERS
-            | Code::KONG_HANGS
-            | Code::ADMIN_API_UNREACHABLE
-    )
-}
-
 /// Drops the node's own directory from the paths in Kong's message, so that the status lists all such nodes together.
 fn without_lua_roots(failure: Failure) -> Failure {
     let below_root = |word: &str| -> String {
@@ -129,10 +114,12 @@ fn without_lua_roots(failure: Failure) -> Failure {
 
 impl Kong {
     /// Compares the running Kong with the one on the disk, and adds the warning of the last test to `seen`.
+    /// `hides_version`: Kong runs, but has no API that tells its version.
     pub(super) fn observe_upgrade(
         &self,
         tree: Option<&ProcessTree>,
         on_disk: Option<KongVersion>,
+        hides_version: bool,
         seen: &mut KongObservation,
     ) {
         let mut state = self.upgrade.lock();
@@ -142,14 +129,14 @@ impl Kong {
         };
 
         let worker = tree.serving().min_by_key(|worker| worker.started).unwrap_or(tree.master);
-        let answered = KongVersion::parse(&seen.facts.version).ok().filter(|_| seen.facts.has_admin_api);
+        let answered = KongVersion::parse(&seen.facts.version).ok();
         let running = answered.or_else(|| match state.worker {
             Some((known, version)) if known == worker || known == tree.master => version,
             _ => (process::ticks_of(self.installed_at()) <= tree.master.started).then_some(on_disk),
         });
         state.worker = Some((worker, running));
-        if let (false, Some(running)) = (seen.facts.has_admin_api || seen.facts.version.is_empty(), running) {
-            seen.facts.version = running.to_string();
+        if answered.is_none() && hides_version {
+            seen.facts.version = running.unwrap_or(on_disk).to_string();
         }
 
         let upgrade = (running != Some(on_disk)).then_some(Upgrade { running, on_disk });
@@ -235,6 +222,8 @@ impl Kong {
         let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
         let directory = self.running_in();
         let trial = self.trial(&cli, &environment, &directory, Preflight::Parse);
-        Trial { declared: declared.as_deref(), must_start: true, ..trial }.load(&conf.text).await
+        let checked =
+            Trial { declared: declared.as_deref(), must_start: true, ..trial }.load(&conf.text).await?;
+        checked.gap().map_or(Ok(()), Err)
     }
 }

@@ -161,6 +161,26 @@ fn a_missing_plugin_that_kong_needs_is_named_and_ends_a_job_that_retries() {
 }
 
 #[test]
+fn other_failures_of_the_boot_gate_start_the_command_without_the_rejected_plugins() {
+    let cluster = cluster();
+    let mut pod = impatient_pod(&cluster, "pod");
+    let starts_despite = |pod: &Pod, code: &str| {
+        let ran = KctlOutput::from(pod.under_run(&["sh", "-c", "echo $KONG_PLUGINS"]).output().unwrap());
+        assert!(ran.err.contains(code) && ran.err.contains(ANNOUNCED), "{ran:?}");
+        assert_eq!(ran.ok(), "bundled\n");
+    };
+    pod.set("KCTL_WAIT", "60s");
+
+    let key = "RWQBAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4fICEiIyQlJico";
+    fs::write(pod.path("agent.toml"), format!("signed_by = [{key:?}]\n")).unwrap();
+    pod.set("KCTL_AGENT_CONFIG", &pod.path("agent.toml"));
+    starts_despite(&pod, "SIGNATURE_MISSING");
+
+    fs::write(pod.path("kctl/state/ledger"), "damaged").unwrap();
+    starts_despite(&pod, "LEDGER_CORRUPT");
+}
+
+#[test]
 fn the_advice_of_no_spec_works_and_no_line_blames_the_token() {
     let cluster = cluster();
     let pod = Pod::new(&cluster, "pod");

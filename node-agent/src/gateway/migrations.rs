@@ -159,9 +159,7 @@ impl Migrations<'_> {
     /// Uses a scratch prefix. In the real one, Kong would read the rendered settings instead of the file.
     async fn run(&self, verb: &str, environment: &Environment) -> Result<CommandOutput, Failure> {
         let scratch = Scratch::new(self.prefix, self.cli.user)?;
-        let (conf, there) = (scratch.write("kong.conf", self.conf)?, scratch.prefix());
-        let args = ["migrations", verb, "-c", &*conf.to_string_lossy(), "-p", &*there.to_string_lossy()];
-        self.cli.run(&args, environment, self.limit).await
+        scratch.run(self.cli, &["migrations", verb], self.conf, environment, self.limit).await
     }
 }
 

@@ -174,7 +174,7 @@ impl Trial<'_> {
         let Err(words) = parsed else {
             let message = format!(
                 "{why}, so kctl checked the plugins only with `kong config parse`, which runs no `init_worker` and validates no \
-                 configurations in a database"
+                 configurations in a database; a reload needs memory for new workers too"
             );
             return Ok(Checked::ByParsing(Failure::new(Code::NO_PREFLIGHT, message)));
         };

@@ -18,13 +18,17 @@ use rustix::process::{Pid, Signal};
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 
-use super::cli::Cli;
-use super::isolation;
+use super::cli::{Cli, CommandOutput};
+use super::conf::effective::Environment;
+use super::conf::kong_conf::KongConf;
+use super::conf::rendered;
 use super::process::{self, ProcessTree};
+use super::{inheritance, isolation};
 
 /// Time that a Kong gets to shut down.
 const STOP_GRACE: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(20);
+const STORE: &str = "lmdb_environment_path";
 
 #[derive(Debug)]
 pub struct Scratch {
@@ -103,6 +107,54 @@ impl Scratch {
         };
         written().map_err(|e| failed(&e))?;
         Ok(path)
+    }
+
+    /// Runs a command that starts no Kong, such as `prepare`, with all the node's settings: the text `conf` and `environment`.
+    ///
+    /// Such a command opens Kong's LMDB, and deletes it if another version made it. So a store outside the prefix is replaced for
+    /// the command, and named again in the rendered files.
+    ///
+    /// # Errors
+    /// `SCRATCH_FAILED`, and those of [`Cli::run`].
+    pub async fn run(
+        &self,
+        cli: &Cli,
+        command: &[&str],
+        conf: &[u8],
+        environment: &Environment,
+        limit: Duration,
+    ) -> Result<CommandOutput, Failure> {
+        let variable = inheritance::variable(STORE);
+        let store = environment.get(&variable).or(cli.variables.get(&variable)).cloned();
+        let store =
+            store.or_else(|| KongConf::parse(conf).ok()?.get(STORE)).filter(|path| path.starts_with('/'));
+        let own_store = self.directory.path().join("lmdb").to_string_lossy().into_owned();
+        let mut environment = environment.clone();
+        environment.extend(store.as_ref().map(|_| (variable, own_store.clone())));
+
+        let (file, prefix) = (self.write("kong.conf", conf)?, self.prefix());
+        let (file, prefix) = (file.to_string_lossy(), prefix.to_string_lossy());
+        let ended = cli.run(&[command, &["-c", &file, "-p", &prefix]].concat(), &environment, limit).await?;
+
+        if let Some(store) = store {
+            self.replace_rendered(&own_store, &store).map_err(|e| failed(&e))?;
+        }
+        Ok(ended)
+    }
+
+    fn replace_rendered(&self, from: &str, to: &str) -> io::Result<()> {
+        for entry in fs::read_dir(self.prefix()).into_iter().flatten().flatten() {
+            let is_rendered = entry
+                .file_name()
+                .to_str()
+                .is_some_and(|name| name == ".kong_env" || rendered::is_kongs(name));
+            if let Some(text) = is_rendered.then(|| rendered::read(&entry.path())).flatten()
+                && text.contains(from)
+            {
+                fs::write(entry.path(), text.replace(from, to))?;
+            }
+        }
+        Ok(())
     }
 
     /// Stops a Kong that runs in it with SIGTERM, and kills it if that takes too long.

@@ -42,10 +42,26 @@ async fn a_scratch_kong_starts_without_the_nodes_listeners_files_and_peers() {
 }
 
 #[tokio::test]
+async fn no_command_in_a_scratch_prefix_opens_the_nodes_store() {
+    let node = Node::new("");
+    let (store, away) = (node.path("store"), node.path("away"));
+    node.write_conf(&format!("{}lmdb_environment_path = {}\n", node.read_conf(), store.display()));
+    node.start();
+    let (kong, wanted) = (node.gateway(), node.plugin("hello", "1.0.0", ""));
+
+    // Kong creates a store that is missing.
+    fs::rename(&store, &away).unwrap();
+    kong.preflight(&wanted, Preflight::Boot).await.unwrap();
+    assert!(!store.exists());
+    fs::rename(&away, &store).unwrap();
+    enact(&kong, &wanted, &WantedPlugins::default()).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_template_for_a_database_needs_no_lmdb() {
     let Some((node, _database)) = Node::on_database() else { return };
     let (conf, template) = (node.conf(), node.path("custom.template"));
-    fs::write(&template, "pid pids/nginx.pid;\nerror_log logs/error.log notice;\nworker_processes 2;\nevents {}\nhttp {\n include 'nginx-kong.conf';\n}\n")
+    fs::write(&template, "pid pids/nginx.pid;\nerror_log logs/error.log notice;\nworker_processes 2;\nevents { worker_connections 4096; }\nhttp {\n include 'nginx-kong.conf';\n}\n")
         .unwrap();
     node.stop();
     let started =

@@ -109,9 +109,8 @@ impl Trials<'_> {
 
     async fn prepare(&self, facts: &Facts, text: &[u8]) -> Result<(Scratch, KongEnv), Failure> {
         let scratch = self.scratch(facts)?;
-        let (conf, there) = (scratch.write("kong.conf", text)?, scratch.prefix());
-        let args = ["prepare", "-c", &*conf.to_string_lossy(), "-p", &*there.to_string_lossy()];
-        let ended = self.cli.run(&args, &Environment::new(), self.place.limit).await?;
+        let there = scratch.prefix();
+        let ended = scratch.run(self.cli, &["prepare"], text, &Environment::new(), self.place.limit).await?;
         if !ended.succeeded() {
             let words = ended.quoted().replace(&*there.to_string_lossy(), &facts.prefix.to_string_lossy());
             return Err(Failure::new(Code::CONF_REFUSED, words));
@@ -219,10 +218,7 @@ impl Trials<'_> {
         environment: &Environment,
     ) -> Result<(Scratch, CommandOutput), Failure> {
         let scratch = self.scratch(facts)?;
-        let (conf, there) = (scratch.write("kong.conf", &self.file.text)?, scratch.prefix());
-        let (conf, there) = (conf.to_string_lossy().into_owned(), there.to_string_lossy().into_owned());
-        let args: Vec<&str> = args.iter().copied().chain(["-c", &*conf, "-p", &*there]).collect();
-        let ended = self.cli.run(&args, environment, self.place.limit).await?;
+        let ended = scratch.run(self.cli, args, &self.file.text, environment, self.place.limit).await?;
         Ok((scratch, ended))
     }
 

@@ -179,14 +179,12 @@ impl Renderer<'_> {
     ) -> Result<(BTreeSet<String>, NginxFiles), Failure> {
         let Self { cli, prefix, limit, ours } = *self;
         let scratch = Scratch::for_nginx(prefix, cli)?;
-        let conf = scratch.write("kong.conf", text)?;
         let there = scratch.prefix();
-        let (conf, there_text) = (conf.to_string_lossy(), there.to_string_lossy());
-        let ended = cli.run(&["prepare", "-c", &conf, "-p", &there_text], environment, limit).await?;
+        let ended = scratch.run(cli, &["prepare"], text, environment, limit).await?;
         if !ended.succeeded() {
             return Err(Failure::new(
                 Code::CONF_REFUSED,
-                ended.quoted().replace(&*there_text, &prefix.to_string_lossy()),
+                ended.quoted().replace(&*there.to_string_lossy(), &prefix.to_string_lossy()),
             ));
         }
         let here = armed.get("prefix").map_or(prefix, Path::new);

@@ -58,12 +58,11 @@ impl Kong {
 
         let cli = self.cli(Some(&armed), Some(&tree))?;
         let scratch = Scratch::for_nginx(self.prefix(), &cli)?;
-        let (conf, there) = (scratch.write("kong.conf", &settings)?, scratch.prefix());
-        let args = ["prepare", "-c", &*conf.to_string_lossy(), "-p", &*there.to_string_lossy()];
         // Kong writes the files even if nginx then rejects them, which may be the fault to repair.
-        cli.run(&args, &Environment::new(), self.limits.command).await?;
+        scratch.run(&cli, &["prepare"], &settings, &Environment::new(), self.limits.command).await?;
 
-        let rendered = NginxFiles::read(&there, armed.get("prefix").map_or(self.prefix(), Path::new));
+        let rendered =
+            NginxFiles::read(&scratch.prefix(), armed.get("prefix").map_or(self.prefix(), Path::new));
         rendered.main_only().check(
             self.prefix(),
             cli.template_path(),

@@ -152,7 +152,7 @@ impl Isolation<'_> {
             "server" if directive.args.is_empty() => {
                 return Some(format!("server {{ listen unix:{};", self.place()));
             }
-            "listen" if is_own => return None,
+            "listen" => return (!is_own).then(String::new),
             // A member of an `upstream`.
             "server" => return None,
             "pid" => "pids/nginx.pid".to_owned(),
@@ -165,7 +165,10 @@ impl Isolation<'_> {
                 format!("{} {}", self.place(), directive.args.get(1..)?.join(" "))
             }
             // Other modules' directives of these kinds are left out. The head of a block has to stay.
-            _ => return (reaches_out(name) && !is_block).then(String::new),
+            _ => {
+                let names_a_place = directive.args.iter().any(|arg| arg.contains(['/', ':', '.']));
+                return (reaches_out(name) && names_a_place && !is_block).then(String::new);
+            }
         };
         Some(format!("{name} {value};"))
     }
@@ -192,7 +195,7 @@ mod tests {
         write("nginx-kong.conf", "server { listen 127.0.0.1:7; }");
         write(
             "conf.d/mine.conf",
-            "lua_shared_dict mine 1m; proxy_cache_path /real/cache keys_zone=z:1m;\n\
+            "lua_shared_dict mine 1m; lua_capture_error_log 1m; proxy_cache_path /real/cache keys_zone=z:1m;\n\
              vhost_traffic_status_dump /real/dump; server { listen 9000 reuseport; access_log /real/log; } # end",
         );
 
@@ -200,7 +203,7 @@ mod tests {
         for gone in ["/real", "9000", "daemon off"] {
             assert!(!text.contains(gone), "{gone}: {text}");
         }
-        for kept in ["listen 127.0.0.1:7;", "lua_shared_dict mine 1m;", "keys_zone=z:1m;"] {
+        for kept in ["listen 127.0.0.1:7;", "lua_shared_dict mine 1m;", "error_log 1m;", "keys_zone=z:1m;"] {
             assert!(text.contains(kept), "{kept}: {text}");
         }
         assert_eq!(owners_files(prefix.path()), [Path::new("conf.d/mine.conf")]);

@@ -18,6 +18,7 @@ use crate::state::operation::{NodeStep, OperationPause, PauseCause, Step, StepKi
 /// bake, the node deadline applies.
 const UNREADY_MS: u64 = 10_000;
 
+#[expect(clippy::large_enum_variant, reason = "the caller unpacks it at once")]
 pub(crate) enum WaveGate {
     Open,
     /// Closed, with the command to propose. Without a command, the report says what the operation waits for.

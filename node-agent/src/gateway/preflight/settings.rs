@@ -86,10 +86,13 @@ impl Settings {
         })
     }
 
-    /// For a command that starts no nginx.
+    /// For a command that starts no nginx. Kong's default listeners have TLS, for which it would generate certificates.
     pub fn to_parse(&self) -> Inherited {
         let mut settings = self.inherited.clone();
         settings.set("anonymous_reports", "off");
+        settings.set("proxy_listen", "127.0.0.1:8000");
+        settings.set("admin_listen", "127.0.0.1:8001");
+        settings.set("admin_gui_listen", "off");
         settings
     }
 

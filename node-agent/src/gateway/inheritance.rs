@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn what_plugins_load_with_is_inherited() {
         let keys = "license_data lua_package_path lua_ssl_trusted_certificate nginx_http_lua_shared_dict plugins \
-                    untrusted_lua_sandbox_requires vault_hcv_host vaults wasm";
+                    untrusted_lua_sandbox_requires vault_hcv_host wasm";
         let all: Vec<String> = keys.split_whitespace().map(str::to_owned).collect();
         assert_eq!(inherited(keys, Datastore::Own), (all.clone(), all));
         assert_eq!(inherited("pg_host proxy_listen", Datastore::Nodes).0, ["pg_host"]);

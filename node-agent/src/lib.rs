@@ -37,6 +37,8 @@ pub mod reconcile;
 mod repairs;
 pub mod session;
 pub mod status;
+#[cfg(test)]
+mod test_spec;
 pub mod traffic;
 
 pub use entry::{DAEMON, main};

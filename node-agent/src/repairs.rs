@@ -84,36 +84,14 @@ fn fault(spec: &NodeSpec, observed: &NodeObservation, unproven: Option<Failure>)
 }
 
 #[cfg(test)]
-pub mod tests {
+mod tests {
     use kctl_shared::digest::Digest;
     use kctl_shared::name::PluginName;
-    use kctl_shared::spec::{PluginSpec, ReleaseRef};
+    use kctl_shared::spec::ReleaseRef;
 
     use super::*;
     use crate::attempts::Attempts;
     use crate::gateway::Preflight;
-
-    /// A spec that enables one release.
-    pub fn spec_with(plugin: &PluginName, release: &ReleaseRef) -> NodeSpec {
-        NodeSpec {
-            node: "n1".parse().unwrap(),
-            epoch: 1,
-            supersedes: None,
-            generation: 1,
-            plugins: [(
-                plugin.clone(),
-                PluginSpec { enabled: Some(release.clone()), ..PluginSpec::default() },
-            )]
-            .into(),
-            task: None,
-            hold: None,
-            configs: None,
-            secrets: Default::default(),
-            signed: Default::default(),
-            watch: Default::default(),
-            released: false,
-        }
-    }
 
     struct Node {
         repairs: Repairs,
@@ -135,7 +113,7 @@ pub mod tests {
             observed.kong.facts.state = KongState::Running;
             observed.managed.insert(plugin.clone());
             observed.proven.listed.insert(plugin.clone(), release.clone());
-            let spec = spec_with(&plugin, &release);
+            let spec = crate::test_spec::enabling(&plugin, &release);
             Self { repairs: Repairs::default(), spec, observed, attempts, now: Timestamp(0) }
         }
 

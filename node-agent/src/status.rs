@@ -231,13 +231,12 @@ mod tests {
     use kctl_shared::time::Timestamp;
 
     use super::*;
-    use crate::repairs::tests::spec_with;
 
     #[test]
     fn a_wait_that_repeats_shows_during_a_try_and_during_a_repair() {
         let (plugin, release): (PluginName, _) =
             ("hello".parse().unwrap(), ReleaseRef::new("1.0.0", Digest::of(b"")));
-        let spec = spec_with(&plugin, &release);
+        let spec = crate::test_spec::enabling(&plugin, &release);
         let why = Failure::new(Code::DATABASE_UNREACHABLE, "Kong cannot reach its database");
         let mut attempts = Attempts::default();
         (0..2).for_each(|_| attempts.wait(&plugin, Grant::default(), why.clone(), Timestamp(0)));

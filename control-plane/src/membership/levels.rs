@@ -43,7 +43,7 @@ impl Levels {
     }
 }
 
-/// Raises the level to the highest one that all members support.
+/// Raises the cluster to the highest level that all members support.
 ///
 /// # Errors
 /// `NO_QUORUM`.

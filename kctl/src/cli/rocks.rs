@@ -89,7 +89,7 @@ fn rock_name(text: &str) -> Result<String, String> {
     }
 }
 
-/// A node has one rock of each name, whatever its namespace.
+/// A node has one rock of each name, even across namespaces.
 fn provided_name(text: &str) -> Result<String, String> {
     rock_name(text).map(|name| kctl_rocks::split_name(&name).1.to_owned())
 }

@@ -191,7 +191,7 @@ impl Servers {
         }
     }
 
-    /// Reads the manifests that may list a rock. Fails if there is none.
+    /// Reads the manifests that may list a rock. Fails if it can read no manifest.
     async fn load(&mut self, wanted: &Requirement) -> Result<(), Fault> {
         // The public server must not stand in for servers that kctl cannot know.
         if let Some(fault) = context::unreadable().filter(|_| !self.is_named()) {

@@ -109,9 +109,6 @@ mod tests {
         let enabled =
             |version: &str| PluginSpec { grant, enabled: Some(release(version)), ..PluginSpec::default() };
         let spec = NodeSpec {
-            node: "n1".parse().unwrap(),
-            epoch: 1,
-            supersedes: None,
             generation: 7,
             plugins: [
                 (name("new"), enabled("1.0.0")),
@@ -120,13 +117,7 @@ mod tests {
                 (name("broken"), enabled("2.0.0")),
             ]
             .into(),
-            task: None,
-            hold: None,
-            configs: None,
-            secrets: Default::default(),
-            signed: Default::default(),
-            watch: Default::default(),
-            released: false,
+            ..crate::test_spec::empty()
         };
         let mut record = LedgerState::default();
         record.managed.extend([name("gone"), name("broken")]);

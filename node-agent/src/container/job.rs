@@ -1,6 +1,6 @@
 //! Runs a job that `--best-effort` started without some of its group's plugins.
 //!
-//! A job keeps the plugins that it started with. One that retries `kong start`, as `wait-for-db` in Kong's chart does, would
+//! A job keeps the plugins that it started with. A job that retries `kong start`, as `wait-for-db` in Kong's chart does, would
 //! fail forever, even after the members have returned. So `run` ends it, and its next start asks the members again.
 
 use std::path::Path;

@@ -12,6 +12,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::nginx::NginxSetting;
 
+use crate::gateway::conf::effective;
 use crate::gateway::conf::kong_conf::{ConfError, KongConf};
 use crate::gateway::locate;
 use crate::gateway::start_environment::Variables;
@@ -40,7 +41,7 @@ impl KongSettings {
 
         // Other secrets stay with Kong's entrypoint. The agent takes them from the prefix, as on any node.
         let mut variables = variables.clone();
-        for name in EDITED.into_iter().chain(["prefix"]).map(name_of) {
+        for name in EDITED.into_iter().chain(["prefix"]).map(effective::variable) {
             let value = super::settings::value_or_file(&variables, &name)?;
             variables.extend(value.map(|value| (name, value)));
         }
@@ -51,8 +52,11 @@ impl KongSettings {
     /// `CONF_UNPARSABLE`, `CONF_TOO_LARGE`, `UNMANAGED_VALUE`.
     pub fn new(text: &[u8], variables: Variables) -> Result<Self, Fault> {
         let mut conf = KongConf::parse(&[HEADER, text].concat()).map_err(fault)?;
-        let mut moved: BTreeSet<String> =
-            EDITED.into_iter().map(name_of).flat_map(|name| [format!("{name}_FILE"), name]).collect();
+        let mut moved: BTreeSet<String> = EDITED
+            .into_iter()
+            .map(effective::variable)
+            .flat_map(|name| [format!("{name}_FILE"), name])
+            .collect();
 
         for (name, value) in variables.iter().filter(|(_, value)| !value.trim().is_empty()) {
             let key = name.strip_prefix("KONG_").unwrap_or_default().to_lowercase();
@@ -72,7 +76,7 @@ impl KongSettings {
 
     /// The value of the variable for the setting `key`, unless it is empty.
     pub fn variable(&self, key: &str) -> Option<String> {
-        self.variables.get(&name_of(key)).filter(|value| !value.is_empty()).cloned()
+        self.variables.get(&effective::variable(key)).filter(|value| !value.is_empty()).cloned()
     }
 
     /// The value in effect.
@@ -97,18 +101,14 @@ impl KongSettings {
     pub fn to_start_with(&self, copy: &Path) -> Result<Vec<(String, Option<String>)>, Fault> {
         let edited = KongConf::parse(&read(copy)?).map_err(fault)?;
         let keys = EDITED.into_iter().map(str::to_owned).chain(edited.own_nginx_keys());
-        let files = EDITED.into_iter().map(|key| (format!("{}_FILE", name_of(key)), None));
-        Ok(keys.map(|key| (name_of(&key), edited.get(&key))).chain(files).collect())
+        let files = EDITED.into_iter().map(|key| (format!("{}_FILE", effective::variable(key)), None));
+        Ok(keys.map(|key| (effective::variable(&key), edited.get(&key))).chain(files).collect())
     }
 }
 
 /// Whether a plugin may ask for a setting with this key.
 fn may_be_needed(key: &str) -> bool {
     NginxSetting::new(key, "on").is_ok()
-}
-
-fn name_of(key: &str) -> String {
-    format!("KONG_{}", key.to_uppercase())
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Fault> {

@@ -187,7 +187,7 @@ pub struct PluginServers {
     pub are_used: bool,
     pub broken: Vec<BrokenPluginServer>,
     pub outages: Vec<Outage>,
-    /// The plugins that they run: those that have no Lua files and load all the same.
+    /// The external plugins. Kong loads them although they have no Lua files.
     pub plugins: BTreeSet<String>,
 }
 

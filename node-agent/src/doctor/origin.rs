@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use super::facts::{Conf, Facts, PreparedConf};
+use crate::gateway::conf::effective::variable;
 
 /// If at least so many settings differ from the file, Kong was started with another file.
 const MANY: usize = 3;
@@ -74,7 +75,7 @@ pub fn origin(facts: &Facts) -> Origin {
     if difference.is_none() {
         return Origin::Conf;
     }
-    let set_there = |key: &str| facts.environment.contains_key(&format!("KONG_{}", key.to_uppercase()));
+    let set_there = |key: &str| facts.environment.contains_key(&variable(key));
     if difference.keys().iter().all(|key| set_there(key)) {
         return Origin::Environment;
     }

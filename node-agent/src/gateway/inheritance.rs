@@ -7,11 +7,11 @@
 
 use std::path::Path;
 
-use super::conf::effective::Environment;
+use super::conf::effective::{Environment, variable};
 use super::conf::kong_conf::KongConf;
 use super::plugin_servers::{self, PluginServer};
 
-/// Inherited whatever their names suggest. Kong only reads the files and asks the name servers.
+/// A scratch Kong inherits these, although some name a file or a name server. Kong only reads from them.
 const SETTINGS: &str = "\
     plugins custom_plugins lua_package_path lua_package_cpath lua_socket_pool_size openresty_path license_data license_path \
     dns_resolver dns_hostsfile resolver_address resolver_hosts_file new_dns_client wasm_filters_path wasm_dynamic_module \
@@ -106,11 +106,6 @@ impl Inherited {
             self.set("pluginserver_names", names.join(","));
         }
     }
-}
-
-/// The variable that overrides the setting `key`.
-pub fn variable(key: &str) -> String {
-    format!("KONG_{}", key.to_uppercase())
 }
 
 /// The setting that a variable would override.

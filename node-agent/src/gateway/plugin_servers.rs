@@ -12,11 +12,11 @@ use kctl_shared::spec::{Failure, KongRole};
 
 use super::conf::kong_env::KongEnv;
 use super::dialect::KongVersion;
-use super::error_log;
 use super::process::{self, ProcessTree};
+use super::{error_log, locate};
 
 /// Kong starts a server with its new workers. The server gets this time to listen.
-pub const START_TIME: Duration = Duration::from_secs(5);
+const START_TIME: Duration = Duration::from_secs(5);
 /// Where Kong looks for a program that no setting names.
 pub const PROGRAMS: &str = "/usr/local/bin";
 /// Bytes at the end of a log that are searched for exits.
@@ -42,14 +42,14 @@ pub fn key(server: &str, setting: &str) -> String {
 pub fn configured(setting: impl Fn(&str) -> Option<String>, kong: KongVersion) -> Vec<PluginServer> {
     let setting = |key: &str| setting(key).filter(|value| !value.is_empty());
     let program = |name: &str| Some(format!("{PROGRAMS}/{name}")).filter(|path| Path::new(path).exists());
-    let prefix = PathBuf::from(setting("prefix").unwrap_or_else(|| "/usr/local/kong".into()));
+    let prefix = PathBuf::from(setting("prefix").unwrap_or_else(|| locate::PREFIX.into()));
 
     let named = |name: &str| {
         let name = name.to_lowercase();
         let (sockets, query) = if kong.line() >= (3, 9) {
             (prefix.as_path(), program(&name).map(|path| path + " -dump"))
         } else {
-            (Path::new("/usr/local/kong"), program(&format!("query_{name}")))
+            (Path::new(locate::PREFIX), program(&format!("query_{name}")))
         };
         PluginServer {
             socket: setting(&key(&name, "socket"))

@@ -188,7 +188,7 @@ impl Trial<'_> {
         })
     }
 
-    /// Kong's command line without the node's variables. A scratch Kong has only those that it inherits.
+    /// Kong's command line without the node's variables. A scratch Kong gets only inherited variables.
     fn bare_cli(&self) -> Cli {
         Cli { variables: Environment::new(), ..self.cli.clone() }
     }

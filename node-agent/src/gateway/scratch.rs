@@ -19,11 +19,11 @@ use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 
 use super::cli::{Cli, CommandOutput};
-use super::conf::effective::Environment;
+use super::conf::effective::{self, Environment};
 use super::conf::kong_conf::KongConf;
 use super::conf::rendered;
+use super::isolation;
 use super::process::{self, ProcessTree};
-use super::{inheritance, isolation};
 
 /// Time that a Kong gets to shut down.
 const STOP_GRACE: Duration = Duration::from_secs(3);
@@ -124,7 +124,7 @@ impl Scratch {
         environment: &Environment,
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
-        let variable = inheritance::variable(STORE);
+        let variable = effective::variable(STORE);
         let store = environment.get(&variable).or(cli.variables.get(&variable)).cloned();
         let store =
             store.or_else(|| KongConf::parse(conf).ok()?.get(STORE)).filter(|path| path.starts_with('/'));

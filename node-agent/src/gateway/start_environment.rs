@@ -11,6 +11,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::WantedPlugins;
+use super::conf::effective::variable;
 use super::process::{self, ProcessTree};
 use super::supervised;
 use super::unit::Unit;
@@ -110,7 +111,7 @@ pub fn check(variables: &Variables, wanted: &WantedPlugins) -> Result<(), Failur
         }
     }
     let mut others = vec!["KONG_LUA_PACKAGE_PATH".to_owned()];
-    others.extend(wanted.nginx().iter().map(|s| format!("KONG_{}", s.key.to_uppercase())));
+    others.extend(wanted.nginx().iter().map(|s| variable(&s.key)));
     match others.into_iter().find(|key| !wanted.listed.is_empty() && variables.contains_key(key)) {
         Some(key) => overrides(format!("{key} {before}; unset it there")),
         None => Ok(()),

@@ -4,6 +4,7 @@ use kctl_shared::codes::Code;
 
 use crate::doctor::lines::{Line, is_secret};
 use crate::doctor::{Facts, Finding, Repair};
+use crate::gateway::conf::effective::variable;
 use crate::gateway::conf::kong_conf::Comments;
 use crate::gateway::dialect::Grammar;
 
@@ -12,7 +13,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     let counts = |line: &&Line| {
         let last = conf.lines.iter().rfind(|l| l.section.is_none() && l.key == line.key);
         last.is_some_and(|last| last.number == line.number)
-            && !facts.environment.contains_key(&format!("KONG_{}", line.key.to_uppercase()))
+            && !facts.environment.contains_key(&variable(&line.key))
     };
     // What looks like a comment may be the rest of a password. Only a failed login suggests that.
     let is_suspect = |line: &Line| line.has_comment && line.key == "pg_password" && is_login_rejected(facts);

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::doctor::facts::{BrokenPluginServer, Facts, PluginServers};
+use crate::gateway::conf::effective::variable;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::dialect::KongVersion;
 use crate::gateway::plugin_servers::{self, PROGRAMS, PluginServer};
@@ -43,8 +44,7 @@ fn configured(
     environment: &BTreeMap<String, String>,
     kong: KongVersion,
 ) -> Vec<PluginServer> {
-    let get =
-        |key: &str| environment.get(&format!("KONG_{}", key.to_uppercase())).or_else(|| values.get(key));
+    let get = |key: &str| environment.get(&variable(key)).or_else(|| values.get(key));
     plugin_servers::configured(|key| get(key).cloned(), kong)
 }
 

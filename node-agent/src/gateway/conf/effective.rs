@@ -33,6 +33,11 @@ const SET_BY_START: [&str; 3] = ["pg_timeout", "cassandra_timeout", "cassandra_s
 /// Environment of Kong's commands beyond PATH and HOME.
 pub type Environment = BTreeMap<String, String>;
 
+/// The variable that overrides the setting `key`.
+pub fn variable(key: &str) -> String {
+    format!("KONG_{}", key.to_uppercase())
+}
+
 /// The inferred environment. It is valid while the same master runs.
 #[derive(Debug, Default)]
 pub struct EnvironmentCache {
@@ -62,7 +67,7 @@ impl EnvironmentCache {
     /// Compares the inferred settings with the visible variables of Kong's start environment.
     pub fn compare(&self, started: &Variables) {
         let mut known = self.lock();
-        let seen = known.keys.iter().any(|key| started.contains_key(&format!("KONG_{}", key.to_uppercase())));
+        let seen = known.keys.iter().any(|key| started.contains_key(&variable(key)));
         known.hidden = !seen && known.keys.iter().any(|key| !SET_BY_START.contains(&key.as_str()));
     }
 
@@ -286,7 +291,7 @@ pub fn check_nginx(conf: &ConfFile, armed: &KongEnv, ours: &BTreeSet<NginxSettin
             "the file was edited after Kong last read it; reload Kong by hand".to_owned(),
         )
     } else {
-        let variable = format!("KONG_{}", key.to_uppercase());
+        let variable = variable(key);
         (Code::ENV_OVERRIDES_CONF, format!("{variable} is set in Kong's start environment; unset it there"))
     };
     Err(Failure::new(code, format!("the running Kong has `{setting}`, which is not in kong.conf: {why}")))

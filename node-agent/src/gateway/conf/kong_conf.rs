@@ -103,7 +103,7 @@ impl KongConf {
         self.entry(key).map(|entry| String::from_utf8_lossy(&entry.value).into_owned())
     }
 
-    /// A file with only the lines of the keys to `keep`, each as it is written.
+    /// Copies the lines whose key passes `keep` into a new file, byte for byte.
     pub fn only(&self, keep: impl Fn(&str) -> bool) -> Vec<u8> {
         let kept = self.parsed.entries.iter().filter(|entry| keep(&entry.key));
         kept.flat_map(|entry| self.text[entry.line.span.clone()].iter().copied()).collect()

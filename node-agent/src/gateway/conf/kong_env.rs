@@ -16,6 +16,7 @@ use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::{Failure, KongRole};
 use sha2::{Digest as _, Sha256};
 
+use super::effective::variable;
 use super::file::ConfFile;
 use super::kong_conf::ManagedLuaPath;
 use super::kong_conf::{Comments, DEFAULT_LUA_PATH, Style};
@@ -276,7 +277,7 @@ impl KongEnv {
     /// `KONG_<KEY>` variables with which Kong's command line renders this file's values for `keys`. A key that is
     /// missing here was set to an empty value.
     pub fn as_environment(&self, keys: &BTreeSet<String>) -> BTreeMap<String, String> {
-        keys.iter().map(|k| (format!("KONG_{}", k.to_uppercase()), self.given(k))).collect()
+        keys.iter().map(|k| (variable(k), self.given(k))).collect()
     }
 
     /// A value without the certificates that Kong itself added.

@@ -88,7 +88,7 @@ impl Kong {
             effective::Renderer { cli, prefix: self.prefix(), limit: self.limits.command, ours: &ours };
         let inferred = self.inferred.settle(&renderer, text, armed, master).await;
         let inferred = inferred.map_err(|failure| self.upgrade.explain(failure))?;
-        // A preflight reads the node's settings from the result.
+        // Migrations read `KONG_DATABASE` from the result.
         Ok(supervised::environment().into_iter().chain(inferred).collect())
     }
 

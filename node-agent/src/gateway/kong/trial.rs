@@ -79,12 +79,11 @@ impl Kong {
             return Ok(());
         }
         let armed = self.armed().ok();
-        let cli = self.cli(armed.as_ref(), ProcessTree::of(self.prefix()).as_ref())?;
+        let cli = self.cli(armed.as_ref(), None)?;
         let environment = self.start_settings(&cli, &conf, wanted, own).await?;
         let directory = self.running_in();
-        self.noted(
-            self.trial(&cli, &environment, &directory, Preflight::Parse).judge(&edited, &conf.text).await,
-        )
+        let trial = self.trial(&cli, &environment, &directory, Preflight::Parse);
+        trial.judge(&edited, &conf.text).await.map(drop)
     }
 
     /// The settings of Kong's next start that are not in kong.conf: prepared ones, and the visible variables `own`.

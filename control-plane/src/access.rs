@@ -14,6 +14,7 @@ mod forward;
 mod grpc_auth;
 pub mod identity;
 mod names;
+mod new_tokens;
 mod node_tokens;
 pub mod table;
 
@@ -26,3 +27,4 @@ pub use connection_limits::ANONYMOUS;
 pub use forward::{FORWARDED, Forwarder};
 pub use grpc_auth::AuthorizedService;
 pub use names::CertificateNames;
+pub use new_tokens::learn_token;

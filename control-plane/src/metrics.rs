@@ -26,13 +26,20 @@ use operations::OperationCounters;
 pub struct Counters {
     operations: OperationCounters,
     nodes: NodeCounters,
+    catch_ups: Counter,
     pub webhook: WebhookCounters,
 }
 
 impl Counters {
+    pub fn of(consensus: &Consensus) -> Self {
+        Self { catch_ups: consensus.catch_ups(), ..Self::default() }
+    }
+
     pub fn register(&self, registry: &mut Registry) {
         self.operations.register(registry);
         self.nodes.register(registry);
+        let help = "Times that this member asked the leader because of tokens that it did not know";
+        registry.register("kctl_raft_catch_ups", help, self.catch_ups.clone());
         let help = "Events that this member posted to the webhook, or gave up on";
         registry.register("kctl_webhook_events", help, self.webhook.0.clone());
     }

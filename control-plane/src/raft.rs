@@ -4,6 +4,7 @@
 
 mod append;
 mod batch;
+mod catch_up;
 mod disk;
 mod failover;
 mod introduction;
@@ -34,6 +35,7 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::state::{CONTROL_PLANE, ClusterState};
+use catch_up::CatchUp;
 pub use disk::{Disk, DiskWrite, Disks, Record, Sled};
 use failover::Failover;
 use introduction::Introduction;
@@ -128,6 +130,7 @@ pub struct Consensus {
     machine: StateMachine,
     proposals: Proposals,
     reads: ReadBarrier,
+    catch_up: CatchUp,
     roster: Arc<Roster>,
     leadership: watch::Receiver<Leadership>,
     /// Index of the last entry that the log had when this member started.
@@ -192,7 +195,7 @@ impl Consensus {
 
         let pristine = !raft.is_initialized().await.map_err(|e| internal("raft", &e))?;
         let founders = if pristine { config.members } else { BTreeMap::new() };
-        let introduction = Introduction { raft: raft.clone(), network };
+        let introduction = Introduction { raft: raft.clone(), network: network.clone() };
         // One of several founders has to ask the others first, and they have to reach it for that.
         if founders.len() <= 1 {
             introduction.take_part(&founders).await?;
@@ -200,7 +203,9 @@ impl Consensus {
 
         let (leadership, led) = watch::channel(Leadership::default());
         tokio::spawn(watch_leadership(raft.clone(), leadership, Duration::from_millis(config.election_ms.1)));
-        let (proposals, reads) = (Proposals::start(raft.clone()), ReadBarrier::start(raft.clone()));
+        let (proposals, reads) =
+            (Proposals::start(raft.clone()), ReadBarrier::of_leader(raft.clone(), &machine));
+        let catch_up = CatchUp::start(raft.clone(), network, reads.clone());
         let (ended, lost) = (CancellationToken::new(), Arc::new(Notify::new()));
         let succession = Failover { raft: raft.clone(), dialer, lost: lost.clone(), ended: ended.clone() };
         tokio::spawn(succession.watch());
@@ -209,6 +214,7 @@ impl Consensus {
 
         let service = RaftServiceServer::new(RaftRpc {
             raft: raft.clone(),
+            reads: reads.clone(),
             epoch: machine.epoch_only(),
             roster: roster.clone(),
             lost,
@@ -223,6 +229,7 @@ impl Consensus {
                 machine,
                 proposals,
                 reads,
+                catch_up,
                 roster,
                 leadership: led,
                 stored_index,
@@ -277,7 +284,7 @@ impl Consensus {
     /// # Errors
     /// `NOT_LEADER` if this member does not lead, or if no quorum confirmed that it does.
     pub async fn linearizable(&self) -> Result<(), Fault> {
-        self.reads.pass().await
+        self.reads.pass().await.map(drop)
     }
 
     pub fn with_state<R>(&self, read: impl FnOnce(&ClusterState) -> R) -> R {

@@ -148,7 +148,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         Ok(())
     });
 
-    let counters = Counters::default();
+    let counters = Counters::of(&publisher.consensus);
     let counting = counters.clone().run(publisher.consensus.clone(), api.views.clone());
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(counting).map(|_| Ok(())));
     if let Some(webhook) = webhook {

@@ -15,12 +15,14 @@ use std::sync::Arc;
 use kctl_shared::attention;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::FileEntry;
+use kctl_shared::level::Level;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::{FoundPlugin, PluginStatus, Stage, StepWord};
 use kctl_shared::time::Timestamp;
 
+use crate::desired::node_spec;
 use crate::rollout::fleet::{Fleet, LOST_MS, Liveness, RejectedAgent};
 use crate::rollout::{WaitingOn, WaitingReport, clones, traffic};
 use crate::state::model::{ClusterState, Plugin, RockOrigin, Target};
@@ -193,6 +195,8 @@ impl ViewSources<'_> {
             view.kong_rocks = report.kong_rocks.as_deref().cloned().unwrap_or_default();
             view.plugins_setting.clone_from(&report.status.kong.plugins);
             view.plugins_origin.clone_from(&report.status.kong.plugins_origin);
+            let newest = node_spec(self.state, id).at_level(report.level().unwrap_or(Level::TWO));
+            view.has_newest_spec = report.status.spec_hash == newest.hash();
         }
         view
     }

@@ -16,6 +16,7 @@ use kctl_shared::time::Timestamp;
 use super::acceptor::ConnectionPeer;
 use super::caller::{Caller, Privilege, anonymous, outside, too_low};
 use super::forward::{self, FORWARDED};
+use super::new_tokens::learn_token;
 use super::table::AccessRule;
 use crate::config::Config;
 use crate::raft::Consensus;
@@ -77,8 +78,8 @@ impl Authorizer {
     /// Lets a request in, or explains why not. `token`: where the caller has none in the headers.
     ///
     /// # Errors
-    /// `CREDENTIALS_REQUIRED`, `ROLE_TOO_LOW`, `NOT_ALLOWED`, `TOO_MANY_REQUESTS`, and those of tokens and certificates.
-    pub fn admit(
+    /// `CREDENTIALS_REQUIRED`, `ROLE_TOO_LOW`, `NOT_ALLOWED`, `TOO_MANY_REQUESTS`, `NO_QUORUM`, and those of tokens and certificates.
+    pub async fn admit(
         &self,
         row: &AccessRule,
         peer: Option<&ConnectionPeer>,
@@ -103,7 +104,7 @@ impl Authorizer {
             scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
         });
         let known = match (bearer.or(token), certificate) {
-            (Some(token), _) => self.person(row, token).and_then(|caller| check(row, caller)),
+            (Some(token), _) => self.person(row, token).await.and_then(|caller| check(row, caller)),
             (None, Some(certificate)) => self.machine(row, certificate).and_then(|caller| check(row, caller)),
             (None, None) => Err(anonymous()),
         };
@@ -144,18 +145,15 @@ impl Authorizer {
         forward::presented(forwarded)
     }
 
-    fn person(&self, row: &AccessRule, token: &str) -> Result<Caller, Fault> {
+    async fn person(&self, row: &AccessRule, token: &str) -> Result<Caller, Fault> {
         let token: Token = token.parse()?;
         let (id, hash) = (token.id(), token.hash());
-        // Asked before the state is read, so that a replay that ends in between cannot make a token look unknown.
-        let is_replaying = self.consensus.is_replaying();
+        // A health check must not wait for a leader.
+        if !row.open {
+            learn_token(&self.consensus, &token).await?;
+        }
 
         self.consensus.with_state(|s| {
-            if is_replaying && !s.access.tokens.contains_key(&id) {
-                let message = "this member has restarted and cannot check the token until there is a leader";
-                return Err(Fault::new(Code::NO_QUORUM, message).hint("start members until a majority runs"));
-            }
-
             let found = s.access.find(&id, &hash, Timestamp::now())?;
             match &found.purpose {
                 TokenPurpose::Requests { once: true, .. } if !LOGIN.contains(&row.what) => Err(Fault::new(

@@ -50,27 +50,7 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> ResponseFuture {
-        let unlisted = || Fault::new(Code::NOT_ALLOWED, "the control plane offers no such method");
-        let row = table::find(request.uri().path().trim_start_matches('/')).ok_or_else(unlisted);
-        let peer = request.extensions().get::<ConnectionPeer>();
-        let admitted =
-            row.and_then(|row| Ok((row, self.authorizer.admit(row, peer, request.headers(), None)?)));
-        let (row, (caller, permit)) = match admitted {
-            Ok(admitted) => admitted,
-            Err(fault) => return Box::pin(async move { Ok(fault.to_status(None).into_http()) }),
-        };
-
-        if let Some(leader) = self.forwarder.target(row, &caller, request.headers()) {
-            return Box::pin(self.clone().forward(leader, request, caller, permit));
-        }
-        if permit.is_none() {
-            return Box::pin(caller.scope(self.service.call(request)));
-        }
-        let (authorizer, calls) = (self.authorizer.clone(), caller.clone());
-        let answer = caller.scope(self.service.call(request));
-        Box::pin(async move {
-            Ok(supervised(answer.await?, async move { authorizer.revoked(&calls).await }, permit))
-        })
+        Box::pin(self.clone().answer(request))
     }
 }
 
@@ -78,6 +58,28 @@ impl<S> AuthorizedService<S>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
 {
+    async fn answer(mut self, request: Request<Body>) -> Result<Response<Body>, Infallible> {
+        let Some(row) = table::find(request.uri().path().trim_start_matches('/')) else {
+            let unlisted = Fault::new(Code::NOT_ALLOWED, "the control plane offers no such method");
+            return Ok(unlisted.to_status(None).into_http());
+        };
+        let (peer, headers) = (request.extensions().get::<ConnectionPeer>(), request.headers());
+        let (caller, permit) = match self.authorizer.admit(row, peer, headers, None).await {
+            Ok(admitted) => admitted,
+            Err(fault) => return Ok(fault.to_status(None).into_http()),
+        };
+
+        if let Some(leader) = self.forwarder.target(row, &caller, request.headers()) {
+            return self.forward(leader, request, caller, permit).await;
+        }
+        if permit.is_none() {
+            return caller.scope(self.service.call(request)).await;
+        }
+        let answer = caller.clone().scope(self.service.call(request)).await?;
+        let authorizer = self.authorizer;
+        Ok(supervised(answer, async move { authorizer.revoked(&caller).await }, permit))
+    }
+
     /// Without a connection to the leader, this member answers: it names the leader, or serves an artifact itself.
     async fn forward(
         mut self,

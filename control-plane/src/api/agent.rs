@@ -95,7 +95,7 @@ impl AgentService for AgentApi {
     }
 
     async fn boot_spec(&self, r: Request<pb::BootRequest>) -> Result<Response<pb::BootSpecResponse>, Status> {
-        self.0.boot_spec(r.get_ref())
+        self.0.boot_spec(r.get_ref()).await
     }
 
     type BootArtifactStream = Chunks;

@@ -27,8 +27,6 @@ const TTL_MS: (u64, u64) = (3_600_000, 5 * 365 * 86_400_000);
 const MAX_USES: u32 = 10_000;
 /// Characters of a token's name.
 const MAX_NAME: usize = 100;
-/// How long a new token is held back while followers do not know it. A script may use it with any member at once.
-const SPREAD: Duration = Duration::from_millis(500);
 
 impl Api {
     async fn change_access(&self, change: AccessChange, reason: &str) -> Result<(), Status> {
@@ -66,16 +64,7 @@ impl Api {
             None => AccessChange::CreateToken { id: token.id(), token: record },
         };
         self.change_access(change, reason).await?;
-        let _late = tokio::time::timeout(SPREAD, self.applied_everywhere()).await;
         Ok(v1::NewToken { id: token.id(), token: token.to_string(), expires_at })
-    }
-
-    /// Returns once the reachable members have applied what this one has.
-    async fn applied_everywhere(&self) {
-        let index = self.publisher.consensus.applied_index();
-        while self.artifacts.holdings().await.values().any(|has| has.applied_index < index) {
-            tokio::time::sleep(SPREAD / 50).await;
-        }
     }
 
     /// The authority that issues certificates.

@@ -14,7 +14,7 @@ use tonic::{Response, Status};
 
 use super::Api;
 use super::entities::Chunks;
-use crate::access::{Privilege, caller, speaks_for};
+use crate::access::{Privilege, caller, learn_token, speaks_for};
 use crate::desired::boot_spec;
 use crate::state::access::check_agent;
 use crate::state::churn::Departure;
@@ -79,14 +79,17 @@ impl Api {
         Ok(Response::new(pb::GoodbyeResponse {}))
     }
 
-    pub(super) fn boot_spec(&self, r: &pb::BootRequest) -> Result<Response<pb::BootSpecResponse>, Status> {
+    pub(super) async fn boot_spec(
+        &self,
+        r: &pb::BootRequest,
+    ) -> Result<Response<pb::BootSpecResponse>, Status> {
         let current = self.is_current();
-        let spec = self.spec_to_boot(r, current).map_err(|f| self.fail(&f))?;
+        let spec = self.spec_to_boot(r, current).await.map_err(|f| self.fail(&f))?;
         Ok(Response::new(pb::BootSpecResponse { spec: Some((&spec).into()), current }))
     }
 
     pub(super) async fn boot_artifact(&self, r: &pb::BootRequest) -> Result<Response<Chunks>, Status> {
-        let spec = self.spec_to_boot(r, self.is_current()).map_err(|f| self.fail(&f))?;
+        let spec = self.spec_to_boot(r, self.is_current()).await.map_err(|f| self.fail(&f))?;
         let mut releases = spec.plugins.values().flat_map(|plugin| &plugin.staged).map(|r| r.digest);
         let digest: Digest = releases.find(|digest| digest.to_string() == r.digest).ok_or_else(|| {
             self.fail(&Fault::new(
@@ -107,11 +110,18 @@ impl Api {
         has_leader && !consensus.is_replaying() && consensus.with_state(|s| !s.is_new())
     }
 
-    fn spec_to_boot(&self, r: &pb::BootRequest, is_current: bool) -> Result<NodeSpec, Fault> {
+    async fn spec_to_boot(&self, r: &pb::BootRequest, is_current: bool) -> Result<NodeSpec, Fault> {
         let node = NodeId::parse(&r.node).map_err(invalid)?;
         let group = GroupName::parse(&r.group).map_err(invalid)?;
         let start = AgentStart { nonce: r.install_nonce.clone(), boot: 0 };
         let agent = agent(group, start, &r.ephemeral.clone().unwrap_or_default())?;
+
+        // A node that has its certificate boots without a leader, whatever has become of its token.
+        let caller = caller()?;
+        let needs_token = caller.right != Privilege::All && caller.node() != Some(&node);
+        if needs_token && let Ok(token) = r.token.parse() {
+            learn_token(&self.publisher.consensus, &token).await?;
+        }
 
         self.publisher.consensus.with_state(|state| {
             // The empty state of a new member must not pass for a group without plugins.

@@ -51,7 +51,7 @@ async fn transcode(state: &HttpState, method: &Method, request: Request) -> Resu
     let credentials = Credentials::of(&request);
 
     // The gRPC service decides again. This check keeps a caller without the right from making the member read a large body.
-    let (limit, permit) = admit(state, method, &credentials)?;
+    let (limit, permit) = admit(state, method, &credentials).await?;
     let mut messages = request::read(method, request, limit).await?;
     drop(permit);
 
@@ -91,9 +91,13 @@ impl Credentials {
 }
 
 /// Returns the limit for the caller's body, and the permit that counts its request.
-fn admit(state: &HttpState, method: &Method, who: &Credentials) -> Result<(usize, Option<Permit>), Fault> {
+async fn admit(
+    state: &HttpState,
+    method: &Method,
+    who: &Credentials,
+) -> Result<(usize, Option<Permit>), Fault> {
     let Some(authorizer) = &state.authorizer else { return Ok((MAX_BODY, None)) };
-    let (caller, permit) = authorizer.admit(method.rule, who.peer.as_ref(), &who.headers, None)?;
+    let (caller, permit) = authorizer.admit(method.rule, who.peer.as_ref(), &who.headers, None).await?;
     Ok((if caller.right == Privilege::Open { MAX_ANONYMOUS_MESSAGE } else { MAX_BODY }, permit))
 }
 

@@ -71,7 +71,9 @@ pub(super) async fn admit(
     let token = token(&shared, request.headers()).filter(|_| row.browsers);
     let has_header = request.headers().contains_key(header::AUTHORIZATION);
 
-    match authorizer.admit(row, peer.as_ref(), request.headers(), token.as_deref()) {
+    let headers = request.headers();
+    let admitted = authorizer.admit(row, peer.as_ref(), headers, token.as_deref()).await;
+    match admitted {
         Ok((caller, permit)) => {
             if row.browsers {
                 let session = session.as_deref().zip(token.as_deref());
@@ -183,12 +185,10 @@ pub(super) async fn login(State(shared): Context, headers: HeaderMap, Form(given
         return Redirect::to("/").into_response();
     };
     let token = given.token.trim();
-    let checked = check_form(&headers, VISIT, &given.form).and_then(|()| {
-        let row = table::find("GET /").ok_or_else(|| Fault::new(Code::INTERNAL, "the page has no row"))?;
-        authorizer.admit(row, None, &HeaderMap::new(), Some(token)).map(drop)
-    });
     let begun = async {
-        checked?;
+        check_form(&headers, VISIT, &given.form)?;
+        let row = table::find("GET /").ok_or_else(|| Fault::new(Code::INTERNAL, "the page has no row"))?;
+        authorizer.admit(row, None, &HeaderMap::new(), Some(token)).await?;
         sessions.begin(token).await
     };
     match begun.await {

@@ -24,6 +24,7 @@ use tonic::transport::Channel;
 
 use super::append::{self, AppendResult};
 use super::machine::StateMachine;
+use super::read::ReadIndex;
 use super::roster::{Roster, StoreIds};
 use super::types::{FORMAT, MemberAddress, Snapshot, TypeConfig, Vote, decode, encode};
 
@@ -37,9 +38,12 @@ pub(crate) const PEER_TIMEOUTS: Timeouts =
 
 /// Pause before the next attempt to open a stream to a peer.
 const REST: Duration = Duration::from_millis(100);
-/// The kind of message with which members exchange their rosters, and its time limit.
+/// The kind of message with which members exchange their rosters.
 pub(super) const ROSTER: &str = "roster";
-const ROSTER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The kind of message that asks the leader how far a member must apply the log to have all acknowledged writes.
+pub(super) const READ_INDEX: &str = "read-index";
+/// Time limit for these two.
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(super) struct Network {
@@ -98,14 +102,28 @@ impl Peer {
 
     /// Sends a roster and returns the peer's. `None`: the peer runs an older build, which has none.
     pub(super) async fn exchange_rosters(&self, stores: &StoreIds) -> Result<Option<StoreIds>, Fault> {
-        let unreadable = |e: std::io::Error| Fault::new(Code::BAD_MESSAGE, format!("{ROSTER}: {e}"));
+        self.ask(ROSTER, stores).await
+    }
+
+    /// An older leader cannot tell. Its followers answer from what they have, as its own build does.
+    pub(super) async fn read_index(&self) -> ReadIndex {
+        Ok(self.ask(READ_INDEX, &()).await?.unwrap_or(0))
+    }
+
+    /// `None`: the peer runs an older build, which does not know this kind of message.
+    async fn ask<A: DeserializeOwned>(
+        &self,
+        kind: &str,
+        question: &impl Serialize,
+    ) -> Result<Option<A>, Fault> {
+        let unreadable = |e: std::io::Error| Fault::new(Code::BAD_MESSAGE, format!("{kind}: {e}"));
         let mut client = self.client.clone()?;
-        let envelope = self.envelope(ROSTER, encode(stores).map_err(unreadable)?);
-        match tokio::time::timeout(ROSTER_TIMEOUT, client.call(envelope)).await {
+        let envelope = self.envelope(kind, encode(question).map_err(unreadable)?);
+        match tokio::time::timeout(ASK_TIMEOUT, client.call(envelope)).await {
             Ok(Ok(answer)) => decode(&answer.into_inner().payload).map(Some).map_err(unreadable),
             // An older member names the kind. A gRPC server that is no member does not.
             Ok(Err(status))
-                if status.code() == tonic::Code::Unimplemented && status.message().contains(ROSTER) =>
+                if status.code() == tonic::Code::Unimplemented && status.message().contains(kind) =>
             {
                 Ok(None)
             }

@@ -1,7 +1,9 @@
-//! Lets concurrent linearizable reads share one confirmation that this member leads.
+//! Lets concurrent reads share one question about the log.
 //!
-//! A read joins only a confirmation that starts after it arrived. An earlier one could miss a write that was acknowledged
-//! in between.
+//! A read joins only a round that starts after it arrived. An earlier one could miss a write that was acknowledged in
+//! between.
+
+use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -14,36 +16,54 @@ use super::types::TypeConfig;
 /// Most queued readers. More of them wait until there is room in the queue.
 const QUEUE: usize = 4_096;
 
-type Reader = oneshot::Sender<Result<(), Fault>>;
+/// An index that is not below that of any acknowledged write.
+pub(super) type ReadIndex = Result<u64, Fault>;
 
 #[derive(Clone, Debug)]
 pub(super) struct ReadBarrier {
-    queue: mpsc::Sender<Reader>,
+    queue: mpsc::Sender<oneshot::Sender<ReadIndex>>,
 }
 
 impl ReadBarrier {
-    pub(super) fn start(raft: Raft<TypeConfig, StateMachine>) -> Self {
-        let (queue, waiting) = mpsc::channel(QUEUE);
-        tokio::spawn(confirm(raft, waiting));
+    /// For a leader: each round confirms that it leads, and waits until it has applied what is committed.
+    pub(super) fn of_leader(raft: Raft<TypeConfig, StateMachine>, machine: &StateMachine) -> Self {
+        let applied = machine.watch_applied();
+        Self::start(Duration::ZERO, move || {
+            let (raft, applied) = (raft.clone(), applied.clone());
+            async move {
+                raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map_err(unconfirmed)?;
+                Ok(*applied.borrow())
+            }
+        })
+    }
+
+    /// Runs one `round` at a time while there are readers, and rests after each.
+    pub(super) fn start<F>(rest: Duration, round: impl Fn() -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = ReadIndex> + Send,
+    {
+        let (queue, mut waiting) = mpsc::channel::<oneshot::Sender<ReadIndex>>(QUEUE);
+        tokio::spawn(async move {
+            let mut readers = Vec::new();
+            while waiting.recv_many(&mut readers, QUEUE).await > 0 {
+                let index = round().await;
+                for reader in readers.drain(..) {
+                    // A reader that went away does not need its answer.
+                    drop(reader.send(index.clone()));
+                }
+                if !rest.is_zero() {
+                    tokio::time::sleep(rest).await;
+                }
+            }
+        });
         Self { queue }
     }
 
-    pub(super) async fn pass(&self) -> Result<(), Fault> {
+    pub(super) async fn pass(&self) -> ReadIndex {
         let ended = || unconfirmed("it is shutting down");
         let (reader, confirmed) = oneshot::channel();
         self.queue.send(reader).await.map_err(|_| ended())?;
         confirmed.await.map_err(|_| ended())?
-    }
-}
-
-async fn confirm(raft: Raft<TypeConfig, StateMachine>, mut waiting: mpsc::Receiver<Reader>) {
-    let mut readers = Vec::new();
-    while waiting.recv_many(&mut readers, QUEUE).await > 0 {
-        let confirmed = raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map(drop).map_err(unconfirmed);
-        for reader in readers.drain(..) {
-            // A reader that went away does not need its answer.
-            drop(reader.send(confirmed.clone()));
-        }
     }
 }
 

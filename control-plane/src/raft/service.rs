@@ -15,7 +15,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::append::{self, ResponseStream};
 use super::machine::{EpochReader, StateMachine};
-use super::network::ROSTER;
+use super::network::{READ_INDEX, ROSTER};
+use super::read::ReadBarrier;
 use super::roster::Roster;
 use super::types::{FORMAT, Snapshot, SnapshotMeta, TypeConfig, Vote, check_level, decode, encode};
 use crate::state::ClusterState;
@@ -26,6 +27,7 @@ const MAX_SNAPSHOT: usize = 512 * 1024 * 1024;
 #[derive(Clone)]
 pub struct RaftRpc {
     pub(super) raft: Raft<TypeConfig, StateMachine>,
+    pub(super) reads: ReadBarrier,
     pub(super) epoch: EpochReader,
     pub(super) roster: Arc<Roster>,
     /// Notified when a stream of entries breaks.
@@ -129,6 +131,7 @@ impl RaftService for RaftRpc {
             "vote" => seal(&r.kind, &self.raft.vote(open(&r)?).await.map_err(failed)?),
             "pre-vote" => seal(&r.kind, &self.raft.pre_vote(open(&r)?).await.map_err(failed)?),
             "transfer" => seal(&r.kind, &self.raft.handle_transfer_leader(open(&r)?).await.map_err(failed)?),
+            READ_INDEX => seal(&r.kind, &self.reads.pass().await.map_err(|fault| fault.to_status(None))?),
             other => {
                 Err(Status::unimplemented(format!("this member does not know messages of kind {other}")))
             }

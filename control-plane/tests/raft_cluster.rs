@@ -4,6 +4,9 @@
 
 #[path = "raft_cluster/members.rs"]
 mod members;
+#[allow(dead_code, reason = "shared with the end-to-end tests")]
+#[path = "../../tests/src/wait.rs"]
+mod wait;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,6 +23,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::CancellationToken;
+use wait::until_async as until;
 
 struct Member {
     consensus: Consensus,
@@ -143,17 +147,6 @@ fn node(n: u64) -> NodeId {
 fn register(n: u64) -> Command {
     let group = GroupName::parse("default").unwrap();
     Command::RegisterNode { node: node(n), group, nonce: "x".into(), boot: 1, facts: NodeFacts::default() }
-}
-
-async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut probe: impl FnMut() -> F) -> T {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
-    loop {
-        if let Some(value) = probe().await {
-            return value;
-        }
-        assert!(tokio::time::Instant::now() < deadline, "waited in vain for {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 fn count(consensus: &Consensus) -> usize {

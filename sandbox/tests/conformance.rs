@@ -10,6 +10,9 @@
 mod node;
 #[path = "../../tests/src/skip.rs"]
 mod skip;
+#[allow(dead_code, reason = "shared with the end-to-end tests")]
+#[path = "../../tests/src/wait.rs"]
+mod wait;
 
 #[path = "conformance/add_plugin.rs"]
 mod add_plugin;

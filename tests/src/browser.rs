@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -11,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::wait::{deadline, saw};
 use crate::web::block_on;
 use crate::{skip, until};
 
@@ -45,7 +45,7 @@ impl Browser {
         };
         let mut browser = Self { driver, session: String::new(), _profile: profile };
 
-        let port = until("chromedriver to listen", 60, || {
+        let port = until("chromedriver to listen", || {
             let said = fs::read_to_string(&log).ok()?;
             Some(said.split_once("successfully on port ")?.1.split_once('.')?.0.to_owned())
         });
@@ -71,11 +71,11 @@ impl Browser {
     /// The value of a command, or WebDriver's error.
     fn post(&self, path: &str, body: Value) -> Result<Value, Value> {
         block_on(async {
-            let client = kctl_net::http::direct().timeout(Duration::from_secs(120)).build().unwrap();
+            let client = kctl_net::http::direct().timeout(deadline()).build().unwrap();
             let answer = client.post(format!("{}{path}", self.session)).json(&body).send().await.unwrap();
             let is_done = answer.status().is_success();
             let value = answer.json::<Value>().await.unwrap()["value"].take();
-            if is_done { Ok(value) } else { Err(value["message"].clone()) }
+            saw(if is_done { Ok(value) } else { Err(value["message"].clone()) })
         })
     }
 
@@ -102,25 +102,40 @@ impl Browser {
 
     /// Waits until the elements that the CSS selector matches contain `words`.
     pub fn sees(&self, selector: &str, words: &str) {
-        until(&format!("{words:?} in {selector}"), 90, || self.text(selector).contains(words).then_some(()));
+        until(&format!("{words:?} in {selector}"), || self.text(selector).contains(words).then_some(()));
     }
 
     /// Does something to the first element that matches, as soon as there is one. A live page may replace it meanwhile.
     fn act(&self, using: &str, value: &str, action: &str, body: &Value) {
-        until(&format!("{action} on {value}"), 90, || {
+        until(&format!("{action} on {value}"), || {
             let found = self.post("/element", json!({"using": using, "value": value})).ok()?;
             self.post(&format!("/element/{}/{action}", found[ELEMENT].as_str()?), body.clone()).ok()
         });
     }
 
-    /// Clicks the first link or button with this text.
-    pub fn click(&self, text: &str) {
+    /// Returns when `leave` has led to another page. Otherwise a test could read the text of the page that it leaves.
+    fn turn_page(&self, leave: impl FnOnce()) {
+        until("the page", || self.run("return document.isLeft = true").as_bool());
+        leave();
+        let is_new = "return !document.isLeft && document.readyState == 'complete'";
+        until("the next page", || (self.run(is_new) == true).then_some(()));
+    }
+
+    /// Clicks the first button with this text, which stays on the page.
+    pub fn press(&self, text: &str) {
         self.act("xpath", &format!("(//a|//button)[normalize-space()={text:?}]"), "click", &json!({}));
     }
 
-    /// Types into the element that the CSS selector matches. `\n` is the Enter key.
-    pub fn write(&self, selector: &str, text: &str) {
-        self.act("css selector", selector, "value", &json!({ "text": text }));
+    /// Clicks the first link or button with this text, and waits for the next page.
+    pub fn click(&self, text: &str) {
+        self.turn_page(|| self.press(text));
+    }
+
+    /// Types into the field that the CSS selector matches, presses Enter, and waits for the next page.
+    pub fn submit(&self, selector: &str, text: &str) {
+        self.turn_page(|| {
+            self.act("css selector", selector, "value", &json!({ "text": format!("{text}\n") }))
+        });
     }
 
     /// A command of Chrome's DevTools protocol.

@@ -9,7 +9,8 @@ use reqwest::header::HeaderMap;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::wait::until;
+use crate::process::{State, state};
+use crate::wait::{saw, until};
 
 #[derive(Debug)]
 pub struct Cluster {
@@ -43,7 +44,7 @@ impl KctlOutput {
 impl From<Output> for KctlOutput {
     fn from(o: Output) -> Self {
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        Self { code: o.status.code().unwrap_or(-1), out: text(o.stdout), err: text(o.stderr) }
+        saw(Self { code: o.status.code().unwrap_or(-1), out: text(o.stdout), err: text(o.stderr) })
     }
 }
 
@@ -138,6 +139,11 @@ impl Cluster {
         serde_json::from_str(&ran.out).unwrap_or_else(|e| panic!("{args:?}: {e}: {ran:?}"))
     }
 
+    /// Like [`Self::json`], while the command may still fail.
+    pub fn try_json(&self, args: &[&str]) -> Option<Value> {
+        serde_json::from_str(&self.kctl(&[args, &["-o", "json"]].concat()).out).ok()
+    }
+
     pub fn install(&self, path: &Path) -> KctlOutput {
         self.kctl(&["plugin", "install", path.to_str().unwrap(), "--all-nodes"])
     }
@@ -151,10 +157,15 @@ impl Cluster {
         self.kctl(&["plugin", "remove", name, "--all-nodes", "--yes"])
     }
 
-    /// The current `dev.json`.
+    /// The current `dev.json`. A process that has ended has the pid 0, even before the supervisor has noticed.
     pub fn dev(&self) -> Value {
         let text = std::fs::read_to_string(self.dir.join("dev.json")).unwrap();
-        serde_json::from_str(&text).unwrap()
+        let mut dev: Value = serde_json::from_str(&text).unwrap();
+        for (list, key) in [("members", "pid"), ("nodes", "agent_pid"), ("nodes", "kong_pid")] {
+            let pids = dev[list].as_array_mut().unwrap().iter_mut().map(|entry| &mut entry[key]);
+            pids.filter(|pid| state(pid) == State::Ended).for_each(|pid| *pid = 0.into());
+        }
+        dev
     }
 
     pub fn nodes(&self) -> Vec<Value> {
@@ -207,7 +218,7 @@ impl Cluster {
                 }
             }
         }
-        found
+        saw(found)
     }
 
     /// Everything on a node that a rejected plugin must not change.
@@ -232,10 +243,21 @@ impl Cluster {
         list.into_iter().next().unwrap()
     }
 
-    pub fn wait_ended(&self, id: &str, seconds: u64) -> Value {
-        until(&format!("operation {id} to end"), seconds, || {
-            let ran = self.kctl(&["operation", "status", id, "-o", "json"]);
-            let view: Value = serde_json::from_str(&ran.out).ok()?;
+    /// Waits until the operation reports that it waits for `reason`.
+    #[track_caller]
+    pub fn waits_for(&self, id: &str, reason: &str) -> Value {
+        until(&format!("{reason} of {id}"), || waiting(self.try_json(&["operation", "status", id])?, reason))
+    }
+
+    /// Lets an operation go on that `--pause-after` or a long `--bake` holds.
+    #[track_caller]
+    pub fn promote(&self, id: &str) {
+        self.kctl(&["operation", "promote", id, "--detach"]).ok();
+    }
+
+    pub fn wait_ended(&self, id: &str) -> Value {
+        until(&format!("operation {id} to end"), || {
+            let view = self.try_json(&["operation", "status", id])?;
             matches!(view["phase"].as_str()?, "Succeeded" | "Failed" | "Aborted" | "Compensated")
                 .then_some(view)
         })
@@ -243,14 +265,12 @@ impl Cluster {
 
     /// The id of the leader, which may be a member that a test started itself.
     pub fn leader_id(&self) -> u64 {
-        until("a leader", 30, || {
-            let ran = self.kctl(&["cluster", "status", "-o", "json"]);
-            serde_json::from_str::<Value>(&ran.out).ok()?["leader"].as_u64()
-        })
+        until("a leader", || self.try_json(&["cluster", "status"])?["leader"].as_u64())
     }
 
-    /// A follower's entry in `dev.json`.
+    /// A follower's entry in `dev.json`, once the cluster has [settled](Self::settle).
     pub fn follower(&self) -> Value {
+        self.settle();
         let leader = self.leader_id();
         self.members().into_iter().find(|m| m["id"] != leader).unwrap()
     }
@@ -295,27 +315,11 @@ impl Drop for Cluster {
     }
 }
 
-/// Sends a signal, named as for `kill`: `KILL`, `STOP`.
-pub fn signal(pid: &Value, signal: &str) {
-    // `dev.json` has 0 for a process that does not run. `kill` would take that for the test's own process group.
-    assert_ne!(pid, 0, "the process for SIG{signal} does not run");
-    let done = Command::new("kill").arg(format!("-{signal}")).arg(pid.to_string()).status().unwrap();
-    assert!(done.success(), "kill -{signal} {pid}");
-}
-
-/// Stops a process with SIGSTOP and waits until all its threads have stopped. The signal goes to one thread, and the
-/// others run on until that thread gets a processor.
-pub fn hold(pid: &Value) {
-    signal(pid, "STOP");
-    let is_held = |task: std::io::Result<std::fs::DirEntry>| {
-        let stat = task.and_then(|task| std::fs::read_to_string(task.path().join("stat")));
-        // A thread that has ended counts as stopped.
-        stat.map_or(true, |stat| stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with(['T', 't'])))
-    };
-    until(&format!("{pid} to stop"), 30, || {
-        let mut tasks = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap();
-        tasks.all(is_held).then_some(())
-    });
+/// The view of an operation, if it waits for `reason`.
+pub(crate) fn waiting(view: Value, reason: &str) -> Option<Value> {
+    let waits = view["waiting_on"].as_array()?.iter().any(|wait| wait["reason"] == reason);
+    assert!(waits || view["finished_at"].is_null(), "it ended instead: {view:#}");
+    waits.then_some(view)
 }
 
 /// A header of the node's proxy response for `path`.
@@ -345,7 +349,7 @@ fn answer(
     body: Option<Value>,
 ) -> Result<(u16, HeaderMap, String), reqwest::Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
+    saw(runtime.block_on(async {
         let client = kctl_net::http::direct().timeout(std::time::Duration::from_secs(10)).build()?;
         let mut request = client.request(method, url).header("connection", "close");
         if let Some(body) = body {
@@ -354,5 +358,5 @@ fn answer(
         let response = request.send().await?;
         let (code, headers) = (response.status().as_u16(), response.headers().clone());
         Ok((code, headers, response.text().await?))
-    })
+    }))
 }

@@ -8,7 +8,8 @@ use kctl_sandbox::dev::ports;
 use procfs::process::Process;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, get, kctl_binary, signal};
+use crate::cluster::{Cluster, get, kctl_binary};
+use crate::process::signal;
 use crate::shapes::text;
 use crate::until;
 
@@ -119,8 +120,8 @@ impl Pod {
     }
 
     pub fn until_up(&self, cluster: &Cluster) {
-        until("the pod's Kong", 120, || self.loaded());
-        until("the pod's agent", 60, || self.view(cluster).filter(|node| node["ready"] == true));
+        until("the pod's Kong", || self.loaded());
+        until("the pod's agent", || self.view(cluster).filter(|node| node["ready"] == true));
     }
 
     /// The plugins that the pod's Kong has loaded, if it answers.
@@ -185,7 +186,7 @@ impl Container {
 
     /// Waits for its end.
     pub fn exit_code(&mut self) -> Option<i32> {
-        until("the container to end", 30, || self.child.try_wait().unwrap()).code()
+        until("the container to end", || self.child.try_wait().unwrap()).code()
     }
 
     /// Sends a signal, named as for `kill`, and waits for the end.

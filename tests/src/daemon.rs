@@ -7,9 +7,10 @@ use std::process::{Child, Command, Stdio};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cluster::{Cluster, KctlOutput, kctl_binary, signal};
+use crate::cluster::{Cluster, KctlOutput, kctl_binary};
 use crate::members::Members;
-use crate::until;
+use crate::process::signal;
+use crate::wait::{saw, until};
 
 /// A process that is killed when this is dropped.
 #[derive(Debug)]
@@ -35,13 +36,11 @@ impl Daemon {
     }
 
     pub fn said(&self) -> String {
-        fs::read_to_string(&self.log).unwrap_or_default()
+        saw(fs::read_to_string(&self.log).unwrap_or_default())
     }
 
     pub fn until_said(&self, words: &str) {
-        until(&format!("{words} in {}", self.log.display()), 60, || {
-            self.said().contains(words).then_some(())
-        });
+        until(&format!("{words} in {}", self.log.display()), || self.said().contains(words).then_some(()));
     }
 
     pub fn pid(&self) -> Value {
@@ -51,7 +50,7 @@ impl Daemon {
     /// Ends it as its supervisor would.
     pub fn stop(mut self) {
         signal(&self.pid(), "TERM");
-        assert_eq!(until("the process to end", 60, || self.ended()), Some(0));
+        assert_eq!(until("the process to end", || self.ended()), Some(0));
     }
 
     /// Its exit code, if it has ended.
@@ -61,7 +60,7 @@ impl Daemon {
 
     /// Waits until it ends with an error that contains `words`.
     pub fn fails_with(mut self, words: &str) {
-        assert_eq!(until("the process to end", 60, || self.ended()), Some(1));
+        assert_eq!(until("the process to end", || self.ended()), Some(1));
         assert!(self.said().contains(words), "{words}");
     }
 }
@@ -74,16 +73,6 @@ impl Drop for Daemon {
         let _gone = self.child.kill();
         let _gone = self.child.wait();
     }
-}
-
-/// Ends a process of a development cluster, and waits until its files and ports are free.
-pub fn stop(pid: &Value) {
-    signal(pid, "TERM");
-    until_ended(pid);
-}
-
-pub fn until_ended(pid: &Value) {
-    until(&format!("{pid} to end"), 30, || (!Path::new(&format!("/proc/{pid}")).exists()).then_some(()));
 }
 
 /// The configuration of a member that is alone in its file.
@@ -153,7 +142,7 @@ impl Workstation {
 
     /// Logs in to a new encrypted member with the token of its first administrator.
     pub fn login(&self, member: &MemberFile) {
-        until("the first login", 60, || {
+        until("the first login", || {
             let token = fs::read_to_string(member.data_dir.join("admin-token")).ok()?;
             (self.kctl(&["auth", "login", &member.grpc, "--token", token.trim()]).code == 0).then_some(())
         });

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::wait::until_async;
 use kctl_control_plane::raft::{Consensus, ConsensusConfig, MemberAddress, Sled};
 use kctl_net::network::{Tcp, dialer};
 use kctl_sandbox::dev::ports;
@@ -69,7 +70,7 @@ impl Members {
         };
         let address = self.addresses[&id].raft.trim_start_matches("http://").to_owned();
         let listener =
-            until("the port to be free", || async { TcpListener::bind(&address).await.ok() }).await;
+            until_async("the port to be free", || async { TcpListener::bind(&address).await.ok() }).await;
         let stop = CancellationToken::new();
         let token = stop.clone();
         tokio::spawn(async move {
@@ -108,31 +109,16 @@ impl Members {
     }
 
     pub async fn leader(&self) -> Consensus {
-        until("a leader", || async { self.leading() }).await.1
+        until_async("a leader", || async { self.leading() }).await.1
     }
 
     /// A leader whose state has every acknowledged write. It looks for the leader again on each try, because the first
     /// one may have been replaced.
     pub async fn confirmed_leader(&self) -> Consensus {
-        until("a confirmed read", || async {
+        until_async("a confirmed read", || async {
             let (_, leader) = self.leading()?;
             leader.linearizable().await.ok().map(|_| leader)
         })
         .await
-    }
-}
-
-/// Polls `probe` until it returns a value.
-///
-/// # Panics
-/// After 30 s, with `what` in the message.
-pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut probe: impl FnMut() -> F) -> T {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
-    loop {
-        if let Some(value) = probe().await {
-            return value;
-        }
-        assert!(tokio::time::Instant::now() < deadline, "waited in vain for {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

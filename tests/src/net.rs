@@ -9,7 +9,7 @@ use std::process::Stdio;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cluster::{KctlOutput, kctl_binary};
+use crate::cluster::{KctlOutput, kctl_binary, waiting};
 use crate::hosts::{Daemon, Hosts};
 use crate::{skip, until};
 
@@ -51,7 +51,7 @@ impl Net {
         for node in NODES {
             net.node(node);
         }
-        until("all nodes to be ready", 60, || {
+        until("all nodes to be ready", || {
             let view: Value = serde_json::from_str(&net.kctl(&["status", "-o", "json"]).out).ok()?;
             let nodes = view["nodes"].as_array()?;
             let ready = nodes.iter().filter(|n| n["state"] == "Live" && n["ready"] == true).count();
@@ -62,10 +62,10 @@ impl Net {
 
     /// Uses the token that the first member made for its administrator.
     fn log_in(&self) {
-        let token = until("the first member to lead", 30, || {
+        let token = until("the first member to lead", || {
             fs::read_to_string(self.path("data-1/admin-token")).ok().filter(|token| !token.is_empty())
         });
-        until("the first login", 10, || {
+        until("the first login", || {
             let ran = self.kctl(&["auth", "login", &self.url(MEMBERS[0], 7101), "--token", token.trim()]);
             (ran.code == 0).then_some(())
         });
@@ -178,7 +178,7 @@ impl Net {
 
     /// The leader according to the reachable members, but not `not`.
     pub fn leader(&self, not: Option<u8>) -> u8 {
-        until("a leader", 30, || {
+        until("a leader", || {
             let view: Value =
                 serde_json::from_str(&self.kctl(&["cluster", "status", "-o", "json"]).out).ok()?;
             let leader = u8::try_from(view["leader"].as_u64()?).ok()?;
@@ -192,8 +192,15 @@ impl Net {
         ran.out.trim().to_owned()
     }
 
+    /// Begins an operation, and returns when it has paused after its first node.
+    pub fn begin_paused(&self, args: &[&str]) -> String {
+        let id = self.begin(&[args, &["--canary", "1", "--pause-after", "canary"]].concat());
+        until("the pause after the canary", || waiting(self.operation(&id)?, "CANARY_PAUSED"));
+        id
+    }
+
     pub fn succeeds(&self, id: &str) -> Value {
-        until(&format!("operation {id} to succeed"), 120, || {
+        until(&format!("operation {id} to succeed"), || {
             let view = self.operation(id)?;
             assert!(view["finished_at"].is_null() || view["phase"] == "Succeeded", "{view:#}");
             (view["phase"] == "Succeeded").then_some(view)

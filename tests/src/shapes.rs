@@ -7,6 +7,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, header, request};
+use crate::process::until_ended;
 use crate::{plugins, until};
 
 pub fn text<'a>(node: &'a Value, key: &str) -> &'a str {
@@ -16,6 +17,14 @@ pub fn text<'a>(node: &'a Value, key: &str) -> &'a str {
 pub fn kong(node: &Value, args: &[&str]) -> String {
     let ended = Command::new(text(node, "kong")).args(args).output().unwrap();
     String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned()
+}
+
+/// Stops a node's Kong. `kong stop` returns when the pid file is gone, which is shortly before the end.
+pub fn stop_kong(node: &Value) {
+    let master = fs::read_to_string(Path::new(text(node, "prefix")).join("pids/nginx.pid")).unwrap();
+    let said = kong(node, &["stop", "-p", text(node, "prefix")]);
+    assert!(said.contains("Kong stopped"), "{said}");
+    until_ended(&master.trim().parse().unwrap());
 }
 
 /// Sets these keys in a node's kong.conf, or deletes those with an empty value, and restarts its Kong.
@@ -41,7 +50,7 @@ pub fn until_served(nodes: &[Value], version: Option<&str>) {
         .filter(|node| !fs::read_to_string(text(node, "conf")).unwrap().contains("role = control_plane"))
         .collect();
     assert!(!proxies.is_empty());
-    until(&format!("every proxy to answer with {version:?}"), 30, || {
+    until(&format!("every proxy to answer with {version:?}"), || {
         proxies.iter().all(|node| header(node, "/r", "x-tried").as_deref() == version).then_some(())
     });
 }

@@ -9,6 +9,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 use crate::cluster::Cluster;
+use crate::wait::saw;
 
 const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(10), keepalive: Duration::from_secs(10) };
 
@@ -36,7 +37,7 @@ pub(crate) async fn open(
 
 /// The status with which a member answers a request; 0 if it does not answer.
 pub async fn status(dialer: &Dialer, token: Option<&str>, method: &str, url: &str) -> u16 {
-    open(dialer, token, method, url).await.map_or(0, |(status, _)| status)
+    saw(open(dialer, token, method, url).await.map_or(0, |(status, _)| status))
 }
 
 /// The whole answer to a request with these `headers`, each with its line end. A `form` makes it a POST.
@@ -75,8 +76,14 @@ impl Cluster {
             let mut text = String::new();
             // A connection that is closed without a TLS farewell is complete too.
             let _cut = answer.read_to_string(&mut text).await;
-            Some((status, serde_json::from_str(&text).unwrap_or(Value::String(text))))
+            Some(saw((status, serde_json::from_str(&text).unwrap_or(Value::String(text)))))
         })
+    }
+
+    /// A metric without labels of the member at this HTTP address.
+    pub fn metric(&self, http: &str, name: &str) -> Option<u64> {
+        let (_, metrics) = self.page(&format!("{http}/metrics"))?;
+        metrics.as_str()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
     }
 }
 

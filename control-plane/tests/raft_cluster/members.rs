@@ -66,7 +66,7 @@ impl Cluster {
     /// Waits until the member is rejected, and checks that it took no entry.
     async fn assert_rejected(&self, id: u64) {
         let member = &self.running[&id].consensus;
-        let fault = tokio::time::timeout(Duration::from_secs(30), member.rejected()).await.unwrap();
+        let fault = tokio::time::timeout(crate::wait::deadline(), member.rejected()).await.unwrap();
         assert_eq!(fault.code, Code::MEMBER_ID_REUSED);
         assert!(fault.hint.contains(&format!("kctl cluster remove {id}")), "{fault}");
         assert_eq!(count(member), 0);

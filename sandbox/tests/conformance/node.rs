@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -339,11 +339,12 @@ impl Node {
 
     /// Polls until `done` returns true, or fails with `what`.
     pub fn until(&self, what: &str, mut done: impl FnMut() -> bool) {
-        let deadline = Instant::now() + TIMEOUT;
-        while !done() {
-            assert!(Instant::now() < deadline, "waited in vain until {what}; log:\n{}", self.log());
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        crate::wait::until(what, || {
+            done().then_some(()).or_else(|| {
+                crate::wait::saw(self.log());
+                None
+            })
+        });
     }
 }
 

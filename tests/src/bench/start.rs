@@ -73,7 +73,7 @@ fn measure(pod: &Pod, command: Command) -> f64 {
     let took = millis(from.elapsed());
 
     assert!(PLUGINS.iter().all(|name| loaded.get(name).is_some()), "{loaded}");
-    crate::cluster::signal(&container.master(), "TERM");
+    crate::process::signal(&container.master(), "TERM");
     container.exit_code();
     took
 }

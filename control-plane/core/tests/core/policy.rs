@@ -272,8 +272,34 @@ fn aborting_a_removal_that_has_changed_nothing_ends_it_at_once() {
     world.remove();
     world.abort().unwrap();
     assert_eq!(world.phase(), Phase::Aborted);
+    assert_eq!(world.operation().error.as_ref().unwrap().code, Code::ABORTED);
     world.run(50);
     world.assert_everywhere("1.0.0");
+    assert_eq!(world.entity_count(), 2);
+
+    world.remove();
+    world.heal();
+    world.assert_gone();
+}
+
+#[test]
+fn entities_are_restored_only_after_every_node_loads_the_plugin_again() {
+    let mut world = in_use(10);
+    world.remove();
+    world.run_until_disabling();
+    let dropped = (0..5).find(|n| !world.has(*n)).unwrap();
+    world.freeze(dropped);
+
+    world.abort().unwrap();
+    world.run(400);
+    assert!(world.waits_for("AGENT_UNREACHABLE"), "{:?}", world.waiting());
+    assert_eq!(world.entity_count(), 0);
+
+    world.thaw(dropped);
+    world.heal();
+    assert_eq!(world.phase(), Phase::Compensated);
+    world.assert_everywhere("1.0.0");
+    assert_eq!(world.entity_count(), 2);
 }
 
 #[test]

@@ -483,6 +483,10 @@ impl World {
         }
     }
 
+    pub fn entity_count(&self) -> usize {
+        self.entities.len()
+    }
+
     pub fn configure(&mut self) {
         self.created += 1;
         self.entities.insert(format!("e{}", self.created));

@@ -17,7 +17,8 @@ use tonic::transport::Channel;
 
 use crate::bench::process::{ChildGuard, raise_open_files};
 use crate::cluster::kctl_binary;
-use crate::members::{self, until};
+use crate::members::{self};
+use crate::wait::until_async;
 use crate::web;
 
 const MEMBERS: usize = 3;
@@ -115,7 +116,7 @@ impl Members {
         let leader = self.leader().await;
         let founder = self.entry(id, &addresses);
         self.run(id, &addresses, &founder, &join);
-        until("the member to vote", || async {
+        until_async("the member to vote", || async {
             let mut client = ClusterServiceClient::new(self.connect(&leader).await?);
             let view = client.cluster(ClusterRequest {}).await.ok()?.into_inner();
             view.members.iter().any(|m| m.id == id as u64 && m.role == "voter").then_some(())
@@ -156,7 +157,7 @@ impl Members {
 
     /// The gRPC URL of the leader.
     pub async fn leader(&self) -> String {
-        until("a leader", || async {
+        until_async("a leader", || async {
             for url in self.running.keys() {
                 let Some(connection) = self.connect(url).await else { continue };
                 let mut client = ClusterServiceClient::new(connection);

@@ -16,7 +16,8 @@ use super::load::{CONNECTIONS, Client, Store, value};
 use crate::bench::certificates;
 use crate::bench::fanout::members::TIMEOUTS;
 use crate::bench::process::ChildGuard;
-use crate::members::{Members, until};
+use crate::members::Members;
+use crate::wait::until_async;
 use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
 use pb::{PutRequest, RangeRequest, StatusRequest};
@@ -100,7 +101,7 @@ impl Store for Etcd {
     type Client = KeyOwner;
 
     async fn clients(&self, count: usize) -> Vec<KeyOwner> {
-        let leader = until("a leader of etcd that takes writes", || self.leader()).await;
+        let leader = until_async("a leader of etcd that takes writes", || self.leader()).await;
         let mut channels = Vec::new();
         for _ in 0..count.min(CONNECTIONS) {
             channels.push(self.connect(leader).await.unwrap());

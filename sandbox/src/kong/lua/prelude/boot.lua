@@ -2,6 +2,9 @@
 -- module name, and the search paths that were rendered into nginx.conf.
 local host, load_source, options = ...
 
+-- Most processes end before they have much garbage, and the default pause of 200 spends a third of their time on it.
+collectgarbage("setpause", 400)
+
 local function user_path() return options.user_path end
 
 local bundled = {}

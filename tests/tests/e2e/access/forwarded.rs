@@ -1,0 +1,91 @@
+//! One address of a follower is enough, and the leader still knows who calls.
+
+use kctl_net::tls::{LIFETIME, Token};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::proto::v1::StatusRequest;
+use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
+use kctl_tests::cluster::Cluster;
+use kctl_tests::daemon::{Daemon, Workstation};
+use kctl_tests::net::{DESK, MEMBERS, NODES, Net};
+use kctl_tests::newcomer::new_node;
+use kctl_tests::relay::Relay;
+use kctl_tests::web::block_on;
+use kctl_tests::{plugins, until};
+
+use super::{TIMEOUTS, authority, connections, token};
+
+#[test]
+fn a_person_and_a_node_that_reach_only_a_follower_can_do_everything() {
+    let Some(net) = Net::start(true) else { return };
+    until("all members to vote", || {
+        (net.kctl(&["cluster", "members"]).out.matches("voter").count() == 3).then_some(())
+    });
+    let token = net.kctl(&["auth", "token", "create", "--role", "operator", "--name", "remote"]).ok();
+    let leader = net.leader(None);
+    let follower = MEMBERS.into_iter().find(|member| *member != leader).unwrap();
+    for member in MEMBERS.into_iter().filter(|member| *member != follower) {
+        [DESK, NODES[0]].into_iter().for_each(|host| net.hosts.deafen(member, host));
+    }
+
+    let url = format!("https://{}:7101", net.hosts.address(follower));
+    net.kctl(&["auth", "login", &url, "--token", token.trim(), "--context", "remote"]).ok();
+    let kctl = |args: &[&str]| net.kctl(&[&["--context", "remote"], args].concat());
+    let source = plugins::good(net.dir.path(), "remote", "1.0.0");
+    let installed = kctl(&["plugin", "install", source.to_str().unwrap(), "--all-nodes"]).ok();
+    assert!(installed.contains("on 3/3 nodes"), "{installed}");
+    let removal = kctl(&["plugin", "remove", "remote", "--all-nodes", "--yes", "--detach"]).ok();
+    kctl(&["operation", "status", removal.trim(), "-w"]).ok();
+
+    assert_eq!(NODES.map(|n| net.hups(n)), [2; 3]);
+    assert!(kctl(&["audit", "--plugin", "remote"]).ok().contains("remote ("), "the token is the author");
+    kctl(&["auth", "token", "list"]).fails_with("ROLE_TOO_LOW");
+}
+
+#[test]
+fn a_login_and_a_join_work_through_a_forwarded_port() {
+    let cluster = Cluster::start(3, 1);
+    let relay =
+        Relay::to(cluster.follower()["grpc"].as_str().unwrap().trim_start_matches("https://")).unwrap();
+    let url = format!("https://{}", relay.address);
+    let desk = Workstation::default();
+    let viewer = token(&cluster, &["--role", "viewer"]);
+    desk.kctl(&["auth", "login", &url, "--token", &viewer]).ok();
+
+    // The token names no address that the agent could use instead.
+    let (_, config) = new_node(&cluster, "kong-9");
+    let text = std::fs::read_to_string(&config).unwrap();
+    let mut join: Token = text.split('"').nth(1).unwrap().parse().unwrap();
+    join.members.clear();
+    let others =
+        text.lines().filter(|line| !line.starts_with("join_token") && !line.starts_with("control_plane"));
+    let others = others.collect::<Vec<_>>().join("\n");
+    std::fs::write(&config, format!("join_token = \"{join}\"\ncontrol_plane = [{url:?}]\n{others}")).unwrap();
+    let _agent = Daemon::agent(&config);
+    until("the node to join", || desk.kctl(&["node", "list"]).ok().contains("kong-9").then_some(()));
+}
+
+#[test]
+fn only_members_may_say_who_calls() {
+    let cluster = Cluster::start(1, 1);
+    let url = cluster.leader()["grpc"].as_str().unwrap().to_owned();
+    let status = |subject| {
+        let dialer = connections(&cluster, &authority(&cluster), subject, LIFETIME);
+        let mut request = tonic::Request::new(StatusRequest {});
+        // `null` in Base64: a caller without a certificate.
+        request.metadata_mut().insert("kctl-forwarded", "bnVsbA==".parse().unwrap());
+        let answer = block_on(async {
+            ClusterServiceClient::new(dialer.connect(&url, TIMEOUTS).await.unwrap()).status(request).await
+        });
+        Fault::from_status(&answer.unwrap_err()).0
+    };
+
+    assert_eq!(
+        status(Some("member/2")).code,
+        Code::CREDENTIALS_REQUIRED,
+        "it gets none of the member's rights"
+    );
+    for subject in [None, Some("node/kong-1")] {
+        assert_eq!(status(subject).message, "only members forward requests");
+    }
+}

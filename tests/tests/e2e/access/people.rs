@@ -1,0 +1,149 @@
+//! The tokens of administrators, and where no token may appear.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::{Command, Stdio};
+
+use kctl_net::tls::LIFETIME;
+use kctl_sandbox::dev::access::administrator;
+use kctl_tests::cluster::{Cluster, KctlOutput};
+use kctl_tests::daemon::Daemon;
+use kctl_tests::newcomer::new_node;
+use kctl_tests::process::kill;
+use kctl_tests::until;
+use kctl_tests::web::{block_on, exchange, status};
+use serde_json::Value;
+
+use super::machines::grpc;
+use super::{authority, connections, token};
+
+#[test]
+fn an_empty_file_gets_a_token_for_exactly_one_login() {
+    let cluster = Cluster::start(1, 1);
+    let file = cluster.dir.join("members/1/data/admin-token");
+    fs::write(&file, "").unwrap();
+    let token = until("a token that the cluster knows", || {
+        let token = fs::read_to_string(&file).ok().filter(|text| !text.is_empty())?;
+        let asked = cluster.command(&["auth", "whoami"]).env("KCTL_TOKEN", &token).output().unwrap();
+        asked.status.success().then_some(token)
+    });
+    let mut create = cluster.command(&["auth", "token", "create", "--role", "admin"]);
+    let created = KctlOutput::from(create.env("KCTL_TOKEN", &token).output().unwrap());
+    assert!(created.err.contains("TOKEN_WRONG_PURPOSE"), "{created:?}");
+
+    let logins = ["a", "b", "c", "d"].map(|name| {
+        let mut login = cluster.command(&["auth", "login", &grpc(&cluster), "--token", &token]);
+        login.env("KCTL_CONFIG", cluster.temp().join(name)).stderr(Stdio::null()).spawn().unwrap()
+    });
+    let mut codes = logins.map(|mut login| login.wait().unwrap().code().unwrap());
+    codes.sort_unstable();
+    assert_eq!(codes, [0, 4, 4, 4]);
+}
+
+#[test]
+fn a_restarted_member_does_not_call_the_newest_token_unknown() {
+    let cluster = Cluster::start_with(3, 1, &["--no-restart"]);
+    let (members, leader) = (cluster.members(), cluster.leader());
+    let (dialer, _) = administrator(&cluster.dir).unwrap();
+    let url = format!("{}/metrics", leader["http"].as_str().unwrap());
+    let newest = token(&cluster, &["--role", "viewer"]);
+    for member in &members {
+        kill(&member["pid"]);
+    }
+
+    let start = |member: &Value| Daemon::member(&cluster.member_config(member["id"].as_u64().unwrap()));
+    let ask = || block_on(status(&dialer, Some(&newest), "GET", &url));
+    let alone = start(&leader);
+    alone.until_said("member is up");
+    assert!(matches!(ask(), 200 | 503), "{}", ask());
+
+    let _others: Vec<_> = members.iter().filter(|member| member["id"] != leader["id"]).map(start).collect();
+    until("the token to count", || (ask() == 200).then_some(()));
+}
+
+#[test]
+fn no_token_is_in_a_log_a_store_or_a_backup() {
+    let cluster = Cluster::start(1, 1);
+    let person = token(&cluster, &["--role", "admin"]);
+    let (_, config) = new_node(&cluster, "kong-9");
+    let text = fs::read_to_string(&config).unwrap();
+    let join = text.split('"').nth(1).unwrap();
+    let _agent = Daemon::agent(&config);
+    until("the node to join", || cluster.json(&["node", "list"]).get(1).cloned());
+    let backup = cluster.dir.join("backup.tar");
+    let ran =
+        cluster.command(&["cluster", "backup"]).arg(&backup).env("KCTL_TOKEN", &person).output().unwrap();
+    assert!(ran.status.success(), "{ran:?}");
+    fs::write(cluster.dir.join("audit.json"), cluster.json(&["audit"]).to_string()).unwrap();
+
+    let found =
+        Command::new("grep").args(["-rlF", "-e", &person, "-e", join]).arg(&cluster.dir).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&found.stdout).trim(), config.to_str().unwrap());
+}
+
+#[test]
+fn a_login_to_a_second_cluster_adds_a_context() {
+    let (first, second) = (Cluster::start(1, 1), Cluster::start(1, 1));
+    let contexts = || fs::read_to_string(first.dir.join("kctl.toml")).unwrap();
+    let kept = fs::read_to_string(first.dir.join("admin-token")).unwrap();
+
+    for name in ["earlier", "later"] {
+        let token = token(&second, &["--role", "viewer", "--name", name]);
+        assert_eq!(first.kctl(&["auth", "login", &grpc(&second), "--token", &token]).code, 0);
+        assert!(first.kctl(&["auth", "whoami"]).out.contains(name));
+        assert!(contexts().contains(&kept));
+        assert_eq!(contexts().matches("[contexts.").count(), 2);
+    }
+}
+
+#[test]
+fn a_member_closes_its_data_directory_to_other_users() {
+    let cluster = Cluster::start(1, 1);
+    let dir = cluster.dir.join("members/1/data");
+    let mode = || fs::metadata(&dir).unwrap().permissions().mode() & 0o777;
+    assert_eq!(mode(), 0o700);
+
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).unwrap();
+    kill(&cluster.members()[0]["pid"]);
+    until("the next start to close it", || (mode() == 0o700).then_some(()));
+}
+
+#[test]
+fn the_cookie_of_the_dashboard_is_no_token() {
+    let cluster = Cluster::start(3, 1);
+    let token = token(&cluster, &["--role", "admin"]);
+    let dialer = connections(&cluster, &authority(&cluster), None, LIFETIME);
+    let (follower, leader) = (cluster.follower(), cluster.leader());
+    let ask = |member: &serde_json::Value, path: &str, header: &str, form: &str| {
+        exchange(
+            &dialer,
+            &format!("{}{path}", member["http"].as_str().unwrap()),
+            &format!("{header}\r\n"),
+            form,
+        )
+    };
+    let after = |text: &str, start: &str| {
+        text.split(start).nth(1).unwrap().split([';', '"']).next().unwrap().to_owned()
+    };
+    let form = |page: &str| after(page, "name=\"form\" value=\"");
+
+    let page = ask(&follower, "/login", "Accept: */*", "");
+    let visit = format!("Cookie: kctl_visit={}", after(&page, "kctl_visit="));
+    let filled = format!("token={token}&form={}", form(&page));
+    let login = ask(&follower, "/login", &visit, &filled);
+    let session = after(&login, "kctl_session=");
+    let cookie = format!("Cookie: kctl_session={session}");
+    let status = |path: &str, header: &str| ask(&leader, path, header, "")[9..12].to_owned();
+    assert!(!session.contains(&token));
+    assert_eq!(status("/", &cookie), "200", "every member knows the session");
+    assert_eq!(status("/api/v1/audit", &cookie), "401");
+    assert!(ask(&leader, "/api/v1/ClusterService/Status", &cookie, "{}").contains("CREDENTIALS_REQUIRED"));
+    assert_eq!(status("/", &format!("Authorization: Bearer {session}")), "401");
+    assert_eq!(status("/", &format!("Cookie: kctl_session={token}")), "401");
+
+    let form = format!("form={}", form(&ask(&leader, "/", &cookie, "")));
+    let pressed = ask(&follower, "/operations/none/pause", &cookie, &form);
+    assert!(pressed.contains("OPERATION_NOT_FOUND"), "a button still acts for the person: {pressed}");
+    ask(&leader, "/logout", &cookie, &form);
+    assert_eq!(status("/", &cookie), "401");
+}

@@ -1,0 +1,264 @@
+//! The dashboard in headless Chromium.
+
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Child, Stdio};
+
+use kctl_tests::browser::{Browser, Scripts};
+use kctl_tests::clients::Clients;
+use kctl_tests::cluster::{Cluster, request};
+use kctl_tests::shapes::{text, until_served, use_on_route};
+use kctl_tests::{plugins, until};
+use serde_json::json;
+
+/// A reason that would run as a script, if a page took it for markup.
+const MARKUP: &str = "<img src=x onerror=alert(1)> & \"quoted\"";
+/// The buttons that lead to a change.
+const BUTTONS: &str = "main a.button:not([rel])";
+
+/// `kctl dashboard`, until this is dropped.
+struct Proxy(Child);
+
+impl Proxy {
+    /// Logs the browser in with the link that the command prints.
+    fn open(cluster: &Cluster, browser: &Browser) -> Self {
+        let mut proxy =
+            Self(cluster.command(&["dashboard", "--no-open"]).stdout(Stdio::piped()).spawn().unwrap());
+        let mut link = String::new();
+        BufReader::new(proxy.0.stdout.as_mut().unwrap()).read_line(&mut link).unwrap();
+        browser.open(link.trim());
+        browser.sees("#attention", "Needs attention");
+        proxy
+    }
+}
+
+impl Drop for Proxy {
+    fn drop(&mut self) {
+        let _gone = self.0.kill();
+        let _gone = self.0.wait();
+    }
+}
+
+/// Starts an install on all nodes, and returns the id of its operation.
+fn begin(cluster: &Cluster, sources: &Path, flags: &[&str]) -> String {
+    let install = ["plugin", "install", sources.to_str().unwrap(), "--all-nodes", "--detach"];
+    cluster.kctl(&[&install, flags].concat()).ok().trim().to_owned()
+}
+
+/// Opens a page of a follower, which asks for a token first.
+fn log_in(cluster: &Cluster, browser: &Browser, path: &str, role: &[&str]) {
+    let token = cluster.json(&[&["auth", "token", "create", "--role"], role].concat());
+    let member = text(&cluster.follower(), "http").to_owned();
+    browser.open(&format!("{member}{path}"));
+    browser.submit("#token", text(&token, "token"));
+    assert!(browser.text("footer").contains("Log out"));
+}
+
+/// Presses the button of a preview.
+fn confirm(browser: &Browser, shown: &str, reason: &str) {
+    browser.sees("main", shown);
+    browser.submit("input[name=reason]", reason);
+}
+
+#[test]
+fn a_rollout_is_followed_promoted_and_undone() {
+    let Some(browser) = Browser::start(Scripts::On) else { return };
+    let cluster = Cluster::start(1, 3);
+    cluster.install(&plugins::good(cluster.temp(), "shown", "1.0.0")).ok();
+    use_on_route(&cluster, "shown");
+    let _clients = Clients::of(&cluster.nodes());
+    let _proxy = Proxy::open(&cluster, &browser);
+    browser.sees("#link", "● live");
+
+    // The page learns of the operation and of its progress without a reload.
+    browser.run("window.isSame = true");
+    let upgrade = plugins::good(cluster.temp(), "shown", "1.1.0");
+    let id = begin(&cluster, &upgrade, &["--canary", "1", "--pause-after", "canary", "-m", MARKUP]);
+    browser.sees("#operations", "CANARY_PAUSED");
+    assert_eq!(browser.run("return window.isSame"), true);
+    assert!(browser.text(".about").contains(MARKUP));
+    browser.look("overview");
+
+    let origin = browser.run("return location.origin");
+    browser.devtools(
+        "Browser.grantPermissions",
+        json!({"origin": origin, "permissions": ["clipboardReadWrite", "clipboardSanitizedWrite"]}),
+    );
+    browser.press("Copy");
+    until("the command to be copied", || {
+        (browser.run("return navigator.clipboard.readText()") == format!("kctl operation promote {id}"))
+            .then_some(())
+    });
+
+    browser.click("upgrade shown 1.1.0");
+    browser.sees(".timeline", "enable wave 2 ○ Pending");
+    browser.look("operation");
+    browser.click("promote");
+    browser.sees(".terminal", &format!("kctl operation promote {id}"));
+    browser.look("promote");
+    assert_eq!(cluster.operation(&id)["phase"], "Paused", "a preview changes nothing");
+    confirm(&browser, "the next step begins", "the canary is fine");
+    browser.sees(".operation header", "✔ Succeeded");
+    assert_eq!(cluster.loaded_on("shown"), vec![Some("1.1.0".to_owned()); 3]);
+    browser.sees(".log", "promote the canary is fine");
+
+    browser.click("undo");
+    browser.sees(".plan", "shown returns to 1.0.0 (revision 1) on all nodes of group default");
+    browser.look("undo");
+    confirm(&browser, "kctl plugin undo shown --to 1 --all-nodes", "back again");
+    browser.sees(".operation header", "shown 1.0.0 from 1.1.0 ✔ Succeeded");
+    until_served(&cluster.nodes(), Some("1.0.0"));
+
+    browser.click("Audit");
+    browser.sees("h1", "Audit");
+    browser.sees(".log", "back again");
+    let me = cluster.json(&["auth", "whoami"]);
+    assert!(browser.text(".log").contains(text(&me, "name")) && browser.text(".log").contains(MARKUP));
+    browser.look("audit");
+    browser.go("/audit?by=people&plugin=shown");
+    assert!(browser.text(".log").contains("back again") && !browser.text(".log").contains("control-plane"));
+    assert_eq!(browser.errors(), [] as [serde_json::Value; 0]);
+}
+
+#[test]
+fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
+    let Some(browser) = Browser::start(Scripts::On) else { return };
+    let cluster = Cluster::start(1, 2);
+    cluster.install(&plugins::good(cluster.temp(), "moody", "1.0.0")).ok();
+    use_on_route(&cluster, "moody");
+    let file = cluster.temp().join("kong.yaml");
+    std::fs::write(&file, "_format_version: \"3.0\"\nplugins:\n- name: moody\n  service: s\n").unwrap();
+    cluster.kctl(&["apply", "-f", file.to_str().unwrap(), "--yes"]).ok();
+    until_served(&cluster.nodes(), Some("1.0.0"));
+    let _clients = Clients::of(&cluster.nodes());
+    let _proxy = Proxy::open(&cluster, &browser);
+
+    let throws = "function Handler:access(conf) return conf.limits.minute end";
+    let id = begin(
+        &cluster,
+        &plugins::with_code(cluster.temp(), "moody", "2.0.0", throws),
+        &["--on-failure", "pause"],
+    );
+    browser.go(&format!("/operations/{id}"));
+    browser.sees(".timeline", "PLUGIN_THROWS");
+    browser.sees(BUTTONS, "retry abort excuse");
+    browser.look("failing");
+    browser.click("changed files");
+    browser.sees(".diff .added", throws);
+    browser.look("diff");
+    browser.go(&format!("/operations/{id}"));
+    browser.click("abort");
+    confirm(&browser, "rolls back", "");
+    browser.sees(".operation header", "Aborted");
+
+    let node = cluster.node("kong-1");
+    let managed =
+        cluster.entities(&node, "moody").unwrap().into_iter().find(|e| !e["service"].is_null()).unwrap();
+    let url = format!("{}/plugins/{}", text(&node, "admin"), text(&managed, "id"));
+    assert_eq!(request(reqwest::Method::PATCH, &url, Some(json!({"enabled": false}))).unwrap().0, 200);
+    browser.click("moody");
+    browser.sees("[data-key=configs]", "service s no kctl ≠ drift");
+    browser.sees("[data-key=configs]", "route r yes others");
+    let sums = browser.text(&format!("[data-key='chart-{id}'] .sums"));
+    let during = sums.split_once("during ").unwrap().1;
+    assert!(during.starts_with(|digit| ('1'..='9').contains(&digit)), "{sums}");
+    browser.look("plugin");
+
+    browser.go("/nodes/kong-1");
+    browser.sees("#setting", &format!("plugins = bundled,moody From {}", text(&node, "conf")));
+    browser.sees(".log td", "install moody 1.0.0 enable wave");
+    browser.look("node");
+    for page in ["nodes", "plugins", "operations", "groups", "members", "problems"] {
+        browser.go(&format!("/{page}"));
+        assert!(browser.text("h1").to_lowercase().starts_with(page));
+        browser.look(page);
+    }
+
+    // The preview is the text that kctl prints.
+    browser.go("/plugins/moody");
+    browser.click("remove");
+    browser.sees(".plan", "Removing will");
+    let printed = cluster.kctl(&["plugin", "remove", "moody", "--all-nodes", "--dry-run"]).ok();
+    assert!(
+        printed.split_whitespace().collect::<Vec<_>>().join(" ").starts_with(&browser.text(".plan")),
+        "{printed}"
+    );
+    browser.look("remove");
+    browser.submit("input[name=typed]", "another");
+    browser.sees(".banner", "Nothing was changed");
+    assert_eq!(cluster.newest_operation()["id"], id);
+    browser.submit("input[name=typed]", "moody");
+    browser.sees(".removal", "3 purge ✔ Done");
+    browser.look("removal");
+    assert_eq!(cluster.loaded_on("moody"), [None, None]);
+    assert_eq!(browser.errors(), [] as [serde_json::Value; 0]);
+}
+
+#[test]
+fn roles_decide_and_everything_works_without_scripts() {
+    let Some(browser) = Browser::start(Scripts::Off) else { return };
+    let cluster = Cluster::start(3, 3);
+    let sources = plugins::good(cluster.temp(), "shown", "1.0.0");
+    let id = begin(&cluster, &sources, &["--waves", "1,2,3", "--pause-after", "each"]);
+    let page = format!("/operations/{id}");
+    let reloads_until = |path: &str, selector: &str, words: &str| {
+        until(words, || {
+            browser.go(path);
+            browser.text(selector).contains(words).then_some(())
+        });
+    };
+
+    for role in [&["viewer"][..], &["operator", "--group", "other"]] {
+        log_in(&cluster, &browser, &page, role);
+        assert_eq!(
+            browser.run("return location.pathname"),
+            page,
+            "the login leads to the page that was asked for"
+        );
+        assert!(browser.text("#link").contains("not live"));
+        reloads_until(&page, ".waits", "_PAUSED");
+        for path in [&page, "/", "/nodes/kong-1", "/plugins/shown", "/groups"] {
+            browser.go(path);
+            assert_eq!(
+                (browser.text(BUTTONS), browser.text(".error")),
+                Default::default(),
+                "{role:?} {path}"
+            );
+        }
+        browser.go(&format!("{page}/promote"));
+        let code = if role == ["viewer"] { "ROLE_TOO_LOW" } else { "GROUP_NOT_ALLOWED" };
+        assert!(browser.text(".error").contains(code) && browser.text("form.confirm").is_empty());
+        browser.go("/");
+        browser.click("Log out");
+        browser.sees("h1", "Log in");
+    }
+    browser.look("login");
+
+    // A confirmation approves only the wave that its preview showed.
+    log_in(&cluster, &browser, &page, &["operator"]);
+    browser.click("promote");
+    browser.sees("main", "the next step begins");
+    cluster.kctl(&["operation", "promote", &id, "--detach"]).ok();
+    until("the second wave to pause", || {
+        let operation = cluster.operation(&id);
+        (operation["phase"] == "Paused" && operation["notes"].as_array()?.len() == 3).then_some(())
+    });
+    confirm(&browser, "the next step begins", "");
+    browser.sees(".banner", "Nothing was changed");
+    assert_eq!(cluster.operation(&id)["phase"], "Paused");
+
+    browser.go("/nodes/kong-3");
+    browser.click("hold");
+    confirm(&browser, "kctl node hold kong-3", "a disk is failing");
+    browser.sees("h1.id", "kong-3");
+    reloads_until("/", ".tiles", "2/3 ▲ 1 held");
+
+    browser.click("promote");
+    confirm(&browser, "the next step begins", "");
+    browser.sees("h1", "Operation");
+    reloads_until(&page, BUTTONS, "excuse");
+    browser.click("excuse");
+    confirm(&browser, "No barrier waits for this node", "it is replaced tomorrow");
+    browser.sees("h1", "Operation");
+    reloads_until(&page, ".operation header", "▲ Succeeded in part");
+}

@@ -1,0 +1,224 @@
+//! Machines of an autoscaling group come and go without a person, and start without a majority.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use kctl_net::tls::{Token, fingerprint};
+use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
+use kctl_tests::daemon::{Daemon, prepend};
+use kctl_tests::newcomer::new_node;
+use kctl_tests::process::{hold, kill, signal, stop, until_ended};
+use kctl_tests::{plugins, until};
+use serde_json::Value;
+
+/// An ephemeral node beside the permanent one of the development cluster.
+struct Machine {
+    home: PathBuf,
+    config: PathBuf,
+}
+
+impl Machine {
+    /// `keys`: more of them for the agent, as TOML.
+    fn new(cluster: &Cluster, id: &str, keys: &str) -> Self {
+        let (home, config) = new_node(cluster, id);
+        prepend(&config, &format!("ephemeral = true\n{keys}"));
+        Self { home, config }
+    }
+
+    fn set(&self, key: &str, value: &str) {
+        let text = fs::read_to_string(&self.config).unwrap();
+        let others = text.lines().filter(|line| !line.starts_with(&format!("{key} =")));
+        fs::write(&self.config, format!("{key} = {value:?}\n{}", others.collect::<Vec<_>>().join("\n")))
+            .unwrap();
+    }
+
+    fn sync(&self) -> KctlOutput {
+        let mut sync = Command::new(kctl_binary());
+        sync.args(["node-agent", "sync", "--once", "--wait", "5s", "--config"]).arg(&self.config);
+        sync.output().unwrap().into()
+    }
+
+    fn kong(&self, args: &[&str]) {
+        let text = fs::read_to_string(&self.config).unwrap();
+        let bin = text.lines().find_map(|line| line.strip_prefix("bin = ")).unwrap().trim_matches('"');
+        KctlOutput::from(Command::new(bin).args(args).current_dir(&self.home).output().unwrap()).ok();
+    }
+
+    /// Starts as systemd would. Returns the agent, and the plugins that Kong started with.
+    fn boot(&self) -> (Daemon, String) {
+        self.sync().ok();
+        let plugins = self.plugins();
+        self.kong(&["start", "-c", self.home.join("kong.conf").to_str().unwrap()]);
+        (Daemon::agent(&self.config), plugins)
+    }
+
+    fn stop_kong(&self) {
+        let master = fs::read_to_string(self.home.join("prefix/pids/nginx.pid")).unwrap();
+        self.kong(&["stop", "-p", self.home.join("prefix").to_str().unwrap()]);
+        until_ended(&master.trim().parse().unwrap());
+    }
+
+    /// The value of `plugins` in kong.conf.
+    fn plugins(&self) -> String {
+        let text = fs::read_to_string(self.home.join("kong.conf")).unwrap();
+        text.lines().find_map(|line| line.strip_prefix("plugins = ")).unwrap().replace(' ', "")
+    }
+}
+
+fn view(cluster: &Cluster, id: &str) -> Option<Value> {
+    let nodes: Value = serde_json::from_str(&cluster.kctl(&["node", "list", "-o", "json"]).out).unwrap();
+    nodes.as_array().unwrap().iter().find(|node| node["id"] == id).cloned()
+}
+
+/// Waits until the node has proven exactly these plugins.
+fn runs(cluster: &Cluster, id: &str, plugins: &[&str]) {
+    until(&format!("{id} to run {plugins:?}"), || {
+        let nodes: Value = serde_json::from_str(&cluster.kctl(&["node", "list", "-o", "json"]).out).ok()?;
+        let node = nodes.as_array()?.iter().find(|node| node["id"] == id)?;
+        let proven =
+            node["plugins"].as_array()?.iter().map(|p| (p["stage"] == "Enabled").then(|| &p["name"]));
+        let is_up = node["state"] == "Live" && node["kong_state"] == "running" && node["ephemeral"] == true;
+        (is_up && proven.collect::<Option<Vec<_>>>()? == plugins).then_some(())
+    });
+}
+
+fn is_forgotten(cluster: &Cluster, id: &str) {
+    until(&format!("{id} to be forgotten"), || view(cluster, id).is_none().then_some(()));
+}
+
+fn install(cluster: &Cluster, name: &str) -> KctlOutput {
+    cluster.install(&plugins::good(cluster.temp(), name, "1.0.0"))
+}
+
+#[test]
+fn a_machine_says_goodbye_and_returns_without_what_was_removed_meanwhile() {
+    let cluster = Cluster::start(1, 1);
+    install(&cluster, "old").ok();
+    let machine = Machine::new(&cluster, "auto-1", "");
+    let audit = cluster.kctl(&["audit", "-o", "jsonl"]).ok();
+
+    let (agent, plugins) = machine.boot();
+    assert_eq!(plugins, "bundled,old");
+    runs(&cluster, "auto-1", &["old"]);
+
+    // An agent that restarts beside its Kong does not leave.
+    agent.stop();
+    assert!(view(&cluster, "auto-1").is_some());
+    let agent = Daemon::agent(&machine.config);
+    agent.until_said("connected");
+    machine.stop_kong();
+    agent.stop();
+    assert_eq!(view(&cluster, "auto-1"), None);
+    assert_eq!(cluster.kctl(&["audit", "-o", "jsonl"]).ok(), audit);
+
+    cluster.remove("old").ok();
+    assert!(install(&cluster, "new").ok().contains("1/1 nodes"));
+    // Its token had one use, so it returns with its certificate.
+    let (_agent, plugins) = machine.boot();
+    assert_eq!(plugins, "bundled,new");
+    runs(&cluster, "auto-1", &["new"]);
+}
+
+#[test]
+fn a_new_machine_needs_no_approval_under_a_used_name_or_with_the_state_of_another() {
+    let cluster = Cluster::start(1, 1);
+    let token = cluster.json(&["node", "token", "create", "--uses", "unlimited"]);
+    install(&cluster, "old").ok();
+    let machine = Machine::new(&cluster, "auto-1", "");
+    machine.set("join_token", token["token"].as_str().unwrap());
+    let (agent, _) = machine.boot();
+    runs(&cluster, "auto-1", &["old"]);
+
+    // While the first one runs, a namesake gets its plugins, but no rollout takes the word of only one of them.
+    let namesake = Machine::new(&cluster, "namesake", "");
+    namesake.set("node", "auto-1");
+    let (_agent, plugins) = namesake.boot();
+    assert_eq!(plugins, "bundled,old");
+    let is_cloned = || view(&cluster, "auto-1").unwrap()["conditions"].to_string().contains("NODE_ID_IN_USE");
+    until("the two to be noticed", || is_cloned().then_some(()));
+
+    drop(agent);
+    machine.stop_kong();
+    install(&cluster, "new").ok();
+    cluster.remove("old").ok();
+    assert_eq!(namesake.plugins(), "bundled,new");
+
+    // The disk of the first machine is now the image of another.
+    machine.set("node", "auto-2");
+    machine.sync().ok();
+    // A Kong that is about to start with the plugin is no reason to reject a configuration.
+    cluster.kctl(&["config", "set", "new", "header=x-new", "--yes"]).ok();
+    let (_agent, plugins) = machine.boot();
+    assert_eq!(plugins, "bundled,new");
+    runs(&cluster, "auto-2", &["new"]);
+    let tokens = cluster.json(&["auth", "token", "list"]);
+    assert_eq!(tokens.as_array().unwrap().iter().find(|t| t["id"] == token["id"]).unwrap()["used"], 2);
+}
+
+#[test]
+fn a_silent_machine_is_named_then_forgotten_and_catches_up_when_it_is_back() {
+    let cluster = Cluster::start(1, 1);
+    let machine = Machine::new(&cluster, "auto-1", "forget_after = \"40s\"");
+    let (agent, _) = machine.boot();
+    runs(&cluster, "auto-1", &[]);
+
+    hold(&agent.pid());
+    let ran = install(&cluster, "probe");
+    assert!(ran.out.contains("loaded on 1/2 nodes") && !ran.out.contains("Safe to attach"), "{ran:?}");
+    ran.fails_with("excused auto-1: silent since");
+    is_forgotten(&cluster, "auto-1");
+
+    signal(&agent.pid(), "CONT");
+    runs(&cluster, "auto-1", &["probe"]);
+}
+
+#[test]
+fn a_new_machine_starts_with_its_plugins_while_any_one_member_answers() {
+    let cluster = Cluster::start_with(3, 1, &["--no-restart"]);
+    let [first, second, third] = ["auto-1", "auto-2", "auto-3"].map(|id| Machine::new(&cluster, id, ""));
+    install(&cluster, "probe").ok();
+    let members = cluster.members();
+    cluster.settle();
+
+    members[1..].iter().for_each(|member| stop(&member["pid"]));
+    let (_agent, plugins) = first.boot();
+    assert_eq!(plugins, "bundled,probe");
+
+    kill(&members[0]["pid"]);
+    third.sync().fails_with("NO_SPEC");
+
+    // A member that has restarted alone still knows the last change.
+    let alone = Daemon::member(&cluster.member_config(1));
+    alone.until_said("member is up");
+    assert!(second.sync().ok().contains("probe 1.0.0"));
+
+    let _majority = Daemon::member(&cluster.member_config(2));
+    runs(&cluster, "auto-1", &["probe"]);
+}
+
+#[test]
+fn a_token_from_a_file_serves_its_own_group_until_it_is_revoked() {
+    let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
+    install(&cluster, "probe").ok();
+    let member = &cluster.members()[0];
+    let pin = fingerprint(&fs::read_to_string(cluster.dir.join("ca.pem")).unwrap()).unwrap();
+    let token = Token::new([7; 30], Some(pin), vec![member["grpc"].as_str().unwrap().into()]);
+    let file = cluster.temp().join("token");
+    fs::write(&file, format!("{token}\n")).unwrap();
+    let [own, other, late] = ["own", "other", "late"].map(|id| Machine::new(&cluster, id, ""));
+    [&own, &other, &late].iter().for_each(|machine| machine.set("join_token", &token.to_string()));
+
+    stop(&member["pid"]);
+    prepend(&cluster.member_config(1), &format!("node_tokens = {{ default = {file:?} }}"));
+    let _member = Daemon::member(&cluster.member_config(1));
+    until("the token to count", || {
+        cluster.kctl(&["auth", "token", "list"]).out.contains(&token.id()).then_some(())
+    });
+    assert!(own.sync().ok().contains("probe 1.0.0"));
+
+    other.set("group", "eu");
+    other.sync().fails_with("WRONG_GROUPING");
+    cluster.kctl(&["auth", "token", "revoke", &token.id()]).ok();
+    late.sync().fails_with("TOKEN_REVOKED");
+}

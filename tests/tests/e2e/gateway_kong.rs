@@ -1,0 +1,14 @@
+//! The agent's adapter to Kong: edits, preflights, reloads, verification and rollbacks on a running Kong, checked from
+//! outside.
+
+mod coming;
+mod configs;
+mod entities;
+mod interrupted;
+mod refused;
+mod relative;
+mod restarts;
+mod scratch;
+mod surroundings;
+mod templates;
+mod versions;

@@ -1,0 +1,81 @@
+//! A test double of the Kong Ingress Controller, and nodes with the listeners of Kong's chart.
+
+use std::net::TcpListener;
+
+use kctl_tests::cluster::{Cluster, get};
+use kctl_tests::shapes::{reshape, text};
+use kctl_tests::until;
+use kctl_tests::web::block_on;
+use serde_json::{Value, json};
+
+/// Starts nodes that have neither a database nor a declarative file, and an Admin API with TLS only.
+pub fn pods(count: usize, more: &[(&str, &str)]) -> Cluster {
+    let cluster = Cluster::start_with(1, count, &["--no-restart"]);
+    for pod in cluster.nodes() {
+        reshape(&pod, &[&[("database", "off"), ("admin_listen", &admin_listen(&pod))], more].concat());
+    }
+    until("the agents to report the restarted Kongs", || {
+        let nodes = cluster.json(&["node", "list"]);
+        let awaits = |n: &Value| {
+            n["kong_state"] == "running"
+                && n["ready"] == false
+                && !n["conditions"].to_string().contains("NOT_READY")
+        };
+        nodes.as_array().unwrap().iter().all(awaits).then_some(())
+    });
+    cluster
+}
+
+pub fn admin_address(pod: &Value) -> &str {
+    text(pod, "admin").trim_start_matches("http://")
+}
+
+pub fn admin_listen(pod: &Value) -> String {
+    let address = admin_address(pod);
+    let ipv6 = address.replace("127.0.0.1", "[::1]");
+    let ipv6 = TcpListener::bind("[::1]:0").map(|_| format!(", {ipv6} http2 ssl"));
+    format!("{address} http2 ssl{}", ipv6.unwrap_or_default())
+}
+
+/// The plugin entity of a KongPlugin on the route `/r`.
+pub fn kong_plugin(plugin: &str, namespace: &str, name: &str) -> Value {
+    let tags = [&tags("KongPlugin", name)[..], &[format!("k8s-namespace:{namespace}")]].concat();
+    json!({ "name": plugin, "route": "r", "tags": tags })
+}
+
+/// The plugin entity of a global KongClusterPlugin.
+pub fn cluster_plugin(plugin: &str, name: &str) -> Value {
+    json!({ "name": plugin, "tags": tags("KongClusterPlugin", name) })
+}
+
+fn tags(kind: &str, name: &str) -> [String; 4] {
+    [
+        format!("k8s-name:{name}"),
+        format!("k8s-kind:{kind}"),
+        "k8s-group:configuration.konghq.com".into(),
+        "k8s-version:v1".into(),
+    ]
+}
+
+/// Posts the route `/r` with these plugin entities, again and again until the pod accepts them.
+pub fn post(pod: &Value, plugins: &[Value]) {
+    let service =
+        json!({ "name": "s", "url": "http://127.0.0.1:9", "routes": [{ "name": "r", "paths": ["/r"] }] });
+    post_whole(pod, &json!({ "_format_version": "3.0", "services": [service], "plugins": plugins }));
+}
+
+pub fn post_whole(pod: &Value, config: &Value) {
+    let url = format!("https://{}/config?check_hash=1&flatten_errors=1", admin_address(pod));
+    // Kong has made its own certificate, and the chart tells the controller not to verify it.
+    let client = || kctl_net::http::direct().tls_danger_accept_invalid_certs(true).build().unwrap();
+    until("the pod to accept the configuration", || {
+        let status = block_on(async { client().post(&url).json(config).send().await }).ok()?.status();
+        matches!(status.as_u16(), 201 | 304).then_some(())
+    });
+}
+
+/// Waits until the pod passes the chart's readiness probe.
+pub fn until_ready(pod: &Value) {
+    let url = format!("{}/status/ready", text(pod, "status"));
+    until("the pod to be ready", || get(&url).ok().filter(|(status, _)| *status == 200));
+}

@@ -1,0 +1,182 @@
+//! What Prometheus sees of rollouts, and the rules and the dashboard in deploy/monitoring.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use kctl_tests::clients::Clients;
+use kctl_tests::cluster::{Cluster, KctlOutput};
+use kctl_tests::daemon::Daemon;
+use kctl_tests::process::stop;
+use kctl_tests::shapes::{text, use_on_route};
+use kctl_tests::{plugins, skip, until};
+use serde_json::{Value, json};
+
+use super::{begin, install};
+
+fn scrape(cluster: &Cluster, member: &Value) -> String {
+    until("the metrics", || {
+        let (status, page) = cluster.page(&format!("{}/metrics", text(member, "http")))?;
+        (status == 200).then(|| page.as_str().unwrap().to_owned())
+    })
+}
+
+/// The sum of the samples that begin with `prefix`; `None` if there are none.
+fn sum(page: &str, prefix: &str) -> Option<u64> {
+    let samples = page.lines().filter(|line| line.starts_with(prefix));
+    samples.map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap()).reduce(|a, b| a + b)
+}
+
+/// Waits until the member reports all these sums at once.
+pub fn reports(cluster: &Cluster, member: &Value, expected: &[(&str, u64)]) {
+    until(&format!("{expected:?} on member {}", member["id"]), || {
+        let page = scrape(cluster, member);
+        expected.iter().all(|(prefix, value)| sum(&page, prefix) == Some(*value)).then_some(())
+    });
+}
+
+fn repository(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
+}
+
+#[test]
+fn an_upgrade_shows_no_dip_and_counts_once() {
+    const ENABLED: &str = "kctl_plugin_nodes_enabled{";
+    const NEW: &str = r#"kctl_plugin_nodes_enabled{group="default",plugin="moody",version="2.0.0"}"#;
+    let cluster = Cluster::start_with(3, 3, &["--no-restart"]);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    for member in cluster.members() {
+        reports(&cluster, &member, &[(r#"kctl_nodes{state="Live"}"#, 3), ("kctl_reloads_total", 0)]);
+    }
+    cluster.install(&plugins::good(cluster.temp(), "moody", "1.0.0")).ok();
+    for member in [&leader, &follower] {
+        reports(&cluster, member, &[(ENABLED, 3)]);
+    }
+
+    // Each wave waits for a promotion, so that every mix of versions is scraped.
+    let waves = ["--canary", "1", "--waves", "1,2,100%", "--pause-after", "1", "--pause-after", "2"];
+    let id = begin(&cluster, &plugins::good(cluster.temp(), "moody", "2.0.0"), &waves);
+    for upgraded in 1..=3 {
+        until(&format!("wave {upgraded}"), || {
+            let pages = [&leader, &follower].map(|member| scrape(&cluster, member));
+            for page in &pages {
+                assert_eq!(sum(page, ENABLED), Some(3), "{page}");
+            }
+            let has_paused = pages[0].contains("_PAUSED");
+            let has_ended = sum(&pages[0], "kctl_operations{") == Some(0);
+            (sum(&pages[0], NEW) == Some(upgraded) && (has_paused || has_ended)).then_some(())
+        });
+        if upgraded < 3 {
+            cluster.kctl(&["operation", "promote", &id, "--detach"]).ok();
+        }
+    }
+
+    let counted = [
+        (r#"kctl_operations_ended_total{kind="upgrade",outcome="Succeeded"}"#, 1),
+        ("kctl_operations_ended_total", 2),
+        ("kctl_operation_duration_seconds_count", 2),
+        (r#"kctl_node_step_duration_seconds_count{step="enable"}"#, 6),
+        (r#"kctl_reloads_total{group="default"}"#, 6),
+        ("kctl_rollbacks_total", 0),
+    ];
+    for member in cluster.members() {
+        reports(&cluster, &member, &counted);
+    }
+
+    // The former leader replays its log and starts at 0. The others keep their counts under the new leader.
+    stop(&leader["pid"]);
+    let _restarted = Daemon::member(&cluster.member_config(leader["id"].as_u64().unwrap()));
+    reports(
+        &cluster,
+        &leader,
+        &[(ENABLED, 3), ("kctl_operations_ended_total", 0), ("kctl_reloads_total", 0)],
+    );
+    reports(&cluster, &follower, &[&counted[..], &[(ENABLED, 3)]].concat());
+}
+
+#[test]
+fn errors_and_rollbacks_are_counted() {
+    let cluster = Cluster::start(1, 1);
+    let member = cluster.leader();
+    let errors = r#"kctl_plugin_errors_total{group="default",plugin="moody"}"#;
+    cluster.install(&plugins::good(cluster.temp(), "moody", "1.0.0")).ok();
+    reports(&cluster, &member, &[(errors, 0)]);
+
+    assert_eq!(cluster.install(&plugins::broken_init_worker(cluster.temp(), "moody", "2.0.0")).code, 3);
+    let counted = [
+        (r#"kctl_operations_ended_total{kind="upgrade",outcome="Failed"}"#, 1),
+        (r#"kctl_rollbacks_total{kind="upgrade",cause="failure"}"#, 1),
+        ("kctl_rollbacks_total", 1),
+        ("kctl_rollback_duration_seconds_count", 1),
+    ];
+    reports(&cluster, &member, &counted);
+
+    let throws = "function Handler:access(conf) return conf.limits.minute end";
+    install(&cluster, &plugins::with_code(cluster.temp(), "moody", "3.0.0", throws), &[]).ok();
+    let before = sum(&scrape(&cluster, &member), errors);
+    use_on_route(&cluster, "moody");
+    let _clients = Clients::of(&cluster.nodes());
+    let page = until("the errors to count", || {
+        Some(scrape(&cluster, &member)).filter(|page| sum(page, errors) > before)
+    });
+
+    every_metric_is_documented_and_every_used_one_exists(&page);
+    let file = cluster.temp().join("metrics");
+    fs::write(&file, page).unwrap();
+    promtool(Command::new("promtool").args(["check", "metrics"]).stdin(File::open(file).unwrap()));
+}
+
+fn every_metric_is_documented_and_every_used_one_exists(page: &str) {
+    let names = |text: &str| -> BTreeSet<String> {
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        words.filter(|word| word.starts_with("kctl_")).map(str::to_owned).collect()
+    };
+
+    let manual = fs::read_to_string(repository("docs/monitoring.md")).unwrap();
+    for line in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
+        let metric = line.split(' ').next().unwrap();
+        assert!(manual.contains(&format!("| `{metric}` |")), "docs/monitoring.md lacks {metric}");
+    }
+
+    let exported = names(page);
+    for file in
+        ["docs/monitoring.md", "deploy/monitoring/alerts.yml", "deploy/monitoring/grafana-dashboard.json"]
+    {
+        let used = names(&fs::read_to_string(repository(file)).unwrap());
+        assert!(
+            used.len() > 5 && used.is_subset(&exported),
+            "{file}: {:?}",
+            used.difference(&exported).collect::<Vec<_>>()
+        );
+    }
+}
+
+fn promtool(command: &mut Command) {
+    match command.output() {
+        Ok(output) => drop(KctlOutput::from(output).ok()),
+        Err(error) => skip(format!("promtool: {error}")),
+    }
+}
+
+#[test]
+fn promtool_accepts_the_rules_and_the_queries_of_the_dashboard() {
+    let directory = repository("deploy/monitoring");
+    promtool(Command::new("promtool").args(["check", "rules"]).arg(directory.join("alerts.yml")));
+    promtool(Command::new("promtool").args(["test", "rules"]).arg(directory.join("alerts.test.yml")));
+
+    let dashboard = fs::read_to_string(directory.join("grafana-dashboard.json")).unwrap();
+    let dashboard = dashboard.replace("$__rate_interval", "5m").replace("$__range", "6h");
+    let dashboard: Value = serde_json::from_str(&dashboard).unwrap();
+    let targets =
+        dashboard["panels"].as_array().unwrap().iter().flat_map(|p| p["targets"].as_array().unwrap());
+    let rules: Vec<_> = targets
+        .enumerate()
+        .map(|(n, target)| json!({"record": format!("query:{n}"), "expr": target["expr"]}))
+        .collect();
+    assert!(!rules.is_empty());
+
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, json!({"groups": [{"name": "dashboard", "rules": rules}]}).to_string()).unwrap();
+    promtool(Command::new("promtool").args(["check", "rules"]).arg(file.path()));
+}

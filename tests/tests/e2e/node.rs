@@ -356,10 +356,9 @@ impl Node {
         }
     }
 
-    /// Kills workers that outlived their master.
-    pub fn kill_orphans(&self) {
+    /// For workers that outlived their master.
+    pub fn kill_workers(&self) {
         for process in procfs::process::all_processes().unwrap().flatten() {
-            let Ok(stat) = process.stat() else { continue };
             let title = process.cmdline().unwrap_or_default().join(" ");
             let log = self.prefix().join("logs/error.log");
             let ours = || {
@@ -367,7 +366,7 @@ impl Node {
                     fds.any(|fd| matches!(fd.map(|f| f.target), Ok(procfs::process::FDTarget::Path(p)) if p == log))
                 })
             };
-            if title.starts_with("nginx: worker") && stat.ppid == 1 && ours() {
+            if title.starts_with("nginx: worker") && ours() {
                 let _ended = Command::new("kill").arg("-KILL").arg(process.pid().to_string()).status();
             }
         }

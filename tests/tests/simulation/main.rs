@@ -127,7 +127,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 fn replay_command(seed: u64) -> String {
-    format!("KCTL_SIM_SEED={seed} cargo nextest run --workspace -E 'binary(simulation)' --no-capture")
+    format!("KCTL_SIM_SEED={seed} ./tests/run -E 'binary(simulation)' --no-capture")
 }
 
 fn replay(seed: u64, law: &Law) -> String {

@@ -12,7 +12,16 @@ use super::{on_all_processors, replay_command, run};
 const WITHIN: u64 = 8_000;
 
 /// Seeds that revealed a rare bug. They run first.
-const SHOWN: [(Mutant, u64); 2] = [(Mutant::LeaverKeepsRemoved, 1_070), (Mutant::OldStateAccepted, 2_197)];
+const SHOWN: [(Mutant, u64); 8] = [
+    (Mutant::AppliedCountsAsVerified, 134),
+    (Mutant::ConfigTaskUnconfirmed, 2_331),
+    (Mutant::DriftOverwritten, 235),
+    (Mutant::HeldCountsAsApplied, 411),
+    (Mutant::LeaverKeepsRemoved, 1_070),
+    (Mutant::LeaverWaitedFor, 258),
+    (Mutant::OldStateAccepted, 2_197),
+    (Mutant::ReturnerKeepsRemoved, 234),
+];
 
 #[test]
 fn every_planted_bug_is_caught() {

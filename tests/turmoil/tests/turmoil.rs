@@ -45,9 +45,7 @@ fn run(seed: u64, shown: bool) -> Outcome {
 }
 
 fn replay(seed: u64) -> String {
-    format!(
-        "KCTL_TURMOIL_SEED={seed} cargo nextest run --workspace -E 'test(converges_after_faults)' --no-capture"
-    )
+    format!("KCTL_TURMOIL_SEED={seed} ./tests/run -E 'test(converges_after_faults)' --no-capture")
 }
 
 #[test]

@@ -194,7 +194,7 @@ async fn a_plugin_that_ends_the_master_is_reported_and_kong_conf_is_restored() {
     assert_eq!(node.read_conf(), original);
     assert_eq!(kong.roll_back(&before, &|_| {}).await.unwrap_err().code, Code::KONG_DOWN);
     kctl_tests::until("the old workers to be gone", || {
-        node.kill_orphans();
+        node.kill_workers();
         node.get("/").is_err().then_some(())
     });
     // Kong takes a zombie master for a running one, so delete its pid file.

@@ -97,7 +97,8 @@ fn a_kong_that_drains_leaves_at_once_and_fails_no_rollout() {
     for (path, body) in [("services", service), ("services/slow/routes", json!({"paths": ["/slow"]}))] {
         assert_eq!(request(reqwest::Method::POST, &format!("{admin}/{path}"), Some(body)).unwrap().0, 201);
     }
-    let pod = Pod::new(&cluster, "pod");
+    // The name puts it into the first wave. The last one does not bake.
+    let pod = Pod::new(&cluster, "first");
     let mut container = pod.start(&cluster);
 
     let upgrade = plugins::good(cluster.temp(), "moody", "2.0.0");

@@ -243,6 +243,6 @@ fn dev_down_stops_all_processes() {
     let down = cluster.kctl(&["dev", "down", "--dir", cluster.dir.to_str().unwrap()]);
     assert_eq!(down.code, 0, "{down:?}");
     for pid in [&dev["members"][0]["pid"], &dev["nodes"][0]["kong_pid"], &dev["nodes"][0]["agent_pid"]] {
-        until_ended(&pid);
+        until_ended(pid);
     }
 }

@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 
 use super::facts::LogMessages;
-use crate::gateway::error_log::{self, LoggedError};
+use crate::gateway::error_log::{self, LoggedError, writer};
 use crate::gateway::kong_messages;
 
 /// Bytes to read from the end of each file, where the newest entries are.
 pub(super) const TAIL: u64 = 4 << 20;
+/// Kong writes this after a start or a successful reload.
+const NEW_WORKERS: &str = "start worker processes";
 
 /// Merges the messages of all log files.
 pub fn read(paths: &[PathBuf]) -> LogMessages {
@@ -27,16 +29,20 @@ fn of(text: &str) -> LogMessages {
     let mut said = LogMessages::default();
     // `kong` commands that test a configuration write to the same file. Only messages of the master are about a reload.
     let (mut reloading, told) = (None, text.contains("[notice]"));
+    // Workers of an earlier configuration log its errors until they end.
+    let workers = newest_workers(text);
 
     for entry in error_log::entries(text) {
         let says = |part: &str| entry.contains(part);
-        // Kong writes this for a new set of workers, after a start or a successful reload.
-        if says("[notice]") && says("start worker processes") {
+        let is_of_old_worker =
+            !workers.is_empty() && writer(entry).is_some_and(|pid| !workers.contains(&pid));
+
+        if says("[notice]") && says(NEW_WORKERS) {
             said = LogMessages::default();
         } else if says("[notice]") && says(": reconfiguring") {
             (said.refused, said.emergency) = (None, None);
-            reloading = process(entry);
-        } else if says("could not rebuild plugins iterator") {
+            reloading = writer(entry);
+        } else if says("could not rebuild plugins iterator") && !is_of_old_worker {
             said.stale = Some(kong_messages::sentence(after(
                 entry,
                 "plugins iterator via timer: ",
@@ -45,12 +51,13 @@ fn of(text: &str) -> LogMessages {
         } else {
             match error_log::finding(entry) {
                 Some(LoggedError::InitFailed(words)) => said.refused = Some(words),
-                Some(LoggedError::Emergency(_)) if told && process(entry) != reloading => {}
+                Some(LoggedError::Emergency(_)) if told && writer(entry) != reloading => {}
                 // nginx retries the bind several times; keep the first message.
                 Some(LoggedError::Emergency(words)) if words.contains("still could not bind") => {
                     said.emergency.get_or_insert(words);
                 }
                 Some(LoggedError::Emergency(words)) => said.emergency = Some(words),
+                Some(_) if is_of_old_worker => {}
                 Some(LoggedError::WorkerInit(words) | LoggedError::Unsafe(words)) => {
                     said.worker_init.get_or_insert(words);
                 }
@@ -64,9 +71,12 @@ fn of(text: &str) -> LogMessages {
     said
 }
 
-/// The process that wrote an entry, from `… [notice] 4679#0: …`.
-fn process(entry: &str) -> Option<&str> {
-    entry.split_once("] ")?.1.split_once('#').map(|(pid, _)| pid)
+/// The processes of the last configuration that was loaded. Only the log level `notice` names them.
+fn newest_workers(text: &str) -> Vec<i32> {
+    let (_, since) = text.rsplit_once(NEW_WORKERS).unwrap_or_default();
+    // `… [notice] 1#0: start worker process 7`, and the same about the privileged agent.
+    let started = |line: &str| line.split_once("#0: start ")?.1.split_once(" process ")?.1.parse().ok();
+    since.lines().filter_map(started).collect()
 }
 
 /// The text after one of two markers, without the context that nginx appends.
@@ -80,7 +90,8 @@ fn after<'a>(entry: &'a str, one: &str, other: &str) -> &'a str {
 mod tests {
     use super::*;
 
-    const STARTED: &str = "2026/11/21 00:31:50 [notice] 1#0: start worker processes\n";
+    const STARTED: &str = "2026/11/21 00:31:50 [notice] 1#0: start worker processes\n\
+        2026/11/21 00:31:50 [notice] 1#0: start worker process 2\n";
     const HUP: &str = "2026/11/21 00:31:53 [notice] 1#0: signal 1 (SIGHUP) received from 7, reconfiguring\n\
         2026/11/21 00:31:53 [notice] 1#0: reconfiguring\n";
     const REFUSED: &str = "2026/11/21 00:31:53 [error] 1#0: init_by_lua error: /k/kong/init.lua:743: error building initial plugins: x \
@@ -100,5 +111,15 @@ mod tests {
         assert_eq!(words.stale.as_deref(), Some("x plugin is in use but not enabled"));
         assert_eq!(words.refused, refused);
         assert_eq!(of(&format!("{STARTED}{STALE}{HUP}{STARTED}")), LogMessages::default());
+    }
+
+    #[test]
+    fn errors_of_replaced_workers_are_ignored() {
+        let failed = "2026/11/21 00:31:59 [crit] 2#0: *1 [lua] init.lua:987: init_worker(): worker initialization error: boom\n";
+        assert!(of(&format!("{STARTED}{failed}")).worker_init.is_some());
+        assert!(of(failed).worker_init.is_some(), "the log does not name the workers");
+
+        let others = STARTED.replace("process 2", "process 3");
+        assert_eq!(of(&format!("{STARTED}{HUP}{others}{failed}{STALE}")), LogMessages::default());
     }
 }

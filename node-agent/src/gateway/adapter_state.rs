@@ -17,7 +17,7 @@ use kctl_shared::spec::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::WantedPlugins;
-use super::error_log::LogMark;
+use super::error_log::{ErrorLog, LogMark};
 use super::process::{self, ProcessId, ProcessTree};
 use crate::durable::{Replacement, replace, replace_all};
 
@@ -36,6 +36,9 @@ pub struct AdapterState {
     pub proof: Option<Proof>,
     /// Where the error logs ended before the latest reload.
     log: Vec<LogMark>,
+    /// The processes that the latest reload replaces. They log errors of their own configuration until they end.
+    #[serde(default)]
+    pub replaced: BTreeSet<i32>,
     /// An edit that is neither proven nor rolled back.
     pub pending: Option<PendingEdit>,
     /// A restart was begun and nothing was proven since.
@@ -100,9 +103,13 @@ impl AdapterState {
         self.restarting && self.boot == process::boot_id()
     }
 
-    /// Where the logs of this master ended before its latest reload, or before its start.
-    pub fn log_of(&self, tree: &ProcessTree) -> &[LogMark] {
-        if self.master == Some(tree.master) { &self.log } else { &self.start_log }
+    /// The log of this master's latest reload, or of its start.
+    pub fn log_of(&self, tree: &ProcessTree) -> ErrorLog {
+        if self.master == Some(tree.master) {
+            ErrorLog::from_marks(&self.log).ignoring(self.replaced.clone())
+        } else {
+            ErrorLog::from_marks(&self.start_log)
+        }
     }
 
     /// The template of the last reload or restart, unless others have started Kong since.
@@ -246,6 +253,7 @@ impl AdapterStateFile {
                 memory.loads.remove(0);
             }
             memory.log = log;
+            memory.replaced = process::descendants(tree.master.pid).into_iter().collect();
             memory.template = template.map(Path::to_owned);
             memory.proof = None;
         })

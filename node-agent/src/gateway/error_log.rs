@@ -1,5 +1,6 @@
 //! Reads Kong's error log from a given position, to find the errors of a reload or of a new worker.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -34,13 +35,14 @@ pub enum LoggedError {
 #[derive(Debug)]
 pub struct ErrorLog {
     files: Vec<LogFile>,
+    ignored: BTreeSet<i32>,
 }
 
 impl ErrorLog {
     /// Starts at the current end of each file. Files that are not regular, such as pipes, cannot be read back.
     pub fn from_now(paths: &[PathBuf]) -> Self {
         let files = paths.iter().map(|path| LogFile::near_end(path, 0)).collect();
-        Self { files }
+        Self { files, ignored: BTreeSet::new() }
     }
 
     /// Starts at the beginning of each file.
@@ -51,7 +53,13 @@ impl ErrorLog {
 
     /// Starts at remembered positions.
     pub fn from_marks(marks: &[LogMark]) -> Self {
-        Self { files: marks.iter().map(LogFile::at).collect() }
+        Self { files: marks.iter().map(LogFile::at).collect(), ignored: BTreeSet::new() }
+    }
+
+    /// Skips the entries of these processes.
+    #[must_use]
+    pub fn ignoring(self, pids: BTreeSet<i32>) -> Self {
+        Self { ignored: pids, ..self }
     }
 
     pub fn marks(&self) -> Vec<LogMark> {
@@ -60,10 +68,10 @@ impl ErrorLog {
 
     /// The errors that were logged since the last call.
     pub fn poll(&mut self) -> Vec<LoggedError> {
-        self.files
-            .iter_mut()
-            .flat_map(|file| findings(&String::from_utf8_lossy(&file.read(MAX_READ))))
-            .collect()
+        let text: Vec<u8> = self.files.iter_mut().flat_map(|file| file.read(MAX_READ)).collect();
+        let text = String::from_utf8_lossy(&text);
+        let counts = |entry: &&str| writer(entry).is_none_or(|pid| !self.ignored.contains(&pid));
+        entries(&text).filter(counts).filter_map(finding).collect()
     }
 }
 
@@ -78,8 +86,9 @@ fn begins_entry(line: &str) -> bool {
         && line.get(20..21) == Some("[")
 }
 
-fn findings(text: &str) -> Vec<LoggedError> {
-    entries(text).filter_map(finding).collect()
+/// The process that wrote an entry, from `… [notice] 4679#0: …`.
+pub(crate) fn writer(entry: &str) -> Option<i32> {
+    entry.split_once("] ")?.1.split_once('#')?.0.parse().ok()
 }
 
 /// The entries of a log, each with the lines that belong to it. Text before the first entry is skipped.
@@ -219,21 +228,21 @@ mod tests {
             earlier initialization errors; this node must be restarted (failed to execute the \"init_worker\" handler for plugin \
             \"broken\": /x/kong/plugins/broken/handler.lua:2: boom), client: 127.0.0.1, server: kong_admin, request: \"GET / HTTP/1.1\"\n";
         assert_eq!(
-            findings(unsafe_line),
-            [LoggedError::Unsafe(
+            finding(unsafe_line),
+            Some(LoggedError::Unsafe(
                 "failed to execute the \"init_worker\" handler for plugin \"broken\": /x/kong/plugins/broken/handler.lua:2: boom".into()
-            )]
+            ))
         );
         let emerg = "2026/11/21 02:27:17 [emerg] 12610#0: bind() to 127.0.0.1:80 failed (98: Address already in use)\n";
         assert_eq!(
-            findings(emerg),
-            [LoggedError::Emergency("bind() to 127.0.0.1:80 failed (98: Address already in use)".into())]
+            finding(emerg),
+            Some(LoggedError::Emergency("bind() to 127.0.0.1:80 failed (98: Address already in use)".into()))
         );
         let thrown = "2026/11/21 02:27:17 [error] 12610#0: init_worker_by_lua error: /k/kong/db/dao/plugins.lua:84: attempt to compare \
             number with string\nstack traceback:\n\t[C]: in function 'sort'\n";
         assert_eq!(
-            findings(thrown),
-            [LoggedError::WorkerInit("attempt to compare number with string".into())]
+            finding(thrown),
+            Some(LoggedError::WorkerInit("attempt to compare number with string".into()))
         );
     }
 }

@@ -153,10 +153,8 @@ struct Exit<'a> {
 
 /// Reads `… [notice] 7#0: *1 [kong] process.lua:232 external pluginserver 'go' terminated: exit 2, context: ngx.timer`.
 fn exit(entry: &str) -> Option<Exit<'_>> {
-    let (_, rest) = entry.split_once("] ")?;
-    let (worker, rest) = rest.split_once('#')?;
     // Clients choose the end of an entry about their request.
-    let words = rest.trim_end().strip_suffix(", context: ngx.timer")?;
+    let words = entry.trim_end().strip_suffix(", context: ngx.timer")?;
     let (_, words) = words.split_once("external pluginserver ")?;
 
     let (server, how) = words.get(1..)?.split_once(['\'', '"'])?;
@@ -164,7 +162,7 @@ fn exit(entry: &str) -> Option<Exit<'_>> {
         Some(how) => how,
         None => how.ends_with("\"command not found\"").then_some("command not found")?,
     };
-    Some(Exit { worker: worker.parse().ok()?, server, how })
+    Some(Exit { worker: error_log::writer(entry)?, server, how })
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 #![deny(clippy::disallowed_methods)]
 
 use super::dialect::KongVersion;
+use super::error_log;
 
 /// Longest text of an error, in characters.
 const MAX_WORDS: usize = 200;
@@ -53,8 +54,8 @@ pub struct Module {
 /// The error in a log entry, if it is an uncaught one of a plugin. `modules` are needed for files outside a plugin's
 /// directory, and for long paths, of which Lua logs only the end.
 pub fn parse(entry: &str, kong: KongVersion, modules: &[Module]) -> Option<UncaughtError> {
-    let (process, text) = entry.get(20..)?.strip_prefix("[error] ")?.split_once(": ")?;
-    let pid = process.split_once('#')?.0.parse().ok()?;
+    let (_, text) = entry.get(20..)?.strip_prefix("[error] ")?.split_once(": ")?;
+    let pid = error_log::writer(entry)?;
     let text = if text.starts_with('*') { text.split_once(' ')?.1 } else { text };
     let end = [", client: ", ", context: ", ", udp client: "].iter().filter_map(|mark| text.find(mark)).min();
     let (text, context) = text.split_at(end.unwrap_or(text.len()));

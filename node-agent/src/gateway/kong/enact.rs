@@ -363,8 +363,8 @@ impl Kong {
         let mut before = ReloadBaseline {
             at: process::ticks_now(),
             readiness: self.readiness(&armed).await,
+            log: log.ignoring(self.record.memory().replaced),
             tree,
-            log,
             restarts: false,
         };
 

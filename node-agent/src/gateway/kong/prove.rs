@@ -6,7 +6,7 @@
 //! - All workers are newer than the reload.
 //! - The Admin API lists the expected names on new connections.
 //! - The files that Lua finds match the digest. A handler's VERSION is no proof, because code may compute it.
-//! - The log has no new error.
+//! - The log has no new error of the master or of a new worker.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -100,7 +100,7 @@ impl Kong {
         took(&armed, &tree, remembered)?;
         if !remembered {
             self.loaded_since(wanted, &armed, &tree, &memory)?;
-            let findings = ErrorLog::from_marks(memory.log_of(&tree)).poll();
+            let findings = memory.log_of(&tree).poll();
             if let Some(failure) = crippled(&findings) {
                 return Err(failure);
             }

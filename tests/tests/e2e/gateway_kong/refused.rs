@@ -1,8 +1,13 @@
 //! Plugins that do not load: they are rejected before any change, or rolled back.
 
-use kctl_node_agent::gateway::Preflight;
-use kctl_node_agent::gateway::{EnactError, Gateway as _};
+use std::fs;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use kctl_node_agent::gateway::{EnactError, Gateway as _, Preflight};
 use kctl_shared::codes::Code;
+use kctl_shared::spec::StepWord;
+use kctl_tests::until;
+use serde_json::Value;
 
 use crate::node::{Node, SCHEMA, enact, handler, rolled_back, without};
 
@@ -85,9 +90,9 @@ async fn plugins_that_do_not_load_are_rejected_before_any_change() {
         let bad = node.generation(&[("bad", "1.0.0", &files)]);
         // Move the broken plugin into the generation of the working one.
         let to = wanted.generation.clone().unwrap().join("kong/plugins/bad");
-        std::fs::rename(bad.generation.unwrap().join("kong/plugins/bad"), to).unwrap();
+        fs::rename(bad.generation.unwrap().join("kong/plugins/bad"), to).unwrap();
         wanted.listed.extend(bad.listed);
-        let failure = kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err();
+        let failure = kong.preflight(&wanted, Preflight::Parse).await.unwrap_err();
         assert_eq!(failure.code, Code::parse(code), "{failure}");
         assert!(failure.message.contains(words), "{failure}");
         assert!(!failure.message.contains("stack traceback") && !failure.message.contains('\n'), "{failure}");
@@ -107,7 +112,7 @@ async fn a_failure_after_the_reload_rolls_the_upgrade_back() {
     let ready = node.ready();
 
     let init = node.plugin("hello", "1.1.0", "function H:init_worker() error('boom in init_worker') end");
-    assert_eq!(kong.preflight(&init, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()));
+    assert_eq!(kong.preflight(&init, Preflight::Parse).await, Ok(()));
     let failure = rolled_back(enact(&kong, &init, &good).await);
     assert_eq!(failure.code, Code::INIT_WORKER_FAILED, "{failure}");
     assert!(failure.message.contains("boom in init_worker"), "{failure}");
@@ -121,7 +126,7 @@ async fn a_failure_after_the_reload_rolls_the_upgrade_back() {
     ];
     let files: Vec<(&str, &str)> = files.iter().map(|(name, text)| (*name, text.as_str())).collect();
     let api = node.generation(&[("hello", "1.2.0", &files)]);
-    assert_eq!(kong.preflight(&api, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()));
+    assert_eq!(kong.preflight(&api, Preflight::Parse).await, Ok(()));
     let failure = rolled_back(enact(&kong, &api, &good).await);
     assert_eq!(failure.code, Code::ADMIN_API_BROKEN, "{failure}");
     assert!(failure.message.contains("boom in api.lua"), "{failure}");
@@ -130,15 +135,38 @@ async fn a_failure_after_the_reload_rolls_the_upgrade_back() {
 
     // A preflight that starts a scratch Kong finds both errors.
     let kong = node.gateway_with(Preflight::Boot);
-    assert_eq!(
-        kong.preflight(&init, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err().code,
-        Code::INIT_WORKER_FAILED
-    );
-    assert_eq!(
-        kong.preflight(&api, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err().code,
-        Code::ADMIN_API_BROKEN
-    );
-    assert_eq!(kong.preflight(&good, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()));
+    assert_eq!(kong.preflight(&init, Preflight::Parse).await.unwrap_err().code, Code::INIT_WORKER_FAILED);
+    assert_eq!(kong.preflight(&api, Preflight::Parse).await.unwrap_err().code, Code::ADMIN_API_BROKEN);
+    assert_eq!(kong.preflight(&good, Preflight::Parse).await, Ok(()));
+}
+
+#[tokio::test]
+async fn errors_of_the_workers_that_a_rollback_replaces_do_not_count_against_it() {
+    let node = Node::started("plugins = bundled\n");
+    let kong = node.gateway();
+    let good = node.plugin("hello", "1.0.0", "");
+    enact(&kong, &good, &without("hello", None)).await.unwrap();
+    let broken = node.plugin("hello", "1.1.0", "function H:init_worker() error('boom in init_worker') end");
+
+    // A worker that failed to initialize logs that again for each request. One arrives just before the second reload.
+    let log = node.prefix().join("logs/error.log");
+    let complaints = || fs::read_to_string(&log).unwrap().matches("unsafe request processing").count();
+    let reloads = AtomicUsize::new(0);
+    let send_request = |step| {
+        if step == StepWord::Reloading && reloads.fetch_add(1, Ordering::Relaxed) == 1 {
+            let before = complaints();
+            until("a broken worker to answer", || node.get("/").ok().filter(|_| complaints() > before));
+        }
+    };
+    let failure = rolled_back(kong.enact(&broken, &good, &send_request).await);
+    assert_eq!((failure.code, reloads.into_inner()), (Code::INIT_WORKER_FAILED, 2));
+
+    // An agent that ended before it could record the proof reads the same log.
+    let path = node.config().state_dir.join("kong.json");
+    let mut record: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    record["proof"] = Value::Null;
+    fs::write(path, record.to_string()).unwrap();
+    assert_eq!(node.gateway().proven(&good).await, Ok(()));
 }
 
 #[tokio::test]
@@ -167,10 +195,7 @@ async fn a_node_that_was_already_broken_is_reported() {
     // The plugin was listed by hand. It has no files and was never loaded.
     let conf = node.read_conf().replace("plugins = bundled", "plugins = bundled,ghost");
     node.write_conf(&conf);
-    let failure = kong
-        .preflight(&node.plugin("hello", "1.0.0", ""), kctl_node_agent::gateway::Preflight::Parse)
-        .await
-        .unwrap_err();
+    let failure = kong.preflight(&node.plugin("hello", "1.0.0", ""), Preflight::Parse).await.unwrap_err();
     assert_eq!(failure.code, Code::NODE_ALREADY_BROKEN, "{failure}");
     assert!(failure.message.contains("ghost plugin is enabled but not installed"), "{failure}");
     assert_eq!(node.read_conf(), conf);
@@ -183,7 +208,7 @@ async fn a_plugin_that_ends_the_master_is_reported_and_kong_conf_is_restored() {
     let original = node.read_conf();
     let wanted =
         node.generation(&[("hello", "1.0.0", &[("handler.lua", "os.exit(0)"), ("schema.lua", SCHEMA)])]);
-    let failure = kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err();
+    let failure = kong.preflight(&wanted, Preflight::Parse).await.unwrap_err();
     assert_eq!(failure.code, Code::PREFLIGHT_FAILED, "{failure}");
     // Without a preflight the plugin ends the running master.
     let before = without("hello", None);
@@ -193,12 +218,12 @@ async fn a_plugin_that_ends_the_master_is_reported_and_kong_conf_is_restored() {
     }
     assert_eq!(node.read_conf(), original);
     assert_eq!(kong.roll_back(&before, &|_| {}).await.unwrap_err().code, Code::KONG_DOWN);
-    kctl_tests::until("the old workers to be gone", || {
+    until("the old workers to be gone", || {
         node.kill_workers();
         node.get("/").is_err().then_some(())
     });
     // Kong takes a zombie master for a running one, so delete its pid file.
-    std::fs::remove_file(node.prefix().join("pids/nginx.pid")).unwrap();
+    fs::remove_file(node.prefix().join("pids/nginx.pid")).unwrap();
     node.start();
     assert_eq!(kong.roll_back(&before, &|_| {}).await, Ok(()));
 }

@@ -83,13 +83,12 @@ impl Api {
         &self,
         r: &pb::BootRequest,
     ) -> Result<Response<pb::BootSpecResponse>, Status> {
-        let current = self.is_current();
-        let spec = self.spec_to_boot(r, current).await.map_err(|f| self.fail(&f))?;
+        let (spec, current) = self.spec_to_boot(r).await.map_err(|f| self.fail(&f))?;
         Ok(Response::new(pb::BootSpecResponse { spec: Some((&spec).into()), current }))
     }
 
     pub(super) async fn boot_artifact(&self, r: &pb::BootRequest) -> Result<Response<Chunks>, Status> {
-        let spec = self.spec_to_boot(r, self.is_current()).await.map_err(|f| self.fail(&f))?;
+        let (spec, _) = self.spec_to_boot(r).await.map_err(|f| self.fail(&f))?;
         let mut releases = spec.plugins.values().flat_map(|plugin| &plugin.staged).map(|r| r.digest);
         let digest: Digest = releases.find(|digest| digest.to_string() == r.digest).ok_or_else(|| {
             self.fail(&Fault::new(
@@ -110,7 +109,8 @@ impl Api {
         has_leader && !consensus.is_replaying() && consensus.with_state(|s| !s.is_new())
     }
 
-    async fn spec_to_boot(&self, r: &pb::BootRequest, is_current: bool) -> Result<NodeSpec, Fault> {
+    /// The node's spec, and whether this member [is current](Self::is_current).
+    async fn spec_to_boot(&self, r: &pb::BootRequest) -> Result<(NodeSpec, bool), Fault> {
         let node = NodeId::parse(&r.node).map_err(invalid)?;
         let group = GroupName::parse(&r.group).map_err(invalid)?;
         let start = AgentStart { nonce: r.install_nonce.clone(), boot: 0 };
@@ -123,6 +123,7 @@ impl Api {
             learn_token(&self.publisher.consensus, &token).await?;
         }
 
+        let is_current = self.is_current();
         self.publisher.consensus.with_state(|state| {
             // The empty state of a new member must not pass for a group without plugins.
             if !is_current && !state.groups.contains_key(&agent.group) {
@@ -130,7 +131,7 @@ impl Api {
                 return Err(Fault::new(Code::NO_QUORUM, message).hint("start members until a majority runs"));
             }
             may_boot(state, &node, &agent, &r.token)?;
-            Ok(boot_spec(state, &node, agent))
+            Ok((boot_spec(state, &node, agent), is_current))
         })
     }
 }

@@ -3,6 +3,11 @@
 
 tools=$PWD/target/tools
 
+update_apt() {
+    [ -n "${apt_fresh:-}" ] || apt-get -qq update >/dev/null
+    apt_fresh=1
+}
+
 from_debian() { # from_debian PACKAGE...
     local package missing=()
     for package; do
@@ -11,7 +16,7 @@ from_debian() { # from_debian PACKAGE...
     [ ${#missing[@]} -gt 0 ] || return 0
 
     [ "$(id -u)" = 0 ] || { echo "install these packages of Debian: ${missing[*]}" >&2; exit 1; }
-    apt-get -qq update >/dev/null
+    update_apt
     DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends "${missing[@]}" >/dev/null
 }
 
@@ -47,8 +52,7 @@ install_kubernetes() {
 need() { # need COMMAND PACKAGE WHY
     command -v "$1" >/dev/null 2>&1 && return
     if [ "$(id -u)" = 0 ] && [ -e /etc/debian_version ]; then
-        [ -n "${apt_fresh:-}" ] || { apt-get -qq update >/dev/null; apt_fresh=1; }
-        DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends "$2" >/dev/null
+        from_debian "$2"
     else
         echo "missing: $1 ($3); install it with your package manager" >&2
         [ "${KCTL_TESTS_STRICT:-0}" = 0 ] || exit 1
@@ -71,7 +75,7 @@ install_for_tests() {
     # Installing Debian's package would start a Prometheus, so it is only unpacked. Since Debian 13, promtool has its own.
     PATH=$PATH:$tools/promtool/usr/bin
     if ! command -v promtool >/dev/null && [ "$(id -u)" = 0 ] && [ -e /etc/debian_version ]; then
-        [ -n "${apt_fresh:-}" ] || apt-get -qq update >/dev/null
+        update_apt
         mkdir -p "$tools/promtool"
         (
             cd "$tools/promtool"

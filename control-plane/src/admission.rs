@@ -92,7 +92,8 @@ impl OperationRequest {
         let nodes = request::resolve(s.state, &self.group, &self.target)?;
         let policy = policy::policy(self.kind, self.policy, nodes.len())?;
         // Older members would drop the check from the operation. Its result then says that there was none.
-        let traffic = if s.state.feature_level < Level::THREE { TrafficCheck::Off } else { policy.traffic };
+        let needed = if self.kind == OperationKind::Remove { Level::FOUR } else { Level::THREE };
+        let traffic = if s.state.feature_level < needed { TrafficCheck::Off } else { policy.traffic };
         let policy = Policy { stop_after: self.stop_after, traffic, ..policy };
         let steps = plan(&nodes, &policy.waves)?;
 

@@ -148,6 +148,8 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         Ok(())
     });
 
+    let undoing = api.clone().undo_harmful_revisions();
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(undoing).map(|_| Ok(())));
     let counters = Counters::of(&publisher.consensus);
     let counting = counters.clone().run(publisher.consensus.clone(), api.views.clone());
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(counting).map(|_| Ok(())));

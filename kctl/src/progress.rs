@@ -8,6 +8,7 @@ use futures_util::future::try_join_all;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle as BarStyle};
 use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
+use kctl_shared::evidence::{self, COLUMNS};
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView};
 use tokio::time::Instant;
@@ -15,6 +16,7 @@ use tokio::time::Instant;
 use crate::cli::ProgressStyle;
 use crate::client::{self, Client};
 use crate::fail::{CliError, Outcome};
+use crate::output::render;
 
 /// Widest bar on a terminal.
 const BAR: u64 = 18;
@@ -166,9 +168,10 @@ impl ProgressMode {
                     let style = BarStyle::with_template("{msg}").unwrap_or_else(|_| BarStyle::default_bar());
                     all.add(ProgressBar::new(1).with_style(style))
                 });
-                line.set_message(
-                    waits(view).iter().map(|w| format!("{label}{w}")).collect::<Vec<_>>().join("\n"),
-                );
+                let lines = waits(view)
+                    .into_iter()
+                    .chain(evidence(view).lines().map(str::to_owned).collect::<Vec<_>>());
+                line.set_message(lines.map(|line| format!("{label}{line}")).collect::<Vec<_>>().join("\n"));
             }
             Self::Lines { steps, waits: shown } => {
                 for (index, step) in view.steps.iter().enumerate().filter(|(_, s)| s.phase != "Pending") {
@@ -185,6 +188,14 @@ impl ProgressMode {
                     if shown.insert(format!("{} {}", steps.len(), words.collect::<String>())) {
                         eprintln!("{label}{wait}");
                     }
+                }
+
+                // Once for each wave that has passed, and for each pause.
+                let passed = view.steps.iter().filter(|s| s.name == "enable" && s.phase == "Done").count();
+                let is_due = passed > 0 || view.phase == "Paused";
+                let has_traffic = view.new_traffic.as_ref().is_some_and(|traffic| traffic.requests > 0);
+                if is_due && has_traffic && shown.insert(format!("{passed} {}", view.phase)) {
+                    evidence(view).lines().for_each(|line| eprintln!("{label}  {line}"));
                 }
             }
             Self::Json => eprintln!("{}", serde_json::to_string(view).unwrap_or_default()),
@@ -226,6 +237,19 @@ fn waits(view: &OperationView) -> Vec<String> {
     telling.map(|w| format!("waiting on {}{} {}", on(&w.node), w.reason, w.message)).collect()
 }
 
+/// What clients get from the former release and from the new one, as a table. Empty until a node runs the new one.
+pub fn evidence(view: &OperationView) -> String {
+    let sides = evidence::sides(view)
+        .into_iter()
+        .map(|side| std::iter::once(side.title).chain(side.figures).collect());
+    let head = std::iter::once("release")
+        .chain(COLUMNS)
+        .map(|title| title.to_uppercase().replace("XX", "xx"))
+        .collect();
+    let table: Vec<Vec<String>> = std::iter::once(head).chain(sides).collect();
+    if table.len() > 1 { render(&table) } else { String::new() }
+}
+
 /// Prints the [`verdict`] of every operation; fails if one of them failed.
 pub fn verdicts(views: &[OperationView]) -> Outcome {
     let each: Vec<Outcome> = views.iter().map(verdict).collect();
@@ -236,6 +260,10 @@ pub fn verdicts(views: &[OperationView]) -> Outcome {
 pub fn verdict(view: &OperationView) -> Outcome {
     if (view.phase == "Succeeded" && !view.partial) || has_stopped(view) {
         return Ok(());
+    }
+
+    if let Some(line) = evidence::rolled_back(view) {
+        eprintln!("↺ {line}");
     }
 
     // The last step of a node counts.
@@ -289,8 +317,6 @@ pub fn verdict(view: &OperationView) -> Outcome {
             "↺ aborted: {restored} nodes got the plugin back; {}.",
             attached.unwrap_or("no configuration was deleted")
         );
-    } else if view.kind != "remove" {
-        eprintln!("↺ everything is as before; {restored} nodes were rolled back.");
     }
 
     let unstaged = view.steps.iter().filter(|s| s.name == "unstage").flat_map(|s| &s.nodes);

@@ -23,7 +23,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::action::Action;
-use crate::error_rate::meter::Meter;
 use crate::gateway::Preflight;
 use crate::gateway::{Gateway, KongObservation, WantedPlugins, preflight};
 use crate::ledger::Ledger;
@@ -66,15 +65,23 @@ pub struct Agent {
     /// The node's own keys; see [`crate::config::Config::signed_by`].
     pub signers: BTreeSet<String>,
     pub balancer: Balancer,
-    pub meter: Meter,
-    pub monitor: Monitor,
+    pub monitor: Arc<Monitor>,
     /// The accepted spec, for the entity worker.
     pub accepted: watch::Sender<Option<NodeSpec>>,
 }
 
 impl Agent {
     /// Runs until `shutdown`. May be dropped at any await: every durable step can be repeated.
-    pub async fn run(mut self, shutdown: CancellationToken) {
+    pub async fn run(self, shutdown: CancellationToken) {
+        let (monitor, gateway, status) = (self.monitor.clone(), self.gateway.clone(), self.status.clone());
+        tokio::select! {
+            biased;
+            () = self.follow(shutdown) => {}
+            () = monitor.run(&*gateway, &status) => {}
+        }
+    }
+
+    async fn follow(mut self, shutdown: CancellationToken) {
         self.accepted.send_replace(self.ledger.record().spec.clone());
         let mut verified = ProofCache::default();
         let mut repairs = Repairs::default();
@@ -98,7 +105,6 @@ impl Agent {
 
             // Report before acting, because an action can take long.
             let spec = self.ledger.record().spec.clone();
-            self.meter.turn(&self.gateway, spec.as_ref());
             self.monitor.turn(&*self.gateway, spec.as_ref(), &observed).await;
             self.publish(spec.as_ref(), &observed, None);
 
@@ -137,7 +143,6 @@ impl Agent {
                 },
                 _ = self.entities.changed() => {}
                 Ok(()) = self.comparisons.changed() => {}
-                () = self.monitor.changed(&*self.gateway) => {}
                 () = rest(&*self.gateway, pause, observed.kong.facts.old_workers) => pause = (pause * 2).min(IDLE),
             }
         }
@@ -202,7 +207,6 @@ impl Agent {
         if let (Some(report), Some(task)) = (&status.configs, spec.and_then(|s| s.configs.as_ref())) {
             status.conditions.extend(report.conditions(task));
         }
-        status.served = self.meter.told().cloned();
         status.traffic = self.monitor.report();
         send(&self.status, status);
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! run ──▶ boot gate ──▶ a job: becomes the command
-//!                  └──▶ a node: supervisor ──▶ Kong ──stderr──▶ the container's log, and a copy
+//!                  └──▶ a node: supervisor ──▶ Kong ──output──▶ the container's log, and a copy
 //!                                         └──▶ agent ◀── reads the copy
 //! ```
 //!
@@ -18,9 +18,9 @@ mod invocation;
 mod job;
 mod kong_settings;
 mod missing;
+mod output;
 mod settings;
 mod signals;
-mod stderr;
 mod supervisor;
 
 use std::convert::Infallible;
@@ -38,6 +38,7 @@ use crate::boot_gate::{self, BootGateOptions, NextStep, Prepared};
 use crate::config::{Config, duration};
 use crate::gateway::process::{self, ProcessTree};
 use crate::gateway::start_environment::Variables;
+use crate::gateway::supervised::Stream;
 use crate::goodbye::{self, Ending};
 use agent::AgentProcess;
 use directory::Directory;
@@ -135,20 +136,20 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
             "the command is not `kong docker-start` or `kong start` in the foreground, so no agent runs"
         );
         if best_effort && is_incomplete {
-            return job::run(launch()?, &directory.stderr_copy(), signals).await;
+            return job::run(launch()?, &directory, signals).await;
         }
         match exec(launch()?)? {}
     }
 
     let started = Directory::write(&directory.agent_config(), text.as_bytes()).and_then(|()| {
         let agent = AgentProcess::new(&directory, &config, kong.moved(), options.log_json)?;
-        supervisor::Supervisor::start(launch()?, agent, &config, prefix, &directory.stderr_copy())
+        supervisor::Supervisor::start(launch()?, agent, &config, prefix, &directory)
     });
     match started {
         Ok(supervisor) => {
             let exit = supervisor.run(signals).await;
             if exit.has_failed_to_start && is_incomplete {
-                missing::explain(&directory.stderr_copy());
+                missing::explain(&directory.copy_of(Stream::Error));
             }
             Ok(exit.code)
         }

@@ -20,7 +20,6 @@ use crate::container;
 use crate::directory_lock::DirectoryLock;
 use crate::entities::references::References;
 use crate::entities::{applier, configs};
-use crate::error_rate::meter::Meter;
 use crate::gateway::{Gateway, KongObservation, kong};
 use crate::goodbye::{self, Ending};
 use crate::leader::{CurrentMember, LeaderClient};
@@ -153,7 +152,6 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         policy: config.policy(),
         signers: config.signed_by.clone(),
         balancer: Balancer::new(config.hooks.clone()),
-        meter: Meter::default(),
         monitor: Default::default(),
     };
     let stop = shutdown.clone();

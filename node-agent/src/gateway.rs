@@ -3,6 +3,7 @@
 //! The real adapter is [`kong::Kong`]. It uses only Kong's command line and Admin API, so it works the same with a real
 //! Kong and with the stand-in.
 
+mod access_log;
 pub mod adapter_state;
 pub(crate) mod admin_api;
 pub(crate) mod cli;
@@ -46,13 +47,14 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
-use kctl_shared::response_counts::ResponseCounts;
 use kctl_shared::spec::{Entity, Failure, KongFacts, KongRocks, LatePlane, ReleaseRef, StepWord};
+use kctl_shared::timeline::Counts;
 pub(crate) use resolve::extras_list;
 pub use uncaught::UncaughtError;
 
 pub use admin_api::Credentials;
 use dialect::Dialect;
+pub use error_log::Crash;
 
 /// Name, for messages, of a declarative configuration that is in no file.
 pub(crate) const POSTED: &str = "the configuration that was posted to this node's /config";
@@ -106,6 +108,8 @@ pub struct KongObservation {
     /// Generation directories that old workers may still read from.
     pub old_generations: BTreeSet<PathBuf>,
     pub trouble: Option<Failure>,
+    /// Its workers crash or hang, so its APIs told nothing.
+    pub is_unresponsive: bool,
     /// Kong is down because a restart by the agent did not finish.
     pub stopped_by_us: bool,
     /// Names that the agent's last edit added or removed, while that edit is neither proven nor rolled back. The
@@ -144,26 +148,44 @@ pub enum Preflight {
     Boot,
 }
 
-/// What Kong's serving workers did since the previous sample.
+/// What Kong's workers did since the previous sample.
 #[derive(Clone, Debug, Default)]
 pub struct TrafficSample {
-    /// `None` if the agent cannot count them.
-    pub requests: Option<u64>,
+    /// Without its time, its Lua errors and its crashes.
+    pub counts: Counts,
+    /// The agent can count requests.
+    pub is_counted: bool,
+    pub least_in_flight: Option<u64>,
     pub errors: Vec<UncaughtError>,
+    /// Some of the warnings and errors that plugins logged themselves.
+    pub logged: Vec<UncaughtError>,
+    pub crashes: Vec<Crash>,
+    /// The pids of the workers.
+    pub serving: BTreeSet<i32>,
+    pub draining: BTreeSet<i32>,
+    /// The processes that the agent's latest reload replaces.
+    pub predecessors: BTreeSet<i32>,
+    /// Bytes of private memory of the serving workers.
+    pub memory: u64,
     /// There was no previous sample, so the errors may be of any age.
     pub is_backlog: bool,
     /// Why errors may be missing.
     pub unreadable: Option<String>,
     /// Kong restarts for every change.
     pub restarts: bool,
+    /// See [`kctl_shared::traffic::TrafficReport::config_delay_ms`].
+    pub config_delay_ms: u64,
 }
 
-/// How exactly a sample counts requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CountPrecision {
-    /// Only whether there were any, which costs nothing on a busy node.
-    Any,
-    Each,
+/// How closely traffic is measured; ordered by effort.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pace {
+    Idle,
+    Busy,
+    /// An operation may compare changed nodes with this one.
+    Compared,
+    /// The node has just been changed.
+    Changed,
 }
 
 /// Callback that receives the current step.
@@ -233,6 +255,9 @@ pub trait Gateway: Send + Sync {
         progress: Progress<'_>,
     ) -> Result<(), EnactError>;
 
+    /// Makes an [`Self::enact`] that waits for its proof roll back at once.
+    fn give_up_proof(&self) {}
+
     /// Rolls back to `before` (see [`EnactError::RollbackPending`]): adds and removes names in the current file, then
     /// prepares, reloads and proves.
     async fn roll_back(&self, before: &WantedPlugins, progress: Progress<'_>) -> Result<(), Failure>;
@@ -293,14 +318,11 @@ pub trait Gateway: Send + Sync {
         Ok(BTreeMap::new())
     }
 
-    /// Requests that Kong answered since its start; `None` when it does not count them by status code or does not show
-    /// the counters.
-    async fn answers(&self) -> Option<ResponseCounts> {
-        None
-    }
+    /// Asks Kong for the figures that its logs lack. The next [`Self::traffic`] has them, and the time that Kong took.
+    async fn read_gauges(&self, _pace: Pace) {}
 
-    /// Requests and plugin errors since the last call; `None` while Kong does not run. Cancel-safe.
-    async fn traffic(&self, _counting: CountPrecision) -> Option<TrafficSample> {
+    /// What happened since the last call; `None` while Kong does not run. It asks Kong nothing.
+    fn traffic(&self) -> Option<TrafficSample> {
         None
     }
 

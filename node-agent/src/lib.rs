@@ -25,7 +25,6 @@ pub mod doctor;
 pub mod durable;
 pub mod entities;
 pub mod entry;
-pub mod error_rate;
 pub mod gateway;
 pub mod goodbye;
 pub mod hooks;

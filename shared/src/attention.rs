@@ -11,6 +11,9 @@ use crate::proto::v1::{AttentionView, FoundPluginView, NodeView, StatusView};
 pub use find::{found, members};
 pub use remedy::group_flag;
 
+/// Stands between the message of a node's condition and the command that undoes its likely cause.
+pub const UNDO: &str = "; to undo the change: ";
+
 /// One problem, of a node or of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttentionItem {

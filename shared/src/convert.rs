@@ -12,7 +12,6 @@ use crate::name::{NodeId, PluginName};
 use crate::nginx::NginxSetting;
 use crate::operation_id::OperationId;
 use crate::proto::agent as pb;
-use crate::response_counts::{ReloadCounts, ResponseCounts};
 use crate::spec::{
     Entity, EntityReport, EntityTask, Failure, FoundPlugin, Grant, HoldSpec, KongFacts, KongRole, KongState,
     LatePlane, LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus, PostedConfig, ReleaseRef,
@@ -267,7 +266,7 @@ impl From<&NodeStatus> for pb::NodeStatus {
             found: s.found.iter().map(found).collect(),
             drained: s.drained,
             traffic: s.traffic.as_ref().map(Into::into),
-            served: s.served.as_ref().map(served),
+            served: None,
             configures: s.configures,
             configs: s.configs.as_ref().map(|r| pb::ConfigReport {
                 grant: Some(r.grant.into()),
@@ -311,20 +310,6 @@ fn lost_plane(pb::LostPlane { id, name, recent, incompatible }: pb::LostPlane) -
 
 fn late_plane(plane: pb::LatePlane) -> LatePlane {
     LatePlane { id: plane.id, name: plane.name, connected: plane.connected }
-}
-
-fn served(s: &ReloadCounts) -> pb::Served {
-    let answers = |a: ResponseCounts| Some(pb::Answers { all: a.all, failed: a.failed });
-    pb::Served {
-        grants: s.grants.iter().map(|g| (*g).into()).collect(),
-        before: answers(s.before),
-        before_ms: s.before_ms,
-        after: answers(s.since),
-    }
-}
-
-fn answers(a: Option<pb::Answers>) -> ResponseCounts {
-    a.map_or_else(ResponseCounts::default, |a| ResponseCounts { all: a.all, failed: a.failed })
 }
 
 fn refused((id, why): (&String, &Failure)) -> pb::RefusedEntity {
@@ -432,12 +417,6 @@ impl TryFrom<pb::NodeStatus> for NodeStatus {
             configures: s.configures,
             configs: s.configs.map(config_report),
             traffic: s.traffic.map(TryInto::try_into).transpose()?,
-            served: s.served.map(|s| ReloadCounts {
-                grants: s.grants.into_iter().map(|g| grant(Some(g))).collect(),
-                before: answers(s.before),
-                before_ms: s.before_ms,
-                since: answers(s.after),
-            }),
         })
     }
 }

@@ -2,12 +2,13 @@
 //!
 //! - [`name`], [`digest`], [`version`], [`signature`], [`operation_id`]: what identifies a plugin, a release and an operation.
 //! - [`spec`]: the desired state of a node ([`spec::NodeSpec`]) and the state that its agent last proved
-//!   ([`spec::NodeStatus`]). Their parts are in [`method`], [`nginx`], [`configs`], [`probe`], [`response_counts`] and [`traffic`].
+//!   ([`spec::NodeStatus`]). Their parts are in [`method`], [`nginx`], [`configs`], [`probe`], [`traffic`] and [`timeline`].
 //! - [`proto`], [`codec`]: the generated messages. The `kctl.v1` views double as the JSON that users see.
 //! - [`convert`], [`saved_entities`]: the agent protocol, from domain to protobuf and back.
 //! - [`fault`], [`codes`]: errors, and the catalogue of their stable codes.
 //! - [`attention`], [`node_state`], [`reach`], [`word`]: problems of a cluster with their fixes, and how a state is shown.
-//! - [`preview`], [`operation_log`]: what a removal would do and what an operation did, for the terminal and the dashboard.
+//! - [`preview`], [`operation_log`], [`evidence`]: what a removal would do, what an operation did and what clients got, for the
+//!   terminal and the dashboard.
 //! - [`open_enum`]: enums that keep the unknown words of newer peers.
 //! - [`audit`]: records of changes, chained by hashes.
 //! - [`certificate`]: whom a certificate identifies, and until when.
@@ -23,6 +24,7 @@ pub mod codes;
 pub mod configs;
 pub mod convert;
 pub mod digest;
+pub mod evidence;
 pub mod fault;
 pub mod level;
 pub mod method;
@@ -38,12 +40,12 @@ pub mod preview;
 pub mod probe;
 pub mod proto;
 pub mod reach;
-pub mod response_counts;
 pub mod runtime;
 pub mod saved_entities;
 pub mod signature;
 pub mod spec;
 pub mod time;
+pub mod timeline;
 pub mod traffic;
 pub mod version;
 pub mod word;

@@ -70,6 +70,12 @@ mutants! {
     ReturnerKeepsRemoved,
     /// A late goodbye removes the node that has the name now.
     StaleGoodbyeCounts,
+    /// A wave passes although its release harms clients.
+    HarmIgnored,
+    /// A release is blamed for what unchanged nodes show too.
+    PeersIgnored,
+    /// A removal goes on although workers crash without the plugin.
+    HarmfulRemovalGoesOn,
     /// The store acknowledges a write before it is on disk.
     NoFdatasync,
 }

@@ -50,10 +50,14 @@ impl<'a> Reach<'a> {
     }
 
     fn new(plugin: &'a PluginView, doubtful: &[&NodeView]) -> Self {
-        let mut reach = Self { plugin, running: plugin.nodes_enabled, down: 0, unknown: 0 };
+        let upgraded = plugin.upgrade.iter().filter(|release| release.digest != plugin.digest);
+        let running = plugin.nodes_enabled + upgraded.map(|release| release.nodes).sum::<u32>();
+        let mut reach = Self { plugin, running, down: 0, unknown: 0 };
         let is_target = |id| plugin.target_nodes.is_empty() || plugin.target_nodes.contains(id);
+        let is_meant =
+            |digest: &String| *digest == plugin.digest || plugin.upgrade.iter().any(|r| r.digest == *digest);
         let is_counted =
-            |p: &NodePluginView| p.name == plugin.name && p.stage == "Enabled" && p.digest == plugin.digest;
+            |p: &NodePluginView| p.name == plugin.name && p.stage == "Enabled" && is_meant(&p.digest);
         for node in doubtful.iter().filter(|node| node.group == plugin.group && is_target(&node.id)) {
             reach.running = reach.running.saturating_sub(node.plugins.iter().any(is_counted).into());
             match Serving::of(node) {
@@ -82,6 +86,14 @@ impl<'a> Reach<'a> {
         }
     }
 
+    /// `1 on 0.2.0, 2 on 0.1.0` during an upgrade.
+    pub fn versions(&self) -> Option<String> {
+        let running = self.plugin.upgrade.iter().filter(|release| release.nodes > 0);
+        let each: Vec<_> =
+            running.map(|release| format!("{} on {}", release.nodes, release.version)).collect();
+        (!each.is_empty()).then(|| each.join(", "))
+    }
+
     /// E.g. `1/3 enabled, 1 down, 1 unknown`.
     pub fn count(&self) -> String {
         let total = self.plugin.nodes_total;
@@ -91,6 +103,6 @@ impl<'a> Reach<'a> {
         let others =
             [(self.down, "down"), (self.unknown, "unknown")].into_iter().filter(|(nodes, _)| *nodes > 0);
         let others: String = others.map(|(nodes, why)| format!(", {nodes} {why}")).collect();
-        format!("{}/{total} enabled{others}", self.running)
+        self.versions().unwrap_or_else(|| format!("{}/{total} enabled", self.running)) + &others
     }
 }

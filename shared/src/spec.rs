@@ -23,7 +23,6 @@ use crate::name::{NodeId, PluginName};
 use crate::nginx::NginxSetting;
 use crate::operation_id::OperationId;
 use crate::probe::Probe;
-use crate::response_counts::ReloadCounts;
 use crate::traffic::TrafficReport;
 pub use kong_role::KongRole;
 pub use step_word::StepWord;
@@ -280,9 +279,6 @@ pub struct NodeStatus {
     /// The node is out of its load balancer.
     #[serde(default)]
     pub drained: bool,
-    /// Set only while an operation that reloaded Kong is running, and only if Kong counts its responses.
-    #[serde(default)]
-    pub served: Option<ReloadCounts>,
     /// The agent is of a version that can compare and write plugin configurations.
     #[serde(default)]
     pub configures: bool,

@@ -31,6 +31,11 @@ impl Timestamp {
         Self(self.0.saturating_add(ms))
     }
 
+    #[must_use]
+    pub fn minus_ms(self, ms: u64) -> Self {
+        Self(self.0.saturating_sub(ms))
+    }
+
     pub fn to_proto(self) -> prost_types::Timestamp {
         prost_types::Timestamp {
             seconds: i64::try_from(self.0 / 1000).unwrap_or(i64::MAX),

@@ -1,6 +1,6 @@
-//! What an agent sees of its Kong's traffic: requests, and the uncaught Lua errors of plugins.
+//! What an agent sees of its Kong's traffic: what clients get, and the errors of plugins.
 //!
-//! The agent only counts. The leader decides whether a wave has been watched for long enough, and which errors are new.
+//! The agent only counts. The leader decides whether a change has been watched for long enough, and whether it did harm.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +10,7 @@ use crate::digest::Digest;
 use crate::name::PluginName;
 use crate::spec::Grant;
 use crate::time::Timestamp;
+use crate::timeline::Timeline;
 
 /// A watch is complete after this many requests. An error on one request in ten escapes it once in 37,000 times.
 pub const WATCH_REQUESTS: u64 = 100;
@@ -27,6 +28,18 @@ pub struct TrafficReport {
     /// Errors of the releases that run, and of their predecessors.
     pub errors: Vec<LuaError>,
     pub watches: BTreeMap<PluginName, Watch>,
+    /// Empty from agents before 0.3.0.
+    #[serde(default)]
+    pub timeline: Timeline,
+    /// A sample of the warnings and errors that plugins logged themselves in the last minute.
+    #[serde(default)]
+    pub logged: Vec<LuaError>,
+    /// How the latest worker that ended abnormally did so, such as `on signal 11`.
+    #[serde(default)]
+    pub last_crash: String,
+    /// For how many milliseconds, at most, Kong still uses a plugin configuration that has changed in its database.
+    #[serde(default)]
+    pub config_delay_ms: u64,
 }
 
 /// What happened on a node since it loaded a release for an operation.
@@ -61,6 +74,9 @@ pub struct LuaError {
     pub count: u64,
     /// When the present series of errors began, and its latest error, by the node's clock; `None` once it has ended.
     pub ongoing: Option<(Timestamp, Timestamp)>,
+    /// The latest error before that series.
+    #[serde(default)]
+    pub earlier: Option<Timestamp>,
 }
 
 impl LuaError {

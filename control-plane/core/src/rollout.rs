@@ -11,7 +11,6 @@ pub mod configs;
 pub(crate) mod data_planes;
 pub mod detach;
 pub mod ephemeral;
-mod error_rate;
 pub mod fleet;
 mod gate;
 pub(crate) mod limits;
@@ -171,8 +170,12 @@ impl<'a> PlanningRound<'a> {
         if let Some(hold) = &operation.interventions.hold {
             // Nodes that already act may finish; nothing else is decided.
             let verdicts = self.verdicts(step);
-            self.waiting.insert(0, gate::held(&id, hold));
+            self.waiting.insert(0, gate::held(operation, hold));
             return settled(self.state, operation, verdicts);
+        }
+
+        if let Some(abort) = traffic::removal::stop(self) {
+            return Some(abort);
         }
 
         // Entity work. The applier is checked in later steps too, because an entity may appear after detaching.

@@ -123,6 +123,9 @@ pub fn apply_by(
         Command::ConcludeConfigs { group, answer, refused, except } => {
             configs::conclude(state, at, &group, answer, refused, &except)
         }
+        Command::ConcludeWatch { group, revision, outcome } => {
+            configs::conclude_watch(state, &group, revision, outcome)
+        }
         Command::RecordHealed { group, node, answer, healed } => {
             configs::record_healed(state, &group, node, answer, healed.at)
         }

@@ -8,25 +8,27 @@ mod in_use;
 mod interventions;
 mod maintenance;
 mod releases;
+mod traffic;
 mod warnings;
 
 use std::sync::Arc;
 
 use kctl_shared::attention;
 use kctl_shared::codes::Code;
-use kctl_shared::digest::FileEntry;
+use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::level::Level;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1;
-use kctl_shared::spec::{FoundPlugin, PluginStatus, Stage, StepWord};
+use kctl_shared::spec::{Failure, FoundPlugin, PluginStatus, Stage, StepWord};
 use kctl_shared::time::Timestamp;
 
 use crate::desired::node_spec;
 use crate::rollout::fleet::{Fleet, LOST_MS, Liveness, RejectedAgent};
-use crate::rollout::{WaitingOn, WaitingReport, clones, traffic};
+use crate::rollout::traffic::summary;
+use crate::rollout::{WaitingOn, WaitingReport, clones};
 use crate::state::model::{ClusterState, Plugin, RockOrigin, Target};
-use crate::state::operation::{NodeStep, Operation, Step, StepKind, StepPhase, Verdict};
+use crate::state::operation::{NodeStep, Operation, OperationKind, Step, StepKind, StepPhase, Verdict};
 
 /// The data that views are built from.
 #[derive(Clone, Copy, Debug)]
@@ -88,17 +90,28 @@ impl ViewSources<'_> {
         let digest = installed.map(|i| i.release);
         let release = digest.and_then(|d| self.state.releases.get(&d));
 
-        let targets = self.state.staying_in(group).filter(|(id, _)| plugin.target.includes(id));
-        let (mut enabled, mut total) = (0, 0);
-        for (node, _) in targets {
-            total += 1;
-            let status = self.fleet.status(node).and_then(|s| s.plugins.get(name));
-            if status
-                .is_some_and(|s| s.stage == Stage::Enabled && s.loaded.as_ref().map(|l| l.digest) == digest)
-            {
-                enabled += 1;
-            }
-        }
+        let targets = || self.state.staying_in(group).filter(|(id, _)| plugin.target.includes(id));
+        let running = |digest: Option<Digest>| {
+            let statuses = targets().filter_map(|(node, _)| self.fleet.status(node)?.plugins.get(name));
+            statuses
+                .filter(|s| s.stage == Stage::Enabled && s.loaded.as_ref().map(|l| l.digest) == digest)
+                .count() as u32
+        };
+        let (enabled, total) = (running(digest), targets().count() as u32);
+
+        let upgrade = operation.filter(|o| o.kind == OperationKind::Upgrade && o.previous != Some(o.release));
+        let releases = upgrade
+            .into_iter()
+            .flat_map(|o| [(&o.version, Some(o.release)), (&o.previous_version, o.previous)]);
+        let upgrade = releases.filter_map(|(version, digest)| {
+            Some(v1::ReleaseNodes {
+                version: version.clone(),
+                digest: digest?.to_string(),
+                nodes: running(digest),
+            })
+        });
+        let upgrade: Vec<_> = upgrade.collect();
+        let loaded = enabled.max(upgrade.iter().map(|release| release.nodes).sum());
 
         let references = operation.map_or(0, |o| o.entities.len() as u32);
         v1::PluginView {
@@ -106,11 +119,12 @@ impl ViewSources<'_> {
             version: release.map(|r| r.version.clone()).unwrap_or_default(),
             digest: digest.map(|d| d.to_string()).unwrap_or_default(),
             group: group.to_string(),
-            stage: if total > 0 && enabled == total { Stage::Enabled } else { Stage::Installed }
+            stage: if total > 0 && loaded == total { Stage::Enabled } else { Stage::Installed }
                 .as_str()
                 .into(),
             nodes_enabled: enabled,
             nodes_total: total,
+            upgrade,
             operation: plugin.operation.clone().unwrap_or_default().into(),
             files: release.map_or_else(Vec::new, |r| r.files.iter().map(file).collect()),
             modules: release.map_or_else(Vec::new, |r| r.extras.iter().map(file).collect()),
@@ -183,7 +197,8 @@ impl ViewSources<'_> {
         view.found = self.found(id).map(found).collect();
         view.plugins = status.plugins.iter().map(|(n, p)| node_plugin(n, p, liveness)).collect();
         if let Some(node) = self.state.nodes.get(id) {
-            self.add_errors(&node.group, status, &mut view);
+            self.add_errors(id, &node.group, status, &mut view);
+            self.add_harm(id, &node.group, &mut view);
         }
         view
     }
@@ -232,6 +247,7 @@ impl ViewSources<'_> {
         step: impl Fn(&Step) -> v1::StepView,
     ) -> v1::OperationView {
         let waiting = self.report.get(&operation.id);
+        let (old_traffic, new_traffic) = self.traffic(operation).unzip();
         v1::OperationView {
             id: operation.id.to_string(),
             kind: operation.kind.as_str().into(),
@@ -240,10 +256,7 @@ impl ViewSources<'_> {
             phase: operation.phase.as_str().into(),
             created_at: Some(operation.created_at.to_proto()),
             finished_at: operation.finished_at.map(Timestamp::to_proto),
-            error: operation
-                .error
-                .as_ref()
-                .map(|e| v1::ErrorView { code: e.code.to_string(), message: e.message.clone() }),
+            error: operation.error.as_ref().map(error),
             waiting_on: waiting.into_iter().flatten().map(waiting_on).collect(),
             steps: operation.steps.iter().map(step).collect(),
             version: operation.version.clone(),
@@ -261,7 +274,9 @@ impl ViewSources<'_> {
             undo_to: operation.undo_to.unwrap_or_default(),
             batch: operation.batch.clone().unwrap_or_default(),
             departed: operation.churn.iter().flat_map(|c| &c.departed).map(ToString::to_string).collect(),
-            checked: traffic::summary::of(operation).into(),
+            checked: summary::of(operation).into(),
+            old_traffic,
+            new_traffic,
         }
     }
 
@@ -379,6 +394,10 @@ fn node_plugin(name: &PluginName, status: &PluginStatus, liveness: Liveness) -> 
 
 fn file(f: &FileEntry) -> v1::FileView {
     v1::FileView { path: f.path.clone(), sha256: f.sha256.to_string(), size: f.size }
+}
+
+pub fn error(failure: &Failure) -> v1::ErrorView {
+    v1::ErrorView { code: failure.code.to_string(), message: failure.message.clone() }
 }
 
 pub fn waiting_on(w: &WaitingOn) -> v1::WaitingOn {

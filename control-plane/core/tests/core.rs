@@ -13,8 +13,6 @@ mod configs;
 mod details;
 #[path = "core/ephemeral.rs"]
 mod ephemeral;
-#[path = "core/error_rate.rs"]
-mod error_rate;
 #[path = "core/maintenance.rs"]
 mod maintenance;
 #[path = "core/people.rs"]
@@ -31,6 +29,8 @@ mod steps;
 mod traffic;
 #[path = "core/undo.rs"]
 mod undo;
+#[path = "core/verdict.rs"]
+mod verdict;
 #[path = "core/world.rs"]
 mod world;
 

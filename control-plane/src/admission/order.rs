@@ -24,16 +24,18 @@ pub(super) fn canaries_first(s: ViewSources<'_>, nodes: &[NodeId]) -> Vec<NodeId
     order
 }
 
-/// Lets an undo reach all nodes that throw in its first wave, unless the request has waves or a limit of its own. Errors
-/// never take such an undo back, because that would restore the release that throws.
-pub(super) fn throwing_first(
+/// Lets an undo reach all harmed nodes in its first wave, unless the request has waves or a limit of its own. Traffic never
+/// takes such an undo back, because that would restore the release that does harm.
+pub(super) fn harmed_first(
     s: ViewSources<'_>,
     operation: &mut Operation,
     asked: Option<&v1::RolloutPolicy>,
 ) -> Result<(), Fault> {
-    let (throwing, others): (Vec<_>, Vec<_>) =
-        operation.nodes().into_iter().partition(|node| traffic::throws(s.fleet, node, &operation.plugin));
-    if throwing.is_empty() || s.state.feature_level < Level::THREE {
+    let (harmed, others): (Vec<_>, Vec<_>) = operation
+        .nodes()
+        .into_iter()
+        .partition(|node| traffic::is_harmed(s.state, s.fleet, node, &operation.plugin, s.now));
+    if harmed.is_empty() || s.state.feature_level < Level::THREE {
         return Ok(());
     }
 
@@ -43,7 +45,7 @@ pub(super) fn throwing_first(
         p.waves.is_empty() && p.canary.is_empty() && p.max_parallel.is_empty() && p.pause_after.is_empty()
     });
     if policy.urgent {
-        operation.steps = runbook::install_after(s.state, &throwing, &others, &policy.waves)?;
+        operation.steps = runbook::install_after(s.state, &harmed, &others, &policy.waves)?;
     }
     Ok(())
 }

@@ -8,7 +8,9 @@ use kctl_shared::probe::Probe;
 use kctl_shared::proto::v1;
 
 use crate::rollout::waves;
-use crate::state::operation::{OnFailure, OperationKind, Policy, Preflight, StepKind, TrafficCheck};
+use crate::state::operation::{
+    Accepted, OnFailure, OperationKind, Policy, Preflight, StepKind, TrafficCheck,
+};
 
 const DEFAULT_NODE_DEADLINE_MS: u64 = 300_000;
 /// A deadline or a bake beyond a day is a typing error.
@@ -24,7 +26,15 @@ fn invalid(message: impl Into<String>, hint: &str) -> Fault {
 pub(super) fn checked(policy: Option<v1::RolloutPolicy>) -> Result<Option<v1::RolloutPolicy>, Fault> {
     waves::check(policy.as_ref().map_or(&[], |p| &p.waves))?;
     probes(OperationKind::Install, policy.as_ref().map_or(&[], |p| &p.probes))?;
+    accepted(policy.as_ref().map_or(&[], |p| &p.accept))?;
     Ok(policy)
+}
+
+fn accepted(asked: &[String]) -> Result<BTreeSet<Accepted>, Fault> {
+    let unknown = |text| {
+        invalid(format!("{text:?} is nothing that a rollout can accept"), "--accept 4xx, slower or both")
+    };
+    asked.iter().map(|text| Accepted::parse(text).ok_or_else(|| unknown(text))).collect()
 }
 
 pub(super) fn policy(
@@ -55,7 +65,6 @@ pub(super) fn policy(
     })?;
 
     let reached = waves::split(&vec![(); nodes], &waves)?.len();
-    let is_unchecked = policy.no_traffic_check || kind == OperationKind::Remove;
     Ok(Policy {
         preflight,
         max_parallel: waves::max_parallel(parallel, nodes)?,
@@ -66,9 +75,10 @@ pub(super) fn policy(
         pause_after: pause_after(&policy.pause_after, reached)?,
         on_failure: on_failure(kind, &policy.on_failure)?,
         stop_after: None,
-        traffic: if is_unchecked { TrafficCheck::Off } else { TrafficCheck::Enforce },
+        traffic: if policy.no_traffic_check { TrafficCheck::Off } else { TrafficCheck::Enforce },
         probes: probes(kind, &policy.probes)?,
         urgent: false,
+        accept: accepted(&policy.accept)?,
         waves,
     })
 }

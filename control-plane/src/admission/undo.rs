@@ -80,7 +80,7 @@ pub(crate) fn undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Decision, 
     // Store the hash of the undo request, not that of the derived install: a retry is compared with it above.
     operation.request_body = body;
     operation.undo_to = Some(wanted.number);
-    order::throwing_first(s, &mut operation, r.policy.as_ref())?;
+    order::harmed_first(s, &mut operation, r.policy.as_ref())?;
     attach(state, &record, &mut operation)?;
     Ok(Decision::Start(operation))
 }

@@ -1,5 +1,6 @@
 //! The service for plugin configurations.
 
+mod undo_harm;
 mod views;
 
 use std::collections::BTreeSet;
@@ -9,6 +10,7 @@ use kctl_kong_config::exchange::{self, Answer, ConfigSet, Listing, Question};
 use kctl_kong_config::{Entry, Scope};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::GroupName;
 use kctl_shared::proto::v1::{self, config_service_server::ConfigService};
 use kctl_shared::time::Timestamp;
@@ -23,8 +25,8 @@ use crate::plugin_config;
 use crate::rollout::configs::{report, waiting};
 use crate::state::access::Role;
 use crate::state::command::{Command, Event};
-use crate::state::configs::{ConfigRevision, is_outdated, is_suspended};
-use crate::state::operation::RequestKey;
+use crate::state::configs::{ConfigRevision, RevisionWatch, is_outdated, is_suspended};
+use crate::state::operation::{RequestKey, TrafficCheck};
 use views::{change, problem, revision, summary, view};
 
 /// What a request changes, read and compared.
@@ -78,6 +80,9 @@ struct ConfigUpdate {
     dry_run: bool,
     /// The comparison that the user has seen; empty: any.
     fingerprint: String,
+    /// The revision that must still be the newest; `None`: any.
+    base: Option<u32>,
+    check: TrafficCheck,
 }
 
 impl Api {
@@ -166,6 +171,9 @@ impl Api {
 
         let considered =
             self.consider(update.group.clone(), update.request.clone(), None).await.map_err(fail)?;
+        if update.base.is_some_and(|base| base != considered.base) {
+            return Err(fail(Fault::new(Code::CONFIG_CHANGED, "a newer revision has come")));
+        }
         let mut comparison = considered.view();
         if update.undo_to.is_some() {
             // The user has no file in which a position would mean anything.
@@ -198,6 +206,7 @@ impl Api {
 
         // Store the set before proposing the revision, which only refers to it.
         let bytes = serde_json::to_vec(set).map_err(|e| fail(Fault::new(Code::INTERNAL, e.to_string())))?;
+        let can_watch = self.publisher.consensus.with_state(|s| s.feature_level >= Level::FOUR);
         let revision = ConfigRevision {
             number: considered.base + 1,
             set: self.vault.keep(&about(&update.group), &bytes).await.map_err(fail)?,
@@ -213,6 +222,7 @@ impl Api {
             reason: update.reason,
             at: Timestamp::now(),
             applied: None,
+            watch: can_watch.then(|| RevisionWatch { check: update.check, ..RevisionWatch::default() }),
         };
 
         let command = Command::SetConfigs { group: update.group, revision: Box::new(revision) };
@@ -295,6 +305,8 @@ impl ConfigService for Api {
                 group: own_group(&configs.group)?,
                 dry_run: r.dry_run,
                 fingerprint: r.fingerprint.clone(),
+                base: None,
+                check: if r.no_traffic_check { TrafficCheck::Off } else { TrafficCheck::Enforce },
             })
         };
         let update = update().map_err(|f| self.fail(&f))?;
@@ -344,6 +356,7 @@ impl ConfigService for Api {
             if let Some(newest) = revisions.last_mut() {
                 let why = waiting(s.state, s.fleet, s.now, &group, configs);
                 newest.waiting = why.map(|w| crate::views::waiting_on(&w));
+                newest.watching = configs.newest().is_some_and(ConfigRevision::is_watched);
             }
             let settled = configs.newest().is_some_and(|r| r.applied.is_some());
             let found = report(s.state, s.fleet, configs).filter(|_| settled);
@@ -419,7 +432,9 @@ impl Api {
             ..exchange::Request::default()
         };
         let (undo_to, dry_run) = (Some(number), r.dry_run);
-        Ok(ConfigUpdate { group, request, key, reason, undo_to, dry_run, fingerprint: String::new() })
+        // An undo is never taken back: that would restore what a person wants to get rid of.
+        let (fingerprint, check) = (String::new(), TrafficCheck::Report);
+        Ok(ConfigUpdate { group, request, key, reason, undo_to, dry_run, fingerprint, base: None, check })
     }
 }
 

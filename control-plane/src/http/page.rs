@@ -13,6 +13,7 @@ mod catalogue;
 mod chart;
 mod configs;
 mod diff;
+mod evidence;
 mod fix;
 mod groups;
 mod link;

@@ -21,8 +21,8 @@ pub struct ErrorHistory {
 
 #[derive(Debug, Default)]
 struct Series {
-    /// Errors by the start of their slot.
-    slots: BTreeMap<u64, u64>,
+    /// Errors by the start of their slot, and the version that threw them.
+    slots: BTreeMap<(u64, String), u64>,
     /// Earlier slots were dropped.
     since: u64,
 }
@@ -43,26 +43,31 @@ impl Default for ErrorHistory {
 }
 
 impl ErrorHistory {
-    pub(super) fn add(&self, group: &str, plugin: &str, at: Timestamp, errors: u64) {
+    pub(super) fn add(&self, group: &str, plugin: &str, version: &str, at: Timestamp, errors: u64) {
         let mut all = self.lock();
         let series = all.entry((group.to_owned(), plugin.to_owned())).or_default();
-        let slot = series.slots.entry(at.0 - at.0 % SLOT_MS).or_default();
+        let slot = series.slots.entry((at.0 - at.0 % SLOT_MS, version.to_owned())).or_default();
         *slot = slot.saturating_add(errors);
 
         if series.slots.len() > MAX_SLOTS
-            && let Some((dropped, _)) = series.slots.pop_first()
+            && let Some(((dropped, _), _)) = series.slots.pop_first()
         {
             series.since = dropped + SLOT_MS;
         }
     }
 
-    pub fn of(&self, group: &str, plugin: &str, times: Range<u64>) -> Recorded {
+    /// The errors of this version of the plugin.
+    pub fn of(&self, group: &str, plugin: &str, version: &str, times: Range<u64>) -> Recorded {
         let all = self.lock();
         let series = all.get(&(group.to_owned(), plugin.to_owned()));
-        let slots = series.into_iter().flat_map(|series| series.slots.range(times.clone()));
+        let keys = (times.start, String::new())..(times.end, String::new());
+        let slots = series.into_iter().flat_map(|series| series.slots.range(keys.clone()));
         Recorded {
             since: series.map_or(0, |series| series.since).max(self.started.0),
-            slots: slots.map(|(at, errors)| (*at, *errors)).collect(),
+            slots: slots
+                .filter(|((_, of), _)| of == version)
+                .map(|((at, _), errors)| (*at, *errors))
+                .collect(),
         }
     }
 
@@ -79,11 +84,15 @@ mod tests {
     fn dropped_slots_count_as_unknown() {
         let history = ErrorHistory { started: Timestamp(0), series: Arc::default() };
         for half in 0..2 * (MAX_SLOTS as u64 + 2) {
-            history.add("eu", "moody", Timestamp(half * SLOT_MS / 2), 3);
+            history.add("eu", "moody", "1.0.0", Timestamp(half * SLOT_MS / 2), 3);
         }
 
         let expected = Recorded { since: 2 * SLOT_MS, slots: vec![(2 * SLOT_MS, 6)] };
-        assert_eq!(history.of("eu", "moody", 0..3 * SLOT_MS), expected);
-        assert_eq!(history.of("us", "moody", 0..3 * SLOT_MS), Recorded { since: 0, slots: Vec::new() });
+        assert_eq!(history.of("eu", "moody", "1.0.0", 0..3 * SLOT_MS), expected);
+        assert_eq!(history.of("eu", "moody", "2.0.0", 0..3 * SLOT_MS).slots, []);
+        assert_eq!(
+            history.of("us", "moody", "1.0.0", 0..3 * SLOT_MS),
+            Recorded { since: 0, slots: Vec::new() }
+        );
     }
 }

@@ -95,7 +95,7 @@ impl Tally {
             let errors = growth(last.errors.entry((plugin.clone(), version.clone())).or_default(), count);
             // An agent that restarts finds old errors in Kong's log again.
             if errors > 0 && ongoing && !is_first {
-                self.counters.history.add(&node.group, plugin, Timestamp::now(), errors);
+                self.counters.history.add(&node.group, plugin, version, Timestamp::now(), errors);
                 self.counters.errors.get_or_create(&of_plugin(&node.group, plugin)).inc_by(errors);
             }
         }

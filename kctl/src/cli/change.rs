@@ -71,8 +71,7 @@ pub struct RolloutArgs {
     pub max_failures: u32,
     /// Start the next wave only after this wave was healthy for so long.
     ///
-    /// Healthy means: the plugin is loaded, the agent is connected, Kong is ready, and Kong answers with no more 5xx errors
-    /// than before.
+    /// Healthy means: the plugin is loaded, the agent is connected, Kong is ready, and clients are served as well as before.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub bake: Option<Duration>,
     /// Time limit for one node in one step.
@@ -86,15 +85,23 @@ pub struct RolloutArgs {
     pub pause_after: Vec<String>,
     /// What to do when too many nodes fail.
     ///
-    /// Default: rollback. A removal cannot roll back: it keeps trying, or pauses.
+    /// Default: rollback. When a node fails in a removal, it keeps trying, or pauses.
     #[arg(long, value_enum, value_name = "ACTION")]
     pub on_failure: Option<OnFailureArg>,
     /// Nodes that test the new plugin list in a temporary Kong before they change the running one.
     #[arg(long, value_enum, value_name = "WHERE")]
     pub preflight: Option<PreflightArg>,
-    /// Do not watch the new release on real traffic, and do not roll back for its Lua errors.
-    #[arg(long)]
-    pub no_traffic_check: bool,
+    #[command(flatten)]
+    pub watch: WatchArgs,
+    /// Do not roll back for these intended effects of the release.
+    #[arg(
+        long,
+        value_enum,
+        value_name = "EFFECT",
+        value_delimiter = ',',
+        conflicts_with = "no_traffic_check"
+    )]
+    pub accept: Vec<AcceptArg>,
     /// Send a request like 'GET /path' through the proxy of each changed node; repeatable. Not for removals.
     #[arg(long, value_name = "REQUEST")]
     pub probe: Vec<String>,
@@ -107,6 +114,22 @@ pub struct RolloutArgs {
     /// Status that the probes must get. Default: any 2xx or 3xx.
     #[arg(long, value_name = "CODE", requires = "probe", value_parser = clap::value_parser!(u32).range(200..600))]
     pub probe_status: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub struct WatchArgs {
+    /// Do not watch the change on real traffic, and do not take it back for what clients get.
+    #[arg(long, help_heading = "Rollout")]
+    pub no_traffic_check: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum AcceptArg {
+    /// More requests are denied.
+    #[value(name = "4xx")]
+    Rejections,
+    /// Requests take longer.
+    Slower,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand};
 
-use super::change::FlowArgs;
+use super::change::{FlowArgs, WatchArgs};
 use super::rocks::ServerArgs;
 use crate::complete;
 
@@ -111,6 +111,8 @@ pub struct ConfigSetArgs {
     #[command(flatten)]
     pub scope: ScopeArgs,
     #[command(flatten)]
+    pub watch: WatchArgs,
+    #[command(flatten)]
     pub flow: FlowArgs,
 }
 
@@ -121,6 +123,8 @@ pub struct ConfigIdsArgs {
     pub ids: Vec<String>,
     #[command(flatten)]
     pub group: ConfigGroupArgs,
+    #[command(flatten)]
+    pub watch: WatchArgs,
     #[command(flatten)]
     pub flow: FlowArgs,
 }
@@ -179,6 +183,8 @@ pub struct ApplyArgs {
     pub plan: Option<PathBuf>,
     #[command(flatten)]
     pub servers: ServerArgs,
+    #[command(flatten)]
+    pub watch: WatchArgs,
     #[command(flatten)]
     pub flow: FlowArgs,
 }

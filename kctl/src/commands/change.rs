@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use clap::ValueEnum;
 use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -39,10 +40,13 @@ pub fn group_name(group: &str) -> &str {
 }
 
 /// # Errors
-/// `FEATURE_LEVEL` for probes that an older leader would not send.
+/// `FEATURE_LEVEL` for options that an older leader would ignore.
 pub async fn policy(ctx: &CommandContext, args: &RolloutArgs) -> Result<RolloutPolicy, Fault> {
     if !args.probe.is_empty() {
         ctx.client.require_level(Level::THREE, "--probe").await?;
+    }
+    if !args.accept.is_empty() {
+        ctx.client.require_level(Level::FOUR, "--accept").await?;
     }
 
     let ms = |d: Option<Duration>| d.map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX));
@@ -53,7 +57,13 @@ pub async fn policy(ctx: &CommandContext, args: &RolloutArgs) -> Result<RolloutP
         status: args.probe_status.unwrap_or_default(),
     };
     Ok(RolloutPolicy {
-        no_traffic_check: args.no_traffic_check,
+        no_traffic_check: args.watch.no_traffic_check,
+        accept: args
+            .accept
+            .iter()
+            .filter_map(ValueEnum::to_possible_value)
+            .map(|value| value.get_name().to_owned())
+            .collect(),
         probes: args.probe.iter().map(probe).collect(),
         canary: args.canary.clone().unwrap_or_default(),
         waves: args.waves.clone(),
@@ -129,9 +139,10 @@ pub async fn finish(
     progress::verdict(&view)
 }
 
-/// Prints what kctl could not check on a changed node, and what may keep its next start from loading the plugins.
+/// Prints what kctl could not check on a changed node, memory that grows there, and what may keep its next start from loading the plugins.
 pub async fn warn_of_next_start(ctx: &CommandContext, ended: &[OperationView]) {
-    const CODES: [Code; 5] = [
+    const CODES: [Code; 6] = [
+        Code::MEMORY_GROWS,
         Code::NO_PREFLIGHT,
         Code::START_UNSEEN,
         Code::START_ENVIRONMENT_HIDDEN,

@@ -17,7 +17,7 @@ use kctl_shared::proto::v1::{ApplyConfigsRequest, ConfigComparison, ConfigsReque
 use super::change::parse_request_id;
 use super::source::SourceRequest;
 use super::{CommandContext, consent, install};
-use crate::cli::{ApplyArgs, ConfigCommand, DiffArgs, FilesArgs, FlowArgs, Format, InstallArgs};
+use crate::cli::{ApplyArgs, ConfigCommand, DiffArgs, FilesArgs, FlowArgs, Format, InstallArgs, WatchArgs};
 use crate::client;
 use crate::fail::{CliError, Outcome};
 use files::Files;
@@ -100,7 +100,7 @@ async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
             outcome: report::UNCHANGED,
             ..Files::default()
         };
-        return change(ctx, plan.request, Some(&files), &args.flow, Some(plan.fingerprint)).await;
+        return change(ctx, plan.request, Some(&files), &args.flow, args.watch, Some(plan.fingerprint)).await;
     }
     let mut files = match Files::read(&args.files) {
         Ok(files) => files,
@@ -117,10 +117,10 @@ async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
             return report.print(ctx);
         }
         agree(&report, &args.flow)?;
-        plugins::install(ctx, &files, &report.installs, resolved, &args.flow).await?;
+        plugins::install(ctx, &files, &report.installs, resolved, &args.flow, args.watch).await?;
         files.outcome = report::ONLY_INSTALLED;
     }
-    change(ctx, files.request.clone(), Some(&files), &args.flow, None).await
+    change(ctx, files.request.clone(), Some(&files), &args.flow, args.watch, None).await
 }
 
 fn is_among(installs: &[Install], plugin: &str) -> bool {
@@ -157,13 +157,14 @@ pub async fn install_and_apply(ctx: &CommandContext, args: InstallArgs, sources:
     check_ahead(ctx, &files).await?;
 
     let flow = FlowArgs { timeout: None, request_id: None, yes: true, ..args.flow.clone() };
+    let watch = args.rollout.watch;
     install::run(ctx, args, sources).await?;
     if files.request.configs.is_empty() || flow.dry_run || flow.detach {
         return Ok(());
     }
 
     let files = Files { outcome: report::ONLY_INSTALLED, ..files };
-    change(ctx, files.request.clone(), Some(&files), &flow, None).await
+    change(ctx, files.request.clone(), Some(&files), &flow, watch, None).await
 }
 
 /// Shows the differences and asks for confirmation.
@@ -184,12 +185,13 @@ async fn compare(ctx: &CommandContext, request: &ConfigsRequest) -> Result<Confi
     answer.await
 }
 
-/// Shows the differences, asks for confirmation, applies exactly these differences, and waits until Kong has them.
+/// Shows the differences, asks for confirmation, applies exactly these differences, and waits until the nodes serve them.
 async fn change(
     ctx: &CommandContext,
     request: ConfigsRequest,
     files: Option<&Files>,
     flow: &FlowArgs,
+    watch: WatchArgs,
     fingerprint: Option<String>,
 ) -> Outcome {
     let request_id = parse_request_id(flow.request_id.as_deref())?;
@@ -222,6 +224,7 @@ async fn change(
         reason: flow.reason.clone(),
         dry_run: false,
         fingerprint,
+        no_traffic_check: watch.no_traffic_check,
     };
     let accepted = ctx.client.call(|channel| {
         let apply = apply.clone();

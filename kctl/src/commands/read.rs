@@ -76,7 +76,7 @@ pub fn plugin_table(plugins: &[PluginView], nodes: &[NodeView], wide: bool) -> T
             p.version.clone(),
             p.group.clone(),
             format!("{} {}", symbol(reach.stage()), reach.stage()),
-            format!("{}/{}", reach.running, p.nodes_total),
+            reach.versions().unwrap_or_else(|| format!("{}/{}", reach.running, p.nodes_total)),
         ];
         if wide {
             row.extend([p.operation.clone(), p.digest.clone()]);

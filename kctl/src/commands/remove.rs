@@ -76,8 +76,9 @@ fn removed(name: &str, target: &TargetArgs, view: Option<&OperationView>, note: 
             format!("▲ removed {name}, but not from every node{}.\n", took(view).replace(',', ", in"))
         }
         Some(view) => format!(
-            "✔ removed {name}{}.   undo: kctl plugin undo {name} {target}\n",
-            took(view).replace(',', " in")
+            "✔ removed {name}{}.{}   undo: kctl plugin undo {name} {target}\n",
+            took(view).replace(',', " in"),
+            super::change::checked(view)
         ),
         None => String::new(),
     };

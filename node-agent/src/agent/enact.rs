@@ -1,18 +1,26 @@
 //! Changes the list of plugins: verifies and links the files, lets the gateway change Kong, and records the outcome.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Grant, NodeSpec, StepWord};
 use kctl_shared::time::Timestamp;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::{Agent, IDLE, may_pass, send};
 use crate::gateway::{EnactError, WantedPlugins};
 use crate::packages::Links;
 use crate::reconcile::NodeObservation;
 use crate::status;
+
+/// A proof may take so long, even if its change is no longer wanted.
+const PROOF_PATIENCE: Duration = Duration::from_secs(2);
 
 impl Agent {
     pub(super) async fn enact(
@@ -34,20 +42,9 @@ impl Agent {
             r.last_reload = Some(Timestamp::now());
         });
 
-        self.meter.begin(plugins.values().copied().collect());
-
         // Read the rollback target only now: placing the files may have moved it to another generation.
         let before = self.ledger.record().proven.clone();
-        let (record, entities) = (self.ledger.record(), self.entities.borrow().clone());
-        let names: Vec<PluginName> = plugins.keys().cloned().collect();
-        let progress = |word: StepWord| {
-            let mut status = status::compose(spec, observed, &record.attempts, Some((&names, word)));
-            status.task = entities.clone();
-            status.traffic = self.monitor.report();
-            send(&self.status, status);
-        };
-        let outcome = self.gateway.enact(&wanted, &before, &progress).await;
-        self.meter.done();
+        let outcome = self.change_kong(plugins, &wanted, &before, spec, observed).await;
 
         // A shared tree holds one release of a plugin, so a failure has to restore the former one there.
         if outcome.is_err() {
@@ -63,6 +60,61 @@ impl Agent {
             }),
             Err(error) => self.failed(plugins, error),
         }
+    }
+
+    /// Lets the gateway change Kong, and reports its steps. It gives up a proof that takes long once a newer spec takes the
+    /// change back: the release may keep Kong from answering.
+    async fn change_kong(
+        &mut self,
+        plugins: &BTreeMap<PluginName, Grant>,
+        wanted: &WantedPlugins,
+        before: &WantedPlugins,
+        spec: Option<&NodeSpec>,
+        observed: &NodeObservation,
+    ) -> Result<(), EnactError> {
+        let (record, entities) = (self.ledger.record(), self.entities.borrow().clone());
+        let names: Vec<PluginName> = plugins.keys().cloned().collect();
+        let (rolls_back, proving) = (AtomicBool::new(false), watch::Sender::new(None));
+        let progress = |word: StepWord| {
+            match word {
+                StepWord::RollingBack => rolls_back.store(true, Ordering::Relaxed),
+                StepWord::Reloading if rolls_back.load(Ordering::Relaxed) => {
+                    self.monitor.reloading(&before.listed, None)
+                }
+                StepWord::Reloading => self.monitor.reloading(&wanted.listed, spec),
+                StepWord::Proving => drop(proving.send_replace(Some(Instant::now()))),
+                _ => {}
+            }
+            let mut status = status::compose(spec, observed, &record.attempts, Some((&names, word)));
+            status.task = entities.clone();
+            status.traffic = self.monitor.report();
+            send(&self.status, status);
+        };
+
+        let takes_back = |newer: &NodeSpec| {
+            let differs = |plugin| {
+                newer.plugins.get(plugin).is_some_and(|p| p.enabled.as_ref() != wanted.listed.get(plugin))
+            };
+            record.admits(newer) == Ok(true) && plugins.keys().any(differs)
+        };
+        let mut arrived = Vec::new();
+        let giving_up = async {
+            while !arrived.last().is_some_and(takes_back) {
+                arrived.push(self.specs.recv().await?);
+            }
+            let began = (*proving.subscribe().wait_for(Option::is_some).await.ok()?)?;
+            tokio::time::sleep_until(began + PROOF_PATIENCE).await;
+            self.gateway.give_up_proof();
+            None::<Infallible>
+        };
+        let outcome = tokio::select! {
+            biased;
+            outcome = self.gateway.enact(wanted, before, &progress) => outcome,
+            Some(never) = giving_up => match never {},
+        };
+
+        arrived.into_iter().for_each(|spec| self.accept(spec));
+        outcome
     }
 
     /// Changes one plugin for the next start of a Kong that is down.

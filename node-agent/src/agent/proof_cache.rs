@@ -27,6 +27,14 @@ impl ProofCache {
         if proven.listed.is_empty() {
             return Ok(());
         }
+        let key = (kong.facts.master_pid, proven.clone());
+        // A reload of the same releases would not make the workers answer, and would hold up the change that does.
+        if kong.is_unresponsive
+            && kong.armed_generation == proven.generation
+            && self.checked.as_ref() == Some(&key)
+        {
+            return Ok(());
+        }
         let Some(loaded) = &kong.loaded else {
             let unknown = || Failure::new(Code::PROOF_LOST, "it is unknown which plugins Kong has loaded");
             return Err(kong.trouble.clone().unwrap_or_else(unknown));
@@ -40,7 +48,6 @@ impl ProofCache {
         if kong.armed_plugins.is_some() && kong.armed_generation != proven.generation {
             self.checked = None;
         }
-        let key = (kong.facts.master_pid, proven.clone());
         if self.checked.as_ref() != Some(&key) {
             let proof = gateway.proven(proven).await;
             proof.inspect_err(|failure| tracing::debug!(%failure, "the earlier proof no longer holds"))?;

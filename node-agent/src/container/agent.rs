@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, WaitOptions};
 use super::directory::Directory;
 use crate::DAEMON;
 use crate::config::Config;
-use crate::gateway::supervised;
+use crate::gateway::supervised::Stream;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// The pause doubles up to this, which is below the silence after which operations go on without the node.
@@ -57,7 +57,7 @@ impl AgentProcess {
         for name in moved {
             command.env_remove(name);
         }
-        command.env(supervised::STDERR_COPY, directory.stderr_copy());
+        command.envs(Stream::ALL.map(|stream| (stream.variable(), directory.copy_of(stream))));
         command.envs(config.join_token.iter().map(|token| (JOIN_TOKEN, token)));
         // Signals from a terminal are for the supervisor, which decides when the agent ends.
         command.stdin(Stdio::null()).process_group(0);

@@ -15,6 +15,7 @@ use crate::directory_lock::DirectoryLock;
 use crate::durable::make_directories;
 use crate::gateway::conf::kong_conf::is_usable_lua_dir;
 use crate::gateway::start_environment::Variables;
+use crate::gateway::supervised::Stream;
 
 const HINT: &str = "set KCTL_DIR to a writable directory that only this container uses";
 
@@ -75,8 +76,11 @@ impl Directory {
         self.run().join("agent.toml")
     }
 
-    pub fn stderr_copy(&self) -> PathBuf {
-        self.run().join("stderr.log")
+    pub fn copy_of(&self, stream: Stream) -> PathBuf {
+        self.run().join(match stream {
+            Stream::Output => "stdout.log",
+            Stream::Error => "stderr.log",
+        })
     }
 
     /// Holds the files that every start writes anew.

@@ -3,15 +3,16 @@
 //! A job keeps the plugins that it started with. A job that retries `kong start`, as `wait-for-db` in Kong's chart does, would
 //! fail forever, even after the members have returned. So `run` ends it, and its next start asks the members again.
 
-use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kctl_shared::fault::Fault;
 use rustix::process::{Signal, WaitOptions};
 
+use super::directory::Directory;
 use super::signals::{self, Signals};
-use super::{missing, stderr, supervisor};
+use super::{missing, output, supervisor};
+use crate::gateway::supervised::Stream;
 
 const TICK: Duration = Duration::from_millis(500);
 /// A message about a missing plugin that comes this long after the first one is from another attempt.
@@ -21,8 +22,9 @@ const ATTEMPT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// As [`supervisor::spawn`].
-pub async fn run(command: Command, stderr_copy: &Path, mut signals: Signals) -> Result<i32, Fault> {
-    let (job, stderr) = supervisor::spawn(command, stderr_copy)?;
+pub async fn run(command: Command, directory: &Directory, mut signals: Signals) -> Result<i32, Fault> {
+    let (job, stderr) = supervisor::spawn(command, directory, &[Stream::Error])?;
+    let stderr_copy = &directory.copy_of(Stream::Error);
     let mut mentions = 0;
     let mut first_mention = None;
     let code = 'running: loop {
@@ -46,7 +48,7 @@ pub async fn run(command: Command, stderr_copy: &Path, mut signals: Signals) -> 
         }
     };
 
-    stderr::flush(&stderr).await;
+    output::flush(&stderr).await;
     if code != 0 {
         missing::explain(stderr_copy);
     }

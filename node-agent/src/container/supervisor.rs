@@ -3,7 +3,7 @@
 //! The node leaves as soon as Kong begins to stop. Workers may drain for long with closed listeners, and the agent would
 //! report that as a failure.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -13,11 +13,13 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus};
 use tokio::task::JoinHandle;
 
 use super::agent::AgentProcess;
+use super::directory::Directory;
+use super::output;
 use super::signals::{self, Signals};
-use super::stderr;
 use crate::config::Config;
 use crate::gateway::process::{self, ProcessTree};
 use crate::gateway::scratch;
+use crate::gateway::supervised::Stream;
 use crate::goodbye::{self, Ending};
 
 /// Time between two looks at Kong's processes.
@@ -37,7 +39,7 @@ pub struct Supervisor {
     /// `None` once the node leaves.
     agent: Option<AgentProcess>,
     goodbye: Option<JoinHandle<()>>,
-    stderr: std::thread::JoinHandle<()>,
+    output: Vec<std::thread::JoinHandle<()>>,
 }
 
 /// How the command ended.
@@ -68,14 +70,14 @@ impl Supervisor {
         agent: AgentProcess,
         config: &Config,
         prefix: PathBuf,
-        stderr_copy: &Path,
+        directory: &Directory,
     ) -> Result<Self, Fault> {
         // A restarted container reuses pids, and `kong start` would take another process for a running Kong.
         if let (None, Some((file, _))) = (ProcessTree::of(&prefix), process::pid_file(&prefix)) {
             let _read_only = std::fs::remove_file(file);
         }
 
-        let (command, stderr) = spawn(command, stderr_copy)?;
+        let (command, output) = spawn(command, directory, &Stream::ALL)?;
         Ok(Self {
             config: config.clone(),
             prefix,
@@ -83,7 +85,7 @@ impl Supervisor {
             phase: Phase::Starting { warn_at: Some(Instant::now() + SLOW_START) },
             agent: Some(agent),
             goodbye: None,
-            stderr,
+            output,
         })
     }
 
@@ -108,7 +110,7 @@ impl Supervisor {
         }
         scratch::sweep(&self.prefix);
 
-        stderr::flush(&self.stderr).await;
+        output::flush(&self.output).await;
         self.reap();
         Exit { code, has_failed_to_start: code != 0 && matches!(self.phase, Phase::Starting { .. }) }
     }
@@ -201,19 +203,33 @@ impl Supervisor {
     }
 }
 
-/// Starts the command with a copy of its standard error. Returns its pid, and the thread that passes that stream on.
+/// Starts the command with a copy of these streams. Returns its pid, and the threads that pass them on.
 ///
 /// # Errors
 /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `STATE_DIR`.
-pub fn spawn(mut command: Command, stderr_copy: &Path) -> Result<(Pid, std::thread::JoinHandle<()>), Fault> {
+pub fn spawn(
+    mut command: Command,
+    directory: &Directory,
+    streams: &[Stream],
+) -> Result<(Pid, Vec<std::thread::JoinHandle<()>>), Fault> {
     // Process 1 gets the orphans anyway.
     let _unsupported = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
-    let (pipe, stderr) = stderr::tee(stderr_copy).map_err(|error| {
-        let message = format!("cannot copy Kong's standard error to {}: {error}", stderr_copy.display());
-        Fault::new(Code::STATE_DIR, message).hint("check KCTL_DIR")
-    })?;
-    let started = command.stderr(pipe).spawn().map(|child| Pid::from_child(&child));
-    Ok((started.map_err(|error| super::not_started(&command, &error))?, stderr))
+    let mut threads = Vec::new();
+    for &stream in streams {
+        let copy = directory.copy_of(stream);
+        let (pipe, thread) = output::tee(stream, &copy).map_err(|error| {
+            let message = format!("cannot copy Kong's output to {}: {error}", copy.display());
+            Fault::new(Code::STATE_DIR, message).hint("check KCTL_DIR")
+        })?;
+        match stream {
+            Stream::Output => command.stdout(pipe),
+            Stream::Error => command.stderr(pipe),
+        };
+        threads.push(thread);
+    }
+
+    let started = command.spawn().map(|child| Pid::from_child(&child));
+    Ok((started.map_err(|error| super::not_started(&command, &error))?, threads))
 }
 
 pub fn descendants() -> impl Iterator<Item = i32> {

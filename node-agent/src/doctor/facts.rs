@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use kctl_shared::spec::Failure;
 
 use super::lines::Line;
+use crate::gateway::Crash;
 use crate::gateway::admin_api::{Readiness, Root};
 use crate::gateway::conf::kong_conf::KongConf;
 use crate::gateway::dialect::{Dialect, ReloadMethod};
@@ -35,6 +36,8 @@ pub struct Facts {
     pub log: LogMessages,
     /// By plugin.
     pub thrown: BTreeMap<String, RecentLuaErrors>,
+    /// Workers that ended abnormally in the last minute.
+    pub crashes: Vec<Crash>,
     /// The files of every plugin that is listed or in use, and neither bundled with Kong nor external.
     pub plugins: BTreeMap<String, Files>,
     pub servers: PluginServers,

@@ -118,6 +118,7 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
     facts.log = log::read(&logs);
     if let (Ok(env), Some(tree)) = (&env, &tree) {
         facts.thrown = lua_errors::read(&logs, env, tree);
+        facts.crashes = lua_errors::crashes(&logs);
     }
 
     facts.database.used = file.as_ref().ok().map_or_else(

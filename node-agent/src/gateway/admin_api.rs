@@ -10,6 +10,7 @@ mod hybrid;
 mod metrics;
 mod page;
 mod root;
+mod scrape;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
@@ -31,9 +32,11 @@ use super::listen::{Endpoint, Server};
 
 pub use credentials::Credentials;
 pub use hybrid::DataPlane;
-pub use metrics::requests_sent;
+pub use metrics::{ServerGauges, requests_sent};
 pub use root::Root;
 
+/// Tells the agent's requests from those of clients in a log that has both.
+pub const USER_AGENT: &str = "kctl-node-agent";
 /// Largest answer read, in bytes: a page of a thousand plugins with large configurations fits.
 const MAX_BODY: usize = 64 << 20;
 /// Pages of a thousand rows.
@@ -303,7 +306,10 @@ impl AdminApi {
 
         let mut tries = 1;
         loop {
-            let mut request = client.request(method.clone(), &url).header("connection", "close");
+            let mut request = client
+                .request(method.clone(), &url)
+                .header("connection", "close")
+                .header("user-agent", USER_AGENT);
             if let Some(token) = &token {
                 request = request.header("kong-admin-token", token);
             }

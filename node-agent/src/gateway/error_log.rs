@@ -91,6 +91,32 @@ pub(crate) fn writer(entry: &str) -> Option<i32> {
     entry.split_once("] ")?.1.split_once('#')?.0.parse().ok()
 }
 
+/// A worker that ended abnormally.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Crash {
+    pub pid: i32,
+    /// Such as `on signal 11`.
+    pub how: String,
+}
+
+/// The crash that the master reports in an entry.
+pub(crate) fn crash(entry: &str) -> Option<Crash> {
+    let (pid, how) = entry.split_once(": ")?.1.strip_prefix("worker process ")?.split_once(" exited ")?;
+    let how = how.lines().next().filter(|how| *how != "with code 0")?;
+    Some(Crash { pid: pid.parse().ok()?, how: how.chars().take(60).collect() })
+}
+
+/// Whether nginx or Kong says in the entry that an upstream failed.
+pub(crate) fn blames_upstream(entry: &str) -> bool {
+    let text = entry.split_once(", client: ").map_or("", |(text, _)| text);
+    let is_nginx = !text.contains("[kong] ")
+        && !text.contains("[lua] ")
+        && !text.contains("lua ")
+        && !text.contains("_by_lua");
+    text.contains("[error] ")
+        && ((is_nginx && text.ends_with(" upstream")) || text.contains("DNS resolution failed"))
+}
+
 /// The entries of a log, each with the lines that belong to it. Text before the first entry is skipped.
 pub(crate) fn entries(text: &str) -> impl Iterator<Item = &str> {
     let mut rest = text;

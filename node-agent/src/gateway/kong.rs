@@ -4,9 +4,11 @@ mod data_planes;
 mod declare;
 mod detach;
 mod dialect;
+mod distress;
 mod down;
 mod enact;
 mod fileless;
+mod gauges;
 mod load;
 mod migrate;
 mod observe;
@@ -14,7 +16,6 @@ mod posted;
 mod probe;
 mod prove;
 mod render;
-mod response_counts;
 mod restart;
 mod servers;
 mod traffic;
@@ -35,9 +36,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
-use kctl_shared::response_counts::ResponseCounts;
 use kctl_shared::spec::{Entity, Failure, LatePlane};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Notify};
 
 use super::adapter_state::AdapterStateFile;
 use super::admin_api::{AdminApi, Credentials};
@@ -52,8 +52,8 @@ use super::preflight::{self, ExistingConfigs};
 use super::process::{self, ProcessTree};
 use super::working_directory;
 use super::{
-    CountPrecision, EnactError, Gateway, KongObservation, POSTED, Preflight, Progress, TrafficSample,
-    WantedPlugins, scratch, supervised,
+    EnactError, Gateway, KongObservation, POSTED, Pace, Preflight, Progress, TrafficSample, WantedPlugins,
+    scratch, supervised,
 };
 
 /// Where a node's Kong is. All paths are absolute.
@@ -132,7 +132,9 @@ pub struct Kong {
     readable: declare::PluginNamesCache,
     posted: fileless::PostedCache,
     directory: working_directory::WorkingDirCache,
-    sampler: Mutex<traffic::Sampler>,
+    sampler: std::sync::Mutex<traffic::Sampler>,
+    gauges: gauges::Gauges,
+    proof_given_up: Notify,
     migrating: migrate::MigrationCache,
     /// What still keeps Kong from starting after the last fix.
     obstacle: Notice,
@@ -174,7 +176,9 @@ impl Kong {
             readable: declare::PluginNamesCache::default(),
             posted: fileless::PostedCache::default(),
             directory: working_directory::WorkingDirCache::default(),
-            sampler: Mutex::default(),
+            sampler: std::sync::Mutex::default(),
+            gauges: gauges::Gauges::default(),
+            proof_given_up: Notify::new(),
             migrating: migrate::MigrationCache::default(),
             obstacle: Notice::default(),
             unchecked: Notice::default(),
@@ -338,15 +342,23 @@ impl Gateway for Kong {
         plugin: &PluginName,
         secrets: &BTreeSet<String>,
     ) -> Result<(), Failure> {
-        let stored = match self.entities_api() {
-            Ok(api) if how.max(self.config.preflight) == Preflight::Boot => Some(ExistingConfigs {
-                entities: self.unless_stopping(api.entities(plugin).await).await?,
-                secrets: secrets.clone(),
-                owner: api,
-            }),
-            _ => None,
+        let (Ok(api), Preflight::Boot) = (self.entities_api(), how.max(self.config.preflight)) else {
+            return self.preflight(wanted, how).await;
         };
-        self.unless_stopping(self.tried(wanted, how, stored.as_ref()).await).await
+        let Some(entities) = self.unless_unresponsive(&self.armed()?, api.entities(plugin)).await else {
+            // The new release may be the fix for that.
+            self.preflight(wanted, how).await?;
+            let message =
+                format!("Kong's workers did not answer, so the configurations of {plugin} were not checked");
+            self.unchecked.lock().get_or_insert(Failure::new(Code::NO_PREFLIGHT, message));
+            return Ok(());
+        };
+        let stored = ExistingConfigs {
+            entities: self.unless_stopping(entities).await?,
+            secrets: secrets.clone(),
+            owner: api,
+        };
+        self.unless_stopping(self.tried(wanted, how, Some(&stored)).await).await
     }
 
     async fn preflight_start(
@@ -371,6 +383,10 @@ impl Gateway for Kong {
         let _one = self.changing.lock().await;
         self.ask_version().await.map_err(EnactError::Refused)?;
         self.unless_stopping(self.enact_now(wanted, before, progress).await).await
+    }
+
+    fn give_up_proof(&self) {
+        self.proof_given_up.notify_waiters();
     }
 
     async fn roll_back(&self, before: &WantedPlugins, progress: Progress<'_>) -> Result<(), Failure> {
@@ -449,12 +465,12 @@ impl Gateway for Kong {
         self.entities_api()?.delete(id).await
     }
 
-    async fn answers(&self) -> Option<ResponseCounts> {
-        self.counted().await
+    async fn read_gauges(&self, pace: Pace) {
+        self.read_gauges_now(pace).await;
     }
 
-    async fn traffic(&self, counting: CountPrecision) -> Option<TrafficSample> {
-        self.sampled(counting).await
+    fn traffic(&self) -> Option<TrafficSample> {
+        self.sampled()
     }
 
     async fn probe(&self, probe: &Probe) -> Option<Result<(), String>> {

@@ -94,6 +94,20 @@ impl ProcessTree {
     }
 }
 
+/// Kills a worker that runs Lua without a pause. nginx would wait for it for ever.
+pub fn kill_hung(worker: ProcessId) {
+    tracing::warn!(worker.pid, "killing an old worker that hangs");
+    if let Some(pid) = rustix::process::Pid::from_raw(worker.pid) {
+        let _ended = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
+    }
+}
+
+/// Bytes that a process has in memory, without files and shared memory.
+pub fn private_memory(pid: i32) -> Option<u64> {
+    let pages = Process::new(pid).ok()?.statm().ok()?;
+    Some(pages.resident.saturating_sub(pages.shared) * procfs::page_size())
+}
+
 /// Whether the process has a listening TCP socket. The sockets of another user's process count as listening.
 fn listens(pid: i32) -> bool {
     let Ok(process) = Process::new(pid) else { return true };

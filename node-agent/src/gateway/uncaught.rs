@@ -51,19 +51,53 @@ pub struct Module {
     pub path: String,
 }
 
+/// The parts of a log entry.
+struct Entry<'a> {
+    pid: i32,
+    /// Without nginx's beginning and end.
+    text: &'a str,
+    /// Of the request, if there is one.
+    target: &'a str,
+    host: Option<&'a str>,
+}
+
+impl<'a> Entry<'a> {
+    /// `None` unless the entry has one of the `levels`.
+    fn split(entry: &'a str, levels: &[&str]) -> Option<Self> {
+        let (_, text) =
+            levels.iter().find_map(|level| entry.get(20..)?.strip_prefix(level))?.split_once(": ")?;
+        let pid = error_log::writer(entry)?;
+        let text = if text.starts_with('*') { text.split_once(' ')?.1 } else { text };
+        let end =
+            [", client: ", ", context: ", ", udp client: "].iter().filter_map(|mark| text.find(mark)).min();
+        let (text, context) = text.split_at(end.unwrap_or(text.len()));
+        let target = quoted(context, "request").and_then(|line| line.split(' ').nth(1)).unwrap_or_default();
+        // A plugin that logs a decoded line break lets the client write a whole entry.
+        let is_forgeable = target.to_ascii_lowercase().contains("%0a");
+        (!is_forgeable).then(|| Self { pid, text, target, host: quoted(context, "host") })
+    }
+}
+
+/// The warning or error that a plugin logged with `kong.log`, if the entry is one.
+pub fn logged(entry: &str) -> Option<UncaughtError> {
+    let Entry { pid, text, target, host } =
+        Entry::split(entry, &["[error] ", "[warn] ", "[crit] ", "[alert] "])?;
+    let (source, text) = text.strip_prefix("[kong] ")?.split_once(" [")?;
+    let ((file, line), (plugin, words)) = (source.split_once(':')?, text.split_once("] ")?);
+    let words = scrub(words.lines().next()?, target, host);
+    Some(UncaughtError {
+        pid,
+        plugin: printable(plugin),
+        file: printable(file),
+        line: line.parse().ok()?,
+        words,
+    })
+}
+
 /// The error in a log entry, if it is an uncaught one of a plugin. `modules` are needed for files outside a plugin's
 /// directory, and for long paths, of which Lua logs only the end.
 pub fn parse(entry: &str, kong: KongVersion, modules: &[Module]) -> Option<UncaughtError> {
-    let (_, text) = entry.get(20..)?.strip_prefix("[error] ")?.split_once(": ")?;
-    let pid = error_log::writer(entry)?;
-    let text = if text.starts_with('*') { text.split_once(' ')?.1 } else { text };
-    let end = [", client: ", ", context: ", ", udp client: "].iter().filter_map(|mark| text.find(mark)).min();
-    let (text, context) = text.split_at(end.unwrap_or(text.len()));
-    let target = quoted(context, "request").and_then(|line| line.split(' ').nth(1)).unwrap_or_default();
-    // A plugin that logs a decoded line break lets the client write a whole entry.
-    if target.to_ascii_lowercase().contains("%0a") {
-        return None;
-    }
+    let Entry { pid, text, target, host } = Entry::split(entry, &["[error] "])?;
 
     let (named, error) = match caught_by_kong(text, kong) {
         Some((plugin, error)) => (Some(plugin), error),
@@ -85,7 +119,7 @@ pub fn parse(entry: &str, kong: KongVersion, modules: &[Module]) -> Option<Uncau
     let own = owned().find(|((owner, _), _)| *owner == plugin).map(|((_, file), line)| (file, line));
     let (file, line) = own.or(raised.map(|at| (library(at.path), at.line))).unwrap_or_default();
 
-    let words = scrub(raised.map_or(first, |at| at.rest), target, quoted(context, "host"));
+    let words = scrub(raised.map_or(first, |at| at.rest), target, host);
     Some(UncaughtError { pid, plugin: plugin.into(), file: printable(file), line, words })
 }
 

@@ -1,4 +1,4 @@
-//! Counts uncaught errors by plugin, release and line, in bounded memory.
+//! Counts errors by plugin, release and line, in bounded memory.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_shared::digest::Digest;
@@ -14,30 +14,41 @@ const PAUSE_MS: u64 = 5_000;
 /// A series has ended after so many milliseconds without an error.
 const ENDED_MS: u64 = 60_000;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Tally {
     /// The line with the latest error comes last.
     errors: Vec<LuaError>,
 }
 
 impl Tally {
-    /// `now` is `None` for an error of unknown age.
+    /// `now` is `None` for an error that says nothing about the present.
     pub fn record(&mut self, seen: &UncaughtError, release: Option<Digest>, now: Option<Timestamp>) {
         let UncaughtError { plugin, file, line, words, .. } = seen.clone();
         let ongoing = now.map(|now| (now, now));
-        let mut error =
-            LuaError { plugin, release, file, line, pattern: pattern(&words), words, count: 1, ongoing };
+        let mut error = LuaError {
+            plugin,
+            release,
+            file,
+            line,
+            pattern: pattern(&words),
+            words,
+            count: 1,
+            ongoing,
+            earlier: None,
+        };
 
         if let Some(at) = self.errors.iter().position(|known| key(known) == key(&error)) {
             let known = self.errors.remove(at);
             let shared = known.pattern.chars().zip(error.pattern.chars()).take_while(|(a, b)| a == b);
             error.pattern = shared.map(|(a, _)| a).collect();
             error.count += known.count;
-            if let Some(((first, latest), now)) = known.ongoing.zip(now)
-                && now.since(latest) < PAUSE_MS
-            {
-                error.ongoing = Some((first, now));
-            }
+            (error.ongoing, error.earlier) = match (known.ongoing, now) {
+                (Some((first, latest)), Some(now)) if now.since(latest) < PAUSE_MS => {
+                    (Some((first, now)), known.earlier)
+                }
+                (Some((_, latest)), Some(_)) => (ongoing, Some(latest)),
+                (series, _) => (ongoing.or(series), known.earlier),
+            };
         }
         self.errors.push(error);
 
@@ -52,8 +63,15 @@ impl Tally {
 
     pub fn expire(&mut self, now: Timestamp) {
         for error in &mut self.errors {
-            error.ongoing.take_if(|(_, latest)| now.since(*latest) >= ENDED_MS);
+            let ended = error.ongoing.take_if(|(_, latest)| now.since(*latest) >= ENDED_MS);
+            // An error of unknown age may be as recent as its discovery.
+            let unknown = error.ongoing.is_none().then_some(now);
+            error.earlier = ended.map(|(_, latest)| latest).or(error.earlier).or(unknown);
         }
+    }
+
+    pub fn retain(&mut self, keeps: impl FnMut(&LuaError) -> bool) {
+        self.errors.retain(keeps);
     }
 
     /// All errors, in an order that further counts do not change.

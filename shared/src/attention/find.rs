@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::remedy::{self, RemedyFinder, group_flag};
-use super::{AttentionItem, Remedy};
+use super::{AttentionItem, Remedy, UNDO};
 use crate::codes::Code;
 use crate::node_state::NodeState;
 use crate::proto::v1::{
@@ -179,8 +179,11 @@ fn node(view: &NodeView, remedies: &RemedyFinder<'_>) -> Vec<AttentionItem> {
         if is_planned || code == Code::PLUGIN_THROWS {
             continue;
         }
-        let remedy = remedies.of(view, &code, &condition.message);
-        found.push(condition_of(code, &condition.message, remedy));
+        let (message, remedy) = match condition.message.split_once(UNDO) {
+            Some((message, undo)) => (message, undo.into()),
+            None => (condition.message.as_str(), remedies.of(view, &code, &condition.message)),
+        };
+        found.push(condition_of(code, message, remedy));
     }
     let said: BTreeSet<String> = found.iter().map(|t| t.code.to_string()).collect();
     for plugin in view.plugins.iter().filter(|p| !p.code.is_empty() && !said.contains(&p.code)) {
@@ -228,6 +231,7 @@ fn is_mild(code: &Code) -> bool {
             | Code::LEFT_OVER
             | Code::VERSION_SKEW
             | Code::ERROR_LOG_UNREADABLE
+            | Code::MEMORY_GROWS
             | Code::RENEWAL_FAILED
             | Code::SEALING_KEY_PENDING
     ) || code.as_str().starts_with("CONFIG_")

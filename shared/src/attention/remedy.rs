@@ -73,7 +73,7 @@ impl<'a> RemedyFinder<'a> {
             )
             .into(),
             Code::ERROR_LOG_UNREADABLE | Code::RENEWAL_FAILED | Code::CERTIFICATE_EXPIRING => code.todo().into(),
-            Code::PLUGIN_SERVER_DOWN => code.todo().into(),
+            Code::PLUGIN_SERVER_DOWN | Code::WORKERS_CRASH | Code::MEMORY_GROWS | Code::ERRORS_ROSE | Code::REQUESTS_SLOW => code.todo().into(),
             Code::REPAIR_STOPPED => Remedy { text: "fix the cause, then: kctl node reconcile".into(), names_nodes: true },
             // With two running copies of an agent there is nothing to approve.
             Code::NODE_ID_IN_USE if node.state != NodeState::Refused => code.todo().into(),

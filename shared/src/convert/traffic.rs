@@ -6,6 +6,7 @@ use crate::name::PluginName;
 use crate::probe::Probe;
 use crate::proto::{agent as pb, v1};
 use crate::time::Timestamp;
+use crate::timeline::{Counts, MAX_SLICES, Slice, Timeline};
 use crate::traffic::{LuaError, TrafficReport, Watch};
 
 impl TryFrom<&v1::Probe> for Probe {
@@ -59,6 +60,11 @@ impl From<&TrafficReport> for pb::TrafficReport {
             unreadable: r.unreadable.clone(),
             errors: r.errors.iter().map(write_error).collect(),
             watches: r.watches.iter().map(watch).collect(),
+            until_ms: r.timeline.until.0,
+            slices: r.timeline.slices.iter().map(write_slice).collect(),
+            logged: r.logged.iter().map(write_error).collect(),
+            last_crash: r.last_crash.clone(),
+            config_delay_ms: r.config_delay_ms,
         }
     }
 }
@@ -85,8 +91,57 @@ impl TryFrom<pb::TrafficReport> for TrafficReport {
             unreadable: r.unreadable,
             errors: read_errors(r.errors)?,
             watches: r.watches.into_iter().map(watch).collect::<Result<_, Fault>>()?,
+            timeline: Timeline {
+                until: Timestamp(r.until_ms),
+                slices: r.slices[r.slices.len().saturating_sub(MAX_SLICES)..]
+                    .iter()
+                    .map(read_slice)
+                    .collect(),
+            },
+            logged: read_errors(r.logged)?,
+            last_crash: r.last_crash,
+            config_delay_ms: r.config_delay_ms,
         })
     }
+}
+
+fn write_slice(s: &Slice) -> pb::Slice {
+    let c = s.counts;
+    pb::Slice {
+        ms: c.ms,
+        requests: c.requests,
+        successes: c.successes,
+        client_errors: c.client_errors,
+        server_errors: c.server_errors,
+        upstream_errors: c.upstream_errors,
+        lua_errors: c.lua_errors,
+        crashes: c.crashes,
+        readings: c.readings,
+        in_flight: c.in_flight,
+        waited_ms: c.waited_ms,
+        least_in_flight: s.least_in_flight,
+        memory: s.memory,
+        is_reload: s.is_reload,
+        has_old_workers: s.has_old_workers,
+    }
+}
+
+fn read_slice(s: &pb::Slice) -> Slice {
+    let counts = Counts {
+        ms: s.ms,
+        requests: s.requests,
+        successes: s.successes,
+        client_errors: s.client_errors,
+        server_errors: s.server_errors,
+        upstream_errors: s.upstream_errors,
+        lua_errors: s.lua_errors,
+        crashes: s.crashes,
+        readings: s.readings,
+        in_flight: s.in_flight,
+        waited_ms: s.waited_ms,
+    };
+    let pb::Slice { least_in_flight, memory, is_reload, has_old_workers, .. } = *s;
+    Slice { counts, least_in_flight, memory, is_reload, has_old_workers }
 }
 
 fn write_error(e: &LuaError) -> pb::LuaError {
@@ -100,6 +155,7 @@ fn write_error(e: &LuaError) -> pb::LuaError {
         count: e.count,
         first_ms: e.ongoing.map(|(first, _)| first.0),
         latest_ms: e.ongoing.map(|(_, latest)| latest.0),
+        earlier_ms: e.earlier.map(|at| at.0),
     }
 }
 
@@ -114,6 +170,7 @@ fn read_errors(errors: Vec<pb::LuaError>) -> Result<Vec<LuaError>, Fault> {
             pattern: e.pattern,
             count: e.count,
             ongoing: e.first_ms.map(Timestamp).zip(e.latest_ms.map(Timestamp)),
+            earlier: e.earlier_ms.map(Timestamp),
         })
     };
     errors.into_iter().map(one).collect()

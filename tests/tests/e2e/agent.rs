@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use bytes::Bytes;
 use kctl_node_agent::agent::{Agent, ArtifactSource, Balancer};
-use kctl_node_agent::error_rate::meter::Meter;
 use kctl_node_agent::gateway::Preflight;
 use kctl_node_agent::gateway::kong::Apply;
 use kctl_node_agent::gateway::kong::{Kong, KongConfig};
@@ -107,7 +106,6 @@ pub async fn run_watched(
         policy,
         signers: Default::default(),
         balancer: Balancer::default(),
-        meter: Meter::default(),
         monitor: Default::default(),
     };
     specs.send(spec.clone()).await.unwrap();

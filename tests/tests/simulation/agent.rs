@@ -158,8 +158,11 @@ impl Agent {
         let in_use = in_use(around.entities);
         let observed = process.observe(machine, &in_use);
         let spec = process.record.spec.as_ref();
-        if process.changed || entity_work || process.looked.as_ref() != Some(&observed) {
+        let traffic =
+            machine.clients.as_mut().map(|clients| clients.measure(around.now, &machine.loaded, spec));
+        if process.changed || entity_work || traffic.is_some() || process.looked.as_ref() != Some(&observed) {
             let mut status = status::compose(spec, &observed, &process.record.attempts, None);
+            status.traffic = traffic;
             status.task.clone_from(&process.report);
             status.configures = true;
             status.configs.clone_from(&process.configs.report);

@@ -298,6 +298,7 @@ impl World {
             reason: String::new(),
             at: self.now,
             applied: None,
+            watch: None,
         };
         self.shop.sets.insert(revision.set, set);
         self.count("configurations set");

@@ -8,6 +8,8 @@ use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{KongFacts, KongState, Placement, ReleaseRef};
 
+use super::traffic::Clients;
+
 /// A plugin that is listed by hand on every node and not managed by kctl.
 pub const FOREIGN: &str = "byhand";
 
@@ -55,6 +57,7 @@ pub struct Machine {
     pub may_have_more: bool,
     /// Its agent has commands that take it out of a load balancer.
     pub drains: bool,
+    pub clients: Option<Clients>,
 }
 
 impl Machine {
@@ -73,6 +76,7 @@ impl Machine {
             generations: BTreeMap::new(),
             broken: BTreeSet::new(),
             is_strange: false,
+            clients: None,
             may_have_more: false,
             drains: false,
         }

@@ -22,6 +22,7 @@ mod network;
 mod pods;
 mod requests;
 mod standing;
+mod traffic;
 mod world;
 
 use std::any::Any;
@@ -51,6 +52,8 @@ const ONCE_FAILED: [u64; 20] = [
 const ENOUGH: usize = 10;
 /// A long run prints its progress after every so many schedules.
 const REPORT: usize = 50_000;
+/// One seed in so many ends with changes under traffic.
+const WITH_TRAFFIC: u64 = 16;
 /// Number of events with faults, before the faults stop.
 const CHAOS: std::ops::Range<u64> = 250..700;
 
@@ -68,7 +71,7 @@ fn run(seed: u64, traced: bool) -> Run {
             return Run { violated: Some(law), events: 0, counts: BTreeMap::new(), trace: Vec::new() };
         }
     };
-    let lived = panic::catch_unwind(AssertUnwindSafe(|| live(&mut world)));
+    let lived = panic::catch_unwind(AssertUnwindSafe(|| live(&mut world, seed)));
     let violated = lived.unwrap_or_else(|told| Err(Law::new("goes on", said(&*told)))).err();
     for operation in world.truth.operations.values() {
         let what = match operation.phase {
@@ -108,12 +111,13 @@ fn how_together(operation: &Operation) -> Option<&'static str> {
     }
 }
 
-fn live(world: &mut World) -> Result<(), Law> {
+fn live(world: &mut World, seed: u64) -> Result<(), Law> {
     for _ in 0..world.rng.random_range(CHAOS) {
         world.event()?;
     }
     world.heal()?;
-    world.serve_again()
+    world.serve_again()?;
+    if seed % WITH_TRAFFIC == 1 { world.change_under_traffic() } else { Ok(()) }
 }
 
 /// Runs `work` once on each processor, at the same time.
@@ -183,7 +187,7 @@ fn invariants_hold_under_faults_and_every_operation_ends() {
     );
     counts.iter().for_each(|(what, n)| println!("{n:>9} {what}"));
     if one.is_none() && schedules >= 500 {
-        let wanted = chaos::WANTED.iter().chain(&pods::WANTED);
+        let wanted = chaos::WANTED.iter().chain(&pods::WANTED).chain(&["changes under traffic"]);
         let missing: Vec<_> = wanted.filter(|w| !counts.contains_key(*w)).collect();
         assert!(missing.is_empty(), "never happened: {missing:?}");
     }

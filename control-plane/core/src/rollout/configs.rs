@@ -10,6 +10,7 @@ use kctl_shared::time::Timestamp;
 
 use super::data_planes::{self, WaitUntil};
 use super::fleet::{Fleet, Liveness};
+use super::traffic::revision::{self, Progress};
 use super::{WaitingOn, node_lookup};
 use crate::state::command::Command;
 use crate::state::configs::{Configs, suspended};
@@ -23,7 +24,12 @@ pub(crate) fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<C
             .chain(next(state, fleet, now, group, &record.configs))
             .collect::<Vec<_>>()
     };
-    groups.flat_map(next).collect()
+    let watched = state.groups.iter().filter_map(|(group, record)| {
+        let newest = record.configs.newest()?;
+        let Progress::Over(outcome) = revision::watch(state, fleet, now, group, newest)? else { return None };
+        Some(Command::ConcludeWatch { group: group.clone(), revision: newest.number, outcome })
+    });
+    groups.flat_map(next).chain(watched).collect()
 }
 
 /// Records for the audit log what nodes have restored since its last record.
@@ -108,7 +114,7 @@ fn report_of<'a>(
     report.status.configs.as_ref().filter(|r| r.grant == *grant)
 }
 
-/// Why the newest revision is not in Kong yet. `None` once it is.
+/// Why the newest revision is not in Kong yet, or why its watch goes on.
 pub fn waiting(
     state: &ClusterState,
     fleet: &Fleet,
@@ -116,6 +122,9 @@ pub fn waiting(
     group: &GroupName,
     configs: &Configs,
 ) -> Option<WaitingOn> {
+    if let Some(Progress::Open(waiting)) = revision::watch(state, fleet, now, group, configs.newest()?) {
+        return Some(waiting);
+    }
     let newest = configs.newest().filter(|r| r.applied.is_none())?;
     let waiting = |node: Option<&NodeId>, reason: Code, message: String| WaitingOn {
         node: node.cloned(),

@@ -16,7 +16,7 @@ use kctl_shared::time::Timestamp;
 
 use super::data_planes::{self, LaggingPlane, WaitUntil};
 use super::fleet::{AgentReport, Liveness};
-use super::{PlanningRound, WaitingOn, limits, runbook};
+use super::{PlanningRound, WaitingOn, limits, runbook, traffic};
 use crate::state::command::Command;
 use crate::state::operation::{EntityWork, Phase, Step, StepKind};
 
@@ -179,6 +179,11 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
             bound.div_ceil(1000)
         );
         round.waiting.push(WaitingOn { node: None, reason: Code::PROPAGATION, message, since: empty_since });
+        return None;
+    }
+
+    if let Some(waiting) = traffic::removal::after_detach(round, empty_since) {
+        round.waiting.push(waiting);
         return None;
     }
 

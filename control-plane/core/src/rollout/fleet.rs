@@ -147,6 +147,8 @@ pub struct AgentReport {
     pub empty_since: Option<Timestamp>,
     /// Since when its Kong has not been running, or not been ready.
     pub troubled_since: Option<Timestamp>,
+    /// When the timeline in the status arrived. That is its end on this member's clock.
+    pub measured_at: Timestamp,
     pub build: AgentBuild,
     pub certificate: Option<CertificateReport>,
     /// Shared: all nodes with one version of Kong have the same.
@@ -183,6 +185,10 @@ impl AgentReport {
     pub fn set_status(&mut self, status: NodeStatus, now: Timestamp) {
         self.troubled_since = (!status.kong.is_healthy()).then(|| self.troubled_since.unwrap_or(now));
         self.former_kong_version = status.kong.version.is_empty().then(|| self.kong_version().into());
+        let end = |status: &NodeStatus| status.traffic.as_ref().map(|traffic| traffic.timeline.until);
+        if end(&status) != end(&self.status) {
+            self.measured_at = now;
+        }
         self.status = status;
     }
 }

@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
-use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{Failure, KongState};
 use kctl_shared::time::Timestamp;
 
 use super::fleet::{GRACE_MS, Liveness};
-use super::{PlanningRound, WaitingOn, barrier, error_rate, limits};
+use super::{PlanningRound, WaitingOn, barrier, limits};
 use crate::state::command::Command;
-use crate::state::operation::{NodeStep, OperationPause, PauseCause, Step, StepKind};
+use crate::state::operation::{NodeStep, Operation, OperationPause, PauseCause, Step, StepKind};
 
 /// How long a Kong may be unready while its wave bakes, for example because it reloads for another plugin. Without a
 /// bake, the node deadline applies.
@@ -79,17 +78,7 @@ fn health(round: &PlanningRound<'_>, step: &Step) -> WaveHealth {
     let mut health = WaveHealth::default();
     let proof = barrier::RequiredProof::of(round, step);
     for (node, entry) in step.verified_nodes().filter(|(node, _)| round.state.stays(node)) {
-        let trouble = trouble(round, &proof, node, entry).or_else(|| {
-            let figures = error_rate::rose(round, step, node, entry)?;
-            let since = entry.finished_at.unwrap_or(round.now);
-            Some((
-                true,
-                error_rate::CODE,
-                format!("Kong on {node} answers more requests with 5xx than before: {figures}"),
-                since,
-            ))
-        });
-        if let Some((over, code, message, since)) = trouble {
+        if let Some((over, code, message, since)) = trouble(round, &proof, node, entry) {
             if over {
                 health.failed.insert(node.clone(), Failure::new(code.clone(), message.clone()));
             }
@@ -150,8 +139,17 @@ fn trouble(
 }
 
 /// What a paused operation waits for, and what can be done.
-pub(crate) fn held(id: &OperationId, hold: &OperationPause) -> WaitingOn {
+pub(crate) fn held(operation: &Operation, hold: &OperationPause) -> WaitingOn {
+    let id = &operation.id;
+    let has_gone = operation.churn.is_some()
+        && operation.current().is_some_and(|wave| wave.verified_nodes().next().is_none());
     let (reason, message) = match &hold.cause {
+        PauseCause::Wave(wave) if has_gone => (
+            if *wave == 1 { Code::CANARY_PAUSED } else { Code::WAVE_PAUSED },
+            format!(
+                "the nodes of wave {wave} have gone; to start it again on others: kctl operation promote {id}; to undo it: kctl operation abort {id}"
+            ),
+        ),
         PauseCause::Person { reason } => {
             let why = limits::because(reason);
             (Code::PAUSED, format!("paused by a person{why}; to continue: kctl operation resume {id}"))

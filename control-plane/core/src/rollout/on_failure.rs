@@ -35,7 +35,7 @@ pub(crate) fn stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
 pub(super) fn take(round: &PlanningRound<'_>, way: OnFailure, failure: Failure) -> Option<Command> {
     let operation = round.operation;
     let (id, from) = (operation.id.clone(), operation.cursor);
-    // A removal never rolls back by itself, and neither does an operation whose batch is past the point of no return.
+    // A removal does not roll back for a failed node, nor does an operation whose batch is past the point of no return.
     // They pause, so that a person looks at the failure.
     let forward =
         operation.kind == OperationKind::Remove || batch::past_return(round.state, operation).is_some();

@@ -1,39 +1,60 @@
-//! Judges a new release by what its nodes see of real traffic and of probes.
+//! Judges a change by what clients get: a release here, others in [`removal`] and [`revision`], all with one [`verdict`].
 //!
-//! A wave passes when each of its nodes was watched for long enough. Nodes stay watched until the operation ends, so an
-//! error in an earlier wave stops a later one.
+//! A wave passes when each of its nodes was watched for long enough. Nodes stay watched until the operation ends, so harm in an
+//! earlier wave stops a later one.
 //!
-//! The leader decides which errors are new, because it knows those of the former release on all nodes. A failure is a
-//! `Relapse` and the checks are part of the wave's summary, so the log needs no command for traffic.
+//! The leader judges, because it knows all nodes. A failure is a `Relapse` and the checks are part of the wave's summary, so
+//! the log needs no command for them.
 
+pub mod later;
+pub(crate) mod release;
+pub(super) mod removal;
+pub(super) mod revision;
 pub mod summary;
+pub mod verdict;
+pub(crate) mod witness;
 
 use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
-use kctl_shared::name::{NodeId, PluginName};
+use kctl_shared::mutant::Mutant;
+use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::spec::{Failure, KongState, NodeStatus};
+use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::{LuaError, WATCH_MS, WATCH_REQUESTS, Watch};
 
 use super::fleet::{Fleet, Liveness};
 use super::{PlanningRound, WaitingOn, on_failure};
 use crate::state::batch;
 use crate::state::command::Command;
-use crate::state::operation::{NodeStep, OnFailure, Phase, Step, StepKind, StepPhase, TrafficCheck};
+use crate::state::model::ClusterState;
+use crate::state::operation::{
+    NodeStep, OnFailure, OperationKind, Phase, Step, StepKind, StepPhase, TrafficCheck, Verdict,
+};
+use crate::state::progress::settled;
+use release::Rollout;
+use verdict::Harm;
 
 pub const THROWS: Code = Code::PLUGIN_THROWS;
 
 /// How long a node is watched once an earlier wave has seen traffic: enough to find what fails on this node alone.
 const LATER_WAVE_MS: u64 = 1_500;
 
-/// Whether the release of `plugin` that the node runs has thrown errors there.
-pub fn throws(fleet: &Fleet, node: &NodeId, plugin: &PluginName) -> bool {
-    fleet.status(node).is_some_and(|status| {
+/// Whether the release of `plugin` that the node runs throws errors there, or the node's clients suffer from a change.
+pub fn is_harmed(
+    state: &ClusterState,
+    fleet: &Fleet,
+    node: &NodeId,
+    plugin: &PluginName,
+    now: Timestamp,
+) -> bool {
+    let throws = fleet.status(node).is_some_and(|status| {
         let loaded = status.plugins.get(plugin).and_then(|p| p.loaded.as_ref());
         loaded.is_some_and(|loaded| {
             errors(status).any(|e| e.release == Some(loaded.digest) && e.ongoing.is_some())
         })
-    })
+    });
+    throws || later::harm(state, fleet, node, now).iter().any(|harm| harm.code != Code::MEMORY_GROWS)
 }
 
 /// Whether requests arrive at the node.
@@ -50,25 +71,43 @@ fn names_plugin(error: &LuaError) -> bool {
     !error.plugin.is_empty()
 }
 
-/// Whether the node reloads at once, whatever the limits: it throws, and the step takes that release away. Nodes that a
+/// Whether the error is of a release that an operation brings or removes, and so no side effect of another change.
+fn is_judged_elsewhere(state: &ClusterState, group: &GroupName, error: &LuaError) -> bool {
+    let operation =
+        PluginName::parse(&error.plugin).ok().and_then(|plugin| state.operation_on(group, &plugin));
+    operation.is_some_and(|o| o.kind == OperationKind::Remove || error.release == Some(o.release))
+}
+
+/// Whether the node reloads at once, whatever the limits: its release does harm, and the step takes it away. Nodes that a
 /// change takes out of service keep to the limits, or the whole group would be out.
 pub(super) fn is_urgent(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> bool {
     let operation = round.operation;
     let interrupts =
         || round.fleet.status(node).and_then(|s| s.traffic.as_ref()).is_none_or(|t| t.interrupts);
     (step.kind == StepKind::Restore || operation.policy.urgent)
-        && throws(round.fleet, node, &operation.plugin)
+        && is_harmed(round.state, round.fleet, node, &operation.plugin, round.now)
         && !interrupts()
 }
 
-/// The command that reacts to new errors and failed probes, if there are any.
+/// The command that reacts to harm and to failed probes, if there are any.
 pub(super) fn stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
     let operation = round.operation;
     if !applies(round, step) {
         return None;
     }
 
-    let failures = harmed(round, step);
+    // A node whose workers crash or hang may never finish its proof.
+    let rollout = Rollout::of(round.state, round.fleet, operation, round.now);
+    let unproven = step.open_nodes().filter(|(_, entry)| entry.grant.is_some() && enforces(round));
+    let unproven = unproven.filter_map(|(node, _)| {
+        let failure = rollout.failure(node, |harm| matches!(harm, Harm::Crashes | Harm::Slowness))?;
+        Some((node.clone(), Verdict::Failed(failure)))
+    });
+    if let Some(command) = settled(round.state, operation, unproven.collect()) {
+        return Some(command);
+    }
+
+    let failures = harmed(round, &rollout, step);
     if !failures.is_empty() {
         return Some(Command::Relapse { operation: operation.id.clone(), step: operation.cursor, failures });
     }
@@ -76,7 +115,7 @@ pub(super) fn stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
     // Verdicts behind a barrier are final, so the operation as a whole fails. A person who resumes it accepts that.
     let policy = &operation.policy;
     let too_many = |wave: &Step| {
-        let mut failures = harmed(round, wave);
+        let mut failures = harmed(round, &rollout, wave);
         (failures.len() + wave.failed_nodes().count() > policy.max_failures).then(|| failures.pop_first())?
     };
     let (node, failure) = passed_waves(round).find_map(too_many)?;
@@ -102,13 +141,18 @@ pub(super) fn watching(round: &PlanningRound<'_>, step: &Step) -> Option<Waiting
         let fails = || stop(&other, step).map(|_| super::batch::waits(round.operation, message));
         unwatched(&other, step).or_else(fails)
     };
-    unwatched(round, step).or_else(|| batch::others(round.state, round.operation).find_map(of_other))
+    let own = removal::after_wave(round, step).or_else(|| unwatched(round, step));
+    own.or_else(|| batch::others(round.state, round.operation).find_map(of_other))
 }
 
 fn applies(round: &PlanningRound<'_>, step: &Step) -> bool {
     step.kind == StepKind::Enable
         && round.operation.phase == Phase::Progressing
         && round.operation.policy.watches()
+}
+
+fn enforces(round: &PlanningRound<'_>) -> bool {
+    round.operation.policy.traffic == TrafficCheck::Enforce && !Mutant::HarmIgnored.is_planted()
 }
 
 fn passed_waves<'a>(round: &PlanningRound<'a>) -> impl Iterator<Item = &'a Step> + use<'a> {
@@ -121,22 +165,22 @@ fn watch<'a>(round: &PlanningRound<'a>, node: &NodeId, entry: &NodeStep) -> Opti
     traffic.watches.get(&round.operation.plugin).filter(|watch| Some(watch.grant) == entry.grant)
 }
 
-/// The verified nodes of a wave that have new errors or a failed probe.
-fn harmed(round: &PlanningRound<'_>, wave: &Step) -> BTreeMap<NodeId, Failure> {
+/// The verified nodes of a wave where the release does harm, or a probe failed.
+fn harmed(round: &PlanningRound<'_>, rollout: &Rollout<'_>, wave: &Step) -> BTreeMap<NodeId, Failure> {
     let operation = round.operation;
-    let enforces = operation.policy.traffic == TrafficCheck::Enforce;
     let harm = |(node, entry): (&NodeId, &NodeStep)| {
-        let watch = watch(round, node, entry)?;
-        let new = watch.errors.iter().filter(|error| enforces && names_plugin(error) && is_new(round, error));
-        let failure = match new.max_by_key(|error| error.count) {
-            Some(error) => {
-                let (plugin, version) = (&operation.plugin, &operation.version);
-                let count = summary::count(error.count, "uncaught error");
-                Failure::new(THROWS, format!("{plugin} {version} had {count}: {}", error.message()))
-            }
-            None => Failure::new(Code::PROBE_FAILED, watch.probe_failure.clone()?),
+        let watch = watch(round, node, entry);
+        let throws = || {
+            let new = watch?.errors.iter().filter(|error| names_plugin(error) && is_new(round, error));
+            let error = new.max_by_key(|error| error.count)?.message();
+            Some(Failure::new(
+                THROWS,
+                format!("{} {} throws errors: {error}", operation.plugin, operation.version),
+            ))
         };
-        Some((node.clone(), failure))
+        let judged = enforces(round).then(|| throws().or_else(|| rollout.failure(node, |_| true))).flatten();
+        let probed = || Some(Failure::new(Code::PROBE_FAILED, watch?.probe_failure.clone()?));
+        Some((node.clone(), judged.or_else(probed)?))
     };
     wave.verified_nodes().filter_map(harm).collect()
 }
@@ -179,11 +223,7 @@ fn is_in_use(round: &PlanningRound<'_>) -> bool {
 fn unwatched(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
     let operation = round.operation;
     let is_promoted = operation.interventions.promoted == Some(operation.cursor);
-    if !applies(round, wave)
-        || operation.policy.traffic == TrafficCheck::Off
-        || is_promoted
-        || !is_in_use(round)
-    {
+    if !applies(round, wave) || operation.policy.traffic == TrafficCheck::Off || is_promoted {
         return None;
     }
 
@@ -192,26 +232,25 @@ fn unwatched(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
     let is_brief =
         operation.policy.traffic == TrafficCheck::Report || earlier.any(|watch| watch.requests != Some(0));
     let limit = if is_brief { LATER_WAVE_MS } else { WATCH_MS };
+    let (rollout, is_used) = (Rollout::of(round.state, round.fleet, operation, round.now), is_in_use(round));
     let is_open = |(node, entry): &(&NodeId, &NodeStep)| {
-        let traffic = round.heard(node).and_then(|report| report.status.traffic.as_ref());
         let is_futile = round.fleet.liveness(node, round.now) == Liveness::Lost
-            || traffic.is_some_and(|traffic| traffic.unreadable.is_some())
             || entry
                 .finished_at
                 .is_some_and(|at| round.now.since(at) > operation.policy.node_deadline_ms + limit);
+        let is_short = |watch: &Watch, ms| is_used && ms < limit && watch.requests < Some(WATCH_REQUESTS);
+        let is_in_doubt = |ms| ms < WATCH_MS && enforces(round) && rollout.is_in_doubt(node);
         !is_futile
             && match watch(round, node, entry) {
-                Some(watch) => {
-                    watch.watched_ms.is_some_and(|ms| ms < limit) && watch.requests < Some(WATCH_REQUESTS)
-                }
+                Some(watch) => watch.watched_ms.is_some_and(|ms| is_short(watch, ms) || is_in_doubt(ms)),
                 // After a restart of the agent or an election, the report is still to come.
-                None => entry.grant.is_some_and(|grant| round.answer(node, grant).is_none()),
+                None => is_used && entry.grant.is_some_and(|grant| round.answer(node, grant).is_none()),
             }
     };
 
     let (node, entry) = wave.verified_nodes().find(is_open)?;
     let message = format!(
-        "watching {} for errors, for {WATCH_REQUESTS} requests or {} s",
+        "watching what clients get from {}, for {WATCH_REQUESTS} requests or {} s",
         operation.plugin,
         limit.div_ceil(1000)
     );

@@ -325,6 +325,11 @@ fn of(command: &Command) -> AuditDraft {
                 if refused.is_empty() { String::new() } else { format!("without {}", list(refused.keys())) };
             plain("config.applied", in_group(group), without)
         }
+        Command::ConcludeWatch { group, revision, outcome } => {
+            let failure = outcome.undo_failure.as_ref().or(outcome.harm.as_ref());
+            let result = failure.map_or(outcome.checked.clone(), |failure| failure.code.to_string());
+            plain("config.watched", in_group(group), format!("revision {revision}: {result}"))
+        }
         Command::RecordHealed { group, node, healed, .. } => plain(
             "config.heal",
             Subject { node: node.to_string(), ..in_group(group) },

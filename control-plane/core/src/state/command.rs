@@ -13,7 +13,7 @@ use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::access::AccessChange;
-use super::configs::ConfigRevision;
+use super::configs::{ConfigRevision, WatchOutcome};
 use super::ephemeral::EphemeralChange;
 use super::maintenance::{GroupChange, NodeChange};
 use super::members::MemberAddress;
@@ -136,6 +136,8 @@ pub enum Command {
         refused: BTreeMap<String, Failure>,
         except: BTreeSet<String>,
     },
+    /// Ends the watch of the newest revision on traffic, or records that it cannot be undone.
+    ConcludeWatch { group: GroupName, revision: u32, outcome: WatchOutcome },
     /// A node restored configurations that others had changed. It answered the grant `answer`.
     RecordHealed { group: GroupName, node: NodeId, answer: Grant, healed: HealReport },
     /// A person changes the settings of a group.
@@ -176,6 +178,7 @@ pub enum Event {
     ConfigsSet { group: GroupName, revision: u32 },
     ConfigApplierAssigned { group: GroupName, node: NodeId },
     ConfigsApplied { group: GroupName, revision: u32, refused: usize },
+    ConfigsWatched { group: GroupName, revision: u32 },
     ConfigsHealed { group: GroupName, node: NodeId },
     GroupChanged { group: GroupName, verb: String },
     AccessChanged { verb: String },

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
-use super::operation::{OperationKind, RequestKey};
+use super::operation::{OperationKind, RequestKey, TrafficCheck};
 
 /// Revisions that a group keeps. Each one holds a complete set, so the number limits the disk that they take.
 const KEPT: usize = 20;
@@ -60,6 +60,48 @@ pub struct ConfigRevision {
     pub at: Timestamp,
     /// Set once Kong has the set. Holds the configurations that Kong rejected, by id, with its messages.
     pub applied: Option<BTreeMap<String, Failure>>,
+    /// `None` below feature level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watch: Option<RevisionWatch>,
+}
+
+/// The watch of a revision on traffic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevisionWatch {
+    pub check: TrafficCheck,
+    /// Since when Kong has the revision.
+    pub written_at: Option<Timestamp>,
+    pub outcome: Option<WatchOutcome>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchOutcome {
+    /// What was checked, and what could not be.
+    pub checked: String,
+    /// Clients are served worse, in a way that may be intended.
+    pub is_worse: bool,
+    /// Why the leader undoes the revision.
+    pub harm: Option<Failure>,
+    /// Why it has given that up.
+    pub undo_failure: Option<Failure>,
+}
+
+impl ConfigRevision {
+    pub fn outcome(&self) -> Option<&WatchOutcome> {
+        self.watch.as_ref()?.outcome.as_ref()
+    }
+
+    /// Whether Kong has the revision, but its watch has no outcome yet, or its undo is due.
+    pub fn is_watched(&self) -> bool {
+        self.applied.is_some()
+            && self.watch.is_some()
+            && (self.outcome().is_none() || self.undo_due().is_some())
+    }
+
+    /// The harm for which the leader has to undo this revision, if it is the newest.
+    pub fn undo_due(&self) -> Option<&Failure> {
+        self.outcome().filter(|outcome| outcome.undo_failure.is_none())?.harm.as_ref()
+    }
 }
 
 impl Configs {
@@ -192,12 +234,36 @@ pub(super) fn conclude(
     let newest = configs.revisions.last_mut().filter(|r| r.applied.is_none()).ok_or_else(superseded)?;
     let (revision, count) = (newest.number, refused.len());
     newest.applied = Some(refused);
+    newest.watch.iter_mut().for_each(|watch| watch.written_at = Some(at.proposed_at));
     if let Some((_, grant)) = &mut configs.applier {
         // The leader no longer confirms the task that writes, so what others change from now on stays.
         *grant = at.grant();
     }
     state.generation = at.index;
     Ok(vec![Event::ConfigsApplied { group: group.clone(), revision, refused: count }])
+}
+
+/// # Errors
+/// `SUPERSEDED` when a newer revision exists, or the watch has its final outcome.
+pub(super) fn conclude_watch(
+    state: &mut ClusterState,
+    group: &GroupName,
+    revision: u32,
+    outcome: WatchOutcome,
+) -> Result<Vec<Event>, Rejection> {
+    let is_open = |newest: &&mut ConfigRevision| {
+        let gives_up = newest.undo_due().is_some() && outcome.undo_failure.is_some();
+        newest.number == revision && newest.applied.is_some() && (newest.outcome().is_none() || gives_up)
+    };
+    let newest = state.groups.get_mut(group).and_then(|g| g.configs.revisions.last_mut()).filter(is_open);
+    let Some(watch) = newest.and_then(|newest| newest.watch.as_mut()) else {
+        return Err(Rejection::new(
+            Code::SUPERSEDED,
+            format!("revision {revision} of group {group} is not being watched"),
+        ));
+    };
+    watch.outcome = Some(outcome);
+    Ok(vec![Event::ConfigsWatched { group: group.clone(), revision }])
 }
 
 /// # Errors

@@ -11,7 +11,7 @@ use super::command::{Command, Event, Rejection};
 use super::configs::Configs;
 use super::maintenance::{GroupChange, NodeChange};
 use super::model::{ClusterState, Group};
-use super::operation::Operation;
+use super::operation::{Operation, OperationKind};
 
 impl ClusterState {
     /// The state of a new cluster whose members all run this build.
@@ -49,6 +49,8 @@ impl Command {
             Self::ChangeNode { change, .. } => of_node_change(change),
             Self::ChangeGroup { change, .. } => of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
+            Self::SetConfigs { revision, .. } if revision.watch.is_some() => Level::FOUR,
+            Self::ConcludeWatch { .. } => Level::FOUR,
             Self::ChangeSealingKey { .. } | Self::ChangeEphemeral { .. } => Level::THREE,
             Self::ChangeAccess { change, .. } if change.is_for_ephemeral_nodes() => Level::THREE,
             Self::SetConfigs { .. }
@@ -81,6 +83,8 @@ impl Command {
 
 fn of_operation(operation: &Operation) -> Level {
     match operation {
+        Operation { policy, .. } if !policy.accept.is_empty() => Level::FOUR,
+        Operation { policy, kind: OperationKind::Remove, .. } if policy.watches() => Level::FOUR,
         Operation { policy, .. } if policy.watches() || policy.urgent => Level::THREE,
         Operation { force_config: true, .. } => Level::TWO,
         _ => Level::ONE,

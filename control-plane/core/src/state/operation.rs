@@ -21,7 +21,7 @@ use super::model::Target;
 pub use intervention::{
     Excuse, Intervention, InterventionNote, Interventions, MAX_NOTES, OperationPause, PauseCause, RequestKey,
 };
-pub use policy::{OnFailure, Policy, Preflight, TrafficCheck};
+pub use policy::{Accepted, OnFailure, Policy, Preflight, TrafficCheck};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {

@@ -265,6 +265,14 @@ pub(super) fn reroute(
         return intervene::roll_back(state, at, id, from, error.clone(), aborted, steps);
     }
 
+    // So does a removal that does harm.
+    let is_watched_removal = operation.kind == OperationKind::Remove && operation.policy.watches();
+    if let (true, Phase::Progressing, Phase::RollingBack, Some(error)) =
+        (is_watched_removal, operation.phase, phase, &error)
+    {
+        return intervene::roll_back(state, at, id, from, error.clone(), true, steps);
+    }
+
     let allowed = match (operation.kind, phase) {
         (OperationKind::Remove, Phase::Progressing) => {
             operation.phase != Phase::RollingBack && !operation.is_past_return()

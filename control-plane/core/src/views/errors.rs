@@ -1,15 +1,17 @@
-//! Views of uncaught plugin errors, with the command that undoes the change before them.
+//! Views of uncaught plugin errors and of other harm, with the command that undoes the change before them.
 
-use kctl_shared::attention::group_flag;
+use kctl_shared::attention::{UNDO, group_flag};
 use kctl_shared::codes::Code;
-use kctl_shared::name::{GroupName, PluginName};
+use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::proto::v1;
 use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::LuaError;
 
 use super::ViewSources;
-use crate::rollout::traffic::{self, THROWS, summary};
+use crate::rollout::traffic::witness::Witness;
+use crate::rollout::traffic::{self, THROWS, later, summary};
+use crate::state::history::Revision;
 use crate::state::model::{Group, Target};
 use crate::state::operation::{OperationKind, Phase};
 
@@ -17,10 +19,18 @@ use crate::state::operation::{OperationKind, Phase};
 const MARGIN_MS: u64 = 3_000;
 /// Agents report errors that go on more often than this many milliseconds.
 const REPORTED_MS: u64 = 8_000;
+/// New workers that have not had an error within so many milliseconds count as free of it.
+const RELOADED_MS: u64 = 1_000;
 
 impl ViewSources<'_> {
     /// Adds the errors of the releases that the node runs to its view.
-    pub(super) fn add_errors(&self, group: &GroupName, status: &NodeStatus, view: &mut v1::NodeView) {
+    pub(super) fn add_errors(
+        &self,
+        node: &NodeId,
+        group: &GroupName,
+        status: &NodeStatus,
+        view: &mut v1::NodeView,
+    ) {
         let unreadable = status.traffic.as_ref().and_then(|traffic| traffic.unreadable.as_ref());
         if let Some(why) = unreadable.filter(|_| !status.plugins.is_empty()) {
             let message = format!("kctl cannot read the error log, so it sees no errors of plugins: {why}");
@@ -35,7 +45,7 @@ impl ViewSources<'_> {
                 continue;
             }
 
-            let began = self.ongoing_since(record, error);
+            let began = self.ongoing_since(node, group, error);
             let managed = managed.map(|(name, _)| name);
             view.errors.push(v1::PluginErrorView {
                 plugin: error.plugin.clone(),
@@ -51,15 +61,55 @@ impl ViewSources<'_> {
         }
     }
 
-    /// When the errors began, unless they have ended: by time, or with a change of configurations.
-    fn ongoing_since(&self, group: &Group, error: &LuaError) -> Option<Timestamp> {
-        let (first, latest) = error.ongoing?;
-        let is_cured = group.configs.newest().is_some_and(|change| {
-            first < change.at
-                && change.applied.is_some()
-                && self.now.since(latest.max(change.at)) > REPORTED_MS
+    /// Adds what else harms the node's clients.
+    pub(super) fn add_harm(&self, node: &NodeId, group: &GroupName, view: &mut v1::NodeView) {
+        for harm in later::harm(self.state, self.fleet, node, self.now) {
+            let undo = self.undo_last(group).map(|command| format!("{UNDO}{command}")).unwrap_or_default();
+            view.conditions.push(v1::Condition { code: harm.code.into(), message: harm.message + &undo });
+        }
+    }
+
+    /// The command that undoes the group's last change, if that is recent and was not undone.
+    fn undo_last(&self, name: &GroupName) -> Option<String> {
+        let group = self.state.groups.get(name)?;
+        if let Some(operation) = self.state.live_operations().find(|o| o.group == *name) {
+            return (operation.phase != Phase::RollingBack)
+                .then(|| format!("kctl operation abort {}", operation.id));
+        }
+
+        let flag = group_flag(name.as_str());
+        let failed = self.taken_back(name).map(|at| (at, None, None));
+        let configured =
+            group.configs.newest().map(|r| (r.at, r.undo_to, Some(format!("kctl config undo{flag}"))));
+        let installed = group.history.iter().filter_map(|(plugin, history)| {
+            history.last().map(|last| (last.at, last.undo_to, undo_plugin(plugin.as_str(), history, &flag)))
         });
-        (!is_cured).then_some(first)
+        let (at, undo_to, command) = installed.chain(configured).chain(failed).max_by_key(|(at, ..)| *at)?;
+        command.filter(|_| undo_to.is_none() && self.now.since(at) < later::AFTER_CHANGE_MS)
+    }
+
+    /// When an operation of the group last ended with a rollback.
+    fn taken_back(&self, group: &GroupName) -> Option<Timestamp> {
+        let failed =
+            self.state.operations.values().filter(|o| o.group == *group && o.phase != Phase::Succeeded);
+        failed.filter_map(|operation| operation.finished_at).max()
+    }
+
+    /// When the errors began, unless they have ended: by time, with a reload, or with a change of configurations.
+    fn ongoing_since(&self, node: &NodeId, group: &GroupName, error: &LuaError) -> Option<Timestamp> {
+        let (first, latest) = error.ongoing?;
+        let revision =
+            self.state.groups.get(group)?.configs.newest().filter(|newest| newest.applied.is_some());
+        let changed = revision.map(|revision| revision.at).max(self.taken_back(group));
+        let is_cured = changed.is_some_and(|at| first < at && self.now.since(latest.max(at)) > REPORTED_MS);
+
+        let is_replaced =
+            Witness::of(self.fleet, node).is_some_and(|Witness { traffic, history, .. }| {
+                let by_its_clock = traffic.timeline.ending_at(traffic.timeline.until);
+                let reloaded = by_its_clock.reloads().next().is_some_and(|at| at >= latest);
+                reloaded && history.reloads().next().is_some_and(|at| self.now.since(at) > RELOADED_MS)
+            });
+        (!is_cured && !is_replaced).then_some(first)
     }
 
     /// The command that undoes kctl's last change of the plugin or its configurations before `began`.
@@ -98,14 +148,19 @@ impl ViewSources<'_> {
             });
         }
 
-        let (install, earlier) = history.split_last()?;
-        let verb = if earlier.last().is_some_and(|former| !former.is_removal()) { "undo" } else { "remove" };
-        let target = match &install.target {
-            Target::AllNodes => " --all-nodes".into(),
-            Target::Nodes(nodes) => nodes.iter().map(|node| format!(" --node {node}")).collect::<String>(),
-        };
-        Some(format!("kctl plugin {verb} {}{target}{flag}", error.plugin))
+        undo_plugin(&error.plugin, history, &flag)
     }
+}
+
+/// The command that takes back the last change of a plugin. `flag` names its group.
+fn undo_plugin(plugin: &str, history: &[Revision], flag: &str) -> Option<String> {
+    let (last, earlier) = history.split_last()?;
+    let can_undo = last.is_removal() || earlier.last().is_some_and(|former| !former.is_removal());
+    let target = match &last.target {
+        Target::AllNodes => " --all-nodes".into(),
+        Target::Nodes(nodes) => nodes.iter().map(|node| format!(" --node {node}")).collect::<String>(),
+    };
+    Some(format!("kctl plugin {} {plugin}{target}{flag}", if can_undo { "undo" } else { "remove" }))
 }
 
 /// Shows an ongoing error as a condition of the node and as the state of its plugin.

@@ -46,6 +46,7 @@ pub fn revision(number: u32) -> ConfigRevision {
         reason: String::new(),
         at: Timestamp::default(),
         applied: None,
+        watch: None,
     }
 }
 

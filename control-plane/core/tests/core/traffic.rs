@@ -1,9 +1,10 @@
 //! Waves that are watched on traffic.
 
 use kctl_core::rollout::traffic::summary;
-use kctl_core::state::operation::{OnFailure, Phase, Policy, TrafficCheck};
+use kctl_core::state::operation::{Accepted, OnFailure, Phase, Policy, StepKind, TrafficCheck};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{KongFacts, KongState};
+use kctl_shared::timeline::Counts;
 use kctl_shared::traffic::{LuaError, WATCH_MS, Watch};
 
 use crate::world::World;
@@ -20,11 +21,29 @@ fn throwing(plugin: &str) -> Watch {
     Watch { errors: vec![error], ..busy(100, 0) }
 }
 
+fn answers(successes: u64, client_errors: u64, server_errors: u64) -> Counts {
+    let requests = successes + client_errors + server_errors;
+    Counts { requests, successes, client_errors, server_errors, readings: 1, ..Counts::default() }
+}
+
+/// Begins an install whose release makes the clients of every node get `with`.
+fn serving(with: Counts, policy: Policy) -> World {
+    let mut world = World::new(1, NODES);
+    world.policy = Policy { traffic: TrafficCheck::Enforce, ..policy };
+    for n in 0..NODES {
+        world.sees(n, busy(100, 0));
+        world.serves(n, answers(10, 0, 0), with);
+    }
+    world.install("1.0.0");
+    world
+}
+
 /// Begins an install on nodes that all see `watch`.
 fn installing(watch: &Watch, on_failure: OnFailure) -> World {
     let mut world = World::new(1, NODES);
     world.policy = Policy { traffic: TrafficCheck::Enforce, on_failure, ..Policy::default() };
     (0..NODES).for_each(|n| world.sees(n, watch.clone()));
+    (0..NODES).for_each(|n| world.serves(n, Counts::default(), Counts::default()));
     world.install("1.0.0");
     world
 }
@@ -92,7 +111,7 @@ fn an_error_on_any_one_node_rolls_all_back() {
         assert_eq!(error.code, Code::PLUGIN_THROWS);
         assert!(
             error.message.starts_with(&format!("n{n}: golden"))
-                && error.message.ends_with("had 3 uncaught errors: boom"),
+                && error.message.ends_with("throws errors: boom"),
             "{error}"
         );
         world.assert_gone();
@@ -121,4 +140,59 @@ fn a_node_that_is_lost_during_its_watch_does_not_count_as_checked() {
     world.freeze(0);
     world.run_until("the end", |w| w.phase().has_ended());
     assert_eq!(summary::of(world.operation()), "not checked on n0 (no report from the agent)");
+}
+
+#[test]
+fn harm_stops_at_the_first_node_unless_it_is_accepted() {
+    let slow = Counts { in_flight: 50, ..answers(10, 0, 0) };
+    for (with, code, accepted) in [
+        (answers(0, 0, 10), Code::ERRORS_ROSE, None),
+        (Counts { crashes: 1, ..answers(8, 0, 0) }, Code::WORKERS_CRASH, None),
+        (answers(0, 10, 0), Code::REJECTIONS_ROSE, Some(Accepted::Rejections)),
+        (slow, Code::REQUESTS_SLOW, Some(Accepted::Slower)),
+    ] {
+        let others =
+            [Accepted::Rejections, Accepted::Slower].into_iter().filter(|rise| Some(*rise) != accepted);
+        let mut world = serving(with, Policy { accept: others.collect(), ..Policy::default() });
+        world.heal();
+        let error = world.operation().error.clone().unwrap();
+        assert_eq!(
+            (&error.code, world.operation().touched(&[StepKind::Enable]).len()),
+            (&code, 1),
+            "{error}"
+        );
+        assert!(error.message.contains(" before") && error.message.contains(" on other nodes"), "{error}");
+        world.assert_gone();
+
+        let Some(accepted) = accepted else { continue };
+        assert!(error.message.ends_with(&format!("--accept {}", accepted.as_str())), "{error}");
+        let mut world = serving(with, Policy { accept: [accepted].into(), ..Policy::default() });
+        world.heal();
+        assert_eq!(world.phase(), Phase::Succeeded);
+    }
+}
+
+#[test]
+fn a_retry_compares_with_the_time_before_the_release() {
+    let mut world = serving(answers(0, 0, 10), Policy { on_failure: OnFailure::Pause, ..Policy::default() });
+    world.run_until("the pause", |w| w.phase() == Phase::Paused);
+    world.run(200);
+    world.retry(true).unwrap();
+    world.run_until("the next stop", |w| w.phase() != Phase::Progressing);
+    assert_eq!(world.phase(), Phase::Paused);
+    assert_eq!(world.operation().touched(&[StepKind::Enable]).len(), 1);
+}
+
+#[test]
+fn the_summary_names_what_was_not_measured() {
+    let blind = Counts { requests: 10, ..Counts::default() };
+    let mut world = serving(blind, Policy::default());
+    world.serves(0, blind, blind);
+    (1..NODES).for_each(|n| world.serves(n, answers(10, 0, 0), answers(10, 0, 0)));
+    world.heal();
+    assert_eq!(
+        summary::of(world.operation()),
+        "400 requests, no errors; status codes not measured on n0 (no readable access log); \
+         time not measured on n0 (no Status or Admin API)"
+    );
 }

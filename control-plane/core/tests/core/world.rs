@@ -18,12 +18,12 @@ use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::response_counts::{ReloadCounts, ResponseCounts};
 use kctl_shared::spec::{
     Entity, EntityReport, Failure, Grant, KongFacts, KongState, NodeSpec, NodeStatus, PluginStatus,
     ReleaseRef, Stage,
 };
 use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::{Counts, Slice, Timeline};
 use kctl_shared::traffic::{TrafficReport, Watch};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -41,9 +41,10 @@ struct Agent {
     task: Option<EntityReport>,
     broken: bool,
     unready: bool,
-    /// The grant of the latest reload, and the answers of its Kong before and since.
-    reloaded: Option<Grant>,
-    answers: Option<(ResponseCounts, ResponseCounts)>,
+    /// What its clients get between two reports, without the plugin and with it.
+    serves: Option<[Counts; 2]>,
+    timeline: Timeline,
+    has_reloaded: bool,
     watch: Watch,
     /// Replaces the facts of a running Kong with an Admin API.
     kong: Option<KongFacts>,
@@ -556,10 +557,9 @@ impl World {
         self.agent(n).unready = unready;
     }
 
-    /// Sets the answers and 5xx that the node's Kong counted before and since its last reload.
-    pub fn answers(&mut self, n: usize, before: (u64, u64), since: (u64, u64)) {
-        let [before, since] = [before, since].map(|(all, failed)| ResponseCounts { all, failed });
-        self.agent(n).answers = Some((before, since));
+    /// Sets what the node's clients get between two reports, without the plugin and with it.
+    pub fn serves(&mut self, n: usize, without: Counts, with: Counts) {
+        self.agent(n).serves = Some([without, with]);
     }
 
     /// Sets what the node sees of traffic whenever it watches a release.
@@ -707,7 +707,7 @@ impl World {
                 self.check_attached(&node, &agent);
             }
             if !(lossy && self.rng.random_bool(0.3)) {
-                self.report(&node, &agent);
+                self.report(&node, &mut agent);
             }
             self.agents.insert(node, agent);
         }
@@ -768,8 +768,14 @@ impl World {
         }
     }
 
-    fn report(&mut self, node: &NodeId, agent: &Agent) {
+    fn report(&mut self, node: &NodeId, agent: &mut Agent) {
         let now = self.now;
+        if let Some(serves) = agent.serves {
+            let (counts, is_reload) =
+                (serves[usize::from(agent.loaded.is_some())], std::mem::take(&mut agent.has_reloaded));
+            agent.timeline.push(Slice { counts, is_reload, ..Slice::default() }, now);
+        }
+
         let report = self.fleet.reports.entry(node.clone()).or_default();
         let status = agent.status();
         let before = report.status.task.clone();
@@ -904,7 +910,7 @@ impl Agent {
                 return;
             }
             self.loaded = p.enabled.clone();
-            (self.reloaded, self.answers) = (Some(p.grant), None);
+            self.has_reloaded = true;
             self.old_workers = 3;
         } else if self.old_workers == 0 {
             self.staged.retain(|r| p.staged.contains(r));
@@ -920,12 +926,6 @@ impl Agent {
                 ..KongFacts::default()
             }),
             task: self.task.clone(),
-            served: self.answers.map(|(before, since)| ReloadCounts {
-                grants: self.reloaded.into_iter().collect(),
-                before,
-                before_ms: 60_000,
-                since,
-            }),
             observed_generation: self.spec.as_ref().map_or(0, |s| s.generation),
             spec_hash: self.spec.as_ref().map(NodeSpec::hash).unwrap_or_default(),
             ..NodeStatus::default()
@@ -939,7 +939,8 @@ impl Agent {
             let watched = self.spec.iter().flat_map(|spec| spec.watch.keys().cloned());
             let watches =
                 watched.map(|plugin| (plugin, Watch { grant: p.grant, ..self.watch.clone() })).collect();
-            status.traffic = Some(TrafficReport { watches, ..TrafficReport::default() });
+            status.traffic =
+                Some(TrafficReport { watches, timeline: self.timeline.clone(), ..TrafficReport::default() });
             std::sync::Arc::make_mut(&mut status.plugins).insert(
                 plugin(),
                 PluginStatus {

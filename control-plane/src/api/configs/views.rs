@@ -8,7 +8,9 @@ use kctl_kong_config::problem::EntryProblem;
 use kctl_shared::proto::v1;
 
 use crate::plugin_config;
+use crate::rollout::traffic::summary::OLDER_MEMBER;
 use crate::state::configs::ConfigRevision;
+use crate::views::error;
 
 /// `changed`: ids of the configurations that Kong does not have as the newest revision changes them.
 pub(super) fn view(
@@ -69,6 +71,7 @@ pub(super) fn revision(r: &ConfigRevision) -> v1::ConfigRevisionView {
         other: None,
         path: String::new(),
     });
+    let outcome = r.outcome().cloned().unwrap_or_default();
     v1::ConfigRevisionView {
         number: r.number,
         count: r.count,
@@ -78,6 +81,12 @@ pub(super) fn revision(r: &ConfigRevision) -> v1::ConfigRevisionView {
         applied: r.applied.is_some(),
         refused: refused.collect(),
         waiting: None,
+        watching: false,
+        checked: if r.watch.is_some() { outcome.checked } else { OLDER_MEMBER.into() },
+        worse: outcome.is_worse,
+        harm: outcome.harm.as_ref().map(error),
+        undo_error: outcome.undo_failure.as_ref().map(error),
+        undo_to: r.undo_to,
     }
 }
 

@@ -21,6 +21,7 @@ pub(super) use self::hold::{GroupAction, NodeAction};
 pub(super) use self::operation::OperationAction;
 pub(super) use self::plugin::PluginAction;
 use super::badge::StateBadge;
+use super::evidence::Evidence;
 use super::fix::Fix;
 use super::{Content, Visit, snapshot};
 use crate::http::refuse;

@@ -1,4 +1,4 @@
-//! A plugin's uncaught errors before, during and after one rollout.
+//! The uncaught errors of a release around its rollout, and those of the former release before it.
 
 use askama::Template;
 use kctl_shared::proto::v1::OperationView;
@@ -49,7 +49,13 @@ impl<'a> Chart<'a> {
         let from = start.saturating_sub(margin);
         let to = from + COLUMNS * column;
         let plugin = operation.plugins.first().map_or("", String::as_str);
-        let recorded = visit.shared.state.counters.error_history().of(&operation.group, plugin, from..to);
+        let history = visit.shared.state.counters.error_history();
+        let mut recorded = history.of(&operation.group, plugin, &operation.version, start..to);
+        let former =
+            if operation.kind == "remove" { &operation.version } else { &operation.previous_version };
+        recorded.slots.extend(history.of(&operation.group, plugin, former, from..start).slots);
+        // A release that was rolled back has thrown later only in another attempt.
+        recorded.slots.retain(|(at, _)| *at < end || operation.error.is_none());
 
         let sum = |from: u64, to: u64| -> u64 {
             recorded

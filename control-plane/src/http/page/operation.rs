@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use alphanumeric_sort::compare_str;
 use askama::Template;
 use kctl_shared::codes::Code;
+use kctl_shared::evidence::rolled_back;
 use kctl_shared::operation_log;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
 use super::badge::{self, StateBadge, Tone};
 use super::bar::Bar;
+use super::evidence::Evidence;
 use super::fix::Fix;
 use super::link::{self, Buttons};
 use super::moment::{Moment, took};
@@ -29,11 +31,16 @@ pub(super) struct OperationCard<'a> {
     took: String,
     waits: Vec<Wait<'a>>,
     buttons: Buttons,
+    /// What a failed operation has left behind.
+    rolled_back: Option<String>,
+    evidence: Evidence<'a>,
     /// The step that runs, in words.
     step: String,
     bar: Bar,
     done: usize,
     total: usize,
+    /// What `done` and `total` count.
+    unit: &'static str,
 }
 
 /// Everything that the operation waits for with the same reason.
@@ -45,7 +52,13 @@ struct Wait<'a> {
 
 impl<'a> OperationCard<'a> {
     pub fn new(operation: &'a OperationView, visit: &Visit) -> Self {
-        let counted = || operation.steps.iter().filter(|step| step.phase != "Skipped");
+        // Once nodes are being changed, their number is the progress. The quick steps before would fill the bar.
+        let is_enabling = current(operation).is_some_and(|step| step.name == "enable");
+        let is_counted = |step: &&StepView| match step.phase.as_str() {
+            "Skipped" => false,
+            phase => !is_enabling || (step.name == "enable" && phase != "Failed"),
+        };
+        let counted = || operation.steps.iter().filter(is_counted);
         let counts = badge::count(counted().flat_map(|step| &step.nodes).map(|node| node.status.as_str()));
         let shares: Vec<_> = counts.iter().rev().map(|(word, count)| (word.tone, *count)).collect();
         let may_change = visit.viewer.may_change(&operation.group);
@@ -57,6 +70,9 @@ impl<'a> OperationCard<'a> {
             took: took(&operation.created_at, &operation.finished_at),
             waits: waits(operation),
             buttons: if may_change { buttons(operation, visit) } else { Buttons::default() },
+            rolled_back: rolled_back(operation),
+            evidence: Evidence::new(operation),
+            unit: if is_enabling { "nodes changed" } else { "node steps verified" },
             step: current(operation).map(operation_log::title).unwrap_or_default(),
             bar: Bar::shares(&shares),
             done: counted().map(verified).sum(),

@@ -54,7 +54,7 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
 
     let request =
         ConfigsRequest { group: args.group.group, configs: vec![config], ..ConfigsRequest::default() };
-    change(ctx, request, None, &args.flow, None).await
+    change(ctx, request, None, &args.flow, args.watch, None).await
 }
 
 /// Sets the field at a path such as `redis.host`. Fails with the part that is neither a record nor missing.
@@ -100,7 +100,7 @@ pub async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
         delete: ids.collect(),
         ..ConfigsRequest::default()
     };
-    change(ctx, request, None, &args.flow, None).await
+    change(ctx, request, None, &args.flow, args.watch, None).await
 }
 
 pub async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
@@ -108,7 +108,7 @@ pub async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
     let configs = named.into_iter().filter_map(|view| view.config).collect();
     let request =
         ConfigsRequest { group: args.group.group.clone(), configs, adopt: true, ..ConfigsRequest::default() };
-    change(ctx, request, None, &args.flow, None).await
+    change(ctx, request, None, &args.flow, args.watch, None).await
 }
 
 #[cfg(test)]

@@ -1,14 +1,15 @@
-//! Revisions of the configurations: waits until Kong has the newest one, lists them, and restores one.
+//! Revisions of the configurations: waits until the nodes serve the newest one, lists them, and restores one.
 
 use std::time::Duration;
 
 use kctl_shared::attention::group_flag;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
-    ConfigHistoryRequest, ConfigHistoryResponse, ConfigRevisionView, UndoConfigsRequest,
+    ConfigHistoryRequest, ConfigHistoryResponse, ConfigRevisionView, ErrorView, UndoConfigsRequest,
 };
 use tokio::time::Instant;
 
+use super::environment::EnvValues;
 use super::inline_json::InlineJson;
 use super::report::DiffOutput;
 use crate::cli::{ConfigUndoArgs, FlowArgs, ProgressStyle};
@@ -28,7 +29,7 @@ async fn revisions(ctx: &CommandContext, group: &str) -> Result<ConfigHistoryRes
     answer.await
 }
 
-/// Waits until Kong has the revision, and prints the result. Revision 0: nothing had to be changed.
+/// Waits until Kong has the revision and its watch is over, and prints the result. Revision 0: nothing had to be changed.
 pub async fn until_applied(
     ctx: &CommandContext,
     group: &str,
@@ -48,11 +49,12 @@ pub async fn until_applied(
 
     let deadline = flow.timeout.map(|timeout| Instant::now() + timeout);
     let mut told = String::new();
-    let applied = loop {
+    let (applied, own) = loop {
         // A newer revision includes this one, so Kong may never get this one alone.
-        let newest = revisions(ctx, group).await?.revisions.pop().unwrap_or_default();
-        if newest.applied {
-            break newest;
+        let all = revisions(ctx, group).await?.revisions;
+        let newest = all.last().cloned().unwrap_or_default();
+        if newest.applied && !newest.watching {
+            break (newest, all.into_iter().find(|known| known.number == revision).unwrap_or_default());
         }
 
         let message = newest.waiting.as_ref().map(|w| w.message.clone()).unwrap_or_default();
@@ -72,15 +74,61 @@ pub async fn until_applied(
         tokio::time::sleep(POLL).await;
     };
 
+    let own = hidden(own, &report.hidden);
+    report.result = Some(own.clone());
+    if let Some(harm) = &own.harm {
+        if !ctx.printer.is_table() {
+            ctx.printer.one(&InlineJson(&report), &name, String::new)?;
+        }
+        eprint!("{}", undone(&own, harm, &applied, group));
+        return Err(CliError::Operation);
+    }
+
     ctx.printer.one(&InlineJson(&report), &name, || {
-        let mark = if applied.refused.is_empty() { "✔" } else { "▲" };
+        let mark = if applied.refused.is_empty() && !own.worse { "✔" } else { "▲" };
+        let checked = match own.checked.as_str() {
+            "" if applied.number == revision => "not checked (a member runs an older kctl)",
+            "" => "not checked (a newer revision came during the watch)",
+            checked => checked,
+        };
         let undo = format!("   undo: kctl config undo{}", group_flag(group));
-        format!("{mark} Kong has revision {revision}: {}.{undo}\n", applied.summary)
+        format!("{mark} Kong has revision {revision}: {}. Traffic: {checked}.{undo}\n", applied.summary)
     })?;
     for refused in &applied.refused {
         eprintln!("✖ Kong rejected {}\n    {}", report.hidden.hide(&refused.message), refused.code);
     }
     if applied.refused.is_empty() { Ok(()) } else { Err(CliError::Operation) }
+}
+
+/// A plugin may quote a value of its configuration in an error.
+fn hidden(mut revision: ConfigRevisionView, values: &EnvValues) -> ConfigRevisionView {
+    let errors =
+        [&mut revision.harm, &mut revision.undo_error].into_iter().flatten().map(|error| &mut error.message);
+    let refused = revision.refused.iter_mut().map(|problem| &mut problem.message);
+    errors.chain(refused).chain([&mut revision.checked]).for_each(|text| *text = values.hide(text));
+    revision
+}
+
+/// What became of a revision that did harm. `newest`: the revision that Kong has now.
+fn undone(own: &ConfigRevisionView, harm: &ErrorView, newest: &ConfigRevisionView, group: &str) -> String {
+    let (number, flag) = (own.number, group_flag(group));
+    let outcome = match &own.undo_error {
+        Some(why) => format!(
+            "✖ Revision {number} does harm, and kctl could not undo it: {}; try: kctl config undo{flag}",
+            why.message
+        ),
+        None if newest.undo_to == Some(number - 1) && newest.refused.is_empty() => {
+            format!("↺ Undone: the configurations are as before revision {number}.")
+        }
+        None => format!(
+            "✖ Revision {number} did harm. Kong has revision {} now; check it: kctl config history{flag}",
+            newest.number
+        ),
+    };
+    format!(
+        "{outcome}\n✖ {}\n    {}   to keep such a change, add --no-traffic-check\n",
+        harm.message, harm.code
+    )
 }
 
 pub async fn history(ctx: &CommandContext, group: &str) -> Outcome {
@@ -100,6 +148,8 @@ fn table(revisions: &[ConfigRevisionView]) -> Table {
     let row = |r: &ConfigRevisionView| {
         let state = match (&r.waiting, r.applied, r.refused.len()) {
             (Some(waiting), ..) => format!("… {}", waiting.message),
+            (None, ..) if r.harm.is_some() => format!("✖ {}", r.harm.as_ref().map_or("", |harm| &harm.code)),
+            (None, true, 0) if r.worse => format!("▲ applied; {}", r.checked),
             (None, true, 0) => "✔ applied".into(),
             (None, true, n) => format!("▲ applied without {n}"),
             (None, false, _) => "… replaced before Kong had it".into(),

@@ -11,7 +11,7 @@ use kctl_shared::proto::v1::{PluginView, RockOrigin};
 use serde::Serialize;
 
 use super::files::Files;
-use crate::cli::{FlowArgs, RocksArgs, ServerArgs, SourceArgs};
+use crate::cli::{FlowArgs, RocksArgs, ServerArgs, SourceArgs, WatchArgs};
 use crate::commands::CommandContext;
 use crate::commands::change::group_name;
 use crate::commands::install::{InstallOptions, ResolvedPlugin, resolve, roll_out};
@@ -157,9 +157,11 @@ pub async fn install(
     installs: &[Install],
     plugins: Vec<ResolvedPlugin>,
     flow: &FlowArgs,
+    watch: WatchArgs,
 ) -> Outcome {
     let flow = FlowArgs { request_id: None, detach: false, yes: true, ..flow.clone() };
     let mut options = InstallOptions::for_group(group_name(&files.request.group), flow)?;
     options.request.allow_downgrade = installs.iter().any(|install| install.allow_downgrade);
+    options.request.policy.get_or_insert_default().no_traffic_check = watch.no_traffic_check;
     roll_out(ctx, plugins, &options).await
 }

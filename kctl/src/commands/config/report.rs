@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kctl_kong_config::deck;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ConfigChange, ConfigComparison};
+use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ConfigRevisionView};
 use serde::Serialize;
 
 use super::environment::EnvValues;
@@ -31,6 +31,9 @@ pub struct DiffOutput {
     /// The revision that a change made.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u32>,
+    /// That revision after its watch on traffic.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub result: Option<ConfigRevisionView>,
     /// What the problems mean for the cluster, as a line of text.
     #[serde(skip)]
     pub outcome: &'static str,
@@ -102,6 +105,7 @@ impl DiffOutput {
             installs: Vec::new(),
             after_installs: 0,
             revision: None,
+            result: None,
             outcome: files.map_or(UNCHANGED, |files| files.outcome),
             hidden,
         }

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use kctl_shared::attention::names;
+use kctl_shared::evidence::rolled_back;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
 use crate::output::{Printer, counts, natural, render, symbol, time};
+use crate::progress::evidence;
 
 pub fn describe(printer: &Printer, view: &OperationView) -> String {
     let limit = printer.limit();
@@ -18,6 +20,7 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
         table.push(vec![step.name.clone(), wave, phase, nodes(step, limit)]);
     }
     out.push_str(&render(&table));
+    out.push_str(&evidence(view));
 
     for excuse in natural(&view.excused, |excuse| &excuse.node).into_iter().take(limit) {
         out.push_str(&format!("excused {}: {}\n", excuse.node, excuse.reason));
@@ -44,6 +47,9 @@ pub(super) fn mark(view: &OperationView) -> &'static str {
 fn head(view: &OperationView) -> String {
     let (plugins, mark) = (view.plugins.join(","), mark(view));
     let mut out = format!("{} {plugins} {}   {mark} {}\n", view.kind, view.version, view.phase);
+    if let Some(line) = rolled_back(view) {
+        out.push_str(&format!("↺ {line}\n"));
+    }
     if !view.id.is_empty() {
         out.push_str(&format!("id {}   created {}\n", view.id, time(view.created_at.as_ref())));
     }

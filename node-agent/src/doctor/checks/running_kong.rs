@@ -17,6 +17,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     found.extend(workers(facts));
     found.extend(stale(facts));
     found.extend(facts.thrown.values().map(|thrown| throws(facts, thrown)));
+    found.extend(crashes(facts));
     found.extend(admin(facts));
     found.extend(ready(facts));
     found
@@ -123,6 +124,20 @@ fn throws(facts: &Facts, RecentLuaErrors { latest, count }: &RecentLuaErrors) ->
             "if kctl manages {plugin}, undo its last change (kctl status names it); otherwise fix its code or configuration, then: {}",
             facts.load_command()
         ))
+}
+
+fn crashes(facts: &Facts) -> Option<Finding> {
+    let last = facts.crashes.last()?;
+    let workers = if facts.crashes.len() == 1 { "worker" } else { "workers" };
+    let finding = Finding::error(
+        Code::WORKERS_CRASH,
+        format!("{} {workers} crashed in the last minute", facts.crashes.len()),
+    );
+    Some(
+        finding
+            .says(format!("worker process {} exited {}", last.pid, last.how))
+            .fix(Code::WORKERS_CRASH.todo()),
+    )
 }
 
 fn admin(facts: &Facts) -> Option<Finding> {

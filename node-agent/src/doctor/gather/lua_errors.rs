@@ -1,4 +1,4 @@
-//! Collects the uncaught Lua errors that Kong's serving workers logged in the last minute.
+//! Collects the uncaught Lua errors that Kong's serving workers logged in the last minute, and the crashes of that time.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use crate::doctor::facts::RecentLuaErrors;
 use crate::doctor::log;
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::error_log;
+use crate::gateway::error_log::{self, Crash};
 use crate::gateway::process::ProcessTree;
 use crate::gateway::uncaught::{self, Module};
 
@@ -25,6 +25,18 @@ pub fn read(logs: &[PathBuf], env: &KongEnv, tree: &ProcessTree) -> BTreeMap<Str
             let count = found.get(&latest.plugin).map_or(0, |thrown| thrown.count) + 1;
             found.insert(latest.plugin.clone(), RecentLuaErrors { latest, count });
         }
+    }
+    found
+}
+
+/// Oldest first, and none from before the last reload.
+pub fn crashes(logs: &[PathBuf]) -> Vec<Crash> {
+    let mut found = Vec::new();
+    for (text, idle) in logs.iter().map(|path| error_log::tail(path, log::TAIL)) {
+        let recent: Vec<_> = error_log::recent(&text, idle).collect();
+        let since_reload =
+            recent.rsplit(|entry| entry.contains(": start worker processes")).next().unwrap_or_default();
+        found.extend(since_reload.iter().filter_map(|entry| error_log::crash(entry)));
     }
     found
 }

@@ -2,12 +2,13 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kctl_shared::response_counts::ResponseCounts;
 use kctl_shared::spec::Failure;
+use kctl_shared::timeline::Counts;
 use reqwest::{Method, StatusCode};
+use serde::Deserialize;
 
+use super::scrape::Scrape;
 use super::{AdminApi, read, refusal};
-use crate::error_rate::scrape::Scrape;
 
 /// Largest `/metrics` answer that is read, in bytes. It is parsed as a stream and never held in memory.
 pub(super) const MAX_METRICS: usize = 32 << 20;
@@ -19,22 +20,35 @@ pub(super) fn count_request() {
     SENT.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Requests that this process has sent to Kong's APIs. They are part of [`AdminApi::total_requests`].
+/// Requests that this process has sent to Kong's APIs. They are part of [`ServerGauges::total_requests`].
 pub fn requests_sent() -> u64 {
     SENT.load(Ordering::Relaxed)
 }
 
+/// What nginx counts on all its listeners.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub struct ServerGauges {
+    /// Requests in flight.
+    pub connections_writing: u64,
+    /// Requests since Kong's start.
+    pub total_requests: u64,
+}
+
 impl AdminApi {
-    /// Requests to all listeners since Kong's start.
-    pub async fn total_requests(&self) -> Option<u64> {
-        self.json("/status").await.ok()?.pointer("/server/total_requests")?.as_u64()
+    pub async fn gauges(&self) -> Option<ServerGauges> {
+        ServerGauges::deserialize(self.json("/status").await.ok()?.get("server")?).ok()
+    }
+
+    /// Whether a worker answers at all. The path does not exist, so Kong needs no database for it.
+    pub async fn is_answering(&self) -> bool {
+        self.answer_to(Method::GET, "/status/none", None).await.is_ok()
     }
 
     /// Requests that Kong answered since its start; `None` when it does not count them by status code.
     ///
     /// # Errors
     /// As [`Self::root`]; `ADMIN_API_BAD_ANSWER` where the plugin is not loaded.
-    pub async fn answers(&self) -> Result<Option<ResponseCounts>, Failure> {
+    pub async fn answers(&self) -> Result<Option<Counts>, Failure> {
         let path = "/metrics";
         let response = self.answer_to(Method::GET, path, None).await?;
         if response.status() != StatusCode::OK {

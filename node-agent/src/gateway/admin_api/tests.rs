@@ -230,7 +230,7 @@ async fn incomplete_counters_are_errors() {
     ] {
         let api = api(move |_| text.clone()).await;
         let answers = api.answers().await;
-        let answers = answers.map(|a| a.map(|a| (a.all, a.failed))).map_err(|f| f.code);
+        let answers = answers.map(|a| a.map(|a| (a.answers(), a.server_errors))).map_err(|f| f.code);
         assert_eq!(answers, expected.map_err(Code::parse));
     }
 }

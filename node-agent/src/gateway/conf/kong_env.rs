@@ -201,10 +201,18 @@ impl KongEnv {
         if self.get("pg_ro_host").is_none() {
             return 0;
         }
+        self.config_delay_ms() + 1000
+    }
+
+    /// Milliseconds for which workers may still use an entity that has changed in the database. They poll it, and then rebuild.
+    pub fn config_delay_ms(&self) -> u64 {
+        if self.database() == "off" {
+            return 0;
+        }
         let seconds = self.seconds("db_update_frequency", 5.0)
             + self.seconds("db_update_propagation", 0.0)
             + self.seconds("worker_state_update_frequency", 5.0);
-        ((seconds + 1.0) * 1000.0).max(0.0) as u64
+        (seconds * 1000.0).max(0.0) as u64
     }
 
     /// The id under which a data plane reports to its control plane. Kong 3.1 and later keep it in a file.
@@ -238,7 +246,7 @@ impl KongEnv {
             // `path level`; `syslog:…` and `stderr` are not files.
             let name = value.split_whitespace().next().unwrap_or_default();
             let path = match name {
-                "stderr" => supervised::stderr_copy(),
+                "stderr" => supervised::Stream::Error.copy(),
                 _ if name.is_empty() || name.starts_with("syslog:") => None,
                 _ => Some(supervised::readable(prefix.join(name))),
             };

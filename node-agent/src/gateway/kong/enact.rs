@@ -57,8 +57,11 @@ impl Kong {
         effective::check_nginx(&conf, &armed, &self.own_nginx(&conf, wanted)).map_err(refused)?;
         let names = self.names(&edited).map_err(refused)?;
         self.posted_allows(&armed, &names, IfBroken::Wait).await.map_err(waiting)?;
-        self.nothing_in_the_way(&armed, &tree, &names).await.map_err(waiting)?;
-        self.reload_keeps_entities(&armed, &wanted.unlisted).await.map_err(refused)?;
+        let clear = self.nothing_in_the_way(&armed, &tree, &names);
+        if wanted == before { clear.await } else { self.check_if_responsive(&armed, &names, clear).await }
+            .map_err(waiting)?;
+        let kept = self.reload_keeps_entities(&armed, &wanted.unlisted);
+        self.check_if_responsive(&armed, &names, kept).await.map_err(refused)?;
         let cli = self.cli(Some(&armed), Some(&tree)).map_err(refused)?;
         let environment =
             self.environment(&cli, &edited, &armed, wanted, Some(tree.master)).await.map_err(refused)?;
@@ -88,7 +91,16 @@ impl Kong {
 
         // Before the signal, restoring the files is enough.
         // After it, Kong may run the change and needs a full rollback.
-        match self.reload(wanted, &cli, &environment, progress).await {
+        let reloaded = tokio::select! {
+            biased;
+            reloaded = self.reload(wanted, &cli, &environment, progress) => reloaded,
+            // The proof only reads, so it can be dropped.
+            () = self.proof_given_up.notified() => {
+                self.reloads.fetch_add(1, Ordering::Relaxed);
+                Err(ReloadFailure::Sent(Failure::new(Code::SUPERSEDED, "the change was taken back during its proof")))
+            }
+        };
+        match reloaded {
             Ok(()) => Ok(()),
             Err(ReloadFailure::NotSent(failure)) => {
                 self.restore_files(before, &cli, &environment).await;
@@ -160,7 +172,7 @@ impl Kong {
         let tree = self.running()?;
         // Check first: a HUP that Kong rejects would do harm once more.
         self.posted_allows(&armed, &names, IfBroken::Reload).await?;
-        self.all_in_use_are_listed(&armed, &tree, &names).await?;
+        self.check_if_responsive(&armed, &names, self.all_in_use_are_listed(&armed, &tree, &names)).await?;
         match self.reload(before, &cli, &environment, progress).await {
             Ok(()) => Ok(()),
             Err(ReloadFailure::NotSent(failure) | ReloadFailure::Sent(failure)) => Err(failure),
@@ -356,16 +368,19 @@ impl Kong {
         let log = ErrorLog::from_now(&armed.error_logs(self.prefix()));
         let earlier: Option<PathBuf> = self.record.memory().proof.and_then(|proof| proof.wanted.generation);
         let drops = !self.dropped_from_posted(&armed, &armed.plugins().unwrap_or_default()).is_empty();
-        let is_urgent = self.signal_suffices(&armed) && (drops || self.ends_errors(wanted).await);
+        let readiness = self.unless_unresponsive(&armed, self.readiness(&armed)).await.flatten();
+        let ends_distress = self.is_in_distress();
+        let is_urgent = self.signal_suffices(&armed) && (drops || ends_distress || self.ends_errors(wanted));
         self.record
             .sending(&tree, earlier, wanted.generation.clone(), log.marks(), cli.template_path())
             .map_err(ReloadFailure::NotSent)?;
         let mut before = ReloadBaseline {
             at: process::ticks_now(),
-            readiness: self.readiness(&armed).await,
-            log: log.ignoring(self.record.memory().replaced),
+            readiness,
+            log: self.record.memory().log_of(&tree),
             tree,
             restarts: false,
+            ends_distress,
         };
 
         progress(StepWord::Reloading);

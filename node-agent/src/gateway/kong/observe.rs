@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
+use futures_util::future::join;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongFacts, KongState, PostedConfig};
 
@@ -187,7 +188,14 @@ impl Kong {
                 None => None,
             }
         };
-        let (root, readiness) = tokio::join!(root, self.readiness(armed));
+        let answers = self.unless_unresponsive(armed, join(root, self.readiness(armed))).await;
+        let is_silent = answers.is_none();
+        let silence =
+            Failure::new(Code::ADMIN_API_UNREACHABLE, "Kong's workers crash or hang, and do not answer");
+        let (root, readiness) = answers.unwrap_or((facts.has_admin_api.then_some(Err(silence)), None));
+        let is_unreachable =
+            matches!(&root, Some(Err(failure)) if failure.code == Code::ADMIN_API_UNREACHABLE);
+        seen.is_unresponsive = is_silent || (is_unreachable && self.is_in_distress());
         match root {
             Some(Ok(root)) => {
                 facts.version = root.version;
@@ -205,7 +213,9 @@ impl Kong {
             None => seen.loaded = self.started_with(armed),
         }
 
-        if let (None, None, Some(status)) = (&readiness, &seen.trouble, self.status_api(armed)) {
+        if let (None, None, Some(status), false) =
+            (&readiness, &seen.trouble, self.status_api(armed), is_silent)
+        {
             seen.trouble = status.check_certificates().await.err();
         }
         if let Some(posted) = &mut seen.facts.posted {

@@ -36,6 +36,8 @@ const FEWEST_ANSWERS: usize = 3;
 const MOST_ANSWERS: usize = 8;
 /// Even after a good reload, Kong is not ready for a moment.
 const READY_GRACE: Duration = Duration::from_secs(10);
+/// An old worker that was in distress and still ignores the reload after this time beside new workers is killed.
+const HUNG_AFTER: Duration = Duration::from_millis(1500);
 
 /// The running Kong just before a HUP.
 #[derive(Debug)]
@@ -47,6 +49,8 @@ pub(super) struct ReloadBaseline {
     pub log: ErrorLog,
     /// Kong is restarted, so a new master is expected.
     pub restarts: bool,
+    /// Its workers crash or hang.
+    pub ends_distress: bool,
 }
 
 impl ReloadBaseline {
@@ -54,7 +58,7 @@ impl ReloadBaseline {
     pub fn down(log: ErrorLog) -> Self {
         let nobody = ProcessId { pid: 0, started: 0 };
         let tree = ProcessTree { master: nobody, stopped: false, workers: Vec::new(), starting: 0 };
-        Self { tree, at: process::ticks_now(), readiness: None, log, restarts: true }
+        Self { tree, at: process::ticks_now(), readiness: None, log, restarts: true, ends_distress: false }
     }
 }
 
@@ -210,8 +214,16 @@ impl Kong {
         let expected_if_auto = before.tree.serving().count().max(1);
         let mut broken_since: Option<Instant> = None;
         let mut runtime_words = None;
+        let mut new_since: Option<Instant> = None;
 
         loop {
+            if let Some(tree) = before.ends_distress.then(|| ProcessTree::of(self.prefix())).flatten() {
+                let (hung, new): (Vec<_>, Vec<_>) = tree.serving().partition(|worker| old.contains(worker));
+                if !new.is_empty() && new_since.get_or_insert_with(Instant::now).elapsed() > HUNG_AFTER {
+                    hung.into_iter().for_each(process::kill_hung);
+                }
+            }
+
             let findings = before.log.poll();
             if let Some(failure) = crippled(&findings) {
                 return Err(failure);

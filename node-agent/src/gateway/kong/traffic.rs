@@ -1,108 +1,129 @@
-//! Samples Kong's traffic: errors from its error logs, requests from its access log or, without one, from `/status`.
+//! Samples Kong's traffic: answers from its access log, errors and crashes from its error logs, and its workers.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::{MutexGuard, PoisonError};
 
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::KongRole;
+use kctl_shared::timeline::Counts;
 use tokio::time::Instant;
 
 use super::Kong;
+use crate::gateway::access_log::{Answer, Formats};
+use crate::gateway::admin_api::USER_AGENT;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::log_file::LogFile;
-use crate::gateway::process::{ProcessId, ProcessTree};
+use crate::gateway::process::{self, ProcessId, ProcessTree};
+use crate::gateway::supervised::{self, Stream};
 use crate::gateway::uncaught::{self, Module};
-use crate::gateway::{
-    CountPrecision, TrafficSample, WantedPlugins, admin_api, error_log, resolve, supervised,
-};
+use crate::gateway::{TrafficSample, WantedPlugins, error_log, resolve};
 
 /// Bytes of a log that are in memory at once. An agent that starts reads as many of the past.
 const CHUNK: u64 = 256 << 10;
 /// Chunks of a log that one sample reads at most; it skips older text.
 const CHUNKS: u64 = 32;
-/// Time between two requests for `/status`, which costs Kong a connection to its database.
-const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// Requests by which two readings of `/status` may be off, because the agent's own are in flight.
-const STATUS_NOISE: u64 = 1;
+/// Lines that plugins logged themselves that one sample keeps.
+const LOGGED: usize = 32;
+/// The statuses with which Kong answers for an upstream that failed.
+const GATEWAY_ERRORS: [[u8; 3]; 3] = [*b"502", *b"503", *b"504"];
 
 /// What is kept between two samples.
 #[derive(Debug, Default)]
 pub(super) struct Sampler {
-    /// The workers for which the fields below were set up.
-    workers: Vec<ProcessId>,
+    /// When a serving worker last crashed.
+    pub crashed_at: Option<Instant>,
+    /// The master and the workers for which the fields below were set up.
+    tree: Option<(ProcessId, Vec<ProcessId>)>,
     error_logs: Vec<LogFile>,
-    access_log: Option<LogFile>,
+    access_log: Option<AccessLog>,
     modules: Vec<Module>,
     /// Plugins that have thrown errors in these workers.
     throwing: BTreeSet<String>,
-    /// When `/status` was read, its `total_requests`, and the number of the agent's own requests.
-    status: Option<(Instant, u64, u64)>,
+    /// Failures of upstreams in the last sample whose answers may be still to come.
+    upstream_failures: u64,
+}
+
+#[derive(Debug)]
+struct AccessLog {
+    file: LogFile,
+    formats: Formats,
+    /// Kong's APIs or its errors are logged there too, as is usual in containers.
+    is_shared: bool,
 }
 
 impl Kong {
-    pub(super) async fn sampled(&self, counting: CountPrecision) -> Option<TrafficSample> {
+    pub(super) fn sampler(&self) -> MutexGuard<'_, Sampler> {
+        self.sampler.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn sampled(&self) -> Option<TrafficSample> {
         let (armed, tree) =
             (self.armed().ok()?, ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?);
-        let mut sampler = self.sampler.lock().await;
-        let workers: Vec<_> = tree.serving().collect();
-        let is_backlog = sampler.error_logs.is_empty();
-        if workers != sampler.workers || is_backlog {
-            self.set_up(&mut sampler, &armed, tree.master.pid);
-            if let Some((_, total, _)) = &mut sampler.status {
-                // Each new worker connects to Kong's event broker with a request, often twice.
-                *total += 2 * workers.len() as u64;
-            }
-            sampler.workers = workers;
-            sampler.throwing.clear();
-        }
+        let sampler = &mut *self.sampler();
+        let is_backlog = sampler.tree.is_none();
+        let mut sample = TrafficSample { is_backlog, restarts: self.restarts(), ..TrafficSample::default() };
+        self.follow_workers(sampler, &armed, &tree);
 
-        // The only await comes before anything is read, so a cancelled sample loses nothing.
-        let requests = match &mut sampler.access_log {
-            _ if !has_proxy(&armed) => Some(0),
-            Some(log) => Some(count_lines(log, counting)),
-            None => self.count_by_status(&mut sampler.status, &armed, counting).await,
-        };
-
-        let mut sample =
-            TrafficSample { requests, is_backlog, restarts: self.restarts(), ..TrafficSample::default() };
-        let Sampler { error_logs, modules, workers, throwing, .. } = &mut *sampler;
-        let mut skipped = 0;
-        for log in error_logs.iter_mut() {
-            skipped += read_chunks(log, |text| {
-                let text = String::from_utf8_lossy(text);
-                let found = error_log::entries(&text)
-                    .filter_map(|e| uncaught::parse(e, armed.dialect.version, modules));
-                sample
-                    .errors
-                    .extend(found.filter(|error| workers.iter().any(|worker| worker.pid == error.pid)));
-            });
-        }
-        throwing.extend(sample.errors.iter().map(|error| error.plugin.clone()));
-
+        // nginx logs an upstream's failure before the answer, so the error log is read second.
+        let gateway_errors = sampler.access_log.as_mut().map_or(0, |log| log.count(&mut sample.counts));
+        let (failures, skipped) = sampler.read_errors(&armed, &mut sample);
         let too_fast = (skipped > 0).then(|| "it grows too fast to read all of it".to_owned());
-        sample.unreadable = unreadable(&armed, error_logs.first(), tree.master.pid).or(too_fast);
+        sample.unreadable = unreadable(&armed, sampler.error_logs.first(), tree.master.pid).or(too_fast);
+        let known = if sample.unreadable.is_some() { u64::MAX } else { sampler.upstream_failures + failures };
+        sample.counts.upstream_errors += gateway_errors.min(known);
+        sampler.upstream_failures = failures.min(known.saturating_sub(gateway_errors));
+
+        // Look at the workers again, so that the writer of every line is among them.
+        let tree = ProcessTree::of(self.prefix()).unwrap_or(tree);
+        sample.serving = tree.serving().map(|worker| worker.pid).collect();
+        sample.draining = tree.draining().map(|worker| worker.pid).collect();
+        sample.predecessors = self.record.memory().replaced;
+        sample.memory = sample.serving.iter().copied().filter_map(process::private_memory).sum();
+        let thrown = sample.errors.iter().filter(|error| sample.serving.contains(&error.pid));
+        sampler.throwing.extend(thrown.map(|error| error.plugin.clone()));
+        if sample.crashes.iter().any(|crash| !sample.predecessors.contains(&crash.pid)) {
+            sampler.crashed_at = Some(Instant::now());
+        }
+
+        sample.is_counted = sampler.access_log.is_some() || !has_proxy(&armed);
+        sample.config_delay_ms = armed.config_delay_ms();
+        let mut readings = self.gauges.lock();
+        readings.are_logged = sample.is_counted;
+        sample.crashes.iter().for_each(|_| readings.worker_died());
+        readings.add_to(&mut sample);
         Some(sample)
     }
 
     /// Whether `wanted` takes away a release that throws errors.
-    pub(super) async fn ends_errors(&self, wanted: &WantedPlugins) -> bool {
+    pub(super) fn ends_errors(&self, wanted: &WantedPlugins) -> bool {
         let running = self.record.memory().proof.map(|proof| proof.wanted.listed).unwrap_or_default();
-        let throwing = &self.sampler.lock().await.throwing;
+        let throwing = &self.sampler().throwing;
         running.iter().any(|(plugin, release)| {
             throwing.contains(plugin.as_str()) && wanted.listed.get(plugin) != Some(release)
         })
     }
 
     /// Opens the logs of a new set of workers. Logs that stay the same keep their position.
-    fn set_up(&self, sampler: &mut Sampler, armed: &KongEnv, master: i32) {
+    fn follow_workers(&self, sampler: &mut Sampler, armed: &KongEnv, tree: &ProcessTree) {
+        let (master, workers) = (tree.master.pid, Vec::from_iter(tree.serving()));
+        let former = sampler.tree.replace((tree.master, workers.clone()));
+        if former == sampler.tree {
+            return;
+        }
+        let known = former.map_or_else(Vec::new, |(_, workers)| workers);
+        let new = workers.iter().filter(|worker| !known.contains(worker)).count();
+        self.gauges.lock().workers_changed(tree.master, armed.worker_processes(), new);
+        sampler.throwing.clear();
+
         let path =
             |key: &str, default: &str| log_path(self.prefix(), armed.get(key).unwrap_or(default), master);
-        let mut open: Vec<_> = sampler.error_logs.drain(..).chain(sampler.access_log.take()).collect();
+        let mut open: Vec<_> =
+            sampler.error_logs.drain(..).chain(sampler.access_log.take().map(|log| log.file)).collect();
         let mut follow = |path: &Path, back| match open.iter().position(|log| log.path() == path) {
-            Some(at) => open.swap_remove(at),
+            Some(at) => open.remove(at),
             None => LogFile::near_end(path, back),
         };
 
@@ -111,43 +132,78 @@ impl Kong {
         errors.dedup();
         sampler.error_logs = errors.iter().map(|path| follow(path, CHUNK)).collect();
 
-        // A line must stand for one request to the proxy, and come at once.
-        let access = follow(&path("proxy_access_log", "logs/access.log"), 0);
-        let others = ["admin_access_log", "status_access_log"].map(|key| path(key, "off"));
-        let is_shared =
-            others.iter().chain(&errors).filter_map(|path| id(path)).any(|o| access.ids().any(|a| a == o));
-        let has_options =
-            armed.get("proxy_access_log").is_some_and(|value| value.split_whitespace().count() > 2);
-        sampler.access_log = (!is_shared && !has_options && is_written(&access, master)).then_some(access);
+        // Every request must have a line, and that must come at once.
+        let file = follow(&path("proxy_access_log", "logs/access.log"), 0);
+        let options: Vec<_> =
+            armed.get("proxy_access_log").unwrap_or_default().split_whitespace().skip(1).collect();
+        sampler.access_log =
+            (has_proxy(armed) && options.len() < 2 && is_written(&file, master)).then(|| {
+                let others = ["admin_access_log", "status_access_log"].map(|key| path(key, "off"));
+                let is_shared = supervised::is_copy(file.path())
+                    || others
+                        .iter()
+                        .chain(&errors)
+                        .filter_map(|path| id(path))
+                        .any(|o| file.ids().any(|a| a == o));
+                let confs = ["nginx-kong.conf", "nginx.conf"]
+                    .map(|name| fs::read_to_string(self.prefix().join(name)));
+                AccessLog {
+                    formats: Formats::of(options.first().copied(), &confs.map(Result::unwrap_or_default)),
+                    file,
+                    is_shared,
+                }
+            });
 
         sampler.modules =
             armed.generation(&self.ours).map(|generation| modules(&generation)).unwrap_or_default();
     }
+}
 
-    /// Requests since the last call. nginx counts those to Kong's own APIs too; the agent subtracts its own.
-    async fn count_by_status(
-        &self,
-        last: &mut Option<(Instant, u64, u64)>,
-        armed: &KongEnv,
-        counting: CountPrecision,
-    ) -> Option<u64> {
-        let interval = if counting == CountPrecision::Any { STATUS_INTERVAL } else { STATUS_INTERVAL / 4 };
-        if last.is_some_and(|(at, ..)| at.elapsed() < interval) {
-            return Some(0);
+impl Sampler {
+    /// Returns how many failures of upstreams were logged, and how many bytes were skipped.
+    fn read_errors(&mut self, armed: &KongEnv, sample: &mut TrafficSample) -> (u64, u64) {
+        let (mut failures, mut skipped) = (0, 0);
+        for log in &mut self.error_logs {
+            skipped += read_chunks(log, |text| {
+                for entry in error_log::entries(text) {
+                    if error_log::blames_upstream(entry) {
+                        failures += 1;
+                    } else if let Some(error) = uncaught::parse(entry, armed.dialect.version, &self.modules) {
+                        sample.errors.push(error);
+                    } else if !sample.is_backlog {
+                        sample.crashes.extend(error_log::crash(entry));
+                        sample.logged.extend(
+                            (sample.logged.len() < LOGGED).then(|| uncaught::logged(entry)).flatten(),
+                        );
+                    }
+                }
+            });
         }
-        let total = self.status_api(armed).or_else(|| self.admin(armed))?.total_requests().await?;
-        let own = admin_api::requests_sent();
-
-        let (_, total_before, own_before) = last.unwrap_or((Instant::now(), total, own));
-        let others = total.saturating_sub(total_before).saturating_sub(own - own_before);
-        // What may be noise is carried over to the next reading, so that sparse requests add up.
-        let carried = if others > STATUS_NOISE { 0 } else { others };
-        *last = Some((Instant::now(), total - carried, own));
-        Some(others - carried)
+        (failures, skipped)
     }
 }
 
-fn has_proxy(armed: &KongEnv) -> bool {
+impl AccessLog {
+    /// Adds the new lines to `counts`. Returns how many of them have a status that an upstream's failure may explain.
+    fn count(&mut self, counts: &mut Counts) -> u64 {
+        let mut gateway_errors = 0;
+        read_chunks(&mut self.file, |text| {
+            for line in text.lines().filter(|line| !(self.is_shared && line.contains(USER_AGENT))) {
+                let answer = self.formats.read(line);
+                counts.requests += u64::from(answer.is_some() || !self.is_shared);
+                let Some(Answer { status, was_proxied }) = answer else { continue };
+                counts.add_answers(status[0], 1);
+                match was_proxied {
+                    Some(true) => counts.upstream_errors += u64::from(status[0] == b'5'),
+                    _ => gateway_errors += u64::from(GATEWAY_ERRORS.contains(&status)),
+                }
+            }
+        });
+        gateway_errors
+    }
+}
+
+pub(super) fn has_proxy(armed: &KongEnv) -> bool {
     let is_off = |key| armed.get(key).is_some_and(|listen| listen.trim() == "off");
     armed.role() != KongRole::ControlPlane && !(is_off("proxy_listen") && is_off("stream_listen"))
 }
@@ -155,9 +211,9 @@ fn has_proxy(armed: &KongEnv) -> bool {
 /// The file of a setting like `logs/access.log combined`. Kong's standard streams are not the agent's.
 fn log_path(prefix: &Path, setting: &str, master: i32) -> PathBuf {
     match setting.split_whitespace().next().unwrap_or_default() {
-        "/dev/stdout" => format!("/proc/{master}/fd/1").into(),
+        "/dev/stdout" => Stream::Output.copy().unwrap_or_else(|| format!("/proc/{master}/fd/1").into()),
         "/dev/stderr" | "stderr" => {
-            supervised::stderr_copy().unwrap_or_else(|| format!("/proc/{master}/fd/2").into())
+            Stream::Error.copy().unwrap_or_else(|| format!("/proc/{master}/fd/2").into())
         }
         name => supervised::readable(prefix.join(name)),
     }
@@ -172,7 +228,7 @@ fn is_written(log: &LogFile, master: i32) -> bool {
     let descriptors = fs::read_dir(format!("/proc/{master}/fd")).into_iter().flatten().flatten();
     let open: BTreeSet<_> = descriptors.filter_map(|descriptor| id(&descriptor.path())).collect();
     // Without the right to see the master's files, the settings have to do.
-    log.ids().any(|id| open.is_empty() || open.contains(&id))
+    supervised::is_copy(log.path()) || log.ids().any(|id| open.is_empty() || open.contains(&id))
 }
 
 /// Why errors of plugins do not reach the agent.
@@ -181,25 +237,18 @@ fn unreadable(armed: &KongEnv, log: Option<&LogFile>, master: i32) -> Option<Str
         return Some(format!("log_level = {level} hides errors"));
     }
     let setting = armed.get("proxy_error_log").unwrap_or("logs/error.log");
-    let log = log.filter(|log| supervised::stderr_copy().is_none_or(|copy| copy != log.path()))?;
-    (!is_written(log, master))
+    (!is_written(log?, master))
         .then(|| format!("proxy_error_log = {setting} is not a readable file that Kong writes to"))
 }
 
 /// Passes the new text of a log to `take`; returns the number of bytes that were skipped.
-fn read_chunks(log: &mut LogFile, mut take: impl FnMut(&[u8])) -> u64 {
+fn read_chunks(log: &mut LogFile, mut take: impl FnMut(&str)) -> u64 {
     let skipped = log.skip(CHUNK * CHUNKS);
-    (0..CHUNKS).map(|_| log.read(CHUNK)).take_while(|text| !text.is_empty()).for_each(|text| take(&text));
+    (0..CHUNKS)
+        .map(|_| log.read(CHUNK))
+        .take_while(|text| !text.is_empty())
+        .for_each(|text| take(&String::from_utf8_lossy(&text)));
     skipped
-}
-
-fn count_lines(log: &mut LogFile, counting: CountPrecision) -> u64 {
-    if counting == CountPrecision::Any {
-        return log.skip(0).min(1);
-    }
-    let mut lines = 0;
-    read_chunks(log, |text| lines += text.iter().filter(|byte| **byte == b'\n').count() as u64);
-    lines
 }
 
 /// The Lua files of all plugins in a generation.

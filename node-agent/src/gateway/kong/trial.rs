@@ -35,7 +35,9 @@ impl Kong {
             Some(armed) => {
                 // Kong would reject the reload.
                 self.declared(armed)?;
-                self.reload_keeps_entities(armed, &wanted.unlisted).await?;
+                self.unless_unresponsive(armed, self.reload_keeps_entities(armed, &wanted.unlisted))
+                    .await
+                    .transpose()?;
                 self.can_be_restarted(armed, tree.as_ref())?;
                 effective::check_directives(&conf, armed, &self.ours, &self.explained(wanted))?;
                 effective::check_nginx(&conf, armed, &self.own_nginx(&conf, wanted))?;

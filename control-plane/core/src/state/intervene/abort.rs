@@ -32,7 +32,7 @@ pub(super) fn abort(
     roll_back(state, at, id, from, Failure::new(Code::ABORTED, message), true, steps)
 }
 
-/// Rolls an operation back because of `error`. `aborted`: a person asked for it, not a node's failure.
+/// Rolls an operation back because of `error`. `aborted`: it ends as called off, not as failed.
 pub(in crate::state) fn roll_back(
     state: &mut ClusterState,
     at: LogStamp,

@@ -74,7 +74,7 @@ pub struct Interventions {
     /// The step whose wave a person promoted, so that nothing waits for it any longer.
     pub promoted: Option<usize>,
     pub excused: BTreeMap<NodeId, Excuse>,
-    /// A person aborted the operation. Once everything is undone, it ends as `Aborted`, or as `Compensated` if it is a
+    /// A person aborted the operation, or the leader a removal that did harm. Once everything is undone, it ends as `Aborted`, or as `Compensated` if it is a
     /// removal that had taken something away.
     pub aborted: bool,
     /// All interventions, oldest first.

@@ -41,9 +41,11 @@ pub struct Policy {
     /// Redacted when the operation ends.
     #[serde(default)]
     pub probes: Vec<Probe>,
-    /// Nodes on which the former release throws reload at once, beyond `max_parallel`.
+    /// Nodes on which the former release does harm reload at once, beyond `max_parallel`.
     #[serde(default)]
     pub urgent: bool,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub accept: BTreeSet<Accepted>,
 }
 
 impl Policy {
@@ -53,15 +55,36 @@ impl Policy {
     }
 }
 
-/// What the errors of a new release on real traffic lead to; ordered by strictness.
+/// An intended effect of a release, which fails no node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Accepted {
+    /// More answers with 4xx.
+    Rejections,
+    Slower,
+}
+
+impl Accepted {
+    pub fn parse(text: &str) -> Option<Self> {
+        [Self::Rejections, Self::Slower].into_iter().find(|rise| rise.as_str() == text)
+    }
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Rejections => "4xx",
+            Self::Slower => "slower",
+        }
+    }
+}
+
+/// What the harm of a change on real traffic leads to; ordered by strictness.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TrafficCheck {
-    /// Also for removals, and for operations that an older version started.
+    /// Also for operations that an older version started.
     #[default]
     Off,
-    /// The result names them, but they fail no node.
+    /// The result names it, but nothing is taken back.
     Report,
-    /// Waves wait for traffic, and errors that the former release did not have fail their node.
+    /// The change waits for traffic, and is taken back if it does harm.
     Enforce,
 }
 

@@ -36,7 +36,7 @@ kong_latency_bucket{service="s1",route="r1",type="kong",le="00001.0"} 4
 fn scraped(text: &str) -> Option<(u64, u64)> {
     let mut scrape = Scrape::default();
     scrape.feed(text.as_bytes());
-    scrape.end().map(|answers| (answers.all, answers.failed))
+    scrape.end().map(|answers| (answers.answers(), answers.server_errors))
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn label_values_may_contain_any_character() {
         (r#"kong_http_status{code="500"} NaN"#, None),
         (r#"kong_http_status{code="500"} -1"#, None),
         (r#"kong_http_status{code="500"} 1e300"#, None),
-        (r#"kong_http_status{service="x"} 4"#, Some((4, 0))),
+        (r#"kong_http_status{service="x"} 4"#, Some((0, 0))),
     ] {
         assert_eq!(scraped(line), expected, "{line}");
     }
@@ -92,7 +92,7 @@ fn endless_lines_are_not_buffered() {
         assert!(scrape.line.len() <= MAX_LINE + 1);
     }
     scrape.feed(b"\",code=\"500\"} 3\nkong_http_status{code=\"500\"} 2\n");
-    assert_eq!(scrape.end(), Some(ResponseCounts { all: 2, failed: 2 }));
+    assert_eq!(scrape.end(), Some(Counts { server_errors: 2, ..Counts::default() }));
 }
 
 proptest! {
@@ -103,7 +103,7 @@ proptest! {
         cuts.sort_unstable();
         let mut scrape = Scrape::default();
         cuts.windows(2).for_each(|cut| scrape.feed(&text[cut[0]..cut[1]]));
-        let whole = scrape.end().map(|a| (a.all, a.failed));
+        let whole = scrape.end().map(|a| (a.answers(), a.server_errors));
         prop_assert_eq!(whole, if old { Some((9, 2)) } else { Some((20, 8)) });
     }
 
@@ -113,7 +113,7 @@ proptest! {
         scrape.feed(line.as_bytes());
         scrape.feed(&bytes);
         let counted = scrape.end();
-        prop_assert!(counted.is_none_or(|a| a.failed <= a.all));
+        prop_assert!(counted.is_none_or(|a| a.server_errors <= a.answers()));
     }
 }
 
@@ -123,6 +123,6 @@ fn counters_without_requests_yet_are_zero() {
     for piece in 1..text.len() {
         let mut scrape = Scrape::default();
         text.as_bytes().chunks(piece).for_each(|bytes| scrape.feed(bytes));
-        assert_eq!(scrape.end(), Some(ResponseCounts::default()), "in pieces of {piece}");
+        assert_eq!(scrape.end(), Some(Counts::default()), "in pieces of {piece}");
     }
 }

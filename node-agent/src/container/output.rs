@@ -1,4 +1,4 @@
-//! Passes Kong's standard error on, and keeps its end in a file that the agent reads like any error log.
+//! Passes a standard stream of Kong on, and keeps its end in a file that the agent reads like any log.
 //!
 //! Kong never waits for the agent or for the disk: if the file is slow, the copy loses text.
 
@@ -12,6 +12,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use rustix::fs::Mode;
+
+use crate::gateway::supervised::Stream;
 
 /// The capacity of a pipe.
 const CHUNK: usize = 64 << 10;
@@ -28,12 +30,15 @@ const FLUSH: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// Those of creating the pipe, the file and the threads.
-pub fn tee(copy: &Path) -> io::Result<(PipeWriter, JoinHandle<()>)> {
+pub fn tee(stream: Stream, copy: &Path) -> io::Result<(PipeWriter, JoinHandle<()>)> {
     let (reader, writer) = io::pipe()?;
-    // nginx opens /dev/stderr again, perhaps after an entrypoint has changed the user.
+    // nginx opens the stream again, perhaps after an entrypoint has changed the user.
     rustix::fs::fchmod(&writer, Mode::from_raw_mode(0o622))?;
     // Not `io::stderr()` itself, whose lock the supervisor's own log needs.
-    let onward = File::from(io::stderr().as_fd().try_clone_to_owned()?);
+    let onward = File::from(match stream {
+        Stream::Output => io::stdout().as_fd().try_clone_to_owned()?,
+        Stream::Error => io::stderr().as_fd().try_clone_to_owned()?,
+    });
 
     let mut copy = RotatingFile::create(copy.to_owned())?;
     let (queue, chunks) = mpsc::sync_channel::<Vec<u8>>(QUEUE);
@@ -49,10 +54,10 @@ pub fn tee(copy: &Path) -> io::Result<(PipeWriter, JoinHandle<()>)> {
     Ok((writer, passing))
 }
 
-/// Waits a moment for the thread of [`tee`].
-pub async fn flush(thread: &JoinHandle<()>) {
+/// Waits a moment for the threads of [`tee`].
+pub async fn flush(threads: &[JoinHandle<()>]) {
     let deadline = Instant::now() + FLUSH;
-    while !thread.is_finished() && Instant::now() < deadline {
+    while !threads.iter().all(JoinHandle::is_finished) && Instant::now() < deadline {
         tokio::time::sleep(RETRY).await;
     }
 }

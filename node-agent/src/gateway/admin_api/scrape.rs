@@ -4,7 +4,7 @@
 //! `status_code_metrics`), before it `kong_http_status`. No Kong has both. Both name the code in a label.
 #![deny(clippy::disallowed_methods)]
 
-use kctl_shared::response_counts::ResponseCounts;
+use kctl_shared::timeline::Counts;
 
 const COUNTERS: [&[u8]; 2] = [b"kong_http_requests_total{", b"kong_http_status{"];
 /// Every version also has this metric, even before the first request.
@@ -19,7 +19,7 @@ pub struct Scrape {
     line: Vec<u8>,
     /// Whether to skip the rest of the present line, because it is irrelevant or too long.
     skipped: bool,
-    counted: Option<ResponseCounts>,
+    counted: Option<Counts>,
     /// Whether the plugin `prometheus` answers. Then a counter that is missing is zero.
     answers: bool,
 }
@@ -35,9 +35,9 @@ impl Scrape {
     }
 
     /// The sums; `None` if this Kong has no such counters. A counter without any requests yet is zero.
-    pub fn end(mut self) -> Option<ResponseCounts> {
+    pub fn end(mut self) -> Option<Counts> {
         self.end_line();
-        self.counted.or(self.answers.then(ResponseCounts::default))
+        self.counted.or(self.answers.then(Counts::default))
     }
 
     fn more(&mut self, bytes: &[u8]) {
@@ -56,8 +56,7 @@ impl Scrape {
     fn end_line(&mut self) {
         self.answers |= !self.skipped && self.line.starts_with(ALWAYS);
         if let Some((code, count)) = Some(&self.line).filter(|_| !self.skipped).and_then(|l| counter(l)) {
-            let failed = if code == Some(b'5') { count } else { 0 };
-            *self.counted.get_or_insert_default() += ResponseCounts { all: count, failed };
+            self.counted.get_or_insert_default().add_answers(code.unwrap_or_default(), count);
         }
         self.line.clear();
         self.skipped = false;

@@ -1,0 +1,294 @@
+//! Turns samples into the node's timeline, its errors and its watches, and decides when the leader gets them.
+#![deny(clippy::disallowed_methods)]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kctl_shared::name::PluginName;
+use kctl_shared::probe::Probe;
+use kctl_shared::spec::{Grant, KongState, NodeSpec, ReleaseRef};
+use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::{Counts, SLICE_MS, Slice};
+use kctl_shared::traffic::{LuaError, TrafficReport, WATCH_MS, WATCH_REQUESTS, Watch};
+
+use super::activity::Activity;
+use super::tally::Tally;
+use super::workers::{Releases, Workers};
+use crate::gateway::{Pace, TrafficSample, UncaughtError};
+use crate::ledger::DrainState;
+use crate::reconcile::NodeObservation;
+
+/// After so many milliseconds without a request, an error or a crash, the timeline has no news.
+const QUIET_MS: u64 = 15_000;
+
+#[derive(Debug, Default)]
+pub struct Recorder {
+    /// Probes that Kong has not counted yet. They are no traffic.
+    pub uncounted_probes: u64,
+    /// The parts of the next report that samples bring.
+    next: TrafficReport,
+    reported: Option<(Timestamp, TrafficReport)>,
+    workers: Workers,
+    activity: Activity,
+    errors: Tally,
+    logged: Tally,
+    watches: BTreeMap<PluginName, ActiveWatch>,
+    /// Plugins whose errors so far are all of the release that is to be watched.
+    introduced: BTreeSet<PluginName>,
+    /// The agent has reloaded Kong since its last turn.
+    has_reloaded: bool,
+    /// The leader needs the timeline at once.
+    has_news: bool,
+    has_operation: bool,
+    is_counted: bool,
+    drains: bool,
+    restarts: bool,
+    /// The node had traffic before it was drained. Its load balancer may take seconds to send some again.
+    busy_before_drain: bool,
+}
+
+#[derive(Debug)]
+struct ActiveWatch {
+    watch: Watch,
+    began: Timestamp,
+    /// The node has had traffic, so it does not count as idle any more.
+    expects_traffic: bool,
+    errors: Tally,
+}
+
+impl Recorder {
+    pub fn pace(&self, now: Timestamp) -> Pace {
+        let is_watching =
+            self.watches.values().any(|watching| now.since(watching.began) < WATCH_MS + SLICE_MS);
+        match (self.is_active(now), self.has_operation) {
+            _ if is_watching || self.has_reloaded => Pace::Changed,
+            (true, true) => Pace::Compared,
+            (true, false) => Pace::Busy,
+            (false, _) => Pace::Idle,
+        }
+    }
+
+    /// Whether the next turn needs a sample of its own: the first one, and one that reports a proof.
+    pub fn needs_sample(&self) -> bool {
+        self.reported.is_none() || self.has_reloaded
+    }
+
+    pub fn reloading(&mut self, releases: &BTreeMap<PluginName, ReleaseRef>, spec: Option<&NodeSpec>) {
+        let coming = digests(releases);
+        for (plugin, _) in spec.iter().flat_map(|spec| due(spec, releases)) {
+            let release = coming.get(plugin.as_str());
+            // An earlier attempt may have left errors of this release.
+            if release != self.workers.running.get(plugin.as_str()) {
+                self.errors.retain(|error| error.release.as_ref() != release);
+                self.introduced.insert(plugin.clone());
+            }
+        }
+        (self.workers.coming, self.has_reloaded) = (Some(coming), true);
+    }
+
+    /// Takes what the agent has observed. Returns the watches that begin, with their probes.
+    pub fn turn<'a>(
+        &mut self,
+        spec: Option<&'a NodeSpec>,
+        observed: &NodeObservation,
+        sample: Option<TrafficSample>,
+        now: Timestamp,
+    ) -> Vec<(&'a PluginName, &'a [Probe])> {
+        let kong = &observed.kong;
+        let is_proven = observed.proof_holds || kong.armed_generation == observed.proven.generation;
+        let running = if is_proven { digests(&observed.proven.listed) } else { Releases::default() };
+        if self.reported.is_none() {
+            self.workers.running = running.clone();
+            self.introduced.extend(observed.proven.listed.keys().cloned());
+        }
+        sample.into_iter().for_each(|sample| self.record(sample, now));
+        (self.workers.running, self.workers.coming) = (running, None);
+        self.has_news |= std::mem::take(&mut self.has_reloaded);
+        self.has_operation = spec.is_some_and(|spec| spec.plugins.values().any(|p| !p.operation.is_empty()));
+        self.drains = observed.policy.drains;
+
+        let due = spec.map(|spec| due(spec, &observed.proven.listed)).unwrap_or_default();
+        self.watches.retain(|plugin, w| due.get(plugin).is_some_and(|(grant, _)| *grant == w.watch.grant));
+        let mut begun = Vec::new();
+        for (plugin, (grant, probes)) in due {
+            if kong.facts.state == KongState::Running && !self.watches.contains_key(plugin) {
+                self.watches.insert(plugin.clone(), self.begin(plugin, grant, now));
+                begun.push((plugin, probes));
+            }
+        }
+        self.introduced.clear();
+
+        for (plugin, watching) in &mut self.watches {
+            watching.watch.configured |=
+                kong.enabled_in_cluster.iter().any(|used| used.contains(plugin.as_str()));
+            if observed.traffic != DrainState::In {
+                watching.began = now;
+            }
+        }
+        if observed.traffic == DrainState::In {
+            self.busy_before_drain = self.drains && self.activity.is_busy(now);
+        }
+        begun
+    }
+
+    fn begin(&self, plugin: &PluginName, grant: Grant, now: Timestamp) -> ActiveWatch {
+        // The release has served requests while the agent proved it.
+        let (mut errors, release) = (self.errors.clone(), self.workers.running.get(plugin.as_str()));
+        errors.retain(|error| {
+            self.introduced.contains(plugin) && release.is_some() && error.release.as_ref() == release
+        });
+
+        let watch = Watch { grant, requests: self.is_counted.then_some(0), ..Watch::default() };
+        ActiveWatch { watch, began: now, expects_traffic: self.busy_before_drain || !self.is_counted, errors }
+    }
+
+    pub fn record(&mut self, sample: TrafficSample, now: Timestamp) {
+        let is_reload = self.workers.observe(&sample, now);
+        let mut counts = self.without_probes(sample.counts);
+        if counts.requests > 0 {
+            self.activity.record(now);
+        }
+        for watching in self.watches.values_mut().filter(|_| sample.is_counted) {
+            *watching.watch.requests.get_or_insert(0) += counts.requests;
+            watching.expects_traffic |= counts.requests > 0;
+        }
+
+        let age = (!sample.is_backlog).then_some(now);
+        for error in &sample.errors {
+            counts.lua_errors += u64::from(self.record_error(error, age) && age.is_some());
+        }
+        for line in sample.logged.iter().filter(|line| self.workers.serves(line.pid)) {
+            self.logged.record(line, self.workers.running.get(&line.plugin).copied(), age);
+        }
+        // Old workers may crash while they exit.
+        for crash in sample.crashes.iter().filter(|crash| self.workers.serves(crash.pid)) {
+            counts.crashes += 1;
+            self.next.last_crash.clone_from(&crash.how);
+        }
+
+        let is_first_crash =
+            counts.crashes > 0 && self.next.timeline.ending_at(now).last(QUIET_MS).crashes == 0;
+        self.has_news |= is_reload || is_first_crash || self.next.timeline.slices.is_empty();
+        let TrafficSample { least_in_flight, memory, .. } = sample;
+        let has_old_workers = !sample.draining.is_empty();
+        self.next.timeline.push(Slice { counts, least_in_flight, memory, is_reload, has_old_workers }, now);
+        (self.next.unreadable, self.next.config_delay_ms) = (sample.unreadable, sample.config_delay_ms);
+        (self.is_counted, self.restarts) = (sample.is_counted, sample.restarts);
+    }
+
+    /// Returns whether it is an error of a serving worker. One of a replaced worker only adds to the count of its release.
+    fn record_error(&mut self, error: &UncaughtError, now: Option<Timestamp>) -> bool {
+        let Some(releases) = self.workers.releases_of(error.pid) else { return false };
+        let (release, serves) = (releases.get(&error.plugin).copied(), self.workers.serves(error.pid));
+        self.errors.record(error, release, now.filter(|_| serves));
+
+        let is_concerned =
+            |plugin: &PluginName| serves && (plugin.as_str() == error.plugin || error.plugin.is_empty());
+        for (_, watching) in self.watches.iter_mut().filter(|(plugin, _)| is_concerned(plugin)) {
+            watching.errors.record(error, release, None);
+        }
+        serves
+    }
+
+    /// Nobody knows which of the answers were those to probes, so each class loses as many.
+    fn without_probes(&mut self, counts: Counts) -> Counts {
+        let probes = self.uncounted_probes.min(counts.requests);
+        self.uncounted_probes -= probes;
+        let (successes, client_errors, server_errors) = (probes, probes, probes);
+        let own = Counts { requests: probes, successes, client_errors, server_errors, ..Counts::default() };
+        counts.zip(own, u64::saturating_sub)
+    }
+
+    pub fn probed(&mut self, plugin: &PluginName, answers: Vec<Result<(), String>>) {
+        self.uncounted_probes = 0;
+        if let Some(ActiveWatch { watch, .. }) = self.watches.get_mut(plugin) {
+            watch.probes_passed = answers.iter().map(|answer| u32::from(answer.is_ok())).sum();
+            watch.probe_failure = answers.into_iter().find_map(Result::err);
+        }
+    }
+
+    pub fn report(&self) -> Option<&TrafficReport> {
+        self.reported.as_ref().map(|(_, report)| report)
+    }
+
+    /// Returns whether the report changed.
+    pub fn update_report(&mut self, now: Timestamp) -> bool {
+        self.errors.expire(now);
+        self.logged.expire(now);
+        self.logged.retain(|line| line.ongoing.is_some());
+        let busy = self.activity.is_busy(now);
+        let report = TrafficReport {
+            busy,
+            interrupts: self.drains || self.restarts,
+            errors: self.errors.list(),
+            logged: self
+                .logged
+                .list()
+                .into_iter()
+                .map(|line| LuaError { words: String::new(), ..line })
+                .collect(),
+            watches: self.watches.iter().map(|(plugin, w)| (plugin.clone(), w.report(busy, now))).collect(),
+            ..self.next.clone()
+        };
+
+        let interval = match self.pace(now) {
+            Pace::Changed | Pace::Compared => SLICE_MS,
+            Pace::Busy | Pace::Idle => 6 * SLICE_MS,
+        };
+        let is_due = self.reported.as_ref().is_none_or(|(at, last)| {
+            let has_counts =
+                self.is_active(now) || (&last.errors, &last.watches) != (&report.errors, &report.watches);
+            self.has_news
+                || (has_counts && now.0.abs_diff(at.0) >= interval)
+                || without_counts(last) != without_counts(&report)
+        });
+        if is_due {
+            (self.reported, self.has_news) = (Some((now, report)), false);
+        }
+        is_due
+    }
+
+    /// Whether anything has happened lately. A Kong that hangs ends no request.
+    fn is_active(&self, now: Timestamp) -> bool {
+        let timeline = &self.next.timeline;
+        let last = timeline.ending_at(timeline.until).since(now.minus_ms(QUIET_MS));
+        last.requests + last.crashes + last.lua_errors > 0 || 2 * last.waited_ms > last.ms
+    }
+}
+
+impl ActiveWatch {
+    fn report(&self, busy: bool, now: Timestamp) -> Watch {
+        let watched_ms = (busy || self.expects_traffic).then(|| now.0.abs_diff(self.began.0).min(WATCH_MS));
+        Watch { watched_ms, errors: self.errors.list(), ..self.watch.clone() }
+    }
+}
+
+fn digests(releases: &BTreeMap<PluginName, ReleaseRef>) -> Releases {
+    Releases::new(releases.iter().map(|(plugin, release)| (plugin.to_string(), release.digest)).collect())
+}
+
+/// The plugins to watch whose new release is among `listed`, with their grants and probes.
+fn due<'a>(
+    spec: &'a NodeSpec,
+    listed: &BTreeMap<PluginName, ReleaseRef>,
+) -> BTreeMap<&'a PluginName, (Grant, &'a [Probe])> {
+    let proven = |(plugin, probes): (&'a PluginName, &'a Vec<Probe>)| {
+        let wanted = spec.plugins.get(plugin)?;
+        let runs = listed.get(plugin)?.is(wanted.enabled.as_ref()?);
+        runs.then_some((plugin, (wanted.grant, probes.as_slice())))
+    };
+    spec.watch.iter().filter_map(proven).collect()
+}
+
+/// The part of a report whose changes the leader needs at once.
+fn without_counts(report: &TrafficReport) -> TrafficReport {
+    let mut report = TrafficReport { timeline: Default::default(), logged: Vec::new(), ..report.clone() };
+    for watch in report.watches.values_mut() {
+        watch.requests = watch.requests.map(|count| u64::from(count >= WATCH_REQUESTS));
+        watch.watched_ms = watch.watched_ms.map(|ms| ms / WATCH_MS);
+    }
+    for error in report.watches.values_mut().flat_map(|watch| &mut watch.errors).chain(&mut report.errors) {
+        error.words.clear();
+        (error.count, error.ongoing) = (0, error.ongoing.map(|(first, _)| (first, first)));
+    }
+    report
+}

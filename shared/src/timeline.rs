@@ -1,0 +1,313 @@
+//! What a node's clients got, over time. Every judgement of traffic reads this one measurement.
+//!
+//! A timeline is a row of slices without gaps. Slices are merged as they age, so a day fits in a few kilobytes, and the last
+//! seconds stay sharp. A reload always begins a slice.
+
+use std::iter::Sum;
+use std::ops::{AddAssign, Range};
+
+use serde::{Deserialize, Serialize};
+
+use crate::time::Timestamp;
+
+/// The length of the newest slices, in milliseconds.
+pub const SLICE_MS: u64 = 500;
+/// An older slice may be as long as its age divided by this.
+const AGE_PER_LENGTH: u64 = 3;
+/// Most slices of a timeline.
+pub const MAX_SLICES: usize = 64;
+/// So many of the latest reloads keep their exact time.
+const EXACT_RELOADS: usize = 6;
+
+/// Workers that grow by less than these bytes, or by less than a quarter, are only warming up.
+const LEAST_GROWTH: u64 = 64 << 20;
+/// Memory is compared over these milliseconds, and over the whole time since the last reload.
+const GROWTH_WINDOWS_MS: [u64; 3] = [60_000, 600_000, u64::MAX];
+
+/// What happened in a stretch of time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Counts {
+    /// The length of the stretch.
+    pub ms: u64,
+    /// Requests that have ended, whether their status is known or not.
+    pub requests: u64,
+    /// Answers with a status below 400.
+    pub successes: u64,
+    pub client_errors: u64,
+    pub server_errors: u64,
+    /// Those of `server_errors` that Kong's logs put down to an upstream.
+    pub upstream_errors: u64,
+    /// Uncaught Lua errors of all plugins.
+    pub lua_errors: u64,
+    /// Workers that ended abnormally.
+    pub crashes: u64,
+    /// How often Kong told the number of its requests in flight, and the sum of these numbers.
+    pub readings: u64,
+    pub in_flight: u64,
+    /// For how long the agent waited for these readings. A request waits as long for a worker.
+    pub waited_ms: u64,
+}
+
+impl Counts {
+    /// Requests whose status is known.
+    pub fn answers(&self) -> u64 {
+        self.successes.saturating_add(self.client_errors).saturating_add(self.server_errors)
+    }
+
+    /// Counts answers by the first digit of their status.
+    pub fn add_answers(&mut self, class: u8, count: u64) {
+        let counter = match class {
+            b'1'..=b'3' => &mut self.successes,
+            b'4' => &mut self.client_errors,
+            b'5' => &mut self.server_errors,
+            _ => return,
+        };
+        *counter = counter.saturating_add(count);
+    }
+
+    /// Combines each count with the same count of `other`.
+    #[must_use]
+    pub fn zip(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
+        Self {
+            ms: combine(self.ms, other.ms),
+            requests: combine(self.requests, other.requests),
+            successes: combine(self.successes, other.successes),
+            client_errors: combine(self.client_errors, other.client_errors),
+            server_errors: combine(self.server_errors, other.server_errors),
+            upstream_errors: combine(self.upstream_errors, other.upstream_errors),
+            lua_errors: combine(self.lua_errors, other.lua_errors),
+            crashes: combine(self.crashes, other.crashes),
+            readings: combine(self.readings, other.readings),
+            in_flight: combine(self.in_flight, other.in_flight),
+            waited_ms: combine(self.waited_ms, other.waited_ms),
+        }
+    }
+}
+
+impl AddAssign for Counts {
+    fn add_assign(&mut self, more: Self) {
+        *self = self.zip(more, u64::saturating_add);
+    }
+}
+
+impl Sum for Counts {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, more| sum.zip(more, u64::saturating_add))
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Slice {
+    pub counts: Counts,
+    /// The lowest reading of requests in flight.
+    pub least_in_flight: Option<u64>,
+    /// Bytes of private memory of the serving workers, at the end.
+    pub memory: u64,
+    /// New workers took over at its beginning.
+    pub is_reload: bool,
+    /// Workers of an earlier configuration still had connections at its end.
+    pub has_old_workers: bool,
+}
+
+impl Slice {
+    fn absorb(&mut self, next: Self) {
+        self.counts += next.counts;
+        self.least_in_flight = self.least_in_flight.into_iter().chain(next.least_in_flight).min();
+        self.is_reload |= next.is_reload;
+        (self.memory, self.has_old_workers) = (next.memory, next.has_old_workers);
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Timeline {
+    /// The end of the last slice, by the node's clock.
+    pub until: Timestamp,
+    /// Oldest first.
+    pub slices: Vec<Slice>,
+}
+
+impl Timeline {
+    /// Appends what happened from the end of the timeline until `now`. It starts over if the clock was set back.
+    pub fn push(&mut self, mut slice: Slice, now: Timestamp) {
+        if now < self.until {
+            self.slices.clear();
+        }
+        slice.counts.ms = if self.slices.is_empty() { 0 } else { now.since(self.until) };
+        self.slices.push(slice);
+        self.until = now;
+
+        let (mut age, mut reloads) = (0, 0);
+        for at in (1..self.slices.len()).rev() {
+            let newer = self.slices[at];
+            reloads += usize::from(newer.is_reload);
+            let length = self.slices[at - 1].counts.ms + newer.counts.ms;
+            if length <= SLICE_MS.max(age / AGE_PER_LENGTH) && !(newer.is_reload && reloads <= EXACT_RELOADS)
+            {
+                self.slices.remove(at);
+                self.slices[at - 1].absorb(newer);
+            } else {
+                age += newer.counts.ms;
+            }
+        }
+        self.slices.drain(..self.slices.len().saturating_sub(MAX_SLICES));
+    }
+
+    /// The timeline on a clock that showed `until` at its end.
+    pub fn ending_at(&self, until: Timestamp) -> History<'_> {
+        History { slices: &self.slices, until }
+    }
+}
+
+/// A timeline on the clock of its reader.
+#[derive(Clone, Copy, Debug)]
+pub struct History<'a> {
+    slices: &'a [Slice],
+    pub until: Timestamp,
+}
+
+/// Memory of workers that keeps growing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Growth {
+    /// In bytes.
+    pub from: u64,
+    pub to: u64,
+    pub ms: u64,
+}
+
+impl<'a> History<'a> {
+    /// The slices with their times, newest first.
+    pub fn spans(self) -> impl Iterator<Item = (Range<Timestamp>, &'a Slice)> {
+        self.slices.iter().rev().scan(self.until, |end, slice| {
+            let start = end.minus_ms(slice.counts.ms);
+            Some((start..std::mem::replace(end, start), slice))
+        })
+    }
+
+    /// The slices whose middle lies in `times`, newest first.
+    pub fn within(self, times: Range<Timestamp>) -> impl Iterator<Item = &'a Slice> {
+        let middles = self.spans().map(|(span, slice)| (span.start.plus_ms(slice.counts.ms / 2), slice));
+        let begun = middles.skip_while(move |(middle, _)| *middle > times.end);
+        begun.take_while(move |(middle, _)| *middle >= times.start).map(|(_, slice)| slice)
+    }
+
+    pub fn between(self, times: Range<Timestamp>) -> Counts {
+        self.within(times).map(|slice| slice.counts).sum()
+    }
+
+    /// Like [`Self::between`], but a slice counts with the part of it that lies in `times`.
+    pub fn spread(self, times: Range<Timestamp>) -> Counts {
+        let part = |(span, slice): (Range<Timestamp>, &Slice)| {
+            let inside = span.end.min(times.end).since(span.start.max(times.start));
+            slice
+                .counts
+                .zip(slice.counts, |count, _| count.saturating_mul(inside).div_ceil(slice.counts.ms.max(1)))
+        };
+        self.spans().take_while(|(span, _)| span.end > times.start).map(part).sum()
+    }
+
+    pub fn since(self, from: Timestamp) -> Counts {
+        self.between(from..self.until)
+    }
+
+    pub fn last(self, ms: u64) -> Counts {
+        self.since(self.until.minus_ms(ms))
+    }
+
+    /// Without the slices that end after `end`.
+    #[must_use]
+    pub fn up_to(self, end: Timestamp) -> Self {
+        let later = self.spans().take_while(|(span, _)| span.end > end);
+        let (count, until) = later.fold((0, self.until), |(count, _), (span, _)| (count + 1, span.start));
+        Self { slices: &self.slices[..self.slices.len() - count], until }
+    }
+
+    /// When new workers took over, newest first.
+    pub fn reloads(self) -> impl Iterator<Item = Timestamp> {
+        self.spans().filter(|(_, slice)| slice.is_reload).map(|(span, _)| span.start)
+    }
+
+    /// How the memory of the serving workers has grown, if it rose in each third of a window and still does.
+    pub fn growth(self) -> Option<Growth> {
+        let serving = || self.spans().filter(|(_, slice)| slice.memory > 0);
+        let started = self.reloads().next().or(serving().last().map(|(span, _)| span.start))?;
+        let before = serving().find(|(span, _)| span.end <= started).map_or(0, |(_, slice)| slice.memory);
+        // The first sample of the serving workers at or after that time.
+        let memory = |at: Timestamp| {
+            serving()
+                .take_while(|(span, _)| span.end >= at && span.start >= started)
+                .last()
+                .map(|(_, s)| s.memory)
+        };
+
+        GROWTH_WINDOWS_MS.into_iter().find_map(|window| {
+            let ms = self.until.since(started).min(window);
+            let [from, first, second, to] =
+                [3, 2, 1, 0].map(|thirds| memory(self.until.minus_ms(ms / 3 * thirds)));
+            let (from, first, second, to) = (from?, first?, second?, to?);
+            let grown = to.saturating_sub(from);
+            let is_steady =
+                [(from, first), (first, second), (second, to)].iter().all(|(a, b)| *b > a + grown / 8);
+            // New workers first grow to the size of the former ones.
+            let is_beyond_warm_up = to > before + LEAST_GROWTH / 2 || grown > before;
+            (grown >= LEAST_GROWTH.max(from / 4) && is_steady && is_beyond_warm_up).then_some(Growth {
+                from,
+                to,
+                ms,
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    proptest! {
+        #[test]
+        fn merging_loses_no_count_and_keeps_the_last_reload_exact(
+            samples in prop::collection::vec((1..3_000_u64, 0..500_u64, prop::bool::weighted(0.02)), 1..1_500),
+        ) {
+            let (mut timeline, mut now) = (Timeline::default(), Timestamp(1_000));
+            timeline.push(Slice::default(), now);
+            let (mut all, mut reload) = (0, None);
+            for (ms, requests, is_reload) in samples {
+                all += requests;
+                reload = if is_reload { Some((now, 0)) } else { reload };
+                reload = reload.map(|(at, since)| (at, since + requests));
+                now = now.plus_ms(ms);
+                timeline.push(Slice { counts: Counts { requests, ..Counts::default() }, is_reload, ..Slice::default() }, now);
+            }
+
+            let history = timeline.ending_at(now);
+            prop_assert_eq!(history.since(Timestamp(0)).requests, all);
+            let found = history.reloads().next().map(|at| (at, all - history.up_to(at).since(Timestamp(0)).requests));
+            prop_assert_eq!(found, reload);
+        }
+    }
+
+    #[test]
+    fn only_memory_that_keeps_rising_counts_as_growth() {
+        let leak: fn(u64) -> u64 = |second| 60 + 20 * second;
+        for (what, before, seconds, mebibytes, grows) in [
+            ("a leak", 70, 5, leak, true),
+            ("a slow leak", 70, 3_000, |second| 60 + second / 20, true),
+            ("a leak that begins late", 70, 900, |second| 70 + 3 * second.saturating_sub(840), true),
+            ("a cache that has filled", 70, 60, |second| 60 + 20 * second.min(8), false),
+            ("a warm-up to the former size", 200, 5, leak, false),
+            ("garbage that is collected", 70, 100, |second| 60 + second % 30 * 2, false),
+        ] {
+            let mut timeline = Timeline::default();
+            timeline.push(Slice { memory: before * MIB, ..Slice::default() }, Timestamp(0));
+            for half in 1..=2 * seconds {
+                let slice =
+                    Slice { memory: mebibytes(half / 2) * MIB, is_reload: half == 1, ..Slice::default() };
+                timeline.push(slice, Timestamp(half * 500));
+            }
+            assert_eq!(timeline.ending_at(timeline.until).growth().is_some(), grows, "{what}");
+        }
+    }
+}

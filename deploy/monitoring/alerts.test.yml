@@ -78,6 +78,21 @@ tests:
           - exp_labels: {job: kctl, kind: upgrade, severity: warning}
             exp_annotations: {summary: "An operation (upgrade) failed, and kctl began to roll it back.", action: kctl operation list}
 
+  - name: harm to clients has alerts of its own
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kctl", instance="a"}', values: 1x10}
+      - {series: 'kctl_raft_leader{job="kctl", instance="a"}', values: 1x10}
+      - {series: 'kctl_problems{job="kctl", instance="a", severity="error", code="WORKERS_CRASH"}', values: 1x10}
+      - {series: 'kctl_problems{job="kctl", instance="a", severity="error", code="REQUESTS_SLOW"}', values: 3x10}
+      - {series: 'kctl_problems{job="kctl", instance="a", severity="warning", code="MEMORY_GROWS"}', values: 2x10}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="KctlClientsHarmed"}', value: 2}
+          - {labels: '{alertname="KctlMemoryGrows"}', value: 1}
+
   - name: an install that bakes raises nothing until it stalls
     interval: 1m
     input_series:

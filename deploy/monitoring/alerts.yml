@@ -61,13 +61,33 @@ groups:
       - alert: KctlProblem
         expr: >-
           max by (job, code) (
-            kctl_problems{severity="error", code!="PLUGIN_THROWS"} and on (job, instance) kctl_raft_leader == 1
+            kctl_problems{severity="error", code!~"PLUGIN_THROWS|WORKERS_CRASH|ERRORS_ROSE|REQUESTS_SLOW"}
+            and on (job, instance) kctl_raft_leader == 1
           ) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "kctl reports {{ $labels.code }} {{ $value }} time(s)."
           action: "kctl status; kctl explain {{ $labels.code }}"
+
+      - alert: KctlClientsHarmed
+        expr: >-
+          max by (job, code) (
+            kctl_problems{code=~"WORKERS_CRASH|ERRORS_ROSE|REQUESTS_SLOW"} and on (job, instance) kctl_raft_leader == 1
+          ) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Clients of {{ $value }} node(s) are served worse: {{ $labels.code }}."
+          action: kctl status
+
+      - alert: KctlMemoryGrows
+        expr: max by (job) (kctl_problems{code="MEMORY_GROWS"} and on (job, instance) kctl_raft_leader == 1) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The memory of Kong's workers keeps growing on {{ $value }} node(s)."
+          action: kctl status
 
       - alert: KctlPluginErrors
         expr: max by (job, group, plugin) (increase(kctl_plugin_errors_total[5m])) > 0

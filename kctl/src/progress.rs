@@ -313,10 +313,9 @@ pub fn verdict(view: &OperationView) -> Outcome {
         );
     } else if view.phase == "Compensated" {
         let attached = view.steps.iter().find(|s| s.name == "attach").map(|s| s.summary.as_str());
-        eprintln!(
-            "↺ aborted: {restored} nodes got the plugin back; {}.",
-            attached.unwrap_or("no configuration was deleted")
-        );
+        let nodes =
+            if restored == 0 { "no node had dropped the plugin" } else { "all nodes have the plugin again" };
+        eprintln!("↺ aborted: {nodes}; {}.", attached.unwrap_or("no configuration was deleted"));
     }
 
     let unstaged = view.steps.iter().filter(|s| s.name == "unstage").flat_map(|s| &s.nodes);

@@ -20,6 +20,7 @@ pub mod rollout;
 mod rounds;
 pub mod start;
 pub mod throws;
+pub mod traffic;
 pub mod unpack;
 pub mod writes;
 

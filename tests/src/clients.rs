@@ -1,6 +1,6 @@
 //! Traffic for the proxies of a development cluster.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -15,6 +15,8 @@ use crate::shapes::text;
 pub struct Clients {
     over: Arc<AtomicBool>,
     errors: Arc<Mutex<Vec<Instant>>>,
+    /// Of each node.
+    requests: Vec<Arc<AtomicU64>>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -22,7 +24,8 @@ impl Clients {
     pub fn of(nodes: &[Value]) -> Self {
         let over = Arc::new(AtomicBool::new(false));
         let errors: Arc<Mutex<Vec<Instant>>> = Arc::default();
-        let ask = |node: &Value| {
+        let requests: Vec<Arc<AtomicU64>> = nodes.iter().map(|_| Arc::default()).collect();
+        let ask = |(node, requests): (&Value, Arc<AtomicU64>)| {
             let (url, over) = (format!("{}/r?key=opensesame", text(node, "proxy")), Arc::clone(&over));
             let errors = Arc::clone(&errors);
             thread::spawn(move || {
@@ -30,12 +33,18 @@ impl Clients {
                     if matches!(get(&url), Ok((500, _))) {
                         errors.lock().unwrap().push(Instant::now());
                     }
+                    requests.fetch_add(1, Ordering::Relaxed);
                     thread::sleep(Duration::from_millis(30));
                 }
             })
         };
-        let threads = nodes.iter().map(ask).collect();
-        Self { over, errors, threads }
+        let threads = nodes.iter().zip(requests.clone()).map(ask).collect();
+        Self { over, errors, requests, threads }
+    }
+
+    /// How many requests every node has had at least.
+    pub fn fewest_requests(&self) -> u64 {
+        self.requests.iter().map(|requests| requests.load(Ordering::Relaxed)).min().unwrap_or_default()
     }
 
     /// When answers with status 500 arrived since the last call, oldest first.

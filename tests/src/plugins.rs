@@ -76,12 +76,6 @@ pub fn with_tables(root: &Path, name: &str, version: &str, migrations: &[(&str, 
     base
 }
 
-/// A plugin that loads, but answers every request with 500.
-pub fn failing_access(root: &Path, name: &str, version: &str) -> PathBuf {
-    let more = "function Handler:access(conf)\n  return kong.response.exit(500)\nend\n";
-    write(root, &format!("{name}-{version}-access"), name, Some(&handler(version, more)), Some(SCHEMA))
-}
-
 /// A plugin that passes every preflight, but whose `init_worker` throws when workers start.
 pub fn broken_init_worker(root: &Path, name: &str, version: &str) -> PathBuf {
     let more = "function Handler:init_worker()\n  error(\"init_worker went wrong\")\nend\n";

@@ -151,6 +151,10 @@ impl<'a> PlanningRound<'a> {
         let operation = self.operation;
         let id = operation.id.clone();
         let Some(step) = operation.current() else {
+            if let Some(waiting) = traffic::removal::after_attach(self) {
+                self.waiting.push(waiting);
+                return None;
+            }
             let phase = match operation.phase {
                 Phase::RollingBack if operation.interventions.aborted => match operation.kind {
                     OperationKind::Remove => Phase::Compensated,

@@ -1,7 +1,5 @@
 //! Counts and times operations, their rollbacks, and the steps of nodes.
 
-use kctl_shared::codes::Code;
-use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -85,11 +83,7 @@ impl OperationCounters {
             Milestone::StepOver(step) if step.kind.reloads() => self.time_nodes(step),
             Milestone::StepOver(_) => {}
             Milestone::RollbackBegan => {
-                // The leader aborts a removal that does harm.
-                let is_harm =
-                    |error: &Failure| matches!(error.code, Code::PLUGIN_THROWS | Code::WORKERS_CRASH);
-                let by_person =
-                    operation.interventions.aborted && !operation.error.as_ref().is_some_and(is_harm);
+                let by_person = operation.interventions.aborted && !operation.is_aborted_for_harm();
                 self.rollbacks.get_or_create(&[kind, cause(by_person)]).inc();
             }
             Milestone::Ended => {

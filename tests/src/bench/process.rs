@@ -28,8 +28,7 @@ impl ChildGuard {
 
     /// The processor time that it has used so far.
     pub fn computed(&self) -> Duration {
-        let stat = Process::new(self.pid().cast_signed()).and_then(|p| p.stat()).unwrap();
-        Duration::from_secs_f64((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64)
+        computed(self.pid())
     }
 
     /// Its anonymous memory in KiB.
@@ -54,6 +53,12 @@ pub fn raise_open_files() -> u64 {
         setrlimit(Resource::Nofile, Rlimit { maximum: now.maximum.map(|most| most.max(OPEN_FILES)), ..now });
     kctl_control_plane::entry::raise_open_files();
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// The processor time that a process has used so far.
+pub fn computed(pid: u32) -> Duration {
+    let stat = Process::new(pid.cast_signed()).and_then(|p| p.stat()).unwrap();
+    Duration::from_secs_f64((stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64)
 }
 
 /// Anonymous memory of a process, or of `self`, in KiB.

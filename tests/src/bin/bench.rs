@@ -9,7 +9,7 @@ use clap::{Parser, ValueEnum};
 use kctl_tests::bench::report::Report;
 use kctl_tests::bench::{
     agent, commands, configs, dashboard, fanout, machine, memory, plan, resolve, rollout, start, throws,
-    unpack, writes,
+    traffic, unpack, writes,
 };
 use kctl_tests::cluster::use_kctl_binary;
 
@@ -28,6 +28,8 @@ enum Part {
     Rollout,
     /// How long clients get errors from an upgrade that throws.
     Throws,
+    /// The processor time and memory that the agent needs to measure 10,000 requests a second.
+    Traffic,
     /// The time that `run` adds to the start of a Kong with five plugins.
     Start,
     /// Comparison of thousands of plugin configurations with Kong's. Needs a real Kong.
@@ -55,10 +57,10 @@ struct Args {
     /// The kctl to measure, such as that of an unpacked package; by default the one beside this program.
     #[arg(long, value_name = "PATH")]
     kctl: Option<PathBuf>,
-    /// A real Kong for agent, rollout, throws, start and configs; the stand-in by default.
+    /// A real Kong for agent, rollout, throws, traffic, start and configs; the stand-in by default.
     #[arg(long, value_name = "PATH")]
     kong: Option<PathBuf>,
-    /// Postgres server for rollout, throws and configs with a real Kong, such as postgres://kong:kong@127.0.0.1:5432.
+    /// Postgres server for rollout, throws, traffic and configs with a real Kong, such as postgres://kong:kong@127.0.0.1:5432.
     #[arg(long, requires = "kong", value_name = "URL")]
     pg: Option<String>,
     /// Number of rounds; by default 20 for unpack and plan, 10 for agent, start, resolve and dashboard, and 3 for the others.
@@ -132,13 +134,16 @@ fn measure(part: Part, args: &Args, report: &mut Report) {
     let kong = args.kong.as_deref();
     let with_database = kong.zip(args.pg.as_deref());
     match part {
-        Part::Rollout | Part::Throws | Part::Configs if kong.is_some() && args.pg.is_none() => {
+        Part::Rollout | Part::Throws | Part::Traffic | Part::Configs
+            if kong.is_some() && args.pg.is_none() =>
+        {
             report.skip("All figures", "a real Kong needs --pg");
         }
         Part::Memory => memory::run(report),
         Part::Agent => agent::run(report, kong, rounds(10)),
         Part::Rollout => rollout::run(report, with_database, rounds(3)),
         Part::Throws => throws::run(report, with_database, rounds(3)),
+        Part::Traffic => traffic::run(report, with_database),
         Part::Start => start::run(report, kong, rounds(10)),
         Part::Configs => configs::run(report, with_database, rounds(3)),
         Part::Resolve => resolve::run(report, rounds(10)),

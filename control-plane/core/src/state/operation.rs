@@ -7,6 +7,7 @@ mod policy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
@@ -371,6 +372,12 @@ impl Operation {
             && steps.iter().all(fits)
             && named(StepKind::Restore).is_superset(&enabled)
             && named(StepKind::Unstage).is_superset(&staged)
+    }
+
+    /// Whether the leader has aborted the removal for the harm that it did.
+    pub fn is_aborted_for_harm(&self) -> bool {
+        let is_harm = |error: &Failure| matches!(error.code, Code::PLUGIN_THROWS | Code::WORKERS_CRASH);
+        self.kind == OperationKind::Remove && self.error.as_ref().is_some_and(is_harm)
     }
 
     /// Whether the removal has not searched for entities yet.

@@ -78,7 +78,7 @@ impl ViewSources<'_> {
         }
 
         let flag = group_flag(name.as_str());
-        let failed = self.taken_back(name).map(|at| (at, None, None));
+        let failed = later::restored_at(self.state, name, 0).map(|at| (at, None, None));
         let configured =
             group.configs.newest().map(|r| (r.at, r.undo_to, Some(format!("kctl config undo{flag}"))));
         let installed = group.history.iter().filter_map(|(plugin, history)| {
@@ -88,28 +88,23 @@ impl ViewSources<'_> {
         command.filter(|_| undo_to.is_none() && self.now.since(at) < later::AFTER_CHANGE_MS)
     }
 
-    /// When an operation of the group last ended with a rollback.
-    fn taken_back(&self, group: &GroupName) -> Option<Timestamp> {
-        let failed =
-            self.state.operations.values().filter(|o| o.group == *group && o.phase != Phase::Succeeded);
-        failed.filter_map(|operation| operation.finished_at).max()
-    }
-
-    /// When the errors began, unless they have ended: by time, with a reload, or with a change of configurations.
+    /// When the errors began, unless they have ended: by time, with a change of configurations, a rollback or a reload.
     fn ongoing_since(&self, node: &NodeId, group: &GroupName, error: &LuaError) -> Option<Timestamp> {
         let (first, latest) = error.ongoing?;
-        let revision =
-            self.state.groups.get(group)?.configs.newest().filter(|newest| newest.applied.is_some());
-        let changed = revision.map(|revision| revision.at).max(self.taken_back(group));
-        let is_cured = changed.is_some_and(|at| first < at && self.now.since(latest.max(at)) > REPORTED_MS);
+        let is_cured = self.state.groups.get(group)?.configs.newest().is_some_and(|change| {
+            first < change.at
+                && change.applied.is_some()
+                && self.now.since(latest.max(change.at)) > REPORTED_MS
+        });
 
-        let is_replaced =
-            Witness::of(self.fleet, node).is_some_and(|Witness { traffic, history, .. }| {
-                let by_its_clock = traffic.timeline.ending_at(traffic.timeline.until);
-                let reloaded = by_its_clock.reloads().next().is_some_and(|at| at >= latest);
-                reloaded && history.reloads().next().is_some_and(|at| self.now.since(at) > RELOADED_MS)
-            });
-        (!is_cured && !is_replaced).then_some(first)
+        let is_over = Witness::of(self.fleet, node).is_some_and(|witness| {
+            let restored = later::restored_at(self.state, group, witness.traffic.config_delay_ms);
+            let has_ended =
+                |at: Timestamp, wait_ms| witness.time(latest) <= at && at.plus_ms(wait_ms) <= self.now;
+            restored.is_some_and(|at| has_ended(at, 0))
+                || witness.history.reloads().next().is_some_and(|at| has_ended(at, RELOADED_MS))
+        });
+        (!is_cured && !is_over).then_some(first)
     }
 
     /// The command that undoes kctl's last change of the plugin or its configurations before `began`.
@@ -142,6 +137,8 @@ impl ViewSources<'_> {
         });
         if let Some(revision) = configured {
             return Some(match revision.number {
+                // Undoing an undo would restore what was taken back.
+                _ if revision.undo_to.is_some() => format!("kctl config history{flag}"),
                 _ if Some(revision) == group.configs.newest() => format!("kctl config undo{flag}"),
                 1 => format!("kctl config history{flag}"),
                 number => format!("kctl config undo --to {}{flag}", number - 1),

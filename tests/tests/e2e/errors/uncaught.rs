@@ -5,10 +5,12 @@ use std::fs;
 use std::path::Path;
 
 use kctl_tests::clients::Clients;
-use kctl_tests::cluster::{Cluster, KctlOutput};
+use kctl_tests::cluster::Cluster;
 use kctl_tests::shapes::{attach, reshape, text, until_served, use_on_route};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
+
+use super::{hups, install, problem};
 
 const THROWS: &str = "function Handler:access(conf) return conf.limits.minute end";
 const WORDS: &str = "kong/plugins/moody/handler.lua:2: attempt to index field 'limits'";
@@ -28,18 +30,8 @@ fn in_use(nodes: usize) -> Cluster {
     cluster
 }
 
-fn install(cluster: &Cluster, version: &str, code: &str, flags: &[&str]) -> KctlOutput {
-    let path = plugins::with_code(cluster.temp(), "moody", version, code);
-    cluster.kctl(&[&["plugin", "install", path.to_str().unwrap(), "--all-nodes"], flags].concat())
-}
-
-fn hups(cluster: &Cluster) -> Vec<usize> {
-    cluster.nodes().iter().map(|node| cluster.hups(node)).collect()
-}
-
 fn throwing(cluster: &Cluster) -> Option<Value> {
-    let status = cluster.json(&["status"]);
-    status["attention"].as_array()?.iter().find(|item| item["code"] == "PLUGIN_THROWS").cloned()
+    problem(cluster, "PLUGIN_THROWS")
 }
 
 fn until_throwing(cluster: &Cluster, nodes: usize) -> Value {
@@ -97,7 +89,10 @@ fn only_new_errors_of_the_plugin_itself_count() {
 
     let logs = "function Handler:access() kong.log.err(select(2, pcall(function() error('caught') end))) end";
     let ran = install(&cluster, "1.1.0", logs, &["--bake", "1s"]);
-    assert!(ran.code == 0 && ran.out.contains(" requests, no errors; no bake"), "{ran:?}");
+    assert!(
+        ran.code == 0 && ran.out.contains(" requests, no errors; ") && ran.out.contains("no bake"),
+        "{ran:?}"
+    );
 
     let ran = install(&cluster, "1.2.0", THROWS, &["--no-traffic-check"]);
     assert!(ran.code == 0 && ran.out.contains("not checked"), "{ran:?}");
@@ -114,7 +109,7 @@ fn later_errors_show_with_the_command_that_ends_them() {
     let picky = "function Handler:access(conf) return conf.header == 'x-bad' and conf.limits.minute end";
     assert_eq!(install(&cluster, "1.0.0", picky, &[]).code, 0);
     use_on_route(&cluster, "cors");
-    let set = |value| assert_eq!(cluster.kctl(&["config", "set", "moody", value, "-y"]).code, 0);
+    let set = |value| cluster.kctl(&["config", "set", "moody", value, "-y", "--no-traffic-check"]).ok();
     set("header=x-tried");
     let _clients = Clients::of(&cluster.nodes());
     let run_fix = |expected: &str| {

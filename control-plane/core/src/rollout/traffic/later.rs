@@ -2,7 +2,7 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::evidence::duration;
-use kctl_shared::name::NodeId;
+use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Growth, History};
@@ -12,7 +12,7 @@ use super::verdict::{self, Certainty, Change, Harm};
 use super::witness::Witness;
 use crate::rollout::fleet::Fleet;
 use crate::state::model::{ClusterState, Group};
-use crate::state::operation::Accepted;
+use crate::state::operation::{Accepted, Phase};
 
 /// For so many milliseconds after a change, a node is compared with the time before it.
 pub const AFTER_CHANGE_MS: u64 = 600_000;
@@ -23,15 +23,15 @@ const CRASH_MS: u64 = 300_000;
 
 /// What harms the node's clients now.
 pub fn harm(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Timestamp) -> Vec<Failure> {
-    let group = state.nodes.get(node).and_then(|record| state.groups.get(&record.group));
-    let (Some(witness), Some(group)) = (Witness::of(fleet, node), group) else { return Vec::new() };
+    let group = state.nodes.get(node).and_then(|record| state.groups.get_key_value(&record.group));
+    let (Some(witness), Some((name, group))) = (Witness::of(fleet, node), group) else { return Vec::new() };
     let history = witness.history;
     let mut found = Vec::new();
 
-    let undone = group.configs.newest().filter(|revision| revision.undo_to.is_some());
-    let cured = undone.and_then(|revision| revision.watch.as_ref()?.written_at);
-    let cured = cured.map(|written| written.plus_ms(witness.traffic.config_delay_ms));
-    let from = history.reloads().next().max(cured).unwrap_or_default().max(now.minus_ms(CRASH_MS));
+    // What came before the latest reload or rollback says nothing about the present.
+    let restored = restored_at(state, name, witness.traffic.config_delay_ms);
+    let present = history.reloads().next().max(restored).unwrap_or_default();
+    let from = present.max(now.minus_ms(CRASH_MS));
     if let crashes @ 1.. = history.since(from).crashes {
         let (workers, last) = (count(crashes, "worker"), &witness.traffic.last_crash);
         let message = format!("{workers} of Kong crashed in the last minutes; the last one exited {last}");
@@ -42,8 +42,18 @@ pub fn harm(state: &ClusterState, fleet: &Fleet, node: &NodeId, now: Timestamp) 
     }
 
     found.extend(history.growth().map(|growth| Failure::new(Code::MEMORY_GROWS, grown(growth))));
-    found.extend(rises(state, group, history, now));
+    found.extend(rises(state, group, history, present, now));
     found
+}
+
+/// Since when a node serves without the group's latest change that was taken back. `delay_ms`: its delay for configurations.
+pub(crate) fn restored_at(state: &ClusterState, group: &GroupName, delay_ms: u64) -> Option<Timestamp> {
+    let undo = state.groups.get(group)?.configs.newest().filter(|revision| revision.undo_to.is_some());
+    let undone = undo
+        .and_then(|revision| revision.watch.as_ref()?.written_at)
+        .map(|written| written.plus_ms(delay_ms));
+    let failed = state.operations.values().filter(|o| o.group == *group && o.phase != Phase::Succeeded);
+    failed.filter_map(|operation| operation.finished_at).max().max(undone)
 }
 
 pub(super) fn grown(Growth { from, to, ms }: Growth) -> String {
@@ -51,12 +61,18 @@ pub(super) fn grown(Growth { from, to, ms }: Growth) -> String {
 }
 
 /// A later change would hide the harm of an earlier one, so each recent change is a baseline.
-fn rises(state: &ClusterState, group: &Group, node: History<'_>, now: Timestamp) -> Vec<Failure> {
+fn rises(
+    state: &ClusterState,
+    group: &Group,
+    node: History<'_>,
+    present: Timestamp,
+    now: Timestamp,
+) -> Vec<Failure> {
     let is_recent = |at: &Timestamp| now.since(*at) < AFTER_CHANGE_MS;
     let revisions = group.configs.revisions.iter().rev().map(|revision| revision.at);
     let changes: Vec<_> =
         node.reloads().take_while(is_recent).chain(revisions.take_while(is_recent)).collect();
-    let from = changes.iter().copied().fold(now.minus_ms(PRESENT_MS), Timestamp::max);
+    let from = changes.iter().copied().fold(present.max(now.minus_ms(PRESENT_MS)), Timestamp::max);
     let is_slow_on_purpose = || {
         let recent =
             group.history.values().filter_map(|all| all.last()).filter(|change| is_recent(&change.at));

@@ -145,7 +145,7 @@ impl<'a> Witness<'a> {
     }
 
     /// A time of the node's clock on the leader's.
-    fn time(&self, at: Timestamp) -> Timestamp {
+    pub fn time(&self, at: Timestamp) -> Timestamp {
         self.history.until.minus_ms(self.traffic.timeline.until.since(at))
     }
 }

@@ -83,7 +83,7 @@ impl Monitor {
 
     /// Kong is about to load these releases.
     pub fn reloading(&self, releases: &BTreeMap<PluginName, ReleaseRef>, spec: Option<&NodeSpec>) {
-        self.recorder().reloading(releases, spec);
+        self.recorder().reloading(releases, spec, Timestamp::now());
         self.changed.notify_waiters();
     }
 

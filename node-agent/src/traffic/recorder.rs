@@ -44,6 +44,8 @@ pub struct Recorder {
     restarts: bool,
     /// The node had traffic before it was drained. Its load balancer may take seconds to send some again.
     busy_before_drain: bool,
+    /// The node had traffic before the reload. The new release may keep every request from ending.
+    busy_before_reload: bool,
 }
 
 #[derive(Debug)]
@@ -72,7 +74,12 @@ impl Recorder {
         self.reported.is_none() || self.has_reloaded
     }
 
-    pub fn reloading(&mut self, releases: &BTreeMap<PluginName, ReleaseRef>, spec: Option<&NodeSpec>) {
+    pub fn reloading(
+        &mut self,
+        releases: &BTreeMap<PluginName, ReleaseRef>,
+        spec: Option<&NodeSpec>,
+        now: Timestamp,
+    ) {
         let coming = digests(releases);
         for (plugin, _) in spec.iter().flat_map(|spec| due(spec, releases)) {
             let release = coming.get(plugin.as_str());
@@ -83,6 +90,7 @@ impl Recorder {
             }
         }
         (self.workers.coming, self.has_reloaded) = (Some(coming), true);
+        self.busy_before_reload = self.activity.is_busy(now);
     }
 
     /// Takes what the agent has observed. Returns the watches that begin, with their probes.
@@ -116,6 +124,7 @@ impl Recorder {
             }
         }
         self.introduced.clear();
+        self.busy_before_reload &= begun.is_empty();
 
         for (plugin, watching) in &mut self.watches {
             watching.watch.configured |=
@@ -138,7 +147,8 @@ impl Recorder {
         });
 
         let watch = Watch { grant, requests: self.is_counted.then_some(0), ..Watch::default() };
-        ActiveWatch { watch, began: now, expects_traffic: self.busy_before_drain || !self.is_counted, errors }
+        let expects_traffic = self.busy_before_drain || self.busy_before_reload || !self.is_counted;
+        ActiveWatch { watch, began: now, expects_traffic, errors }
     }
 
     pub fn record(&mut self, sample: TrafficSample, now: Timestamp) {

@@ -36,8 +36,10 @@ const FEWEST_ANSWERS: usize = 3;
 const MOST_ANSWERS: usize = 8;
 /// Even after a good reload, Kong is not ready for a moment.
 const READY_GRACE: Duration = Duration::from_secs(10);
-/// An old worker that was in distress and still ignores the reload after this time beside new workers is killed.
-const HUNG_AFTER: Duration = Duration::from_millis(1500);
+/// An old worker that still ignores the reload after this time beside new workers is killed.
+const HUNG_AFTER: Duration = Duration::from_secs(10);
+/// The same for workers that were in distress before the reload.
+const HUNG_IN_DISTRESS_AFTER: Duration = Duration::from_millis(1500);
 
 /// The running Kong just before a HUP.
 #[derive(Debug)]
@@ -215,12 +217,14 @@ impl Kong {
         let mut broken_since: Option<Instant> = None;
         let mut runtime_words = None;
         let mut new_since: Option<Instant> = None;
+        let mut patience = Some(if before.ends_distress { HUNG_IN_DISTRESS_AFTER } else { HUNG_AFTER });
 
         loop {
-            if let Some(tree) = before.ends_distress.then(|| ProcessTree::of(self.prefix())).flatten() {
+            if let Some((limit, tree)) = patience.zip(ProcessTree::of(self.prefix())) {
                 let (hung, new): (Vec<_>, Vec<_>) = tree.serving().partition(|worker| old.contains(worker));
-                if !new.is_empty() && new_since.get_or_insert_with(Instant::now).elapsed() > HUNG_AFTER {
+                if !new.is_empty() && new_since.get_or_insert_with(Instant::now).elapsed() > limit {
                     hung.into_iter().for_each(process::kill_hung);
+                    patience = None;
                 }
             }
 

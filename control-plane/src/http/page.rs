@@ -140,6 +140,7 @@ markup!(
     Fix,
     attention::Attention<'_>,
     badge::StateBadge<'_>,
+    evidence::Evidence<'_>,
     bar::Bar,
     catalogue::Catalogue<'_>,
     chart::Chart<'_>,

@@ -242,7 +242,8 @@ pub fn step(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
     let mut values = values.into_iter();
     match values.next().and_then(|kind| kind.as_string().map(mlua::LuaString::to_string_lossy)).as_deref() {
         Some("sleep") => {
-            CoroutineStop::Sleeping(values.next().and_then(|seconds| seconds.as_f64()).unwrap_or_default())
+            let seconds = values.next().and_then(|value| value.as_f64().or(value.as_i32().map(f64::from)));
+            CoroutineStop::Sleeping(seconds.unwrap_or_default())
         }
         _ => CoroutineStop::Exited,
     }

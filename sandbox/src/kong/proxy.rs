@@ -58,6 +58,9 @@ async fn answer(node: &Rc<Node>, incoming: Incoming) -> Reply {
                 Some(response)
             }
             Err(failure) => {
+                if let Some(words) = failure.logged {
+                    log::write("error", &format!("*5 {words}{}", request.tail()));
+                }
                 request.fail();
                 let response = error_response(failure.status, failure.message, &request.id());
                 request.absorb(&response);

@@ -7,7 +7,8 @@ use std::process::{Child, Stdio};
 use kctl_tests::browser::{Browser, Scripts};
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, request};
-use kctl_tests::shapes::{text, until_served, use_on_route};
+use kctl_tests::rocks::WebServer;
+use kctl_tests::shapes::{text, until_served, use_on_route, use_on_route_to};
 use kctl_tests::{plugins, until};
 use serde_json::json;
 
@@ -65,7 +66,9 @@ fn a_rollout_is_followed_promoted_and_undone() {
     let Some(browser) = Browser::start(Scripts::On) else { return };
     let cluster = Cluster::start(1, 3);
     cluster.install(&plugins::good(cluster.temp(), "shown", "1.0.0")).ok();
-    use_on_route(&cluster, "shown");
+    let upstream = WebServer::start(cluster.temp(), None);
+    upstream.fail("", "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
+    use_on_route_to(&cluster, "shown", &upstream.url);
     let _clients = Clients::of(&cluster.nodes());
     let _proxy = Proxy::open(&cluster, &browser);
     browser.sees("#link", "● live");
@@ -92,6 +95,7 @@ fn a_rollout_is_followed_promoted_and_undone() {
 
     browser.click("upgrade shown 1.1.0");
     browser.sees(".timeline", "enable wave 2 ○ Pending");
+    browser.sees(".evidence", "new 1.1.0");
     browser.look("operation");
     browser.click("promote");
     browser.sees(".terminal", &format!("kctl operation promote {id}"));

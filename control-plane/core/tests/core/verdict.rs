@@ -233,3 +233,12 @@ fn harm_of_the_documented_size_is_found_99_times_in_100() {
     }
     assert!(missed.is_empty(), "{missed:?}");
 }
+
+#[test]
+fn peers_with_hardly_any_traffic_do_not_hide_harm() {
+    for seed in 0..20 {
+        let release = Service { server_errors: 0.5, ..Service::default() };
+        let scenario = Scenario { rates: [20.0, 0.2, 0.2], release, ..Scenario::default() };
+        assert!(Rollout::run(scenario, SmallRng::seed_from_u64(seed)).is_err(), "seed {seed}");
+    }
+}

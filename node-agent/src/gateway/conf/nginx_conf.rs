@@ -51,9 +51,10 @@ pub fn parse(text: &str) -> Vec<Directive> {
                 if words.is_empty() {
                     start = at - 1;
                 }
-                let length = if matches!(byte, b'"' | b'\'') { quoted(rest) } else { bare(rest) };
-                words.push(rest[..length].trim_matches(['"', '\'']).to_owned());
-                at += length - 1;
+                let quote = matches!(byte, b'"' | b'\'').then_some(char::from(byte));
+                let word = &rest[..if quote.is_some() { quoted(rest) } else { bare(rest) }];
+                words.push(quote.and_then(|quote| word[1..].strip_suffix(quote)).unwrap_or(word).to_owned());
+                at += word.len() - 1;
             }
         }
     }

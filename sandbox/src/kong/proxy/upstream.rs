@@ -28,14 +28,29 @@ pub struct UpstreamError {
     pub status: u16,
     /// Kong's message.
     pub message: &'static str,
+    /// What nginx writes to its error log.
+    pub logged: Option<&'static str>,
 }
 
-const INVALID: UpstreamError =
-    UpstreamError { status: 502, message: "An invalid response was received from the upstream server" };
-const TIMED_OUT: UpstreamError = UpstreamError { status: 504, message: "The upstream server is timing out" };
-const UNRESOLVED: UpstreamError = UpstreamError { status: 503, message: "name resolution failed" };
+const INVALID: UpstreamError = UpstreamError {
+    status: 502,
+    message: "An invalid response was received from the upstream server",
+    logged: Some("upstream prematurely closed connection while reading response header from upstream"),
+};
+const TIMED_OUT: UpstreamError = UpstreamError {
+    status: 504,
+    message: "The upstream server is timing out",
+    logged: Some(
+        "upstream timed out (110: Connection timed out) while reading response header from upstream",
+    ),
+};
+const UNRESOLVED: UpstreamError = UpstreamError {
+    status: 503,
+    message: "name resolution failed",
+    logged: Some("DNS resolution failed: dns server error: 3 name error"),
+};
 const NO_SERVICE: UpstreamError =
-    UpstreamError { status: 503, message: "no Service found with those values" };
+    UpstreamError { status: 503, message: "no Service found with those values", logged: None };
 
 /// Two upgraded connections that are to be joined once the client has its answer.
 pub struct Tunnel {

@@ -77,7 +77,9 @@ impl<'a> Rollout<'a> {
             witness.findings(self.state, *at, others, |error| !is_judged_elsewhere(self.state, group, error));
         // A node that has passed its wave is not failed on its past alone.
         if others.is_empty() && !is_current {
-            findings.retain(|finding| matches!(finding.harm, Harm::Crashes | Harm::Throws));
+            for rise in findings.iter_mut().filter(|f| !matches!(f.harm, Harm::Crashes | Harm::Throws)) {
+                rise.certainty = rise.certainty.min(Certainty::Suspected);
+            }
         }
         findings
     }

@@ -51,7 +51,7 @@ impl Harm {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Certainty {
     /// Clients are served worse, but something else explains it.
     Explained,

@@ -84,11 +84,12 @@ pub fn register(lua: &Lua, host: &Rc<Host>, table: &Table) -> Result<()> {
 /// What nginx appends to a log line about a request.
 pub fn request_tail(request: &Table) -> String {
     let get = |key: &str| request.get::<String>(key).unwrap_or_default();
+    let query = Some(get("query")).filter(|query| !query.is_empty()).map(|query| format!("?{query}"));
     format!(
         ", client: {}, server: kong, request: \"{} {} HTTP/1.1\", host: \"{}\", request_id: \"{}\"",
         get("client_ip"),
         get("method"),
-        get("path"),
+        get("path") + &query.unwrap_or_default(),
         get("authority"),
         get("request_id")
     )

@@ -13,8 +13,10 @@ local function logger(namespace)
     for index = 1, select("#", ...) do parts[index] = tostring((select(index, ...))) end
     local info = debug.getinfo(depth, "Sl")
     local where = info and (info.short_src:match("([^/]+)$") .. ":" .. info.currentline) or "?"
-    local prefix = namespace and ("[" .. namespace .. "] ") or ""
-    host.log(level, "[kong] " .. where .. " " .. prefix .. table.concat(parts))
+    local r = request.current
+    local name = namespace or (r and r.plugin_name)
+    local prefix = name and ("[" .. name .. "] ") or ""
+    host.log(level, "[kong] " .. where .. " " .. prefix .. table.concat(parts) .. (r and r.plugin_name and host.request_tail(r) or ""))
   end
   local log = {}
   for name, level in pairs { debug = "debug", info = "info", notice = "notice", warn = "warn", err = "error",

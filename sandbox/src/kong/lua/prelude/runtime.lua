@@ -199,7 +199,7 @@ end
 local function enter(r, entry)
   request.current = r
   r.plugin_ctxs[entry.id] = r.plugin_ctxs[entry.id] or {}
-  r.plugin_ctx, r.plugin_id = r.plugin_ctxs[entry.id], entry.id
+  r.plugin_ctx, r.plugin_id, r.plugin_name = r.plugin_ctxs[entry.id], entry.id, entry.name
 end
 
 local function wants(entry, phase)

@@ -16,9 +16,12 @@ const CERTAIN: f64 = 22.0;
 const LEAST_BAD: u64 = 5;
 /// A rise must show in the last so many milliseconds, and before them.
 const RECENT_MS: u64 = 1_500;
+/// Other nodes with few requests get so many milliseconds to show an outage. Then weaker evidence has to do.
+const PATIENCE_MS: u64 = 8_000;
 /// The shares of 5xx and of 4xx must rise by this much, because traffic is never quite the same for two minutes.
 const SERVER_MARGIN: f64 = 0.01;
 const CLIENT_MARGIN: f64 = 0.05;
+const LARGE_RISE: f64 = 0.2;
 /// The baseline of a node without any earlier request. Only 5xx that are Kong's own can be compared with it.
 const PRESUMED: Share = Share { part: 5, all: 20 };
 
@@ -90,11 +93,13 @@ pub(super) fn rejections(change: Change<'_>) -> Option<Finding> {
 
     // A wave of bots adds requests, and as many succeed as before. Other nodes are the better witnesses of that.
     let (before, since) = (past(change.node, change.at), change.node.since(change.from));
-    let growth = |count: fn(Counts) -> u64| {
-        (count(since) * before.ms) as f64 / (count(before) * since.ms).max(1) as f64
+    let growth = |now: Counts, count: fn(Counts) -> u64| {
+        (count(now) * before.ms) as f64 / (count(before) * now.ms).max(1) as f64
     };
-    let are_added =
-        change.others.is_empty() && growth(|c| c.answers()) > 1.25 && growth(|c| c.successes) > 0.75;
+    let are_added = change.others.is_empty()
+        && growth(since, |c| c.answers()) > 1.25
+        && growth(since, |c| c.successes) > 0.75
+        && growth(change.node.last(JUST_BEFORE_MS), |c| c.successes) > 0.25;
     let certainty = if are_added { Certainty::Explained } else { certainty };
     Some(Finding { harm: Harm::Rejections, certainty, figures })
 }
@@ -140,8 +145,15 @@ fn rise(change: Change<'_>, kind: Kind, presumed: Option<Share>) -> Option<(Cert
     let expected = Share { part: (others.part + lift as u64).min(others.all), ..others };
     let compared = change.compared();
     let judged = kind.share(compared.since(change.from));
-    let is_beyond_others =
-        change.others.is_empty() || judged.above(expected) >= if others.part == 0 { LIKELY } else { CERTAIN };
+    let is_patient = compared.until.since(change.from) < PATIENCE_MS;
+    let limit = match others.part {
+        _ if change.others.is_empty() => 0.0,
+        0 if !is_patient && others.all < LEAST_BASELINE => 0.0,
+        0 if !is_patient && judged.value() > before.value() + LARGE_RISE => SUSPECT,
+        0 => LIKELY,
+        _ => CERTAIN,
+    };
+    let is_beyond_others = judged.above(expected) >= limit;
 
     let earlier = kind.share(compared.up_to(compared.until.minus_ms(RECENT_MS)).since(change.from));
     let recent = kind.share(compared.last(RECENT_MS));

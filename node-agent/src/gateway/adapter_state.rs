@@ -81,6 +81,14 @@ pub struct PendingEdit {
 }
 
 impl AdapterState {
+    /// Whether a reload of `wanted` takes the latest one back.
+    pub fn takes_back(&self, wanted: &WantedPlugins) -> bool {
+        let [.., former, latest] = self.loads.as_slice() else { return false };
+        former.generation.is_some()
+            && former.generation == wanted.generation
+            && latest.generation != wanted.generation
+    }
+
     /// Forgets everything about another master. The edit in progress stays, because files outlive processes.
     fn about(&mut self, tree: &ProcessTree, armed: Option<PathBuf>) {
         let boot = process::boot_id();

@@ -81,12 +81,10 @@ pub struct PendingEdit {
 }
 
 impl AdapterState {
-    /// Whether a reload of `wanted` takes the latest one back.
-    pub fn takes_back(&self, wanted: &WantedPlugins) -> bool {
-        let [.., former, latest] = self.loads.as_slice() else { return false };
-        former.generation.is_some()
-            && former.generation == wanted.generation
-            && latest.generation != wanted.generation
+    /// Whether `wanted` replaces or drops a release that is proven to run.
+    pub fn ends_a_release(&self, wanted: &WantedPlugins) -> bool {
+        let mut running = self.proof.iter().flat_map(|proof| &proof.wanted.listed);
+        running.any(|(plugin, release)| wanted.listed.get(plugin) != Some(release))
     }
 
     /// Forgets everything about another master. The edit in progress stays, because files outlive processes.

@@ -63,7 +63,7 @@ impl Measurement {
             commands += millis(command.to - command.from);
             since = command.to;
         }
-        // For a removal, the agent signals Kong's master itself.
+        // For an upgrade or a removal, the agent signals Kong's master itself.
         assert!(needed.all(|kind| *kind == Kind::Reload), "{ran:?}");
         gaps[NEEDED.len()] = millis(to.saturating_sub(since));
         Self { total: millis(to - from), commands, gaps, more }

@@ -370,8 +370,8 @@ impl Kong {
         let drops = !self.dropped_from_posted(&armed, &armed.plugins().unwrap_or_default()).is_empty();
         let readiness = self.unless_unresponsive(&armed, self.readiness(&armed)).await.flatten();
         let ends_distress = self.is_in_distress();
-        let ends_harm = ends_distress || self.ends_errors(wanted) || self.record.memory().takes_back(wanted);
-        let is_urgent = self.signal_suffices(&armed) && (drops || ends_harm);
+        let may_end_harm = ends_distress || self.record.memory().ends_a_release(wanted);
+        let is_urgent = self.signal_suffices(&armed) && (drops || may_end_harm);
         self.record
             .sending(&tree, earlier, wanted.generation.clone(), log.marks(), cli.template_path())
             .map_err(ReloadFailure::NotSent)?;

@@ -19,7 +19,7 @@ use crate::gateway::log_file::LogFile;
 use crate::gateway::process::{self, ProcessId, ProcessTree};
 use crate::gateway::supervised::{self, Stream};
 use crate::gateway::uncaught::{self, Module};
-use crate::gateway::{TrafficSample, WantedPlugins, error_log, resolve};
+use crate::gateway::{TrafficSample, error_log, resolve};
 
 /// Bytes of a log that are in memory at once. An agent that starts reads as many of the past.
 const CHUNK: u64 = 256 << 10;
@@ -40,8 +40,6 @@ pub(super) struct Sampler {
     error_logs: Vec<LogFile>,
     access_log: Option<AccessLog>,
     modules: Vec<Module>,
-    /// Plugins that have thrown errors in these workers.
-    throwing: BTreeSet<String>,
     /// Failures of upstreams in the last sample whose answers may be still to come.
     upstream_failures: u64,
 }
@@ -82,8 +80,6 @@ impl Kong {
         sample.draining = tree.draining().map(|worker| worker.pid).collect();
         sample.predecessors = self.record.memory().replaced;
         sample.memory = sample.serving.iter().copied().filter_map(process::private_memory).sum();
-        let thrown = sample.errors.iter().filter(|error| sample.serving.contains(&error.pid));
-        sampler.throwing.extend(thrown.map(|error| error.plugin.clone()));
         if sample.crashes.iter().any(|crash| !sample.predecessors.contains(&crash.pid)) {
             sampler.crashed_at = Some(Instant::now());
         }
@@ -97,15 +93,6 @@ impl Kong {
         Some(sample)
     }
 
-    /// Whether `wanted` takes away a release that throws errors.
-    pub(super) fn ends_errors(&self, wanted: &WantedPlugins) -> bool {
-        let running = self.record.memory().proof.map(|proof| proof.wanted.listed).unwrap_or_default();
-        let throwing = &self.sampler().throwing;
-        running.iter().any(|(plugin, release)| {
-            throwing.contains(plugin.as_str()) && wanted.listed.get(plugin) != Some(release)
-        })
-    }
-
     /// Opens the logs of a new set of workers. Logs that stay the same keep their position.
     fn follow_workers(&self, sampler: &mut Sampler, armed: &KongEnv, tree: &ProcessTree) {
         let (master, workers) = (tree.master.pid, Vec::from_iter(tree.serving()));
@@ -116,7 +103,6 @@ impl Kong {
         let known = former.map_or_else(Vec::new, |(_, workers)| workers);
         let new = workers.iter().filter(|worker| !known.contains(worker)).count();
         self.gauges.lock().workers_changed(tree.master, armed.worker_processes(), new);
-        sampler.throwing.clear();
 
         let path =
             |key: &str, default: &str| log_path(self.prefix(), armed.get(key).unwrap_or(default), master);

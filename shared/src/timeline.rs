@@ -1,7 +1,7 @@
 //! What a node's clients got, over time. Every judgement of traffic reads this one measurement.
 //!
 //! A timeline is a row of slices without gaps. Slices are merged as they age, so a day fits in a few kilobytes, and the last
-//! seconds stay sharp. A reload always begins a slice.
+//! seconds stay sharp, as do those before the last reload. A reload always begins a slice.
 
 use std::iter::Sum;
 use std::ops::{AddAssign, Range};
@@ -18,6 +18,8 @@ const AGE_PER_LENGTH: u64 = 3;
 pub const MAX_SLICES: usize = 64;
 /// So many of the latest reloads keep their exact time.
 const EXACT_RELOADS: usize = 6;
+/// The end of a node's past, in milliseconds before a change. Trouble that began in it is not the change's.
+pub const JUST_BEFORE_MS: u64 = 3_000;
 
 /// Workers that grow by less than these bytes, or by less than a quarter, are only warming up.
 const LEAST_GROWTH: u64 = 64 << 20;
@@ -136,17 +138,20 @@ impl Timeline {
         self.slices.push(slice);
         self.until = now;
 
-        let (mut age, mut reloads) = (0, 0);
+        let (mut age, mut reloads, mut sharp_below) = (0, 0, 0);
         for at in (1..self.slices.len()).rev() {
             let newer = self.slices[at];
             reloads += usize::from(newer.is_reload);
             let length = self.slices[at - 1].counts.ms + newer.counts.ms;
-            if length <= SLICE_MS.max(age / AGE_PER_LENGTH) && !(newer.is_reload && reloads <= EXACT_RELOADS)
-            {
+            let longest = if age < sharp_below { SLICE_MS } else { SLICE_MS.max(age / AGE_PER_LENGTH) };
+            if length <= longest && !(newer.is_reload && reloads <= EXACT_RELOADS) {
                 self.slices.remove(at);
                 self.slices[at - 1].absorb(newer);
             } else {
                 age += newer.counts.ms;
+                if newer.is_reload && reloads == 1 {
+                    sharp_below = age + JUST_BEFORE_MS;
+                }
             }
         }
         self.slices.drain(..self.slices.len().saturating_sub(MAX_SLICES));

@@ -84,6 +84,10 @@ struct Rollout {
 }
 
 impl Rollout {
+    fn new(scenario: Scenario, rng: SmallRng) -> Self {
+        Self { scenario, rng, now: 0, timelines: Default::default(), reloaded: [None; 3] }
+    }
+
     fn poisson(&mut self, mean: f64) -> u64 {
         if mean > 30.0 {
             let normal = (0..12).map(|_| self.rng.random::<f64>()).sum::<f64>() - 6.0;
@@ -176,7 +180,7 @@ impl Rollout {
 
     /// The finding that stops the rollout, if there is one.
     fn run(scenario: Scenario, rng: SmallRng) -> Result<(), Finding> {
-        let mut rollout = Self { scenario, rng, now: 0, timelines: Default::default(), reloaded: [None; 3] };
+        let mut rollout = Self::new(scenario, rng);
         rollout.until(|r| r.now >= PAST_MS)?;
         rollout.reloaded[0] = Some(rollout.now);
         rollout.until(|r| r.is_watched(0, WATCH_MS))?;
@@ -240,5 +244,24 @@ fn peers_with_hardly_any_traffic_do_not_hide_harm() {
         let release = Service { server_errors: 0.5, ..Service::default() };
         let scenario = Scenario { rates: [20.0, 0.2, 0.2], release, ..Scenario::default() };
         assert!(Rollout::run(scenario, SmallRng::seed_from_u64(seed)).is_err(), "seed {seed}");
+    }
+}
+
+#[test]
+fn trouble_that_began_a_moment_before_is_not_blamed_on_the_change_of_a_single_node() {
+    let outage = Service { server_errors: 1.0, ..Service::default() };
+    for (seed, lead_ms) in (0..40).zip([500, 1_000, 1_500, 2_500].into_iter().cycle()) {
+        let trouble = (outage, PAST_MS - lead_ms..u64::MAX);
+        let scenario = Scenario { rates: [100.0; 3], trouble, ..Scenario::default() };
+        let mut rollout = Rollout::new(scenario, SmallRng::seed_from_u64(seed));
+        rollout.until(|r| r.now >= PAST_MS).unwrap();
+
+        rollout.reloaded[0] = Some(PAST_MS);
+        let at = Timestamp(PAST_MS);
+        while rollout.now < PAST_MS + WATCH_MS {
+            rollout.tick();
+            let findings = judge(Change { node: rollout.history(0), at, from: at, others: &[] });
+            assert_eq!(findings, [], "seed {seed}, {lead_ms} ms before");
+        }
     }
 }

@@ -8,7 +8,7 @@ mod time;
 
 use kctl_shared::codes::Code;
 use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::{Counts, History};
+use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
 
 pub use time::estimate as request_time;
 
@@ -18,8 +18,6 @@ use super::summary::count;
 const PAST_MS: u64 = 60_000;
 /// The past ends at an earlier reload, if it has this many requests by then.
 const ENOUGH_PAST: u64 = 20;
-/// The end of the past. Trouble that began in it is not the change's.
-const JUST_BEFORE_MS: u64 = 3_000;
 /// Fewer answers are nothing to compare with.
 pub const LEAST_BASELINE: u64 = 5;
 /// Workers that crashed before must now crash so many times as often.

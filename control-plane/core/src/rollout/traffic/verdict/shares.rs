@@ -4,9 +4,9 @@
 //! one rollout, so the limits are far stricter than for a single test.
 
 use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::{Counts, History};
+use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
 
-use super::{Certainty, Change, Finding, Harm, JUST_BEFORE_MS, LEAST_BASELINE, past};
+use super::{Certainty, Change, Finding, Harm, LEAST_BASELINE, past};
 
 /// Limits of the test's statistic. Chance exceeds them about once in 40, once in 2,000, and once in a million tests.
 const SUSPECT: f64 = 4.0;
@@ -70,10 +70,20 @@ impl Kind {
         Share { part: (self.count)(&counts).min(counts.answers()), all: counts.answers() }
     }
 
-    /// The share in the node's past, or in its last seconds if it was clearly higher then.
+    /// The share in the node's past, or at its end if it was clearly higher then.
     fn before(self, node: History<'_>, at: Timestamp) -> Share {
-        let (all, last) = (self.share(past(node, at)), self.share(node.up_to(at).last(JUST_BEFORE_MS)));
-        if last.exceeds(all, self.margin, SUSPECT) { last } else { all }
+        let node = node.up_to(at);
+        let (all, last) = (self.share(past(node, at)), self.share(node.last(JUST_BEFORE_MS)));
+        let usual = if last.exceeds(all, self.margin, SUSPECT) { last } else { all };
+
+        // Trouble may have begun within these last seconds. Its full size is the baseline, or it would seem to grow.
+        let starts = node.spans().map(|(span, _)| span.start);
+        let sudden = starts.take_while(|start| at.since(*start) <= JUST_BEFORE_MS).filter_map(|start| {
+            let (latest, earlier) =
+                (self.share(node.since(start)), self.share(node.up_to(start).last(JUST_BEFORE_MS)));
+            (latest.all >= LEAST_BASELINE && latest.exceeds(earlier, self.margin, CERTAIN)).then_some(latest)
+        });
+        sudden.fold(usual, |worst, share| if share.value() > worst.value() { share } else { worst })
     }
 }
 

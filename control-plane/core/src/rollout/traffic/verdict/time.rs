@@ -7,9 +7,9 @@
 
 use kctl_shared::evidence::duration;
 use kctl_shared::time::Timestamp;
-use kctl_shared::timeline::{Counts, History};
+use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
 
-use super::{Certainty, Change, Finding, Harm, JUST_BEFORE_MS, past};
+use super::{Certainty, Change, Finding, Harm, past};
 
 /// Requests must take so many times as long.
 const FACTOR: f64 = 3.0;

@@ -51,15 +51,17 @@ pub enum State {
 
 /// The state of all threads: the first one can be a zombie while the others still have the files open.
 pub fn state(pid: &Value) -> State {
-    let tasks =
-        Process::new(i32::try_from(pid.as_i64().unwrap()).unwrap()).and_then(|process| process.tasks());
-    let states = tasks.into_iter().flatten().filter_map(|task| Some(task.ok()?.stat().ok()?.state));
-    let alive: Vec<char> = states.filter(|state| !matches!(state, 'Z' | 'X')).collect();
-    if alive.is_empty() {
-        State::Ended
-    } else if alive.iter().all(|state| matches!(state, 'T' | 't')) {
-        State::Held
-    } else {
-        State::Running
-    }
+    let has_ended = |state: char| matches!(state, 'Z' | 'X');
+    // A list of threads can miss some while others exit, so only their number proves the end.
+    let process = Process::new(i32::try_from(pid.as_i64().unwrap()).unwrap()).ok();
+    let Some(process) = process
+        .filter(|process| process.stat().is_ok_and(|stat| !has_ended(stat.state) || stat.num_threads > 1))
+    else {
+        return State::Ended;
+    };
+
+    let states = process.tasks().into_iter().flatten().filter_map(|task| Some(task.ok()?.stat().ok()?.state));
+    let alive: Vec<char> = states.filter(|state| !has_ended(*state)).collect();
+    let is_held = !alive.is_empty() && alive.iter().all(|state| matches!(state, 'T' | 't'));
+    if is_held { State::Held } else { State::Running }
 }

@@ -1,6 +1,8 @@
 //! Reads the status of answers from nginx's access log, in whatever format the node's owner has chosen.
 #![deny(clippy::disallowed_methods)]
 
+use memchr::memmem::Finder;
+
 use super::conf::nginx_conf;
 
 /// The beginning of nginx's default format, and of Kong's.
@@ -24,7 +26,7 @@ pub struct Formats(Vec<Format>);
 struct Format {
     beginning: String,
     /// Each variable with the text after it, up to the last one that matters.
-    fields: Vec<(Field, String)>,
+    fields: Vec<(Field, Finder<'static>)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +50,7 @@ impl Formats {
     }
 
     /// `None` for a line of another format, or of one without `$status`.
-    pub fn read(&self, line: &str) -> Option<Answer> {
+    pub fn read(&self, line: &[u8]) -> Option<Answer> {
         self.0.iter().find_map(|format| format.read(line))
     }
 }
@@ -70,7 +72,7 @@ impl Format {
                 "upstream_status" => Field::UpstreamStatus,
                 _ => Field::Other,
             };
-            (field, after.to_owned())
+            (field, Finder::new(after).into_owned())
         };
         let mut fields: Vec<_> = parts.map(field).collect();
         fields.truncate(
@@ -79,16 +81,17 @@ impl Format {
         Self { beginning, fields }
     }
 
-    fn read(&self, line: &str) -> Option<Answer> {
-        let (mut rest, mut status, mut was_proxied) = (line.strip_prefix(&self.beginning)?, None, None);
+    fn read(&self, line: &[u8]) -> Option<Answer> {
+        let (mut rest, mut status, mut was_proxied) =
+            (line.strip_prefix(self.beginning.as_bytes())?, None, None);
         for (field, after) in &self.fields {
-            let value = rest.trim_start_matches(['"', ' ']);
+            let value = || &rest[rest.iter().take_while(|byte| matches!(byte, b'"' | b' ')).count()..];
             match field {
-                Field::Status => status = value.as_bytes().first_chunk::<3>().copied(),
-                Field::UpstreamStatus => was_proxied = Some(value.starts_with(|c: char| c.is_ascii_digit())),
+                Field::Status => status = value().first_chunk::<3>().copied(),
+                Field::UpstreamStatus => was_proxied = Some(value().first().is_some_and(u8::is_ascii_digit)),
                 Field::Other => {}
             }
-            rest = rest.split_once(after.as_str()).map_or("", |(_, rest)| rest);
+            rest = after.find(rest).map_or(&[], |at| &rest[at + after.needle().len()..]);
         }
         status
             .filter(|digits| digits.iter().all(u8::is_ascii_digit))
@@ -128,7 +131,8 @@ mod tests {
         ] {
             let conf = format!("http {{ log_format other '$status'; log_format mine {format}; }}");
             let formats = Formats::of(Some("mine").filter(|_| !format.is_empty()), &[conf]);
-            let answer = formats.read(line).map(|answer| (answer.status.to_vec(), answer.was_proxied));
+            let answer =
+                formats.read(line.as_bytes()).map(|answer| (answer.status.to_vec(), answer.was_proxied));
             assert_eq!(
                 answer,
                 expected.map(|(status, proxied)| (status.as_bytes().to_vec(), proxied)),

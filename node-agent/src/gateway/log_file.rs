@@ -78,11 +78,18 @@ impl LogFile {
         self.rotated.take_if(|old| old.unread() == 0 && old.file.metadata().is_ok_and(|m| m.nlink() == 0));
 
         let known = self.present.as_ref().map(|cursor| cursor.id);
-        if let Some(new) = Cursor::open(&self.path).filter(|new| Some(new.id) != known) {
+        if id(&self.path) != known
+            && let Some(new) = Cursor::open(&self.path).filter(|new| Some(new.id) != known)
+        {
             self.rotated = self.present.replace(new);
         }
         self.rotated.iter_mut().chain(&mut self.present)
     }
+}
+
+/// Device and inode of a file. Follows links.
+pub fn id(path: &Path) -> Option<(u64, u64)> {
+    fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
 #[derive(Debug)]
@@ -110,10 +117,11 @@ impl Cursor {
     }
 
     fn read(&mut self, limit: u64, text: &mut Vec<u8>) {
-        let begin = text.len();
-        if self.unread() == 0 || self.file.seek(SeekFrom::Start(self.offset)).is_err() {
+        let (begin, unread) = (text.len(), self.unread());
+        if unread == 0 || self.file.seek(SeekFrom::Start(self.offset)).is_err() {
             return;
         }
+        text.reserve(usize::try_from(unread.min(limit)).unwrap_or(0));
         let is_full = (&self.file).take(limit).read_to_end(text).is_ok_and(|count| count as u64 == limit);
 
         // An unfinished line waits until it is complete, unless it is longer than the limit.

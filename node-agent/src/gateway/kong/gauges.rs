@@ -127,10 +127,10 @@ impl Kong {
                 || !last.are_logged
                 || last.asked_at.is_none_or(|at| at.elapsed() >= IDLE_INTERVAL)
         };
-        let Some(armed) = is_due(&self.gauges.lock()).then(|| self.armed().ok()).flatten().filter(has_proxy)
-        else {
+        if !is_due(&self.gauges.lock()) {
             return;
-        };
+        }
+        let Some(armed) = self.armed_for_samples().filter(|armed| has_proxy(armed)) else { return };
         let Some(api) = self.status_api(&armed).or_else(|| self.admin(&armed)) else { return };
 
         {

@@ -2,24 +2,24 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::KongRole;
 use kctl_shared::timeline::Counts;
+use memchr::memmem::Finder;
 use tokio::time::Instant;
 
 use super::Kong;
 use crate::gateway::access_log::{Answer, Formats};
 use crate::gateway::admin_api::USER_AGENT;
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::log_file::LogFile;
+use crate::gateway::log_file::{LogFile, id};
 use crate::gateway::process::{self, ProcessId, ProcessTree};
 use crate::gateway::supervised::{self, Stream};
 use crate::gateway::uncaught::{self, Module};
-use crate::gateway::{TrafficSample, error_log, resolve};
+use crate::gateway::{TrafficSample, error_log, installation, resolve};
 
 /// Bytes of a log that are in memory at once. An agent that starts reads as many of the past.
 const CHUNK: u64 = 256 << 10;
@@ -35,9 +35,13 @@ const GATEWAY_ERRORS: [[u8; 3]; 3] = [*b"502", *b"503", *b"504"];
 pub(super) struct Sampler {
     /// When a serving worker last crashed.
     pub crashed_at: Option<Instant>,
+    /// Kong's settings, with the stamp of the file that they were read from.
+    armed: Option<(u64, Arc<KongEnv>)>,
     /// The master and the workers for which the fields below were set up.
     tree: Option<(ProcessId, Vec<ProcessId>)>,
     error_logs: Vec<LogFile>,
+    /// The files of the first error log when the master was last seen to have one of them open.
+    written: Option<Vec<(u64, u64)>>,
     access_log: Option<AccessLog>,
     modules: Vec<Module>,
     /// Failures of upstreams in the last sample whose answers may be still to come.
@@ -57,9 +61,23 @@ impl Kong {
         self.sampler.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// As [`Self::armed`], for what runs many times a second: parses the file only after it changed.
+    pub(super) fn armed_for_samples(&self) -> Option<Arc<KongEnv>> {
+        let dialect = self.dialect();
+        let file = dialect.armed.map_or_else(|| self.config.conf.clone(), |name| self.prefix().join(name));
+        let stamp = installation::stamp([file]);
+
+        let known = &mut self.sampler().armed;
+        known.take_if(|(read, armed)| *read != stamp || armed.dialect != dialect);
+        if known.is_none() {
+            *known = Some((stamp, Arc::new(self.armed().ok()?)));
+        }
+        known.as_ref().map(|(_, armed)| armed.clone())
+    }
+
     pub(super) fn sampled(&self) -> Option<TrafficSample> {
         let (armed, tree) =
-            (self.armed().ok()?, ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?);
+            (self.armed_for_samples()?, ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?);
         let sampler = &mut *self.sampler();
         let is_backlog = sampler.tree.is_none();
         let mut sample = TrafficSample { is_backlog, restarts: self.restarts(), ..TrafficSample::default() };
@@ -69,13 +87,14 @@ impl Kong {
         let gateway_errors = sampler.access_log.as_mut().map_or(0, |log| log.count(&mut sample.counts));
         let (failures, skipped) = sampler.read_errors(&armed, &mut sample);
         let too_fast = (skipped > 0).then(|| "it grows too fast to read all of it".to_owned());
-        sample.unreadable = unreadable(&armed, sampler.error_logs.first(), tree.master.pid).or(too_fast);
+        sample.unreadable = sampler.unreadable(&armed, tree.master.pid).or(too_fast);
         let known = if sample.unreadable.is_some() { u64::MAX } else { sampler.upstream_failures + failures };
         sample.counts.upstream_errors += gateway_errors.min(known);
         sampler.upstream_failures = failures.min(known.saturating_sub(gateway_errors));
 
         // Look at the workers again, so that the writer of every line is among them.
-        let tree = ProcessTree::of(self.prefix()).unwrap_or(tree);
+        let has_lines = sample.errors.len() + sample.crashes.len() + sample.logged.len() > 0;
+        let tree = has_lines.then(|| ProcessTree::of(self.prefix())).flatten().unwrap_or(tree);
         sample.serving = tree.serving().map(|worker| worker.pid).collect();
         sample.draining = tree.draining().map(|worker| worker.pid).collect();
         sample.predecessors = self.record.memory().replaced;
@@ -117,6 +136,7 @@ impl Kong {
             ["proxy_error_log", "proxy_stream_error_log"].map(|key| path(key, "logs/error.log")).to_vec();
         errors.dedup();
         sampler.error_logs = errors.iter().map(|path| follow(path, CHUNK)).collect();
+        sampler.written = None;
 
         // Every request must have a line, and that must come at once.
         let file = follow(&path("proxy_access_log", "logs/access.log"), 0);
@@ -151,7 +171,7 @@ impl Sampler {
         let (mut failures, mut skipped) = (0, 0);
         for log in &mut self.error_logs {
             skipped += read_chunks(log, |text| {
-                for entry in error_log::entries(text) {
+                for entry in error_log::entries(&String::from_utf8_lossy(text)) {
                     if error_log::blames_upstream(entry) {
                         failures += 1;
                     } else if let Some(error) = uncaught::parse(entry, armed.dialect.version, &self.modules) {
@@ -167,14 +187,30 @@ impl Sampler {
         }
         (failures, skipped)
     }
+
+    /// Why errors of plugins do not reach the agent.
+    fn unreadable(&mut self, armed: &KongEnv, master: i32) -> Option<String> {
+        if let Some(level @ ("crit" | "alert" | "emerg")) = armed.get("log_level") {
+            return Some(format!("log_level = {level} hides errors"));
+        }
+
+        let log = self.error_logs.first()?;
+        let files = Some(Vec::from_iter(log.ids()));
+        if self.written == files || is_written(log, master) {
+            self.written = files;
+            return None;
+        }
+        let setting = armed.get("proxy_error_log").unwrap_or("logs/error.log");
+        Some(format!("proxy_error_log = {setting} is not a readable file that Kong writes to"))
+    }
 }
 
 impl AccessLog {
     /// Adds the new lines to `counts`. Returns how many of them have a status that an upstream's failure may explain.
     fn count(&mut self, counts: &mut Counts) -> u64 {
-        let mut gateway_errors = 0;
+        let (mut gateway_errors, own) = (0, Finder::new(USER_AGENT));
         read_chunks(&mut self.file, |text| {
-            for line in text.lines().filter(|line| !(self.is_shared && line.contains(USER_AGENT))) {
+            for line in lines(text).filter(|line| !(self.is_shared && own.find(line).is_some())) {
                 let answer = self.formats.read(line);
                 counts.requests += u64::from(answer.is_some() || !self.is_shared);
                 let Some(Answer { status, was_proxied }) = answer else { continue };
@@ -205,10 +241,6 @@ fn log_path(prefix: &Path, setting: &str, master: i32) -> PathBuf {
     }
 }
 
-fn id(path: &Path) -> Option<(u64, u64)> {
-    fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()))
-}
-
 /// Whether the log is readable and nginx has it open: a custom template may log elsewhere.
 fn is_written(log: &LogFile, master: i32) -> bool {
     let descriptors = fs::read_dir(format!("/proc/{master}/fd")).into_iter().flatten().flatten();
@@ -217,23 +249,16 @@ fn is_written(log: &LogFile, master: i32) -> bool {
     supervised::is_copy(log.path()) || log.ids().any(|id| open.is_empty() || open.contains(&id))
 }
 
-/// Why errors of plugins do not reach the agent.
-fn unreadable(armed: &KongEnv, log: Option<&LogFile>, master: i32) -> Option<String> {
-    if let Some(level @ ("crit" | "alert" | "emerg")) = armed.get("log_level") {
-        return Some(format!("log_level = {level} hides errors"));
-    }
-    let setting = armed.get("proxy_error_log").unwrap_or("logs/error.log");
-    (!is_written(log?, master))
-        .then(|| format!("proxy_error_log = {setting} is not a readable file that Kong writes to"))
+/// The whole lines of `text`. `split` would look at one byte at a time.
+fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut begin = 0;
+    memchr::memchr_iter(b'\n', text).map(move |end| &text[std::mem::replace(&mut begin, end + 1)..end])
 }
 
 /// Passes the new text of a log to `take`; returns the number of bytes that were skipped.
-fn read_chunks(log: &mut LogFile, mut take: impl FnMut(&str)) -> u64 {
+fn read_chunks(log: &mut LogFile, mut take: impl FnMut(&[u8])) -> u64 {
     let skipped = log.skip(CHUNK * CHUNKS);
-    (0..CHUNKS)
-        .map(|_| log.read(CHUNK))
-        .take_while(|text| !text.is_empty())
-        .for_each(|text| take(&String::from_utf8_lossy(&text)));
+    (0..CHUNKS).map(|_| log.read(CHUNK)).take_while(|text| !text.is_empty()).for_each(|text| take(&text));
     skipped
 }
 

@@ -248,6 +248,31 @@ fn peers_with_hardly_any_traffic_do_not_hide_harm() {
 }
 
 #[test]
+fn a_peer_that_fell_idle_and_stopped_reporting_does_not_hide_harm() {
+    let release = Service { client_errors: 1.0, ..Service::default() };
+    let scenario = Scenario { rates: [20.0; 3], release, ..Scenario::default() };
+    let mut rollout = Rollout::new(scenario, SmallRng::seed_from_u64(0));
+    let tick_until = |rollout: &mut Rollout, end| {
+        (rollout.now..end).step_by(SLICE_MS as usize).for_each(|_| rollout.tick())
+    };
+
+    tick_until(&mut rollout, PAST_MS - 8_000);
+    rollout.scenario.rates[1] = 0.0;
+    tick_until(&mut rollout, PAST_MS);
+    rollout.reloaded[0] = Some(PAST_MS);
+    tick_until(&mut rollout, PAST_MS + 7_000);
+    let last_report = rollout.timelines[1].clone();
+    tick_until(&mut rollout, PAST_MS + WATCH_MS);
+
+    let (at, others) = (Timestamp(PAST_MS), [last_report.ending_at(last_report.until)]);
+    let findings = judge(Change { node: rollout.history(0), at, from: at, others: &others });
+    assert!(
+        findings.iter().any(|f| (f.harm, f.certainty) == (Harm::Rejections, Certainty::Clear)),
+        "{findings:?}"
+    );
+}
+
+#[test]
 fn trouble_that_began_a_moment_before_is_not_blamed_on_the_change_of_a_single_node() {
     let outage = Service { server_errors: 1.0, ..Service::default() };
     for (seed, lead_ms) in (0..40).zip([500, 1_000, 1_500, 2_500].into_iter().cycle()) {

@@ -22,6 +22,8 @@ const ENOUGH_PAST: u64 = 20;
 pub const LEAST_BASELINE: u64 = 5;
 /// Workers that crashed before must now crash so many times as often.
 const MORE_CRASHES: u64 = 4;
+/// A node without a request in so many milliseconds is about to stop reporting.
+const IDLE_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Harm {
@@ -78,9 +80,10 @@ pub struct Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    /// The part of the node's history that all other nodes have reported on too.
+    /// The part of the node's history that the other nodes have reported on too. Idle ones are not waited for.
     fn compared(&self) -> History<'a> {
-        self.node.up_to(self.others.iter().map(|other| other.until).fold(self.node.until, Timestamp::min))
+        let reporting = self.others.iter().filter(|other| other.last(IDLE_MS).requests > 0);
+        self.node.up_to(reporting.map(|other| other.until).fold(self.node.until, Timestamp::min))
     }
 }
 

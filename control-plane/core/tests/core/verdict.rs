@@ -273,6 +273,31 @@ fn a_peer_that_fell_idle_and_stopped_reporting_does_not_hide_harm() {
 }
 
 #[test]
+fn workers_that_hang_are_found_however_slow_requests_were() {
+    for ms in [20.0, 1_000.0, 8_000.0] {
+        let usual = Service { ms, ..Service::default() };
+        let scenario = Scenario { rates: [20.0; 3], usual, ..Scenario::default() };
+        let mut rollout = Rollout::new(scenario, SmallRng::seed_from_u64(0));
+        rollout.until(|r| r.now >= PAST_MS).unwrap();
+
+        let mut hung = rollout.timelines[0].clone();
+        while rollout.now < PAST_MS + WATCH_MS {
+            rollout.tick();
+            let counts = Counts { waited_ms: SLICE_MS, ..Counts::default() };
+            let is_reload = rollout.now == PAST_MS + SLICE_MS;
+            hung.push(Slice { counts, is_reload, ..Slice::default() }, Timestamp(rollout.now));
+        }
+
+        let (at, others) = (Timestamp(PAST_MS), [rollout.history(1), rollout.history(2)]);
+        let findings = judge(Change { node: hung.ending_at(hung.until), at, from: at, others: &others });
+        assert!(
+            findings.iter().any(|f| (f.harm, f.certainty) == (Harm::Slowness, Certainty::Clear)),
+            "{ms}: {findings:?}"
+        );
+    }
+}
+
+#[test]
 fn trouble_that_began_a_moment_before_is_not_blamed_on_the_change_of_a_single_node() {
     let outage = Service { server_errors: 1.0, ..Service::default() };
     for (seed, lead_ms) in (0..40).zip([500, 1_000, 1_500, 2_500].into_iter().cycle()) {

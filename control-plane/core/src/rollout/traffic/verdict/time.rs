@@ -54,7 +54,7 @@ pub(super) fn slowness(change: Change<'_>) -> Option<Finding> {
         just_before.requests >= LEAST_REQUESTS && time(just_before, standing) > time(before, standing);
     let base = if is_worse_lately { just_before } else { before };
 
-    let is_slow = |counts| is_slower(counts, base, standing);
+    let is_slow = |counts| is_slower(counts, base, standing) || is_silent(counts, base);
     let is_lasting = compared.until.since(change.from) >= WARM_UP_MS + 2 * WINDOW_MS
         && is_slow(earlier)
         && is_slow(recent)
@@ -70,7 +70,10 @@ pub(super) fn slowness(change: Change<'_>) -> Option<Finding> {
     let (was, is) = (time(base, standing), time(now, standing));
     let elsewhere = change.others.iter().filter_map(|other| times(*other, at, is_all_traffic));
     let elsewhere = elsewhere.max_by(|a, b| (a.1 - a.0).total_cmp(&(b.1 - b.0)));
+    let hangs_alone =
+        is_silent(recent, base) && change.others.iter().all(|other| other.last(WINDOW_MS).readings > 0);
     let certainty = match elsewhere {
+        _ if is_lasting && hangs_alone => Certainty::Clear,
         Some((low, high)) if high - low >= SHARED * (is - was) => Certainty::Explained,
         // With few requests, the two estimates differ widely.
         Some((low, high)) if high - low >= SURELY_SLOWER_MS && high >= FACTOR * low => Certainty::Explained,
@@ -120,6 +123,11 @@ fn is_slower(now: Counts, base: Counts, standing: f64) -> bool {
     let is_queued = inside(now, standing + chance) >= inside(base, standing) + LEAST_ADDED_MS;
     let is_blocked = wait(now) >= wait(base) + LEAST_WAIT_MS;
     (is_queued || is_blocked) && time(now, standing) >= FACTOR * time(base, standing)
+}
+
+/// Whether Kong answers neither clients nor the agent. A window is too short to show that as a multiple of slow requests.
+fn is_silent(now: Counts, base: Counts) -> bool {
+    now.requests + now.readings == 0 && wait(now) >= wait(base) + LEAST_WAIT_MS
 }
 
 /// The long-lived connections at the end of `node`. The lowest reading would also count steady traffic as such. Its requests in

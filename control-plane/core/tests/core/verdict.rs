@@ -273,14 +273,15 @@ fn a_peer_that_fell_idle_and_stopped_reporting_does_not_hide_harm() {
 }
 
 #[test]
-fn workers_that_hang_are_found_however_slow_requests_were() {
-    for ms in [20.0, 1_000.0, 8_000.0] {
+fn workers_that_hang_are_found_however_slow_or_short_the_past_was() {
+    for (ms, slices) in [(20.0, usize::MAX), (1_000.0, usize::MAX), (8_000.0, usize::MAX), (20.0, 1)] {
         let usual = Service { ms, ..Service::default() };
         let scenario = Scenario { rates: [20.0; 3], usual, ..Scenario::default() };
         let mut rollout = Rollout::new(scenario, SmallRng::seed_from_u64(0));
         rollout.until(|r| r.now >= PAST_MS).unwrap();
 
         let mut hung = rollout.timelines[0].clone();
+        hung.slices.drain(..hung.slices.len().saturating_sub(slices));
         while rollout.now < PAST_MS + WATCH_MS {
             rollout.tick();
             let counts = Counts { waited_ms: SLICE_MS, ..Counts::default() };

@@ -38,7 +38,7 @@ pub fn estimate(node: History<'_>, from: Timestamp) -> Option<f64> {
 pub(super) fn slowness(change: Change<'_>) -> Option<Finding> {
     let Change { node, at, .. } = change;
     let before = past(node, at);
-    if before.readings < 2 || before.requests < LEAST_REQUESTS {
+    if before.requests < LEAST_REQUESTS {
         return None;
     }
 
@@ -54,7 +54,8 @@ pub(super) fn slowness(change: Change<'_>) -> Option<Finding> {
         just_before.requests >= LEAST_REQUESTS && time(just_before, standing) > time(before, standing);
     let base = if is_worse_lately { just_before } else { before };
 
-    let is_slow = |counts| is_slower(counts, base, standing) || is_silent(counts, base);
+    let is_slow =
+        |counts| (before.readings >= 2 && is_slower(counts, base, standing)) || is_silent(counts, base);
     let is_lasting = compared.until.since(change.from) >= WARM_UP_MS + 2 * WINDOW_MS
         && is_slow(earlier)
         && is_slow(recent)

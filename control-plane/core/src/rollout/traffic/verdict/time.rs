@@ -86,6 +86,7 @@ pub(super) fn slowness(change: Change<'_>) -> Option<Finding> {
     let others =
         elsewhere.map(|(_, theirs)| format!(", {} on other nodes", shown(theirs))).unwrap_or_default();
     let figures = match now.requests {
+        0 if before.readings < 2 => format!("Kong has answered no request for {}", duration(now.ms)),
         0 => format!(
             "Kong has answered no request for {}; one took {} before{others}",
             duration(now.ms),
@@ -122,13 +123,16 @@ fn is_slower(now: Counts, base: Counts, standing: f64) -> bool {
         _ => 0.4,
     };
     let is_queued = inside(now, standing + chance) >= inside(base, standing) + LEAST_ADDED_MS;
-    let is_blocked = wait(now) >= wait(base) + LEAST_WAIT_MS;
-    (is_queued || is_blocked) && time(now, standing) >= FACTOR * time(base, standing)
+    (is_queued || is_blocked(now, base)) && time(now, standing) >= FACTOR * time(base, standing)
 }
 
 /// Whether Kong answers neither clients nor the agent. A window is too short to show that as a multiple of slow requests.
 fn is_silent(now: Counts, base: Counts) -> bool {
-    now.requests + now.readings == 0 && wait(now) >= wait(base) + LEAST_WAIT_MS
+    now.requests + now.readings == 0 && is_blocked(now, base)
+}
+
+fn is_blocked(now: Counts, base: Counts) -> bool {
+    wait(now) >= wait(base) + LEAST_WAIT_MS
 }
 
 /// The long-lived connections at the end of `node`. The lowest reading would also count steady traffic as such. Its requests in

@@ -239,7 +239,7 @@ fn unwatched(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
                 .finished_at
                 .is_some_and(|at| round.now.since(at) > operation.policy.node_deadline_ms + limit);
         let is_short = |watch: &Watch, ms| is_used && ms < limit && watch.requests < Some(WATCH_REQUESTS);
-        let is_in_doubt = |ms| ms < WATCH_MS && enforces(round) && rollout.is_in_doubt(node);
+        let is_in_doubt = |ms| enforces(round) && rollout.is_in_doubt(node, ms);
         !is_futile
             && match watch(round, node, entry) {
                 Some(watch) => watch.watched_ms.is_some_and(|ms| is_short(watch, ms) || is_in_doubt(ms)),

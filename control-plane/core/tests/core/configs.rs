@@ -8,10 +8,10 @@ use kctl_core::rollout::detach::LEASE_MS;
 use kctl_core::rollout::fleet::{AgentReport, Fleet};
 use kctl_core::rollout::plan;
 use kctl_core::state::command::{Event, Rejection};
-use kctl_core::state::configs::ConfigRevision;
+use kctl_core::state::configs::{ConfigRevision, RevisionWatch, WatchOutcome};
 use kctl_core::state::maintenance::GroupChange;
 use kctl_core::state::model::NodeFacts;
-use kctl_core::state::operation::RequestKey;
+use kctl_core::state::operation::{RequestKey, TrafficCheck};
 use kctl_core::state::{ClusterState, Command, LogStamp, apply, restored};
 use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask, HealReport};
@@ -19,6 +19,8 @@ use kctl_shared::digest::Digest;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Failure, KongState, LatePlane};
 use kctl_shared::time::Timestamp;
+use kctl_shared::timeline::{Counts, SLICE_MS, Slice};
+use kctl_shared::traffic::TrafficReport;
 
 use crate::world::group;
 
@@ -118,6 +120,49 @@ impl Group {
         let differing = u32::try_from(refused.len()).unwrap();
         self.hear(n, Some(ConfigReport { scans: 1, differing, refused, ..ConfigReport::of(&task) }));
     }
+}
+
+/// The outcome of a revision that Kong gets in second 20, with its default delay of 10 seconds.
+/// `answers`: for a second, the successes, 4xx and 5xx in each half of it.
+fn watched(answers: impl Fn(u64) -> [u64; 3]) -> WatchOutcome {
+    let mut group = Group::new();
+    let mut traffic = TrafficReport { busy: true, config_delay_ms: 10_000, ..TrafficReport::default() };
+    for half in 0..100 {
+        if half == 40 {
+            let watch = RevisionWatch { check: TrafficCheck::Enforce, ..RevisionWatch::default() };
+            group.hear(1, None);
+            group.set(ConfigRevision { watch: Some(watch), ..revision(1) }).unwrap();
+            group.decide();
+            group.finish(0, BTreeMap::new());
+        }
+
+        group.now = group.now.plus_ms(SLICE_MS);
+        let [successes, client_errors, server_errors] = answers(half / 2);
+        let requests = successes + client_errors + server_errors;
+        let counts = Counts { requests, successes, client_errors, server_errors, ..Counts::default() };
+        traffic.timeline.push(Slice { counts, ..Slice::default() }, group.now);
+        let report = group.fleet.reports.get_mut(&node(0)).unwrap();
+        (report.status.traffic, report.measured_at) = (Some(traffic.clone()), group.now);
+        (report.last_seen, report.lease_until) = (group.now, group.now.plus_ms(LEASE_MS));
+
+        group.decide();
+        if let Some(outcome) = (half >= 40).then(|| group.newest().outcome()).flatten() {
+            return outcome.clone();
+        }
+    }
+    panic!("the watch never ends");
+}
+
+#[test]
+fn harm_is_found_although_the_workers_get_a_revision_at_the_last_moment() {
+    let denied = watched(|second| match second {
+        ..3 | 30.. => [0, 15, 0],
+        _ => [15, 0, 0],
+    });
+    assert!(denied.is_worse && denied.checked.contains("were 4xx"), "{denied:?}");
+
+    let failing = watched(|second| if second < 30 { [50, 0, 0] } else { [47, 0, 3] });
+    assert_eq!(failing.harm.map(|harm| harm.code), Some(Code::ERRORS_ROSE));
 }
 
 #[test]

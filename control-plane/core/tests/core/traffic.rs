@@ -173,6 +173,29 @@ fn harm_stops_at_the_first_node_unless_it_is_accepted() {
 }
 
 #[test]
+fn a_watch_in_doubt_outlasts_a_peer_that_stopped_reporting() {
+    let mut world = World::new(1, NODES);
+    world.policy = Policy { traffic: TrafficCheck::Enforce, ..Policy::default() };
+    for n in 0..NODES {
+        world.sees(n, busy(5, 0));
+        world.serves(n, answers(10, 0, 0), answers(10, 0, 0));
+    }
+    world.install("1.0.0");
+    world.run_until("the watch", |w| w.waits_for(WATCHING));
+    world.run(28);
+
+    let canary = (0..NODES).find(|n| world.has(*n)).unwrap();
+    world.freeze((canary + 1) % NODES);
+    world.serves(canary, answers(10, 0, 0), answers(0, 0, 10));
+    world.run(12);
+    world.sees(canary, busy(100, WATCH_MS));
+
+    let cursor = world.operation().cursor;
+    world.run_until("the end of the watch", |w| w.operation().cursor > cursor);
+    assert_eq!(world.phase(), Phase::RollingBack);
+}
+
+#[test]
 fn a_retry_compares_with_the_time_before_the_release() {
     let mut world = serving(answers(0, 0, 10), Policy { on_failure: OnFailure::Pause, ..Policy::default() });
     world.run_until("the pause", |w| w.phase() == Phase::Paused);

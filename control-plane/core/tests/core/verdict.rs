@@ -68,7 +68,8 @@ impl Scenario {
         let (websockets, cold_ms, start_ms) =
             (pick(&[0.0, 50.0]), pick(&[0.0, 1_000.0, 3_000.0]), pick(&[0.0, 500.0]));
 
-        let begins = rng.random_range(PAST_MS - 3_000..PAST_MS + 15_000);
+        let earliest = pick(&[0.0, PAST_MS as f64 - 3_000.0]) as u64;
+        let begins = rng.random_range(earliest..PAST_MS + 15_000);
         let trouble = (trouble, begins..begins + rng.random_range(1_000..30_000));
         let (websockets, cold_ms, start_ms) = (websockets as u64, cold_ms as u64, start_ms as u64);
         Self { rates, usual, websockets, release: Service::default(), cold_ms, start_ms, trouble }
@@ -248,28 +249,14 @@ fn peers_with_hardly_any_traffic_do_not_hide_harm() {
 }
 
 #[test]
-fn a_peer_that_fell_idle_and_stopped_reporting_does_not_hide_harm() {
-    let release = Service { client_errors: 1.0, ..Service::default() };
-    let scenario = Scenario { rates: [20.0; 3], release, ..Scenario::default() };
-    let mut rollout = Rollout::new(scenario, SmallRng::seed_from_u64(0));
-    let tick_until = |rollout: &mut Rollout, end| {
-        (rollout.now..end).step_by(SLICE_MS as usize).for_each(|_| rollout.tick())
-    };
-
-    tick_until(&mut rollout, PAST_MS - 8_000);
-    rollout.scenario.rates[1] = 0.0;
-    tick_until(&mut rollout, PAST_MS);
-    rollout.reloaded[0] = Some(PAST_MS);
-    tick_until(&mut rollout, PAST_MS + 7_000);
-    let last_report = rollout.timelines[1].clone();
-    tick_until(&mut rollout, PAST_MS + WATCH_MS);
-
-    let (at, others) = (Timestamp(PAST_MS), [last_report.ending_at(last_report.until)]);
-    let findings = judge(Change { node: rollout.history(0), at, from: at, others: &others });
-    assert!(
-        findings.iter().any(|f| (f.harm, f.certainty) == (Harm::Rejections, Certainty::Clear)),
-        "{findings:?}"
-    );
+fn an_outage_that_is_over_does_not_hide_harm() {
+    let outage = Service { server_errors: 1.0, ..Service::default() };
+    for seed in 0..20 {
+        let release = Service { server_errors: 0.25, ..Service::default() };
+        let trouble = (outage, 0..PAST_MS / 2);
+        let scenario = Scenario { rates: [20.0; 3], release, trouble, ..Scenario::default() };
+        assert!(Rollout::run(scenario, SmallRng::seed_from_u64(seed)).is_err(), "seed {seed}");
+    }
 }
 
 #[test]

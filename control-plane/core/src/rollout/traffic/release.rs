@@ -6,6 +6,7 @@ use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
+use kctl_shared::traffic::WATCH_MS;
 
 use super::is_judged_elsewhere;
 use super::verdict::{Certainty, Finding, Harm};
@@ -64,19 +65,11 @@ impl<'a> Rollout<'a> {
     /// What is or may be worse on the node since it loaded the release, gravest first. The release's own errors are not among it.
     pub fn findings(&self, node: &NodeId) -> Vec<Finding> {
         let Some((witness, at)) = self.changed.get(node) else { return Vec::new() };
-        let is_current = self.operation.current().is_some_and(|step| step.nodes.contains_key(node));
-        // In the last wave, the nodes that have run the release for longer show what upstreams and clients do.
-        let others: &[_] = match self.unchanged.as_slice() {
-            _ if Mutant::PeersIgnored.is_planted() => &[],
-            [] if is_current => &self.earlier,
-            unchanged => unchanged,
-        };
-
-        let group = &self.operation.group;
+        let (group, others) = (&self.operation.group, self.others(node));
         let mut findings =
             witness.findings(self.state, *at, others, |error| !is_judged_elsewhere(self.state, group, error));
         // A node that has passed its wave is not failed on its past alone.
-        if others.is_empty() && !is_current {
+        if others.is_empty() && !self.is_current(node) {
             for rise in findings.iter_mut().filter(|f| !matches!(f.harm, Harm::Crashes | Harm::Throws)) {
                 rise.certainty = rise.certainty.min(Certainty::Suspected);
             }
@@ -102,9 +95,29 @@ impl<'a> Rollout<'a> {
         ))
     }
 
-    /// Whether it is too early to tell if the release does harm on the node.
-    pub fn is_in_doubt(&self, node: &NodeId) -> bool {
-        self.findings(node).iter().any(|f| f.certainty == Certainty::Suspected && !self.accepts(f.harm))
+    /// Whether a watch of `watched_ms` is too short to tell if the release does harm on the node. The comparison ends at the
+    /// last report of the other nodes, so one that has fallen silent prolongs the watch until it no longer counts.
+    pub fn is_in_doubt(&self, node: &NodeId, watched_ms: u64) -> bool {
+        let Some((_, at)) = self.changed.get(node) else { return false };
+        let lags = |other: &Witness<'_>| other.history.until < at.plus_ms(WATCH_MS);
+        (watched_ms < WATCH_MS || self.others(node).iter().any(lags))
+            && self
+                .findings(node)
+                .iter()
+                .any(|f| f.certainty == Certainty::Suspected && !self.accepts(f.harm))
+    }
+
+    /// The nodes to compare with. In the last wave, those that have run the release for longer show what upstreams and clients do.
+    fn others(&self, node: &NodeId) -> &[Witness<'a>] {
+        match self.unchanged.as_slice() {
+            _ if Mutant::PeersIgnored.is_planted() => &[],
+            [] if self.is_current(node) => &self.earlier,
+            unchanged => unchanged,
+        }
+    }
+
+    fn is_current(&self, node: &NodeId) -> bool {
+        self.operation.current().is_some_and(|step| step.nodes.contains_key(node))
     }
 
     /// An undo restores what people knew, with its 4xx and its time.

@@ -3,13 +3,16 @@
 //! It reaches all nodes at once, so each is compared only with its own past. More 4xx and slower answers are often what a
 //! configuration is for, and so they are only reported.
 
+use std::cmp::Reverse;
+use std::ops::Range;
+
 use kctl_shared::codes::Code;
 use kctl_shared::name::GroupName;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::{WATCH_MS, WATCH_REQUESTS};
 
-use super::verdict::{Certainty, Finding, Harm};
+use super::verdict::{self, Certainty, Change, Finding, Harm};
 use super::witness::Witness;
 use super::{LATER_WAVE_MS, is_judged_elsewhere, summary};
 use crate::rollout::WaitingOn;
@@ -42,9 +45,7 @@ pub(in crate::rollout) fn watch(
 
     let nodes =
         Witness::serving(state, fleet, group).into_iter().filter(|_| watch.check != TrafficCheck::Off);
-    let judged: Vec<_> = nodes
-        .map(|w| (w, w.findings(state, at, &[], |error| !is_judged_elsewhere(state, group, error))))
-        .collect();
+    let judged: Vec<_> = nodes.map(|w| (w, findings(state, group, &w, at..written))).collect();
     let undoes = |finding: &&Finding| {
         watch.check == TrafficCheck::Enforce
             && finding.certainty == Certainty::Clear
@@ -92,4 +93,22 @@ pub(in crate::rollout) fn watch(
     let is_worse =
         judged.iter().flat_map(|(_, all)| all).any(|finding| finding.certainty == Certainty::Clear);
     Some(Progress::Over(WatchOutcome { checked, is_worse, ..WatchOutcome::default() }))
+}
+
+/// What is or may be worse on a node since the `writing` of a revision began, gravest first.
+///
+/// Until every worker has the revision, answers without it thin out a rise. So the answers after that are also judged alone.
+fn findings(
+    state: &ClusterState,
+    group: &GroupName,
+    witness: &Witness<'_>,
+    writing: Range<Timestamp>,
+) -> Vec<Finding> {
+    let (at, served) = (writing.start, writing.end.plus_ms(witness.traffic.config_delay_ms));
+    let mut findings = witness.findings(state, at, &[], |error| !is_judged_elsewhere(state, group, error));
+    findings.extend(verdict::judge(Change { node: witness.history, at, from: served, others: &[] }));
+
+    findings.sort_by_key(|finding| (finding.harm, Reverse(finding.certainty)));
+    findings.dedup_by_key(|finding| finding.harm);
+    findings
 }

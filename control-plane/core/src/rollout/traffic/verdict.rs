@@ -16,14 +16,14 @@ use super::summary::count;
 
 /// How far back a node's past reaches, in milliseconds.
 const PAST_MS: u64 = 60_000;
-/// The past ends at an earlier reload, if it has this many requests by then.
+/// The past ends at an earlier reload or at earlier trouble, if it has this many requests by then.
 const ENOUGH_PAST: u64 = 20;
+/// Trouble is over after so many milliseconds without it.
+const RECOVERY_MS: u64 = 10_000;
 /// Fewer answers are nothing to compare with.
 pub const LEAST_BASELINE: u64 = 5;
 /// Workers that crashed before must now crash so many times as often.
 const MORE_CRASHES: u64 = 4;
-/// A node without a request in so many milliseconds is about to stop reporting.
-const IDLE_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Harm {
@@ -80,10 +80,9 @@ pub struct Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    /// The part of the node's history that the other nodes have reported on too. Idle ones are not waited for.
+    /// The part of the node's history that the other nodes have reported on too.
     fn compared(&self) -> History<'a> {
-        let reporting = self.others.iter().filter(|other| other.last(IDLE_MS).requests > 0);
-        self.node.up_to(reporting.map(|other| other.until).fold(self.node.until, Timestamp::min))
+        self.node.up_to(self.others.iter().map(|other| other.until).fold(self.node.until, Timestamp::min))
     }
 }
 
@@ -101,14 +100,23 @@ pub fn judge(change: Change<'_>) -> Vec<Finding> {
 
 /// Whether clearly more requests succeed since `at`.
 pub fn mends(node: History<'_>, at: Timestamp) -> bool {
-    shares::successes_rose(past(node, at), node.since(at))
-        || shares::successes_rose(node.up_to(at).last(JUST_BEFORE_MS), node.since(at))
+    let (before, just_before) = (past(node, at), node.up_to(at).last(JUST_BEFORE_MS));
+    let had_recovered = shares::successes_rose(before, just_before);
+    shares::successes_rose(just_before, node.since(at))
+        || (!had_recovered && shares::successes_rose(before, node.since(at)))
 }
 
-/// What happened in the minute before `at`, from its first request on.
+/// What happened in the minute before `at`, from its first request on. Trouble that is over is left out: as a baseline it
+/// would hide harm of its own size.
 pub fn past(node: History<'_>, at: Timestamp) -> Counts {
     let (mut all, mut with_requests) = (Counts::default(), Counts::default());
+    let mut recovered_ms = None;
     for (_, slice) in node.up_to(at).spans() {
+        let is_trouble = all.requests >= ENOUGH_PAST && shares::successes_rose(slice.counts, all);
+        if is_trouble && *recovered_ms.get_or_insert(all.ms) >= RECOVERY_MS {
+            break;
+        }
+
         all += slice.counts;
         if slice.counts.requests + slice.counts.crashes > 0 {
             with_requests = all;

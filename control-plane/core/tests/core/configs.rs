@@ -124,7 +124,7 @@ impl Group {
 
 /// The outcome of a revision that Kong gets in second 20, with its default delay of 10 seconds.
 /// `answers`: for a second, the successes, 4xx and 5xx in each half of it.
-fn watched(answers: impl Fn(u64) -> [u64; 3]) -> WatchOutcome {
+fn watched(phase: u64, answers: impl Fn(u64) -> [u64; 3]) -> WatchOutcome {
     let mut group = Group::new();
     let mut traffic = TrafficReport { busy: true, config_delay_ms: 10_000, ..TrafficReport::default() };
     for half in 0..100 {
@@ -142,7 +142,10 @@ fn watched(answers: impl Fn(u64) -> [u64; 3]) -> WatchOutcome {
         let counts = Counts { requests, successes, client_errors, server_errors, ..Counts::default() };
         traffic.timeline.push(Slice { counts, ..Slice::default() }, group.now);
         let report = group.fleet.reports.get_mut(&node(0)).unwrap();
-        (report.status.traffic, report.measured_at) = (Some(traffic.clone()), group.now);
+        // Outside of an operation, an agent reports every three seconds.
+        if half % 6 == phase || report.status.traffic.is_none() {
+            (report.status.traffic, report.measured_at) = (Some(traffic.clone()), group.now);
+        }
         (report.last_seen, report.lease_until) = (group.now, group.now.plus_ms(LEASE_MS));
 
         group.decide();
@@ -155,14 +158,26 @@ fn watched(answers: impl Fn(u64) -> [u64; 3]) -> WatchOutcome {
 
 #[test]
 fn harm_is_found_although_the_workers_get_a_revision_at_the_last_moment() {
-    let denied = watched(|second| match second {
+    let denied = watched(0, |second| match second {
         ..3 | 30.. => [0, 15, 0],
         _ => [15, 0, 0],
     });
     assert!(denied.is_worse && denied.checked.contains("were 4xx"), "{denied:?}");
 
-    let failing = watched(|second| if second < 30 { [50, 0, 0] } else { [47, 0, 3] });
+    let failing = watched(0, |second| if second < 30 { [50, 0, 0] } else { [47, 0, 3] });
     assert_eq!(failing.harm.map(|harm| harm.code), Some(Code::ERRORS_ROSE));
+}
+
+#[test]
+fn a_denial_is_reported_although_requests_began_to_succeed_just_before_it() {
+    for (phase, healthy_from) in (0..6).flat_map(|phase| (16..19).map(move |second| (phase, second))) {
+        let denied = watched(phase, |second| match second {
+            ..3 => [0, 5, 0],
+            24.. => [0, 15, 0],
+            _ => [if second < healthy_from { 0 } else { 15 }, 0, 0],
+        });
+        assert!(denied.is_worse, "phase {phase}, from second {healthy_from}: {denied:?}");
+    }
 }
 
 #[test]

@@ -96,7 +96,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Whether a watch of `watched_ms` is too short to tell if the release does harm on the node. The comparison ends at the
-    /// last report of the other nodes, so one that has fallen silent prolongs the watch until it no longer counts.
+    /// last report of the other nodes. So the watch waits until a silent node reports again or drops out of the comparison.
     pub fn is_in_doubt(&self, node: &NodeId, watched_ms: u64) -> bool {
         let Some((_, at)) = self.changed.get(node) else { return false };
         let lags = |other: &Witness<'_>| other.history.until < at.plus_ms(WATCH_MS);
@@ -107,7 +107,7 @@ impl<'a> Rollout<'a> {
                 .any(|f| f.certainty == Certainty::Suspected && !self.accepts(f.harm))
     }
 
-    /// The nodes to compare with. In the last wave, those that have run the release for longer show what upstreams and clients do.
+    /// The nodes to compare with. In the last wave, the nodes of earlier waves stand in for unchanged ones.
     fn others(&self, node: &NodeId) -> &[Witness<'a>] {
         match self.unchanged.as_slice() {
             _ if Mutant::PeersIgnored.is_planted() => &[],

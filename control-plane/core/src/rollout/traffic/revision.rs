@@ -106,7 +106,11 @@ fn findings(
 ) -> Vec<Finding> {
     let (at, served) = (writing.start, writing.end.plus_ms(witness.traffic.config_delay_ms));
     let mut findings = witness.findings(state, at, &[], |error| !is_judged_elsewhere(state, group, error));
-    findings.extend(verdict::judge(Change { node: witness.history, at, from: served, others: &[] }));
+
+    // No reload marks `at` in the timeline, so its slice grows with age. Without that slice, the past would lose its end.
+    let straddling = witness.history.spans().map(|(span, _)| span).find(|span| span.start < at);
+    let at = straddling.map_or(at, |span| span.end.max(at));
+    findings.extend(verdict::judge(Change { node: witness.history, at, from: served.max(at), others: &[] }));
 
     findings.sort_by_key(|finding| (finding.harm, Reverse(finding.certainty)));
     findings.dedup_by_key(|finding| finding.harm);

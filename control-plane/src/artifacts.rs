@@ -23,6 +23,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
+use kctl_shared::plural;
 use kctl_shared::proto::raft::peer_service_server::PeerServiceServer;
 use kctl_shared::proto::raft::{HoldingsRequest, HoldingsResponse};
 use tokio::time::Instant;
@@ -204,7 +205,7 @@ impl Artifacts {
                 None => {
                     return Err(Fault::new(
                         Code::NO_QUORUM,
-                        format!("only {copies} of {voters} members stored the artifact"),
+                        format!("only {copies} of {} stored the artifact", plural::count(voters, "member")),
                     )
                     .hint("kctl cluster status"));
                 }

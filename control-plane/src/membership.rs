@@ -17,6 +17,7 @@ use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
+use kctl_shared::plural;
 
 use crate::raft::MemberInfo;
 use crate::state::ClusterState;
@@ -144,8 +145,8 @@ pub fn keeps_quorum(view: MembershipView<'_>, without: u64) -> Result<(), Fault>
         return Ok(());
     }
     let message = format!(
-        "without member {without}, only {reached} of {} voters would be reachable, which is not a majority",
-        left.len()
+        "without member {without}, only {reached} of {} would be reachable, which is not a majority",
+        plural::count(left.len(), "voter")
     );
     Err(Fault::new(Code::MEMBER_QUORUM, message)
         .hint("start the members that are down, or add a member first: kctl cluster join URL"))

@@ -9,6 +9,7 @@
 //! - [`attention`], [`node_state`], [`reach`], [`word`]: problems of a cluster with their fixes, and how a state is shown.
 //! - [`preview`], [`operation_log`], [`evidence`]: what a removal would do, what an operation did and what clients got, for the
 //!   terminal and the dashboard.
+//! - [`plural`]: nouns and verbs that agree with a number.
 //! - [`open_enum`]: enums that keep the unknown words of newer peers.
 //! - [`audit`]: records of changes, chained by hashes.
 //! - [`certificate`]: whom a certificate identifies, and until when.
@@ -36,6 +37,7 @@ pub mod nonce;
 pub mod open_enum;
 pub mod operation_id;
 pub mod operation_log;
+pub mod plural;
 pub mod preview;
 pub mod probe;
 pub mod proto;

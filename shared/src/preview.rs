@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::plural;
 use crate::proto::v1::{EntityView, RemovePreview};
 
 /// How many uses of the plugin are listed by name; the rest are counted.
@@ -11,6 +12,7 @@ const NAMED: usize = 10;
 pub fn plan(found: &RemovePreview) -> String {
     let preview = &without_repetitions(found);
     let RemovePreview { plugin, version, nodes, files, .. } = preview;
+    let (nodes, files) = (plural::count(nodes, "node"), plural::count(files, "file"));
     let in_files = preview.entities.iter().any(|e| !e.declared_in.is_empty());
     let theirs = found.entities.iter().filter(|e| !e.declared_in.is_empty() && !e.managed && !e.from_ingress);
     let theirs: Vec<String> = theirs.map(declared).collect();
@@ -26,7 +28,7 @@ pub fn plan(found: &RemovePreview) -> String {
             theirs.join("\n             ")
         ),
         (None, count @ 1..) if in_files => {
-            let what = plural(count, "plugin configuration");
+            let what = plural::count(count, "plugin configuration");
             format!("delete {what} from the declarative files: {} it", losers(preview))
         }
         (Some(_), _) => "delete every plugin configuration of it in Kong (kept for undo)".to_owned(),
@@ -34,15 +36,15 @@ pub fn plan(found: &RemovePreview) -> String {
         (None, count) => {
             format!(
                 "delete {} in Kong (kept for undo): {} it",
-                plural(count, "plugin configuration"),
+                plural::count(count, "plugin configuration"),
                 losers(preview)
             )
         }
     };
 
     format!(
-        "{plugin} {version} {}\nRemoving will:\n  1 detach   {detach}\n  2 disable  drop it from `plugins` and reload {nodes} nodes, waves {}\n  \
-         3 purge    delete {files} files from {nodes} nodes (the release stays in the store)\n",
+        "{plugin} {version} {}\nRemoving will:\n  1 detach   {detach}\n  2 disable  drop it from `plugins` and reload {nodes}, waves {}\n  \
+         3 purge    delete {files} from {nodes} (the release stays in the store)\n",
         used(preview),
         preview.waves.join(",")
     )
@@ -124,7 +126,7 @@ fn losers(preview: &RemovePreview) -> String {
 /// "2 routes and 1 service"; only the number of configurations if not all are listed.
 fn scopes(preview: &RemovePreview) -> String {
     if preview.references as usize > preview.entities.len() {
-        return plural(preview.references, "configuration");
+        return plural::count(preview.references, "configuration");
     }
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     for entity in &preview.entities {
@@ -142,14 +144,12 @@ fn words(scope: &str, count: u32) -> String {
         "global" => "all requests (globally)".into(),
         one => match one.replace('_', " ").split_once('+') {
             // "1 route with consumer".
-            Some((first, rest)) => format!("{} with {}", plural(count, first), rest.replace('+', " and ")),
-            None => plural(count, &one.replace('_', " ")),
+            Some((first, rest)) => {
+                format!("{} with {}", plural::count(count, first), rest.replace('+', " and "))
+            }
+            None => plural::count(count, &one.replace('_', " ")),
         },
     }
-}
-
-fn plural(count: u32, what: &str) -> String {
-    if count == 1 { format!("1 {what}") } else { format!("{count} {what}s") }
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use kctl_shared::audit::CLIENT;
 use kctl_shared::certificate::{DAY_MS, Subject};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::time::Timestamp;
 
 use super::acceptor::ConnectionPeer;
@@ -252,7 +253,8 @@ impl RequestCounts {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry(who.clone()).or_default();
         if *count >= limit {
-            let message = format!("{who} already has {limit} requests at the same time, the limit");
+            let message =
+                format!("{who} already has {} at the same time, the limit", plural::count(limit, "request"));
             return Err(Fault::new(Code::TOO_MANY_REQUESTS, message).hint("wait for the others to end"));
         }
         *count += 1;

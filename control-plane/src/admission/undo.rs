@@ -2,6 +2,7 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1;
 
 use super::{Decision, install, order, repeated, request};
@@ -98,8 +99,8 @@ fn attach(state: &ClusterState, group: &Group, operation: &mut Operation) -> Res
     let covers = |target: &Target| state.staying_in(&operation.group).all(|(node, _)| target.includes(node));
     if !covers(&operation.target) {
         let message = format!(
-            "this also restores {} configurations of {}, so every node of group {} must get the plugin",
-            operation.entities.len(),
+            "this also restores {} of {}, so every node of group {} must get the plugin",
+            plural::count(operation.entities.len(), "configuration"),
             operation.plugin,
             operation.group
         );

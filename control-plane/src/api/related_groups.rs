@@ -7,6 +7,7 @@ use kctl_shared::attention::{group_flag, names};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::plural;
 use kctl_shared::spec::KongRole;
 
 use super::Api;
@@ -102,9 +103,8 @@ impl Api {
             let without = without(&s, operation);
             if !without.is_empty() {
                 return format!(
-                    "Do not configure the plugin yet: {} use the same database without it, and their Kong would \
-                     not start again. First run: kctl plugin enable {plugin} --all-nodes{}.",
-                    names(&without),
+                    "Do not configure the plugin yet: {} {} the same database without it, and Kong would \
+                     not start again there. First run: kctl plugin enable {plugin} --all-nodes{}.", names(&without), plural::verb(without.len(), "use"),
                     group_flag(group.as_str())
                 );
             }

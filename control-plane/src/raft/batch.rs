@@ -6,6 +6,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kctl_shared::level::Level;
+use kctl_shared::plural;
 use kctl_shared::time::Timestamp;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error as _, MapAccess, Visitor};
@@ -76,7 +77,7 @@ impl Eq for CommandBatch {}
 
 impl fmt::Display for CommandBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} commands", self.0.count)
+        f.write_str(&plural::count(self.0.count, "command"))
     }
 }
 

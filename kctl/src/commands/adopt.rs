@@ -2,6 +2,7 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{CollectRequest, GetNodeRequest, InstallRequest, OperationView, Target};
 
 use super::CommandContext;
@@ -47,8 +48,8 @@ async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcom
         })
         .await?;
 
-    let (count, version) = (collected.nodes.len(), collected.version.clone());
-    eprintln!("✔ found      {plugin} {version} on {count} node(s)   {}", collected.digest);
+    let (count, version) = (plural::count(collected.nodes.len(), "node"), collected.version.clone());
+    eprintln!("✔ found      {plugin} {version} on {count}   {}", collected.digest);
 
     // A plugin that kctl placed keeps its placement.
     let placed = !collected.method.is_empty();
@@ -70,14 +71,19 @@ async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcom
     };
 
     let accepted = ask(ctx, request).await?;
-    finish(ctx, accepted, &args.flow, &format!("plugin/{plugin}"), |view: Option<&OperationView>| match view
-    {
-        Some(view) => format!(
-            "✔ kctl manages {plugin} {version} on {count} node(s); its files are unchanged (operation {}{})\n",
-            view.id,
-            took(view)
-        ),
-        None => format!("✔ kctl already manages {plugin} {version}\n"),
-    })
+    finish(
+        ctx,
+        accepted,
+        &args.flow,
+        &format!("plugin/{plugin}"),
+        |view: Option<&OperationView>| match view {
+            Some(view) => format!(
+                "✔ kctl manages {plugin} {version} on {count}; its files are unchanged (operation {}{})\n",
+                view.id,
+                took(view)
+            ),
+            None => format!("✔ kctl already manages {plugin} {version}\n"),
+        },
+    )
     .await
 }

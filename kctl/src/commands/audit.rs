@@ -5,6 +5,7 @@ use std::path::Path;
 use kctl_shared::audit::{Record, verify};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{AuditRecord, AuditRequest, AuditResponse};
 use serde::Serialize;
 
@@ -85,7 +86,8 @@ fn prove(printer: &Printer, records: Vec<AuditRecord>, newest: Option<(u64, Stri
     }
     let holds = VerifyOutput { records: records.len(), first, last, head };
     printer.one(&holds, &format!("record/{last}"), || {
-        format!("✔ {} records verified, {first} to {last}\n  head {}\n", holds.records, holds.head)
+        let records = plural::count(holds.records, "record");
+        format!("✔ {records} verified, {first} to {last}\n  head {}\n", holds.head)
     })
 }
 

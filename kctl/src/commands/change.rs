@@ -9,6 +9,7 @@ use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{
     InstallRequest, OperationAccepted, OperationView, Probe, RolloutPolicy, Target,
 };
@@ -191,9 +192,10 @@ pub fn is_loaded(plugin: &str, view: Option<&OperationView>, note: &str) -> Stri
         note => format!(" {note}"),
     };
     format!(
-        "{mark} {} {} is loaded on {loaded}/{all} nodes (operation {}{}).{next}{}\n",
+        "{mark} {} {} is loaded on {loaded}/{} (operation {}{}).{next}{}\n",
         view.plugins.join(" "),
         view.version,
+        plural::count(all, "node"),
         view.id,
         took(view),
         checked(view)

@@ -7,6 +7,7 @@ use std::time::Duration;
 use kctl_sandbox::dev::{Plan, Request, health, postgres::Database, supervise};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
@@ -87,7 +88,7 @@ async fn detach(args: &DevArgs) -> Outcome {
         drop(down(&plan.dir).await);
         return Err(fault.into());
     }
-    eprintln!("✔ up: {} members, {} nodes", plan.members.len(), plan.nodes.len());
+    say_up(&plan);
     hints(&plan);
     eprintln!("  stop it:    kctl dev down --dir {}", plan.dir.display());
     crate::output::write(format!("{}\n", plan.dir.display()).as_bytes())
@@ -126,9 +127,10 @@ async fn foreground(args: &DevArgs) -> Outcome {
     let plan = plan(args, dir).await?;
 
     eprintln!(
-        "starting {} members, {} Kong nodes and their agents in {}",
-        plan.members.len(),
-        plan.nodes.len(),
+        "starting {}, {} and {} in {}",
+        plural::count(plan.members.len(), "member"),
+        plural::count(plan.nodes.len(), "Kong node"),
+        plural::count(plan.nodes.len(), "agent"),
         plan.dir.display()
     );
 
@@ -165,7 +167,7 @@ fn hints(plan: &Plan) {
 
 async fn use_it(plan: &Plan, once: bool) -> Outcome {
     health::wait(plan, START_TIMEOUT).await?;
-    eprintln!("✔ up: {} members, {} nodes", plan.members.len(), plan.nodes.len());
+    say_up(plan);
 
     let sample = plan.dir.join("sample");
     let lua = sample.join("kong/plugins").join(SAMPLE);
@@ -198,8 +200,13 @@ async fn use_it(plan: &Plan, once: bool) -> Outcome {
             return Err(unproven(format!("{} still runs {SAMPLE}", node.id)));
         }
     }
-    eprintln!("✔ {SAMPLE} is gone from {} nodes", plan.nodes.len());
+    eprintln!("✔ {SAMPLE} is gone from {}", plural::count(plan.nodes.len(), "node"));
     Ok(())
+}
+
+fn say_up(plan: &Plan) {
+    let (members, nodes) = (plan.members.len(), plan.nodes.len());
+    eprintln!("✔ up: {}, {}", plural::count(members, "member"), plural::count(nodes, "node"));
 }
 
 fn unproven(what: String) -> CliError {

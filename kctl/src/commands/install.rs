@@ -17,6 +17,7 @@ mod resolve;
 use bytes::Bytes;
 use kctl_package::upload::messages;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{BatchAccepted, InstallBatchRequest, InstallRequest, OperationAccepted};
 
 use super::change::{ask, finish, group_name, is_loaded};
@@ -71,7 +72,7 @@ async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), F
             let messages = tokio_stream::iter(messages.clone());
             async move { Ok(client::artifacts(channel).upload(messages).await?.into_inner()) }
         });
-        eprintln!("✔ uploaded   {} copies", stored.await?.copies);
+        eprintln!("✔ uploaded   {}", plural::count(stored.await?.copies, "copy"));
     }
     Ok(())
 }

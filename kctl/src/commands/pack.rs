@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use kctl_package::{Package, rock};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use serde::Serialize;
 
 use super::source;
@@ -46,10 +47,10 @@ pub fn run(printer: &Printer, args: &PackArgs) -> Outcome {
         let needs = packed.nginx.iter().map(|setting| format!("  needs      {setting}\n"));
         let left = packed.left_out.iter().map(|path| format!("  left out   {path}\n"));
         format!(
-            "✔ packed     {} {}   {} files, {:.1} KiB   {}\n{}  {}\n",
+            "✔ packed     {} {}   {}, {:.1} KiB   {}\n{}  {}\n",
             packed.plugin,
             packed.version,
-            packed.files.len(),
+            plural::count(packed.files.len(), "file"),
             packed.size as f64 / 1024.0,
             packed.digest,
             with.chain(needs).chain(left).collect::<String>(),

@@ -2,6 +2,7 @@
 
 use kctl_shared::attention::would_restart;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{
     ClusterRequest, ClusterView, GetNodeRequest, GetPluginRequest, ListNodesRequest, ListPluginsRequest,
     NodeView, PluginView,
@@ -50,7 +51,11 @@ pub async fn plugin(ctx: &CommandContext, name: String, group: String) -> Outcom
     let view = get_plugin(ctx, &name, &group).await?;
     let nodes = nodes_for_table(ctx).await?;
     ctx.printer.one(&view, &format!("plugin/{}", view.name), || {
-        let files = view.files.iter().map(|f| format!("  {} {} bytes\n", f.path, f.size)).collect::<String>();
+        let files = view
+            .files
+            .iter()
+            .map(|f| format!("  {} {}\n", f.path, plural::count(f.size, "byte")))
+            .collect::<String>();
         let who = if view.set_nginx { "set by kctl" } else { "set it yourself in kong.conf" };
         let nginx = view.nginx.iter().map(|s| format!("  needs {s}   {who}\n")).collect::<String>();
         let rocks = view.origin.iter().map(|o| ("from", o)).chain(view.libraries.iter().map(|o| ("with", o)));

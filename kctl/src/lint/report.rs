@@ -2,6 +2,7 @@
 
 use kctl_package::{LoadedPackage, PackageError};
 use kctl_shared::codes::Code;
+use kctl_shared::plural;
 use serde::Serialize;
 
 use super::child;
@@ -132,10 +133,9 @@ impl LintReport {
 
     /// `0 errors, 1 warning (…)`, one line.
     pub fn summary(&self) -> String {
-        let plural = |n: usize, what: &str| format!("{n} {what}{}", if n == 1 { "" } else { "s" });
         let first = self.findings.iter().find(|f| f.severity >= Severity::Warning);
         let first = first.map_or(String::new(), |f| format!(" ({})", f.message));
-        format!("{}, {}{first}", plural(self.errors, "error"), plural(self.warnings, "warning"))
+        format!("{}, {}{first}", plural::count(self.errors, "error"), plural::count(self.warnings, "warning"))
     }
 }
 

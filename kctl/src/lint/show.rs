@@ -1,5 +1,6 @@
 //! Formats reports for people and as SARIF 2.1.0.
 
+use kctl_shared::plural;
 use serde_json::{Value, json};
 
 use super::report::{Finding, LintReport};
@@ -19,7 +20,8 @@ pub fn human(reports: &[LintReport], notes: bool) -> String {
             (name, "") => format!(" {name}"),
             (name, version) => format!(" {name} {version}"),
         };
-        let (errors, warnings) = (plural(report.errors, "error"), plural(report.warnings, "warning"));
+        let (errors, warnings) =
+            (plural::count(report.errors, "error"), plural::count(report.warnings, "warning"));
         out.push_str(&format!("{mark} lint {name}   {errors}, {warnings}   (Kong {})\n", report.kong));
         if report.verdict == "loads with needs" {
             out.push_str(&format!("  loads only on nodes that have {}\n", report.needs.join(", ")));
@@ -28,7 +30,7 @@ pub fn human(reports: &[LintReport], notes: bool) -> String {
         told.for_each(|finding| out.push_str(&one(finding)));
         let silent = report.findings.iter().filter(|f| f.severity == Severity::Note).count();
         if !notes && silent > 0 {
-            out.push_str(&format!("  {} more with --notes\n", plural(silent, "note")));
+            out.push_str(&format!("  {} more with --notes\n", plural::count(silent, "note")));
         }
     }
     out
@@ -44,10 +46,6 @@ fn one(finding: &Finding) -> String {
     let message = finding.message.strip_prefix(&place).unwrap_or(&finding.message).replace('\n', "\n    ");
     let help = if finding.help.is_empty() { String::new() } else { format!("   {}", finding.help) };
     format!("  {} {place}{message}\n    {}{help}\n", finding.severity.word(), finding.rule)
-}
-
-fn plural(n: usize, what: &str) -> String {
-    format!("{n} {what}{}", if n == 1 { "" } else { "s" })
 }
 
 /// One run over all plugins.

@@ -1,6 +1,8 @@
 //! Lists the checks that passed.
 #![deny(clippy::disallowed_methods)]
 
+use kctl_shared::plural;
+
 use super::facts::State;
 use super::{Facts, Finding};
 use crate::gateway::admin_api::Readiness;
@@ -69,7 +71,7 @@ pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     let sound = processes.state == State::Running
         && processes.serving > 0
         && none(&["RELOAD_NOT_", "INIT_WORKER_", "OLD_WORKERS", "ORPHAN"]);
-    say(sound, format!("Kong runs with {} workers of one configuration", processes.serving));
+    say(sound, format!("Kong runs with {} of one configuration", plural::count(processes.serving, "worker")));
     say(facts.root().is_some(), "the Admin API answers".into());
     say(facts.api.readiness == Some(Readiness::Ready), "Kong reports that it is ready".into());
     let empty =

@@ -6,6 +6,7 @@ use super::remedy::{self, RemedyFinder, group_flag};
 use super::{AttentionItem, Remedy, UNDO};
 use crate::codes::Code;
 use crate::node_state::NodeState;
+use crate::plural;
 use crate::proto::v1::{
     ClusterView, GroupView, NodeView, OperationView, PluginErrorView, StatusView, WaitingOn,
 };
@@ -195,8 +196,9 @@ fn node(view: &NodeView, remedies: &RemedyFinder<'_>) -> Vec<AttentionItem> {
         found.push(trouble);
     }
     if view.old_workers > 0 {
-        let message =
-            format!("{} worker(s) of an earlier configuration still serve requests", view.old_workers);
+        let (workers, serve) =
+            (plural::count(view.old_workers, "worker"), plural::verb(view.old_workers, "serve"));
+        let message = format!("{workers} of an earlier configuration still {serve} requests");
         found.push(AttentionItem::new(false, Code::OLD_WORKERS, message, Code::OLD_WORKERS.todo()));
     }
     found.iter_mut().for_each(|trouble| trouble.node = Some(view.id.clone()));

@@ -356,10 +356,7 @@ fn a_plugin_with_an_entity_in_the_database_is_listed_again() {
     });
     replace(&node, "plugins = bundled,foo", "plugins = bundled");
     let finding = first(&node, "IN_USE_NOT_ENABLED");
-    assert!(
-        finding["details"][0].as_str().unwrap().contains("1 configuration(s) reference it"),
-        "{finding:#}"
-    );
+    assert!(finding["details"][0].as_str().unwrap().contains("1 configuration references it"), "{finding:#}");
     if std::env::var_os("KCTL_TEST_KONG").is_some() {
         // A stopped Kong does not answer, but its database does.
         node.stop();

@@ -113,7 +113,7 @@ fn a_machine_says_goodbye_and_returns_without_what_was_removed_meanwhile() {
     assert_eq!(cluster.kctl(&["audit", "-o", "jsonl"]).ok(), audit);
 
     cluster.remove("old").ok();
-    assert!(install(&cluster, "new").ok().contains("1/1 nodes"));
+    assert!(install(&cluster, "new").ok().contains("1/1 node "));
     // Its token had one use, so it returns with its certificate.
     let (_agent, plugins) = machine.boot();
     assert_eq!(plugins, "bundled,new");

@@ -5,6 +5,7 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
+use kctl_shared::plural;
 use kctl_shared::spec::{Grant, NodeStatus};
 
 use super::data_planes::{self, WaitUntil};
@@ -43,7 +44,8 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
         return None;
     }
     if task.attached_in_a_row < COMPLETE_SCANS {
-        let message = format!("{applier} is re-creating {} plugin configurations", operation.entities.len());
+        let all = plural::count(operation.entities.len(), "plugin configuration");
+        let message = format!("{applier} is re-creating {all}");
         round.waiting.push(waiting_on(round, &applier, Code::IN_PROGRESS, message));
         return None;
     }
@@ -64,8 +66,9 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     }
 
     let (all, lost) = (operation.entities.len(), task.refused.len());
-    let mut summary =
-        format!("{} of {all} configurations are there again (checked twice)", all - lost.min(all));
+    let back = all - lost.min(all);
+    let (all, are) = (plural::count(all, "configuration"), plural::verb(back, "are"));
+    let mut summary = format!("{back} of {all} {are} there again (checked twice)");
     if lost > 0 {
         summary.push_str(&format!("; {lost} refused by Kong"));
     }

@@ -7,6 +7,7 @@ use kctl_shared::level::Level;
 use kctl_shared::method::Method;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
+use kctl_shared::plural;
 use kctl_shared::spec::{Failure, Grant, KongState, PluginStatus, ReleaseRef, Stage};
 use kctl_shared::time::Timestamp;
 
@@ -214,7 +215,10 @@ pub(crate) fn before_passing(round: &PlanningRound<'_>, step: &Step) -> Option<V
         match count {
             Some(0) => None,
             Some(_) if Mutant::OldWorkersIgnored.is_planted() => None,
-            Some(n) => Some((n, format!("{n} old workers of Kong still run on {node}"))),
+            Some(n) => {
+                let (workers, run) = (plural::count(n, "old worker"), plural::verb(n, "run"));
+                Some((n, format!("{workers} of Kong still {run} on {node}")))
+            }
             None => Some((0, format!("{node} has not reported its old workers yet"))),
         }
     };
@@ -236,17 +240,18 @@ pub(crate) fn before_passing(round: &PlanningRound<'_>, step: &Step) -> Option<V
 
 pub(crate) fn summary(operation: &Operation, step: &Step) -> String {
     let (all, verified) = (step.nodes.len(), step.verified_nodes().count());
+    let [have, run, are] = ["have", "run", "are"].map(|verb| plural::verb(all, verb));
     let what = match step.kind {
-        StepKind::Stage => "have the files",
-        StepKind::Preflight => "loaded it in a scratch Kong",
-        StepKind::Enable => "run it",
-        StepKind::Disable => "no longer run it",
+        StepKind::Stage => format!("{have} the files"),
+        StepKind::Preflight => "loaded it in a scratch Kong".to_owned(),
+        StepKind::Enable => format!("{run} it"),
+        StepKind::Disable => format!("no longer {run} it"),
         StepKind::Purge if matches!(operation.method, Method::Path { .. }) => {
-            "have forgotten it; its files are not kctl's and were left in place"
+            format!("{have} forgotten it; its files are not kctl's and were left in place")
         }
-        StepKind::Purge | StepKind::Unstage => "have no files left",
-        StepKind::Restore => "are as before",
-        StepKind::Detach | StepKind::Attach => "",
+        StepKind::Purge | StepKind::Unstage => format!("{have} no files left"),
+        StepKind::Restore => format!("{are} as before"),
+        StepKind::Detach | StepKind::Attach => String::new(),
     };
-    format!("{verified}/{all} nodes {what}")
+    format!("{verified}/{} {what}", plural::count(all, "node"))
 }

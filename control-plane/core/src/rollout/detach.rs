@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
+use kctl_shared::plural;
 use kctl_shared::spec::{EntityReport, KongFacts, KongRole, Stage};
 use kctl_shared::time::Timestamp;
 
@@ -147,8 +148,8 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
             return None;
         }
         let Some(saved) = task.saved else {
-            let message =
-                format!("{applier} is saving {} plugin configurations before it deletes them", unknown.len());
+            let found = plural::count(unknown.len(), "plugin configuration");
+            let message = format!("{applier} is saving {found} before it deletes any");
             round.waiting.push(waiting_on(round, &applier, Code::IN_PROGRESS, message));
             return None;
         };
@@ -162,7 +163,8 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
 
     // All entities found are recorded. Wait until consecutive scans find none.
     let Some(empty_since) = scan.empty_since.filter(|_| task.empty_in_a_row >= EMPTY_SCANS) else {
-        let message = format!("{applier} is deleting {} plugin configurations", task.entities.len());
+        let message =
+            format!("{applier} is deleting {}", plural::count(task.entities.len(), "plugin configuration"));
         round.waiting.push(waiting_on(round, &applier, Code::IN_PROGRESS, message));
         return None;
     };
@@ -314,8 +316,10 @@ fn lost_because(round: &PlanningRound<'_>, node: &NodeId) -> Code {
 
 fn recreated(round: &PlanningRound<'_>, count: usize) -> WaitingOn {
     let message = format!(
-        "{count} configurations of {} were created again and again; stop the tool or person that creates them, then delete them",
-        round.operation.plugin
+        "{} of {} {} created again and again; stop the tool or person that creates them, then delete them",
+        plural::count(count, "configuration"),
+        round.operation.plugin,
+        plural::verb(count, "were")
     );
     let since = round.operation.current().and_then(|s| s.started_at).unwrap_or(round.now);
     WaitingOn { node: None, reason: Code::ENTITY_RECREATED, message, since }

@@ -23,6 +23,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::plural;
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -146,8 +147,10 @@ impl fmt::Display for TokenPurpose {
             Self::Requests { role, group: None, .. } => write!(f, "{role}"),
             Self::Requests { role, group: Some(group), .. } => write!(f, "{role} of group {group}"),
             Self::Nodes { group, uses: UNLIMITED_USES } => write!(f, "join as a node of group {group}"),
-            Self::Nodes { group, uses } => write!(f, "join as a node of group {group}, {uses} times"),
-            Self::Members { uses } => write!(f, "join as a member, {uses} times"),
+            Self::Nodes { group, uses } => {
+                write!(f, "join as a node of group {group}, {}", plural::count(uses, "time"))
+            }
+            Self::Members { uses } => write!(f, "join as a member, {}", plural::count(uses, "time")),
         }
     }
 }
@@ -290,8 +293,11 @@ impl TokenRecord {
 }
 
 fn used_up(uses: u32) -> Fault {
-    Fault::new(Code::TOKEN_USED, format!("the token was used {uses} times already, its limit"))
-        .hint("create another one; for nodes: kctl node token create; for members: kctl cluster token create")
+    Fault::new(
+        Code::TOKEN_USED,
+        format!("the token was used {} already, its limit", plural::count(uses, "time")),
+    )
+    .hint("create another one; for nodes: kctl node token create; for members: kctl cluster token create")
 }
 
 /// The answer of a plain cluster to a request about credentials.

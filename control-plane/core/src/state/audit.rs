@@ -6,13 +6,14 @@
 //! backups. To keep older records, archive them: `kctl audit -o jsonl` writes them, and `kctl audit verify --file`
 //! proves that an archive is unbroken.
 //!
-//! Every member computes the chain itself. If a text here changes, members of different versions disagree about it.
+//! Every member computes the chain itself. So a text here may change only with a new feature level.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use kctl_shared::audit::{GENESIS, Record, Subject};
 use kctl_shared::digest::Digest;
+use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::operation_id::OperationId;
 use serde::{Deserialize, Serialize};
@@ -135,7 +136,7 @@ fn draft(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
     if is_repeated(state, command) || is_churn(state, command) {
         return None;
     }
-    let mut draft = of(command);
+    let mut draft = of(command, state.feature_level);
     let operation = state.operations.get(draft.subject.operation.as_str());
     if let Some(operation) = operation.filter(|_| draft.subject.plugin.is_empty()) {
         draft.subject.plugin = operation.plugin.to_string();
@@ -210,7 +211,7 @@ fn started(o: &Operation) -> AuditDraft {
     }
 }
 
-fn of(command: &Command) -> AuditDraft {
+fn of(command: &Command, level: Level) -> AuditDraft {
     let plain = |verb, subject, detail: String| AuditDraft { verb, subject, detail, ..AuditDraft::default() };
     match command {
         Command::RegisterNode { node, group, boot, .. } => AuditDraft {
@@ -240,7 +241,8 @@ fn of(command: &Command) -> AuditDraft {
             plain("operation.settle", on(operation), format!("step {step}: {}", list(verdicts.keys())))
         }
         Command::AdvanceCursor { operation, from, summary, .. } => {
-            plain("operation.advance", on(operation), format!("step {from} is over {summary}"))
+            let colon = if level < Level::FOUR || summary.is_empty() { "" } else { ":" };
+            plain("operation.advance", on(operation), format!("step {from} is over{colon} {summary}"))
         }
         Command::Reroute { operation, from, phase, error, .. } => {
             let why = error.as_ref().map(|e| format!(": {}", e.code)).unwrap_or_default();
@@ -343,9 +345,10 @@ fn of(command: &Command) -> AuditDraft {
                 change.detail(),
             )
         },
-        Command::ChangeAccess { change, reason } => {
-            AuditDraft { reason: reason.clone(), ..plain(change.verb(), Subject::default(), change.detail()) }
-        }
+        Command::ChangeAccess { change, reason } => AuditDraft {
+            reason: reason.clone(),
+            ..plain(change.verb(), Subject::default(), change.detail(level))
+        },
         Command::RaiseFeatureLevel { level } => {
             plain("cluster.feature-level", Subject::default(), level.to_string())
         }

@@ -6,6 +6,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::GroupName;
+use kctl_shared::plural;
 
 use super::model::{ClusterState, Node};
 
@@ -43,7 +44,8 @@ pub fn check(state: &ClusterState, group: &GroupName) -> Result<(), Fault> {
     let present = state.staying_in(group).count();
     match record.and_then(|g| g.expected_nodes) {
         Some(expected) if present != expected as usize => {
-            let message = format!("group {group} has {present} nodes, but {expected} are expected");
+            let (nodes, are) = (plural::count(present, "node"), plural::verb(expected, "are"));
+            let message = format!("group {group} has {nodes}, but {expected} {are} expected");
             Err(Fault::new(Code::UNEXPECTED_NODES, message).hint(format!(
                 "find the difference: kctl node list; or change the number: kctl group set {group} --expect-nodes {present}"
             )))

@@ -3,6 +3,7 @@
 use kctl_shared::attention::{UNDO, group_flag};
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
+use kctl_shared::plural;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::NodeStatus;
 use kctl_shared::time::Timestamp;
@@ -10,7 +11,7 @@ use kctl_shared::traffic::LuaError;
 
 use super::ViewSources;
 use crate::rollout::traffic::witness::Witness;
-use crate::rollout::traffic::{self, THROWS, later, summary};
+use crate::rollout::traffic::{self, THROWS, later};
 use crate::state::history::Revision;
 use crate::state::model::{Group, Target};
 use crate::state::operation::{OperationKind, Phase};
@@ -162,7 +163,7 @@ fn undo_plugin(plugin: &str, history: &[Revision], flag: &str) -> Option<String>
 
 /// Shows an ongoing error as a condition of the node and as the state of its plugin.
 fn mark(view: &mut v1::NodeView, error: &LuaError) {
-    let message = format!("{}: {}", summary::count(error.count, "uncaught error"), error.message());
+    let message = format!("{}: {}", plural::count(error.count, "uncaught error"), error.message());
     view.conditions
         .push(v1::Condition { code: THROWS.into(), message: format!("{} had {message}", error.plugin) });
     if let Some(plugin) = view.plugins.iter_mut().find(|p| p.name == error.plugin && p.state == "healthy") {

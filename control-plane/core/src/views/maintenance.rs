@@ -3,6 +3,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::node_state::NodeState;
+use kctl_shared::plural;
 use kctl_shared::proto::v1;
 use kctl_shared::time::Timestamp;
 
@@ -88,8 +89,10 @@ pub(super) fn left_over(state: &ClusterState, id: &NodeId, fleet: &Fleet) -> Vec
         v1::Condition {
             code: Code::REFERENCED_AFTER_REMOVAL.into(),
             message: format!(
-                "{count} plugin configurations of {plugin} were created after its removal, through the nodes that still have \
-                 it: {nodes}. The other nodes cannot load any plugin change until you delete these configurations on Kong's Admin API"
+                "{} of {plugin} {} created after its removal, through the nodes that still have \
+                 it: {nodes}. The other nodes cannot load any plugin change until you delete its configurations on Kong's Admin API",
+                plural::count(count, "plugin configuration"),
+                plural::verb(count, "were")
             ),
         }
     });

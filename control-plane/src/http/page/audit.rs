@@ -2,6 +2,7 @@
 
 use askama::Template;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{AuditRecord, AuditRequest};
 
 use super::fix::Fix;

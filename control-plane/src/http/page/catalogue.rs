@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use askama::Template;
 use kctl_shared::attention::{self, UnmanagedPlugin};
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::StatusView;
 use kctl_shared::reach::Reach;
 

@@ -5,6 +5,7 @@
 use askama::Template;
 use kctl_shared::attention::group_flag;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{
     ConfigHistoryRequest, ConfigHistoryResponse, ConfigView, GroupView, ListConfigsRequest,
     ListConfigsResponse, PluginConfig,

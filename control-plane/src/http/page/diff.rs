@@ -8,6 +8,7 @@ use kctl_package::{Limits, Package};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::ReleasesRequest;
 use kctl_shared::runtime::spawn_blocking;
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
 use kctl_shared::attention::would_restart;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodePluginView, NodeView, StatusView};
 use kctl_shared::reach::{Reach, state_on};
 use kctl_shared::word::mark;

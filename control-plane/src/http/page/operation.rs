@@ -7,6 +7,7 @@ use askama::Template;
 use kctl_shared::codes::Code;
 use kctl_shared::evidence::rolled_back;
 use kctl_shared::operation_log;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
 use super::badge::{self, StateBadge, Tone};
@@ -40,7 +41,7 @@ pub(super) struct OperationCard<'a> {
     done: usize,
     total: usize,
     /// What `done` and `total` count.
-    unit: &'static str,
+    unit: String,
 }
 
 /// Everything that the operation waits for with the same reason.
@@ -61,6 +62,8 @@ impl<'a> OperationCard<'a> {
         let counted = || operation.steps.iter().filter(is_counted);
         let counts = badge::count(counted().flat_map(|step| &step.nodes).map(|node| node.status.as_str()));
         let shares: Vec<_> = counts.iter().rev().map(|(word, count)| (word.tone, *count)).collect();
+        let total: usize = counted().map(|step| step.nodes.len() + step.forgotten as usize).sum();
+        let (thing, done) = if is_enabling { ("node", "changed") } else { ("node step", "verified") };
         let may_change = visit.viewer.may_change(&operation.group);
 
         Self {
@@ -72,11 +75,11 @@ impl<'a> OperationCard<'a> {
             buttons: if may_change { buttons(operation, visit) } else { Buttons::default() },
             rolled_back: rolled_back(operation),
             evidence: Evidence::new(operation),
-            unit: if is_enabling { "nodes changed" } else { "node steps verified" },
+            unit: format!("{} {done}", plural::noun(total, thing)),
             step: current(operation).map(operation_log::title).unwrap_or_default(),
             bar: Bar::shares(&shares),
             done: counted().map(verified).sum(),
-            total: counted().map(|step| step.nodes.len() + step.forgotten as usize).sum(),
+            total,
         }
     }
 }

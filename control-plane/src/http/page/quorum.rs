@@ -2,6 +2,7 @@
 
 use askama::Template;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{ClusterView, MemberView};
 
 use super::badge::{StateBadge, Tone};
@@ -44,16 +45,16 @@ impl<'a> Quorum<'a> {
             Some(leader) if missing.is_empty() => (
                 StateBadge { tone: Tone::Good, symbol: "✔", text: "quorum" },
                 format!(
-                    "Member {leader} leads; a change needs {needed} of {} voting members.",
-                    voters.count()
+                    "Member {leader} leads; a change needs {needed} of {}.",
+                    plural::count(voters.count(), "voting member")
                 ),
             ),
             Some(leader) => (
                 StateBadge { tone: Tone::Warn, symbol: "▲", text: "quorum, members unreachable" },
                 format!(
-                    "Member {leader} leads and cannot reach member {}; a change needs {needed} of {} voting members.",
+                    "Member {leader} leads and cannot reach member {}; a change needs {needed} of {}.",
                     missing.join(", "),
-                    voters.count()
+                    plural::count(voters.count(), "voting member")
                 ),
             ),
         };

@@ -8,6 +8,7 @@ use askama::Template;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_log::{self, Line};
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodeStepView, OperationView, StepView};
 use kctl_shared::time::Timestamp;
 use kctl_shared::word::mark;

@@ -8,6 +8,7 @@ use kctl_control_plane::backup::{Manifest, read, restore::RestoreOptions, restor
 use kctl_control_plane::config::Config;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::BackupRequest;
 use serde::Serialize;
 
@@ -69,14 +70,14 @@ fn tell(printer: &Printer, path: &Path, manifest: &Manifest) -> Outcome {
     printer.one(&told, &format!("backup/{}", path.display()), || {
         let m = manifest;
         let mut out = format!(
-            "✔ {} is complete: {bytes} bytes, written {} by kctl {}\n  epoch {}, log index {}, {} nodes, {} releases\n",
+            "✔ {} is complete: {bytes} bytes, written {} by kctl {}\n  epoch {}, log index {}, {}, {}\n",
             path.display(),
             m.created_at,
             m.kctl,
             m.epoch,
             m.index,
-            m.nodes,
-            m.releases
+            plural::count(m.nodes, "node"),
+            plural::count(m.releases, "release")
         );
         for p in &m.plugins {
             out.push_str(&format!("  {} {} in group {}   {}\n", p.name, p.version, p.group, p.digest));

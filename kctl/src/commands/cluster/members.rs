@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{
     ClusterView, JoinRequest, MemberChange, MemberView, RemoveMemberRequest, StatusRequest,
     TransferLeaderRequest,
@@ -42,7 +43,9 @@ pub async fn join(ctx: &CommandContext, address: String, args: MemberArgs) -> Ou
         .await?;
     let votes = |m: Option<&MemberView>| m.is_some_and(|m| m.role == "voter");
     let waits = |m: Option<&MemberView>| match m {
-        Some(MemberView { artifacts_missing: Some(n @ 1..), .. }) => format!("it still needs {n} artifacts"),
+        Some(MemberView { artifacts_missing: Some(n @ 1..), .. }) => {
+            format!("it still needs {}", plural::count(n, "artifact"))
+        }
         Some(m) if m.role == "learner" => "it is receiving the log".into(),
         _ => "it is being added".into(),
     };

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kctl_kong_config::deck;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{ConfigChange, ConfigComparison, ConfigRevisionView};
 use serde::Serialize;
 
@@ -162,10 +163,12 @@ impl DiffOutput {
         text += &format!("; {} as in Kong\n", self.unchanged);
 
         if self.after_installs > 0 {
-            text += &format!("after the installs: {} configurations of these plugins\n", self.after_installs);
+            let later = plural::count(self.after_installs, "configuration");
+            text += &format!("after the installs: {later} of these plugins\n");
         }
         if !self.left_alone.is_empty() {
-            let others: Vec<_> = self.left_alone.iter().map(|(kind, n)| format!("{n} {kind}")).collect();
+            // The kinds are keys of the files, in whatever grammatical number.
+            let others: Vec<_> = self.left_alone.iter().map(|(kind, n)| format!("{kind} ({n})")).collect();
             text += &format!("left to decK: {}\n", others.join(", "));
         }
         text

@@ -6,6 +6,7 @@ use kctl_node_agent::doctor::Finding;
 use kctl_shared::attention::{self, AttentionItem};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{ClusterRequest, NodeView, StatusRequest, StatusView};
 use serde::Serialize;
 
@@ -116,12 +117,12 @@ fn together(findings: &[Finding]) -> Vec<Finding> {
 }
 
 fn sound(view: &NodeView) -> String {
-    let (id, plugins, kong) = (&view.id, view.plugins.len(), &view.kong_version);
+    let (id, plugins, kong) = (&view.id, plural::count(view.plugins.len(), "plugin"), &view.kong_version);
     match &view.hold {
         Some(hold) => {
             let why = if hold.reason.is_empty() { String::new() } else { format!(" ({})", hold.reason) };
             format!("{id} is held{why} and otherwise healthy; release it: kctl node unhold {id}")
         }
-        None => format!("{id} is healthy ({plugins} plugins, Kong {kong})"),
+        None => format!("{id} is healthy ({plugins}, Kong {kong})"),
     }
 }

@@ -3,6 +3,7 @@
 use kctl_package::{LoadedPackage, Package};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::PluginView;
 
 use super::{InstallOptions, ResolvedPlugin, instances};
@@ -72,10 +73,10 @@ pub(super) async fn check_for_group(
 pub(super) fn print_contents(verb: &str, package: &Package) {
     let size: u64 = package.files.iter().chain(&package.extras).map(|f| f.entry.size).sum();
     eprintln!(
-        "✔ {verb:10} {} {}   {} files, {:.1} KiB   {}",
+        "✔ {verb:10} {} {}   {}, {:.1} KiB   {}",
         package.plugin,
         package.version,
-        package.files.len() + package.extras.len(),
+        plural::count(package.files.len() + package.extras.len(), "file"),
         size as f64 / 1024.0,
         package.digest()
     );

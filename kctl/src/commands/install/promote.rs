@@ -4,6 +4,7 @@ use kctl_package::{Package, shadows};
 use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{InstallRequest, ListOperationsRequest, PluginView};
 
 use super::check::{check_for_group, print_contents};
@@ -116,7 +117,8 @@ async fn doubts(ctx: &CommandContext, source: &PluginView, package: &Package) ->
     }
     if nodes_enabled < nodes_total || *nodes_total == 0 {
         doubts.push(format!(
-            "{name} {version} is loaded on only {nodes_enabled}/{nodes_total} nodes of {group}"
+            "{name} {version} is loaded on only {nodes_enabled}/{} of {group}",
+            plural::count(nodes_total, "node")
         ));
     }
 

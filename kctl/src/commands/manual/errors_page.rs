@@ -1,6 +1,7 @@
 //! Generates `docs/errors.md`: every stable code, with the texts of `kctl explain`.
 
 use kctl_shared::codes::{self, Entry};
+use kctl_shared::plural;
 
 use super::{anchor, cell};
 use crate::lint;
@@ -42,7 +43,7 @@ pub fn page() -> String {
     let mut text = HEAD.to_owned();
     for (family, heading, _) in FAMILIES {
         let count = of(family).count();
-        text += &format!("- [{heading}](#{}): {count} codes\n", anchor(heading));
+        text += &format!("- [{heading}](#{}): {}\n", anchor(heading), plural::count(count, "code"));
     }
     for (family, heading, about) in FAMILIES {
         text += &format!("\n## {heading}\n\n{about}\n\n");

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use kctl_rocks::{Requirement, RockVersion};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{PluginView, RockOrigin};
 use serde::Serialize;
 
@@ -62,8 +63,8 @@ pub async fn outdated(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
         ctx.printer.text("✔ no plugin has a newer version\n")?;
     } else {
         ctx.printer.text(&format!(
-            "{current} of {} plugins checked; none of them has a newer version\n",
-            plugins.len()
+            "{current} of {} checked; none has a newer version\n",
+            plural::count(plugins.len(), "plugin")
         ))?;
     }
     failure.map_or(Ok(()), |fault| Err(fault.into()))

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use kctl_package::RockContents;
 use kctl_rocks::{KongRocks, Provided, Requirement, Root};
+use kctl_shared::plural;
 
 use crate::output::render;
 use crate::rocks::{Rock, Servers};
@@ -65,7 +66,7 @@ pub(super) fn print(rocks: &[Rock], notes: &[String], servers: &Servers) {
     };
     let table = render(&std::iter::once(head).chain(rocks.iter().map(row)).collect::<Vec<_>>());
 
-    eprintln!("✔ resolved   {} rock{}", rocks.len(), if rocks.len() == 1 { "" } else { "s" });
+    eprintln!("✔ resolved   {}", plural::count(rocks.len(), "rock"));
     table.lines().for_each(|line| eprintln!("  {line}"));
     for (rock, source) in rocks.iter().filter_map(|rock| Some((rock, rock.entry.source.as_ref()?))) {
         let identity = source

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::attention::{self, UnmanagedPlugin, names};
 use kctl_shared::node_state::NodeState;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{AttentionView, NodeView, StatusView};
 use kctl_shared::word::{Tone, mark};
 
@@ -79,13 +80,14 @@ fn nodes(printer: &Printer, view: &StatusView) -> String {
         return printer.table(&read::node_table(all));
     }
 
-    let mut out = format!("{} nodes: {}\n", all.len(), counts(all.iter().map(|node| node.state.as_str())));
+    let states = counts(all.iter().map(|node| node.state.as_str()));
+    let mut out = format!("{}: {states}\n", plural::count(all.len(), "node"));
     let exceptions = exceptions(all, &view.attention);
     if !exceptions.is_empty() {
         out.push_str(&printer.table(&read::node_table(exceptions.iter().copied().take(limit))));
     }
     if exceptions.len() > limit {
-        out.push_str(&format!("and {} more exceptions; ", exceptions.len() - limit));
+        out.push_str(&format!("and {}; ", plural::count(exceptions.len() - limit, "more exception")));
     }
     out + "all nodes: kctl node list\n"
 }

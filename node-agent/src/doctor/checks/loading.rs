@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::codes::Code;
+use kctl_shared::plural;
 use kctl_shared::spec::Failure;
 
 use super::misplaced;
@@ -221,7 +222,9 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
     finding = match facts.api.uses.get(name).map(Vec::as_slice) {
         Some(uses @ [first, ..]) => {
             let more = if uses.len() > 1 { format!(" and {} more", uses.len() - 1) } else { String::new() };
-            finding.detail(format!("{} configuration(s) reference it ({first}{more}); {list}", uses.len()))
+            let (count, reference) =
+                (plural::count(uses.len(), "configuration"), plural::verb(uses.len(), "reference"));
+            finding.detail(format!("{count} {reference} it ({first}{more}); {list}"))
         }
         _ => finding.detail(format!("a configuration references it; {list}")),
     };

@@ -1,6 +1,7 @@
 //! Checks `lua_package_path` for malformed entries, and for relative ones, which depend on where Kong is started.
 
 use kctl_shared::codes::Code;
+use kctl_shared::plural;
 
 use crate::doctor::origin::{is_set_outside, lua_path};
 use crate::doctor::{Facts, Finding, Repair};
@@ -100,7 +101,7 @@ fn relative(facts: &Facts) -> Option<Finding> {
     let message = format!(
         "{} {} found only from {directory}, {}: `{entry}` of {} is relative to it",
         names.join(", "),
-        if names.len() == 1 { "is" } else { "are" },
+        plural::verb(names.len(), "are"),
         runs(facts),
         place(facts)
     );

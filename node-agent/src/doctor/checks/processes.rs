@@ -1,6 +1,7 @@
 //! Checks Kong's processes.
 
 use kctl_shared::codes::Code;
+use kctl_shared::plural;
 
 use crate::doctor::facts::State;
 use crate::doctor::{Facts, Finding, Repair};
@@ -56,8 +57,12 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     let lingering = processes.youngest >= TURNOVER_SECONDS;
     if let Some(oldest) = processes.draining.iter().map(|(_, age)| *age).max().filter(|_| lingering) {
         let count = processes.draining.len();
+        let (workers, serve) = (plural::count(count, "worker"), plural::verb(count, "serve"));
+        let message = format!(
+            "{workers} of an earlier configuration still {serve} requests, the oldest for {oldest} s"
+        );
         found.push(
-            Finding::warning(Code::OLD_WORKERS, format!("{count} worker(s) of an earlier configuration still serve requests, the oldest for {oldest} s"))
+            Finding::warning(Code::OLD_WORKERS, message)
                 .detail("they run the old code, so do not delete files that it may still read")
                 .fix("wait, or set a limit with nginx_main_worker_shutdown_timeout in kong.conf"),
         );

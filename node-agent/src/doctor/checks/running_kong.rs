@@ -1,6 +1,7 @@
 //! Checks what the running Kong reports in its APIs and its log.
 
 use kctl_shared::codes::Code;
+use kctl_shared::plural;
 
 use crate::doctor::facts::RecentLuaErrors;
 use crate::doctor::{Facts, Finding, Repair};
@@ -115,9 +116,9 @@ fn stale(facts: &Facts) -> Option<Finding> {
 
 fn throws(facts: &Facts, RecentLuaErrors { latest, count }: &RecentLuaErrors) -> Finding {
     let UncaughtError { plugin, file, line, words, .. } = latest;
-    let errors = if *count == 1 { "error" } else { "errors" };
+    let errors = plural::count(count, "Lua error");
     let place = if file.is_empty() { String::new() } else { format!("{file}:{line}: ") };
-    Finding::error(Code::PLUGIN_THROWS, format!("{plugin} threw {count} Lua {errors} in the last minute"))
+    Finding::error(Code::PLUGIN_THROWS, format!("{plugin} threw {errors} in the last minute"))
         .about(plugin)
         .says(format!("{place}{words}"))
         .fix(format!(
@@ -128,11 +129,8 @@ fn throws(facts: &Facts, RecentLuaErrors { latest, count }: &RecentLuaErrors) ->
 
 fn crashes(facts: &Facts) -> Option<Finding> {
     let last = facts.crashes.last()?;
-    let workers = if facts.crashes.len() == 1 { "worker" } else { "workers" };
-    let finding = Finding::error(
-        Code::WORKERS_CRASH,
-        format!("{} {workers} crashed in the last minute", facts.crashes.len()),
-    );
+    let workers = plural::count(facts.crashes.len(), "worker");
+    let finding = Finding::error(Code::WORKERS_CRASH, format!("{workers} crashed in the last minute"));
     Some(
         finding
             .says(format!("worker process {} exited {}", last.pid, last.how))

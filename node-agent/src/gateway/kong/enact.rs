@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use kctl_shared::codes::Code;
+use kctl_shared::plural;
 use kctl_shared::spec::{Failure, StepWord};
 
 use super::fileless::IfBroken;
@@ -233,8 +234,9 @@ impl Kong {
         let old = tree.draining().count().div_ceil(expected);
         if old >= self.limits.old_generations {
             let message = format!(
-                "workers of {old} earlier configurations still serve long requests; the next reload waits for them \
-                 (nginx_main_worker_shutdown_timeout limits how long)"
+                "workers of {} still serve long requests; the next reload waits for them \
+                 (nginx_main_worker_shutdown_timeout limits how long)",
+                plural::count(old, "earlier configuration")
             );
             return Err(Failure::new(Code::TOO_MANY_OLD_WORKERS, message));
         }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
+use kctl_shared::plural;
 use kctl_shared::spec::{Failure, ReleaseRef};
 use tokio::time::Instant;
 
@@ -417,10 +418,14 @@ fn whole(tree: &ProcessTree, expected: usize, is_new: impl Fn(ProcessId) -> bool
     }
     if !old.is_empty() || tree.starting > 0 || new.len() < expected {
         let message = format!(
-            "{} of {expected} workers are new, {} old ones still take connections, {} are starting",
+            "{} of {} {} new, {} still {} connections, {} {} starting",
             new.len(),
-            old.len(),
-            tree.starting
+            plural::count(expected, "worker"),
+            plural::verb(new.len(), "are"),
+            plural::count(old.len(), "old one"),
+            plural::verb(old.len(), "take"),
+            tree.starting,
+            plural::verb(tree.starting, "are")
         );
         return Err(Failure::new(Code::WORKER_GENERATION_INCOMPLETE, message));
     }

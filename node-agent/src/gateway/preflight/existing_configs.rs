@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::{StreamExt as _, stream};
 use kctl_kong_config::secret::Secrets;
 use kctl_shared::codes::Code;
+use kctl_shared::plural;
 use kctl_shared::spec::{Entity, Failure};
 use serde_json::Value;
 
@@ -60,9 +61,9 @@ impl ExistingConfigs {
             named.push(format!("{} {what}", scope.describe()));
         }
         let message = format!(
-            "the new release rejects {} of {} configurations of the plugin: {}{more}",
+            "the new release rejects {} of {} of the plugin: {}{more}",
             broken.len(),
-            self.entities.len(),
+            plural::count(self.entities.len(), "configuration"),
             named.join("; ")
         );
         Err(Failure::new(CONFIG_BREAKS, message))

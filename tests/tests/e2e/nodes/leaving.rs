@@ -30,7 +30,7 @@ fn a_node_that_keeps_its_plugins_serves_and_restarts_without_kctl() {
     cluster.kctl(&["node", "decommission", "kong-2", "--keep-plugins", "--yes", "--timeout", "60s"]).ok();
     assert_eq!(cluster.footprint(&node), before, "no edit and no reload");
     let upgraded = cluster.install(&plugins::good(cluster.temp(), "used", "2.0.0")).ok();
-    assert!(upgraded.contains("on 1/1 nodes"), "{upgraded}");
+    assert!(upgraded.contains("on 1/1 node "), "{upgraded}");
 
     // A boot gate that the owner has left in place does not wait for the cluster.
     stop(&node["agent_pid"]);

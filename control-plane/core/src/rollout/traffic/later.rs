@@ -3,11 +3,11 @@
 use kctl_shared::codes::Code;
 use kctl_shared::evidence::duration;
 use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::plural::count;
 use kctl_shared::spec::Failure;
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Growth, History};
 
-use super::summary::count;
 use super::verdict::{self, Certainty, Change, Harm};
 use super::witness::Witness;
 use crate::rollout::fleet::Fleet;

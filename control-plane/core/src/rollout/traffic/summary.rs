@@ -8,6 +8,7 @@ use kctl_shared::attention::names;
 use kctl_shared::evidence::duration;
 use kctl_shared::level::Level;
 use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::plural::{count, verb};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
 use kctl_shared::traffic::Watch;
@@ -167,7 +168,8 @@ fn measured<'a>(nodes: impl Iterator<Item = (Witness<'a>, Timestamp, Vec<Finding
     }
 
     if all.server_errors > 0 && !told.contains(&Harm::ServerErrors.code()) {
-        parts.push(format!("{} of {} answers were 5xx, no clear rise", all.server_errors, all.answers()));
+        let (answers, were) = (count(all.answers(), "answer"), verb(all.server_errors, "were"));
+        parts.push(format!("{} of {answers} {were} 5xx, no clear rise", all.server_errors));
     }
     let gaps = lacking.iter().map(|((what, why), nodes)| format!("{what} on {} ({why})", names(nodes)));
     parts.into_iter().chain(growth).chain(gaps).collect()
@@ -233,7 +235,7 @@ fn traffic(round: &PlanningRound<'_>, nodes: &TrafficCoverage<'_>) -> Vec<String
 
     let stray = || nodes.checked.iter().flat_map(|watch| &watch.errors).filter(|error| !names_plugin(error));
     if let Some(first) = stray().next() {
-        let total = count(stray().map(|error| error.count).sum(), "timer error");
+        let total = count(stray().map(|error| error.count).sum::<u64>(), "timer error");
         parts.push(format!("{total} that Kong's log assigns to no plugin, such as {}", first.message()));
     }
     parts.extend(unreadable_logs(&nodes.unreadable));
@@ -263,10 +265,11 @@ fn errors(round: &PlanningRound<'_>, watches: &[&Watch]) -> Option<String> {
 
 fn probes(round: &PlanningRound<'_>, nodes: &TrafficCoverage<'_>) -> Option<String> {
     round.operation.policy.probes.first()?;
-    let passed = count(nodes.watches.iter().map(|watch| u64::from(watch.probes_passed)).sum(), "probe");
+    let passed =
+        count(nodes.watches.iter().map(|watch| u64::from(watch.probes_passed)).sum::<u64>(), "probe");
     Some(match nodes.watches.iter().filter(|watch| watch.probes_passed == 0).count() {
         0 => format!("{passed} passed"),
-        without => format!("{passed} passed, none sent on {} without a proxy", count(without as u64, "node")),
+        without => format!("{passed} passed, none sent on {} without a proxy", count(without, "node")),
     })
 }
 
@@ -277,9 +280,4 @@ fn bake(round: &PlanningRound<'_>, step: &Step) -> Option<String> {
     let mut baked = passed_waves(round).chain(follows.then_some(step)).flat_map(Step::verified_nodes);
     (operation.policy.bake_ms > 0 && baked.next().is_none())
         .then(|| "no bake (there is only one wave)".into())
-}
-
-/// `1 request`, `2 requests`.
-pub(crate) fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

@@ -7,12 +7,11 @@ mod shares;
 mod time;
 
 use kctl_shared::codes::Code;
+use kctl_shared::plural::count;
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
 
 pub use time::estimate as request_time;
-
-use super::summary::count;
 
 /// How far back a node's past reaches, in milliseconds.
 const PAST_MS: u64 = 60_000;

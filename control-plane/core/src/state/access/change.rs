@@ -86,12 +86,17 @@ impl AccessChange {
         }
     }
 
-    pub(in crate::state) fn detail(&self) -> String {
+    pub(in crate::state) fn detail(&self, level: Level) -> String {
         match self {
             Self::Secure { id, token, .. }
             | Self::CreateToken { id, token }
             | Self::ExchangeToken { id, token, .. } => {
-                format!("{id}: {}, until {}", token.purpose, token.expires_at)
+                let mut purpose = token.purpose.to_string();
+                // Members of earlier levels hash the plural, whatever the number.
+                if level < Level::FOUR && purpose.ends_with(", 1 time") {
+                    purpose.push('s');
+                }
+                format!("{id}: {purpose}, until {}", token.expires_at)
             }
             Self::RevokeToken { id } => id.clone(),
             Self::Redeem { id, subject, .. } => format!("{id}: {subject}"),

@@ -3,6 +3,7 @@
 use kctl_shared::attention::{group_flag, names};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::plural;
 use kctl_shared::preview;
 use kctl_shared::proto::v1::{
     OperationAccepted, OperationView, RemoveRequest, RevisionView, Target, UndoRequest,
@@ -73,7 +74,8 @@ impl PluginAction {
         let removal = (visit.shared.state.operation)(&self.removal.as_ref()?.operation)?;
         let (before, now) = (size(&removal)?, size(plan)?);
         let command = format!("kctl plugin undo {} --node NODE{}", visit.name, group_flag(&self.group));
-        (now > before).then(|| format!("This installs it on {now} nodes, but it was removed from {before}. To choose the nodes: {command}"))
+        let nodes = plural::count(now, "node");
+        (now > before).then(|| format!("This installs it on {nodes}, but it was removed from {before}. To choose the nodes: {command}"))
     }
 
     fn flags(&self) -> String {

@@ -3,6 +3,7 @@
 //! Chance is excluded with a likelihood-ratio test, which also holds for a handful of requests. A node is judged many times in
 //! one rollout, so the limits are far stricter than for a single test.
 
+use kctl_shared::plural;
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::{Counts, History, JUST_BEFORE_MS};
 
@@ -135,7 +136,8 @@ fn rise(change: Change<'_>, kind: Kind, presumed: Option<Share>) -> Option<(Cert
         return None;
     }
 
-    let mut figures = format!("{} of {} answers were {} since the change", since.part, since.all, kind.name);
+    let (answers, were) = (plural::count(since.all, "answer"), plural::verb(since.part, "were"));
+    let mut figures = format!("{} of {answers} {were} {} since the change", since.part, kind.name);
     for (share, place) in [(own_past, "before"), (others, "on other nodes")] {
         if share.all > 0 {
             figures += &format!(", {} of {} {place}", share.part, share.all);

@@ -66,8 +66,8 @@ pub type FindArtifact = dyn Fn(Digest, Option<Caller>) -> Pin<Box<dyn Future<Out
     + Send
     + Sync;
 
-/// Returns the newest operations, running or ended, up to the given number. Their steps name no node but the given one.
-pub type FindOutlines = dyn Fn(usize, Option<&str>) -> Vec<OperationView> + Send + Sync;
+/// Lists at most so many operations. The filter applies before the limit.
+pub type FindOperations = dyn Fn(usize, Option<&str>) -> Vec<OperationView> + Send + Sync;
 
 /// Looks up the revisions of a plugin.
 pub type FindHistory = dyn Fn(Option<&str>, &str) -> Vec<RevisionView> + Send + Sync;
@@ -84,8 +84,8 @@ pub struct HttpState {
     pub ready: Arc<dyn Fn() -> Readiness + Send + Sync>,
     pub gauges: Arc<dyn Fn() -> Gauges + Send + Sync>,
     pub counters: Counters,
-    /// Returns ended operations, newest first, up to the given number.
-    pub ended: Arc<dyn Fn(usize) -> Vec<OperationView> + Send + Sync>,
+    /// Returns the ended operations of a group (`None`: all groups), newest first, up to the given number.
+    pub ended: Arc<FindOperations>,
     /// Finds an operation by id, running or ended.
     pub operation: Arc<FindOperation>,
     /// Returns the revisions of a plugin by group (`None`: all groups) and name, oldest first.
@@ -94,7 +94,8 @@ pub struct HttpState {
     pub audit: Arc<dyn Fn(&AuditRequest) -> AuditResponse + Send + Sync>,
     /// Artifacts of releases.
     pub artifact: Arc<FindArtifact>,
-    pub outlines: Arc<FindOutlines>,
+    /// Returns the newest operations, running or ended, of a node (`None`: all). Their steps name no other node.
+    pub outlines: Arc<FindOperations>,
     /// Absent: requests need no credentials.
     pub authorizer: Option<Authorizer>,
     /// Seals the cookies of the dashboard. Absent: there are no sessions.

@@ -41,10 +41,11 @@ pub fn http_state(
             leads: gauges.leads(),
             applied_index: gauges.consensus.applied_index(),
         }),
-        ended: Arc::new(move |limit| {
+        ended: Arc::new(move |limit, group| {
             ended.view(|s| {
-                let newest = s.state.ended.iter().rev().take(limit);
-                newest.filter_map(|id| s.state.operations.get(id)).map(|o| s.operation(o)).collect()
+                let newest = s.state.ended.iter().rev().filter_map(|id| s.state.operations.get(id));
+                let wanted = newest.filter(|o| group.is_none_or(|group| o.group.as_str() == group));
+                wanted.take(limit).map(|o| s.operation(o)).collect()
             })
         }),
         operation: Arc::new(move |id| operation.view(|s| s.state.operations.get(id).map(|o| s.operation(o)))),
@@ -62,6 +63,9 @@ pub fn http_state(
             let node = node.and_then(|id| NodeId::parse(id).ok());
             outlined.view(|s| {
                 let mut all: Vec<_> = s.state.operations.values().collect();
+                if let Some(node) = &node {
+                    all.retain(|o| o.steps.iter().any(|step| step.nodes.contains_key(node)));
+                }
                 all.sort_by_key(|o| Reverse((o.created_at, &o.id)));
                 all.into_iter().take(limit).map(|o| s.operation_outline(o, node.as_ref())).collect()
             })

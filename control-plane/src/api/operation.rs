@@ -14,7 +14,6 @@ use super::intervention::InterventionRequest;
 /// Changes closer together than this are sent as one.
 const MERGE: Duration = Duration::from_millis(50);
 const DEFAULT_LIMIT: u32 = 50;
-const MAX_LIMIT: u32 = 500;
 
 impl Api {
     fn operation_view(&self, id: &str) -> Result<(v1::OperationView, bool), Status> {
@@ -38,7 +37,7 @@ impl OperationService for Api {
     ) -> Result<Response<v1::ListOperationsResponse>, Status> {
         self.as_leader().await?;
         let r = r.into_inner();
-        let limit = if r.limit == 0 { DEFAULT_LIMIT } else { r.limit.min(MAX_LIMIT) };
+        let limit = if r.limit == 0 { DEFAULT_LIMIT } else { r.limit };
         let operations = self.publisher.view(|s| {
             let mut all: Vec<_> = s.state.operations.values().collect();
             all.retain(|o| !r.running || !o.phase.has_ended());

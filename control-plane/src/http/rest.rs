@@ -135,10 +135,9 @@ async fn operations(State(shared): Context, Query(within): Query<GroupQuery>) ->
     let view = shared.state.views.borrow().clone();
     let mut operations = view.operations.clone();
     // The view and the state are read at different moments: an operation that just ended may be in both.
-    let ended = (shared.state.ended)(LISTED);
-    operations.retain(|running| ended.iter().all(|o| o.id != running.id));
+    let ended = (shared.state.ended)(LISTED, within.group.as_deref());
+    operations.retain(|running| within.covers(&running.group) && ended.iter().all(|o| o.id != running.id));
     operations.extend(ended);
-    operations.retain(|o| within.covers(&o.group));
     Json(ListOperationsResponse { operations }).into_response()
 }
 

@@ -40,7 +40,13 @@ impl Server {
             ready: Arc::new(move || readiness.clone()),
             gauges: Arc::new(|| Gauges { term: 7, leads: true, applied_index: 41 }),
             counters: Default::default(),
-            ended: Arc::new(|limit| vec![ended()].into_iter().take(limit).collect()),
+            ended: Arc::new(|limit, group| {
+                Some(ended())
+                    .into_iter()
+                    .filter(|o| group.is_none_or(|group| o.group == group))
+                    .take(limit)
+                    .collect()
+            }),
             history: Arc::new(|group, name| {
                 let revision = RevisionView { revision: 1, plugin: name.into(), ..RevisionView::default() };
                 (group.is_none_or(|g| g == "default") && name == "rate-guard")

@@ -102,12 +102,12 @@ impl CliError {
 fn exit_code(fault: &Fault) -> u8 {
     match (&fault.code, fault.code.class()) {
         (Code::TARGET_REQUIRED, _) => 64,
-        // No member answered, so this one has no class on the wire.
+        // Of the temporary failures, only this one means that no member answered.
         (Code::UNREACHABLE, _) | (_, Class::Unavailable) => 7,
         (_, Class::NotFound) => 5,
         (_, Class::Conflict) => 6,
         (_, Class::Denied | Class::Unauthenticated) => 4,
-        (_, Class::General | Class::Exhausted | Class::Internal) => 1,
+        (_, Class::General | Class::Temporary | Class::Exhausted | Class::Internal) => 1,
     }
 }
 
@@ -116,6 +116,12 @@ mod tests {
     use kctl_shared::codes;
 
     use super::*;
+
+    #[test]
+    fn only_a_silent_control_plane_ends_with_7() {
+        let codes = [Code::UNREACHABLE, Code::NO_QUORUM, Code::AGENT_UNREACHABLE, Code::MEMBER_UNREACHABLE];
+        assert_eq!(codes.map(|code| exit_code(&Fault::new(code, ""))), [7, 7, 1, 1]);
+    }
 
     #[test]
     fn every_exit_code_is_documented() {

@@ -7,11 +7,12 @@ use std::fs;
 const FAMILIES: [&str; 7] = ["kong", "agent", "package", "lint", "cluster", "config", "cli"];
 
 /// The word in the catalogue for each variant of `Class`.
-const CLASSES: [(&str, &str); 8] = [
+const CLASSES: [(&str, &str); 9] = [
     ("general", "General"),
     ("not-found", "NotFound"),
     ("conflict", "Conflict"),
     ("unavailable", "Unavailable"),
+    ("temporary", "Temporary"),
     ("unauthenticated", "Unauthenticated"),
     ("denied", "Denied"),
     ("exhausted", "Exhausted"),

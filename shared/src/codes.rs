@@ -14,8 +14,8 @@ include!(concat!(env!("OUT_DIR"), "/codes.rs"));
 const ALIKE: f64 = 0.86;
 const MOST_NEAR: usize = 5;
 
-/// The kind of an error. It decides the gRPC status, the HTTP status and kctl's exit code, so the class of a released
-/// code never changes.
+/// The kind of an error. It decides the gRPC status, the HTTP status and kctl's exit code, so a released code
+/// only ever moves to a class with the same exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
     /// Bad input, and all that fits no other class, such as findings and reasons to wait.
@@ -25,12 +25,15 @@ pub enum Class {
     Conflict,
     /// Another member may answer, or this one later.
     Unavailable,
+    /// The request is valid, but something that it needs does not answer now, such as an agent or Kong. kctl does not retry.
+    Temporary,
     /// Credentials are missing or do not count.
     Unauthenticated,
     /// The caller may not do this.
     Denied,
     /// A limit is reached.
     Exhausted,
+    /// A fault on the side of the cluster that the caller cannot correct, and that waiting does not cure.
     Internal,
 }
 

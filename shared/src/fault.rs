@@ -73,7 +73,7 @@ impl From<Class> for Grpc {
             Class::General => Self::InvalidArgument,
             Class::NotFound => Self::NotFound,
             Class::Conflict => Self::FailedPrecondition,
-            Class::Unavailable => Self::Unavailable,
+            Class::Unavailable | Class::Temporary => Self::Unavailable,
             Class::Unauthenticated => Self::Unauthenticated,
             Class::Denied => Self::PermissionDenied,
             Class::Exhausted => Self::ResourceExhausted,
@@ -99,6 +99,17 @@ mod tests {
         let fault = Fault::new(Code::PLUGIN_BUSY, "busy").hint("kctl operation list");
         let status = fault.to_status(Some("http://127.0.0.1:1"));
         assert_eq!(Fault::from_status(&status), (fault, Some("http://127.0.0.1:1".into())));
+    }
+
+    #[test]
+    fn a_silent_peer_is_no_bad_request() {
+        for entry in crate::codes::all().filter(|entry| entry.code.as_str().ends_with("UNREACHABLE")) {
+            let status = Fault::new(entry.code.clone(), "no answer").to_status(None);
+            assert_eq!(
+                (status.code(), &Fault::from_status(&status).0.code),
+                (Grpc::Unavailable, &entry.code)
+            );
+        }
     }
 
     #[test]

@@ -43,7 +43,7 @@ fn document() -> Value {
     let tags = services.map(|s| described(json!({ "name": s.name() }), comment(&s.parent_file(), s.path())));
     let reads = json!({ "name": reads::TAG, "description": "Reads that every member answers, also without a leader." });
     let error = json!({
-        "description": "The request failed. 503 means that no leader answered, and that a change may have taken effect.",
+        "description": "The request failed. 503 means that no leader answered, or an agent, Kong or member that the request needs; a change may have taken effect.",
         "content": { JSON: { "schema": schemas.fault() } },
     });
     json!({

@@ -147,7 +147,7 @@ impl IntoResponse for Rejection {
     }
 }
 
-fn http_status(code: tonic::Code) -> StatusCode {
+pub(super) fn http_status(code: tonic::Code) -> StatusCode {
     use tonic::Code::*;
     match code {
         InvalidArgument => StatusCode::BAD_REQUEST,

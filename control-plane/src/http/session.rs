@@ -13,13 +13,14 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use futures_util::StreamExt as _;
+use kctl_net::cookies;
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
 use serde::Deserialize;
 
 use super::assets::Assets;
 use super::viewer::{self, Viewer, form_value};
-use super::{Context, HandlerState, page, refuse};
+use super::{Context, HandlerState, page, refuse, rpc};
 use crate::access::{ConnectionPeer, table};
 
 /// Holds the session of a person who logged in.
@@ -29,10 +30,8 @@ const VISIT: &str = "kctl_visit";
 /// Nothing else may read or send the cookie.
 const ATTRIBUTES: &str = "; Path=/; Secure; HttpOnly; SameSite=Strict";
 
-fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    let all = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let mut pairs = all.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    pairs.find(|(key, _)| *key == name).map(|(_, value)| value)
+fn cookie<'a>(headers: &'a HeaderMap, name: &'a str) -> Option<&'a str> {
+    cookies::named(headers, name).next()
 }
 
 /// The token behind the browser's session.
@@ -128,13 +127,9 @@ pub(super) fn wants_html(headers: &HeaderMap) -> bool {
 
 pub(super) fn status_of(fault: &Fault) -> StatusCode {
     match fault.code.class() {
-        Class::Unauthenticated => StatusCode::UNAUTHORIZED,
-        Class::Denied => StatusCode::FORBIDDEN,
-        Class::Exhausted => StatusCode::TOO_MANY_REQUESTS,
-        Class::NotFound => StatusCode::NOT_FOUND,
-        Class::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        Class::Internal => StatusCode::INTERNAL_SERVER_ERROR,
-        Class::General | Class::Conflict => StatusCode::CONFLICT,
+        // A page or form has no arguments that could be invalid, only a state that does not fit.
+        Class::General => StatusCode::CONFLICT,
+        class => rpc::http_status(class.into()),
     }
 }
 

@@ -4,8 +4,10 @@
 //! - [`tls`]: certificates, encrypted connections, and the tokens of people and machines.
 //! - [`endpoint`]: which addresses may be bound or dialled.
 //! - [`http`]: HTTP clients, for Kong's Admin API and for downloads.
+//! - [`cookies`]: the cookies of a browser's request.
 //! - [`daemon`]: command line, log and signals of a member or an agent.
 
+pub mod cookies;
 pub mod daemon;
 pub mod endpoint;
 pub mod http;

@@ -5,7 +5,8 @@
 
 use std::sync::OnceLock;
 
-use axum::http::{HeaderMap, header};
+use axum::http::HeaderMap;
+use kctl_net::cookies;
 use kctl_shared::digest::Digest;
 
 use super::peer::Peer;
@@ -70,19 +71,16 @@ impl Session {
     }
 
     pub fn admits(&self, headers: &HeaderMap, peer: Peer) -> bool {
-        // Other programs on this host set cookies too, and theirs need not be ASCII.
-        let has_cookie = headers.get_all(header::COOKIE).iter().any(|line| {
-            String::from_utf8_lossy(line.as_bytes())
-                .split(';')
-                .filter_map(|cookie| cookie.trim().split_once('='))
-                .any(|(name, value)| name == self.cookie_name && is_same(value, &self.cookie_secret))
-        });
+        let has_cookie =
+            cookies::named(headers, &self.cookie_name).any(|value| is_same(value, &self.cookie_secret));
         has_cookie && self.owner.get() == Some(&peer)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use axum::http::header;
+
     use super::*;
 
     #[test]

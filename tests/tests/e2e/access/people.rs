@@ -128,11 +128,11 @@ fn the_cookie_of_the_dashboard_is_no_token() {
     let form = |page: &str| after(page, "name=\"form\" value=\"");
 
     let page = ask(&follower, "/login", "Accept: */*", "");
-    let visit = format!("Cookie: kctl_visit={}", after(&page, "kctl_visit="));
+    let visit = format!("Cookie: greeting=grüß; kctl_visit={}", after(&page, "kctl_visit="));
     let filled = format!("token={token}&form={}", form(&page));
     let login = ask(&follower, "/login", &visit, &filled);
     let session = after(&login, "kctl_session=");
-    let cookie = format!("Cookie: kctl_session={session}");
+    let cookie = format!("Cookie: kctl_session={session}; greeting=grüß");
     let status = |path: &str, header: &str| ask(&leader, path, header, "")[9..12].to_owned();
     assert!(!session.contains(&token));
     assert_eq!(status("/", &cookie), "200", "every member knows the session");

@@ -1,6 +1,9 @@
 //! Shows the progress of operations, as bars on a terminal and as plain lines elsewhere, and their result.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod lines;
+mod waits;
+
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
@@ -10,9 +13,11 @@ use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::evidence::{self, COLUMNS};
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView};
+use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView, WaitingOn};
 use tokio::time::Instant;
 
+use self::lines::Lines;
+pub use self::waits::Waits;
 use crate::cli::ProgressStyle;
 use crate::client::{self, Client};
 use crate::fail::{CliError, Outcome};
@@ -20,6 +25,8 @@ use crate::output::render;
 
 /// Widest bar on a terminal.
 const BAR: u64 = 18;
+/// How often a wait is checked for having lasted, while the operation does not change.
+const TICK: Duration = Duration::from_millis(500);
 
 pub fn has_ended(view: &OperationView) -> bool {
     matches!(view.phase.as_str(), "Succeeded" | "Failed" | "Aborted" | "Compensated")
@@ -66,7 +73,7 @@ pub async fn follow_all(
     let width = operations.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
     let label = |label: &str| if width == 0 { String::new() } else { format!("{label:width$}  ") };
     let watches = operations.iter().map(|(plugin, id)| {
-        let mut shown = ProgressMode::new(style, &bars);
+        let mut shown = ProgressMode::new(style, &bars, timeout);
         let label = label(plugin);
         async move { watch(client, id, &label, &mut shown, until).await }
     });
@@ -114,11 +121,23 @@ async fn watch(
             )
             .await?;
         // After a broken stream, watch again at the next leader.
-        while let Ok(Some(view)) = stream.message().await {
-            shown.update(&view, label);
-            if until(&view) {
-                shown.finish();
-                return Ok(view);
+        let mut last = None;
+        loop {
+            match tokio::time::timeout(TICK, stream.message()).await {
+                Ok(Ok(Some(view))) => {
+                    shown.update(&view, label);
+                    if until(&view) {
+                        shown.finish();
+                        return Ok(view);
+                    }
+                    last = Some(view);
+                }
+                Ok(_) => break,
+                Err(_) => {
+                    if let (ProgressMode::Lines(_), Some(view)) = (&*shown, &last) {
+                        shown.update(view, label);
+                    }
+                }
             }
         }
     }
@@ -126,20 +145,18 @@ async fn watch(
 
 enum ProgressMode {
     Bars { all: MultiProgress, bars: BTreeMap<usize, ProgressBar>, waiting: Option<ProgressBar> },
-    Lines { steps: BTreeMap<usize, String>, waits: BTreeSet<String> },
+    Lines(Lines),
     Json,
     Nothing,
 }
 
 impl ProgressMode {
-    fn new(style: ProgressStyle, bars: &MultiProgress) -> Self {
+    fn new(style: ProgressStyle, bars: &MultiProgress, timeout: Option<Duration>) -> Self {
         match style {
             ProgressStyle::Auto if io::stderr().is_terminal() => {
                 Self::Bars { all: bars.clone(), bars: BTreeMap::new(), waiting: None }
             }
-            ProgressStyle::Auto | ProgressStyle::Plain => {
-                Self::Lines { steps: BTreeMap::new(), waits: BTreeSet::new() }
-            }
+            ProgressStyle::Auto | ProgressStyle::Plain => Self::Lines(Lines::new(timeout)),
             ProgressStyle::Json => Self::Json,
             ProgressStyle::None => Self::Nothing,
         }
@@ -173,31 +190,7 @@ impl ProgressMode {
                     .chain(evidence(view).lines().map(str::to_owned).collect::<Vec<_>>());
                 line.set_message(lines.map(|line| format!("{label}{line}")).collect::<Vec<_>>().join("\n"));
             }
-            Self::Lines { steps, waits: shown } => {
-                for (index, step) in view.steps.iter().enumerate().filter(|(_, s)| s.phase != "Pending") {
-                    let line =
-                        format!("{:12} {}/{}  {}", title(step), done(step), step.nodes.len(), detail(step));
-                    if steps.insert(index, line.clone()).as_ref() != Some(&line) {
-                        eprintln!("{label}{line}");
-                    }
-                }
-
-                for wait in waits(view) {
-                    // A wait that only counts seconds is the same wait.
-                    let words = wait.split(' ').filter(|word| word.parse::<f64>().is_err());
-                    if shown.insert(format!("{} {}", steps.len(), words.collect::<String>())) {
-                        eprintln!("{label}{wait}");
-                    }
-                }
-
-                // Once for each wave that has passed, and for each pause.
-                let passed = view.steps.iter().filter(|s| s.name == "enable" && s.phase == "Done").count();
-                let is_due = passed > 0 || view.phase == "Paused";
-                let has_traffic = view.new_traffic.as_ref().is_some_and(|traffic| traffic.requests > 0);
-                if is_due && has_traffic && shown.insert(format!("{passed} {}", view.phase)) {
-                    evidence(view).lines().for_each(|line| eprintln!("{label}  {line}"));
-                }
-            }
+            Self::Lines(lines) => lines.next(view).iter().for_each(|line| eprintln!("{label}{line}")),
             Self::Json => eprintln!("{}", serde_json::to_string(view).unwrap_or_default()),
             Self::Nothing => {}
         }
@@ -232,9 +225,12 @@ fn detail(step: &StepView) -> String {
 
 /// Why the operation waits. `IN_PROGRESS` is left out, because the steps show it.
 fn waits(view: &OperationView) -> Vec<String> {
-    let telling = view.waiting_on.iter().filter(|w| w.reason != Code::IN_PROGRESS);
-    let on = |node: &str| if node.is_empty() { String::new() } else { format!("{node} ") };
-    telling.map(|w| format!("waiting on {}{} {}", on(&w.node), w.reason, w.message)).collect()
+    view.waiting_on.iter().filter(|w| w.reason != Code::IN_PROGRESS).map(waiting_line).collect()
+}
+
+fn waiting_line(WaitingOn { node, reason, message, .. }: &WaitingOn) -> String {
+    let on = if node.is_empty() { String::new() } else { format!("{node} ") };
+    format!("waiting on {on}{reason} {message}")
 }
 
 /// What clients get from the former release and from the new one, as a table. Empty until a node runs the new one.

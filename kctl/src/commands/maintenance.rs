@@ -14,6 +14,7 @@ use super::{CommandContext, consent};
 use crate::cli::{DecommissionArgs, NodesArgs};
 use crate::client;
 use crate::fail::{CliError, Outcome};
+use crate::progress::Waits;
 
 /// Pause between two looks at a node.
 const LOOK: Duration = Duration::from_millis(500);
@@ -155,7 +156,7 @@ pub async fn decommission(ctx: &CommandContext, args: DecommissionArgs) -> Outco
 /// Waits until the node is decommissioned, and prints what it waits for.
 async fn gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
     let begun = Instant::now();
-    let mut said = String::new();
+    let mut said = Waits::without_bars(args.timeout);
     loop {
         let view = match get(ctx, &args.node).await {
             Ok(view) => view,
@@ -173,10 +174,9 @@ async fn gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
         }
 
         let waits = view.conditions.iter().find(|c| c.code == Code::LEAVING).map(|c| c.message.clone());
-        let waits = waits.filter(|w| *w != said);
+        let waits = waits.filter(|w| said.is_due(w, &Code::IN_PROGRESS, ""));
         if let Some(waits) = waits {
             eprintln!("… {}: {waits}", args.node);
-            said = waits;
         }
 
         if args.timeout.is_some_and(|t| begun.elapsed() > t) {

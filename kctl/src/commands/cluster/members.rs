@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kctl_shared::codes::Code;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{
     ClusterView, JoinRequest, MemberChange, MemberView, RemoveMemberRequest, StatusRequest,
@@ -13,6 +14,7 @@ use crate::cli::MemberArgs;
 use crate::client;
 use crate::commands::{CommandContext, consent, read};
 use crate::fail::{CliError, Outcome};
+use crate::progress::Waits;
 
 const LOOK: Duration = Duration::from_millis(250);
 
@@ -94,7 +96,7 @@ async fn settle(
     }
 
     let deadline = Instant::now() + args.timeout;
-    let mut said = String::new();
+    let mut said = Waits::without_bars(Some(args.timeout));
     loop {
         let view = cluster(ctx).await?;
         let member = view.members.iter().find(|m| m.id == id);
@@ -102,10 +104,8 @@ async fn settle(
             break;
         }
 
-        let now = waits(member);
-        if now != said {
-            eprintln!("  member {id}: {now}");
-            said = now;
+        if said.is_due(member.map_or("", |m| &m.role), &Code::IN_PROGRESS, "") {
+            eprintln!("  member {id}: {}", waits(member));
         }
         if Instant::now() > deadline {
             eprintln!("  still in progress; check again: kctl cluster members");

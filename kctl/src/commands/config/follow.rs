@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kctl_shared::attention::group_flag;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
     ConfigHistoryRequest, ConfigHistoryResponse, ConfigRevisionView, ErrorView, UndoConfigsRequest,
@@ -18,6 +19,7 @@ use crate::commands::CommandContext;
 use crate::commands::change::parse_request_id;
 use crate::fail::{CliError, Outcome};
 use crate::output::{Table, time};
+use crate::progress::Waits;
 
 const POLL: Duration = Duration::from_millis(300);
 
@@ -48,7 +50,7 @@ pub async fn until_applied(
     }
 
     let deadline = flow.timeout.map(|timeout| Instant::now() + timeout);
-    let mut told = String::new();
+    let (mut told, mut waits) = (String::new(), Waits::without_bars(flow.timeout));
     let (applied, own) = loop {
         // A newer revision includes this one, so Kong may never get this one alone.
         let all = revisions(ctx, group).await?.revisions;
@@ -57,14 +59,19 @@ pub async fn until_applied(
             break (newest, all.into_iter().find(|known| known.number == revision).unwrap_or_default());
         }
 
-        let message = newest.waiting.as_ref().map(|w| w.message.clone()).unwrap_or_default();
-        if message != told && !message.is_empty() {
+        if let Some(wait) = newest.waiting.as_ref().filter(|wait| !wait.message.is_empty()) {
             match flow.progress {
-                ProgressStyle::None => {}
-                ProgressStyle::Json => eprintln!("{}", serde_json::to_string(&newest).unwrap_or_default()),
-                ProgressStyle::Auto | ProgressStyle::Plain => eprintln!("… {message}"),
+                ProgressStyle::Json if wait.message != told => {
+                    eprintln!("{}", serde_json::to_string(&newest).unwrap_or_default())
+                }
+                ProgressStyle::Auto | ProgressStyle::Plain
+                    if waits.is_due("", &Code::parse(&wait.reason), &wait.node) =>
+                {
+                    eprintln!("… {}", wait.message)
+                }
+                _ => {}
             }
-            told = message;
+            told.clone_from(&wait.message);
         }
 
         if deadline.is_some_and(|deadline| Instant::now() > deadline) {

@@ -7,6 +7,8 @@ const RETRY_MS = 2_000;
 /** Shortest time between two announcements to a screen reader. */
 const ANNOUNCE_MS = 5_000;
 const COPIED_MS = 1_500;
+const UNITS = [[86_400, "d"], [3_600, "h"], [60, "min"]];
+const SKEW_S = 10;
 
 const live = document.getElementById("live");
 const link = document.getElementById("link");
@@ -130,7 +132,20 @@ function elapsed(since) {
   return `${Math.floor(seconds / 3600)} h ${String(Math.floor(seconds / 60) % 60).padStart(2, "0")} m`;
 }
 
+/** E.g. "3 min ago" or "in 2 d". The clocks of member and browser may differ by some seconds. */
+function relative(at) {
+  const seconds = (Date.now() - at) / 1000;
+  const [length, unit] = UNITS.find(([length]) => Math.abs(seconds) >= length) ?? [];
+  if (!unit) return seconds < -SKEW_S ? "in less than 1 min" : "just now";
+  const span = `${Math.floor(Math.abs(seconds) / length)} ${unit}`;
+  return seconds < 0 ? `in ${span}` : `${span} ago`;
+}
+
 function tick() {
+  for (const time of live.querySelectorAll("time:not([data-elapsed] *, .log *, .axis *)")) {
+    const text = relative(Date.parse(time.dateTime));
+    if (time.textContent !== text) time.textContent = text;
+  }
   for (const clock of live.querySelectorAll("[data-elapsed]")) {
     // The member sends "since" and a point in time.
     const [word, time] = clock.childNodes;

@@ -161,6 +161,8 @@ impl Browser {
             let size = self
                 .run("return [document.documentElement.scrollWidth, document.documentElement.scrollHeight]");
             assert!(size[0].as_u64().unwrap() <= width, "{name} is {} pixels wide on a {device}", size[0]);
+            let is_cut = "return [...document.querySelectorAll('.scroll:has(.stack)')].some(e => e.scrollWidth > e.clientWidth)";
+            assert_eq!(self.run(is_cut), false, "a list of {name} is cut off on a {device}");
 
             if let Some(dir) = std::env::var_os("KCTL_TEST_SCREENSHOTS") {
                 let clip = json!({"x": 0, "y": 0, "width": width, "height": size[1], "scale": 1});

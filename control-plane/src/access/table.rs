@@ -172,6 +172,7 @@ pub const TABLE: &[AccessRule] = &[
     viewer("GET /operations/{id}").and_browsers(),
     viewer("GET /groups").and_browsers(),
     viewer("GET /audit").and_browsers(),
+    viewer("GET /codes/{name}").and_browsers(),
     viewer("GET /members").and_browsers(),
     viewer("GET /events").and_browsers(),
     viewer("GET /metrics").and_browsers(),

@@ -11,6 +11,7 @@ mod badge;
 mod bar;
 mod catalogue;
 mod chart;
+mod code;
 mod configs;
 mod diff;
 mod evidence;
@@ -42,6 +43,7 @@ use axum::routing::get;
 use kctl_shared::fault::Fault;
 
 use self::action::{Action, GroupAction, NodeAction, OperationAction, PluginAction};
+use self::code::CodeLink;
 use self::fix::Fix;
 pub(super) use self::visit::Visit;
 use super::assets::Assets;
@@ -83,6 +85,7 @@ pub(super) fn routes() -> Router<Arc<HandlerState>> {
         .route("/groups", get(show::<groups::Groups>))
         .route("/groups/{name}/{verb}", button::<GroupAction>())
         .route("/audit", get(show::<audit::Audit>))
+        .route("/codes/{name}", get(code::show))
         .route("/members", get(show::<quorum::Members>))
 }
 
@@ -137,6 +140,7 @@ macro_rules! markup {
 markup!(
     Main<'_>,
     FaultBox<'_>,
+    CodeLink,
     Fix,
     attention::Attention<'_>,
     badge::StateBadge<'_>,

@@ -50,6 +50,16 @@ async fn every_state_has_a_symbol_and_a_word() {
 }
 
 #[tokio::test]
+async fn the_bar_of_an_operation_has_no_gap() {
+    let mut view = view();
+    view.operations[0].steps[2].nodes[1].status = "pending".into();
+    let page = Server::start(view).await.text("/").await;
+
+    let at = |tone| page.find(&format!("<rect class=\"{tone}\"")).unwrap();
+    assert!(at("good") < at("busy") && at("busy") < at("idle"));
+}
+
+#[tokio::test]
 async fn shows_recently_ended_operations() {
     let page = Server::start(StatusView::default()).await.text("/").await;
     assert!(page.contains("install broken 0.0.1") && page.contains("MISSING_DEPENDENCY"));
@@ -128,6 +138,7 @@ async fn something_that_does_not_exist_is_a_page_with_its_code() {
         ("/plugins/none", "PLUGIN_NOT_INSTALLED"),
         ("/plugins/rate-guard?group=none", "PLUGIN_NOT_INSTALLED"),
         ("/operations/none", "OPERATION_NOT_FOUND"),
+        ("/codes/NONE", "CODE_UNKNOWN"),
     ] {
         let answer = server.get(path).await;
         assert_eq!(answer.status(), 404, "{path}");

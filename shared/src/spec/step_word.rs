@@ -51,6 +51,19 @@ impl StepWord {
     pub fn parse(s: &str) -> Self {
         Self::ALL.iter().copied().find(|w| w.as_str() == s).unwrap_or_default()
     }
+
+    /// What a node with this word does, as the end of a sentence.
+    pub fn predicate(self) -> String {
+        match self {
+            Self::Pending => "has not started on it yet".to_owned(),
+            Self::Preflight => "is testing it in a scratch Kong".to_owned(),
+            Self::RollingBack => "is rolling back".to_owned(),
+            Self::Staged | Self::Healthy | Self::Absent | Self::Failed | Self::RolledBack | Self::Drifted => {
+                format!("reports the plugin as {self}")
+            }
+            _ => format!("is {self}"),
+        }
+    }
 }
 
 impl fmt::Display for StepWord {

@@ -80,7 +80,22 @@ fn a_rollout_is_followed_promoted_and_undone() {
     browser.sees("#operations", "CANARY_PAUSED");
     assert_eq!(browser.run("return window.isSame"), true);
     assert!(browser.text(".about").contains(MARKUP));
+    browser.sees(".about", "started just now");
+    assert_eq!(browser.run("return document.title"), "▲ upgrade shown 1.1.0 waits · kctl");
+    assert!(!browser.text("main").contains("kctl operation"), "the buttons stand for the commands");
     browser.look("overview");
+    browser.click("CANARY_PAUSED");
+    browser.sees("main", "kctl explain CANARY_PAUSED");
+    browser.look("code");
+    browser.go("/");
+
+    browser.click("upgrade shown 1.1.0");
+    browser.sees(".timeline", "enable wave 2 ○ Pending");
+    browser.sees(".evidence", "new 1.1.0");
+    browser.look("operation");
+    browser.click("promote");
+    browser.sees(".terminal", &format!("kctl operation promote {id}"));
+    browser.look("promote");
 
     let origin = browser.run("return location.origin");
     browser.devtools(
@@ -93,13 +108,6 @@ fn a_rollout_is_followed_promoted_and_undone() {
             .then_some(())
     });
 
-    browser.click("upgrade shown 1.1.0");
-    browser.sees(".timeline", "enable wave 2 ○ Pending");
-    browser.sees(".evidence", "new 1.1.0");
-    browser.look("operation");
-    browser.click("promote");
-    browser.sees(".terminal", &format!("kctl operation promote {id}"));
-    browser.look("promote");
     assert_eq!(cluster.operation(&id)["phase"], "Paused", "a preview changes nothing");
     confirm(&browser, "the next step begins", "the canary is fine");
     browser.sees(".operation header", "✔ Succeeded");
@@ -119,8 +127,9 @@ fn a_rollout_is_followed_promoted_and_undone() {
     let me = cluster.json(&["auth", "whoami"]);
     assert!(browser.text(".log").contains(text(&me, "name")) && browser.text(".log").contains(MARKUP));
     browser.look("audit");
-    browser.go("/audit?by=people&plugin=shown");
-    assert!(browser.text(".log").contains("back again") && !browser.text(".log").contains("control-plane"));
+    assert!(!browser.text(".log").contains("control-plane"));
+    browser.go("/audit?by=all&plugin=shown");
+    assert!(browser.text(".log").contains("back again") && browser.text(".log").contains("control-plane"));
     assert_eq!(browser.errors(), [] as [serde_json::Value; 0]);
 }
 

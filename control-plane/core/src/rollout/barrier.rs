@@ -171,7 +171,7 @@ fn reason(
             waiting(Code::KONG_STOPPED, format!("Kong's master process on {node} is stopped"), since)
         }
         Some(PluginStatus { failure: Some(f), .. }) => waiting(f.code.clone(), f.message.clone(), since),
-        Some(answer) => waiting(Code::IN_PROGRESS, format!("{node} is {}", answer.word), since),
+        Some(answer) => waiting(Code::IN_PROGRESS, format!("{node} {}", answer.word.predicate()), since),
         None => waiting(Code::IN_PROGRESS, format!("{node} has not started on it yet"), since),
     }
 }

@@ -9,7 +9,8 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{AttentionView, StatusView};
 
 use super::badge::{StateBadge, Tone};
-use super::fix::Fix;
+use super::code::CodeLink;
+use super::fix::{Fix, before_commands};
 use super::paging::Paging;
 use super::visit::fits;
 use super::{Content, Page, Visit, clip, link};
@@ -42,6 +43,14 @@ struct Row<'a> {
 impl<'a> Attention<'a> {
     pub fn new(items: impl IntoIterator<Item = &'a AttentionView>) -> Self {
         Self { rows: items.into_iter().map(Row::new).collect() }
+    }
+
+    /// For a page whose cards say how to go on with an operation.
+    pub fn beside_cards(mut self) -> Self {
+        for row in self.rows.iter_mut().filter(|row| row.operation.is_some()) {
+            row.message = Fix::new(&clip(before_commands(&row.item.message)));
+        }
+        self
     }
 
     pub fn is_empty(&self) -> bool {

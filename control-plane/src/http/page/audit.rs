@@ -23,6 +23,9 @@ struct AuditPage<'a> {
     /// Key, label and value.
     filters: [(&'static str, &'static str, &'a str); 5],
     only_people: bool,
+    /// Number of records of the control plane and the agents that are left out, and the address that includes them.
+    hidden: usize,
+    all: String,
     records: Vec<AuditRecord>,
     paging: Paging,
     /// Number of records that the members have dropped.
@@ -37,16 +40,17 @@ impl Page for Audit {
         let log = (visit.shared.state.audit)(&AuditRequest::default());
         let dropped = log.count.saturating_sub(log.records.len() as u64);
 
-        let only_people = visit.query.by == "people";
+        // A search for an author finds machines too, unless it says otherwise.
+        let only_people = visit.query.by == "people" || (visit.query.by.is_empty() && who.is_empty());
         let is_machine = |who: &str| who == CONTROL_PLANE || who.starts_with("node/");
         let is_wanted = |r: &AuditRecord| {
             let exact = [(group, &r.group), (plugin, &r.plugin), (node, &r.node), (operation, &r.operation)];
-            r.who.contains(who)
-                && !(only_people && is_machine(&r.who))
-                && exact.iter().all(|(filter, value)| fits(filter, value))
+            r.who.contains(who) && exact.iter().all(|(filter, value)| fits(filter, value))
         };
-        let (records, paging) =
-            Paging::cut(log.records.into_iter().rev().filter(is_wanted).collect(), PAGE, visit);
+        let wanted = log.records.into_iter().rev().filter(is_wanted);
+        let (hidden, shown): (Vec<_>, Vec<_>) = wanted.partition(|r| only_people && is_machine(&r.who));
+        let (records, paging) = Paging::cut(shown, PAGE, visit);
+
         let filters = [
             ("who", "Who", who),
             ("group", "Group", group),
@@ -54,6 +58,9 @@ impl Page for Audit {
             ("node", "Node", node),
             ("operation", "Operation", operation),
         ];
-        Ok(Content::new("Audit", &AuditPage { filters, only_people, records, paging, dropped }))
+        let all: Vec<_> =
+            filters.iter().map(|(key, _, value)| (*key, *value)).chain([("by", "all")]).collect();
+        let (hidden, all) = (hidden.len(), link::with("/audit", &all));
+        Ok(Content::new("Audit", &AuditPage { filters, only_people, hidden, all, records, paging, dropped }))
     }
 }

@@ -4,6 +4,7 @@ use askama::Template;
 use kctl_shared::proto::v1::OperationView;
 use kctl_shared::time::Timestamp;
 
+use super::code::CodeLink;
 use super::moment::{Moment, millis, span};
 use super::operation::phase;
 use super::summary::what;

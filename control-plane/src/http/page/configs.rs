@@ -12,6 +12,7 @@ use kctl_shared::proto::v1::{
 };
 
 use super::badge::StateBadge;
+use super::code::CodeLink;
 use super::fix::Fix;
 use super::visit::Cached;
 use super::{Visit, clip};

@@ -49,9 +49,24 @@ impl Fix {
         Self { parts }
     }
 
+    /// Names a button in the place of the command that does the same.
+    pub fn with_button(mut self, command: &str, verb: &str) -> Self {
+        for (words, own) in self.parts.iter_mut().filter(|(_, own)| own.as_str() == command) {
+            own.clear();
+            words.push_str(&format!("press “{verb}”"));
+        }
+        self
+    }
+
     pub fn has_commands(&self) -> bool {
         self.parts.len() > 1
     }
+}
+
+/// `text` up to the clause that has its first command.
+pub(super) fn before_commands(text: &str) -> &str {
+    let clause = next_command(text).and_then(|at| text[..at].rfind("; "));
+    &text[..clause.unwrap_or(text.len())]
 }
 
 fn next_command(text: &str) -> Option<usize> {

@@ -29,7 +29,11 @@ pub(super) fn nodes(filter: &str, value: &str) -> String {
 
 /// What people did to a node, plugin or operation.
 pub(super) fn audit(filter: &str, value: &str) -> String {
-    with("/audit", &[("by", "people"), (filter, value)])
+    with("/audit", &[(filter, value)])
+}
+
+pub(super) fn code(code: &str) -> String {
+    format!("/codes/{}", encoded(code))
 }
 
 pub(super) fn operation(id: &str) -> String {

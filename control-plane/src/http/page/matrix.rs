@@ -11,6 +11,7 @@ use kctl_shared::word::mark;
 
 use super::attention::mood;
 use super::badge::{self, StateBadge, Tone, urgency};
+use super::code::CodeLink;
 use super::moment::Moment;
 use super::{clip, link};
 

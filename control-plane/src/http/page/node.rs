@@ -12,6 +12,7 @@ use prost_types::Timestamp;
 use super::attention::Attention;
 use super::badge::StateBadge;
 use super::catalogue::short;
+use super::code::CodeLink;
 use super::fix::Fix;
 use super::link::{self, Buttons};
 use super::matrix::kong_state;
@@ -59,7 +60,10 @@ impl Page for Node {
         let states = node.plugins.iter().map(|p| p.state.clone()).collect();
         let key = (node.reloads, node.observed_generation, node.kong_state.clone(), states);
         let mut client = visit.nodes();
-        let detail = self.detail.get(key, client.get(GetNodeRequest { id: node.id.clone() })).await;
+        let detail = self
+            .detail
+            .get(key, client.get(GetNodeRequest { id: node.id.clone(), with_modules: false }))
+            .await;
 
         let verb = if node.hold.is_some() { "unhold" } else { "hold" };
         let button = (verb, format!("{}/{verb}", link::node(&node.id)));

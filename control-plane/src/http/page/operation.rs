@@ -12,6 +12,7 @@ use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
 use super::badge::{self, StateBadge, Tone};
 use super::bar::Bar;
+use super::code::CodeLink;
 use super::evidence::Evidence;
 use super::fix::Fix;
 use super::link::{self, Buttons};
@@ -61,7 +62,9 @@ impl<'a> OperationCard<'a> {
         };
         let counted = || operation.steps.iter().filter(is_counted);
         let counts = badge::count(counted().flat_map(|step| &step.nodes).map(|node| node.status.as_str()));
-        let shares: Vec<_> = counts.iter().rev().map(|(word, count)| (word.tone, *count)).collect();
+        let mut shares: Vec<_> = counts.iter().rev().map(|(word, count)| (word.tone, *count)).collect();
+        // The bar fills from the left, so nodes that have not begun come last.
+        shares.sort_by_key(|(tone, _)| *tone == Tone::Idle);
         let total: usize = counted().map(|step| step.nodes.len() + step.forgotten as usize).sum();
         let (thing, done) = if is_enabling { ("node", "changed") } else { ("node step", "verified") };
         let may_change = visit.viewer.may_change(&operation.group);
@@ -81,6 +84,13 @@ impl<'a> OperationCard<'a> {
             done: counted().map(verified).sum(),
             total,
         }
+    }
+
+    /// Why the operation waits, without the commands that the card has buttons for.
+    fn advice(&self, on: &WaitingOn) -> Fix {
+        self.buttons.0.iter().fold(Fix::new(&clip(&on.message)), |fix, (verb, _)| {
+            fix.with_button(&format!("kctl operation {verb} {}", self.operation.id), verb)
+        })
     }
 }
 

@@ -4,6 +4,7 @@ use askama::Template;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::OperationView;
 
+use super::code::CodeLink;
 use super::moment::{Moment, took};
 use super::operation::{OperationCard, phase};
 use super::paging::Paging;

@@ -49,7 +49,7 @@ impl Page for Overview {
 
         let page = OverviewPage {
             summary: &summary,
-            attention: Attention::new(most_telling(view, PROBLEMS)),
+            attention: Attention::new(most_telling(view, PROBLEMS)).beside_cards(),
             problems: view.attention.len(),
             running: visit.running().take(RUNNING).map(|o| OperationCard::new(o, visit)).collect(),
             more_running: visit.running().skip(RUNNING).count(),

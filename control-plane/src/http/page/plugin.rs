@@ -14,6 +14,7 @@ use super::attention::Attention;
 use super::badge::{StateBadge, urgency};
 use super::catalogue::short;
 use super::chart::Chart;
+use super::code::CodeLink;
 use super::configs::{Configs, ConfigsSource};
 use super::link::{self, Buttons};
 use super::moment::Moment;

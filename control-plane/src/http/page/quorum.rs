@@ -6,6 +6,7 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{ClusterView, MemberView};
 
 use super::badge::{StateBadge, Tone};
+use super::code::CodeLink;
 use super::moment::Moment;
 use super::{Content, Page, Visit};
 

@@ -5,13 +5,16 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::attention::would_restart;
+use kctl_shared::codes::Code;
 use kctl_shared::node_state::NodeState;
+use kctl_shared::plural;
 use kctl_shared::proto::v1::{AttentionView, OperationView, StatusView};
 use kctl_shared::reach::Reach;
 
 use super::attention::{first_nodes, is_grave, mood};
 use super::badge::{self, Tone};
 use super::clip;
+use super::fix::before_commands;
 
 #[derive(Debug)]
 pub(super) struct Summary {
@@ -37,15 +40,15 @@ impl Summary {
         if view.attention.iter().any(is_grave) {
             tiles.iter_mut().filter(|t| t.tone == Tone::Good).for_each(|t| t.tone = Tone::Idle);
         }
-        let first = view.attention.first().map(headline);
+        let first = view.attention.first();
         let tile = |t: &Tile| format!("{}: {}, {}.", t.label, t.value, t.note);
-        let parts: Vec<_> = first.iter().cloned().chain(tiles.iter().map(tile)).collect();
+        let parts: Vec<_> = first.map(headline).into_iter().chain(tiles.iter().map(tile)).collect();
         let worst = tiles
             .iter()
             .find(|t| t.tone == Tone::Bad)
             .or_else(|| tiles.iter().find(|t| t.tone == Tone::Warn));
         let title = match (first, worst, running(view).next()) {
-            (Some(first), ..) => first,
+            (Some(first), ..) => in_short(view, first),
             (None, Some(tile), _) => format!("{} {}: {}", tile.symbol, tile.label, tile.note),
             (None, None, Some(operation)) => format!("◐ {}", what(operation)),
             (None, None, None) => "✔ no problems".into(),
@@ -62,7 +65,19 @@ fn headline(item: &AttentionView) -> String {
         0 => format!("{}: ", named.join(", ")),
         more => format!("{} and {more} more: ", named.join(", ")),
     };
-    format!("{} {nodes}{}", mood(item).1, clip(&item.message))
+    format!("{} {nodes}{}", mood(item).1, clip(before_commands(&item.message)))
+}
+
+/// What fits into a tab, e.g. `✖ DISK_FULL on 2 nodes` or `▲ upgrade rate-guard 1.2.0 waits`.
+fn in_short(view: &StatusView, item: &AttentionView) -> String {
+    let waiting = running(view).find(|o| item.code == Code::OPERATION_WAITING && o.id == item.subject);
+    let words = match (waiting, item.nodes.as_slice()) {
+        (Some(operation), _) => format!("{} waits", what(operation)),
+        (None, []) => item.code.clone(),
+        (None, [node]) => format!("{} on {node}", item.code),
+        (None, nodes) => format!("{} on {}", item.code, plural::count(nodes.len(), "node")),
+    };
+    format!("{} {words}", mood(item).1)
 }
 
 fn running(view: &StatusView) -> impl Iterator<Item = &OperationView> {

@@ -15,6 +15,7 @@ use kctl_shared::word::mark;
 
 use super::badge::{self, StateBadge, Tone, urgency};
 use super::bar::Bar;
+use super::code::CodeLink;
 use super::fix::Fix;
 use super::moment::{Moment, millis, span, took};
 use super::operation::{OperationCard, current, phase, verified};

@@ -1,0 +1,41 @@
+//! `/codes/CODE`: what `kctl explain` says about a code, and the links to that page.
+
+use askama::Template;
+use axum::response::Response;
+use kctl_shared::codes::{self, Code, Entry};
+use kctl_shared::fault::Fault;
+
+use super::fix::Fix;
+use super::{Content, Visit, link, snapshot};
+
+/// A code, as a link if this version can explain it.
+#[derive(Debug, Template)]
+#[template(path = "code_link.html")]
+pub(super) struct CodeLink {
+    code: Code,
+}
+
+impl CodeLink {
+    pub fn new(code: &impl ToString) -> Self {
+        Self { code: Code::parse(&code.to_string()) }
+    }
+}
+
+#[derive(Template)]
+#[template(path = "code.html")]
+struct CodePage {
+    entry: &'static Entry,
+    command: Fix,
+}
+
+pub(super) async fn show(visit: Visit) -> Response {
+    let unknown = || {
+        Fault::new(Code::CODE_UNKNOWN, format!("there is no code {:?}", visit.name))
+            .hint("to list all codes: kctl explain")
+    };
+    let content = codes::find(&visit.name).ok_or_else(unknown).map(|entry| {
+        let command = Fix::new(&format!("kctl explain {}", entry.code));
+        Content::new(entry.code.as_str(), &CodePage { entry, command })
+    });
+    snapshot(&visit, content)
+}

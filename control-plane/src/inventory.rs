@@ -12,7 +12,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::proto::agent as pb;
-use kctl_shared::spec::{KongRocks, NodeStatus};
+use kctl_shared::spec::{NodeStatus, Shipped};
 use kctl_shared::time::Timestamp;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -24,8 +24,8 @@ use crate::state::ClusterState;
 
 /// Requests queued for one agent.
 const ASKS: usize = 4;
-/// Limit for the names and versions of one agent's rocks. Those of Kong 3.9 take about 1 KiB.
-const MAX_ROCKS_BYTES: usize = 8 << 10;
+/// Limit for the names of one Kong's rocks and modules. Those of Kong 3.9 take about 50 KiB.
+const MAX_SHIPPED_BYTES: usize = 512 << 10;
 
 #[derive(Debug)]
 pub struct Inventory {
@@ -49,7 +49,7 @@ struct Inner {
 #[derive(Debug, Default)]
 struct Interners {
     plugins: ReportInterner,
-    rocks: ReportInterner<KongRocks>,
+    shipped: ReportInterner<Shipped>,
     versions: BTreeSet<Arc<str>>,
 }
 
@@ -230,13 +230,13 @@ impl Inventory {
         }
     }
 
-    /// Records the rocks that the node's Kong ships. An implausibly long list counts as unknown.
-    pub fn report_rocks(&self, handle: &SessionHandle, rocks: KongRocks) {
-        let bytes: usize = rocks.iter().map(|(name, version)| name.len() + version.len()).sum();
+    /// Records what the node's Kong ships. An implausibly long list counts as unknown.
+    pub fn report_shipped(&self, handle: &SessionHandle, shipped: Shipped) {
+        let is_plausible = shipped.size() <= MAX_SHIPPED_BYTES;
         let mut inner = self.lock();
         if inner.present(handle).is_some() {
-            let rocks = (bytes <= MAX_ROCKS_BYTES).then(|| inner.known.rocks.share(rocks.into()));
-            inner.fleet.reports.entry(handle.node.clone()).or_default().kong_rocks = rocks;
+            let shipped = is_plausible.then(|| inner.known.shipped.share(shipped.into()));
+            inner.fleet.reports.entry(handle.node.clone()).or_default().shipped = shipped;
         }
     }
 

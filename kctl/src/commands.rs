@@ -139,17 +139,19 @@ async fn dispatch(cli: Cli) -> Outcome {
             PluginCommand::New(args) => new::run(&printer, &args),
             PluginCommand::Lint(args) if args.cluster.installed => lint::installed::run(&ctx()?, &args).await,
             PluginCommand::Lint(mut args) => {
-                let local = source::localize(&mut args.source, args.judge.kong).await?;
+                let local =
+                    source::localize(&mut args.source, Some(args.judge.kong.unwrap_or_default())).await?;
                 let client = if args.against_cluster { Some(ctx()?.client) } else { None };
                 local.finish(lint::run(&printer, client.as_ref(), &args).await)
             }
             PluginCommand::Pack(mut args) => {
-                let local = source::localize(&mut args.source, args.judge.kong).await?;
+                let local =
+                    source::localize(&mut args.source, Some(args.judge.kong.unwrap_or_default())).await?;
                 local.finish(pack::run(&printer, &args))
             }
             PluginCommand::Keygen(args) => sign::keygen(&printer, &args),
             PluginCommand::Sign(mut args) => {
-                let local = source::localize(&mut args.source, None).await?;
+                let local = source::localize(&mut args.source, args.kong).await?;
                 local.finish(sign::sign(&printer, &args))
             }
             PluginCommand::Search(args) => rocks::search(&printer, &args).await,

@@ -15,7 +15,6 @@ mod dicts;
 mod inspect;
 mod isolated;
 mod job;
-mod modules;
 mod report;
 mod rockspec;
 mod rules;

@@ -105,8 +105,8 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let _ours = DirectoryLock::on(&[&config.lua_dir])?;
     let identity = Identity::new(&config, ledger.record());
     // Observe Kong before the first message to the control plane, so that its first status is correct.
-    let KongObservation { facts: kong, rocks: kong_rocks, .. } = gateway.observe().await;
-    let first = NodeStatus { kong, kong_rocks, ..NodeStatus::default() };
+    let KongObservation { facts: kong, shipped, .. } = gateway.observe().await;
+    let first = NodeStatus { kong, shipped, ..NodeStatus::default() };
     let (specs, incoming) = mpsc::channel(SPECS);
     let (status, reported) = watch::channel(first);
     let (lease, leased) = watch::channel(None);

@@ -11,6 +11,7 @@ pub mod conf;
 mod declarative_file;
 pub(crate) mod declarative_plugins;
 pub mod dialect;
+pub(crate) mod distribution;
 pub(crate) mod error_log;
 pub(crate) mod ingress;
 mod inheritance;
@@ -47,7 +48,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
-use kctl_shared::spec::{Entity, Failure, KongFacts, KongRocks, LatePlane, ReleaseRef, StepWord};
+use kctl_shared::spec::{Entity, Failure, KongFacts, LatePlane, ReleaseRef, Shipped, StepWord};
 use kctl_shared::timeline::Counts;
 pub(crate) use resolve::extras_list;
 pub use uncaught::UncaughtError;
@@ -83,8 +84,8 @@ impl WantedPlugins {
 pub struct KongObservation {
     pub facts: KongFacts,
     pub dialect: Dialect,
-    /// The rocks that the Kong on the disk ships.
-    pub rocks: Arc<KongRocks>,
+    /// What the Kong on the disk ships.
+    pub shipped: Arc<Shipped>,
     /// Names in the conf file's directive as the next `prepare` would read them (`bundled` included); `None` when the
     /// file cannot be read or parsed, with the reason in `trouble`.
     pub conf_plugins: Option<Vec<String>>,

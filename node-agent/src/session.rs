@@ -18,7 +18,7 @@ use kctl_shared::proto::agent::control_message::Body as Down;
 use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up};
 use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
 use kctl_shared::runtime::spawn_blocking;
-use kctl_shared::spec::{FoundPlugin, KongRocks, NodeSpec, NodeStatus};
+use kctl_shared::spec::{FoundPlugin, NodeSpec, NodeStatus, Shipped};
 use kctl_shared::word::{Tone, mark};
 use rand::RngExt as _;
 use tokio::sync::{mpsc, watch};
@@ -271,7 +271,7 @@ impl Session {
         let mut told = Instant::now();
         let (mut seq, mut acked) = (0_u64, 0_u64);
         let mut trusted = String::new();
-        let (mut reported, mut reported_rocks) = (None, None);
+        let (mut reported, mut reported_shipped) = (None, None);
         // When the heartbeats that are not acknowledged yet were sent, oldest first.
         let mut sent: std::collections::VecDeque<(u64, Instant)> = std::collections::VecDeque::new();
         let send = |body: Up| out.send(pb::AgentMessage { body: Some(body) });
@@ -290,7 +290,7 @@ impl Session {
                     seq += 1;
                     sent.push_back((seq, Instant::now()));
                     let certificate = self.certificate_news(&mut reported);
-                    let kong_rocks = self.rocks_news(&mut reported_rocks);
+                    let kong_rocks = self.shipped_news(&mut reported_shipped);
                     if send(Up::Heartbeat(pb::Heartbeat { seq, certificate, kong_rocks })).await.is_err() {
                         return SessionEnd::Served;
                     }
@@ -389,11 +389,12 @@ impl Session {
         })
     }
 
-    /// The rocks that the node's Kong ships, if they differ from the `reported` ones.
-    fn rocks_news(&self, reported: &mut Option<Arc<KongRocks>>) -> Option<pb::KongRocks> {
-        let now = self.status.borrow().kong_rocks.clone();
+    /// What the node's Kong ships, if it differs from the `reported` state.
+    fn shipped_news(&self, reported: &mut Option<Arc<Shipped>>) -> Option<pb::KongRocks> {
+        let now = self.status.borrow().shipped.clone();
         let is_news = reported.replace(now.clone()).as_ref() != Some(&now);
-        is_news.then(|| pb::KongRocks { versions: KongRocks::clone(&now).into_iter().collect() })
+        let Shipped { rocks, modules } = is_news.then(|| Shipped::clone(&now))?;
+        Some(pb::KongRocks { versions: rocks.into_iter().collect(), modules: modules.into_iter().collect() })
     }
 
     /// Uploads a plugin that was found on the node, in a task of its own, so that the stream continues. There is no

@@ -24,7 +24,7 @@ pub fn compose(
     doing: Option<(&[PluginName], StepWord)>,
 ) -> NodeStatus {
     let mut status = NodeStatus { kong: observed.kong.facts.clone(), ..NodeStatus::default() };
-    status.kong_rocks.clone_from(&observed.kong.rocks);
+    status.shipped.clone_from(&observed.kong.shipped);
     status.conditions.extend(observed.kong.trouble.clone());
     status.conditions.extend(observed.notices.iter().cloned());
     // During an action these conditions would only flicker.

@@ -47,6 +47,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         .field_attribute(
             ".kctl.v1.NodeView.kong_rocks",
             "#[serde(default, skip_serializing_if = \"std::collections::BTreeMap::is_empty\")]",
+        )
+        .field_attribute(
+            ".kctl.v1.NodeView.kong_modules",
+            "#[serde(default, skip_serializing_if = \"Vec::is_empty\")]",
         );
     for field in [".kctl.v1.NodeView.plugins_setting", ".kctl.v1.NodeView.plugins_origin"] {
         config =

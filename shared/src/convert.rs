@@ -404,7 +404,7 @@ impl TryFrom<pb::NodeStatus> for NodeStatus {
                 plugins_origin: k.plugins_origin,
                 reloads: k.reloads,
             },
-            kong_rocks: Default::default(),
+            shipped: Default::default(),
             plugins: plugins.into(),
             task: s.task.map(report).transpose()?,
             conditions: s

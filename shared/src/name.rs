@@ -9,8 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::codes::Code;
 
-/// Plugins that come with Kong, as its Admin API lists them (`plugins.available_on_server`), each with the first
-/// version that has it. kctl never installs or deletes them on those versions.
+/// Plugins that come with open-source Kong, each with the first version that has it. This is for work without a node: an agent
+/// asks its own Kong.
 pub const BUNDLED: &[(&str, (u16, u16))] = &[
     ("acl", (0, 0)),
     ("acme", (2, 0)),

@@ -4,6 +4,7 @@
 //! what was observed or proven, never what was merely requested.
 
 mod kong_role;
+mod shipped;
 mod step_word;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ use crate::operation_id::OperationId;
 use crate::probe::Probe;
 use crate::traffic::TrafficReport;
 pub use kong_role::KongRole;
+pub use shipped::{KongRocks, Shipped};
 pub use step_word::StepWord;
 
 /// Log position of the entry that authorised an action: unique, ordered, never reused. Several commands may share one
@@ -287,13 +289,10 @@ pub struct NodeStatus {
     /// `None` from agents of older versions.
     #[serde(default)]
     pub traffic: Option<TrafficReport>,
-    /// Known only in the agent. It sends them once, with a heartbeat, and not with every status.
+    /// Known only in the agent. It sends this once, with a heartbeat, and not with every status.
     #[serde(skip)]
-    pub kong_rocks: Arc<KongRocks>,
+    pub shipped: Arc<Shipped>,
 }
-
-/// The rocks that a Kong ships, itself included: `version-revision` by name.
-pub type KongRocks = BTreeMap<String, String>;
 
 /// A plugin that is listed in `plugins` or loaded, but not managed by this cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,17 @@
-//! Compares two versions: SemVer, then the revision of a rock.
+//! Reads versions of Kong, and compares those of plugins: SemVer, then the revision of a rock.
 
 use std::cmp::Ordering;
+
+/// The numbers with which a version of Kong begins: `3.4.3.5` of `3.4.3.5-enterprise-edition`.
+pub fn kong_numbers(version: &str) -> &str {
+    version.split(|c: char| !c.is_ascii_digit() && c != '.').next().unwrap_or_default()
+}
+
+/// The major and minor number of a version of Kong.
+pub fn kong_line(version: &str) -> Option<(u16, u16)> {
+    let mut numbers = kong_numbers(version).split('.').map(|number| number.parse().ok());
+    Some((numbers.next()??, numbers.next()??))
+}
 
 /// `None` when the two cannot be compared: one of them has no numbers where SemVer needs them, or was generated for a
 /// plugin without a version (`0.0.0-ab12cd34`).

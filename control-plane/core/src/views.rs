@@ -204,10 +204,13 @@ impl ViewSources<'_> {
     }
 
     /// With the fields that are too large for a list of all nodes.
-    pub fn node_in_detail(&self, id: &NodeId) -> v1::NodeView {
+    pub fn node_in_detail(&self, id: &NodeId, with_modules: bool) -> v1::NodeView {
         let mut view = self.node(id);
         if let Some(report) = self.fleet.reports.get(id) {
-            view.kong_rocks = report.kong_rocks.as_deref().cloned().unwrap_or_default();
+            if let Some(shipped) = &report.shipped {
+                view.kong_rocks.clone_from(&shipped.rocks);
+                view.kong_modules.extend(shipped.modules.iter().filter(|_| with_modules).cloned());
+            }
             view.plugins_setting.clone_from(&report.status.kong.plugins);
             view.plugins_origin.clone_from(&report.status.kong.plugins_origin);
             let newest = node_spec(self.state, id).at_level(report.level().unwrap_or(Level::TWO));

@@ -2,7 +2,6 @@
 
 use std::cmp::Ordering;
 
-use kctl_package::refuse_shadows;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -34,9 +33,6 @@ pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Deci
     let new = if r.dry_run { r.signature.as_str() } else { "" };
     is_signed(state, &requested.group, &requested.plugin, &digest, new)?;
     not_pinned(state, &requested.group, &requested.plugin, &version)?;
-    if let Some(release) = state.releases.get(&digest).filter(|_| !r.allow_shadow) {
-        refuse_shadows(release.extras.iter().map(|e| e.path.as_str()))?;
-    }
 
     let present = state.plugin(&requested.group, &requested.plugin);
     let before = present.and_then(Plugin::installed);
@@ -62,6 +58,9 @@ pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Deci
     })?;
     if let Decision::Start(operation) = &decision {
         ownership::check(s, operation)?;
+        if let Some(release) = state.releases.get(&digest).filter(|_| !r.allow_shadow) {
+            ownership::check_modules(s, operation, release)?;
+        }
     }
     Ok(decision)
 }

@@ -1,10 +1,12 @@
-//! Files that kctl did not install are not replaced by accident, and plugins that come with Kong never.
+//! Files that kctl did not install are not replaced by accident, nor are Kong's modules, and plugins that come with Kong never.
 
+use kctl_package::{KnownKong, refuse_shadows};
 use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::{NodeId, comes_with};
+use kctl_shared::name::NodeId;
 
+use crate::state::model::Release;
 use crate::state::operation::Operation;
 use crate::views::ViewSources;
 
@@ -13,12 +15,11 @@ use crate::views::ViewSources;
 pub(super) fn check(s: ViewSources<'_>, operation: &Operation) -> Result<(), Fault> {
     let plugin = &operation.plugin;
     let nodes = operation.nodes();
-    let bundled = nodes.iter().find_map(|node| {
-        let kong = s.fleet.reports.get(node)?.kong_version();
-        is_bundled(plugin.as_str(), kong).then_some((node, kong))
-    });
+    let bundled = nodes
+        .iter()
+        .find_map(|node| Some(node).zip(kong_of(s, node).filter(|kong| kong.bundles(plugin.as_str()))));
     if let Some((node, kong)) = bundled {
-        let message = format!("{plugin} comes with Kong {kong}, which runs on node {node}");
+        let message = format!("{plugin} comes with {kong}, which runs on node {node}");
         return Err(Fault::new(Code::PLUGIN_BUNDLED, message).hint("give the plugin another name"));
     }
     let is_foreign = |node: &&NodeId| s.found(node).any(|f| f.plugin == *plugin && f.placed.is_none());
@@ -42,7 +43,24 @@ pub(super) fn check(s: ViewSources<'_>, operation: &Operation) -> Result<(), Fau
     }
 }
 
-fn is_bundled(plugin: &str, kong: &str) -> bool {
-    let mut parts = kong.split('.').map_while(|part| part.parse().ok());
-    parts.next().zip(parts.next()).is_some_and(|line| comes_with(plugin, line))
+/// # Errors
+/// `MODULE_SHADOWS` if the Kong of a node of the operation has a module of the release.
+pub(super) fn check_modules(
+    s: ViewSources<'_>,
+    operation: &Operation,
+    release: &Release,
+) -> Result<(), Fault> {
+    let mut kongs: Vec<KnownKong> = Vec::new();
+    for kong in operation.nodes().iter().filter_map(|node| kong_of(s, node)) {
+        if !kongs.contains(&kong) {
+            kongs.push(kong);
+        }
+    }
+    Ok(refuse_shadows(release.extras.iter().map(|extra| extra.path.as_str()), &kongs)?)
+}
+
+/// `None` until the node has reported its Kong.
+fn kong_of(s: ViewSources<'_>, node: &NodeId) -> Option<KnownKong> {
+    let report = s.fleet.reports.get(node)?;
+    KnownKong::new(report.kong_version(), report.shipped.clone().unwrap_or_default())
 }

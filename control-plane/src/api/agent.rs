@@ -328,9 +328,12 @@ impl AgentStream {
                     );
                     self.api.publisher.inventory.report_certificate(&peer.handle, report);
                 }
-                if let Some(rocks) = beat.kong_rocks {
-                    let rocks = rocks.versions.into_iter().collect();
-                    self.api.publisher.inventory.report_rocks(&peer.handle, rocks);
+                if let Some(pb::KongRocks { versions, modules }) = beat.kong_rocks {
+                    let shipped = kctl_shared::spec::Shipped {
+                        rocks: versions.into_iter().collect(),
+                        modules: modules.into_iter().collect(),
+                    };
+                    self.api.publisher.inventory.report_shipped(&peer.handle, shipped);
                 }
                 self.send(Down::Ack(pb::Ack { seq: beat.seq })).await?;
                 if self.can_finish(peer) {

@@ -147,13 +147,14 @@ impl NodeService for Api {
 
     async fn get(&self, r: Request<v1::GetNodeRequest>) -> Result<Response<v1::NodeView>, Status> {
         self.as_leader().await?;
-        let id = request::node(&r.into_inner().id).map_err(|f| self.fail(&f))?;
+        let v1::GetNodeRequest { id, with_modules } = r.into_inner();
+        let id = request::node(&id).map_err(|f| self.fail(&f))?;
         speaks_for(&self.caller()?, id.as_str()).map_err(|f| self.fail(&f))?;
         if !self.publisher.consensus.with_state(|s| s.nodes.contains_key(&id)) {
             return Err(self.fail(&unknown(&id)));
         }
 
-        Ok(Response::new(self.publisher.view(|s| s.node_in_detail(&id))))
+        Ok(Response::new(self.publisher.view(|s| s.node_in_detail(&id, with_modules))))
     }
 
     async fn approve(&self, r: Request<v1::ApproveRequest>) -> Result<Response<v1::ApproveResponse>, Status> {

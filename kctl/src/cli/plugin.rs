@@ -53,12 +53,12 @@ pub enum PluginCommand {
     Install(Box<InstallArgs>),
     /// List installed plugins that have a newer version on a rocks server.
     Outdated(OutdatedArgs),
-    /// Upgrade an installed plugin from its rocks server.
+    /// Upgrade installed plugins from their rocks servers.
     ///
     /// Without a target, it changes the nodes that have the plugin. kctl resolves the dependencies again and rewrites --lock.
     #[command(
         mut_arg("reference", |arg| arg.value_name("NAME[@VERSION]").help("The installed plugin. Default version: the newest").long_help(None).add(complete::plugins())),
-        mut_arg("dependencies", |arg| arg.help("More rocks, archives or directories with Lua modules that it needs").long_help(None))
+        mut_arg("dependencies", |arg| arg.help("More installed plugins to upgrade in the same reload; or rocks, archives or directories with Lua modules").long_help(None))
     )]
     Upgrade(Box<InstallArgs>),
     /// Install in one group the release that another group runs.
@@ -83,7 +83,7 @@ pub enum PluginCommand {
     List,
     /// List the revisions of a plugin, including removed plugins.
     History(HistoryArgs),
-    /// Restore an earlier revision of a plugin.
+    /// Restore an earlier revision of one plugin or several.
     ///
     /// After a removal, kctl also restores the plugin's configurations with their old ids.
     Undo(Box<UndoArgs>),
@@ -156,6 +156,9 @@ pub struct SignArgs {
     /// File to write. Default: the source with `.minisig` appended.
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
+    /// Version of Kong that will run the plugin, e.g. 3.4. A release leaves out the libraries that its Kong ships.
+    #[arg(long, value_name = "VERSION", value_parser = KongTarget::parse)]
+    pub kong: Option<KongTarget>,
     #[command(flatten)]
     pub source: SourceArgs,
 }
@@ -224,6 +227,9 @@ pub struct SourceArgs {
     /// The rocks of servers that kctl added to the dependencies.
     #[arg(skip)]
     pub libraries: Vec<RockOrigin>,
+    /// The Kongs that will load the plugin; empty if they are unknown or do not matter.
+    #[arg(skip)]
+    pub kongs: Vec<kctl_package::KnownKong>,
     #[command(flatten)]
     pub rocks: RocksArgs,
 }

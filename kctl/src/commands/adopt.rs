@@ -16,7 +16,7 @@ pub async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
     let node = ctx
         .client
         .call(|channel| {
-            let request = GetNodeRequest { id: id.clone() };
+            let request = GetNodeRequest { id: id.clone(), with_modules: false };
             async move { Ok(client::nodes(channel).get(request).await?.into_inner()) }
         })
         .await?;

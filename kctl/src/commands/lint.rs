@@ -53,7 +53,7 @@ fn reports(
         |loaded: Result<LoadedPackage, PackageError>, name: &str| -> Outcome<(LintReport, Option<Package>)> {
             match loaded {
                 Ok(loaded) => {
-                    let judged = lint::judge(&loaded, kong, policy)?;
+                    let judged = lint::judge(&loaded, &kong.into(), policy)?;
                     Ok(match kong.allows(&loaded.package.plugin) {
                         Ok(()) => (judged, Some(loaded.package)),
                         Err(e) => (LintReport::unpacked(&e, judged), None),
@@ -65,7 +65,7 @@ fn reports(
                     let bare = LoadOptions { name: named, ignore_rockspec: true, ..options.clone() };
                     match one(&bare) {
                         Ok(loaded) if e.code.as_str().starts_with("ROCKSPEC_") => {
-                            Ok((LintReport::unpacked(&e, lint::judge(&loaded, kong, policy)?), None))
+                            Ok((LintReport::unpacked(&e, lint::judge(&loaded, &kong.into(), policy)?), None))
                         }
                         _ => Ok((LintReport::refused(&e, name, kong), None)),
                     }

@@ -48,7 +48,7 @@ pub async fn drain(ctx: &CommandContext, args: NodesArgs) -> Outcome {
 
 async fn get(ctx: &CommandContext, node: &str) -> Result<NodeView, Fault> {
     let seen = ctx.client.call(|channel| {
-        let request = GetNodeRequest { id: node.to_owned() };
+        let request = GetNodeRequest { id: node.to_owned(), with_modules: false };
         async move { Ok(client::nodes(channel).get(request).await?.into_inner()) }
     });
     seen.await

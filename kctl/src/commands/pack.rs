@@ -32,7 +32,7 @@ struct PackOutput {
 
 pub fn run(printer: &Printer, args: &PackArgs) -> Outcome {
     let loaded = source::take(&args.source)?;
-    source::check(&loaded, &args.judge, &[args.judge.kong.unwrap_or_default()])?;
+    source::check(&loaded, &args.judge, &[args.judge.kong.unwrap_or_default().into()])?;
     let package = loaded.package;
     let unpacked = |e: std::io::Error| Fault::new(Code::PACK_FAILED, e.to_string());
     let (bytes, suffix) = match args.format {
@@ -75,16 +75,22 @@ fn describe(package: &Package, file: PathBuf, size: usize) -> PackOutput {
 
 /// Writes the file atomically. An error suggests another path for the flag `option`.
 pub fn write(path: &Path, bytes: &[u8], option: &str) -> Outcome {
-    let failed = |e: std::io::Error| {
-        Fault::new(Code::PACK_FAILED, format!("{}: {e}", path.display()))
-            .hint(format!("choose another place with {option}"))
-    };
-    let folder = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut part = tempfile::Builder::new()
-        .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644))
-        .tempfile_in(folder)
-        .map_err(failed)?;
-    std::io::Write::write_all(&mut part, bytes).map_err(failed)?;
-    part.persist(path).map_err(|e| failed(e.error))?;
+    let mut part = beside(path, option)?;
+    std::io::Write::write_all(&mut part, bytes).map_err(|e| not_written(path, option, &e))?;
+    part.persist(path).map_err(|e| not_written(path, option, &e.error))?;
     Ok(())
+}
+
+/// A temporary file in the directory of `path`.
+pub fn beside(path: &Path, option: &str) -> Outcome<tempfile::NamedTempFile> {
+    let folder = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let part = tempfile::Builder::new()
+        .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644))
+        .tempfile_in(folder);
+    Ok(part.map_err(|e| not_written(path, option, &e))?)
+}
+
+fn not_written(path: &Path, option: &str, error: &std::io::Error) -> Fault {
+    Fault::new(Code::PACK_FAILED, format!("{}: {error}", path.display()))
+        .hint(format!("choose another place with {option}"))
 }

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use kctl_package::{LoadOptions, Package, load, rock, shadows};
+use kctl_package::{KnownKong, LoadOptions, Package, load, module_name, rock};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::signature::check_subject;
@@ -53,7 +53,7 @@ pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
 fn install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> {
     let mut file = tempfile::Builder::new().suffix(".all.rock").tempfile()?;
     file.write_all(rock)?;
-    let allow_shadow = package.extras.iter().any(|extra| shadows(&extra.entry.path).is_some());
+    let allow_shadow = package.extras.iter().any(|extra| KnownKong::any_has(&module_name(&extra.entry.path)));
     let read = |allow_native| {
         let options = LoadOptions { allow_native, allow_shadow, ..LoadOptions::default() };
         load(file.path(), &options, &SandboxEvaluator).map(|read| (read, allow_native))

@@ -1,13 +1,17 @@
 //! Lists and shows plugins, nodes and members.
 
+use kctl_package::KnownKong;
 use kctl_shared::attention::would_restart;
 use kctl_shared::fault::Fault;
+use kctl_shared::node_state::NodeState;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{
     ClusterRequest, ClusterView, GetNodeRequest, GetPluginRequest, ListNodesRequest, ListPluginsRequest,
     NodeView, PluginView,
 };
 use kctl_shared::reach::{Reach, state_on};
+use kctl_shared::spec::Shipped;
+use kctl_shared::version::kong_numbers;
 
 use super::CommandContext;
 use crate::client::{self, Client};
@@ -107,9 +111,32 @@ pub async fn nodes(ctx: &CommandContext) -> Outcome {
     ctx.printer.many(&nodes, |n| format!("node/{}", n.id), |_| node_table(natural(&nodes, |n| &n.id)))
 }
 
+/// Each version of Kong in the group, with what one of its nodes reports about it.
+pub async fn group_kongs(ctx: &CommandContext, group: &str) -> Result<Vec<KnownKong>, Fault> {
+    let mut nodes = group_nodes(ctx, group).await?;
+    nodes.retain(|node| !node.kong_version.is_empty());
+    nodes.sort_by_key(|node| {
+        (kong_numbers(&node.kong_version).to_owned(), NodeState::parse(&node.state) != NodeState::Live)
+    });
+    nodes.dedup_by(|a, b| kong_numbers(&a.kong_version) == kong_numbers(&b.kong_version));
+
+    let mut kongs = Vec::new();
+    for NodeView { id, kong_version, .. } in nodes {
+        // A node may have left since the list.
+        let node = ask_for_node(ctx, GetNodeRequest { id, with_modules: true }).await.unwrap_or_default();
+        let shipped = Shipped { rocks: node.kong_rocks, modules: node.kong_modules.into_iter().collect() };
+        kongs.extend(KnownKong::new(&kong_version, shipped.into()));
+    }
+    Ok(kongs)
+}
+
 pub async fn get_node(ctx: &CommandContext, id: &str) -> Result<NodeView, Fault> {
+    ask_for_node(ctx, GetNodeRequest { id: id.to_owned(), with_modules: false }).await
+}
+
+async fn ask_for_node(ctx: &CommandContext, request: GetNodeRequest) -> Result<NodeView, Fault> {
     let view = ctx.client.call(|channel| {
-        let request = GetNodeRequest { id: id.to_owned() };
+        let request = request.clone();
         async move { Ok(client::nodes(channel).get(request).await?.into_inner()) }
     });
     view.await

@@ -2,10 +2,15 @@
 
 mod dependencies;
 mod fetch;
+mod lock;
 mod origins;
 mod plan;
+mod plugins;
+mod releases;
 
-use kctl_package::{LoadOptions, LoadedPackage, PackageError, gather, load_all_about, load_published};
+use kctl_package::{
+    KnownKong, LoadOptions, LoadedPackage, PackageError, gather, load_all_about, load_published,
+};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
@@ -16,7 +21,9 @@ use crate::fail::Outcome;
 use crate::instance;
 use crate::lint::{self, KongTarget, SandboxEvaluator};
 pub use dependencies::Destination;
-pub use fetch::{Fetched, NewLock, SourceRequest};
+pub use fetch::{Fetched, SourceRequest};
+pub use lock::NewLock;
+pub use plugins::PluginChoice;
 
 /// The files of a command without a cluster. Dropping this deletes the downloads.
 #[derive(Debug)]
@@ -52,27 +59,9 @@ pub fn options(source: &SourceArgs) -> Result<LoadOptions, Fault> {
         allow_native: source.allow_native,
         ignore_rockspec: source.ignore_rockspec,
         allow_shadow: source.allow_shadow,
+        kongs: source.kongs.clone(),
         ..LoadOptions::default()
     })
-}
-
-/// Sorts further sources into plugins of their own and dependencies of the plugin before them.
-pub fn each_plugin(source: &SourceArgs) -> Outcome<Vec<SourceArgs>> {
-    let bare = LoadOptions { name: None, version: None, ..options(source)? };
-    let one = |reference| SourceArgs { reference, dependencies: Vec::new(), ..source.clone() };
-    let mut plugins = vec![one(source.reference.clone())];
-    for path in &source.dependencies {
-        let is_plugin = match load_all_about(path, &bare, &SandboxEvaluator) {
-            _ if source.published.contains_key(path) => true,
-            Ok(_) => true,
-            Err(e) => matches!(e.code, Code::MULTIPLE_PLUGINS | Code::NAME_UNKNOWN),
-        };
-        match plugins.last_mut() {
-            Some(last) if !is_plugin => last.dependencies.push(path.clone()),
-            _ => plugins.push(one(path.clone())),
-        }
-    }
-    Ok(plugins)
 }
 
 /// Reads one plugin with its dependencies.
@@ -110,7 +99,13 @@ pub fn with_more(
     options: &LoadOptions,
     loaded: Result<LoadedPackage, PackageError>,
 ) -> Result<LoadedPackage, PackageError> {
-    let mut loaded = loaded?;
+    let mut loaded = loaded.map_err(|mut error| {
+        if error.code == Code::NO_PLUGIN_FOUND && !source.dependencies.is_empty() {
+            let name = source.reference.file_name().unwrap_or(source.reference.as_os_str());
+            error.message = format!("{}: {}", name.to_string_lossy(), error.message);
+        }
+        error
+    })?;
     if !source.dependencies.is_empty() {
         loaded.package = gather(loaded.package, &source.dependencies, options, &SandboxEvaluator)?;
     }
@@ -123,13 +118,13 @@ pub fn with_more(
 ///
 /// # Errors
 /// The first error that the linter finds, with the code of its rule.
-pub fn check(loaded: &LoadedPackage, args: &LintPolicyArgs, kongs: &[KongTarget]) -> Outcome {
+pub fn check(loaded: &LoadedPackage, args: &LintPolicyArgs, kongs: &[KnownKong]) -> Outcome {
     if args.no_lint {
         return Ok(());
     }
     for kong in kongs {
-        kong.allows(&loaded.package.plugin).map_err(Fault::from)?;
-        let report = lint::judge(loaded, *kong, &args.policy)?;
+        KongTarget::from(kong).allows(&loaded.package.plugin).map_err(Fault::from)?;
+        let report = lint::judge(loaded, kong, &args.policy)?;
         let Some(error) = report.error() else {
             eprintln!("✔ lint       {}", report.summary());
             continue;

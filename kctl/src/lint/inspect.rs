@@ -72,7 +72,7 @@ pub fn inspect(loaded: &LoadedPackage) -> std::io::Result<Inspection> {
 }
 
 fn for_kong(loaded: &LoadedPackage, kong: KongTarget) -> std::io::Result<Inspection> {
-    let (job, files) = report::job(loaded, kong);
+    let (job, files) = report::job(loaded, &kong.into());
     let output = child::run(&Job::Inspect(job), &files)?;
     let answer = output.lines.into_iter().find_map(|line| match line {
         ChildMessage::Inspected(json) => Some(serde_json::from_str(&json).map_err(|e| e.to_string())),

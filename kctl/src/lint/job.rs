@@ -1,6 +1,6 @@
 //! The protocol between kctl and the process that runs foreign Lua: one job in, lines out.
 
-use kctl_package::RockspecGlobals;
+use kctl_package::{KnownKong, RockspecGlobals};
 use kctl_shared::codes::Code;
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +23,8 @@ pub enum Job {
 pub struct PluginJob {
     pub plugin: String,
     pub kong: KongTarget,
+    /// The same Kong, with its modules.
+    pub known: KnownKong,
     pub files: Vec<FileHeader>,
     /// Modules that lie beside the plugin but are not part of the release: (module, file).
     pub beside: Vec<(String, String)>,

@@ -1,6 +1,6 @@
 //! Checks one plugin and collects the findings, with the severities that the policies set.
 
-use kctl_package::{LoadedPackage, PackageError};
+use kctl_package::{KnownKong, LoadedPackage, PackageError};
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 use serde::Serialize;
@@ -146,7 +146,7 @@ fn origin(loaded: &LoadedPackage, key: &str) -> String {
 }
 
 /// The job for a package, and the contents of its files.
-pub(super) fn job(loaded: &LoadedPackage, kong: KongTarget) -> (PluginJob, Vec<&[u8]>) {
+pub(super) fn job<'a>(loaded: &'a LoadedPackage, kong: &KnownKong) -> (PluginJob, Vec<&'a [u8]>) {
     let package = &loaded.package;
     let key = |path: &str| format!("kong/plugins/{}/{path}", package.plugin);
     let origin = |key: &str| origin(loaded, key);
@@ -164,7 +164,8 @@ pub(super) fn job(loaded: &LoadedPackage, kong: KongTarget) -> (PluginJob, Vec<&
     });
     let job = PluginJob {
         plugin: package.plugin.to_string(),
-        kong,
+        kong: kong.into(),
+        known: kong.clone(),
         files: files.chain(extras).collect(),
         beside: package.left_out.iter().flat_map(|f| modules_of(f)).collect(),
         dicts: package
@@ -181,7 +182,7 @@ pub(super) fn job(loaded: &LoadedPackage, kong: KongTarget) -> (PluginJob, Vec<&
 ///
 /// # Errors
 /// Those of starting a process.
-pub fn judge(loaded: &LoadedPackage, kong: KongTarget, policies: &[Policy]) -> std::io::Result<LintReport> {
+pub fn judge(loaded: &LoadedPackage, kong: &KnownKong, policies: &[Policy]) -> std::io::Result<LintReport> {
     let package = &loaded.package;
     let (job, bytes) = job(loaded, kong);
     let told = child::run(&Job::Plugin(job.clone()), &bytes)?;
@@ -219,7 +220,7 @@ pub fn judge(loaded: &LoadedPackage, kong: KongTarget, policies: &[Policy]) -> s
 
     let findings = findings(raws, &job.files, policies);
     let digest = package.digest().to_string();
-    let report = LintReport::new(package.plugin.as_str(), &package.version, digest, kong, Vec::new());
+    let report = LintReport::new(package.plugin.as_str(), &package.version, digest, job.kong, Vec::new());
     Ok(LintReport { priority, needs, ..report }.with_findings(findings))
 }
 

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_package::{Require, Scan};
 use kctl_shared::codes::Code;
 
+use super::dicts;
 use super::job::{PluginJob, RawFinding};
-use super::{dicts, modules};
 
 /// Modules below `kong.plugins.NAME` that Kong or its worker loads by itself.
 const ENTRIES: [&str; 7] =
@@ -105,7 +105,7 @@ impl<'a> Sources<'a> {
             }
         }
         found.extend(self.gone(&reachable, ran));
-        found.extend(self.taken(listed));
+        found.extend(self.taken());
         found
     }
 
@@ -115,13 +115,12 @@ impl<'a> Sources<'a> {
         optional: bool,
         listed: &dyn Fn(&str) -> bool,
     ) -> Option<(Code, String)> {
-        let kong = self.job.kong;
         if self.file(module).is_some() {
             return None;
         }
 
         if let Some((_, file)) = self.job.beside.iter().find(|(m, _)| m == module) {
-            if modules::provides(module, kong) || listed(module) {
+            if self.job.known.has(module) || listed(module) {
                 return Some((
                     Code::MODULE_KONGS_OWN,
                     format!("{module} is required; Kong loads its own one, and {file} is not packed"),
@@ -142,7 +141,7 @@ impl<'a> Sources<'a> {
 
         if module == "kong" || module.starts_with("kong.") {
             return match plugin_of(module) {
-                Some(name) if modules::provides(module, kong) => {
+                Some(name) if self.job.known.has(module) => {
                     Some((Code::BUNDLED_MODULE, format!("{module} is a part of Kong's own plugin {name}")))
                 }
                 Some(name) => Some((Code::OTHER_PLUGIN, format!("{module} is a part of the plugin {name}"))),

@@ -1,8 +1,8 @@
 //! The version of Kong that a plugin is checked for.
 
-use kctl_package::PackageError;
+use kctl_package::{KnownKong, PackageError};
 use kctl_shared::codes::Code;
-use kctl_shared::name::{PluginName, comes_with};
+use kctl_shared::name::PluginName;
 use serde::{Deserialize, Serialize};
 
 /// The newest known version of each line, for `3.x` and the like.
@@ -28,7 +28,7 @@ impl KongTarget {
     /// A message for the command line.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = || format!("{text:?} is not a version of Kong such as 3.9, 2.8 or 3.x");
-        let mut parts = text.trim_start_matches('v').split('.');
+        let mut parts = text.trim_start_matches('v').trim_end_matches("-enterprise-edition").split('.');
         let major = parts.next().and_then(|p| p.parse().ok()).ok_or_else(wrong)?;
         let minor = match parts.next() {
             None | Some("x") => {
@@ -45,8 +45,7 @@ impl KongTarget {
     /// # Errors
     /// `PLUGIN_BUNDLED`.
     pub fn allows(self, plugin: &PluginName) -> Result<(), PackageError> {
-        let number = |n: u32| u16::try_from(n).unwrap_or(u16::MAX);
-        if !comes_with(plugin.as_str(), (number(self.major), number(self.minor))) {
+        if !KnownKong::from(self).bundles(plugin.as_str()) {
             return Ok(());
         }
         let message = format!("{plugin} is a plugin that comes with Kong {self}");
@@ -57,6 +56,19 @@ impl KongTarget {
     /// The version as a number that can be compared: 3.9 is 309.
     pub fn number(self) -> u32 {
         self.major * 100 + self.minor
+    }
+}
+
+impl From<KongTarget> for KnownKong {
+    fn from(target: KongTarget) -> Self {
+        let number = |n: u32| u16::try_from(n).unwrap_or(u16::MAX);
+        Self::of_line((number(target.major), number(target.minor)))
+    }
+}
+
+impl From<&KnownKong> for KongTarget {
+    fn from(kong: &KnownKong) -> Self {
+        Self { major: kong.line.0.into(), minor: kong.line.1.into() }
     }
 }
 

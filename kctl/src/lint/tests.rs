@@ -23,6 +23,7 @@ fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<(String, String, u32, String)
     let job = Job::Plugin(PluginJob {
         plugin: "p".into(),
         kong: KongTarget::parse(kong).unwrap(),
+        known: KongTarget::parse(kong).unwrap().into(),
         files: heads.collect(),
         beside: vec![("resty.beside".into(), "lib/resty/beside.lua".into())],
         dicts: vec!["declared".into()],

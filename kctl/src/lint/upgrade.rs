@@ -40,8 +40,8 @@ impl UpgradeCheck<'_> {
             dependencies: Vec::new(),
             oddities: Vec::new(),
         };
-        let before = running.map(|kong| judge(&loaded, kong, self.policies)).transpose()?;
-        let mut report = judge(&loaded, self.target, self.policies)?;
+        let before = running.map(|kong| judge(&loaded, &kong.into(), self.policies)).transpose()?;
+        let mut report = judge(&loaded, &self.target.into(), self.policies)?;
 
         let is_borrowed = |finding: &Finding| borrowed.iter().any(|file| file.entry.path == finding.file);
         let mut findings = std::mem::take(&mut report.findings);

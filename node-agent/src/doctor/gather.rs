@@ -86,8 +86,13 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
     let (version, dialect) = trials::version(place).await;
     let prefix = place.prefix(dialect.grammar);
     let runnable = version.is_ok();
-    let mut facts =
-        Facts { conf_path: place.conf.clone(), prefix, dialect, version: Some(version), ..Facts::default() };
+    let mut facts = Facts {
+        conf_path: place.conf.clone(),
+        prefix,
+        dialect: dialect.clone(),
+        version: Some(version),
+        ..Facts::default()
+    };
     if facts.is_of_no_known_kind() {
         return facts;
     }
@@ -156,7 +161,7 @@ pub(super) fn armed_env(file: Result<&ConfFile, &ConfError>, facts: &Facts) -> R
     match (facts.dialect.armed, file) {
         (Some(_), _) => KongEnv::read(&facts.prefix, &facts.dialect),
         // nginx reads the node's own file.
-        (None, Ok(file)) => KongEnv::of(file, &facts.prefix, facts.dialect),
+        (None, Ok(file)) => KongEnv::of(file, &facts.prefix, facts.dialect.clone()),
         (None, Err(error)) => Err(error.clone().into()),
     }
 }

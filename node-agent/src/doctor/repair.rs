@@ -235,7 +235,7 @@ impl<'a> Repairer<'a> {
             how,
             limit,
             memory: preflight::MEMORY,
-            dialect: self.facts.dialect,
+            dialect: self.facts.dialect.clone(),
             directory: &self.facts.directory,
             declared: None,
             stored: None,
@@ -324,7 +324,7 @@ impl<'a> Repairer<'a> {
             prefix: &self.facts.prefix.join("doctor"),
             conf: &self.file.text,
             environment: self.environment.clone(),
-            dialect: self.facts.dialect,
+            dialect: self.facts.dialect.clone(),
             limit: self.place.limit * 5,
             planned: custom_plugins(&self.file.text, &self.facts.dialect)?,
         };

@@ -6,9 +6,10 @@
 mod version;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use kctl_shared::codes::Code;
-use kctl_shared::name::{BUNDLED, comes_with};
+use kctl_shared::name::BUNDLED;
 use kctl_shared::spec::Failure;
 
 pub use version::KongVersion;
@@ -69,7 +70,7 @@ pub enum PreflightSupport {
 }
 
 /// The features of one Kong version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dialect {
     pub version: KongVersion,
     pub grammar: Grammar,
@@ -79,6 +80,8 @@ pub struct Dialect {
     pub armed: Option<&'static str>,
     /// First line of an empty declarative configuration.
     pub format_version: &'static str,
+    /// The plugins that `bundled` stands for: those of open-source Kong, until the node's Kong has named its own.
+    pub bundled: Arc<BTreeSet<String>>,
 }
 
 impl Default for Dialect {
@@ -120,15 +123,14 @@ impl Dialect {
 
     /// Whether the plugin comes with this Kong.
     pub fn has(&self, plugin: &str) -> bool {
-        comes_with(plugin, self.version.line())
+        self.bundled.contains(plugin)
     }
 
     /// A list with `bundled` replaced by the names of the plugins that come with this Kong.
     pub fn expanded(&self, names: &[String]) -> BTreeSet<String> {
         let bundled = names.iter().any(|name| name == "bundled");
         let told = names.iter().filter(|name| *name != "bundled").cloned();
-        let own = BUNDLED.iter().map(|(name, _)| *name).filter(|name| bundled && self.has(name));
-        told.chain(own.map(str::to_owned)).collect()
+        told.chain(self.bundled.iter().filter(|_| bundled).cloned()).collect()
     }
 
     /// Whether the exit code of `kong migrations list` shows pending migrations.
@@ -148,8 +150,10 @@ impl Dialect {
 
     fn table(version: KongVersion) -> Self {
         let since = |major, minor, patch| version >= KongVersion::new(major, minor, patch);
+        let bundled = BUNDLED.iter().filter(|(_, since)| *since <= version.line());
         Self {
             version,
+            bundled: Arc::new(bundled.map(|(name, _)| (*name).to_owned()).collect()),
             grammar: grammar(version),
             takes: if since(0, 11, 0) { ReloadMethod::Reload } else { ReloadMethod::Restart },
             trials: if since(1, 1, 0) {

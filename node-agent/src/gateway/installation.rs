@@ -3,8 +3,10 @@
 //! Kong's executable does not say where the rest is. Packages put it into the `bin` of the tree. Other installations
 //! start it through a script, which names the tree or the next executable.
 
+mod modules;
 mod rocks;
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::Read as _;
@@ -12,14 +14,17 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use kctl_shared::spec::KongRocks;
+use kctl_shared::spec::Shipped;
 use rustix::fs::Access;
 
-use super::dialect::KongVersion;
+use super::dialect::Dialect;
+use rocks::Manifest;
 
 const MANIFEST: &str = "lib/luarocks/rocks-5.1/manifest";
 /// The module with Kong's version.
 const META: &str = "share/lua/5.1/kong/meta.lua";
+/// The module with the bundled plugins.
+const CONSTANTS: &str = "share/lua/5.1/kong/constants.lua";
 /// LuaJIT searches this tree by default.
 const SYSTEM_TREE: &str = "/usr/local";
 /// Limits for the scripts that start Kong.
@@ -86,14 +91,28 @@ impl Installation {
         stamp(self.manifests())
     }
 
-    /// The rocks that this version of Kong ships; empty if no tree has it.
-    pub fn rocks(&self, version: KongVersion) -> KongRocks {
-        let mut manifests = self.manifests().filter_map(|manifest| fs::read(manifest).ok());
-        manifests.find_map(|manifest| rocks::shipped(&manifest, version)).unwrap_or_default()
+    /// The rocks and modules that this Kong ships. It finds its modules by the templates of `search_path`.
+    pub fn shipped(&self, dialect: &Dialect, search_path: &[String]) -> Shipped {
+        let roots = modules::roots(search_path);
+        // Modules are in `share/lua/5.1` or `lib/lua/5.1` of a tree.
+        let on_path = roots.iter().filter_map(|root| root.ancestors().nth(3)).map(|tree| tree.join(MANIFEST));
+        let mut files: Vec<PathBuf> = self.manifests().collect();
+        files.extend(&on_path.collect::<BTreeSet<_>>() - &files.iter().cloned().collect());
+        let manifests: Vec<Manifest> =
+            files.iter().filter_map(|file| Manifest::parse(&fs::read(file).ok()?)).collect();
+
+        let rocks = manifests.iter().find_map(|manifest| manifest.shipped(dialect)).unwrap_or_default();
+        let found: Vec<_> = roots.iter().map(|root| modules::below(root)).collect();
+        let owners = manifests
+            .iter()
+            .flat_map(|manifest| &manifest.owners)
+            .map(|(module, rock)| (module.as_str(), rocks.contains_key(rock)));
+        Shipped { modules: modules::of_kong(&found, &owners.rev().collect(), dialect), rocks }
     }
 
     fn files(&self) -> impl Iterator<Item = PathBuf> {
-        self.executables.iter().cloned().chain(self.trees.iter().map(|tree| tree.join(META)))
+        let modules = self.trees.iter().flat_map(|tree| [META, CONSTANTS].map(|file| tree.join(file)));
+        self.executables.iter().cloned().chain(modules)
     }
 
     fn manifests(&self) -> impl Iterator<Item = PathBuf> {
@@ -171,18 +190,61 @@ mod tests {
         write(&at("outer"), &format!("#!/bin/sh\nexec {} \"$@\"", at("inner").display()));
         write(&at("alone"), "\x7fELF");
 
-        let version = KongVersion::new(2, 7, 9);
+        let rocks = |installation: &Installation, version| {
+            installation.shipped(&Dialect::of(version).unwrap(), &[]).rocks
+        };
         let shipped = [("kong", "2.7.9-0"), ("lua-fs", "1.8.0-1"), ("penlight", "1.13.1-1")];
-        let shipped: KongRocks = shipped.map(|(name, version)| (name.into(), version.into())).into();
+        let shipped: kctl_shared::spec::KongRocks =
+            shipped.map(|(name, version)| (name.into(), version.into())).into();
         for bin in ["tree/bin/kong", "link", "outer"] {
             let installation = Installation::of(&at(bin));
-            assert_eq!(installation.rocks(version), shipped, "{bin}");
-            assert!(installation.rocks(KongVersion::new(2, 7, 8)).is_empty(), "{bin}");
+            assert_eq!(rocks(&installation, "2.7.9"), shipped, "{bin}");
+            assert_eq!(rocks(&installation, "2.7.9.3"), shipped, "{bin}");
+            assert!(rocks(&installation, "2.7.8").is_empty(), "{bin}");
 
             let before = installation.stamp();
             write(&at("tree").join(META), bin);
             assert_ne!(installation.stamp(), before, "{bin}");
         }
-        assert!(Installation::of(&at("alone")).rocks(version).is_empty());
+        assert!(rocks(&Installation::of(&at("alone")), "2.7.9").is_empty());
+    }
+
+    #[test]
+    fn modules_that_people_added_to_the_tree_are_not_those_of_kong() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |path: &str| dir.path().join(path);
+        let add =
+            |files: &[&str]| files.iter().for_each(|file| write(&at("tree/share/lua/5.1").join(file), ""));
+        let owners =
+            r#"modules = { uuid = { "uuid/0.3-1" }, ["kong.plugins.paid.handler"] = { "paid/1-1" },"#;
+        let paid = r#"repository = { paid = { ["1-1"] = { { arch = "installed" } } },"#;
+        write(
+            &at("tree").join(MANIFEST),
+            &TEXT.replace("modules = {", owners).replace("repository = {", paid),
+        );
+        add(&[
+            "kong/meta.ljbc",
+            "kong/plugins/paid/handler.lua",
+            "pl/path.lua",
+            "uuid.lua",
+            "loose/init.lua",
+            "a.b.lua",
+        ]);
+        write(&at("openresty/lualib/cjson.so"), "");
+
+        let dialect = Dialect {
+            bundled: BTreeSet::from(["paid".to_owned()]).into(),
+            ..Dialect::of("2.7.9.1").unwrap()
+        };
+        let path = ["tree/share/lua/5.1/?.lua", "tree/share/lua/5.1/?/init.lua", "openresty/lualib/?.so"]
+            .map(|template| at(template).display().to_string());
+        let shipped = |path| Installation::of(&at("kong")).shipped(&dialect, path);
+        let modules = |path| shipped(path).modules.into_iter().collect::<Vec<_>>().join(" ");
+        assert_eq!(modules(&path), "cjson cjson.safe kong.meta kong.plugins.paid.handler loose pl.path");
+        assert!(shipped(&path).rocks.contains_key("paid"));
+        assert_eq!(modules(&path[2..]), "", "Kong itself is not on this path");
+
+        add(&["kong/plugins/copied/handler.lua"]);
+        assert_eq!(modules(&path), "cjson cjson.safe kong.meta kong.plugins.paid.handler pl.path");
     }
 }

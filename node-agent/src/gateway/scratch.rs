@@ -99,6 +99,7 @@ impl Scratch {
     pub fn write(&self, name: &str, text: &[u8]) -> Result<PathBuf, Failure> {
         let path = self.directory.path().join(name);
         let written = || -> io::Result<()> {
+            path.parent().map_or(Ok(()), fs::create_dir_all)?;
             let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
             if let Some((uid, gid)) = self.user {
                 fchown(&file, Some(uid), Some(gid))?;

@@ -4,12 +4,12 @@
 use std::fmt;
 use std::sync::OnceLock;
 
-/// Version of Kong.
+/// Version of Kong. Only Kong Enterprise has a fourth number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version(pub u16, pub u16, pub u16);
+pub struct Version(pub u16, pub u16, pub u16, pub Option<u16>);
 
 /// The version of all recordings.
-const NEWEST: Version = Version(3, 9, 1);
+const NEWEST: Version = Version(3, 9, 1, None);
 
 static SIMULATED: OnceLock<Version> = OnceLock::new();
 
@@ -21,7 +21,8 @@ impl Version {
             return Some(NEWEST);
         }
         let mut parts = rest.strip_prefix('-')?.split('.').map(str::parse);
-        let version = Self(parts.next()?.ok()?, parts.next()?.ok()?, parts.next().unwrap_or(Ok(0)).ok()?);
+        let (major, minor) = (parts.next()?.ok()?, parts.next()?.ok()?);
+        let version = Self(major, minor, parts.next().unwrap_or(Ok(0)).ok()?, parts.next().transpose().ok()?);
         parts.next().is_none().then_some(version)
     }
 
@@ -33,7 +34,8 @@ impl Version {
 
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", self.0, self.1, self.2)
+        write!(f, "{}.{}.{}", self.0, self.1, self.2)?;
+        self.3.map_or(Ok(()), |build| write!(f, ".{build}"))
     }
 }
 
@@ -50,7 +52,12 @@ pub fn simulated() -> Version {
 
 /// Whether the simulated version is this one or a later one.
 pub fn since(major: u16, minor: u16, patch: u16) -> bool {
-    simulated() >= Version(major, minor, patch)
+    simulated() >= Version(major, minor, patch, None)
+}
+
+/// Whether the simulated version is one of Kong Enterprise.
+pub fn is_enterprise() -> bool {
+    simulated().3.is_some()
 }
 
 /// Whether the version is older than 0.9, which has another command line and a YAML file.
@@ -66,10 +73,11 @@ mod tests {
     fn an_executables_name_says_which_kong_it_is() {
         for (name, version) in [
             ("kong", Some(NEWEST)),
-            ("kong-2.8.5", Some(Version(2, 8, 5))),
-            ("kong-0.14", Some(Version(0, 14, 0))),
+            ("kong-2.8.5", Some(Version(2, 8, 5, None))),
+            ("kong-0.14", Some(Version(0, 14, 0, None))),
             ("kong-x", None),
-            ("kong-1.2.3.4", None),
+            ("kong-3.4.3.29", Some(Version(3, 4, 3, Some(29)))),
+            ("kong-1.2.3.4.5", None),
             ("kongx", None),
             ("kctl", None),
         ] {

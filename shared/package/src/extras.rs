@@ -18,7 +18,8 @@ use super::rockspec::Evaluator;
 use super::source::LoadOptions;
 use super::{FileEntry, Package, PackagedFile, artifact, check, path};
 
-pub use shadow::{refuse_shadows, shadows};
+pub(super) use shadow::is_on_all;
+pub use shadow::{module_name, refuse_shadows, shadows};
 
 type Files = Vec<(String, Vec<u8>)>;
 
@@ -56,11 +57,7 @@ pub(super) fn fits(plugin: &PluginName, file: &str, limits: &Limits) -> Result<(
         return invalid("is not a Lua module");
     }
     let own = file.starts_with(&format!("kong/plugins/{plugin}/"));
-    if own
-        || path::is_in_ignored_dir(file)
-        || path::hidden(file)
-        || file.trim_end_matches(".lua").contains('.')
-    {
+    if own || path::hidden(file) || file.trim_end_matches(".lua").contains('.') {
         return invalid("cannot be a module beside the plugin");
     }
     if let Some(place) = path::canonical(file).filter(|c| c.above.is_empty()) {
@@ -113,7 +110,7 @@ pub fn gather(
                 .hint("give its .rock, or a directory or archive with its rockspec"));
         }
         if !options.allow_shadow {
-            refuse_shadows(files.iter().map(|(path, _)| path.as_str())).map_err(named)?;
+            refuse_shadows(files.iter().map(|(path, _)| path.as_str()), &options.kongs).map_err(named)?;
         }
 
         for (path, bytes) in files {
@@ -166,7 +163,6 @@ mod tests {
             ("resty/foo.txt", "MODULE_INVALID"),
             ("kong/plugins/mine/more.lua", "MODULE_INVALID"),
             ("resty/foo.bar.lua", "MODULE_INVALID"),
-            ("test/foo.lua", "MODULE_INVALID"),
             ("kong/plugins/key-auth/handler.lua", "PLUGIN_BUNDLED"),
             ("kong/plugins/key-auth/more.lua", "PLUGIN_BUNDLED"),
             ("kong/plugins/other/handler.lua", "MULTIPLE_PLUGINS"),
@@ -194,7 +190,7 @@ mod tests {
     fn extra_modules_are_part_of_the_release_and_its_artifact() {
         let plain = plain("mine");
         let extras = vec![
-            ("resty/foo.lua".to_owned(), b"return 1".to_vec()),
+            ("resty/spec/foo.lua".to_owned(), b"return 1".to_vec()),
             ("kong/plugins/shared/util.lua".to_owned(), b"return 2".to_vec()),
         ];
         let more = plain.clone().with_extras(extras.clone(), &Limits::default()).unwrap();

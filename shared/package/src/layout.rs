@@ -38,7 +38,8 @@ pub(super) struct Query<'a> {
     /// The only rockspec to use, if the user gave one.
     pub rockspec: Option<RockspecFile>,
     pub ignore_rockspec: bool,
-    pub allow_shadow: bool,
+    /// Copies of the modules that these Kongs have are left out; `None` takes them too.
+    pub kongs: Option<&'a [super::KnownKong]>,
     /// Rockspecs of the archive around this one.
     pub outer: Vec<RockspecFile>,
 }
@@ -150,7 +151,7 @@ pub(super) fn find(
     let root = if above.is_empty() { String::new() } else { format!("{above}/") };
     let root = (layout == Layout::Placed).then_some(root.as_str());
     let own = OwnFiles { plugin: &plugin, list: &list, files: &files, root };
-    let beside = extra_modules::find(&tree, &search, &own, rockspec.as_ref(), query.allow_shadow);
+    let beside = extra_modules::find(&tree, &search, &own, rockspec.as_ref(), query.kongs);
 
     let taken = |path: &str| beside.listing.iter().any(|(_, from)| from == path);
     let bare = (layout == Layout::Bare).then_some(above.as_str());

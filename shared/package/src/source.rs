@@ -15,7 +15,7 @@ use super::layout::{self, ChosenPlugin, Outcome, Query};
 use super::limits::Limits;
 use super::rockspec::Evaluator;
 use super::tree::Tree;
-use super::{Package, archive, around, artifact, directory, naming, published};
+use super::{KnownKong, Package, archive, around, artifact, directory, naming, published};
 
 /// How to load a package.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +30,8 @@ pub struct LoadOptions {
     pub ignore_rockspec: bool,
     /// Also take modules beside the plugin that replace Kong's own.
     pub allow_shadow: bool,
+    /// The Kongs that will load the plugin; empty if they are unknown.
+    pub kongs: Vec<KnownKong>,
     pub limits: Limits,
 }
 
@@ -48,7 +50,7 @@ impl LoadOptions {
             wanted: self.name.as_ref(),
             allow_native: self.allow_native,
             ignore_rockspec: self.ignore_rockspec,
-            allow_shadow: self.allow_shadow,
+            kongs: (!self.allow_shadow).then_some(&self.kongs),
             rockspec: None,
             stem,
             archive,

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kctl_shared::version::{kong_line, kong_numbers};
+
 use crate::{Requirement, RockVersion, split_name};
 
 /// Lines `NAME KONG=VERSION …`: the rock's version from that Kong on. `-` ends it, and `?` is a version that varies with
@@ -10,7 +12,7 @@ const KONG: &str = include_str!("provided/kong.txt");
 /// The same for OpenResty and LuaJIT, whose libraries are in no tree of LuaRocks.
 const OPENRESTY: &str = include_str!("provided/openresty.txt");
 /// The first and last version of the tables.
-const KNOWN: [(u32, u32); 2] = [(2, 8), (3, 9)];
+const KNOWN: [(u16, u16); 2] = [(2, 8), (3, 9)];
 /// Kong's forks, and the rocks whose modules they have.
 const FORKS: [(&str, &str); 2] = [("kong-pgmoon", "pgmoon"), ("kong-lapis", "lapis")];
 
@@ -42,12 +44,8 @@ pub struct Provided {
 }
 
 impl KongRocks {
-    fn numbers(&self) -> &str {
-        self.version.split(|c: char| !c.is_ascii_digit() && c != '.').next().unwrap_or_default()
-    }
-
-    fn minor(&self) -> (u32, u32) {
-        minor(self.numbers()).unwrap_or(KNOWN[1])
+    fn minor(&self) -> (u16, u16) {
+        kong_line(&self.version).unwrap_or(KNOWN[1])
     }
 
     /// Whether the versions are those of another Kong, the nearest one that kctl knows.
@@ -75,21 +73,16 @@ impl KongRocks {
                 rocks.insert(original.into(), version);
             }
         }
-        rocks.insert("kong".into(), RockVersion::parse(self.numbers()));
+        rocks.insert("kong".into(), RockVersion::parse(kong_numbers(&self.version)));
         rocks
     }
 }
 
-fn minor(version: &str) -> Option<(u32, u32)> {
-    let mut numbers = version.split('.').map(|number| number.parse().ok());
-    Some((numbers.next()??, numbers.next()??))
-}
-
-fn table(text: &str, kong: (u32, u32)) -> impl Iterator<Item = (String, Option<RockVersion>)> {
+fn table(text: &str, kong: (u16, u16)) -> impl Iterator<Item = (String, Option<RockVersion>)> {
     text.lines().filter_map(move |line| {
         let (name, changes) = line.split_once(' ')?;
         let mut changes = changes.split(' ').filter_map(|change| change.split_once('='));
-        let (_, version) = changes.rfind(|(since, _)| minor(since).is_some_and(|since| since <= kong))?;
+        let (_, version) = changes.rfind(|(since, _)| kong_line(since).is_some_and(|since| since <= kong))?;
         (version != "-").then(|| (name.to_owned(), RockVersion::parse(version)))
     })
 }

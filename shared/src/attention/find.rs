@@ -105,7 +105,7 @@ fn configs_waiting(group: &GroupView) -> Option<AttentionItem> {
 fn kong_skew(view: &StatusView) -> Vec<AttentionItem> {
     let mut groups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for node in view.nodes.iter().filter(|n| !n.kong_version.is_empty()) {
-        groups.entry(&node.group).or_default().insert(&node.kong_version);
+        groups.entry(&node.group).or_default().insert(crate::version::kong_numbers(&node.kong_version));
     }
     let skewed = groups.into_iter().filter(|(_, versions)| versions.len() > 1);
     let of_group = skewed.map(|(group, versions)| {

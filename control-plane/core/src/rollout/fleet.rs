@@ -10,7 +10,7 @@ use kctl_shared::level::Level;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::node_state::NodeState;
-use kctl_shared::spec::{Grant, KongRocks, KongState, NodeStatus, PluginStatus};
+use kctl_shared::spec::{Grant, KongState, NodeStatus, PluginStatus, Shipped};
 use kctl_shared::time::Timestamp;
 
 use super::detach::{LEASE_MARGIN_MS, LEASE_MS};
@@ -152,7 +152,7 @@ pub struct AgentReport {
     pub build: AgentBuild,
     pub certificate: Option<CertificateReport>,
     /// Shared: all nodes with one version of Kong have the same.
-    pub kong_rocks: Option<Arc<KongRocks>>,
+    pub shipped: Option<Arc<Shipped>>,
     /// The version that its Kong reported last, while the status has none.
     pub former_kong_version: Option<Box<str>>,
 }

@@ -17,7 +17,7 @@ pub const TIMESTAMP: &str = "google.protobuf.Timestamp";
 pub fn is_omitted_when_empty(field: &FieldDescriptor) -> bool {
     matches!(
         field.full_name().strip_prefix("kctl.v1.NodeView."),
-        Some("kong_rocks" | "plugins_setting" | "plugins_origin")
+        Some("kong_rocks" | "kong_modules" | "plugins_setting" | "plugins_origin")
     )
 }
 

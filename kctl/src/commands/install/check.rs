@@ -1,6 +1,6 @@
 //! The second step of an install: finds what Kong or the control plane would reject, before anything is uploaded.
 
-use kctl_package::{LoadedPackage, Package};
+use kctl_package::{KnownKong, LoadedPackage, Package};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
@@ -8,7 +8,7 @@ use kctl_shared::proto::v1::PluginView;
 
 use super::{InstallOptions, ResolvedPlugin, instances};
 use crate::commands::change::group_name;
-use crate::commands::read::{group_nodes, group_plugins};
+use crate::commands::read::{group_kongs, group_nodes, group_plugins};
 use crate::commands::{CommandContext, sign, source};
 use crate::fail::Outcome;
 use crate::instance::Changes;
@@ -46,7 +46,7 @@ pub(super) async fn check_for_group(
     let group = group_name(&options.request.group);
     let lint = &options.lint;
     let kongs = match lint.kong {
-        Some(kong) => vec![kong],
+        Some(kong) => vec![kong.into()],
         None if lint.no_lint => Vec::new(),
         None => kongs(ctx, group).await?,
     };
@@ -55,13 +55,14 @@ pub(super) async fn check_for_group(
     }
 
     let installed = group_plugins(ctx, group).await?;
-    for package in signed.iter().map(|(_, loaded)| &loaded.package) {
-        if !lint.no_lint {
-            no_clash(package, &installed)?;
-        }
+    let packages: Vec<&Package> = signed.iter().map(|(_, loaded)| &loaded.package).collect();
+    if !lint.no_lint {
+        no_clash(&packages, &installed)?;
+    }
+    for package in packages {
         instances::warn_of_lost_priority(ctx, package, &installed).await;
         let before = installed.iter().any(|view| view.name == package.plugin.as_str() && view.set_nginx);
-        print_needs(package, options.request.set_nginx.unwrap_or(before))?;
+        print_needs(package, options.sets_nginx(package.plugin.as_str()).unwrap_or(before))?;
     }
 
     Ok(signed
@@ -89,14 +90,23 @@ pub(super) fn print_contents(verb: &str, package: &Package) {
     }
 }
 
-/// Finds conflicts with installed plugins before the upload; the control plane would reject them after it.
-fn no_clash(package: &Package, installed: &[PluginView]) -> Result<(), Fault> {
-    let others: Vec<OtherRelease> = installed.iter().map(OtherRelease::from).collect();
-    match clashes(package, &others).first() {
-        None => Ok(()),
-        Some(clash) => Err(Fault::new(Code::MODULE_CONFLICT, clash.to_string())
-            .hint("put the same module into both plugins, or into only one of them")),
-    }
+/// Finds conflicts among the releases that the group will have, before the upload; the control plane would reject them after it.
+fn no_clash(packages: &[&Package], installed: &[PluginView]) -> Result<(), Fault> {
+    let is_new = |name: &str| packages.iter().any(|package| package.plugin.as_str() == name);
+    let staying = installed.iter().filter(|view| !is_new(&view.name)).map(OtherRelease::from);
+    let all: Vec<OtherRelease> = packages.iter().copied().map(OtherRelease::from).chain(staying).collect();
+    let Some(clash) = packages.iter().flat_map(|package| clashes(package, &all)).next() else {
+        return Ok(());
+    };
+
+    let hint = match is_new(&clash.other) {
+        true => "put the same module into both plugins, or into only one of them".into(),
+        false => format!(
+            "plugins that share a module change it together: add a release of {} with the same module to this command",
+            clash.other
+        ),
+    };
+    Err(Fault::new(Code::MODULE_CONFLICT, clash.to_string()).hint(hint))
 }
 
 /// Prints the nginx settings that the plugin needs, and who has to set them.
@@ -116,21 +126,20 @@ fn print_needs(package: &Package, set: bool) -> Result<(), Fault> {
 }
 
 /// The versions of Kong in the group; the newest known version if no node reports one.
-async fn kongs(ctx: &CommandContext, group: &str) -> Outcome<Vec<Kong>> {
-    let nodes = group_nodes(ctx, group).await?;
-    let mut found: Vec<Kong> = nodes.iter().filter_map(|n| Kong::parse(&n.kong_version).ok()).collect();
-    found.sort_by_key(|k| k.number());
-    found.dedup();
+async fn kongs(ctx: &CommandContext, group: &str) -> Outcome<Vec<KnownKong>> {
+    let mut found = group_kongs(ctx, group).await?;
+    found.sort_by_key(|kong| kong.line);
+    found.dedup_by(|a, b| (a.line, &a.shipped.modules) == (b.line, &b.shipped.modules));
 
     if found.is_empty() {
         let assumed = Kong::default();
-        if !nodes.is_empty() {
+        if !group_nodes(ctx, group).await?.is_empty() {
             eprintln!(
                 "▲ no node of group {group} has reported its version of Kong, so the linter assumes {assumed}; \
                  name another with --kong"
             );
         }
-        found.push(assumed);
+        found.push(assumed.into());
     }
     Ok(found)
 }

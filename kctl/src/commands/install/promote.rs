@@ -12,43 +12,64 @@ use super::options::method;
 use super::{InstallOptions, follow, start, upload};
 use crate::cli::PromoteArgs;
 use crate::commands::change::{group_name, policy, target};
-use crate::commands::read::{get_plugin, group_nodes, group_plugins};
+use crate::commands::read::{get_plugin, group_kongs, group_nodes, group_plugins};
 use crate::commands::{CommandContext, catalogue, operation, release, sign};
 use crate::fail::{CliError, Outcome};
 
 pub async fn promote(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
-    let (name, version) = catalogue::split(&args.release)?;
-    let mut options = options(ctx, &args, name).await?;
+    let wanted: Vec<_> =
+        args.releases.iter().map(|release| catalogue::split(release)).collect::<Result<_, _>>()?;
+    if wanted.len() > 1 && args.signature.is_some() {
+        let message = "--signature works with one plugin, but the command names several";
+        return Err(CliError::usage(
+            Code::SEVERAL_PLUGINS,
+            message,
+            "install the pulled releases, each with its .minisig beside it",
+        ));
+    }
+    let mut options = options(ctx, &args).await?;
     let group = group_name(&options.request.group).to_owned();
 
-    let source = get_plugin(ctx, name, &args.from).await?;
-    is_settled(&source, version)?;
-    let package = release::download(&ctx.client, &source.digest, &source.version).await?;
-    print_contents("found", &package);
-    for warning in doubts(ctx, &source, &package).await? {
-        eprintln!("▲ {warning}");
+    let (mut sources, mut signed) = (Vec::new(), Vec::new());
+    for (name, version) in wanted {
+        let source = get_plugin(ctx, name, &args.from).await?;
+        is_settled(&source, version)?;
+        let package = release::download(&ctx.client, &source.digest, &source.version).await?;
+        print_contents("found", &package);
+        let shadowed = shadowed(ctx, &source.group, &package).await?;
+        // Such modules were allowed when the release was installed in the source group.
+        options.request.allow_shadow = !shadowed.is_empty();
+        for warning in doubts(ctx, &source).await?.into_iter().chain(shadowed) {
+            eprintln!("▲ {warning}");
+        }
+
+        // A group has made its own choice only if its release needs settings, or if it lets the agents set them.
+        let has_chosen = |p: &PluginView| p.name == name && (p.set_nginx || !p.nginx.is_empty());
+        if !source.nginx.is_empty() && !group_plugins(ctx, &group).await?.iter().any(has_chosen) {
+            options.set_nginx.insert(name.to_owned(), source.set_nginx);
+        }
+
+        let signature = args.signature.as_deref().map(|file| sign::read(file, &package)).transpose()?;
+        signed.push((signature.unwrap_or_default(), package.into()));
+        sources.push(source);
     }
 
-    // A group has made its own choice only if its release needs settings, or if it lets the agents set them.
-    let has_chosen = |p: &PluginView| p.name == name && (p.set_nginx || !p.nginx.is_empty());
-    if !source.nginx.is_empty() && !group_plugins(ctx, &group).await?.iter().any(has_chosen) {
-        options.request.set_nginx.get_or_insert(source.set_nginx);
-    }
-
-    // The catalogue has the release with its signatures. Only a new signature needs an upload.
-    let signature = args.signature.as_deref().map(|file| sign::read(file, &package)).transpose()?;
-    let plugins =
-        check_for_group(ctx, vec![(signature.unwrap_or_default(), package.into())], &options).await?;
+    // The catalogue has the releases with their signatures. Only a new signature needs an upload.
+    let plugins = check_for_group(ctx, signed, &options).await?;
     if args.signature.is_some() && !options.flow.dry_run {
         upload(ctx, &plugins).await?;
     }
-    let accepted = start(ctx, &plugins, &options).await.map_err(|fault| with_own_hint(fault, &source))?;
+    let accepted = start(ctx, &plugins, &options).await.map_err(|fault| {
+        // The error of a batch begins with the name of its plugin.
+        let named = sources.iter().find(|source| fault.message.starts_with(&format!("{}: ", source.name)));
+        with_own_hint(fault, named.unwrap_or(&sources[0]))
+    })?;
     follow(ctx, accepted, &plugins, &options.flow).await
 }
 
-async fn options(ctx: &CommandContext, args: &PromoteArgs, name: &str) -> Outcome<InstallOptions> {
+async fn options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<InstallOptions> {
     let from = group_name(&args.from);
-    let example = format!("kctl plugin promote {name} --from {from} --group GROUP");
+    let example = format!("kctl plugin promote {} --from {from} --group GROUP", args.releases.join(" "));
     let (target, group) = target(&args.target, &example)?;
     if group_name(&group) == from {
         let message = format!("{from} is both the source and the target");
@@ -71,8 +92,6 @@ async fn options(ctx: &CommandContext, args: &PromoteArgs, name: &str) -> Outcom
         method,
         place,
         make: args.method.make,
-        // They were allowed when the release was installed in the source group.
-        allow_shadow: true,
         adopt: args.replace,
         set_nginx: args.set_nginx,
         ..defaults.request
@@ -100,7 +119,7 @@ fn is_settled(source: &PluginView, wanted: Option<&str>) -> Result<(), Fault> {
 }
 
 /// What a person should know about the release before it goes further.
-async fn doubts(ctx: &CommandContext, source: &PluginView, package: &Package) -> Outcome<Vec<String>> {
+async fn doubts(ctx: &CommandContext, source: &PluginView) -> Outcome<Vec<String>> {
     let PluginView { name, group, version, nodes_enabled, nodes_total, .. } = source;
     let mut doubts = Vec::new();
 
@@ -128,13 +147,17 @@ async fn doubts(ctx: &CommandContext, source: &PluginView, package: &Package) ->
         let nodes: Vec<_> = throwing.iter().map(|node| &node.id).collect();
         doubts.push(format!("{name} throws errors in {group}, on {}: kctl status", names(&nodes)));
     }
-
-    for path in package.extras.iter().map(|extra| &extra.entry.path) {
-        doubts.extend(
-            shadows(path).map(|owner| format!("{path} replaces a module of {owner}, as it does in {group}")),
-        );
-    }
     Ok(doubts)
+}
+
+/// A warning for each module of the release that replaces one of a Kong of the group.
+async fn shadowed(ctx: &CommandContext, group: &str, package: &Package) -> Outcome<Vec<String>> {
+    let kongs = group_kongs(ctx, group).await?;
+    let paths = package.extras.iter().map(|extra| &extra.entry.path);
+    let warning = |path: &String| {
+        Some(format!("{path} replaces a module of {}, as it does in {group}", shadows(path, &kongs)?))
+    };
+    Ok(paths.filter_map(warning).collect())
 }
 
 /// Replaces the leader's hints that are about sources, which a promotion does not have.
@@ -143,6 +166,9 @@ fn with_own_hint(fault: Fault, PluginView { name, version, .. }: &PluginView) ->
         Code::SIGNATURE_MISSING | Code::SIGNATURE_KEY_UNKNOWN | Code::SIGNATURE_INVALID => fault.hint(format!(
             "kctl plugin pull {name}@{version} --file {name}.rock; kctl plugin sign {name}.rock --key FILE, with the options that pull names; \
              then promote with --signature {name}.rock.minisig"
+        )),
+        Code::MODULE_SHADOWS => fault.hint(format!(
+            "kctl plugin pull {name}@{version} --file {name}.rock; install that file: without --allow-shadow, it leaves the module out"
         )),
         Code::PLUGIN_NOT_OURS => fault.hint("to install this release instead of the copy, add --replace"),
         _ => fault,

@@ -235,7 +235,7 @@ impl Node {
         let members = known.map(|url| url.replacen("http://", "https://", 1)).collect();
 
         let call = |channel| {
-            let request = GetNodeRequest { id: self.config.node.to_string() };
+            let request = GetNodeRequest { id: self.config.node.to_string(), with_modules: false };
             async move { Ok(client::nodes(channel).get(request).await?.into_inner()) }
         };
         Client::of_machine(members, own)?.call(call).await

@@ -3,20 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use kctl_package::{RockContents, rock};
+use kctl_package::{KnownKong, RockContents, rock};
 use kctl_rocks::{
     Knowledge, KongRocks, LockedRock, Need, Provided, Provider, Requirement, RockVersion, Root, Solution,
     Step, solve, split_name,
 };
 use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginView;
 
-use super::fetch::{Fetched, NewLock};
-use super::plan;
+use super::releases::Releases;
+use super::{Fetched, NewLock, plan};
 use crate::cli::SourceArgs;
-use crate::commands::read::{get_node, group_nodes, group_plugins};
+use crate::commands::read::{group_kongs, group_plugins};
 use crate::commands::{CommandContext, catalogue, consent, release};
 use crate::fail::Outcome;
 use crate::lint::{KongTarget, OtherRelease};
@@ -40,6 +39,8 @@ struct Wanted {
     given: Vec<(String, Provider)>,
     /// Plugin → version.
     releases: BTreeMap<String, String>,
+    /// A source has Lua files beside its plugin, which may be copies of modules of Kong.
+    has_modules: bool,
     /// The first dependency that cannot be read. It matters only if kctl resolves them.
     invalid: Option<Fault>,
 }
@@ -54,8 +55,15 @@ impl Fetched {
         let mut wanted = Wanted::default();
         plugins.iter().for_each(|plugin| self.add_wanted(plugin, &mut wanted));
 
+        // Errors of a plugin without libraries do not wait for the cluster.
+        let has_libraries =
+            wanted.has_modules || wanted.roots.iter().any(|root| !root.requirements.is_empty());
+        let known = if has_libraries { destination.kongs().await? } else { Vec::new() };
+        plugins.iter_mut().for_each(|plugin| plugin.kongs.clone_from(&known));
+        let kongs = rocks_of(&known);
+
         let mut notes = Vec::new();
-        if self.may_resolve(&wanted, destination)? {
+        if self.may_resolve(&wanted, &kongs, destination)? {
             wanted.invalid.take().map_or(Ok(()), Err)?;
             let is_replaced = |plugin: &PluginView| wanted.releases.contains_key(&plugin.name);
             let (replaced, installed): (Vec<_>, Vec<_>) =
@@ -63,18 +71,21 @@ impl Fetched {
             if self.catalog.lock.is_none() {
                 self.origins.bind_libraries(&replaced, &mut self.catalog.servers)?;
             }
-            let kongs = destination.kongs().await?;
             let provided = self.provided(&kongs, &installed, &wanted);
 
-            let mut others = destination.earlier(&wanted).await?;
-            others.extend(installed.iter().map(OtherRelease::from));
-            let (solution, rocks) = self.solve(&wanted.roots, &provided, &others).await?;
+            let earlier = destination.earlier(&wanted).await?;
+            let mut releases = Releases::new(earlier, &installed);
+            let solved = self.solve(&wanted.roots, &provided, &mut releases).await;
+            let (solution, rocks) = solved.map_err(|fault| releases.advise(fault, &replaced))?;
             for (plugin, needed) in plugins.iter_mut().zip(&solution.needed) {
                 for (rock, contents) in rocks.iter().filter(|(rock, _)| needed.contains_key(&rock.entry.name))
                 {
                     plugin.libraries.push(rocks::origin(&rock.entry));
                     plugin.dependencies.extend((!contents.modules.is_empty()).then(|| rock.path.clone()));
                 }
+                // An upgrade asks their servers in this order.
+                let servers = &self.catalog.servers;
+                plugin.libraries.sort_by_key(|library| servers.all().position(|s| s.label == library.server));
             }
             notes.extend(rocks.iter().filter_map(|(rock, contents)| plan::left_out(rock, contents)));
             self.rocks.extend(rocks.into_iter().map(|(rock, _)| rock));
@@ -100,8 +111,10 @@ impl Fetched {
         let loaded = loaded.and_then(Result::ok);
 
         let (mut label, mut dependencies) = (plugin.reference.display().to_string(), Vec::new());
+        wanted.has_modules |= needs_build || !plugin.dependencies.is_empty();
         if let Some(loaded) = loaded {
             let package = loaded.package;
+            wanted.has_modules |= !package.extras.is_empty() || !package.left_out.is_empty();
             label = format!("{} {}", package.plugin, package.version);
             dependencies = loaded.dependencies;
             wanted
@@ -142,13 +155,18 @@ impl Fetched {
 
     /// kctl resolves the dependencies of a local plugin only with a server that the user named, or with their consent: the nodes
     /// may have them already, and the public server may have a stranger's rock of that name.
-    fn may_resolve(&mut self, wanted: &Wanted, destination: &Destination<'_>) -> Outcome<bool> {
+    fn may_resolve(
+        &mut self,
+        wanted: &Wanted,
+        kongs: &[KongRocks],
+        destination: &Destination<'_>,
+    ) -> Outcome<bool> {
         let required = || wanted.roots.iter().flat_map(|root| &root.requirements);
         if self.catalog.servers.is_named() || !self.lock.requested.is_empty() {
             return Ok(required().next().is_some() || wanted.invalid.is_some());
         }
 
-        let provided = self.provided(&[destination.assumed_kong()], &[], wanted);
+        let provided = self.provided(kongs, &[], wanted);
         let missing = required().filter(|requirement| !provided.has(requirement));
         let missing = missing.map(Requirement::full_name).collect::<BTreeSet<_>>();
         if missing.is_empty() {
@@ -188,9 +206,11 @@ impl Fetched {
         &mut self,
         roots: &[Root],
         provided: &Provided,
-        others: &[OtherRelease],
+        releases: &mut Releases,
     ) -> Result<(Solution, Vec<(Rock, RockContents)>), Fault> {
-        let mut known = Knowledge { provided: provided.clone(), ..Knowledge::default() };
+        let locked = self.catalog.lock.iter().flat_map(|file| &file.lock.rocks);
+        let locked = locked.map(|rock| rock.name.clone()).collect();
+        let mut known = Knowledge { provided: provided.clone(), locked, ..Knowledge::default() };
         for root in roots {
             self.learn_versions(&root.requirements, &mut known).await?;
         }
@@ -214,7 +234,7 @@ impl Fetched {
                 let rock = self.catalog.complete(name, version, chain).await?;
                 let contents = rock.contents()?;
                 refuse_plugin(&rock, &contents, chain)?;
-                if let Some(why) = clash(&contents, others) {
+                if let Some(why) = releases.clash(&contents) {
                     known.rocks.insert((name.clone(), version.clone()), Err(why));
                     continue 'solve;
                 }
@@ -272,26 +292,12 @@ impl Fetched {
 }
 
 impl Destination<'_> {
-    fn assumed_kong(&self) -> KongRocks {
-        KongRocks { version: self.kong.unwrap_or_default().to_string(), ..KongRocks::default() }
-    }
-
-    /// Each version of Kong in the group, with the rocks that one of its nodes reports.
-    async fn kongs(&self) -> Result<Vec<KongRocks>, Fault> {
-        let mut kongs = Vec::new();
-        if let (Some((ctx, group)), None) = (self.cluster, self.kong) {
-            let mut nodes = group_nodes(ctx, group).await?;
-            nodes.retain(|node| !node.kong_version.is_empty());
-            nodes.sort_by_key(|node| (node.kong_version.clone(), node.state != "Live"));
-            nodes.dedup_by(|a, b| a.kong_version == b.kong_version);
-            for node in nodes {
-                // A node may have left since the list.
-                let reported = get_node(ctx, &node.id).await.map(|node| node.kong_rocks).unwrap_or_default();
-                kongs
-                    .push(KongRocks { version: node.kong_version, reported: reported.into_iter().collect() });
-            }
+    /// Empty if neither a cluster nor the command names a Kong.
+    async fn kongs(&self) -> Result<Vec<KnownKong>, Fault> {
+        match (self.kong, self.cluster) {
+            (None, Some((ctx, group))) => group_kongs(ctx, group).await,
+            (kong, _) => Ok(kong.map(KnownKong::from).into_iter().collect()),
         }
-        Ok(if kongs.is_empty() { vec![self.assumed_kong()] } else { kongs })
     }
 
     pub(super) async fn plugins(&self) -> Result<Vec<PluginView>, Fault> {
@@ -313,15 +319,12 @@ impl Destination<'_> {
     }
 }
 
-/// Why a rock does not fit the releases of the cluster.
-fn clash(contents: &RockContents, others: &[OtherRelease]) -> Option<String> {
-    let differs = |(path, sha256): &&(String, String)| {
-        contents.modules.iter().any(|(own, bytes)| own == path && Digest::of(bytes).to_string() != *sha256)
-    };
-    others.iter().find_map(|other| {
-        let (path, _) = other.modules.iter().find(differs)?;
-        Some(format!("{path} differs from that of {} {} in the cluster", other.plugin, other.version))
-    })
+/// The rocks of these Kongs; without any, those of the newest version.
+fn rocks_of(kongs: &[KnownKong]) -> Vec<KongRocks> {
+    let newest = [KongTarget::default().into()];
+    let of =
+        |kong: &KnownKong| KongRocks { version: kong.version.clone(), reported: kong.shipped.rocks.clone() };
+    if kongs.is_empty() { &newest } else { kongs }.iter().map(of).collect()
 }
 
 fn refuse_plugin(rock: &Rock, contents: &RockContents, chain: &str) -> Result<(), Fault> {

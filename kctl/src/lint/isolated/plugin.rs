@@ -12,7 +12,6 @@ use kctl_shared::codes::Code;
 use mlua::{Function, Lua, MultiValue, StdLib, Table, Value as LuaValue};
 
 use super::super::job::{ChildMessage, PluginJob, RawFinding};
-use super::super::modules;
 use super::super::scan::Sources;
 use super::LineSink;
 use super::vm::{self, Budget};
@@ -132,9 +131,10 @@ fn facts(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
     host.set("null", LuaValue::NULL)?;
     let lua_files = job.files.iter().map(|f| f.key.as_str()).filter(|k| k.ends_with(".lua"));
     host.set("files", lua_files.collect::<Vec<_>>())?;
-    let target = job.kong;
-    host.set("provides", lua.create_function(move |_, name: String| Ok(modules::provides(&name, target)))?)?;
-    host.set("bundled", lua.create_function(move |_, name: String| Ok(modules::bundles(&name, target)))?)?;
+    let known = job.known.clone();
+    host.set("provides", lua.create_function(move |_, name: String| Ok(known.has(&name)))?)?;
+    let known = job.known.clone();
+    host.set("bundled", lua.create_function(move |_, name: String| Ok(known.bundles(&name)))?)?;
     host.set(
         "json_decode",
         lua.create_function(|lua, text: String| {

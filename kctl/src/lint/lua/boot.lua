@@ -267,25 +267,7 @@ function M.compile(file, text, chunk)
   return made, err
 end
 
--- The libraries that the newest version of Kong includes.
-local listed = host.prelude("provided")()
-local always = {}
-for name in ("string table math coroutine io os debug package bit jit ngx ndk _G"):gmatch("%S+") do always[name] = true end
--- Libraries that came later, with the first version that has them, and those that Kong dropped, with the last one.
-local first = { ["resty.events"] = 300, ["resty.lmdb"] = 300, ["resty.router"] = 300, ["resty.timerng"] = 300,
-  ["resty.aws"] = 305, ["resty.ljsonschema"] = 305, ["resty.luasocket"] = 305, ["net.url"] = 305, lxp = 305,
-  ["resty.snappy"] = 307, ["resty.gcp"] = 308, ["resty.jwt"] = 308, ["resty.jwt-validators"] = 308, ["resty.evp"] = 308,
-  ["resty.hmac"] = 308, ["resty.simdjson"] = 308, ["resty.ada"] = 309 }
-local last = { ["resty.iputils"] = 201, ["resty.mediador"] = 202, ["resty.cookie"] = 206, ["resty.dns.client"] = 206,
-  ["resty.dns.utils"] = 206, ["resty.dns.balancer"] = 206, ["resty.worker.events"] = 302, ["resty.mlcache"] = 303,
-  ["resty.cassandra"] = 303, cassandra = 303 }
-local function brought(name)
-  local library = name
-  while library and not (first[library] or last[library]) do library = match(library, "^(.+)%.") end
-  if last[library] then return host.kong.number <= last[library] end
-  return listed(name) and host.kong.number >= (first[library] or 0)
-end
-M.listed = function(name) return always[name] or preload[name] ~= nil or brought(name) end
+M.listed = function(name) return preload[name] ~= nil or host.provides(name) end
 
 local own_prefix = "kong.plugins." .. host.plugin .. "."
 local loading = {}
@@ -312,7 +294,7 @@ local function resolve(name)
     if not other or host.bundled(other) then return nil end
   elseif preload[dotted] then
     return preload[dotted]
-  elseif brought(dotted) then
+  elseif host.provides(dotted) then
     return function() return proxy(name) end
   end
   M.foreign[#M.foreign + 1] = { name = dotted, optional = M.guarded > 0 }

@@ -2,22 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use kctl_package::{Require, Scan};
+use kctl_package::{KnownKong, Require, Scan, module_name};
 use kctl_shared::codes::Code;
 
 use super::super::job::RawFinding;
-use super::super::modules;
 use super::{Sources, plugin_of, raw};
 
 impl Sources<'_> {
     /// Whether the name belongs to Kong itself, but neither this version nor the plugin has such a module.
     pub(super) fn is_gone(&self, module: &str) -> bool {
         let is_kongs = match plugin_of(module) {
-            Some(plugin) => plugin != self.job.plugin && modules::bundles(plugin, self.job.kong),
+            Some(plugin) => plugin != self.job.plugin && self.job.known.bundles(plugin),
             None => module.starts_with("kong."),
         };
         is_kongs
-            && !modules::provides(module, self.job.kong)
+            && !self.job.known.has(module)
             && self.file(module).is_none()
             && self.job.beside.iter().all(|(beside, _)| beside != module)
     }
@@ -72,20 +71,18 @@ impl Sources<'_> {
 
     /// Whether the file can choose between the module and its replacement in this version.
     fn is_fallback(&self, require: &Require, module: &str, file: &Scan) -> bool {
-        let replaces =
-            |other: &str| modules::provides(other, self.job.kong) && modules::succeeds(other, module);
+        let replaces = |other: &str| self.job.known.has(other) && KnownKong::succeeds(other, module);
         (require.optional || require.conditional) && file.modules().any(replaces)
     }
 
     /// Modules beside the plugin that Kong has too; only the first of each library.
-    pub(super) fn taken(&self, listed: &dyn Fn(&str) -> bool) -> Vec<RawFinding> {
+    pub(super) fn taken(&self) -> Vec<RawFinding> {
         let kong = self.job.kong;
         let mut libraries = BTreeSet::new();
         let mut found = Vec::new();
         for file in self.scans.keys() {
-            let module = file.trim_end_matches(".lua").trim_end_matches("/init").replace('/', ".");
-            let is_kongs =
-                if module.starts_with("kong.") { modules::provides(&module, kong) } else { listed(&module) };
+            let module = module_name(file);
+            let is_kongs = self.job.known.has(&module);
             let library: Vec<String> = module.split('.').take(2).map(str::to_owned).collect();
             if is_kongs && !module.starts_with(&self.own()) && libraries.insert(library) {
                 let message =

@@ -102,7 +102,7 @@ pub fn look(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
         let conf = facts.conf_path.parent().unwrap_or(Path::new("/"));
         let begin = misplaced::around(&own, &directory, conf);
         let mut installed = misplaced::installed(&path, &directory);
-        installed.extend(facts.dialect.expanded(&["bundled".to_owned()]));
+        installed.extend(facts.dialect.bundled.iter().cloned());
         for (name, files) in found.iter_mut().filter(|(_, files)| missing(files)) {
             files.incomplete = misplaced::without_handler(name, &path, &directory);
             files.alike = alike(name, &installed);
@@ -124,8 +124,7 @@ pub fn look(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
             .is_some_and(|kong| kong.join("init.lua").is_file() && kong.join("cmd").is_dir());
         (!core).then_some((name, found))
     };
-    facts.shadowed =
-        facts.dialect.expanded(&["bundled".to_owned()]).into_iter().filter_map(shadows).collect();
+    facts.shadowed = facts.dialect.bundled.iter().cloned().filter_map(shadows).collect();
 }
 
 /// The default places of Kong's packages and LuaRocks for Lua files, which `;;` appends to the path.

@@ -17,6 +17,7 @@ use crate::gateway::conf::kong_conf::{ConfChange, Lists, ManagedLuaPath};
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::conf::node_conf::NodeConf;
 use crate::gateway::dialect::{Dialect, Grammar, PreflightSupport as Tries, ReloadMethod};
+use crate::gateway::distribution::Distribution;
 use crate::gateway::kong_messages::{self, SAID, quote};
 use crate::gateway::migrations::DueMigrations;
 use crate::gateway::preflight::{self, Trial};
@@ -49,7 +50,13 @@ async fn ask(place: &KongLocation) -> Result<(String, Dialect), Failure> {
             format!("`kong version` failed: {}", ended.quoted()),
         ));
     }
-    let dialect = Dialect::of(&ended.stdout)?;
+    let mut dialect = Dialect::of(&ended.stdout)?;
+    if let Some(own) =
+        Distribution::ask(&place.bin, &place.prefix(dialect.grammar), &dialect, place.limit).await
+    {
+        dialect.bundled = own.bundled;
+    }
+
     let text = ended.stdout.trim();
     let text = text.strip_prefix("Kong").map_or(text, |rest| rest.trim_start_matches([':', ' ']));
     Ok((text.strip_prefix("version:").unwrap_or(text).trim().to_owned(), dialect))
@@ -185,7 +192,7 @@ impl Trials<'_> {
                 how,
                 limit,
                 memory: preflight::MEMORY,
-                dialect: facts.dialect,
+                dialect: facts.dialect.clone(),
                 directory: &facts.directory,
                 declared: None,
                 stored: None,

@@ -81,7 +81,7 @@ impl KongEnv {
         }
         let modified = metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH);
         let owner = (metadata.uid(), metadata.gid());
-        Ok(Self { values: conf.to_map(), conf, dialect: *dialect, modified, owner })
+        Ok(Self { values: conf.to_map(), conf, dialect: dialect.clone(), modified, owner })
     }
 
     /// The settings in the node's own file for a Kong before 0.9, under the names of later versions.

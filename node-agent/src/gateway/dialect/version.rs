@@ -13,11 +13,13 @@ pub struct KongVersion {
     major: u16,
     minor: u16,
     patch: u16,
+    /// The fourth number of Kong Enterprise.
+    build: Option<u16>,
 }
 
 impl KongVersion {
     pub const fn new(major: u16, minor: u16, patch: u16) -> Self {
-        Self { major, minor, patch }
+        Self { major, minor, patch, build: None }
     }
 
     /// Major and minor number.
@@ -25,8 +27,13 @@ impl KongVersion {
         (self.major, self.minor)
     }
 
+    /// The open-source version that this one builds on.
+    pub const fn core(self) -> Self {
+        Self::new(self.major, self.minor, self.patch)
+    }
+
     /// `3.9.1`, `Kong version: 0.8.3`, `Kong Enterprise 2.8.1.4`, `3.4.3.1-enterprise-edition`, `2.8`. A missing patch
-    /// level is 0, what follows the third number does not matter.
+    /// level is 0, what follows the numbers does not matter.
     ///
     /// # Errors
     /// `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
@@ -56,7 +63,8 @@ impl KongVersion {
             None if missing.is_some() => Ok(missing.unwrap_or_default()),
             _ => Err(unknown("it needs at least two numbers, as in 3.9")),
         };
-        let version = Self { major: part(None)?, minor: part(None)?, patch: part(Some(0))? };
+        let core = Self::new(part(None)?, part(None)?, part(Some(0))?);
+        let version = Self { build: parts.next().and_then(Result::ok), ..core };
 
         // Before it took Kong's own numbers, the Enterprise edition counted 0.29 to 0.36.
         if version.major == 0 && version.minor > 15 {
@@ -73,6 +81,7 @@ impl KongVersion {
 
 impl fmt::Display for KongVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}", self.major, self.minor, self.patch)
+        write!(f, "{}.{}.{}", self.major, self.minor, self.patch)?;
+        self.build.map_or(Ok(()), |build| write!(f, ".{build}"))
     }
 }

@@ -7,7 +7,8 @@ use std::collections::btree_map::Entry;
 use kctl_package::visit_strings;
 use kctl_shared::spec::KongRocks;
 
-use crate::gateway::dialect::KongVersion;
+use super::modules::{plugin_of, without_init};
+use crate::gateway::dialect::{Dialect, KongVersion};
 
 const KONG: &str = "kong";
 
@@ -15,7 +16,9 @@ const KONG: &str = "kong";
 type Rock = (String, String);
 
 #[derive(Default)]
-struct Manifest {
+pub struct Manifest {
+    /// The rock whose copy of each module is in use.
+    pub owners: BTreeMap<String, String>,
     /// The installed versions of each rock.
     versions: BTreeMap<String, Vec<String>>,
     /// The names in the `dependencies` of each rock.
@@ -25,7 +28,7 @@ struct Manifest {
 }
 
 impl Manifest {
-    fn parse(text: &[u8]) -> Option<Self> {
+    pub fn parse(text: &[u8]) -> Option<Self> {
         let mut manifest = Self::default();
         let read = visit_strings(text, |path, value| match *path {
             ["repository", name, version, "", "arch"] => {
@@ -36,6 +39,10 @@ impl Manifest {
             }
             ["dependencies", name, version, "", "name"] => {
                 manifest.dependencies.entry((name.into(), version.into())).or_default().push(value.into());
+            }
+            ["modules", module, ""] => {
+                let rock = value.split('/').next().unwrap_or_default();
+                manifest.owners.entry(without_init(module).into()).or_insert_with(|| rock.into());
             }
             _ => {}
         });
@@ -48,21 +55,26 @@ impl Manifest {
         let version = self.chosen.get(name).filter(|chosen| versions.contains(chosen));
         Some((name.to_owned(), version.or(versions.first())?.clone()))
     }
-}
 
-/// The rock `kong` and its transitive dependencies; `None` if the tree of this manifest lacks that version of Kong.
-pub fn shipped(manifest: &[u8], version: KongVersion) -> Option<KongRocks> {
-    let manifest = Manifest::parse(manifest)?;
-    let kong = manifest.versions.get(KONG)?.iter().find(|rock| KongVersion::parse(rock) == Ok(version))?;
+    /// The rocks of Kong and of its bundled plugins, with their transitive dependencies; `None` if this tree lacks that Kong.
+    pub fn shipped(&self, dialect: &Dialect) -> Option<KongRocks> {
+        let with =
+            |version| self.versions.get(KONG)?.iter().find(|rock| KongVersion::parse(rock) == Ok(version));
+        let kong = with(dialect.version).or_else(|| with(dialect.version.core()))?;
+        let of_plugins = self.owners.iter().filter(|(module, _)| {
+            module.ends_with(".handler") && plugin_of(module).is_some_and(|plugin| dialect.has(plugin))
+        });
 
-    let mut rocks = KongRocks::new();
-    let mut todo = vec![(KONG.to_owned(), kong.clone())];
-    while let Some(rock) = todo.pop() {
-        if let Entry::Vacant(entry) = rocks.entry(rock.0.clone()) {
-            let names = manifest.dependencies.get(&rock).into_iter().flatten();
-            todo.extend(names.filter_map(|name| manifest.dependency(name)));
-            entry.insert(rock.1);
+        let mut rocks = KongRocks::new();
+        let mut todo: Vec<Rock> = of_plugins.filter_map(|(_, rock)| self.dependency(rock)).collect();
+        todo.push((KONG.to_owned(), kong.clone()));
+        while let Some(rock) = todo.pop() {
+            if let Entry::Vacant(entry) = rocks.entry(rock.0.clone()) {
+                let names = self.dependencies.get(&rock).into_iter().flatten();
+                todo.extend(names.filter_map(|name| self.dependency(name)));
+                entry.insert(rock.1);
+            }
         }
+        Some(rocks)
     }
-    Some(rocks)
 }

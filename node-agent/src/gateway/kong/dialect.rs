@@ -1,15 +1,16 @@
-//! Finds out the version of Kong with `kong version`, and again after its files or the master changed.
+//! Finds out which Kong the node has, and again after its files or the master changed.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, KongRocks};
+use kctl_shared::spec::{Failure, Shipped};
 
 use super::Kong;
 use crate::gateway::cli::Cli;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::dialect::Dialect;
+use crate::gateway::distribution::Distribution;
 use crate::gateway::installation::Installation;
 use crate::gateway::process::{ProcessId, ProcessTree};
 
@@ -23,8 +24,10 @@ struct Answer {
     /// `None` after a later `kong version` failed.
     stamp: Option<Stamp>,
     dialect: Dialect,
-    /// With the stamp of the manifests that they were read from.
-    rocks: Option<(u64, Arc<KongRocks>)>,
+    /// With the stamp of the files that gave it.
+    distribution: Option<(u64, Distribution)>,
+    /// With the stamp of the manifests that it was read from.
+    shipped: Option<(u64, Arc<Shipped>)>,
 }
 
 #[derive(Debug, Default)]
@@ -39,7 +42,7 @@ impl DialectCache {
 impl Kong {
     /// The last dialect that was found; the newest one before the first answer.
     pub(super) fn dialect(&self) -> Dialect {
-        self.known.lock().as_ref().map_or_else(Dialect::default, |answer| answer.dialect)
+        self.known.lock().as_ref().map_or_else(Dialect::default, |answer| answer.dialect.clone())
     }
 
     /// The dialect of this Kong. Runs `kong version` if the last answer is no longer valid.
@@ -50,7 +53,7 @@ impl Kong {
         if let Some(answer) = &*self.known.lock()
             && answer.stamp == Some(self.stamp(&answer.installation))
         {
-            return Ok(answer.dialect);
+            return Ok(answer.dialect.clone());
         }
         self.ask_version_again().await
     }
@@ -58,13 +61,34 @@ impl Kong {
     /// As [`Self::ask_version`], but always runs the command.
     pub(super) async fn ask_version_again(&self) -> Result<Dialect, Failure> {
         let installation = Installation::of(&self.config.bin);
-        let stamp = Some(self.stamp(&installation));
-        let answered = self.run_version().await;
+        let stamp = self.stamp(&installation);
+        let outdate = |_: &Failure| self.known.lock().iter_mut().for_each(|answer| answer.stamp = None);
+        let mut dialect = self.run_version().await.inspect_err(outdate)?;
 
-        let mut known = self.known.lock();
-        let dialect = answered.inspect_err(|_| known.iter_mut().for_each(|answer| answer.stamp = None))?;
-        let rocks = known.take().filter(|answer| answer.dialect == dialect).and_then(|answer| answer.rocks);
-        *known = Some(Answer { installation, stamp, dialect, rocks });
+        // The second question costs more, and its answer changes only with Kong's files.
+        let (mut distribution, mut shipped) = match &*self.known.lock() {
+            Some(before) if before.dialect.version == dialect.version => {
+                (before.distribution.clone(), before.shipped.clone())
+            }
+            _ => (None, None),
+        };
+        if distribution.as_ref().is_none_or(|(files, _)| *files != stamp.0)
+            && let Some(new) =
+                Distribution::ask(&self.config.bin, self.prefix(), &dialect, self.limits.command).await
+        {
+            (distribution, shipped) = (Some((stamp.0, new)), None);
+        }
+        if let Some((_, distribution)) = &distribution {
+            dialect.bundled = distribution.bundled.clone();
+        }
+
+        *self.known.lock() = Some(Answer {
+            installation,
+            stamp: Some(stamp),
+            dialect: dialect.clone(),
+            distribution,
+            shipped,
+        });
         Ok(dialect)
     }
 
@@ -90,14 +114,16 @@ impl Kong {
         known.as_ref().map_or(0, |answer| answer.installation.stamp() ^ answer.installation.rocks_stamp())
     }
 
-    /// The rocks that the Kong of the last answer ships. Reads them again only after its tree changed.
-    pub(super) fn rocks(&self) -> Arc<KongRocks> {
-        let Some(Answer { installation, dialect, rocks, .. }) = &mut *self.known.lock() else {
+    /// What the Kong of the last answer ships. Reads it again only after its tree changed.
+    pub(super) fn shipped(&self) -> Arc<Shipped> {
+        let Some(Answer { installation, dialect, distribution, shipped, .. }) = &mut *self.known.lock()
+        else {
             return Arc::default();
         };
         let stamp = installation.rocks_stamp();
-        rocks.take_if(|(read, _)| *read != stamp);
-        rocks.get_or_insert_with(|| (stamp, installation.rocks(dialect.version).into())).1.clone()
+        let search_path = distribution.as_ref().map_or(&[][..], |(_, known)| &known.search_path);
+        shipped.take_if(|(read, _)| *read != stamp);
+        shipped.get_or_insert_with(|| (stamp, installation.shipped(dialect, search_path).into())).1.clone()
     }
 
     fn stamp(&self, installation: &Installation) -> Stamp {

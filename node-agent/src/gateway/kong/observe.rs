@@ -39,12 +39,12 @@ impl Kong {
     pub(super) async fn observed(&self) -> KongObservation {
         let mut seen = KongObservation::default();
         match self.ask_version().await {
-            Ok(dialect) => (seen.dialect, seen.limits) = (dialect, limits(&dialect, self.restarts())),
+            Ok(dialect) => (seen.limits, seen.dialect) = (limits(&dialect, self.restarts()), dialect),
             // The format of the node's file is unknown, but the running Kong can still be observed.
             Err(failure) => seen.trouble = Some(failure),
         }
         let on_disk = seen.trouble.is_none().then_some(seen.dialect.version);
-        seen.rocks = self.rocks();
+        seen.shipped = self.shipped();
         seen.facts.reloads = self.reloads.load(Ordering::Relaxed);
 
         let conf = match &seen.trouble {
@@ -200,8 +200,7 @@ impl Kong {
             Some(Ok(root)) => {
                 facts.version = root.version;
                 seen.loaded = Some(root.available);
-                let bundled = armed.dialect.expanded(&["bundled".to_owned()]);
-                facts.in_use = root.enabled.difference(&bundled).cloned().collect();
+                facts.in_use = root.enabled.difference(&armed.dialect.bundled).cloned().collect();
                 seen.enabled_in_cluster = Some(root.enabled);
             }
             Some(Err(failure)) => drop(seen.trouble.get_or_insert(failure)),

@@ -157,7 +157,9 @@ impl Kong {
             if self.changing.try_lock().is_err() {
                 continue;
             }
-            if asked.elapsed() > if self.rocks().is_empty() { BLIND_VERSION_PAUSE } else { VERSION_PAUSE } {
+            if asked.elapsed()
+                > if self.shipped().rocks.is_empty() { BLIND_VERSION_PAUSE } else { VERSION_PAUSE }
+            {
                 // The next observation reports a failure.
                 let _failed = self.ask_version_again().await;
                 asked = Instant::now();

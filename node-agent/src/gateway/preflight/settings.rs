@@ -55,7 +55,7 @@ pub(super) struct Settings {
 impl Settings {
     /// The settings for a trial of `conf`, the text of a kong.conf.
     pub fn of(trial: &Trial<'_>, conf: &[u8]) -> Result<Self, Failure> {
-        let Trial { dialect, directory, .. } = *trial;
+        let Trial { ref dialect, directory, .. } = *trial;
         let variables = trial.cli.variables.clone().into_iter().chain(trial.environment.clone()).collect();
         let variables = resolve::spelled_out(&variables, conf, dialect.grammar, directory);
         let NodeConf::Conf(conf) = NodeConf::parse(conf, dialect.grammar)? else {
@@ -76,7 +76,7 @@ impl Settings {
             inherited.set("database", "off");
         }
 
-        let lua = || lua_plugins(setting("plugins"), setting("lua_package_path"), directory, &dialect);
+        let lua = || lua_plugins(setting("plugins"), setting("lua_package_path"), directory, dialect);
         Ok(Self {
             inherited,
             datastore,

@@ -17,6 +17,8 @@ pub fn version(args: &Args, output: &mut Output) -> Outcome {
             "Kong: {}\nngx_lua: 10026\nnginx: 1025003\nLua: LuaJIT 2.1-20231117",
             version::simulated()
         ));
+    } else if version::is_enterprise() {
+        output.say(format!("Kong Enterprise {}", version::simulated()));
     } else {
         output.say(version::simulated().to_string());
     }

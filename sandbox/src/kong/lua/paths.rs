@@ -57,8 +57,10 @@ pub fn nginx(package_path: &str, package_cpath: &str) -> SearchPaths {
 /// Paths for the command line, which looks into its working directory and never expands `;;`.
 pub fn command_line(conf: &Conf) -> SearchPaths {
     let configured = conf.text("lua_package_path");
+    let inherited =
+        std::env::var("LUA_PATH").map(|path| format!("{};", user_part(&path))).unwrap_or_default();
     SearchPaths {
-        path: format!("{configured};./?.lua;./?/init.lua;{}", default_path()),
+        path: format!("{configured};./?.lua;./?/init.lua;{inherited}{}", default_path()),
         cpath: default_cpath(),
         user_path: user_part(configured),
     }

@@ -1,60 +1,51 @@
-//! Modules that Kong itself loads. Modules beside a plugin must not replace them unless the user allows it.
+//! Modules beside a plugin must not replace those of Kong unless the user allows it.
+//!
+//! `kongs` are the Kongs that will load the plugin. If none is known, only the modules that every Kong in use has are Kong's.
 
 use kctl_shared::codes::Code;
 
+use super::super::KnownKong;
 use super::super::error::{PackageError, shown};
 
-/// Kong's own modules below `kong`, by the first part of their names, from Kong 0.14 to 3.x.
-const KONG: &str = "
-    admin_gui api api_router cache cache_warmup cluster_events clustering cmd concurrency conf_loader
-    constants dao db deprecation dns dynamic_hook enterprise_edition error_handlers global globalpatches
-    hooks include init llm meta observability pdk reports resty router runloop singletons status
-    templates timing tls tools tracing vaults vendor workspaces
-";
-/// Below `resty`: OpenResty's, and those of the rocks that every Kong is built with.
-const RESTY: &str = "
-    acme ada aes aws core counter dns events evp gcp healthcheck hmac http http_connect
-    http_headers iputils ipmatcher jit-uuid jq lmdb limit lock lrucache md5 memcached mlcache mysql
-    openssl passwdqc random redis saml session sha sha1 sha224 sha256 sha384 sha512 shell signal simdjson
-    snappy string timerng upload upstream websocket wasmx worker balancer
-";
-/// First parts of module names of Lua, LuaJIT, OpenResty, and of the rocks that every Kong is built with.
-const OTHERS: &str = "
-    _G atc bit cassandra cjson coroutine date debug ffi inspect io jit kong lapis lfs librestysignal
-    loadkit lpeg lsyslog ltn12 luaxml lyaml math mime multipart ngx ngx_lua os package pb penlight pgmoon
-    pl protoc random rds redis ring_balancer say socket ssl string table tablepool term version xmlua
-";
+/// The oldest version that is still in use, and the newest.
+const IN_USE: [(u16, u16); 2] = [(2, 8), (3, 9)];
 
-/// Modules of lua-resty-jwt. Kong ships that rock only from 3.8 on, so a plugin for an older one has to bring it.
-const OF_JWT: [&str; 2] = ["resty/evp.lua", "resty/hmac.lua"];
+/// The name under which Lua finds the file.
+pub fn module_name(path: &str) -> String {
+    let bare = path.strip_suffix(".lua").unwrap_or(path);
+    bare.strip_suffix("/init").unwrap_or(bare).replace('/', ".")
+}
 
-/// The owner of the module that a path would replace; `None` if it replaces none.
-pub fn shadows(path: &str) -> Option<&'static str> {
-    let module = path.strip_suffix(".lua").unwrap_or(path);
-    let mut parts = module.split('/');
-    let (first, second) = (parts.next().unwrap_or_default(), parts.next());
-    match (first, second) {
-        ("kong", None) => Some("Kong"),
-        ("kong", Some("plugins")) => None,
-        ("kong", Some(second)) => has(KONG, second).then_some("Kong"),
-        ("resty", Some(second)) => has(RESTY, second).then_some("OpenResty or Kong"),
-        (first, _) => has(OTHERS, first).then_some("LuaJIT, OpenResty or Kong"),
+/// Whether all of `kongs` have the module, so that a plugin needs no copy of it.
+pub(crate) fn is_on_all(path: &str, kongs: &[KnownKong]) -> bool {
+    let (module, in_use) = (module_name(path), IN_USE.map(KnownKong::of_line));
+    if kongs.is_empty() { &in_use } else { kongs }.iter().all(|kong| kong.has(&module))
+}
+
+/// The Kong whose module the file would replace, for people; `None` if it replaces none.
+pub fn shadows(path: &str, kongs: &[KnownKong]) -> Option<String> {
+    if kongs.is_empty() {
+        return is_on_all(path, kongs).then(|| "Kong".to_owned());
     }
+    let module = module_name(path);
+    kongs.iter().find(|kong| kong.has(&module)).map(KnownKong::to_string)
 }
 
 /// # Errors
-/// `MODULE_SHADOWS` for the first path that would replace a module that Kong itself loads.
-pub fn refuse_shadows<'a>(paths: impl IntoIterator<Item = &'a str>) -> Result<(), PackageError> {
-    let found =
-        paths.into_iter().filter(|path| !OF_JWT.contains(path)).find_map(|path| Some((path, shadows(path)?)));
+/// `MODULE_SHADOWS` for the first path that would replace a module of one of `kongs`.
+pub fn refuse_shadows<'a>(
+    paths: impl IntoIterator<Item = &'a str>,
+    kongs: &[KnownKong],
+) -> Result<(), PackageError> {
+    let found = paths.into_iter().find_map(|path| Some((path, shadows(path, kongs)?)));
     let Some((path, owner)) = found else { return Ok(()) };
-    let message = format!("all code in Kong would load {} instead of a module of {owner}", shown(path));
+    let message = format!(
+        "{owner} has the module {}, and all code in it would load {} instead",
+        module_name(path),
+        shown(path)
+    );
     Err(PackageError::new(Code::MODULE_SHADOWS, message)
         .hint("leave it out, or add --allow-shadow to replace Kong's module"))
-}
-
-fn has(names: &str, name: &str) -> bool {
-    names.split_whitespace().any(|n| n == name)
 }
 
 #[cfg(test)]
@@ -62,32 +53,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn modules_of_kong_and_openresty_are_known() {
+    fn only_the_very_module_of_a_kong_is_shadowed() {
         for path in [
             "kong.lua",
-            "kong/init.lua",
             "kong/db/init.lua",
             "kong/tools/utils.lua",
-            "kong/cache.lua",
-            "resty/core.lua",
             "resty/core/base.lua",
             "resty/http.lua",
-            "cjson.lua",
             "cjson/safe.lua",
-            "pl/path.lua",
-            "ngx/re.lua",
             "string.lua",
         ] {
-            assert!(shadows(path).is_some(), "{path}");
+            assert!(shadows(path, &[]).is_some(), "{path}");
         }
         for path in [
-            "resty/foo.lua",
+            "resty/redis/connector.lua",
+            "resty/jwt.lua",
+            "cassandra.lua",
             "kong/plugins/shared/util.lua",
-            "kong/shared_by_us.lua",
-            "my/cjson.lua",
-            "foo.lua",
+            "kong/tools/ours.lua",
+            "pl/ours.lua",
         ] {
-            assert_eq!(shadows(path), None, "{path}");
+            assert_eq!(shadows(path, &[]), None, "{path}");
         }
+    }
+
+    #[test]
+    fn one_kong_of_a_group_is_enough_to_shadow_but_not_to_leave_out() {
+        let group = [(3, 3), (3, 9)].map(KnownKong::of_line);
+        assert_eq!(shadows("resty/mlcache.lua", &group).as_deref(), Some("Kong 3.3"));
+        assert_eq!(shadows("resty/mlcache.lua", &group[1..]), None);
+        assert!(!is_on_all("resty/mlcache.lua", &group) && is_on_all("resty/mlcache.lua", &group[..1]));
     }
 }

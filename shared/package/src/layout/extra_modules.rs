@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::name::PluginName;
 
-use super::super::extras;
 use super::super::lua::Scan;
 use super::super::path;
 use super::super::rockspec::Rockspec;
 use super::super::tree::{Body, Node, Tree};
+use super::super::{KnownKong, extras};
 use super::search::Search;
 use super::{Files, Listing, MARKS};
 
@@ -38,15 +38,15 @@ pub(super) fn find(
     search: &Search,
     own: &OwnFiles<'_>,
     spec: Option<&Rockspec>,
-    allow_shadow: bool,
+    kongs: Option<&[KnownKong]>,
 ) -> ExtraModules {
     let source = Source { tree, own };
     let mut candidates = source.given(search, spec);
-    let required = source.required(search, &mut candidates);
+    let required = source.required(&mut candidates);
     let mut beside = ExtraModules::default();
     for (module, (from, bytes)) in candidates {
         let fits = extras::fits(own.plugin, &module, tree.limits).is_ok()
-            && (allow_shadow || extras::shadows(&module).is_none())
+            && kongs.is_none_or(|kongs| !extras::is_on_all(&module, kongs))
             // Modules that the code requires are checked like the plugin's own files, with an error if they are
             // invalid.
             && (required.contains(&module) || extras::sound(&module, bytes, tree.limits).is_ok());
@@ -112,7 +112,7 @@ impl<'t> Source<'t> {
     }
 
     /// The modules among `candidates` that the code requires; adds those that lie in the plugin's Lua root.
-    fn required(&self, search: &Search, candidates: &mut Candidates<'t>) -> BTreeSet<String> {
+    fn required(&self, candidates: &mut Candidates<'t>) -> BTreeSet<String> {
         let mut required = BTreeSet::new();
         let mut todo: Vec<&[u8]> =
             self.own.files.iter().filter(|(p, _)| p.ends_with(".lua")).map(|(_, b)| b.as_slice()).collect();
@@ -121,7 +121,7 @@ impl<'t> Source<'t> {
                 let path = module.replace('.', "/");
                 for file in [format!("{path}.lua"), format!("{path}/init.lua")] {
                     if !candidates.contains_key(&file) {
-                        let Some(there) = self.in_root(search, &file) else { continue };
+                        let Some(there) = self.in_root(&file) else { continue };
                         candidates.insert(file.clone(), there);
                     }
                     if let (true, Some((_, bytes))) = (required.insert(file.clone()), candidates.get(&file)) {
@@ -134,7 +134,7 @@ impl<'t> Source<'t> {
         required
     }
 
-    fn in_root(&self, search: &Search, file: &str) -> Option<(String, &'t [u8])> {
+    fn in_root(&self, file: &str) -> Option<(String, &'t [u8])> {
         let root = self.own.root?;
         // Another plugin's modules are installed with that plugin.
         let place = path::canonical(file).filter(|c| c.above.is_empty());
@@ -148,7 +148,8 @@ impl<'t> Source<'t> {
         }
         let from = format!("{root}{file}");
         let plain = path::clean(file.as_bytes(), self.tree.limits.max_path).is_ok_and(|p| p == file);
-        let bytes = self.content(&from).filter(|_| plain && search.usable(&from))?;
+        let bytes =
+            self.content(&from).filter(|_| plain && !path::hidden(file) && !path::is_ignored_module(file))?;
         Some((from, bytes))
     }
 }

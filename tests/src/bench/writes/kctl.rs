@@ -81,7 +81,12 @@ impl Client for Operator {
     }
 
     async fn read(&mut self) {
-        let node = self.api.get(GetNodeRequest { id: self.node.clone() }).await.unwrap().into_inner();
+        let node = self
+            .api
+            .get(GetNodeRequest { id: self.node.clone(), with_modules: false })
+            .await
+            .unwrap()
+            .into_inner();
         assert_eq!(node.hold.unwrap().reason, self.reason);
     }
 }

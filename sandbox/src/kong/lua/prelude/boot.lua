@@ -29,6 +29,8 @@ end
 
 local modules = load_source("modules")(host, user_path, bundled, load_source("provided")())
 for name, loader in pairs(load_source("builtin")(host, modules)) do modules.builtin[name] = loader end
+local constants = modules.builtin["kong.constants"]
+modules.builtin["kong.constants"] = function() return rawset(constants(), "BUNDLED_PLUGINS", bundled) end
 local shipped = require "kong.standin.bundled"
 for name in pairs(bundled) do
   modules.builtin["kong.plugins." .. name .. ".handler"] = function() return shipped.handler(name) end

@@ -48,6 +48,7 @@ M.priorities = {
   ["ai-response-transformer"] = 768,
   ["standard-webhooks"] = 760,
   ["redirect"] = 779,
+  ["rate-limiting-advanced"] = 910,
 }
 
 function M.schema(name)

@@ -1,0 +1,130 @@
+//! Which modules a Kong has. A node's own report decides; without one, the tables for its version do.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, LazyLock};
+
+use kctl_shared::spec::Shipped;
+use kctl_shared::version::kong_line;
+use serde::{Deserialize, Serialize};
+
+/// A major and a minor number.
+type Line = (u16, u16);
+
+/// Lines `NAME FROM-[TO] …`, with the first and the last version of Kong that have the module. The libraries include those of
+/// OpenResty. Their versions before 2.8 are not exact.
+const TABLES: [&str; 2] = [include_str!("known_kong/kong.txt"), include_str!("known_kong/libraries.txt")];
+/// Older versions count as this one.
+const FIRST: Line = (0, 14);
+/// Modules that are compiled into LuaJIT and nginx, and so have no file.
+const BUILT_IN: &str = "
+    _G bit coroutine debug ffi io jit jit.opt jit.profile jit.util math ndk ngx ngx.upstream os package string string.buffer
+    table table.clear table.clone table.isarray table.isempty table.new table.nkeys thread.exkeys
+";
+
+static VERSIONS: LazyLock<HashMap<&str, Vec<RangeInclusive<Line>>>> = LazyLock::new(|| {
+    let range = |text: &str| {
+        let (from, to) = text.split_once('-')?;
+        Some(kong_line(from)?..=kong_line(to).unwrap_or((u16::MAX, 0)))
+    };
+    let rows = TABLES.iter().flat_map(|table| table.lines()).filter_map(|line| line.split_once(' '));
+    rows.map(|(name, ranges)| (name, ranges.split(' ').filter_map(range).collect())).collect()
+});
+
+/// A version of Kong, with what a node reported about it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownKong {
+    /// `3.9`, `3.9.1`, `3.4.3.5-enterprise-edition`.
+    pub version: String,
+    pub line: Line,
+    pub shipped: Arc<Shipped>,
+}
+
+impl KnownKong {
+    /// `None` if `version` does not begin with two numbers.
+    pub fn new(version: &str, shipped: Arc<Shipped>) -> Option<Self> {
+        Some(Self { version: version.to_owned(), line: kong_line(version)?, shipped })
+    }
+
+    /// The Kong of a major and minor number, without a node.
+    pub fn of_line(line: Line) -> Self {
+        Self { version: format!("{}.{}", line.0, line.1), line, shipped: Arc::default() }
+    }
+
+    /// Whether this Kong has the module. `NAME.init` is the same as `NAME`.
+    pub fn has(&self, module: &str) -> bool {
+        let is_listed = |name: &str| {
+            if !self.shipped.modules.is_empty() {
+                return self.shipped.modules.contains(name);
+            }
+            VERSIONS
+                .get(name)
+                .is_some_and(|ranges| ranges.iter().any(|range| range.contains(&self.line.max(FIRST))))
+        };
+        is_listed(module)
+            || module.strip_suffix(".init").is_some_and(is_listed)
+            || BUILT_IN.split_whitespace().any(|name| name == module)
+    }
+
+    /// Whether a plugin of that name comes with this Kong.
+    pub fn bundles(&self, plugin: &str) -> bool {
+        self.has(&format!("kong.plugins.{plugin}.handler"))
+    }
+
+    /// Whether `module` came to Kong only after `gone` had left it, so that it may be its replacement.
+    pub fn succeeds(module: &str, gone: &str) -> bool {
+        let came = VERSIONS.get(module).and_then(|ranges| ranges.first());
+        let left = VERSIONS.get(gone).and_then(|ranges| ranges.last());
+        came.zip(left).is_some_and(|(came, left)| came.start() > left.end())
+    }
+
+    /// Whether any version in the tables has the module.
+    pub fn any_has(module: &str) -> bool {
+        VERSIONS.contains_key(module) || Self::of_line(FIRST).has(module)
+    }
+}
+
+impl fmt::Display for KnownKong {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Kong {}", self.version)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn modules_depend_on_the_version() {
+        for (name, version, there) in [
+            ("kong.plugins.base_plugin", "2.8", true),
+            ("kong.plugins.base_plugin", "3.0", false),
+            ("kong.tools.utils", "2.8", true),
+            ("kong.api.crud_helpers", "0.10", true),
+            ("kong.api.crud_helpers", "1.0", false),
+            ("kong.tools.uuid", "3.9.1", true),
+            ("kong.tools.uuid", "2.8.1.4-enterprise-edition", false),
+            ("kong.runloop.events", "99.0", true),
+            ("kong.db.schema.init", "3.9", true),
+            ("kong.enterprise_edition.redis", "3.9", false),
+            ("resty.redis", "3.9", true),
+            ("resty.redis.connector", "3.9", false),
+            ("resty.openssl.pkey", "3.9", true),
+            ("resty.openssl.mine", "3.9", false),
+            ("resty.mlcache", "3.3", true),
+            ("resty.mlcache", "3.4", false),
+            ("table.new", "3.4", true),
+        ] {
+            assert_eq!(KnownKong::new(version, Arc::default()).unwrap().has(name), there, "{name} {version}");
+        }
+    }
+
+    #[test]
+    fn the_report_of_a_node_replaces_the_tables() {
+        let modules = ["kong.plugins.paid.handler", "resty.kafka"].map(str::to_owned).into();
+        let kong = KnownKong::new("3.9.1.2", Shipped { modules, ..Shipped::default() }.into()).unwrap();
+        assert!(kong.bundles("paid") && kong.has("resty.kafka") && kong.has("ffi"));
+        assert!(!kong.bundles("key-auth") && !kong.has("resty.http"));
+    }
+}

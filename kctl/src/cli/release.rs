@@ -41,9 +41,9 @@ pub struct PluginDiffArgs {
 
 #[derive(Clone, Debug, Args)]
 pub struct PromoteArgs {
-    /// Name of the plugin. With a version, it is an error if the group of --from runs another one.
-    #[arg(value_name = "NAME[@VERSION]", add = complete::plugins())]
-    pub release: String,
+    /// Names of the plugins. With a version, it is an error if the group of --from runs another one.
+    #[arg(value_name = "NAME[@VERSION]", required = true, add = complete::plugins())]
+    pub releases: Vec<String>,
     /// Group that runs the release.
     #[arg(long, value_name = "GROUP", add = complete::groups())]
     pub from: String,

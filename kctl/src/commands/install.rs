@@ -21,11 +21,12 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{BatchAccepted, InstallBatchRequest, InstallRequest, OperationAccepted};
 
 use super::change::{ask, finish, group_name, is_loaded};
+use super::read::group_plugins;
 use super::source::{Destination, NewLock, SourceRequest};
 use super::{CommandContext, batch};
 use crate::cli::{FlowArgs, InstallArgs};
 use crate::client;
-use crate::fail::Outcome;
+use crate::fail::{CliError, Outcome};
 use check::{CheckedPlugin, check};
 pub use instances::keep_priority;
 pub use options::InstallOptions;
@@ -58,11 +59,26 @@ pub async fn roll_out(
     let lock = plugins.iter_mut().find_map(|plugin| plugin.lock.take());
     let plugins = check(ctx, plugins, options).await?;
     if !options.flow.dry_run {
-        lock.as_ref().map_or(Ok(()), NewLock::save)?;
+        lock.as_ref().map_or(Ok(()), NewLock::check)?;
         upload(ctx, &plugins).await?;
     }
     let accepted = start(ctx, &plugins, options).await?;
-    follow(ctx, accepted, &plugins, &options.flow).await
+    let outcome = follow(ctx, accepted, &plugins, &options.flow).await;
+
+    // The lock names what the group has, or what an operation still brings. A partial success has this error too.
+    let Some(lock) = lock.filter(|_| !options.flow.dry_run) else { return outcome };
+    if !matches!(outcome, Err(CliError::Operation)) || has_all(ctx, &options.request.group, &plugins).await {
+        lock.save()?;
+    }
+    outcome
+}
+
+/// Whether the group is known to have these releases.
+async fn has_all(ctx: &CommandContext, group: &str, plugins: &[CheckedPlugin]) -> bool {
+    let installed = group_plugins(ctx, group_name(group)).await.unwrap_or_default();
+    plugins
+        .iter()
+        .all(|plugin| installed.iter().any(|view| view.digest == plugin.package.digest().to_string()))
 }
 
 async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), Fault> {
@@ -87,6 +103,7 @@ async fn start(
         digest: package.digest().to_string(),
         version: package.version.clone(),
         signature: signature.clone(),
+        set_nginx: options.sets_nginx(package.plugin.as_str()),
         ..options.request.clone()
     };
     if let [plugin] = plugins {

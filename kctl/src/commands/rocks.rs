@@ -3,6 +3,7 @@
 mod bundle;
 mod outdated;
 mod push;
+mod upgrade;
 
 use kctl_rocks::{Manifest, Requirement};
 use serde::Serialize;
@@ -12,8 +13,9 @@ use crate::fail::Outcome;
 use crate::output::{Printer, Table};
 use crate::rocks::{Offer, Servers};
 pub use bundle::bundle;
-pub use outdated::{find_installed, outdated, upgrade};
+pub use outdated::{find_installed, outdated};
 pub use push::push;
+pub use upgrade::upgrade;
 
 /// One version of a rock on one server.
 #[derive(Serialize)]

@@ -46,7 +46,7 @@ impl Reference {
     /// Those of `one`; `SOURCE_UNREADABLE` for a version after anything but a name.
     pub fn parse_all<'a>(
         words: impl IntoIterator<Item = &'a Path>,
-        one: impl Fn(&Path) -> Result<Self, Fault>,
+        mut one: impl FnMut(&Path) -> Result<Self, Fault>,
     ) -> Result<Vec<Self>, Fault> {
         let mut references = Vec::new();
         for word in words {

@@ -265,7 +265,7 @@ fn success(url: &Url, answer: &Answer) -> Result<(), Failure> {
 }
 
 /// No file of a rocks server begins like HTML.
-fn is_page(answer: &Answer) -> bool {
+pub(super) fn is_page(answer: &Answer) -> bool {
     let body = answer.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&answer.body);
     body.trim_ascii_start().starts_with(b"<")
 }
@@ -275,7 +275,7 @@ fn page(url: &Url, answer: &Answer) -> Kind {
     if answer.url == *url { Kind::Unclear } else { Kind::Refused }
 }
 
-fn page_text(url: &Url, answer: &Answer) -> String {
+pub(super) fn page_text(url: &Url, answer: &Answer) -> String {
     match answer.url == *url {
         true => "the server answers with a web page".into(),
         false => format!("the server redirects to the web page {}", download::shown(&answer.url)),

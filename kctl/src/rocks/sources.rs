@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
-use kctl_package::{Limits, RockSource, rock};
+use kctl_package::{Limits, RockSource, check_archive, rock};
 use kctl_rocks::LockedSource;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use reqwest::Url;
 
 use super::git::Repository;
 use super::server::{self, Server};
@@ -28,7 +29,7 @@ impl Rockspec<'_> {
     /// Returns the source rock, and the sources' entry for a lock. `commit` comes from an existing lock.
     ///
     /// # Errors
-    /// `DOWNLOAD_FAILED`, `ARCHIVE_TOO_LARGE`, `SHA256_MISMATCH`.
+    /// `DOWNLOAD_FAILED`, `NOT_AN_ARCHIVE`, `ARCHIVE_TOO_LARGE`, `SHA256_MISMATCH`.
     pub async fn follow(
         &self,
         http: &Downloader,
@@ -37,8 +38,15 @@ impl Rockspec<'_> {
         let Some(repository) = Repository::parse(&self.source.url) else {
             let (url, archive) = self.archive(http).await?;
             self.check_md5(&url, &archive)?;
+            let name = self.archive_name();
+            if !name.ends_with(".lua") {
+                check_archive(&archive).map_err(|e| Fault {
+                    code: e.code,
+                    ..self.failed(&format!("source.url {url}: {}", e.message))
+                })?;
+            }
             let sha256 = Digest::of(&archive);
-            let rock = self.pack(vec![(self.archive_name(), archive)])?;
+            let rock = self.pack(vec![(name, archive)])?;
             let rock_sha256 = Digest::of(&rock);
             return Ok((rock, LockedSource { url, commit: None, sha256, rock_sha256 }));
         };
@@ -60,9 +68,15 @@ impl Rockspec<'_> {
         let (text, limit) = (&self.source.url, Limits::default().max_inner);
         if let Some(url) = download::url(text) {
             eprintln!("… fetching   {}", download::shown(&url));
-            let answer = http.file(&url, limit).await;
-            let answer = answer
-                .map_err(|fault| Fault { message: format!("{}: {}", self.file, fault.message), ..fault })?;
+            let answer = http.file(&url, limit).await.map_err(|fault| {
+                let hint = if url.path().ends_with(".git") { self.cure(&url) } else { fault.hint };
+                Fault::new(fault.code, format!("{}: {}", self.file, fault.message)).hint(hint)
+            })?;
+            if server::is_page(&answer) {
+                let (shown, why) = (download::shown(&url), server::page_text(&url, &answer));
+                let message = format!("{}: source.url {shown} is no archive: {why}", self.file);
+                return Err(Fault::new(Code::NOT_AN_ARCHIVE, message).hint(self.cure(&url)));
+            }
             return Ok((download::shown(&url), answer.body));
         }
 
@@ -76,6 +90,20 @@ impl Rockspec<'_> {
             _ => server::read(&self.local_directory()?.join(path), limit),
         };
         Ok((text.clone(), bytes.map_err(|failure| self.failed(&Fault::from(failure).message))?))
+    }
+
+    /// What to do about a `source.url` that leads to no file.
+    fn cure(&self, url: &Url) -> String {
+        let shown = download::shown(url);
+        if ENDINGS.iter().any(|ending| url.path().ends_with(ending)) {
+            return "write the URL of the file itself into the rockspec, or one that starts with git+https://; or clone the \
+                    repository and pass its directory"
+                .into();
+        }
+        format!(
+            "for a git repository, source.url must start with git+https:// or git+http://, here git+{shown}; or run \
+             `git clone {shown}` and pass its directory"
+        )
     }
 
     /// Only a rockspec on this machine may name files on this machine.

@@ -46,6 +46,16 @@ pub(super) fn read<R: Read + Seek>(
     }
 }
 
+/// Checks by its first bytes that a file is an archive that [`read`] knows.
+///
+/// # Errors
+/// `NOT_AN_ARCHIVE`.
+pub fn check_archive(bytes: &[u8]) -> Result<(), PackageError> {
+    let is_tar = bytes.get(..BLOCK).is_some_and(tar::is_header);
+    let is_known = is_tar || bytes.starts_with(b"PK") || bytes.starts_with(b"\x1f\x8b");
+    if is_known { Ok(()) } else { Err(not_an_archive(bytes)) }
+}
+
 fn not_an_archive(head: &[u8]) -> PackageError {
     let known: &[(&[u8], &str)] = &[
         (b"BZh", "bzip2"),

@@ -14,12 +14,13 @@ use super::links::{ResolvedPath, Target};
 use super::tree::{Tree, link_out};
 use super::{archive, path};
 
-/// Reads `dir`, without dot directories, tests and vendored trees. If `dir` is itself in a `kong/plugins`, the paths
-/// keep that prefix, so that users can give `kong/plugins/NAME` as well as a directory around it. Returns the prefix.
+/// Reads `dir`, without dot directories. If `dir` is itself in a `kong/plugins`, the paths keep that prefix, so that users
+/// can give `kong/plugins/NAME` as well as a directory around it. Returns the prefix.
 pub(super) fn read(dir: &Path, tree: &mut Tree<'_>) -> Result<String, PackageError> {
     let way = ResolvedPath::from(dir).map_err(|e| archive::unreadable(&e, &dir.to_string_lossy()))?;
     let prefix = kong_path_prefix(way.root());
     let mut waiting = vec![(way.root().to_path_buf(), prefix.clone(), way)];
+    let mut ignored = Vec::new();
 
     while let Some((dir, prefix, way)) = waiting.pop() {
         if waiting.len() > tree.limits.max_entries {
@@ -35,7 +36,11 @@ pub(super) fn read(dir: &Path, tree: &mut Tree<'_>) -> Result<String, PackageErr
         for entry in entries {
             let raw = join(&prefix, &entry.file_name());
             let text = String::from_utf8_lossy(&raw);
-            if path::hidden(&text) || path::is_in_ignored_dir(&text) {
+            if path::hidden(&text) {
+                continue;
+            }
+            if path::is_in_ignored_dir(&text) {
+                ignored.push((entry.path(), raw));
                 continue;
             }
 
@@ -64,7 +69,27 @@ pub(super) fn read(dir: &Path, tree: &mut Tree<'_>) -> Result<String, PackageErr
             }
         }
     }
+    read_lua(ignored, tree);
     Ok(String::from_utf8_lossy(&prefix).into_owned())
+}
+
+/// Adds the Lua files of tests and vendored trees, as far as the limits allow, because a rockspec may list some. Nothing there is an
+/// error. The deepest of these directories come first: they are more likely part of a library.
+fn read_lua(mut waiting: Vec<(PathBuf, Vec<u8>)>, tree: &mut Tree<'_>) {
+    waiting.sort_by_key(|(_, raw)| raw.iter().filter(|byte| **byte == b'/').count());
+    for _ in 0..tree.limits.max_entries {
+        let Some((real, raw)) = waiting.pop() else { return };
+        let Ok(found) = fs::symlink_metadata(&real) else { continue };
+        if found.is_dir() {
+            let mut names: Vec<_> =
+                fs::read_dir(&real).into_iter().flatten().flatten().map(|e| e.file_name()).collect();
+            names.retain(|name| !name.as_bytes().starts_with(b"."));
+            names.sort();
+            waiting.extend(names.iter().map(|name| (real.join(name), join(&raw, name))));
+        } else if raw.ends_with(b".lua") {
+            drop(one(&real, &raw, &found, tree));
+        }
+    }
 }
 
 fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree<'_>) -> Result<(), PackageError> {

@@ -139,6 +139,11 @@ pub(super) fn is_in_ignored_dir(path: &str) -> bool {
     parts(outer).any(|p| IGNORED_DIRS.contains(&p))
 }
 
+/// Whether a module that no rockspec lists is a test or vendored. Only the first directory tells: `api/spec/v3.lua` is neither.
+pub(super) fn is_ignored_module(module: &str) -> bool {
+    parts(module).next().is_some_and(|first| IGNORED_DIRS.contains(&first))
+}
+
 /// Whether it is in a directory for examples, copies or the like, which are not meant to be installed.
 pub(super) fn is_example(path: &str) -> bool {
     parts(path).any(|p| EXAMPLES.contains(&p))

@@ -177,7 +177,7 @@ fn detected(tree: &Tree<'_>, root: &str) -> Vec<(String, String)> {
     let module = |path: &String| {
         let file = path.strip_prefix(&root)?;
         let module = file.strip_prefix(&start)?.strip_suffix(".lua")?;
-        let is_module = !path::hidden(file) && !path::is_in_ignored_dir(file) && !module.contains('.');
+        let is_module = !path::hidden(file) && !path::is_ignored_module(module) && !module.contains('.');
         is_module.then(|| (module.replace('/', "."), file.to_owned()))
     };
     tree.nodes.keys().filter_map(module).collect()

@@ -39,19 +39,22 @@ pub(super) struct Tree<'a> {
     /// Directories that are links to others, whose files may also be in the tree under their real names.
     pub linked: BTreeSet<String>,
     entries: usize,
-    /// Bytes that may still be kept of files below `kong/plugins`, of other Lua, and of archives inside.
-    left: [u64; 3],
+    /// Bytes that may still be kept of files below `kong/plugins`, of other Lua, of archives inside, and of Lua in
+    /// directories of tests.
+    left: [u64; 4],
 }
 
 /// The budget in `left` that a file's content counts against; `None` for content that is not kept.
 fn budget(path: &str) -> Option<usize> {
     // The outermost directory of an archive may be called anything, `test` too.
     let inner = path.split_once('/').map_or("", |(_, inner)| inner);
-    if path::hidden(path)
-        || path::is_in_ignored_dir(inner)
-            && path::canonical(path).is_none_or(|c| path::is_in_ignored_dir(c.above))
-    {
+    if path::hidden(path) {
         None
+    } else if path::is_in_ignored_dir(inner)
+        && path::canonical(path).is_none_or(|c| path::is_in_ignored_dir(c.above))
+    {
+        // A rockspec may list it as a module.
+        path.ends_with(".lua").then_some(3)
     } else if path::canonical(path).is_some() {
         Some(0)
     } else if path.ends_with(".lua")
@@ -69,13 +72,13 @@ fn budget(path: &str) -> Option<usize> {
 
 impl<'a> Tree<'a> {
     pub fn new(limits: &'a Limits) -> Self {
-        let left = [limits.max_total_bytes, limits.max_total_bytes, limits.max_inner];
+        let left = [limits.max_total_bytes, limits.max_total_bytes, limits.max_inner, limits.max_file_bytes];
         Self { limits, nodes: BTreeMap::new(), linked: BTreeSet::new(), entries: 0, left }
     }
 
     /// Whether to read the content of a file in a directory. In an archive, everything is read to verify it.
     pub fn wants(path: &str) -> bool {
-        matches!(budget(path), Some(0 | 1))
+        matches!(budget(path), Some(0 | 1 | 3))
     }
 
     pub fn directory(&mut self, raw: &[u8]) -> Result<(), PackageError> {

@@ -32,6 +32,8 @@ pub struct Knowledge {
     pub provided: Provided,
     /// The versions of every rock that a known requirement names, the preferred one first.
     pub versions: BTreeMap<String, Vec<RockVersion>>,
+    /// The rocks that a lock has chosen.
+    pub locked: BTreeSet<String>,
     /// The dependencies of a version, or why it cannot be used.
     pub rocks: BTreeMap<(String, RockVersion), Result<Vec<Requirement>, String>>,
 }
@@ -112,11 +114,19 @@ impl<'a> Problem<'a> {
         self.known.rocks.get(&(rock.to_owned(), version.clone()))
     }
 
-    /// The ranks of the versions that a requirement admits.
+    /// The ranks of the versions that a requirement admits. A development version that a root or a lock has chosen counts like a
+    /// release.
     fn ranks(&self, requirement: &Requirement) -> impl Iterator<Item = usize> {
+        let admits = move |version: &RockVersion| {
+            let mut of_roots = self.roots.iter().flat_map(|root| &root.requirements);
+            requirement.admits(version)
+                || requirement.matches(version)
+                    && (self.known.locked.contains(&requirement.name)
+                        || of_roots.any(|other| other.name == requirement.name && other.admits(version)))
+        };
         let versions = self.versions(&requirement.name).iter().enumerate();
         versions
-            .filter(|(_, (rock, version))| requirement.accepts(rock) && requirement.admits(version))
+            .filter(move |(_, (rock, version))| requirement.accepts(rock) && admits(version))
             .map(|(rank, _)| rank)
     }
 

@@ -1,5 +1,6 @@
 //! The plugins that a file asks for with `_kctl`: which of them are missing, and their installation.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use kctl_kong_config::deck::PluginRequirement;
@@ -17,7 +18,7 @@ use crate::commands::change::group_name;
 use crate::commands::install::{InstallOptions, ResolvedPlugin, resolve, roll_out};
 use crate::commands::read::group_plugins;
 use crate::commands::rocks::find_installed;
-use crate::commands::source::{Destination, SourceRequest};
+use crate::commands::source::{Destination, PluginChoice, SourceRequest};
 use crate::fail::Outcome;
 use crate::rocks::{Reference, Servers};
 
@@ -59,31 +60,20 @@ pub async fn missing(
     let group = group_name(&files.request.group);
     let installed = group_plugins(ctx, group).await?;
     let destination = Destination { cluster: Some((ctx, group)), kong: None, may_ask: false };
-    for wanted in &files.plugins {
-        let present = find_installed(&installed, &wanted.name);
-        if present.is_some_and(|plugin| has_version(wanted, &plugin.version, plugin.origin.as_ref())) {
-            continue;
-        }
-
-        let found = match wanted.source {
-            Some(_) => None,
-            None => Some(rock_of(wanted, present, servers).await?),
-        };
-        let reference = reference_of(wanted, found.as_ref())?;
-        let is_named_by_rock = matches!(&reference, Reference::Rock(rock) if rock.name == wanted.name);
-        let args = SourceArgs {
-            name: Some(wanted.name.clone()).filter(|_| !is_named_by_rock),
-            rocks: RocksArgs { servers: servers.clone(), ..RocksArgs::default() },
-            ..SourceArgs::default()
-        };
-        let request =
-            SourceRequest::new(args, vec![reference]).with_origin(found.filter(|_| present.is_some()));
+    for (entries, request) in requests(files, &installed, servers).await? {
         for plugin in resolve(request, &destination, None).await? {
             let package = &plugin.loaded.package;
+            let by_rock = |wanted: &&&PluginRequirement| {
+                package.origin.iter().any(|origin| Requirement::any(&wanted.name).accepts(&origin.rock))
+            };
+            let by_name = entries.iter().find(|wanted| wanted.name == package.plugin.as_str());
+            let wanted = by_name.or_else(|| entries.iter().find(by_rock)).unwrap_or(&entries[0]);
             check_version(wanted, package)?;
-            let before = find_installed(&installed, package.plugin.as_str());
+
             // A file may name a rock whose plugin was first installed from a path.
-            if before.is_some_and(|before| before.digest == package.digest().to_string()) && present.is_none()
+            let before = find_installed(&installed, package.plugin.as_str());
+            if before.is_some_and(|before| before.digest == package.digest().to_string())
+                && find_installed(&installed, &wanted.name).is_none()
             {
                 continue;
             }
@@ -97,6 +87,54 @@ pub async fn missing(
         }
     }
     Ok((installs, resolved))
+}
+
+/// The requests for the entries that the group does not satisfy. Plugins may share libraries, so one request has all entries whose
+/// dependencies kctl resolves. A source that may be a bundle needs its own.
+async fn requests<'a>(
+    files: &'a Files,
+    installed: &[PluginView],
+    servers: &ServerArgs,
+) -> Outcome<Vec<(Vec<&'a PluginRequirement>, SourceRequest)>> {
+    let args = SourceArgs {
+        rocks: RocksArgs { servers: servers.clone(), ..RocksArgs::default() },
+        ..SourceArgs::default()
+    };
+    let empty = || (Vec::new(), SourceRequest::new(args.clone(), Vec::new()));
+    let (mut requests, mut shared, mut rocks) = (Vec::new(), None, BTreeMap::new());
+    for wanted in &files.plugins {
+        let present = find_installed(installed, &wanted.name);
+        if present.is_some_and(|plugin| has_version(wanted, &plugin.version, plugin.origin.as_ref())) {
+            continue;
+        }
+
+        let found = match wanted.source {
+            Some(_) => None,
+            None => Some(rock_of(wanted, present, servers).await?),
+        };
+        let reference = reference_of(wanted, found.as_ref())?;
+        let is_shared = match &reference {
+            // A request has one version of each rock.
+            Reference::Rock(rock) => *rocks.entry(rock.name.clone()).or_insert_with(|| rock.clone()) == *rock,
+            Reference::Path(path) => {
+                (path.is_dir() || path.extension().is_some_and(|e| e == "rock" || e == "rockspec"))
+                    && Servers::open(servers)?.is_named()
+            }
+            Reference::Url(_) => false,
+        };
+        let at = if is_shared { *shared.get_or_insert(requests.len()) } else { requests.len() };
+        if at == requests.len() {
+            requests.push(empty());
+        }
+
+        let (entries, request) = &mut requests[at];
+        let is_named_by_rock = matches!(&reference, Reference::Rock(rock) if rock.name == wanted.name);
+        let name = Some(wanted.name.clone()).filter(|_| !is_named_by_rock);
+        request.add(reference, Some(PluginChoice { name, ..PluginChoice::default() }));
+        found.filter(|_| present.is_some()).into_iter().for_each(|origin| request.add_origin(origin));
+        entries.push(wanted);
+    }
+    Ok(requests)
 }
 
 /// Whether a release has the version that the file asks for. Without a revision, that is any revision of a rock.

@@ -1,5 +1,6 @@
 //! What the options of an install ask for. They are checked before any source is read.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use kctl_shared::codes::Code;
@@ -15,6 +16,8 @@ use crate::fail::{CliError, Outcome};
 pub struct InstallOptions {
     /// What the requests of all plugins have in common.
     pub request: InstallRequest,
+    /// By plugin: the default of `--set-nginx`, where the group's own choice does not count.
+    pub set_nginx: BTreeMap<String, bool>,
     pub lint: LintPolicyArgs,
     pub signature: Option<PathBuf>,
     pub flow: FlowArgs,
@@ -54,6 +57,7 @@ impl InstallOptions {
         };
         Ok(Self {
             request,
+            set_nginx: BTreeMap::new(),
             lint: args.judge.clone(),
             signature: args.signature.clone(),
             flow: args.flow.clone(),
@@ -62,7 +66,17 @@ impl InstallOptions {
 
     /// The defaults, for all nodes of a group.
     pub fn for_group(group: &str, flow: FlowArgs) -> Outcome<Self> {
-        Ok(Self { request: request(group, &flow)?, lint: LintPolicyArgs::default(), signature: None, flow })
+        Ok(Self {
+            request: request(group, &flow)?,
+            set_nginx: BTreeMap::new(),
+            lint: LintPolicyArgs::default(),
+            signature: None,
+            flow,
+        })
+    }
+
+    pub(super) fn sets_nginx(&self, plugin: &str) -> Option<bool> {
+        self.request.set_nginx.or(self.set_nginx.get(plugin).copied())
     }
 }
 

@@ -13,7 +13,7 @@ pub struct ResolvedPlugin {
     /// Where it came from. Its signature may be beside it.
     pub source: SourceArgs,
     pub loaded: LoadedPackage,
-    /// The lock to write once the checks have passed.
+    /// The lock to write once the install has succeeded.
     pub lock: Option<NewLock>,
 }
 
@@ -25,7 +25,7 @@ pub async fn resolve(
 ) -> Outcome<Vec<ResolvedPlugin>> {
     let mut fetched = Fetched::new(request.replacing(destination).await?).await?;
 
-    let mut sources = source::each_plugin(&fetched.source)?;
+    let mut sources = fetched.each_plugin()?;
     if let Some(option) = for_one_plugin.filter(|_| sources.len() > 1) {
         return Err(CliError::usage(
             Code::SEVERAL_PLUGINS,

@@ -28,7 +28,7 @@ pub async fn bundle(printer: &Printer, args: BundleArgs) -> Outcome {
     let options = SourceArgs { rocks: args.rocks, ..SourceArgs::default() };
     let mut fetched = Fetched::new(SourceRequest::new(options, references)).await?;
 
-    let mut plugins = source::each_plugin(&fetched.source)?;
+    let mut plugins = fetched.each_plugin()?;
     let destination = Destination { cluster: None, kong: args.kong, may_ask: false };
     let new_lock = fetched.add_dependencies(&mut plugins, &destination).await?;
     plugins.iter().try_for_each(check)?;

@@ -1,5 +1,6 @@
 //! Turns the URLs, names, bundles and rockspecs of a command into files on disk.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
@@ -12,10 +13,9 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::RockOrigin;
 use reqwest::Url;
 
-use super::Destination;
 use super::origins::Origins;
+use super::{Destination, PluginChoice};
 use crate::cli::SourceArgs;
-use crate::commands::pack;
 use crate::download;
 use crate::fail::{CliError, Outcome};
 use crate::lint::SandboxEvaluator;
@@ -27,6 +27,8 @@ pub struct SourceRequest {
     /// Its options count; `references` replace its paths.
     args: SourceArgs,
     references: Vec<Reference>,
+    /// The plugins to make of some references, instead of the one that `args` describe.
+    choices: Vec<(Reference, PluginChoice)>,
     /// Resolve again and replace the lock.
     renews_lock: bool,
     origins: Origins,
@@ -43,22 +45,18 @@ pub struct Fetched {
     pub(super) lock: Lock,
     pub(super) catalog: Catalog,
     pub(super) origins: Origins,
-    /// Libraries that the command names, each with the path of the reference before it.
+    /// Those of the request, by the path of their source.
+    pub(super) choices: BTreeMap<PathBuf, Vec<PluginChoice>>,
+    /// Libraries that the command names, each with the path of the reference before it; empty if there is none.
     pub(super) libraries: Vec<(PathBuf, Requirement)>,
     /// Where to write the lock.
     pub(super) lock_path: Option<PathBuf>,
 }
 
-#[derive(Debug)]
-pub struct NewLock {
-    pub(super) path: PathBuf,
-    pub(super) lock: Lock,
-}
-
 impl SourceRequest {
     pub fn new(args: SourceArgs, references: Vec<Reference>) -> Self {
         let origins = Origins { target: args.instance.clone().or(args.name.clone()), ..Origins::default() };
-        Self { args, references, renews_lock: false, origins }
+        Self { args, references, choices: Vec::new(), renews_lock: false, origins }
     }
 
     /// Reads the words of the command line.
@@ -68,16 +66,22 @@ impl SourceRequest {
         Ok(Self::new(args, references))
     }
 
+    /// Adds a source; with a `choice`, as a plugin. Several plugins may have the same source.
+    pub fn add(&mut self, reference: Reference, choice: Option<PluginChoice>) {
+        if choice.is_none() || self.choices.iter().all(|(known, _)| *known != reference) {
+            self.references.push(reference.clone());
+        }
+        self.choices.extend(choice.map(|choice| (reference, choice)));
+    }
+
     #[must_use]
     pub fn renewing_lock(self) -> Self {
         Self { renews_lock: true, ..self }
     }
 
     /// Names the origin of a rock for which the cluster has recorded none.
-    #[must_use]
-    pub fn with_origin(mut self, origin: Option<RockOrigin>) -> Self {
-        self.origins.others.extend(origin);
-        self
+    pub fn add_origin(&mut self, origin: RockOrigin) {
+        self.origins.others.push(origin);
     }
 
     /// Reads where the installed rocks came from, if the command names a rock.
@@ -89,17 +93,9 @@ impl SourceRequest {
     }
 }
 
-impl NewLock {
-    pub fn save(&self) -> Outcome {
-        pack::write(&self.path, self.lock.text().as_bytes(), "--lock")?;
-        eprintln!("✔ locked     {}", self.path.display());
-        Ok(())
-    }
-}
-
 impl Fetched {
     pub async fn new(request: SourceRequest) -> Outcome<Self> {
-        let SourceRequest { args, references, renews_lock, origins } = request;
+        let SourceRequest { args, references, choices, renews_lock, origins } = request;
         let mut fetched = Self {
             catalog: Catalog::new(Servers::open(&args.rocks.servers)?),
             origins,
@@ -107,27 +103,50 @@ impl Fetched {
             lock_path: args.rocks.lock.clone(),
             source: SourceArgs { reference: PathBuf::new(), dependencies: Vec::new(), ..args },
             rocks: Vec::new(),
+            choices: BTreeMap::new(),
             libraries: Vec::new(),
         };
         fetched.lock.provided.extend(fetched.source.rocks.provided.iter().cloned());
         fetched.read_lock(renews_lock, &references)?;
 
+        let several = references.len() > 1;
         for reference in references {
+            let own = choices.iter().filter(|(source, _)| *source == reference);
+            let own: Vec<PluginChoice> = own.map(|(_, choice)| choice.clone()).collect();
+            if let Some(choice) = own.first() {
+                fetched.origins.target = choice.instance.clone().or(choice.name.clone());
+            }
+
             match reference {
                 Reference::Path(path) => fetched.add_file(path, None).await?,
                 Reference::Url(url) => fetched.add_url(&url).await?,
-                Reference::Rock(wanted) => {
-                    let is_first = fetched.is_empty();
-                    fetched.add_rock(wanted).await?;
-                    if let (true, Some(wanted), [rock]) =
-                        (is_first, fetched.source.sha256, &fetched.rocks[..])
-                    {
-                        download::compare(&rock.entry.file, rock.entry.sha256, wanted)?;
-                    }
-                }
+                Reference::Rock(wanted) => fetched.add_rock(wanted, several && own.is_empty()).await?,
+            }
+            if !own.is_empty() {
+                fetched.choices.insert(fetched.last().clone(), own);
             }
         }
+
+        if several {
+            fetched.begin_with_plugin().await?;
+        }
         Ok(fetched)
+    }
+
+    async fn begin_with_plugin(&mut self) -> Outcome {
+        let begins_with_name =
+            self.libraries.first().is_some_and(|(before, _)| before.as_os_str().is_empty());
+        if !self.put_plugins_first() && begins_with_name {
+            // The first name is meant as the plugin. Its error says why it is none.
+            let (_, first) = self.libraries.remove(0);
+            let reference = std::mem::take(&mut self.source.reference);
+            self.source.dependencies.extend((!reference.as_os_str().is_empty()).then_some(reference));
+            self.add_plugin(&first).await?;
+        }
+        for (before, _) in self.libraries.iter_mut().filter(|(before, _)| before.as_os_str().is_empty()) {
+            before.clone_from(&self.source.reference);
+        }
+        Ok(())
     }
 
     /// The lock of all that was fetched.
@@ -166,8 +185,12 @@ impl Fetched {
         Ok(())
     }
 
-    fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.source.reference.as_os_str().is_empty()
+    }
+
+    fn last(&self) -> &PathBuf {
+        self.source.dependencies.last().unwrap_or(&self.source.reference)
     }
 
     fn push(&mut self, path: PathBuf) {
@@ -295,12 +318,12 @@ impl Fetched {
         self.catalog.lock.get_or_insert(LockFile { label, lock, is_bundled: true });
 
         for wanted in requested {
-            self.add_rock(wanted).await?;
+            self.add_rock(wanted, true).await?;
         }
-        Ok(())
+        self.begin_with_plugin().await
     }
 
-    async fn add_rock(&mut self, wanted: Requirement) -> Outcome {
+    async fn add_rock(&mut self, wanted: Requirement, may_be_library: bool) -> Outcome {
         if self.rocks.iter().any(|rock| rock.entry.name == wanted.name) {
             let message = format!("the command names {} twice", wanted.name);
             return Err(CliError::usage(
@@ -314,15 +337,21 @@ impl Fetched {
             self.origins.bind_rock(&wanted, &mut self.catalog.servers)?;
         }
 
-        if !self.is_empty() && !self.is_plugin(&wanted).await? {
+        if may_be_library && !self.is_plugin(&wanted).await? {
             // The solver chooses its version.
-            let before = self.source.dependencies.last().unwrap_or(&self.source.reference);
-            self.libraries.push((before.clone(), wanted));
+            self.libraries.push((self.last().clone(), wanted));
             return Ok(());
         }
+        self.add_plugin(&wanted).await
+    }
 
-        let version = self.choose(&wanted).await?;
+    async fn add_plugin(&mut self, wanted: &Requirement) -> Outcome {
+        let version = self.choose(wanted).await?;
         let rock = self.catalog.complete(&wanted.full_name(), &version, "").await?;
+        let is_bundled = rock.server.is_bundle();
+        if let Some(sha256) = self.source.sha256.filter(|_| self.is_empty() && !is_bundled) {
+            download::compare(&rock.entry.file, rock.entry.sha256, sha256)?;
+        }
         self.source.published.insert(rock.path.clone(), rock.published());
         self.push_rock(rock);
         Ok(())

@@ -15,8 +15,8 @@ const MAX_REASONS: usize = 4;
 type Proof = DerivationTree<String, Ranges<usize>, &'static str>;
 
 enum Reason {
-    /// No server has a version that a requirement admits.
-    Missing(String),
+    /// No server has a version that a requirement admits; with `NAME@VERSION` of a development version that would match.
+    Missing(String, Option<String>),
     /// A requirement does not hold for a rock on the nodes, or for another requirement; with the name of that rock.
     Conflict(String, String),
 }
@@ -24,7 +24,7 @@ enum Reason {
 pub(super) fn conflict(problem: &Problem<'_>, proof: &Proof) -> Fault {
     let reasons = reasons(problem, &involved(proof));
     let mut lines: Vec<&str> = Vec::new();
-    for Reason::Missing(line) | Reason::Conflict(line, _) in &reasons {
+    for Reason::Missing(line, _) | Reason::Conflict(line, _) in &reasons {
         if !lines.contains(&line.as_str()) {
             lines.push(line);
         }
@@ -35,14 +35,17 @@ pub(super) fn conflict(problem: &Problem<'_>, proof: &Proof) -> Fault {
     };
     let lines: String = lines.iter().take(MAX_REASONS).map(|line| format!("\n    {line}")).collect();
 
+    let missing = || Fault::new(Code::ROCK_NOT_FOUND, format!("a dependency is missing:{lines}{more}"));
     match reasons.first() {
         Some(Reason::Conflict(_, name)) => {
             Fault::new(Code::DEPENDENCY_CONFLICT, format!("the dependencies conflict:{lines}{more}")).hint(format!(
                 "install another version of the plugin; or, if the nodes have a {name} that works for it, add --provided {name}"
             ))
         }
-        _ => Fault::new(Code::ROCK_NOT_FOUND, format!("a dependency is missing:{lines}{more}"))
-            .hint("add its server with another --rocks-server; or, if the nodes have it, add --provided NAME"),
+        Some(Reason::Missing(_, Some(word))) => {
+            missing().hint(format!("kctl takes a development version only if you name it: add {word} after the plugin"))
+        }
+        _ => missing().hint("add its server with another --rocks-server; or, if the nodes have it, add --provided NAME"),
     }
 }
 
@@ -85,7 +88,11 @@ fn reasons(problem: &Problem<'_>, involved: &BTreeMap<&str, Ranges<usize>>) -> V
             }
             let ranks: BTreeSet<usize> = problem.ranks(requirement).collect();
             if ranks.is_empty() {
-                reasons.push(Reason::Missing(format!("{line}, {}", on_offer(problem, requirement))));
+                let mut versions = problem.versions(name).iter();
+                let development = versions
+                    .find(|(rock, version)| requirement.accepts(rock) && requirement.matches(version));
+                let word = development.map(|(rock, version)| format!("{rock}@{version}"));
+                reasons.push(Reason::Missing(format!("{line}, {}", on_offer(problem, requirement)), word));
                 continue;
             }
 

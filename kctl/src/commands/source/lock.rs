@@ -1,0 +1,27 @@
+//! The lock that a command writes once it has succeeded.
+
+use std::path::PathBuf;
+
+use kctl_rocks::Lock;
+
+use crate::commands::pack;
+use crate::fail::Outcome;
+
+#[derive(Debug)]
+pub struct NewLock {
+    pub(super) path: PathBuf,
+    pub(super) lock: Lock,
+}
+
+impl NewLock {
+    /// Checks that the lock's directory can be written, before the command changes anything.
+    pub fn check(&self) -> Outcome {
+        pack::beside(&self.path, "--lock").map(drop)
+    }
+
+    pub fn save(&self) -> Outcome {
+        pack::write(&self.path, self.lock.text().as_bytes(), "--lock")?;
+        eprintln!("✔ locked     {}", self.path.display());
+        Ok(())
+    }
+}

@@ -70,9 +70,18 @@ pub(crate) fn own_token(dir: &Path) -> String {
 impl Cluster {
     /// The status and body of a member's page; `None` if the member does not answer.
     pub fn page(&self, url: &str) -> Option<(u16, Value)> {
+        self.ask("GET", url)
+    }
+
+    /// The same for a call of the REST API with an empty message.
+    pub fn post(&self, url: &str) -> Option<(u16, Value)> {
+        self.ask("POST", url)
+    }
+
+    fn ask(&self, method: &str, url: &str) -> Option<(u16, Value)> {
         let (dialer, _) = administrator(&self.dir).unwrap();
         block_on(async {
-            let (status, mut answer) = open(&dialer, Some(&own_token(&self.dir)), "GET", url).await?;
+            let (status, mut answer) = open(&dialer, Some(&own_token(&self.dir)), method, url).await?;
             let mut text = String::new();
             // A connection that is closed without a TLS farewell is complete too.
             let _cut = answer.read_to_string(&mut text).await;

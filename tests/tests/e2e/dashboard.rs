@@ -1,6 +1,7 @@
 //! The events that the dashboard receives while a cluster changes.
 
 mod proxy;
+mod rest;
 
 use std::collections::BTreeMap;
 use std::sync::mpsc;

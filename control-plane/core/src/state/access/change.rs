@@ -256,4 +256,14 @@ mod tests {
         let mut mixed = ClusterState { feature_level: Level::ONE, ..with(MAX_TOKENS, 5) };
         assert_eq!(create(&mut mixed, "new", false), Err(Code::TOO_MANY_TOKENS), "as older members decide");
     }
+
+    #[test]
+    fn the_audit_text_of_a_released_level_stays() {
+        let purpose = TokenPurpose::Members { uses: 1 };
+        let token = TokenRecord::new(Digest([0; 32]), purpose, String::new(), Timestamp(0), 99);
+        let change = AccessChange::CreateToken { id: "t".into(), token };
+
+        assert!(change.detail(Level::THREE).starts_with("t: join as a member, 1 times, until"));
+        assert!(change.detail(Level::FOUR).starts_with("t: join as a member, 1 time, until"));
+    }
 }

@@ -8,7 +8,7 @@ use kctl_shared::codes::Code;
 use tokio::time::Instant;
 
 /// How long a log stays silent before it says which ordinary work is in progress.
-const PATIENCE: Duration = Duration::from_secs(15);
+const PATIENCE: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
 pub struct Waits {

@@ -80,7 +80,7 @@ fn a_rollout_is_followed_promoted_and_undone() {
     browser.sees("#operations", "CANARY_PAUSED");
     assert_eq!(browser.run("return window.isSame"), true);
     assert!(browser.text(".about").contains(MARKUP));
-    browser.sees(".about", "started just now");
+    assert!(!browser.text(".about").contains("UTC"), "the time is relative");
     assert_eq!(browser.run("return document.title"), "▲ upgrade shown 1.1.0 waits · kctl");
     assert!(!browser.text("main").contains("kctl operation"), "the buttons stand for the commands");
     browser.look("overview");

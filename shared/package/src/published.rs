@@ -24,7 +24,7 @@ const MODULE_DIRS: [&str; 3] = ["src", "lua", "lib"];
 pub struct RockContents {
     /// (path below a Lua root, content)
     pub modules: Vec<(String, Vec<u8>)>,
-    /// Files that LuaRocks installs beside the modules, but that are not Lua.
+    /// Files that LuaRocks installs beside the modules, but that are not Lua or are hidden.
     pub left_out: Vec<String>,
 }
 
@@ -47,7 +47,7 @@ impl RockContents {
                 _ if !module.ends_with(".lua") => left_out.push(module),
                 Some(Node::File(Body::Kept(bytes))) => modules.push((module, bytes.clone())),
                 Some(Node::File(Body::Dropped(size))) => return Err(too_large(&path, *size)),
-                _ => {}
+                _ => left_out.push(module),
             }
         }
         Ok(Self { modules, left_out })

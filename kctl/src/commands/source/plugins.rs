@@ -2,12 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use kctl_package::PackageError;
+use kctl_package::{Limits, RockContents};
 use kctl_shared::codes::Code;
 
 use super::Fetched;
 use crate::cli::SourceArgs;
 use crate::fail::Outcome;
+use crate::lint::SandboxEvaluator;
+use crate::rocks;
 
 /// A plugin to make of one source, for commands in which each plugin has its own options. They mean what they do in
 /// [`SourceArgs`].
@@ -30,7 +32,7 @@ impl Fetched {
                 || self.choices.contains_key(path)
                 || self
                     .refusal(path)
-                    .is_none_or(|e| matches!(e.code, Code::MULTIPLE_PLUGINS | Code::NAME_UNKNOWN));
+                    .is_none_or(|code| matches!(code, Code::MULTIPLE_PLUGINS | Code::NAME_UNKNOWN));
             match plugins.last_mut() {
                 Some(last) if !is_plugin => last.dependencies.push(path.clone()),
                 _ => plugins.push(one(path.clone())),
@@ -57,8 +59,7 @@ impl Fetched {
     /// Returns whether the first source may be a plugin then.
     pub(super) fn put_plugins_first(&mut self) -> bool {
         let is_library = |path: &PathBuf| {
-            !self.choices.contains_key(path)
-                && self.refusal(path).is_some_and(|e| e.code == Code::NO_PLUGIN_FOUND)
+            !self.choices.contains_key(path) && self.refusal(path) == Some(Code::NO_PLUGIN_FOUND)
         };
         if self.is_empty() || !is_library(&self.source.reference) {
             return !self.is_empty();
@@ -82,10 +83,29 @@ impl Fetched {
     }
 
     /// Why the source is not exactly one plugin.
-    fn refusal(&self, path: &Path) -> Option<PackageError> {
+    fn refusal(&self, path: &Path) -> Option<Code> {
         let source =
             SourceArgs { reference: path.into(), name: None, as_version: None, ..self.source.clone() };
         let options = super::options(&source).ok()?;
-        super::load(&source, &options).err()
+        let loaded = super::load(&source, &options);
+
+        // A library may have a `handler.lua` or `schema.lua` too.
+        let is_listed = |modules: &[(String, Vec<u8>)]| match &loaded {
+            Ok(loaded) => {
+                loaded.package.files.iter().any(|file| modules.iter().any(|(_, bytes)| *bytes == file.bytes))
+            }
+            Err(error) => error.code == Code::NAME_UNKNOWN,
+        };
+        if !source.ignore_rockspec && library_modules(path).is_some_and(|modules| is_listed(&modules)) {
+            return Some(Code::NO_PLUGIN_FOUND);
+        }
+        loaded.err().map(|error| error.code)
     }
+}
+
+/// The modules of a rock that is no plugin, neither by its name nor by the modules that LuaRocks would install.
+fn library_modules(path: &Path) -> Option<Vec<(String, Vec<u8>)>> {
+    rocks::describe(path).ok().filter(|info| !info.name.contains("kong"))?;
+    let contents = RockContents::read(path, &Limits::default(), &SandboxEvaluator).ok()?;
+    contents.plugins().is_empty().then_some(contents.modules)
 }

@@ -140,3 +140,48 @@ fn a_library_is_packed_as_luarocks_installs_it_or_kctl_says_what_differs() {
     with_build("type = 'builtin', modules = { a = 'a.lua' }, patches = { ['fix.diff'] = '' }");
     refused(&home.plugin("pack kong-plugin-guard"), &["odd 1-1 needs a build", "build.patches"]);
 }
+
+#[test]
+fn a_library_may_come_before_its_plugin() {
+    let home = Home::with(&chain());
+    for line in [
+        "bottom middle kong-plugin-guard",
+        "server/bottom-0.3-1.src.rock server/kong-plugin-guard-1.0.0-1.src.rock",
+        "server/middle-2.1-1.src.rock bottom kong-plugin-guard",
+    ] {
+        assert_eq!(home.packed(line), CHAIN, "{line}");
+    }
+    refused(&home.plugin("pack bottom middle"), &["NO_PLUGIN_FOUND", "bottom-0.3-1.src.rock"]);
+
+    let mut lookalike = TestRock::library("events", "1-1", &[]);
+    lookalike.files[0].0 = "events/handler.lua".into();
+    lookalike.publish(&home.path("server"));
+    let packed = home.packed("server/events-1-1.src.rock kong-plugin-guard");
+    assert_eq!(packed, "1.0.0, bottom 0.3-1, events/handler 1-1, middle 2.1-1");
+}
+
+#[test]
+fn a_development_version_counts_once_the_command_names_it() {
+    let home = Home::with(&[&chain()[..2], &[TestRock::library("bottom", "scm-1", &[])]].concat());
+    let expected = "1.0.0, bottom scm-1, middle 2.1-1";
+
+    refused(&home.plugin("pack kong-plugin-guard"), &["ROCK_NOT_FOUND", "add bottom@scm-1"]);
+    assert_eq!(home.packed("kong-plugin-guard bottom@scm-1"), expected);
+    home.plugin("bundle kong-plugin-guard bottom@scm-1 --file x.tar").ok();
+    assert_eq!(home.packed("x.tar"), expected);
+}
+
+#[test]
+fn listed_modules_are_packed_whatever_their_folders_are_called() {
+    let mut library = TestRock::library("kit", "1-1", &[]);
+    library.files.extend(["kit/specs/a.lua", "t/b.lua"].map(|path| (path.into(), b"return \"x\"".to_vec())));
+    let home =
+        Home::with(&[TestRock::plugin("guard", "1.0-1", &["kit"], Some("kit.specs.a")), library.clone()]);
+    let unlisted = ("kit/tests/c.lua".to_owned(), Vec::new());
+    write_files(&home.path("local"), &[library.files.clone(), vec![library.rockspec(), unlisted]].concat());
+    let expected = "1.0, kit 1-1, kit/specs/a x, t/b x";
+
+    assert_eq!(home.packed("kong-plugin-guard ./local"), expected);
+    assert_eq!(home.packed("kong-plugin-guard"), expected);
+    assert_eq!(home.packed("packed.rock"), expected);
+}

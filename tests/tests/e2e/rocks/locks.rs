@@ -76,6 +76,14 @@ fn a_rockspec_is_followed_to_an_archive() {
         &["is a local file"],
     );
 
+    let file = with_source(format!("url = '{}/login'", web.url));
+    refused(
+        &home.plugin("pack kong-plugin-guard"),
+        &[&file, "source.url", "web page", &format!("git+{}/login", web.url)],
+    );
+    with_source(format!("url = '{}/manifest-5.1.json'", web.url));
+    refused(&home.plugin("pack kong-plugin-guard"), &["NOT_AN_ARCHIVE", &file, "source.url"]);
+
     let file = with_source(format!("url = '{}/v1.zip'", web.url));
     let stranger = TestRock::plugin("guard", "0.1-1", &[], None);
     write_files(&home.path("downloads/other-project"), &stranger.files);

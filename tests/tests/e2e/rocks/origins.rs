@@ -39,7 +39,7 @@ fn every_upgrade_keeps_the_servers_of_the_plugin_and_of_its_libraries() {
     let guard = |version: &str| TestRock::plugin("guard", version, &["middle"], None);
     let expect = |guard: &str, bottom: &str| {
         let expected =
-            format!("kong-plugin-guard {guard} private, bottom {bottom} libraries, middle 1-1 private");
+            format!("kong-plugin-guard {guard} private, middle 1-1 private, bottom {bottom} libraries");
         assert_eq!(rocks(&cluster), expected);
     };
     publish("private", guard("1-1"));

@@ -5,6 +5,7 @@
 #![deny(clippy::disallowed_methods)]
 
 pub(crate) mod configs;
+pub(crate) mod hybrid;
 mod install;
 mod order;
 mod ownership;
@@ -54,6 +55,7 @@ struct OperationRequest {
     allow_downgrade: bool,
     force_config: bool,
     stop_after: Option<StepKind>,
+    configs_gone: bool,
 }
 
 /// Reads the fields that all requests for a change have in common. A macro, because protobuf messages share no type.
@@ -74,6 +76,7 @@ macro_rules! operation_request {
             allow_downgrade: false,
             force_config: false,
             stop_after: None,
+            configs_gone: false,
         }
     };
 }
@@ -94,7 +97,8 @@ impl OperationRequest {
         // Older members would drop the check from the operation. Its result then says that there was none.
         let needed = if self.kind == OperationKind::Remove { Level::FOUR } else { Level::THREE };
         let traffic = if s.state.feature_level < needed { TrafficCheck::Off } else { policy.traffic };
-        let policy = Policy { stop_after: self.stop_after, traffic, ..policy };
+        let policy =
+            Policy { stop_after: self.stop_after, configs_gone: self.configs_gone, traffic, ..policy };
         let steps = plan(&nodes, &policy.waves)?;
 
         let version_of =

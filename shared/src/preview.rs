@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::codes::Code;
 use crate::plural;
 use crate::proto::v1::{EntityView, RemovePreview};
 
@@ -30,6 +31,9 @@ pub fn plan(found: &RemovePreview) -> String {
         (None, count @ 1..) if in_files => {
             let what = plural::count(count, "plugin configuration");
             format!("delete {what} from the declarative files: {} it", losers(preview))
+        }
+        (Some(why), _) if why.code == Code::NO_ADMIN_API.as_str() => {
+            "delete nothing: its configurations must be gone from the control plane already".to_owned()
         }
         (Some(_), _) => "delete every plugin configuration of it in Kong (kept for undo)".to_owned(),
         (None, 0) => "check again that there is nothing to delete".to_owned(),

@@ -79,6 +79,7 @@ pub(super) fn policy(
         probes: probes(kind, &policy.probes)?,
         urgent: false,
         accept: accepted(&policy.accept)?,
+        configs_gone: false,
         waves,
     })
 }

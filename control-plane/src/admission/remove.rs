@@ -34,6 +34,7 @@ pub(crate) fn remove(s: ViewSources<'_>, r: &v1::RemoveRequest) -> Result<Decisi
             .hint("name all nodes that have the plugin, or use --all-nodes"));
     }
     requested.stop_after = policy::stop_after(&r.step)?;
+    requested.configs_gone = r.configs_gone;
     requested.target = present.target.clone();
     let version = state.releases.get(&installed.release).map(|r| r.version.clone()).unwrap_or_default();
     requested.operation(s, version, installed, None, |nodes, waves| runbook::remove(state, nodes, waves))

@@ -5,22 +5,27 @@ use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1;
 
-use super::{Decision, install, order, repeated, request};
+use super::{Decision, hybrid, install, order, repeated, request};
 use crate::state::history::{Revision, taken_away};
 use crate::state::model::{ClusterState, Group, Target};
 use crate::state::operation::{Operation, Step, StepKind};
 use crate::views::ViewSources;
 
 /// The revision with number `to`; with 0, the one before the newest. A removal's own revision holds what it removed.
-fn meant<'a>(history: &'a [Revision], plugin: &str, to: u32) -> Result<&'a Revision, Fault> {
+///
+/// `removal`: the hint for an undo that would have to remove the plugin.
+fn meant<'a>(history: &'a [Revision], plugin: &str, to: u32, removal: &str) -> Result<&'a Revision, Fault> {
     let newest = history.last().ok_or_else(|| {
         Fault::new(Code::NOTHING_TO_UNDO, format!("{plugin} has no history")).hint("kctl plugin list")
     })?;
     let found = match to {
         0 if newest.is_removal() => return Ok(newest),
         0 => history.iter().rev().nth(1).ok_or_else(|| {
-            Fault::new(Code::NOTHING_TO_UNDO, format!("{plugin} has no revision before {}", newest.number))
-                .hint(format!("kctl plugin history {plugin}"))
+            let message = format!(
+                "{plugin} has no revision before {}; only a removal takes its install back",
+                newest.number
+            );
+            Fault::new(Code::NOTHING_TO_UNDO, message).hint(removal)
         })?,
         to => history.iter().find(|r| r.number == to).ok_or_else(|| {
             Fault::new(
@@ -32,9 +37,7 @@ fn meant<'a>(history: &'a [Revision], plugin: &str, to: u32) -> Result<&'a Revis
     };
     if found.is_removal() && found.number != newest.number {
         let message = format!("revision {} is a removal of {plugin}", found.number);
-        return Err(
-            Fault::new(Code::UNDO_REMOVES, message).hint(format!("kctl plugin remove {plugin} --all-nodes"))
-        );
+        return Err(Fault::new(Code::UNDO_REMOVES, message).hint(removal));
     }
     Ok(found)
 }
@@ -50,7 +53,7 @@ pub(crate) fn undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Decision, 
     let (plugin, group) = (request::plugin(&r.plugin)?, request::group(&r.group)?);
     let record = state.groups.get(&group).cloned().unwrap_or_default();
     let history = record.history.get(&plugin).map(Vec::as_slice).unwrap_or_default();
-    let wanted = meant(history, &r.plugin, r.to)?;
+    let wanted = meant(history, &r.plugin, r.to, &hybrid::how_to_remove(&s, &group, &plugin))?;
     let installed = wanted.installed();
 
     let request = v1::InstallRequest {
@@ -155,7 +158,7 @@ mod tests {
             (&[Install, Remove, Install], 5, Err(Code::UNDO_REMOVES)),
         ] {
             let history = of(kinds);
-            let found = meant(&history, "golden", to);
+            let found = meant(&history, "golden", to, "");
             let found = found.as_ref().map(|r| r.number).map_err(|f| f.code.clone());
             assert_eq!(found, expected, "{kinds:?} {to}");
         }

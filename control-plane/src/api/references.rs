@@ -16,6 +16,7 @@ use kctl_shared::time::Timestamp;
 use tokio::sync::oneshot;
 
 use super::Api;
+use crate::admission::hybrid::ConfigOwner;
 use crate::inventory::AgentRequest;
 use crate::state::operation::Operation;
 
@@ -102,6 +103,11 @@ impl Api {
     /// # Errors
     /// The reason why no node could answer.
     async fn references(&self, operation: &Operation) -> Result<Vec<(NodeId, pb::References)>, Fault> {
+        if self.publisher.view(|s| ConfigOwner::of(&s, &operation.group)) != ConfigOwner::Group {
+            let message = "kctl does not check the control plane of these data planes";
+            return Err(Fault::new(Code::NO_ADMIN_API, message));
+        }
+
         let now = Timestamp::now();
         let (each, able): (bool, Vec<NodeId>) = self.publisher.view(|s| {
             let nodes = || s.state.nodes_of(&operation.group);

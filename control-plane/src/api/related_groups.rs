@@ -4,28 +4,16 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::attention::{group_flag, names};
-use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::plural;
 use kctl_shared::spec::KongRole;
 
 use super::Api;
+use crate::admission::hybrid::{self, ConfigOwner, others};
 use crate::state::model::{Node, NodeFacts};
 use crate::state::operation::{Operation, OperationKind};
 use crate::views::ViewSources;
-
-/// Other groups with nodes of `role` in the hybrid cluster of `group`.
-fn others(s: &ViewSources<'_>, group: &GroupName, role: &KongRole) -> BTreeSet<GroupName> {
-    let kong = |node| s.fleet.status(node).map(|status| &status.kong);
-    let own = s.state.nodes_of(group).filter_map(|(node, _)| kong(node));
-    let clusters: BTreeSet<&str> = own.map(|kong| kong.cluster.as_str()).filter(|c| !c.is_empty()).collect();
-    let theirs = s.state.nodes.iter().filter(|(_, record)| &record.group != group);
-    let theirs = theirs.filter(|(node, _)| {
-        kong(node).is_some_and(|kong| kong.role == *role && clusters.contains(kong.cluster.as_str()))
-    });
-    theirs.map(|(_, record)| record.group.clone()).collect()
-}
 
 /// Nodes that use the same database as the operation's nodes but will lack its plugin.
 fn without<'a>(s: &'a ViewSources<'_>, operation: &Operation) -> Vec<&'a str> {
@@ -48,39 +36,21 @@ fn without<'a>(s: &'a ViewSources<'_>, operation: &Operation) -> Vec<&'a str> {
     same.filter(|each| !has(each)).map(|(id, _)| id.as_str()).collect()
 }
 
+/// What is left to do on a control plane that has no agent.
+fn on_control_plane(operation: &Operation) -> String {
+    let what = match operation.kind {
+        OperationKind::Upgrade => {
+            "kctl did not check the configurations there, and they need this release's schema"
+        }
+        _ => "it needs the plugin before you configure it",
+    };
+    format!("The control plane of these data planes has no agent: {what} (Konnect: upload schema.lua).")
+}
+
 impl Api {
-    /// Checks that the plugin's configurations can be deleted: by a node of the group, or, for a group of data planes,
-    /// by their control plane. In that case the plugin must be removed from the control plane's group first.
-    ///
-    /// # Errors
-    /// `NO_ADMIN_API`, `CONTROL_PLANE_FIRST`.
-    pub(super) fn can_detach(&self, operation: &Operation) -> Result<(), Fault> {
-        let Operation { plugin, group, .. } = operation;
-        self.publisher.view(|s| {
-            if operation.kind != OperationKind::Remove
-                || s.state.nodes_of(group).any(|(_, node)| node.facts.has_admin_api)
-            {
-                return Ok(());
-            }
-            let control = others(&s, group, &KongRole::ControlPlane);
-            if control.is_empty() {
-                let message =
-                    format!("no node of group {group} has an Admin API, which kctl needs to delete plugin configurations");
-                return Err(Fault::new(Code::NO_ADMIN_API, message)
-                    .hint("set admin_listen on one node of the group; for data planes, put them into the group of their control plane"));
-            }
-            let has = |group: &&GroupName| s.state.plugin(group, plugin).is_some_and(|p| p.release.is_some());
-            match control.iter().find(has) {
-                None => Ok(()),
-                Some(first) => {
-                    let message = format!(
-                        "the data planes of group {group} get their configuration from group {first}, which still has {plugin}"
-                    );
-                    Err(Fault::new(Code::CONTROL_PLANE_FIRST, message)
-                        .hint(format!("kctl plugin remove {plugin} --group {first}")))
-                }
-            }
-        })
+    /// See [`hybrid::can_detach`].
+    pub(super) fn can_detach(&self, removal: &Operation) -> Result<(), Fault> {
+        self.publisher.view(|s| hybrid::can_detach(&s, removal))
     }
 
     /// What the user still has to do before the plugin can be used; empty if nothing.
@@ -89,6 +59,10 @@ impl Api {
         self.publisher.view(|s| {
             if operation.kind == OperationKind::Remove {
                 return String::new();
+            }
+
+            if ConfigOwner::of(&s, group) == ConfigOwner::Unmanaged {
+                return on_control_plane(operation);
             }
 
             let lacks = |group: &&GroupName| s.state.plugin(group, plugin).and_then(|p| p.release) != Some(*release);

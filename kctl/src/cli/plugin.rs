@@ -369,6 +369,10 @@ pub struct RemovalArgs {
     /// Plugins to remove. Several are removed together.
     #[arg(value_name = "NAME", required = true, add = complete::plugins())]
     pub names: Vec<String>,
+    /// Confirm that the control plane has no configuration of the plugin any more. Only for data planes whose control plane
+    /// has no agent, as with Konnect.
+    #[arg(long)]
+    pub configs_gone: bool,
     #[command(flatten)]
     pub target: TargetArgs,
     #[command(flatten)]

@@ -142,9 +142,10 @@ pub async fn finish(
 
 /// Prints what kctl could not check on a changed node, memory that grows there, and what may keep its next start from loading the plugins.
 pub async fn warn_of_next_start(ctx: &CommandContext, ended: &[OperationView]) {
-    const CODES: [Code; 6] = [
+    const CODES: [Code; 7] = [
         Code::MEMORY_GROWS,
         Code::NO_PREFLIGHT,
+        Code::SCRATCH_UNLICENSED,
         Code::START_UNSEEN,
         Code::START_ENVIRONMENT_HIDDEN,
         Code::NODE_ALREADY_BROKEN,
@@ -234,5 +235,14 @@ pub fn stopped(view: &OperationView) -> String {
         "⏸ {step} is done and {} stays as it is (operation {1}).   continue: kctl operation resume {1}, or roll back: kctl operation abort {1}\n",
         view.plugins.join(" "),
         view.id
-    )
+    ) + unchecked(view)
+}
+
+/// The line that says that a removal relied on `--configs-gone`; empty otherwise.
+pub fn unchecked(view: &OperationView) -> &'static str {
+    if view.policy.as_ref().is_some_and(|policy| policy.configs_gone) {
+        "  kctl did not check the control plane for configurations of the plugin: it relied on --configs-gone.\n"
+    } else {
+        ""
+    }
 }

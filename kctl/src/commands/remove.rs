@@ -2,6 +2,7 @@
 
 use std::io::{self, Write as _};
 
+use kctl_shared::level::Level;
 use kctl_shared::preview;
 use kctl_shared::proto::v1::{OperationView, RemoveBatchRequest, RemovePreview, RemoveRequest};
 
@@ -22,6 +23,10 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
         consent::can_ask("removing")?;
     }
 
+    if args.configs_gone {
+        ctx.client.require_level(Level::FOUR, "--configs-gone").await?;
+    }
+
     let id = request_id(&args.flow)?;
     let policy = policy(ctx, &args.rollout).await?;
     let request = |name: &String| RemoveRequest {
@@ -33,6 +38,7 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
         step: step.as_str().into(),
+        configs_gone: args.configs_gone,
     };
     let requests: Vec<RemoveRequest> = args.names.iter().map(request).collect();
 
@@ -82,7 +88,7 @@ fn removed(name: &str, target: &TargetArgs, view: Option<&OperationView>, note: 
         ),
         None => String::new(),
     };
-    told + &super::change::below(note)
+    told + view.map_or("", super::change::unchecked) + &super::change::below(note)
 }
 
 /// Prints a dry run: the steps, and what refers to the plugin now.

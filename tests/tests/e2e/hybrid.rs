@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use kctl_sandbox::dev::ports;
 use kctl_tests::cluster::{Cluster, get};
 use kctl_tests::daemon::Daemon;
 use kctl_tests::newcomer::new_node_in;
@@ -19,10 +20,15 @@ fn outlet(control: &Value) -> &str {
 /// Paths of the certificate and the key that all nodes of a hybrid cluster share.
 type Pair = [String; 2];
 
-fn make_control(cluster: &Cluster, node: &Value) -> Pair {
+fn new_pair(cluster: &Cluster, node: &Value) -> Pair {
     let pair = ["cluster.crt", "cluster.key"].map(|file| cluster.temp().join(file).display().to_string());
     let said = kong(node, &["hybrid", "gen_cert", &pair[0], &pair[1]]);
     assert!(said.contains("Successfully generated"), "{said}");
+    pair
+}
+
+fn make_control(cluster: &Cluster, node: &Value) -> Pair {
+    let pair = new_pair(cluster, node);
     let lines = [("role", "control_plane"), ("cluster_listen", outlet(node))];
     reshape(node, &[&lines[..], &secured(&pair)].concat());
     pair
@@ -146,6 +152,31 @@ fn a_hybrid_cluster_of_two_groups_removes_from_the_control_plane_first() {
         assert_eq!(removed.code, 0, "{removed:?}");
     }
     until_served(&edge, None);
+}
+
+#[test]
+fn a_removal_from_data_planes_whose_control_plane_has_no_agent_needs_a_confirmation() {
+    let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
+    let node = cluster.nodes()[0].clone();
+    let change = |verb, more: &[&str]| {
+        cluster.kctl(&[&["plugin", verb, "golden", "--all-nodes", "--yes"], more].concat())
+    };
+    cluster.install(&plugins::good(cluster.temp(), "golden", "1.0.0")).ok();
+    change("remove", &["--configs-gone"]).fails_with("leave --configs-gone out");
+
+    let nobody = json!({ "proxy": format!("http://127.0.0.1:{}", ports::reserve(1).unwrap()[0]) });
+    make_data(&node, &nobody, &new_pair(&cluster, &node), &[]);
+    let command = "kctl plugin remove golden --all-nodes --configs-gone";
+    until("the refusal", || change("remove", &["--dry-run"]).err.contains(command).then_some(()));
+    change("undo", &[]).fails_with(command);
+    change("disable", &[]).fails_with(&format!("{command} --step disable"));
+
+    assert!(change("disable", &["--configs-gone"]).ok().contains("kctl did not check"));
+    cluster.kctl(&["plugin", "enable", "golden"]).ok();
+    assert!(change("remove", &["--configs-gone"]).ok().contains("kctl did not check"));
+    assert!(cluster.files(&node, "golden").is_empty() && !cluster.directive(&node).contains("golden"));
+    assert!(cluster.json(&["audit"]).to_string().contains("--configs-gone"));
+    assert!(change("undo", &[]).ok().contains("upload schema.lua"));
 }
 
 /// A control plane, and a data plane that reaches it through the relay.

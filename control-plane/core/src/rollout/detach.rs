@@ -77,10 +77,15 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
 
     // A group of data planes has no entities to delete, and no Admin API for an applier.
     if copies(round) {
+        let summary = if operation.policy.configs_gone {
+            "not checked: a person confirmed that the control plane has no configurations of the plugin"
+        } else {
+            "these data planes take their configuration from another group, which no longer has the plugin"
+        };
         return Some(Command::AdvanceCursor {
             operation: operation.id.clone(),
             from: operation.cursor,
-            summary: "these data planes take their configuration from another group, which no longer has the plugin".into(),
+            summary: summary.into(),
             scanned: None,
         });
     }
@@ -216,14 +221,16 @@ pub(crate) fn fence(round: &PlanningRound<'_>, after: Timestamp) -> Option<Waiti
 }
 
 /// Whether the group has only data planes. They run the configuration of another group, which had lost the plugin
-/// before this removal could begin.
+/// before this removal could begin, or that of a control plane for which a person has confirmed this.
 fn copies(round: &PlanningRound<'_>) -> bool {
     let nodes = round.state.nodes_of(&round.operation.group);
     let mut nodes = nodes.filter(|(_, node)| node.silent_since().is_none()).peekable();
     nodes.peek().is_some()
         && nodes.all(|(id, node)| {
             let role = round.fleet.status(id).map(|status| &status.kong.role);
-            !node.facts.has_admin_api && role == Some(&KongRole::DataPlane)
+            let is_data_plane =
+                role.map_or(round.operation.policy.configs_gone, |role| *role == KongRole::DataPlane);
+            !node.facts.has_admin_api && is_data_plane
         })
 }
 

@@ -201,12 +201,14 @@ fn is_repeated(state: &ClusterState, command: &Command) -> bool {
 }
 
 fn started(o: &Operation) -> AuditDraft {
+    let confirmed =
+        if o.policy.configs_gone { "; --configs-gone: confirmed by the caller, not checked" } else { "" };
     AuditDraft {
         verb: o.kind.as_str(),
         subject: Subject { group: o.group.to_string(), plugin: o.plugin.to_string(), ..on(&o.id) },
         reason: o.reason.clone(),
         request_id: o.batch.clone().unwrap_or_else(|| o.request_id.clone()),
-        detail: format!("{} {}", o.version, o.release),
+        detail: format!("{} {}{confirmed}", o.version, o.release),
         who: None,
     }
 }

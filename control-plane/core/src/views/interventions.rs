@@ -19,6 +19,7 @@ pub(super) fn policy(policy: &Policy) -> v1::RolloutView {
         traffic_check: policy.traffic.as_str().into(),
         probes: policy.probes.iter().map(ToString::to_string).collect(),
         accept: policy.accept.iter().map(|rise| rise.as_str().to_owned()).collect(),
+        configs_gone: policy.configs_gone,
         stop_after: policy.stop_after.map(|step| step.as_str().to_owned()).unwrap_or_default(),
     }
 }

@@ -1,9 +1,12 @@
 //! What a person should know before an operation changes anything.
 
+use std::collections::BTreeSet;
+
 use kctl_shared::attention::names;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
+use kctl_shared::spec::KongState;
 
 use super::ViewSources;
 use crate::rollout::clones;
@@ -11,7 +14,8 @@ use crate::rollout::fleet::Liveness;
 use crate::state::operation::{Operation, OperationKind};
 
 impl ViewSources<'_> {
-    /// A sentence about the nodes that the operation will wait for, one for each clone, and one if traffic cannot be checked.
+    /// A sentence about the nodes that the operation will wait for, one for each clone, and one for each check that
+    /// cannot be made.
     pub fn warnings(&self, operation: &Operation) -> Vec<String> {
         let mut nodes = operation.nodes();
         nodes.retain(|node| {
@@ -49,6 +53,24 @@ impl ViewSources<'_> {
             "a member runs an older kctl, so the release is not checked on traffic (FEATURE_LEVEL). Finish the upgrade: kctl status"
                 .to_owned()
         });
-        lost.into_iter().chain(cloned).chain(unchecked).collect()
+        let configs = self.unchecked_configs(operation, &nodes);
+        lost.into_iter().chain(cloned).chain(unchecked).chain(configs).collect()
+    }
+
+    /// Agents read the configurations in a database through the Admin API of a running Kong.
+    fn unchecked_configs(&self, operation: &Operation, nodes: &BTreeSet<NodeId>) -> Option<String> {
+        let facts = nodes.iter().filter_map(|id| Some((id, &self.state.nodes.get(id)?.facts)));
+        let mut on_database = facts.filter(|(_, facts)| !facts.datastore.is_empty()).peekable();
+        let is_down = |id| self.fleet.status(id).is_some_and(|status| status.kong.state == KongState::Down);
+
+        let is_due = operation.kind == OperationKind::Upgrade
+            && !operation.force_config
+            && on_database.peek().is_some();
+        (is_due && on_database.all(|(id, facts)| !facts.has_admin_api || is_down(id))).then(|| {
+            format!(
+                "no node has a running Admin API, so the configurations of {} are not checked against the new schema (NO_ADMIN_API)",
+                operation.plugin
+            )
+        })
     }
 }

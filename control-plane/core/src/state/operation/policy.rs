@@ -46,6 +46,10 @@ pub struct Policy {
     pub urgent: bool,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub accept: BTreeSet<Accepted>,
+    /// For a removal from data planes whose control plane has no agent: a person confirmed that it has no configuration of the
+    /// plugin.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub configs_gone: bool,
 }
 
 impl Policy {

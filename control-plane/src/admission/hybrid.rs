@@ -1,0 +1,140 @@
+//! Finds who holds the plugin configurations of a group, and decides whether a removal can be sure that they are gone.
+
+use std::collections::BTreeSet;
+
+use kctl_shared::attention::{group_flag, names};
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::name::{GroupName, PluginName};
+use kctl_shared::spec::KongRole;
+
+use crate::rollout::fleet::Liveness;
+use crate::state::operation::Operation;
+use crate::views::ViewSources;
+
+/// Where a group's plugin configurations can be read and deleted.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ConfigOwner {
+    /// On an Admin API of the group.
+    Group,
+    /// The group has data planes, and their control planes are in these groups.
+    OtherGroups(BTreeSet<GroupName>),
+    /// The group has only data planes, and their control plane has no agent. Konnect is such a control plane.
+    Unmanaged,
+    /// Nowhere, until a node of the group gets an Admin API.
+    Unreachable,
+}
+
+impl ConfigOwner {
+    pub(crate) fn of(s: &ViewSources<'_>, group: &GroupName) -> Self {
+        if s.state.nodes_of(group).any(|(_, node)| node.facts.has_admin_api) {
+            return Self::Group;
+        }
+        let control = others(s, group, &KongRole::ControlPlane);
+        if !control.is_empty() {
+            return Self::OtherGroups(control);
+        }
+
+        let mut reports = s.state.nodes_of(group).filter_map(|(node, _)| s.fleet.status(node)).peekable();
+        let are_data_planes =
+            reports.peek().is_some() && reports.all(|status| status.kong.role == KongRole::DataPlane);
+        if are_data_planes { Self::Unmanaged } else { Self::Unreachable }
+    }
+}
+
+/// Other groups with nodes of `role` in the hybrid cluster of `group`.
+pub(crate) fn others(s: &ViewSources<'_>, group: &GroupName, role: &KongRole) -> BTreeSet<GroupName> {
+    let kong = |node| s.fleet.status(node).map(|status| &status.kong);
+    let own = s.state.nodes_of(group).filter_map(|(node, _)| kong(node));
+    let clusters: BTreeSet<&str> = own.map(|kong| kong.cluster.as_str()).filter(|c| !c.is_empty()).collect();
+    let theirs = s.state.nodes.iter().filter(|(_, record)| &record.group != group);
+    let theirs = theirs.filter(|(node, _)| {
+        kong(node).is_some_and(|kong| kong.role == *role && clusters.contains(kong.cluster.as_str()))
+    });
+    theirs.map(|(_, record)| record.group.clone()).collect()
+}
+
+/// How to remove the plugin from the group, as the hint of an error.
+pub(super) fn how_to_remove(s: &ViewSources<'_>, group: &GroupName, plugin: &PluginName) -> String {
+    let command = format!("kctl plugin remove {plugin} --all-nodes{}", group_flag(group.as_str()));
+    match ConfigOwner::of(s, group) {
+        ConfigOwner::Unmanaged => {
+            format!(
+                "delete every configuration of {plugin} on the control plane, then: {command} --configs-gone"
+            )
+        }
+        _ => command,
+    }
+}
+
+/// Checks that the removal can delete the plugin's configurations, or that they are gone already. A person's word counts
+/// only where kctl cannot look, and only if no data plane contradicts it.
+///
+/// # Errors
+/// `NO_ADMIN_API`, `CONTROL_PLANE_FIRST`, `DATA_PLANE_BEHIND`, `INVALID_OPERATION`.
+pub(crate) fn can_detach(s: &ViewSources<'_>, removal: &Operation) -> Result<(), Fault> {
+    let Operation { plugin, group, policy, .. } = removal;
+    let owner = ConfigOwner::of(s, group);
+    let has_plugin = |group: &&GroupName| s.state.plugin(group, plugin).is_some_and(|p| p.release.is_some());
+    if let ConfigOwner::OtherGroups(control) = &owner
+        && let Some(first) = control.iter().find(has_plugin)
+    {
+        let message = format!(
+            "the data planes of group {group} get their configuration from group {first}, which still has {plugin}"
+        );
+        return Err(Fault::new(Code::CONTROL_PLANE_FIRST, message)
+            .hint(format!("kctl plugin remove {plugin} --group {first}")));
+    }
+
+    match (owner, policy.configs_gone) {
+        (ConfigOwner::Group | ConfigOwner::OtherGroups(_), false) => Ok(()),
+        (ConfigOwner::Group | ConfigOwner::OtherGroups(_), true) => {
+            let message = format!(
+                "--configs-gone is only for data planes whose control plane has no agent; kctl handles the configurations of group {group} itself"
+            );
+            Err(Fault::new(Code::INVALID_OPERATION, message).hint("leave --configs-gone out"))
+        }
+        (ConfigOwner::Unreachable, _) => {
+            let message = format!(
+                "no node of group {group} has an Admin API, which kctl needs to delete plugin configurations"
+            );
+            Err(Fault::new(Code::NO_ADMIN_API, message).hint("set admin_listen on one node of the group"))
+        }
+        (ConfigOwner::Unmanaged, false) => {
+            let message = format!(
+                "group {group} has only data planes, and their control plane has no agent (as with Konnect), so kctl can neither \
+                 delete the configurations of {plugin} nor check that they are gone"
+            );
+            Err(Fault::new(Code::NO_ADMIN_API, message).hint(instead(s, removal)))
+        }
+        (ConfigOwner::Unmanaged, true) => is_in_no_cache(s, removal),
+    }
+}
+
+/// The command that the caller meant, with `--configs-gone`.
+fn instead(s: &ViewSources<'_>, removal: &Operation) -> String {
+    let step = removal.policy.stop_after.map(|step| format!(" --step {}", step.as_str()));
+    how_to_remove(s, &removal.group, &removal.plugin) + &step.unwrap_or_default()
+}
+
+fn is_in_no_cache(s: &ViewSources<'_>, removal: &Operation) -> Result<(), Fault> {
+    let Operation { plugin, group, .. } = removal;
+    let live = s
+        .state
+        .staying_in(group)
+        .map(|(node, _)| node)
+        .filter(|node| s.fleet.liveness(node, s.now) == Liveness::Live);
+    let using =
+        live.filter(|node| s.fleet.status(node).is_some_and(|s| s.kong.in_use.contains(plugin.as_str())));
+    let using: Vec<&str> = using.map(|node| node.as_str()).collect();
+    if using.is_empty() {
+        return Ok(());
+    }
+
+    let message = format!(
+        "{plugin} is still in the cached configuration of {}: the control plane still configures it, or the deletion has not \
+         arrived there yet",
+        names(&using)
+    );
+    Err(Fault::new(Code::DATA_PLANE_BEHIND, message).hint(instead(s, removal)))
+}

@@ -243,7 +243,9 @@ impl Agent {
             }
             Action::Preflight { plugin, grant, release, wanted, how } => {
                 self.publish(spec, observed, Some((std::slice::from_ref(&plugin), StepWord::Preflight)));
-                let checks = |s: &NodeSpec| s.plugins.get(&plugin).is_some_and(|p| !p.force_config);
+                let checks = |s: &NodeSpec| {
+                    s.plugins.get(&plugin).is_some_and(|p| p.preflight == release && !p.force_config)
+                };
                 let secrets = spec.and_then(|s| s.secrets.get(plugin.as_str())).cloned().unwrap_or_default();
                 let checked = release.is_some() && spec.is_some_and(checks);
                 // A rollback must not wait for a preflight of the release that runs now.

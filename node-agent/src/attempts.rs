@@ -41,6 +41,9 @@ struct Attempt {
     /// The last try waited for a configuration that uses a plugin. Unlike `waiting`, this is stored, for the boot gate.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     in_use: bool,
+    /// A preflight has passed under this grant.
+    #[serde(skip)]
+    is_tried: bool,
     #[serde(skip)]
     waiting: Option<Failure>,
     #[serde(skip)]
@@ -89,6 +92,18 @@ impl Attempts {
             let passed = if how == Preflight::Boot { &a.booted } else { &a.passed };
             passed.iter().any(|p| p.as_ref() == release)
         })
+    }
+
+    /// Whether the preflight that a spec asks for has passed. An earlier one does not count, because the plugin's
+    /// configurations may have changed, or were not checked then.
+    pub fn has_passed_step(
+        &self,
+        plugin: &PluginName,
+        grant: Grant,
+        release: &ReleaseRef,
+        how: Preflight,
+    ) -> bool {
+        self.of(plugin, grant).is_some_and(|a| a.is_tried) && self.has_passed(plugin, Some(release), how)
     }
 
     /// Whether the plugin may be worked on under this grant now.
@@ -151,6 +166,7 @@ impl Attempts {
     pub fn pass(&mut self, plugin: &PluginName, grant: Grant, release: Option<ReleaseRef>, how: Preflight) {
         self.succeed(plugin, grant);
         let attempt = self.edit(plugin, grant);
+        attempt.is_tried = true;
         attempt.passed.retain(|p| *p != release);
         attempt.passed.push(release.clone());
         if attempt.passed.len() > KEPT_PASSES {

@@ -8,6 +8,7 @@ pub mod adapter_state;
 pub(crate) mod admin_api;
 pub(crate) mod cli;
 pub mod conf;
+mod config_cache;
 mod declarative_file;
 pub(crate) mod declarative_plugins;
 pub mod dialect;
@@ -215,7 +216,7 @@ pub trait Gateway: Send + Sync {
     /// `EFFECTIVE_CONFIG_DIFFERS`, …), the message quotes Kong.
     async fn preflight(&self, wanted: &WantedPlugins, how: Preflight) -> Result<(), Failure>;
 
-    /// Like [`Self::preflight`]; a started scratch Kong also checks the configurations that `plugin` has in Kong against
+    /// Like [`Self::preflight`]; it also checks the configurations that `plugin` has in Kong against
     /// the schema of its new release. `secrets`: their secret fields, besides those that the schema marks.
     ///
     /// # Errors

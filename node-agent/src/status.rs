@@ -211,7 +211,7 @@ fn plugin_status(
         preflighted: wanted
             .preflight
             .as_ref()
-            .filter(|p| attempts.has_passed(plugin, Some(p), reconcile::how(wanted)))
+            .filter(|p| attempts.has_passed_step(plugin, wanted.grant, p, reconcile::how(wanted)))
             .cloned(),
         word,
         failure,

@@ -18,6 +18,7 @@ mod conf;
 mod db;
 mod directives;
 mod encoding;
+mod enterprise;
 mod hybrid;
 mod log;
 mod lua;

@@ -60,7 +60,7 @@ impl KongLocation {
         // Only root can switch to Kong's user.
         let is_root = rustix::process::geteuid().is_root();
         let user = env.map(|env| env.user(tree.as_ref())).filter(|(user, _)| is_root && *user != 0);
-        Cli { user, template, ..Cli::plain(&self.bin) }
+        Cli { user, template, node: Some(prefix.to_owned()), ..Cli::plain(&self.bin) }
     }
 
     pub fn prefix(&self, grammar: Grammar) -> PathBuf {

@@ -48,6 +48,8 @@ const TRIES: usize = 3;
 pub const SCOPES: [&str; 4] = ["service", "route", "consumer", "consumer_group"];
 /// The workspace that every Kong with workspaces has.
 const DEFAULT_WORKSPACE: &str = "default";
+/// The default of Kong Enterprise's setting `rbac_auth_header`.
+const TOKEN_HEADER: &str = "Kong-Admin-Token";
 
 #[derive(Clone, Debug)]
 pub struct AdminApi {
@@ -55,6 +57,7 @@ pub struct AdminApi {
     /// Time limit for one request.
     limit: Duration,
     credentials: Credentials,
+    token_header: String,
     detour: Option<root::Detour>,
 }
 
@@ -77,7 +80,13 @@ impl Readiness {
 
 impl AdminApi {
     pub fn new(endpoint: Endpoint, limit: Duration) -> Self {
-        Self { endpoint, limit, credentials: Credentials::default(), detour: None }
+        Self {
+            endpoint,
+            limit,
+            credentials: Credentials::default(),
+            token_header: TOKEN_HEADER.into(),
+            detour: None,
+        }
     }
 
     /// The Admin API of a Kong, if it has one that the agent can use.
@@ -86,6 +95,7 @@ impl AdminApi {
             endpoint: armed.listener(Server::Admin).endpoint()?,
             limit,
             credentials: credentials.clone(),
+            token_header: armed.get("rbac_auth_header").unwrap_or(TOKEN_HEADER).into(),
             detour: root::Detour::of(armed),
         })
     }
@@ -93,7 +103,7 @@ impl AdminApi {
     /// The Status API, which needs no token.
     pub fn status(armed: &KongEnv, credentials: &Credentials, limit: Duration) -> Option<Self> {
         let credentials = Credentials { token_file: None, ..credentials.clone() };
-        Some(Self { endpoint: armed.listener(Server::Status).endpoint()?, limit, credentials, detour: None })
+        Some(Self { credentials, ..Self::new(armed.listener(Server::Status).endpoint()?, limit) })
     }
 
     /// Whether the database answers; `None` for a node without one.
@@ -311,7 +321,7 @@ impl AdminApi {
                 .header("connection", "close")
                 .header("user-agent", USER_AGENT);
             if let Some(token) = &token {
-                request = request.header("kong-admin-token", token);
+                request = request.header(&self.token_header, token);
             }
             if let Some(json) = json {
                 request = request.header("content-type", "application/json").body(json.to_owned());
@@ -419,7 +429,7 @@ fn check_id(id: &str) -> Result<(), Failure> {
     Err(Failure::new(Code::BAD_ENTITY_ID, format!("{shown:?} is not the id of a plugin entity")))
 }
 
-fn entity(id: &str, row: &Value, workspace: &str) -> Entity {
+pub(super) fn entity(id: &str, row: &Value, workspace: &str) -> Entity {
     let mut scopes = Vec::new();
     let mut targets = Vec::new();
     for scope in SCOPES {

@@ -49,6 +49,8 @@ pub struct Cli {
     pub template: Option<Template>,
     /// Variables that every command gets: under `run`, Kong's own environment.
     pub variables: Environment,
+    /// Prefix of the node's Kong, whose variables a scratch Kong gets.
+    pub node: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug)]
@@ -107,6 +109,7 @@ impl Cli {
             open_files: None,
             template: None,
             variables: supervised::environment(),
+            node: None,
         }
     }
 

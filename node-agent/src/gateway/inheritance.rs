@@ -44,6 +44,11 @@ const KONGS: &str = "\
     incremental legacy pluginserver go portal vitals smtp keyring audit tracing generate analytics konnect event enforce \
     rbac custom identity ai";
 
+/// Beginnings of variables that belong to the running Kong's processes or to kctl: sockets, secrets of one start, and the paths
+/// that a scratch Kong has from the agent and from its kong.conf.
+const PROCESS_VARIABLES: &str =
+    "NOTIFY_SOCKET LISTEN_FD LISTEN_PID WATCHDOG_ KONG_PROCESS_SECRETS KCTL_ LUA_PATH LUA_CPATH";
+
 /// Where a scratch Kong keeps its entities.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Datastore {
@@ -111,6 +116,15 @@ impl Inherited {
 /// The setting that a variable would override.
 pub fn key_of(variable: &str) -> Option<String> {
     variable.to_lowercase().strip_prefix("kong_").map(str::to_owned)
+}
+
+/// Whether a variable of Kong's start is one for plugins, or the licence. Kong's settings are taken from what it has rendered.
+pub fn is_for_plugins(name: &str) -> bool {
+    let is_setting = |key: String| (is_inherited(&key) || is_kongs(&key)) && !key.starts_with("license_");
+    // `NGINX` lists the sockets that a new master takes over.
+    !matches!(name, "PATH" | "NGINX")
+        && !begins_with(name, PROCESS_VARIABLES)
+        && !key_of(name).is_some_and(is_setting)
 }
 
 fn is_inherited(key: &str) -> bool {
@@ -199,6 +213,14 @@ mod tests {
             b"nginx_main_env = KONG_REDIS_HOST; env KONG_ROLE\nssl_cert = {vault://env/kong-secret-url}\n";
         let scratch = Inherited::from(&KongConf::parse(text).unwrap(), &environment, Datastore::Own);
         assert!(scratch.environment.keys().eq(&names[..4]), "{scratch:?}");
+    }
+
+    #[test]
+    fn of_kongs_start_variables_only_those_for_plugins_count() {
+        let names = "REGION KONG_MY_KEY KONG_LICENSE_DATA KONG_PLUGINS KONG_PREFIX KONG_PROCESS_SECRETS_HTTP NGINX NOTIFY_SOCKET \
+                     LUA_PATH PATH KCTL_TOKEN";
+        let kept: Vec<_> = names.split_whitespace().filter(|name| is_for_plugins(name)).collect();
+        assert_eq!(kept, ["REGION", "KONG_MY_KEY", "KONG_LICENSE_DATA"]);
     }
 
     #[test]

@@ -46,6 +46,7 @@ use super::conf::effective::EnvironmentCache;
 use super::conf::file::{self, ConfFile};
 use super::conf::kong_conf::{ConfChange, ManagedLuaPath};
 use super::conf::kong_env::KongEnv;
+use super::config_cache::{self, ConfigCache};
 use super::dialect::ReloadMethod;
 use super::locate;
 use super::preflight::{self, ExistingConfigs};
@@ -131,6 +132,7 @@ pub struct Kong {
     following: detach::DetachWatches,
     readable: declare::PluginNamesCache,
     posted: fileless::PostedCache,
+    cached: ConfigCache,
     directory: working_directory::WorkingDirCache,
     sampler: std::sync::Mutex<traffic::Sampler>,
     gauges: gauges::Gauges,
@@ -175,6 +177,7 @@ impl Kong {
             following: detach::DetachWatches::default(),
             readable: declare::PluginNamesCache::default(),
             posted: fileless::PostedCache::default(),
+            cached: ConfigCache::default(),
             directory: working_directory::WorkingDirCache::default(),
             sampler: std::sync::Mutex::default(),
             gauges: gauges::Gauges::default(),
@@ -233,7 +236,8 @@ impl Kong {
             return Err(Failure::new(Code::WRONG_USER, message));
         }
         let open_files = tree.and_then(|tree| process::open_files_limit(tree.master.pid));
-        Ok(Cli { user, open_files, template: self.template(tree), ..Cli::plain(&self.config.bin) })
+        let (template, node) = (self.template(tree), Some(self.prefix().to_owned()));
+        Ok(Cli { user, open_files, template, node, ..Cli::plain(&self.config.bin) })
     }
 
     fn admin(&self, armed: &KongEnv) -> Option<AdminApi> {
@@ -342,23 +346,29 @@ impl Gateway for Kong {
         plugin: &PluginName,
         secrets: &BTreeSet<String>,
     ) -> Result<(), Failure> {
-        let (Ok(api), Preflight::Boot) = (self.entities_api(), how.max(self.config.preflight)) else {
-            return self.preflight(wanted, how).await;
+        let Ok(armed) = self.armed() else { return self.preflight(wanted, how).await };
+        let owner = self.admin(&armed);
+        let entities = match &owner {
+            Some(api) => self.unless_unresponsive(&armed, api.entities(plugin)).await,
+            None => Some(Ok(config_cache::entities(self.prefix(), &armed, plugin.as_str()))),
         };
-        let Some(entities) = self.unless_unresponsive(&self.armed()?, api.entities(plugin)).await else {
-            // The new release may be the fix for that.
-            self.preflight(wanted, how).await?;
-            let message =
-                format!("Kong's workers did not answer, so the configurations of {plugin} were not checked");
-            self.unchecked.lock().get_or_insert(Failure::new(Code::NO_PREFLIGHT, message));
-            return Ok(());
+
+        // The new release may be the fix for an Admin API that does not work.
+        let why = match entities {
+            Some(Ok(entities)) => {
+                let stored = ExistingConfigs { entities, secrets: secrets.clone(), owner };
+                return self.unless_stopping(self.tried(wanted, how, Some(&stored)).await).await;
+            }
+            Some(Err(failure)) if how.max(self.config.preflight) == Preflight::Boot => {
+                return self.unless_stopping(Err(failure)).await;
+            }
+            Some(Err(failure)) => format!("Kong's Admin API failed ({})", failure.code),
+            None => "Kong's workers did not answer".to_owned(),
         };
-        let stored = ExistingConfigs {
-            entities: self.unless_stopping(entities).await?,
-            secrets: secrets.clone(),
-            owner: api,
-        };
-        self.unless_stopping(self.tried(wanted, how, Some(&stored)).await).await
+        self.preflight(wanted, how).await?;
+        let message = format!("{why}, so the configurations of {plugin} were not checked");
+        *self.unchecked.lock() = Some(Failure::new(Code::NO_PREFLIGHT, message));
+        Ok(())
     }
 
     async fn preflight_start(

@@ -125,6 +125,16 @@ pub fn is_about_database(words: &str) -> bool {
         || words.contains("could not connect to database")
 }
 
+/// Whether Kong Enterprise asks for a licence. A plugin's own error about a licence does not count.
+pub fn is_about_licence(words: &str) -> bool {
+    let words = words.to_lowercase();
+    let names_one =
+        words.split_whitespace().any(|word| word.trim_end_matches([':', ',', '.', ';', ')']) == "license");
+    let is_plugins = ["kong/plugins/", "kong.plugins.", "plugin '", "plugin \"", "in 'config'"];
+    words.contains("is an enterprise only plugin")
+        || (names_one && !is_plugins.iter().any(|mark| words.contains(mark)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -170,6 +180,20 @@ mod tests {
             sentence(line),
             "error loading module 'kong.plugins.broken.api': /x/kong/plugins/broken/api.lua:1: golden api boom"
         );
+    }
+
+    #[test]
+    fn only_kongs_own_licence_counts() {
+        for (words, expected) in [
+            ("nginx: [alert] Error validating Kong license: license path environment variable not set", true),
+            ("/schemas/plugins/validate answered 403 Forbidden: Enterprise license missing or expired", true),
+            ("in 'name': 'key-auth-enc' is an enterprise only plugin", true),
+            ("error loading module 'kong.plugins.paid.handler': license expired", false),
+            ("in 'config': in 'key': a license is required", false),
+            ("open() \"/etc/license/a.conf\" failed", false),
+        ] {
+            assert_eq!(is_about_licence(words), expected, "{words}");
+        }
     }
 
     #[test]

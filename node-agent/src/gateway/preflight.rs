@@ -6,9 +6,12 @@
 //! plugin, its message is useless. When it rejects a list, a Kong is started for a moment, and that result counts.
 //! The same goes for a node with `stream_listen`: only a started Kong loads plugins in the stream subsystem too.
 //!
-//! Without memory for a second Kong, `kong config parse` is the only check, and the result says so.
+//! The same two steps check the configurations of a plugin that is upgraded.
+//!
+//! Without memory or a licence for a second Kong, `kong config parse` is the only check, and the result says so.
 
 mod existing_configs;
+mod parse;
 mod settings;
 
 use std::path::Path;
@@ -30,6 +33,7 @@ use super::listen::Endpoint;
 use super::process::ProcessTree;
 use super::scratch::{Scratch, free_ports};
 use super::{Preflight, isolation, memory};
+use parse::Parsed;
 use settings::Settings;
 
 const POLL: Duration = Duration::from_millis(10);
@@ -65,6 +69,7 @@ pub fn is_inconclusive(code: &Code) -> bool {
     matches!(
         code,
         Code::NO_PREFLIGHT
+            | Code::SCRATCH_UNLICENSED
             | Code::SCRATCH_FAILED
             | Code::DISK_FULL
             | Code::WRONG_USER
@@ -92,7 +97,7 @@ pub struct Trial<'a> {
     pub directory: &'a Path,
     /// The declarative configuration of a node without a database.
     pub declared: Option<&'a Path>,
-    /// Configurations of the plugin that is being upgraded. A started scratch Kong checks them against its schema.
+    /// Configurations of the plugin that is being upgraded, to check against its new schema.
     pub stored: Option<&'a ExistingConfigs>,
 }
 
@@ -134,92 +139,43 @@ impl Trial<'_> {
             return self.boot(&settings).await.map(|()| Checked::Fully);
         }
 
-        let without_database = settings.to_parse();
-        let mut parsed = self.parse(&without_database, self.declared).await?;
-        if let (Err(words), Some(file)) = (&parsed, self.declared) {
-            let without = self.parse(&without_database, None).await?;
-            if without.is_ok() {
-                let message = format!("Kong rejects {}: {words}", file.display());
-                return Err(Failure::new(DECLARED_INVALID, message));
+        let parsed = self.parse(&settings.to_parse()).await?;
+        if let (Parsed::ConfigsFail(words), Some(file)) = (&parsed, self.declared) {
+            if kong_messages::is_about_licence(words) {
+                return self.without_boot(&settings, parsed, unlicensed()).await;
             }
-            parsed = without;
+            return Err(Failure::new(DECLARED_INVALID, format!("Kong rejects {}: {words}", file.display())));
         }
 
-        let boot_decides = parsed.is_err() || self.how == Preflight::Boot;
-        if !boot_decides && !self.must_start && !settings.streams {
+        let boot_decides = matches!(parsed, Parsed::ListFails(_)) || self.how == Preflight::Boot;
+        if parsed == Parsed::Passed && !boot_decides && !self.must_start && !settings.streams {
             return Ok(Checked::Fully);
         }
         if memory::room() <= self.memory {
-            return self.without_boot(&settings, parsed).await;
+            let why = format!(
+                "the memory limit leaves less than {} MiB for a scratch Kong, or for the new workers of a reload",
+                self.memory >> 20
+            );
+            return self.without_boot(&settings, parsed, Failure::new(Code::NO_PREFLIGHT, why)).await;
         }
+
         match self.boot(&settings).await {
+            Ok(()) => Ok(Checked::Fully),
             // Kong has started. `parse` is the choice for plugins whose `init_worker` needs the real node.
             Err(failure) if failure.code == Code::INIT_WORKER_FAILED && !boot_decides => Ok(Checked::Fully),
-            verdict => verdict.map(|()| Checked::Fully),
-        }
-    }
-
-    /// The verdict where no Kong may be started, from the result of [`Self::parse`].
-    async fn without_boot(
-        &self,
-        settings: &Settings,
-        mut parsed: Result<(), String>,
-    ) -> Result<Checked, Failure> {
-        // The command of Kong 3.9 fails at the first external plugin.
-        if let Some(lua_only) = settings.without_external_plugins().filter(|_| parsed.is_err()) {
-            parsed = self.parse(&lua_only, None).await?;
-        }
-
-        let why = format!("the memory limit leaves less than {} MiB for a scratch Kong", self.memory >> 20);
-        let Err(words) = parsed else {
-            let message = format!(
-                "{why}, so kctl checked the plugins only with `kong config parse`, which runs no `init_worker` and validates no \
-                 configurations in a database; a reload needs memory for new workers too"
-            );
-            return Ok(Checked::ByParsing(Failure::new(Code::NO_PREFLIGHT, message)));
-        };
-        Err(match kong_messages::load_failure_code(&words, Code::NO_PREFLIGHT) {
-            Code::NO_PREFLIGHT => {
-                let message =
-                    format!("{why}, and `kong config parse` rejects the plugins, perhaps wrongly: {words}");
-                Failure::new(Code::NO_PREFLIGHT, message)
+            Err(failure)
+                if failure.code != CONFIG_BREAKS && kong_messages::is_about_licence(&failure.message) =>
+            {
+                self.without_boot(&settings, parsed, unlicensed()).await
             }
-            code => Failure::new(code, words),
-        })
+            Err(failure) if settings.guesses_variables => Err(perhaps_a_variable(failure)),
+            Err(failure) => Err(failure),
+        }
     }
 
     /// Kong's command line without the node's variables. A scratch Kong gets only inherited variables.
     fn bare_cli(&self) -> Cli {
         Cli { variables: Environment::new(), ..self.cli.clone() }
-    }
-
-    /// Has Kong read a declarative configuration, an empty one if there is no `declared`. The outer error means that the test
-    /// could not run.
-    async fn parse(
-        &self,
-        settings: &Inherited,
-        declared: Option<&Path>,
-    ) -> Result<Result<(), String>, Failure> {
-        let scratch = Scratch::new(self.prefix, self.cli.user)?;
-        let conf = scratch.write("kong.conf", &settings.conf)?;
-        let empty = format!("_format_version: \"{}\"\n", self.dialect.format_version);
-        let empty = scratch.write("empty.yml", empty.as_bytes())?;
-        let file = declared.map_or(empty, Path::to_owned);
-        let prefix = scratch.prefix();
-        let args = [
-            "config",
-            "parse",
-            &*file.to_string_lossy(),
-            "-c",
-            &*conf.to_string_lossy(),
-            "-p",
-            &*prefix.to_string_lossy(),
-        ];
-
-        let ended = self.bare_cli().run(&args, &settings.environment, self.limit).await?;
-        // A plugin that calls `os.exit(0)` ends the command before it prints its result.
-        let loaded = ended.succeeded() && ended.stdout.contains("parse successful");
-        Ok(if loaded { Ok(()) } else { Err(ended.quoted()) })
     }
 
     async fn boot(&self, settings: &Settings) -> Result<(), Failure> {
@@ -245,11 +201,16 @@ impl Trial<'_> {
         let asked = self.ask(&api, &prefix).await;
         let mut log = ErrorLog::from_start(&[prefix.join("logs/error.log")]);
         let findings = log.poll();
-        if let Some(failure) = crippled(&findings) {
-            return Err(failure);
-        }
-        if let Some(stored) = self.stored.filter(|_| asked.is_ok()) {
-            stored.check(&api).await?;
+        let fits = match self.stored.filter(|_| asked.is_ok()) {
+            Some(stored) => stored.check(&api).await,
+            None => Ok(()),
+        };
+
+        // A failed `init_worker` may be tolerated, so it must not hide a rejected configuration.
+        match (fits, crippled(&findings)) {
+            (Err(failure), _) if failure.code == CONFIG_BREAKS => return Err(failure),
+            (_, Some(failure)) | (Err(failure), None) => return Err(failure),
+            (Ok(()), None) => {}
         }
         asked.map_err(|failure| match findings.iter().find_map(runtime) {
             Some(words) if failure.code != Code::KONG_HANGS => {
@@ -309,6 +270,23 @@ impl Trial<'_> {
             }
         }
     }
+}
+
+fn unlicensed() -> Failure {
+    Failure::new(Code::SCRATCH_UNLICENSED, "a scratch Kong lacks the licence of Kong Enterprise")
+}
+
+/// Tells that a plugin's own error may come from a variable that only the node's Kong has.
+fn perhaps_a_variable(failure: Failure) -> Failure {
+    if !matches!(failure.code, Code::PREFLIGHT_FAILED | Code::INIT_WORKER_FAILED) {
+        return failure;
+    }
+    let message = format!(
+        "the scratch Kong had the agent's environment, because Kong's own cannot be read; if the plugin needs a variable, \
+         set it for the agent too (systemctl edit kctl-node-agent) and restart the agent. {}",
+        failure.message
+    );
+    Failure { message, ..failure }
 }
 
 fn succeeded(ended: &CommandOutput) -> Result<(), Failure> {

@@ -5,6 +5,8 @@
 
 use std::ffi::OsString;
 use std::fs;
+use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -265,6 +267,35 @@ pub fn parent_environment(pid: i32) -> Vec<(String, String)> {
     let parent = Process::new(pid).and_then(|p| p.stat()).and_then(|stat| Process::new(stat.ppid));
     let Ok(environment) = parent.and_then(|parent| parent.environ()) else { return Vec::new() };
     in_text(environment).collect()
+}
+
+/// The variables that a master was started with; `None` if the agent may not read its memory.
+///
+/// nginx overwrites what `/proc/PID/environ` shows with its title. It first copies the variables, and points the list on its
+/// stack to the copies. That list follows the number of arguments and their own list.
+pub fn start_variables(pid: i32) -> Option<Vec<(String, String)>> {
+    const WORD: u64 = size_of::<usize>() as u64;
+    /// The kernel's limit for one variable, in bytes.
+    const LONGEST: u64 = 128 << 10;
+
+    let process = Process::new(pid).ok()?;
+    let (memory, stack) = (process.mem().ok()?, process.stat().ok()?.startstack);
+    let word = |index: u64| {
+        let mut bytes = [0; size_of::<usize>()];
+        memory.read_exact_at(&mut bytes, stack.checked_add(index.checked_mul(WORD)?)?).ok()?;
+        Some(usize::from_ne_bytes(bytes) as u64)
+    };
+    let variable = |address: u64| {
+        let mut text = Vec::new();
+        (&memory).seek(SeekFrom::Start(address)).ok()?;
+        BufReader::with_capacity(256, (&memory).take(LONGEST)).read_until(0, &mut text).ok()?;
+        let (name, value) = str::from_utf8(&text).ok()?.strip_suffix('\0')?.split_once('=')?;
+        Some((name.to_owned(), value.to_owned()))
+    };
+
+    let addresses =
+        (word(0)?.checked_add(2)?..).map_while(|index| word(index).filter(|address| *address != 0));
+    Some(addresses.filter_map(variable).collect())
 }
 
 /// The words of the command lines of a process's ancestors, nearest first.

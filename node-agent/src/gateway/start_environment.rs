@@ -58,6 +58,17 @@ pub fn of_next_start(prefix: &Path) -> Variables {
     own().into_iter().chain(unit).filter(|(key, _)| key.starts_with("KONG_")).collect()
 }
 
+/// All variables that plugins find when the Kong of `prefix` loads them; `None` if it is down or hides them.
+pub fn of_running(prefix: &Path) -> Option<Variables> {
+    process::start_variables(ProcessTree::of(prefix)?.master.pid).map(Variables::from_iter)
+}
+
+/// The best guess where [`of_running`] has no answer: the variables of this process, and those of Kong's systemd unit.
+pub fn guessed(prefix: &Path) -> Variables {
+    let unit = Unit::of(prefix, ProcessTree::of(prefix).as_ref()).map(|unit| unit.variables());
+    process::in_text(std::env::vars_os()).chain(unit.unwrap_or_default()).collect()
+}
+
 /// Variables that nginx passes from its own environment to Kong's workers: the names in `nginx_main_env` without a
 /// value.
 fn handed_on(main_env: &str) -> impl Iterator<Item = &str> {

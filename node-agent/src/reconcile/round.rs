@@ -66,8 +66,9 @@ impl PluginRound<'_> {
             let release = release.clone();
             return Some(Next::now(Action::Fetch { plugin: plugin.clone(), grant, release }));
         }
-        if let Some(release) = self.spec.preflight.as_ref().filter(|r| !self.passed(Some(r), how(self.spec)))
-        {
+        let is_due =
+            |release: &&ReleaseRef| !self.attempts.has_passed_step(plugin, grant, release, how(self.spec));
+        if let Some(release) = self.spec.preflight.as_ref().filter(is_due) {
             return Some(Next::now(self.preflight(Some(release), how(self.spec))));
         }
         None

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use crate::kong::db::ApiError;
 use crate::kong::nginx::Incoming;
 use crate::kong::node::{AdminApi, Node};
-use crate::kong::{hybrid, log, version};
+use crate::kong::{enterprise, hybrid, log, version};
 
 /// Status and JSON body; no body for 204.
 type Answer = Result<(u16, Value), ApiError>;
@@ -61,6 +61,10 @@ pub async fn admin(node: &Rc<Node>, request: Incoming) -> Response {
             .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=UTF-8"));
         return response;
     }
+    if let Err(refusal) = enterprise::check_token(&node.engine.host().conf, &request.parts.headers) {
+        return respond(Err(refusal));
+    }
+
     let path = request.parts.uri.path().to_owned();
     if let Some(response) = metrics(node, &request) {
         return response;

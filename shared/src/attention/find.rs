@@ -175,8 +175,14 @@ fn node(view: &NodeView, remedies: &RemedyFinder<'_>) -> Vec<AttentionItem> {
     for condition in &view.conditions {
         let code = Code::parse(&condition.code);
         // Planned conditions and mere notes are no problem.
-        let is_planned =
-            matches!(code, Code::NODE_HELD | Code::LEAVING | Code::NO_DRAIN_HOOK | Code::START_UNSEEN);
+        let is_planned = matches!(
+            code,
+            Code::NODE_HELD
+                | Code::LEAVING
+                | Code::NO_DRAIN_HOOK
+                | Code::START_UNSEEN
+                | Code::SCRATCH_UNLICENSED
+        );
         if is_planned || code == Code::PLUGIN_THROWS {
             continue;
         }

@@ -220,13 +220,20 @@ fn an_upgrade_that_rejects_a_configuration_names_it_and_reloads_nothing() {
     let short = plugins::SCHEMA.replace("NAME", "golden").replace("default =", "len_max = 5, default =");
     std::fs::write(schema, short.replace("x-tried", "x")).unwrap();
     let install = ["plugin", "install", strict.to_str().unwrap(), "--all-nodes", "--yes"];
-    let ran = cluster.kctl(&install);
-    let told = ran.out + &ran.err;
-    assert!(ran.code == 3 && told.contains("CONFIG_BREAKS") && told.contains("route r0 ("), "{told}");
+    let is_refused = |preflight| {
+        let ran = cluster.kctl(&[&install[..], &["--preflight", preflight]].concat());
+        let told = ran.out + &ran.err;
+        assert!(ran.code == 3 && told.contains("CONFIG_BREAKS") && told.contains("route r0 ("), "{told}");
+    };
+    is_refused("canary");
     let loaded = |version| cluster.json(&["plugin", "list"])[0]["version"] == version;
     assert!(loaded("1.0.0"));
     let ran = cluster.kctl(&[&install[..], &["--force-config"]].concat());
     assert!(ran.code == 0 && loaded("2.0.0"), "{ran:?}");
+
+    // The preflight that passed with `--force-config` does not count again.
+    cluster.kctl(&["plugin", "undo", "golden", "--all-nodes", "--yes"]).ok();
+    is_refused("parse");
 }
 
 #[test]

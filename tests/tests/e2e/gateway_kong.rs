@@ -3,6 +3,7 @@
 
 mod coming;
 mod configs;
+mod enterprise;
 mod entities;
 mod interrupted;
 mod refused;

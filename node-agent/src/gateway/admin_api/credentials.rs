@@ -12,7 +12,7 @@ use crate::gateway::listen::ClientCertificate;
 
 #[derive(Clone, Debug, Default)]
 pub struct Credentials {
-    /// File with the `Kong-Admin-Token` that Kong Enterprise requires when it uses roles (RBAC).
+    /// File with the token that Kong Enterprise requires when it uses roles (RBAC).
     pub token_file: Option<PathBuf>,
     pub certificate: Option<ClientCertificate>,
 }

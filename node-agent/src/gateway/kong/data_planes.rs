@@ -1,4 +1,4 @@
-//! Watches the data planes of a Kong that is a control plane.
+//! Watches the data planes of a Kong that is a control plane, and the configuration of one that is a data plane.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -56,8 +56,15 @@ impl Kong {
         Ok(self.followers().late(planes, self.entities_api()?.exported_digest().await?))
     }
 
-    /// Adds the data planes that get no configuration from this Kong.
+    /// Adds the data planes that get no configuration from this Kong. For a data plane, adds the plugins that it uses.
     pub(super) async fn observe_planes(&self, seen: &mut KongObservation) {
+        if seen.facts.role == KongRole::DataPlane
+            && let (Ok(armed), Some(listed)) = (self.armed(), &seen.armed_plugins)
+        {
+            seen.facts.in_use = self.cached.names(self.prefix(), &armed);
+            seen.facts.in_use.retain(|name| listed.contains(name));
+        }
+
         // A failure of the Admin API is already reported.
         if seen.facts.role != KongRole::ControlPlane || seen.enabled_in_cluster.is_none() {
             return;

@@ -2,7 +2,7 @@
 //!
 //! Its configuration is posted to `/config` and survives a reload. If that reload drops a plugin that the configuration
 //! uses, Kong reports success and then serves no request. The configuration's hash stays the same, so the controller does
-//! not repair this.
+//! not repair this. The cached configuration of a data plane survives a reload too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,16 +56,17 @@ impl Kong {
 
     /// The plugins that such a Kong may run now, and that the list `names` lacks. Empty for any other Kong.
     pub(super) fn dropped_from_posted(&self, armed: &KongEnv, names: &[String]) -> BTreeSet<String> {
-        if !self.is_posted(armed) {
-            return BTreeSet::new();
-        }
+        if self.is_posted(armed) { self.dropped(armed, names) } else { BTreeSet::new() }
+    }
+
+    fn dropped(&self, armed: &KongEnv, names: &[String]) -> BTreeSet<String> {
         let pending = self.record.memory().pending.unwrap_or_default();
         let mut running = armed.dialect.expanded(&armed.plugins().unwrap_or_default());
         running.extend(pending.added.into_iter().chain(pending.removed));
         &running - &armed.dialect.expanded(names)
     }
 
-    /// Checks that a reload with the list `names` drops no plugin that the posted configuration uses.
+    /// Checks that a reload with the list `names` drops no plugin that the posted or cached configuration uses.
     ///
     /// # Errors
     /// `IN_USE_NOT_ENABLED`, or why the configuration cannot be read.
@@ -75,6 +76,13 @@ impl Kong {
         names: &[String],
         if_broken: IfBroken,
     ) -> Result<(), Failure> {
+        let cached = &self.cached.names(self.prefix(), armed) & &self.dropped(armed, names);
+        if !cached.is_empty() {
+            let advice =
+                "delete it on the control plane, and see that this node is connected to it".to_owned();
+            return Err(in_use(&cached, "this data plane's cached configuration", Some(advice)));
+        }
+
         let dropped = self.dropped_from_posted(armed, names);
         if dropped.is_empty() {
             return Ok(());

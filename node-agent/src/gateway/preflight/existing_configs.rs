@@ -1,13 +1,15 @@
-//! Checks the configurations that a plugin has in Kong against the schema of its new release, in a scratch Kong.
+//! Checks the configurations that a plugin has in Kong against the schema of its new release.
 
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, stream};
+use kctl_kong_config::compare::live_scope;
+use kctl_kong_config::scope::ScopeKind;
 use kctl_kong_config::secret::Secrets;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 use kctl_shared::spec::{Entity, Failure};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::gateway::admin_api::AdminApi;
 
@@ -22,11 +24,53 @@ pub struct ExistingConfigs {
     pub entities: Vec<Entity>,
     /// Their secret fields, besides those that the schema marks.
     pub secrets: BTreeSet<String>,
-    /// The Kong that has them, to find the names of their routes, services and consumers.
-    pub owner: AdminApi,
+    /// The Kong that has them, to find the names of their routes, services and consumers; `None` on a data plane.
+    pub owner: Option<AdminApi>,
 }
 
 impl ExistingConfigs {
+    fn bodies(&self) -> impl Iterator<Item = Value> {
+        self.entities.iter().filter_map(|entity| serde_json::from_str(&entity.body).ok())
+    }
+
+    /// The configurations as a declarative file, with a placeholder for each entity that they are attached to.
+    pub(super) fn declarative(&self) -> Value {
+        let (mut plugins, mut targets) = (Vec::new(), BTreeSet::new());
+        for body in self.bodies() {
+            let fields = ["id", "name", "config", "protocols"].into_iter();
+            let mut plugin: Value =
+                fields.filter_map(|field| Some((field, body.get(field)?.clone()))).collect();
+            for kind in ScopeKind::ALL {
+                let Some(id) = body[kind.as_str()]["id"].as_str() else { continue };
+                plugin[kind.as_str()] = id.into();
+                targets.insert((kind, id.to_owned()));
+            }
+            plugins.push(plugin);
+        }
+
+        let mut file = json!({ "plugins": plugins });
+        for kind in ScopeKind::ALL {
+            let of_kind = targets.iter().filter(|(of, _)| *of == kind);
+            let placeholders: Vec<Value> = of_kind.map(|(_, id)| placeholder(kind, id)).collect();
+            if !placeholders.is_empty() {
+                file[format!("{}s", kind.as_str())] = placeholders.into();
+            }
+        }
+        file
+    }
+
+    /// Judges why Kong rejects [`Self::declarative`]. Only an error in a plugin's `config` is certainly not a placeholder's.
+    pub(super) fn check_rejection(&self, words: &str) -> Result<(), Failure> {
+        if !words.contains("in 'config'") {
+            return Ok(());
+        }
+        let words = self.bodies().fold(words.to_owned(), |words, body| Secrets::all().scrub(&body, &words));
+        Err(Failure::new(
+            CONFIG_BREAKS,
+            format!("the new release rejects configurations of the plugin: {words}"),
+        ))
+    }
+
     /// Checks that the new release accepts the plugin's configurations, whoever created them. Kong itself checks them only when
     /// somebody writes them again.
     pub(super) async fn check(&self, api: &AdminApi) -> Result<(), Failure> {
@@ -57,7 +101,10 @@ impl ExistingConfigs {
         let more = if more > 0 { format!("; and {more} more") } else { String::new() };
         let mut named = Vec::new();
         for (body, what) in broken.iter().take(BROKEN_NAMED) {
-            let scope = self.owner.scope_of(body).await;
+            let scope = match &self.owner {
+                Some(owner) => owner.scope_of(body).await,
+                None => body.as_object().map(live_scope).unwrap_or_default(),
+            };
             named.push(format!("{} {what}", scope.describe()));
         }
         let message = format!(
@@ -71,12 +118,20 @@ impl ExistingConfigs {
 
     /// The secret fields of the plugin, by the schema of its new release. Kong's messages quote values.
     async fn secrets(&self, api: &AdminApi) -> Result<Secrets, Failure> {
-        let body = self.entities.first().and_then(|entity| serde_json::from_str(&entity.body).ok());
-        let name = body.and_then(|body: Value| Some(body.get("name")?.as_str()?.to_owned()));
+        let name = self.bodies().next().and_then(|body| Some(body.get("name")?.as_str()?.to_owned()));
         let mut schema = api.schema("", &name.unwrap_or_default()).await?;
         if let Some(schema) = &mut schema {
             schema.secrets.extend(self.secrets.iter().cloned());
         }
         Ok(Secrets::new(schema.as_ref()))
+    }
+}
+
+fn placeholder(kind: ScopeKind, id: &str) -> Value {
+    match kind {
+        ScopeKind::Service => json!({"id": id, "host": "localhost"}),
+        ScopeKind::Route => json!({"id": id, "paths": ["/"]}),
+        ScopeKind::Consumer => json!({"id": id, "custom_id": id}),
+        ScopeKind::ConsumerGroup => json!({"id": id, "name": format!("group-{id}")}),
     }
 }

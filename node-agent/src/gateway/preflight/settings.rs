@@ -6,10 +6,11 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::Trial;
+use crate::gateway::conf::effective::Environment;
 use crate::gateway::conf::node_conf::NodeConf;
 use crate::gateway::dialect::{Dialect, PreflightSupport};
 use crate::gateway::inheritance::{self, Datastore, Inherited};
-use crate::gateway::{isolation, plugin_servers, resolve};
+use crate::gateway::{isolation, plugin_servers, resolve, start_environment, supervised};
 
 /// Replace defaults that would open a port, write outside the prefix or contact a peer. The last four are Kong Enterprise's.
 const OFF: [&str; 12] = [
@@ -48,6 +49,8 @@ pub(super) struct Settings {
     pub streams: bool,
     /// Some `nginx_…` settings must be isolated, as a template is.
     pub nginx_reaches_out: bool,
+    /// The variables of the node's Kong could not be read.
+    pub guesses_variables: bool,
     /// The plugins that have Lua files, if the node has plugin servers for others.
     lua_plugins: Option<Vec<String>>,
 }
@@ -56,7 +59,8 @@ impl Settings {
     /// The settings for a trial of `conf`, the text of a kong.conf.
     pub fn of(trial: &Trial<'_>, conf: &[u8]) -> Result<Self, Failure> {
         let Trial { ref dialect, directory, .. } = *trial;
-        let variables = trial.cli.variables.clone().into_iter().chain(trial.environment.clone()).collect();
+        let (mut variables, guesses_variables) = plugins_variables(trial.cli.node.as_deref());
+        variables.extend(trial.cli.variables.clone().into_iter().chain(trial.environment.clone()));
         let variables = resolve::spelled_out(&variables, conf, dialect.grammar, directory);
         let NodeConf::Conf(conf) = NodeConf::parse(conf, dialect.grammar)? else {
             return Err(Failure::new(Code::NO_PREFLIGHT, "a scratch Kong needs a kong.conf"));
@@ -82,6 +86,7 @@ impl Settings {
             datastore,
             streams: !matches!(setting("stream_listen"), "" | "off"),
             nginx_reaches_out: nodes.iter().any(|(key, value)| isolation::concerns(key, value)),
+            guesses_variables,
             lua_plugins: (!servers.is_empty()).then(lua),
         })
     }
@@ -122,6 +127,19 @@ impl Settings {
         }
         settings
     }
+}
+
+/// The variables that plugins have in the Kong of `prefix`, and whether they are only a guess. Under `run`, every command has them.
+fn plugins_variables(prefix: Option<&Path>) -> (Environment, bool) {
+    let Some(prefix) = prefix.filter(|_| !supervised::is_supervised()) else {
+        return (Environment::new(), false);
+    };
+    let read = start_environment::of_running(prefix);
+    let is_guess = read.is_none();
+
+    let mut variables = read.unwrap_or_else(|| start_environment::guessed(prefix));
+    variables.retain(|name, _| inheritance::is_for_plugins(name));
+    (variables, is_guess)
 }
 
 /// The names in the list `plugins` that come with Kong or have a handler on the Lua path.

@@ -14,7 +14,7 @@ use super::{Outcome, Output, commands, loading};
 use crate::kong::conf::Conf;
 use crate::kong::db::{Store, UNREACHABLE};
 use crate::kong::nginx::{self, signaller};
-use crate::kong::{lua, prefix};
+use crate::kong::{enterprise, lua, prefix};
 
 /// Pause between two checks whether the master has ended.
 const LOOK: Duration = Duration::from_millis(100);
@@ -42,6 +42,7 @@ fn start_with(conf: &Conf, args: &Args, output: &mut Output) -> Outcome {
     if store.is_shared() && !store.reachable() {
         return Err(UNREACHABLE.into());
     }
+    enterprise::check_licence(conf)?;
     launch(conf, &prefix, None)?;
     output.say("Kong started");
     Ok(())

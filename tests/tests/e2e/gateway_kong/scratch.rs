@@ -42,6 +42,21 @@ async fn a_scratch_kong_starts_without_the_nodes_listeners_files_and_peers() {
 }
 
 #[tokio::test]
+async fn a_scratch_kong_has_the_variables_of_the_running_one_or_says_that_it_does_not() {
+    if !rustix::process::geteuid().is_root() {
+        return skip("reading the memory of Kong's master may need root");
+    }
+    let node = Node::new("").with_environment(&[("HELLO_REGION", "north")]);
+    node.start();
+    let (kong, wanted) = (node.gateway(), node.plugin("hello", "1.0.0", "assert(os.getenv('HELLO_REGION'))"));
+    kong.preflight(&wanted, Preflight::Boot).await.unwrap();
+
+    node.stop();
+    let failure = kong.preflight(&wanted, Preflight::Boot).await.unwrap_err();
+    assert!(failure.message.contains("set it for the agent too"), "{failure}");
+}
+
+#[tokio::test]
 async fn no_command_in_a_scratch_prefix_opens_the_nodes_store() {
     let node = Node::new("");
     let (store, away) = (node.path("store"), node.path("away"));

@@ -1,0 +1,35 @@
+//! What Kong Enterprise demands: a licence, and a token for its Admin API. This follows its manual, not a recording.
+
+use http::HeaderMap;
+use serde_json::json;
+
+use super::conf::Conf;
+use super::db::ApiError;
+use super::version;
+
+/// Its settings that the stand-in knows.
+pub const SETTINGS: [&str; 4] = ["enforce_rbac", "rbac_auth_header", "license_data", "license_path"];
+
+/// From 3.10 on, a Kong starts only with a licence, unless a database or a control plane can bring one. Any text is a licence.
+pub fn check_licence(conf: &Conf) -> Result<(), String> {
+    let is_alone = !conf.has_database() && conf.text("role") == "traditional";
+    let has_one = conf.get("license_data").or(conf.get("license_path")).is_some();
+    if version::is_enterprise() && version::since(3, 10, 0) && is_alone && !has_one {
+        return Err(
+            "nginx: [alert] Error validating Kong license: license path environment variable not set".into(),
+        );
+    }
+    Ok(())
+}
+
+/// With `enforce_rbac`, a request needs a token in the header that `rbac_auth_header` names. Any text is a token.
+pub fn check_token(conf: &Conf, headers: &HeaderMap) -> Result<(), ApiError> {
+    let header = conf.get("rbac_auth_header").unwrap_or("Kong-Admin-Token");
+    if matches!(conf.text("enforce_rbac"), "" | "off") || headers.contains_key(header) {
+        return Ok(());
+    }
+    Err(ApiError {
+        status: 401,
+        body: json!({"message": "Invalid credentials. Token or User credentials required"}),
+    })
+}

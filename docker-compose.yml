@@ -6,12 +6,11 @@
 #   docker compose --profile kong up -d                 # also two nodes with Kong's own image and Postgres, in the group kong
 #
 # The service `setup` creates all secrets, in volumes. deploy/Dockerfile explains BUILDER, BASE and BINARY.
+
+# Only m1 builds the image, because several builds of one tag at the same time collide.
 x-image: &image
   image: kctl:local
-  build:
-    context: .
-    dockerfile: deploy/Dockerfile
-    args: [BUILDER, BASE, BINARY]
+  pull_policy: never
 
 x-after-setup: &after-setup
   setup: {condition: service_completed_successfully}
@@ -54,7 +53,11 @@ x-kong: &kong
 
 services:
   m1:
-    <<: *image
+    image: kctl:local
+    build:
+      context: .
+      dockerfile: deploy/Dockerfile
+      args: [BUILDER, BASE, BINARY]
     command: [control-plane, --config, /etc/kctl/member.toml]
     # kctl, and the dashboard at https://127.0.0.1:7102.
     ports: ["127.0.0.1:${GRPC_PORT-7101}:7101", "127.0.0.1:${HTTP_PORT-7102}:7102"]

@@ -11,7 +11,8 @@
 {{- $service := include "kctl.name" . -}}
 {{- $local := print $service "." .Release.Namespace -}}
 {{- $names := list $service $local (print $local ".svc") (print $local ".svc." .Values.clusterDomain) "localhost" "127.0.0.1" -}}
-listen = { grpc = "0.0.0.0:7101", http = "0.0.0.0:7102", raft = "0.0.0.0:7103" }
+# IPv4 and IPv6, as far as the pod has them.
+listen = { grpc = "[::]:7101", http = "[::]:7102", raft = "[::]:7103" }
 sealing_key_file = "/etc/kctl/secrets/sealing.key"
 
 [tls]

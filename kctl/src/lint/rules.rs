@@ -8,7 +8,7 @@ use serde::Serialize;
 pub enum Severity {
     Note,
     Warning,
-    /// Kong refuses the plugin, or would not survive it.
+    /// Kong certainly refuses the plugin, or would not survive it.
     Error,
 }
 
@@ -55,7 +55,6 @@ pub const RULES: &[Rule] = &[
     rule(Code::SCHEMA_INVALID, Error),
     rule(Code::SCHEMA_OLD, Error),
     rule(Code::DAOS_INVALID, Error),
-    rule(Code::MIGRATIONS_INVALID, Error),
     rule(Code::API_ERROR, Error),
     rule(Code::BASE_PLUGIN_GONE, Error),
     rule(Code::MODULE_NOT_FOUND, Error),
@@ -89,8 +88,10 @@ pub const RULES: &[Rule] = &[
     rule(Code::VERSION_MISSING, Note),
     rule(Code::SCHEMA_OLD_FORM, Warning),
     rule(Code::SCHEMA_DOUBTFUL, Warning),
+    rule(Code::SCHEMA_CHECK_FIELD, Warning),
     rule(Code::SCHEMA_NAME, Note),
     rule(Code::DAOS_OLD_FORM, Warning),
+    rule(Code::MIGRATIONS_INVALID, Warning),
     rule(Code::MIGRATIONS_OLD_FORM, Warning),
     rule(Code::GLOBAL_WRITTEN, Warning),
     rule(Code::ROCKSPEC_VERSION_MISMATCH, Warning),

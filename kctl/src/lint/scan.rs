@@ -39,8 +39,29 @@ impl<'a> Sources<'a> {
     }
 
     /// Files that Kong loads, and those that they require, at once or later.
-    pub fn reachable(&self) -> BTreeSet<&'a str> {
+    fn reachable(&self) -> BTreeSet<&'a str> {
         self.reachable_by(|_, _| true)
+    }
+
+    /// The files that the plugin cannot work without. A library may have functions and branches that never run.
+    pub fn needed(&self) -> BTreeSet<&'a str> {
+        let own = self.own().replace('.', "/");
+        let mut needed = self.reachable_by(|file, require| {
+            !(require.optional || require.conditional) && (file.starts_with(&own) || !require.deferred)
+        });
+        // Only a Kong with a database loads migrations.
+        needed.retain(|file| !file.starts_with(&format!("{own}migrations")));
+        needed
+    }
+
+    /// Pairs of a file and a module that its main chunk requires on every path.
+    pub fn unconditional(&self) -> BTreeSet<(String, String)> {
+        let mut pairs = BTreeSet::new();
+        for (file, scan) in &self.scans {
+            let plain = scan.requires.iter().filter(|r| !(r.optional || r.conditional || r.deferred));
+            pairs.extend(plain.filter_map(|require| Some(((*file).to_owned(), require.module.clone()?))));
+        }
+        pairs
     }
 
     /// As [`Self::reachable`], through only some of the requires of each file.

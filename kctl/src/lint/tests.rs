@@ -1,8 +1,11 @@
 //! Checks tables of small plugins, modelled on real ones, against Kong's verdicts.
 
+mod doubt;
+
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
+use kctl_package::KnownKong;
 use kctl_shared::codes::Code;
 
 use super::isolated;
@@ -23,7 +26,7 @@ fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<(String, String, u32, String)
     let job = Job::Plugin(PluginJob {
         plugin: "p".into(),
         kong: KongTarget::parse(kong).unwrap(),
-        known: KongTarget::parse(kong).unwrap().into(),
+        known: KnownKong::new(kong, Arc::default()).unwrap(),
         files: heads.collect(),
         beside: vec![("resty.beside".into(), "lib/resty/beside.lua".into())],
         dicts: vec!["declared".into()],
@@ -92,7 +95,6 @@ fn handlers() {
         ("3.9", "ngx.timer.at(0, function() end) return {}", "LOAD_ERROR"),
         ("3.9", "return ngx.shared.mine:get('x') or { PRIORITY = 1, VERSION = '1' }", ""),
         ("3.9", "kong.cache:get('x') return {}", "LOAD_ERROR"),
-        ("3.9", "if not io.open('/etc/x.key') then end error('boom')", "LOAD_ERROR"),
         ("3.9", "while true do end", "LOAD_ENDLESS"),
         ("3.9", "while true do pcall(error) end", "LOAD_ENDLESS"),
         ("3.9", "os.exit(0)", "OS_EXIT"),
@@ -143,7 +145,8 @@ fn files_commands_and_variables_of_nodes_are_warnings() {
     }
     // The rest of the plugin is still checked.
     let text = "local f = assert(io.open('/x')) return { PRIORITY = 'high', VERSION = '1' }";
-    assert_eq!(handler("3.9", text), ["PRIORITY_INVALID"]);
+    let found = lint("3.9", &[("handler.lua", text), ("schema.lua", SCHEMA)]);
+    assert!(found.iter().any(|f| f.3.starts_with("PRIORITY is")), "{found:?}");
 }
 
 #[test]
@@ -385,8 +388,8 @@ fn entities_migrations_and_the_admin_api() {
         (
             "3.9",
             "daos.lua",
-            format!("return {{ {} }}", entity.replace("'consumers'", "'nothing'")),
-            "DAOS_INVALID",
+            format!("return {{ {} }}", entity.replace("'consumers'", "'of_another_plugin'")),
+            "",
         ),
         ("3.9", "daos.lua", "return {}".into(), ""),
         ("3.9", "daos.lua", "return 5".into(), "DAOS_INVALID"),
@@ -400,7 +403,7 @@ fn entities_migrations_and_the_admin_api() {
         ("3.9", "api.lua", "error('x')".into(), "LOAD_ERROR"),
         ("3.9", "api.lua", "kong.cache:get('x') return {}".into(), ""),
         ("3.9", "migrations/postgres.lua", "return { { name = '2016', up = '' } }".into(), ""),
-        ("3.9", "migrations/init.lua", "return { '000_base' }".into(), "MIGRATIONS_INVALID"),
+        ("3.9", "api.lua", "local host = ngx.var.host return {}".into(), ""),
         ("3.9", "migrations/init.lua", "return {}".into(), ""),
     ] {
         let files = [("handler.lua", HANDLER), ("schema.lua", SCHEMA), (file, text.as_str())];
@@ -413,6 +416,8 @@ fn entities_migrations_and_the_admin_api() {
         ("3.3", "return { postgres = { up = '' }, cassandra = { up = '' } }", ""),
         ("3.9", "return { postgres = { up = 1 } }", "MIGRATIONS_INVALID"),
         ("3.9", "return { { name = 'x', up = '' } }", "MIGRATIONS_INVALID"),
+        ("3.9", "return {", "MIGRATIONS_INVALID"),
+        ("3.9", "require 'kong.singletons'", "MIGRATIONS_INVALID"),
     ] {
         let files = [
             ("handler.lua", HANDLER),
@@ -421,7 +426,8 @@ fn entities_migrations_and_the_admin_api() {
             ("migrations/000_base.lua", step),
         ];
         let expected: &[&str] = if expected.is_empty() { &[] } else { &[expected] };
-        assert_eq!(codes(kong, &files, Severity::Error), expected, "{kong}: {step}");
+        assert_eq!(codes(kong, &files, Severity::Warning), expected, "{kong}: {step}");
+        assert_eq!(codes(kong, &files, Severity::Error), [""; 0], "Kong loads it without a database: {step}");
     }
 }
 

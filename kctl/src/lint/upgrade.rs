@@ -88,7 +88,8 @@ impl UpgradeCheck<'_> {
         }
 
         match (before, &finding.rule) {
-            (_, Code::MODULE_GONE) | (Some(_), Code::DEPENDENCY | Code::MODULE_TAKEN) => {
+            (_, Code::MODULE_GONE)
+            | (Some(_), Code::DEPENDENCY | Code::MODULE_TAKEN | Code::MIGRATIONS_INVALID) => {
                 finding.severity = Severity::Error;
             }
             (None, Code::MODULE_TAKEN) | (Some(_), Code::DEPENDENCY_OPTIONAL) => {

@@ -43,7 +43,7 @@ pub struct Require {
     pub line: usize,
     /// Called in a `pcall` or similar, so the code can go on without the module.
     pub optional: bool,
-    /// In a branch of an `if`.
+    /// In a branch of an `if`, or after `and`.
     pub conditional: bool,
     /// In a function, so loading the file may not reach it.
     pub deferred: bool,
@@ -176,12 +176,12 @@ fn required(
     constants: &BTreeMap<String, String>,
     blocks: &Blocks,
 ) -> Option<Require> {
-    let (conditional, deferred) = (blocks.is_in_if(), blocks.function().is_some());
     let before = |n: usize| at.checked_sub(n).and_then(|i| tokens.get(i));
     let name = |n: usize| match before(n) {
         Some(Token::Name(name)) => *name,
         _ => "",
     };
+    let (conditional, deferred) = (blocks.is_in_if() || name(1) == "and", blocks.function().is_some());
     if matches!(before(1), Some(Token::Sign(b'.' | b':'))) {
         return None;
     }

@@ -167,6 +167,12 @@ fn a_bundled_name_is_rejected_only_for_versions_that_have_the_plugin() {
     assert!(made.code == 1 && made.err.contains("PLUGIN_BUNDLED"), "{made:?}");
 }
 
+#[test]
+fn the_sample_of_kctl_dev_has_no_warnings() {
+    let out = lint(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../sandbox/sample"), &[]).ok();
+    assert!(out.contains("0 errors, 0 warnings"), "{out}");
+}
+
 /// A plugin that never ends, takes all memory or exits is reported as a finding in its own file, within the time limit.
 #[test]
 fn a_plugin_cannot_hang_or_crash_the_linter() {

@@ -1,6 +1,6 @@
 //! Checks a plugin: loads its Lua in a VM that simulates Kong, and scans its source text.
 //!
-//! `lua/judge.lua` checks the plugin's and Kong's modules strictly (`kong_modules.txt` lists Kong's by version), and
+//! `lua/judge.lua` checks the plugin's and Kong's modules strictly (`KnownKong` lists Kong's), and
 //! replaces all other modules with stubs. Part of the simulated Kong is the stand-in's Lua
 //! (`kctl_sandbox::kong::prelude`), so a change there can change lint results.
 
@@ -13,6 +13,7 @@ use mlua::{Function, Lua, MultiValue, StdLib, Table, Value as LuaValue};
 
 use super::super::job::{ChildMessage, PluginJob, RawFinding};
 use super::super::scan::Sources;
+use super::super::target::KongTarget;
 use super::LineSink;
 use super::vm::{self, Budget};
 
@@ -23,13 +24,18 @@ const BOOT: &str = include_str!("../lua/boot.lua");
 const META: &str = include_str!("../lua/meta.lua");
 const JUDGE: &str = include_str!("../lua/judge.lua");
 const INSPECT: &str = include_str!("../lua/inspect.lua");
-/// The linter's own replacements for modules of Kong. All others are shared with the stand-in Kong.
-const OWN: [(&str, &str); 1] = [("typedefs", include_str!("../lua/typedefs.lua"))];
+/// The linter's own modules. All others are shared with the stand-in Kong.
+const OWN: [(&str, &str); 4] = [
+    ("checks", include_str!("../lua/checks.lua")),
+    ("doubt", include_str!("../lua/doubt.lua")),
+    ("libraries", include_str!("../lua/libraries.lua")),
+    ("typedefs", include_str!("../lua/typedefs.lua")),
+];
 
 /// Reports all findings about the plugin.
 pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: LineSink) {
     let sources = Sources::new(job, &files);
-    let needed: BTreeSet<String> = sources.reachable().into_iter().map(str::to_owned).collect();
+    let needed: BTreeSet<String> = sources.needed().into_iter().map(str::to_owned).collect();
 
     let missing = Rc::new(RefCell::new(BTreeSet::new()));
     let noted: LineSink = Rc::new({
@@ -48,7 +54,7 @@ pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: LineSink) {
         }
     });
 
-    match run(JUDGE, job, &files, &noted) {
+    match run(JUDGE, &sources, job, &files, &noted) {
         Ok((_lua, listed, ran)) => {
             let listed = |name: &str| listed.call::<bool>(name).unwrap_or(false);
             let ran = |file: &str| ran.contains_key(file).unwrap_or(false);
@@ -71,7 +77,7 @@ pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: LineSink) {
 
 /// Describes the plugin's handler and schema.
 pub fn inspect(job: &PluginJob, files: &[Vec<u8>], say: &LineSink) {
-    if let Err(e) = run(INSPECT, job, files, say) {
+    if let Err(e) = run(INSPECT, &Sources::new(job, files), job, files, say) {
         say(found(Code::LOAD_CRASHED, "", 0, format!("Lua failed: {}", first_line(&e.to_string()))));
     }
 }
@@ -79,6 +85,7 @@ pub fn inspect(job: &PluginJob, files: &[Vec<u8>], say: &LineSink) {
 /// Runs a script that loads the plugin. Returns a function that tells whether Kong includes a module, and the set of files that ran.
 fn run(
     script: &str,
+    scanned: &Sources<'_>,
     job: &PluginJob,
     files: &[Vec<u8>],
     say: &LineSink,
@@ -91,13 +98,16 @@ fn run(
     facts(&lua, &host, job)?;
     sources(&lua, &host, job, files)?;
     reports(&lua, &host, say, &budget)?;
+    let unconditional = scanned.unconditional();
+    let always_requires = move |_: &Lua, pair: (String, String)| Ok(unconditional.contains(&pair));
+    host.set("always_requires", lua.create_function(always_requires)?)?;
 
     let chunk = |source: &str, name: &str| lua.load(source).set_name(format!("={name}")).into_function();
     budget.renew(INSTRUCTIONS);
     let around: Table = chunk(BOOT, "boot")?.call(&host)?;
     let validators: LuaValue = prelude(&lua, "validators")?.call("validators")?;
     let version: Table = prelude(&lua, "version")?.call("version")?;
-    let meta: Table = chunk(META, "meta")?.call((&host, validators))?;
+    let meta: Table = chunk(META, "meta")?.call((&host, around.get::<Table>("doubt")?, validators))?;
 
     let loading = lua.create_function({
         let (say, budget) = (Rc::clone(say), Rc::clone(&budget));
@@ -126,6 +136,7 @@ fn facts(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
     kong.set("major", job.kong.major)?;
     kong.set("minor", job.kong.minor)?;
     kong.set("number", job.kong.number())?;
+    kong.set("is_known", is_known(job))?;
     host.set("kong", kong)?;
     host.set("plugin", job.plugin.as_str())?;
     host.set("null", LuaValue::NULL)?;
@@ -142,6 +153,11 @@ fn facts(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
             kctl_sandbox::kong::prelude::json::to_lua(lua, &value)
         })?,
     )
+}
+
+/// Whether the linter knows the rules of this Kong. Later versions have more, and so has Enterprise with its four numbers.
+fn is_known(job: &PluginJob) -> bool {
+    job.known.version.split('.').count() <= 3 && job.kong.number() <= KongTarget::default().number()
 }
 
 fn sources(lua: &Lua, host: &Table, job: &PluginJob, files: &[Vec<u8>]) -> mlua::Result<()> {

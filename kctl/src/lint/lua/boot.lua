@@ -4,22 +4,26 @@
 local host = ...
 
 -- Taken before plugin code can change them.
-local raw_type, raw_pcall, raw_xpcall, setmetatable, getmetatable, rawget, rawset =
-  type, pcall, xpcall, setmetatable, getmetatable, rawget, rawset
-local find, gsub, match, sub, format = string.find, string.gsub, string.match, string.sub, string.format
+local raw_type, raw_pcall, raw_xpcall, setmetatable, rawget = type, pcall, xpcall, setmetatable, rawget
+local gsub, match, sub = string.gsub, string.match, string.sub
 local loaded = package.loaded
 
+local doubt = host.prelude("own:doubt")()
+local proxy, imitate = doubt.standin, doubt.imitate
+
 local M = {
-  -- Required modules that do not exist: name -> true.
+  doubt = doubt,
+  util = require "jit.util",
+  -- Required modules that do not exist: name -> whether Kong would certainly require it in vain.
   missing = {},
   -- Foreign modules: { name, optional }.
   foreign = {},
-  -- Files of the plugin that do not compile: file -> Lua's error.
+  -- Files of the plugin that do not compile: file -> { words = Lua's error, certain = Kong would require it too }.
   broken = {},
+  -- Files of the plugin that were required: their names in Lua's messages -> file.
+  compiled = {},
   -- Files of the plugin whose main chunk ran to its end: file -> true.
   ran = {},
-  -- How often a stand-in was used like the real thing.
-  guessed = 0,
   -- How many calls of pcall and xpcall the code is in.
   guarded = 0,
   -- What the code wanted from the node, in order: "the file /x". With `lent`, it gets a stand-in for it.
@@ -27,140 +31,24 @@ local M = {
   lent = false,
 }
 
--- Stand-ins -----------------------------------------------------------------------------------------------------------
-
--- How often one stand-in may be called before it returns nil, so that loops over its results end.
-local MOST_CALLS = 64
-local children = setmetatable({}, { __mode = "k" })
-local names = setmetatable({}, { __mode = "k" })
-local calls = setmetatable({}, { __mode = "k" })
-local proxy_mt = {}
-
-local function proxy(name)
-  local made = setmetatable({}, proxy_mt)
-  names[made], children[made] = name, {}
-  return made
-end
-M.proxy = proxy
-
-function proxy_mt.__index(self, key)
-  local own = children[self]
-  if own[key] == nil then own[key] = proxy(tostring(names[self]) .. "." .. tostring(key)) end
-  return own[key]
-end
-function proxy_mt.__newindex(self, key, value)
-  if value ~= nil then children[self][key] = value end
-end
-function proxy_mt.__call(self)
-  M.guessed = M.guessed + 1
-  calls[self] = (calls[self] or 0) + 1
-  if calls[self] > MOST_CALLS then return nil end
-  return proxy(tostring(names[self]) .. "()")
-end
-function proxy_mt.__tostring(self) return tostring(names[self]) end
-function proxy_mt.__concat(left, right) M.guessed = M.guessed + 1 return tostring(left) .. tostring(right) end
-function proxy_mt.__len() M.guessed = M.guessed + 1 return 0 end
-for _, event in ipairs { "__add", "__sub", "__mul", "__div", "__mod", "__pow", "__unm" } do
-  proxy_mt[event] = function(left, right)
-    M.guessed = M.guessed + 1
-    if raw_type(left) == "number" then return left end
-    return raw_type(right) == "number" and right or 0
-  end
-end
-function proxy_mt.__lt() M.guessed = M.guessed + 1 return false end
-function proxy_mt.__le() M.guessed = M.guessed + 1 return true end
-proxy_mt.__metatable = false
-
--- Libraries -----------------------------------------------------------------------------------------------------------
-
-local util = require "jit.util"
-M.util = util
-local no_file = "No such file or directory"
-
--- Records that the code wants something from the node. Returns a stand-in with `lent`, else nil.
-local function of_node(what, name)
-  M.guessed = M.guessed + 1
-  M.asked[#M.asked + 1] = what .. " " .. tostring(name)
-  return M.lent and proxy(what) or nil
-end
-local function open(path, mode)
-  local file = of_node("the file", path)
-  if file then return file end
-  return nil, tostring(path) .. ": " .. no_file, 2
-end
-_G.io = {
-  open = open,
-  lines = function(path) return open(path) or error(tostring(path) .. ": " .. no_file, 2) end,
-  popen = function(command) return of_node("the command", command), no_file, 2 end,
-  read = function() end, write = function() return true end, close = function() return true end,
-  tmpfile = function() return nil, no_file, 2 end, type = function() return nil end,
-  stdout = proxy "io.stdout", stderr = proxy "io.stderr", stdin = proxy "io.stdin",
-}
-local os = os
-_G.os = {
-  time = os.time, date = os.date, clock = os.clock, difftime = os.difftime,
-  getenv = function(name) return of_node("the environment variable", name) end,
-  execute = function() M.executed = "os.execute" M.guessed = M.guessed + 1 return nil, "exit", 1 end,
-  exit = function() M.exited = true error("os.exit was called", 2) end,
-  remove = function(path) return nil, tostring(path) .. ": " .. no_file, 2 end,
-  rename = function(path) return nil, tostring(path) .. ": " .. no_file, 2 end,
-  setlocale = function() return "C" end,
-  tmpname = function() M.guessed = M.guessed + 1 return "/tmp/lua_000000" end,
-}
-_G.debug = {
-  traceback = function(text) return text end, getinfo = function() return { source = "=?", short_src = "?", currentline = 0, what = "Lua" } end,
-  getlocal = function() end, getupvalue = function() end, setupvalue = function() end, gethook = function() end,
-  sethook = function() end, getregistry = function() return {} end, getmetatable = getmetatable,
-  setmetatable = function(value, mt) if raw_type(value) == "table" then setmetatable(value, mt) end return value end,
-  getfenv = getfenv, setfenv = setfenv, upvalueid = function() end,
-}
-local jit_stub = { off = function() end, on = function() end, flush = function() end, status = function() return true end,
-  version = jit.version, version_num = jit.version_num, os = "Linux", arch = jit.arch, opt = { start = function() end } }
-_G.jit = jit_stub
-local real_load = loadstring
-local function load_text(text, name)
-  if sub(text, 1, 1) == "\27" then return nil, "attempt to load chunk with wrong mode" end
-  return real_load(text, name)
-end
-_G.loadstring = function(text, name) return load_text(tostring(text), name or tostring(text)) end
-_G.load = function(chunk, name, mode, env)
-  if raw_type(chunk) == "function" then
-    local parts = {}
-    for _ = 1, 10000 do
-      local part = chunk()
-      if part == nil or part == "" then break end
-      parts[#parts + 1] = part
-    end
-    chunk = table.concat(parts)
-  end
-  local made, err = load_text(tostring(chunk), name or "=(load)")
-  if made and env then setfenv(made, env) end
-  return made, err
-end
-_G.loadfile = function(path)
-  local chunk = of_node("the file", path)
-  if chunk then return function() return chunk end end
-  return nil, "cannot open " .. tostring(path)
-end
-_G.dofile = function(path) return of_node("the file", path) or error("cannot open " .. tostring(path), 2) end
-string.dump = nil
-_G.print = function() end
-local collect = collectgarbage
-_G.collectgarbage = function(what) return what == "count" and collect("count") or 0 end
+host.prelude("own:libraries")(host, doubt, M)
 
 -- Count protected calls: code that requires a module inside one can handle its absence.
+local function back(...) M.guarded = M.guarded - 1 return ... end
 _G.pcall = function(f, ...)
   M.guarded = M.guarded + 1
-  local function back(...) M.guarded = M.guarded - 1 return ... end
   return back(raw_pcall(f, ...))
 end
 _G.xpcall = function(f, handler, ...)
   M.guarded = M.guarded + 1
-  local function back(...) M.guarded = M.guarded - 1 return ... end
   return back(raw_xpcall(f, handler, ...))
 end
 
 -- Modules -------------------------------------------------------------------------------------------------------------
+
+-- The stand-in Kong's code looks up its caller in order to log, which is no guess of the plugin.
+local unwatched = setmetatable({ debug = { getinfo = function() end } }, { __index = _G })
+local function prelude(source) return setfenv(host.prelude(source), unwatched) end
 
 local null = host.null
 local standin = setmetatable({
@@ -170,31 +58,35 @@ local standin = setmetatable({
   node_id = function() return "00000000-0000-4000-8000-000000000000" end, sleep = function() end,
   uuid = function() return "00000000-0000-4000-8000-000000000000" end, md5 = function() return ("0"):rep(32) end,
   encode_base64 = function(text) return tostring(text) end, decode_base64 = function(text) return tostring(text) end,
-  json_encode = function() M.guessed = M.guessed + 1 return "{}" end, json_decode = function(text)
-    if raw_type(text) ~= "string" then M.guessed = M.guessed + 1 return M.proxy "cjson.decode()" end
+  json_encode = function() return "{}" end, json_decode = function(text)
+    if raw_type(text) ~= "string" then return proxy "cjson.decode()" end
     local ok, value = raw_pcall(host.json_decode, text)
     if not ok then error("Expected value but found invalid token at character 1", 2) end
     return value
   end,
-  re_match = function() M.guessed = M.guessed + 1 return nil end,
-  re_sub = function(text) M.guessed = M.guessed + 1 return text, 0 end,
-}, { __index = function(_, key) return function() M.guessed = M.guessed + 1 end end })
+  re_match = function() doubt.guess("ngx.re") end, re_sub = function(text) return text, 0 end,
+}, { __index = function(_, key) return function() doubt.guess(key) end end })
 
 local preload = { ["kong.standin.host"] = function() return standin end }
 for module, source in pairs { ["kong.standin.request"] = "request", ["kong.standin.version"] = "version",
   ["kong.standin.validators"] = "validators", ["kong.standin.pdk"] = "pdk", ["resty.timerng"] = "timerng",
   ["kong.standin.typedefs"] = "typedefs", ["kong.standin.bundled"] = "bundled",
   ["kong.vendor.classic"] = "classic", ["kong.plugins.base_plugin"] = "base_plugin" } do
-  preload[module] = function(name) return host.prelude(source)(name) end
+  preload[module] = function(name) return prelude(source)(name) end
 end
 preload["kong.pdk.tracing"] = function() return proxy "kong.tracing" end
-for name, made in pairs(host.prelude("builtin")(standin, { proxy = proxy })) do preload[name] = made end
-preload["kong.db.schema.typedefs"] = function() return host.prelude("own:typedefs")(host, require "kong.standin.typedefs") end
+for name, made in pairs(host.prelude("builtin")(standin, { proxy = proxy })) do
+  preload[name] = function() return imitate(made(), name) end
+end
+preload["kong.db.schema.typedefs"] = function()
+  return host.prelude("own:typedefs")(host, doubt, require "kong.standin.typedefs")
+end
 preload["kong.meta"] = function()
   local v = host.kong
   local text = v.major .. "." .. v.minor .. ".0"
-  return { version = text, core_version = text, _VERSION = text, _NAME = "kong", _SERVER_TOKENS = "kong/" .. text,
+  local meta = { version = text, core_version = text, _VERSION = text, _NAME = "kong", _SERVER_TOKENS = "kong/" .. text,
     _VERSION_TABLE = { major = v.major, minor = v.minor, patch = 0 } }
+  return imitate(doubt.assumed(meta, "kong.meta", doubt.TOUCHED), "kong.meta")
 end
 -- The constants that plugins put into tables while they are loaded; all others are stand-ins.
 preload["kong.constants"] = function()
@@ -205,7 +97,7 @@ preload["kong.constants"] = function()
     UPSTREAM_LATENCY = "X-Kong-Upstream-Latency", PROXY_LATENCY = "X-Kong-Proxy-Latency",
     RATELIMIT_LIMIT = "X-RateLimit-Limit", RATELIMIT_REMAINING = "X-RateLimit-Remaining",
     FORWARDED_HOST = "X-Forwarded-Host", FORWARDED_PREFIX = "X-Forwarded-Prefix", REQUEST_ID = "X-Kong-Request-Id" },
-    { __index = proxy "kong.constants.HEADERS" })
+    { __index = proxy "kong.constants.HEADERS", __pairs = imitate(function(self) return next, self end, "kong.constants") })
   return constants
 end
 preload["kong.db.schema"] = function()
@@ -223,13 +115,15 @@ preload["ffi"] = function()
   local ffi = proxy "ffi"
   ffi.os, ffi.arch, ffi.null = "Linux", "x64", null
   ffi.abi = function(what) return what == "64bit" or what == "le" end
-  ffi.cdef, ffi.string, ffi.sizeof = function() end, function() return "" end, function() return 8 end
+  ffi.string = imitate(function() return "" end, "ffi.string")
+  ffi.sizeof = imitate(function() return 8 end, "ffi.sizeof")
   return ffi
 end
 preload["bit"] = function() return _G.bit end
-preload["jit"] = function() return jit_stub end
+preload["jit"] = function() return _G.jit end
 preload["pl.class"] = function()
   local function class(base)
+    doubt.guess("pl.class")
     local made = {}
     made.__index = made
     return setmetatable(made, { __index = base, __call = function(self, ...)
@@ -238,8 +132,9 @@ preload["pl.class"] = function()
       return object
     end })
   end
-  return setmetatable({ properties = class }, { __call = function(_, base) return class(base) end })
+  return imitate(setmetatable({ properties = class }, { __call = function(_, base) return class(base) end }), "pl.class")
 end
+preload["pl"] = function() doubt.guess("the globals of pl") end
 
 for name in pairs(loaded) do
   if name ~= "_G" and name ~= "string" and name ~= "table" and name ~= "math" and name ~= "coroutine" and name ~= "bit" then
@@ -247,8 +142,7 @@ for name in pairs(loaded) do
   end
 end
 loaded.io, loaded.os, loaded.debug, loaded.package = _G.io, _G.os, _G.debug, package
-package.preload, package.loaders, package.loadlib, package.searchpath = {}, {}, nil, nil
-package.path, package.cpath = "/usr/local/share/lua/5.1/?.lua;/usr/local/share/lua/5.1/?/init.lua;;", ""
+imitate(loaded, "package.loaded")
 
 -- The file of a module, among those of the release: its key and its source.
 local function own_file(name)
@@ -260,75 +154,110 @@ local function own_file(name)
 end
 M.own_file = own_file
 
--- Compiles a file of the plugin. Returns nil and Lua's error if that fails.
-function M.compile(file, text, chunk)
-  local made, err = host.compile(text, chunk)
-  if not made then M.broken[file] = err end
-  return made, err
-end
-
 M.listed = function(name) return preload[name] ~= nil or host.provides(name) end
 
 local own_prefix = "kong.plugins." .. host.plugin .. "."
+local first_path = package.path
 local loading = {}
 -- While the environment is set up, its own modules are available for any version.
 local booting = true
+-- The doubt that each module was loaded with. It passes to all code that requires the module.
+local doubts = {}
+-- The file whose main chunk runs, and whether Kong would certainly run it too.
+local running = { certain = true }
 
--- A loader for a module, or nil.
-local function resolve(name)
-  local file, text, chunk = own_file(name)
-  if file then
-    local made, err = M.compile(file, text, chunk)
-    if not made then error("error loading module '" .. name .. "' from file '" .. file .. "':\n\t" .. err, 0) end
-    return made
-  end
-  local dotted = gsub(name, "/", ".")
+-- The second part of the names of Kong's modules. Rocks on a node may have others, such as `kong.acme.util`.
+local FAMILIES = {}
+for name in ([[admin_gui api api_router cache cache_warmup cluster_events clustering cmd concurrency conf_loader constants
+  core dao db deprecation dns dynamic_hook error_handlers global globalpatches hooks hybrid kong llm meta observability pdk
+  plugins reports resty router runloop singletons status templates timing tls tools tracing vaults vendor
+  workspaces]]):gmatch("%S+") do FAMILIES[name] = true end
+
+-- Whether no node can have this module, which neither the release nor the table of Kong's modules has.
+local function is_nowhere(name)
+  if package.path ~= first_path or #package.loaders ~= 4 then return false end
+  if sub(name, 1, #own_prefix) == own_prefix or name == "kong.plugins.base_plugin" then return true end
+  return host.kong.is_known and FAMILIES[match(name, "^kong%.([^.]+)")] or false
+end
+
+-- The stand-in for a module of Kong. Plugins that build on a bundled one take over its PRIORITY and VERSION.
+local function of_kong(name)
+  local priority = require("kong.standin.bundled").priorities[match(name, "^kong%.plugins%.(.+)%.handler$") or ""]
+  return proxy(name, priority and { PRIORITY = priority, VERSION = host.kong.major .. "." .. host.kong.minor .. ".0" })
+end
+
+-- A loader for a module that is not in the release, or nil.
+local function resolve(dotted)
   if sub(dotted, 1, #own_prefix) == own_prefix then return nil end
   if dotted == "kong" or sub(dotted, 1, 5) == "kong." then
-    if host.provides(dotted) then
-      M.used = M.used or {}
-      M.used[dotted] = true
-      return preload[dotted] or function() return proxy(name) end
-    end
+    if host.provides(dotted) then return preload[dotted] or of_kong end
     local other = match(dotted, "^kong%.plugins%.([^.]+)%.")
     if not other or host.bundled(other) then return nil end
   elseif preload[dotted] then
     return preload[dotted]
   elseif host.provides(dotted) then
-    return function() return proxy(name) end
+    return proxy
   end
   M.foreign[#M.foreign + 1] = { name = dotted, optional = M.guarded > 0 }
-  if M.guarded > 0 then return nil end
-  return function() return proxy(name) end
+  doubt.raise(doubt.TOUCHED, dotted)
+  return M.guarded == 0 and proxy or nil
 end
 
-_G.require = function(name)
-  name = tostring(name)
-  local present = loaded[name]
-  if present == nil and preload[name] and not own_file(name) and (booting or sub(name, 1, 13) == "kong.standin.") then
-    present = preload[name](name)
-    loaded[name] = present
-    return present
+-- Runs a module's loader with a doubt of its own, and adds that to the doubt of the caller.
+local function run(name, loader, state)
+  local outer, level, cause = running, doubt.level, doubt.cause
+  running, doubt.level, loaded[name] = state, doubt.NONE, loading
+  local ok, result = raw_pcall(loader, name)
+  local own = { level = doubt.level, cause = doubt.cause }
+  running, doubt.level, doubt.cause, doubts[name] = outer, level, cause, own
+  doubt.raise(own.level, own.cause)
+
+  if not ok then
+    M.failed = M.failed or state.file
+    error(result, 0)
   end
-  if present ~= nil then
-    if present == loading then error("loop or previous error loading module '" .. name .. "'", 2) end
-    return present
-  end
-  local ok, loader = raw_pcall(resolve, name)
-  if not ok then error(loader, 0) end
-  if not loader then
-    M.missing[name] = true
-    error("module '" .. name .. "' not found", 2)
-  end
-  loaded[name] = loading
-  local result = loader(name)
-  M.ran[own_file(name) or ""] = true
+  M.ran[state.file or ""] = true
   if result ~= nil then
     loaded[name] = result
   elseif loaded[name] == loading then
     loaded[name] = true
   end
   return loaded[name]
+end
+
+_G.require = function(name)
+  name = tostring(name)
+  local present = rawget(loaded, name)
+  if present == nil and preload[name] and not own_file(name) and (booting or sub(name, 1, 13) == "kong.standin.") then
+    present = preload[name](name)
+    loaded[name] = present
+    return present
+  end
+  if present ~= nil then
+    if doubts[name] then doubt.raise(doubts[name].level, doubts[name].cause) end
+    if present == loading then error("loop or previous error loading module '" .. name .. "'", 2) end
+    return present
+  end
+
+  -- After a doubt, Kong certainly gets here only if the file requires the module on every path.
+  local dotted = gsub(name, "/", ".")
+  local certain = running.certain and (doubt.level == doubt.NONE or host.always_requires(running.file or "", dotted))
+  if package.preload[name] then return run(name, package.preload[name], { certain = certain }) end
+
+  local file, text, chunk = own_file(name)
+  if file then
+    local made, words = host.compile(text, chunk)
+    M.compiled[chunk] = file
+    if made then return run(name, made, { file = file, certain = certain }) end
+    M.broken[file] = { words = words, certain = certain }
+    error("error loading module '" .. name .. "' from file '" .. file .. "':\n\t" .. words, 0)
+  end
+
+  local loader = resolve(dotted)
+  if loader then return run(name, function() return loader(name) end, {}) end
+  if not is_nowhere(dotted) then doubt.guess(dotted) end
+  M.missing[name] = certain and is_nowhere(dotted)
+  error("module '" .. name .. "' not found", 2)
 end
 
 -- A copy of the table of loaded modules. `unload` forgets all modules that were loaded since such a copy was made.
@@ -359,7 +288,7 @@ package.seeall = function(made) setmetatable(made, { __index = _G }) end
 
 _G.bit = bit
 loaded.bit = bit
-_G.ngx = host.prelude("ngx")()
+_G.ngx = prelude("ngx")()
 loaded.ngx = _G.ngx
 -- The dictionaries of a node's nginx are not known here, so every name works. The scanner reports undeclared ones.
 do
@@ -367,33 +296,38 @@ do
   local _, some = next(shared)
   setmetatable(shared, { __index = function(_, name) if type(name) == "string" then return some end end })
 end
-_G.ngx.socket = setmetatable({}, { __index = function()
-  return function() error("no request found", 2) end
-end })
-_G.ngx.config.nginx_version = 1025003
-_G.ndk = proxy "ndk"
+local request = require "kong.standin.request"
+_G.ngx.socket = setmetatable({}, { __index = function() return function() return request.get() end end })
+imitate(_G.ngx, "ngx", 2)
+-- What Kong and the libraries that it loads leave in the globals.
+for name in ([[Kong _KONG exdata lfs lpeg lsyslog native_ngx_log native_ngx_sleep native_timer_at native_timer_every ndk socket
+  timerng warn yaml]]):gmatch("%S+") do _G[name] = proxy(name) end
+for name in ("new clear clone nkeys isarray isempty"):gmatch("%S+") do table[name] = proxy("table." .. name) end
+math.randomseed = function() end
 if host.kong.number >= 14 then
   local number = host.kong.major * 1000000 + host.kong.minor * 1000
-  local configuration = setmetatable({ prefix = "/usr/local/kong", database = "postgres", role = "traditional",
+  local configuration = doubt.assumed({ prefix = "/usr/local/kong", database = "postgres", role = "traditional",
     plugins = { "bundled" }, loaded_plugins = { [host.plugin] = true }, log_level = "notice", nginx_user = "kong kong",
     admin_listeners = {}, proxy_listeners = {}, status_listeners = {}, anonymous_reports = true, mem_cache_size = "128m",
     trusted_ips = {}, vaults = { "bundled" }, pg_host = "127.0.0.1", pg_port = 5432, pg_database = "kong", pg_user = "kong",
     pg_timeout = 5000, lua_ssl_verify_depth = 1, lua_package_path = "./?.lua;./?/init.lua;", db_cache_ttl = 0,
     worker_consistency = "eventual", real_ip_header = "X-Real-IP", dns_resolver = {},
-  }, { __index = function() M.guessed = M.guessed + 1 return nil end })
+  }, "kong.configuration", doubt.GUESSED)
   local kong = require("kong.standin.pdk").new(configuration)
-  kong.version = host.kong.major .. "." .. host.kong.minor .. ".0"
-  kong.version_num = number
+  local version = { version = host.kong.major .. "." .. host.kong.minor .. ".0", version_num = number }
+  kong.version, kong.version_num = nil, nil
+  setmetatable(kong, { __index = doubt.assumed(version, "kong", doubt.TOUCHED) })
   if not host.provides "kong.pdk.telemetry" then kong.telemetry = nil end
   kong.db, kong.dns = proxy "kong.db", proxy "kong.dns"
-  _G.kong = kong
+  _G.kong = imitate(kong, "kong", 2)
   loaded.kong = nil
 end
 M.null = null
 M.raw_pcall, M.raw_xpcall = raw_pcall, raw_xpcall
 
--- Switches to Kong's environment in a running worker, where `api` is loaded.
+-- Switches to Kong's environment in a running worker, which loads `api` during a request.
 function M.as_worker()
+  request.get = function() return proxy "the request" end
   standin.phase = function() return "init_worker" end
   for _, name in ipairs { "cache", "core_cache", "worker_events", "cluster_events", "timer" } do
     if _G.kong and rawget(_G.kong, name) == nil then _G.kong[name] = proxy("kong." .. name) end

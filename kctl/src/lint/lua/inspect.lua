@@ -8,7 +8,7 @@ local MOST_DEPTH = 24
 local SKIPPED = { fields = true, elements = true, keys = true, values = true, schema = true, description = true,
   examples = true, entity_checks = true, shorthand_fields = true, shorthands = true }
 
-local function is_simulated(value) return type(value) == "table" and getmetatable(value) == false end
+local is_simulated = around.doubt.is_standin
 
 -- JSON ----------------------------------------------------------------------------------------------------------------
 

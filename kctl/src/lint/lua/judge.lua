@@ -1,8 +1,10 @@
 -- Loads a plugin as Kong would and reports Kong's errors about its handler, schema, entities, migrations and Admin API.
 -- Receives the host and the environment; every finding goes to host.found(rule, file, line, sentence).
+-- An error needs certainty: what may follow from an imitation (doubt.lua) is LOAD_UNCERTAIN.
 local host, around, meta, version_of = ...
 local now, null = host.kong.number, host.null
-local raw_xpcall = around.raw_xpcall
+local raw_xpcall, doubt = around.raw_xpcall, around.doubt
+local lacking_fields = host.prelude("own:checks")(doubt)
 local prefix = "kong.plugins." .. host.plugin .. "."
 
 local function place(message)
@@ -15,45 +17,54 @@ local function found(rule, module, sentence, at)
   host.found(rule, file or "", line or 0, sentence)
 end
 
--- Errors of Lua that may be caused by a stand-in that was used like the real thing.
-local DOUBTFUL = { "'for' .- must be a number", "attempt to compare", "bad argument #%d+ to", "attempt to call a nil value",
-  "attempt to call field", "attempt to call method", "attempt to index", "attempt to perform arithmetic",
-  "attempt to concatenate", "attempt to get length", "invalid value %(", "assertion failed" }
+local function uncertain(module, sentence, at, cause)
+  found("LOAD_UNCERTAIN", module, sentence .. "; perhaps only here, where the linter lacks or imitates " .. cause, at)
+end
 
+-- Reports a fault of a module. From the doubt `limit` on, the fault is not certain.
+local function refuse(rule, module, sentence, at, limit)
+  if doubt.level >= (limit or doubt.GUESSED) then return uncertain(module, sentence, at, doubt.cause) end
+  -- Only a Kong with a database loads migrations.
+  found(module:find("^migrations") and "MIGRATIONS_INVALID" or rule, module, sentence, at)
+end
+
+-- The files whose syntax errors are reported.
+local reported = {}
+
+local function has_endless_loop(file)
+  local text = host.file(file or "") or ""
+  return text:find("while[%s(]+true[%s)]+do") or text:find("until[%s(]+false")
+end
+
+-- Reports an error that a module has thrown.
 local function explain(module, message)
   message = tostring(message):gsub("^error loading module '[^\n]*\n%s*", "")
-  for file, words in pairs(around.broken) do
-    if message:find(words, 1, true) then
-      local _, line = place(words)
-      return host.found("SYNTAX_ERROR", file, line or 0, words)
+  local function thrown(rule, sentence, is_certain)
+    refuse(rule, module, sentence, message, is_certain and math.huge or doubt.TOUCHED)
+  end
+
+  for file, broken in pairs(around.broken) do
+    if message:find(broken.words, 1, true) then
+      reported[file] = true
+      return thrown("SYNTAX_ERROR", broken.words, broken.certain)
     end
   end
-  if around.exited then return found("OS_EXIT", module, "os.exit is called when the plugin is loaded, which ends Kong", message) end
+  if around.exited then return thrown("OS_EXIT", "os.exit is called when the plugin is loaded, which ends Kong") end
   if host.exhausted() then
-    local doubt = around.guessed > 0 and "LOAD_UNCERTAIN" or "LOAD_ENDLESS"
-    return found(doubt, module, "loading does not come to an end", message)
+    if has_endless_loop(around.failed) then return thrown("LOAD_ENDLESS", "loading does not come to an end") end
+    return found("LOAD_UNCERTAIN", module, "loading takes more steps than the linter allows", message)
   end
+
   local absent = message:match("module '([^'\n]+)' not found")
-  if absent and around.missing[absent] then
-    local dotted = absent:gsub("/", ".")
-    if dotted == "kong.plugins.base_plugin" then
-      return found("BASE_PLUGIN_GONE", module, "module '" .. absent .. "' not found: it extends BasePlugin, which Kong 3.0 removed", message)
-    end
-    return found("MODULE_NOT_FOUND", module, "module '" .. absent .. "' not found", message)
-  end
-  if around.guessed > 0 then
-    for _, words in ipairs(DOUBTFUL) do
-      if message:find(words) then
-        return found("LOAD_UNCERTAIN", module,
-          "loading failed, perhaps because parts of Kong are only simulated here: " .. message, message)
-      end
-    end
-  end
-  found("LOAD_ERROR", module, message, message)
+  local is_certain = around.missing[absent or ""]
+  if is_certain == nil then return thrown("LOAD_ERROR", message) end
+  local sentence = "module '" .. absent .. "' not found"
+  if absent:gsub("/", ".") ~= "kong.plugins.base_plugin" then return thrown("MODULE_NOT_FOUND", sentence, is_certain) end
+  thrown("BASE_PLUGIN_GONE", sentence .. ": it extends BasePlugin, which Kong 3.0 removed", is_certain)
 end
 
 local function try(name)
-  around.exited, around.asked = false, {}
+  around.exited, around.failed, around.asked, doubt.level = nil, nil, {}, doubt.NONE
   local ok, result = raw_xpcall(function() return require(name) end, function(message)
     return type(message) == "string" and message or "(error object is " .. (type(message) == "table" and "a table" or tostring(message)) .. ")"
   end)
@@ -65,7 +76,7 @@ end
 -- result changes, only a real node can tell whether the plugin loads.
 local function try_as_on_node(module, before, first)
   local asked, told = around.asked, {}
-  if #asked == 0 or around.exited or host.exhausted() then return false end
+  if #asked == 0 or host.exhausted() then return false end
   around.unload(before)
   around.lent = true
   host.loading(module)
@@ -84,12 +95,20 @@ end
 -- Loads a module and returns it, or nil if there is none. Returns nil, true if loading failed, after reporting that.
 local function load(module)
   local name = prefix .. module
+  doubt.level = doubt.NONE
   if not around.own_file(name) then return nil, false end
   host.loading(module)
   local before = around.loaded()
   local loads, result, ok = try(name)
   if loads then return result, false end
-  local on_node, loads_there, there = try_as_on_node(module, before, result)
+  -- Kong takes this message to mean that there is no such file, whoever throws it.
+  if not ok and result:find("module '" .. name .. "' not found", 1, true) then return nil, false end
+
+  -- Nothing on a node mends a module that is certainly missing.
+  local on_node, loads_there, there
+  if ok or not around.missing[result:match("module '([^'\n]+)' not found") or ""] then
+    on_node, loads_there, there = try_as_on_node(module, before, result)
+  end
   if on_node then return loads_there and there or nil, not loads_there end
   explain(module, ok and "" or result)
   return nil, true
@@ -112,27 +131,27 @@ end
 local function handler_of()
   local handler, failed = load("handler")
   if failed then return end
-  if not around.own_file(prefix .. "handler") then
-    return found("HANDLER_MISSING", nil, host.plugin .. " has no handler.lua: Kong finds no plugin of that name")
+  if handler == nil then
+    return refuse("HANDLER_MISSING", "handler", host.plugin .. " has no handler.lua: Kong finds no plugin of that name")
   end
   if type(handler) ~= "table" then
-    return found("HANDLER_INVALID", "handler", "handler.lua returns " .. (handler == true and "nothing" or "a " .. type(handler))
+    return refuse("HANDLER_INVALID", "handler", "handler.lua returns " .. (handler == true and "nothing" or "a " .. type(handler))
       .. ", and must return a table")
   end
   local ok, priority, version = raw_xpcall(function() return handler.PRIORITY, handler.VERSION end, tostring)
   if not ok then return explain("handler", priority) end
-  local proxied = tostring(getmetatable(handler)) == "false"
+  local proxied = doubt.is_standin(handler)
   if now >= 300 then
     local whole = type(priority) == "number" and priority == priority and math.abs(priority) ~= math.huge
       and math.floor(priority) == priority
     if not whole and not proxied then
-      found("PRIORITY_INVALID", "handler", "PRIORITY is " .. show(priority) .. ", and must be a whole number")
+      refuse("PRIORITY_INVALID", "handler", "PRIORITY is " .. show(priority) .. ", and must be a whole number")
     elseif (type(version) ~= "string" or not version_of(version)) and not proxied then
-      found("HANDLER_VERSION_INVALID", "handler", "VERSION is " .. show(version) .. ", and must be like \"1.2.3\", with at most three parts")
+      refuse("HANDLER_VERSION_INVALID", "handler", "VERSION is " .. show(version) .. ", and must be like \"1.2.3\", with at most three parts")
     end
   else
     if priority ~= nil and type(priority) ~= "number" then
-      found("PRIORITY_INVALID", "handler", "PRIORITY is " .. show(priority) .. ", and must be a number")
+      refuse("PRIORITY_INVALID", "handler", "PRIORITY is " .. show(priority) .. ", and must be a number")
     elseif priority == nil then
       found("PRIORITY_MISSING", "handler", "PRIORITY is missing: it is 0, after all of Kong's own plugins; Kong 3 requires one")
     end
@@ -148,7 +167,7 @@ local function handler_of()
     end
   end
   if now >= 203 and implements(handler, "response") and (implements(handler, "header_filter") or implements(handler, "body_filter")) then
-    found("PHASES_CONFLICT", "handler", "it has `response` together with `header_filter` or `body_filter`, which Kong refuses")
+    refuse("PHASES_CONFLICT", "handler", "it has `response` together with `header_filter` or `body_filter`, which Kong refuses")
   end
   if now < 300 and type(handler.is) == "function" or now < 101 then
     -- Kong makes an object of the class.
@@ -169,7 +188,21 @@ local function tell(rule, module, before, errors)
   table.sort(errors)
   local told = table.concat(errors, "; ", 1, math.min(#errors, MOST_TOLD))
   if #errors > MOST_TOLD then told = told .. "; and " .. (#errors - MOST_TOLD) .. " more" end
-  found(rule, module, before .. told)
+  if not host.kong.is_known then doubt.guess("the rules of this Kong") end
+  refuse(rule, module, before .. told)
+end
+
+-- Runs a check of a loaded definition, and returns its errors. If it throws, the linter has met its own limit.
+local function errors_of(module, check, ...)
+  local ok, errors = raw_xpcall(check, tostring, ...)
+  if ok then return errors end
+  found("LOAD_UNCERTAIN", module, "the linter cannot check this definition: " .. errors)
+end
+
+local function check_entity_checks(module, schema, inherited)
+  for _, sentence in ipairs(errors_of(module, lacking_fields, schema, inherited) or {}) do
+    refuse("SCHEMA_CHECK_FIELD", module, "the entity check " .. sentence)
+  end
 end
 
 local function looks_old(schema)
@@ -181,14 +214,14 @@ end
 local function schema_of()
   local schema, failed = load("schema")
   if failed then return end
-  if not around.own_file(prefix .. "schema") then
-    return found("SCHEMA_MISSING", nil, host.plugin .. " has no schema.lua: no configuration schema found for plugin")
+  if schema == nil then
+    return refuse("SCHEMA_MISSING", "schema", host.plugin .. " has no schema.lua: no configuration schema found for plugin")
   end
   if type(schema) ~= "table" then
-    return found("SCHEMA_INVALID", "schema", "schema.lua returns " .. (schema == true and "nothing" or "a " .. type(schema))
+    return refuse("SCHEMA_INVALID", "schema", "schema.lua returns " .. (schema == true and "nothing" or "a " .. type(schema))
       .. ", and must return a table")
   end
-  if getmetatable(schema) == false then return end
+  if doubt.is_standin(schema) then return end
   host.loading("schema")
   if now < 300 and schema.name == nil then
     local errors = now >= 15 and meta.legacy(schema) or {}
@@ -196,11 +229,12 @@ local function schema_of()
     return found("SCHEMA_OLD_FORM", "schema", "the schema has the format from before Kong 1.0, which Kong 3.0 no longer accepts")
   end
   if looks_old(schema) then
-    return found("SCHEMA_OLD", "schema",
+    return refuse("SCHEMA_OLD", "schema",
       "the schema has the format from before 1.0 (a map of fields and no name), which Kong 3.0 no longer accepts")
   end
-  local ok, errors = raw_xpcall(function() return meta.plugin(schema) end, tostring)
-  if not ok then return explain("schema", errors) end
+  local errors = errors_of("schema", meta.plugin, schema)
+  if not errors then return end
+  if #errors == 0 then check_entity_checks("schema", schema, meta.inherited) end
   -- Kong 1.0 only warned about errors in a new-style schema.
   if #errors > 0 then tell(now == 100 and "SCHEMA_DOUBTFUL" or "SCHEMA_INVALID", "schema", "schema violation: ", errors) end
   if type(schema.name) == "string" and schema.name ~= host.plugin then
@@ -219,10 +253,10 @@ for name in ([[consumers routes services plugins upstreams targets certificates 
 
 local function daos_of()
   local daos, failed = load("daos")
-  if failed or not around.own_file(prefix .. "daos") then return end
-  if getmetatable(daos) == false then return end
+  if failed or daos == nil then return end
+  if doubt.is_standin(daos) then return end
   if type(daos) ~= "table" or (now >= 300 and not meta.is_array(daos)) then
-    return found("DAOS_INVALID", "daos", type(daos) == "table"
+    return refuse("DAOS_INVALID", "daos", type(daos) == "table"
       and "daos.lua returns a table with names as keys; since 3.0 Kong accepts only a list (non-array daos definition table)"
       or "daos.lua returns " .. (daos == true and "nothing" or "a " .. type(daos)) .. ", and must return a list of schemas")
   end
@@ -237,8 +271,9 @@ local function daos_of()
     if type(schema) == "table" and type(schema.name) == "string" then CORE[schema.name] = true end
   end
   for _, schema in ipairs(list) do
-    local ok, errors = raw_xpcall(function() return meta.entity(schema, CORE) end, tostring)
-    if not ok then return explain("daos", errors) end
+    local errors = errors_of("daos", meta.entity, schema, CORE)
+    if not errors then return end
+    if #errors == 0 then check_entity_checks("daos", schema, { ttl = true, ws_id = true }) end
     local name = type(schema) == "table" and schema.name
     if #errors > 0 then tell("DAOS_INVALID", "daos", "the schema of the entity " .. tostring(name) .. " is invalid: ", errors) end
   end
@@ -285,17 +320,17 @@ local function migrations_of()
     return
   end
   local index, failed = load(name)
-  if failed or getmetatable(index) == false then return end
+  if failed or index == nil or doubt.is_standin(index) then return end
   if type(index) ~= "table" then return found("MIGRATIONS_INVALID", name, "the list of migrations must be a table") end
   for _, step in ipairs(index) do
     local module = "migrations." .. tostring(step)
     local migration, broken = load(module)
     if not broken then
-      if not around.own_file(prefix .. module) then
+      if migration == nil then
         found("MIGRATIONS_INVALID", name, "failed to load migration '" .. prefix .. module .. "': the file is missing")
       elseif type(migration) ~= "table" then
         found("MIGRATIONS_INVALID", module, "a migration must return a table")
-      elseif getmetatable(migration) ~= false then
+      elseif not doubt.is_standin(migration) then
         local errors = migration_errors(migration)
         if #errors > 0 then
           tell("MIGRATIONS_INVALID", module, "with a database Kong refuses migration " .. tostring(step) .. ": ", errors)
@@ -311,8 +346,8 @@ local function api_of()
   around.as_worker()
   for _, module in ipairs { "api", now >= 201 and "status_api" or nil } do
     local api, failed = load(module)
-    if not failed and around.own_file(prefix .. module) and type(api) ~= "table" and api ~= true then
-      found("API_ERROR", module, module .. ".lua returns a " .. type(api) .. ", and must return a table of routes")
+    if not failed and api ~= nil and type(api) ~= "table" and api ~= true then
+      refuse("API_ERROR", module, module .. ".lua returns a " .. type(api) .. ", and must return a table of routes")
     end
   end
 end
@@ -355,7 +390,7 @@ local function all_files()
     local text, chunk = host.file(file)
     local made, err = host.compile(text, chunk)
     if not made then
-      if not around.broken[file] then
+      if not reported[file] then
         local _, line = place(err)
         host.found("SYNTAX_ERROR_UNUSED", file, line or 0, err)
       end

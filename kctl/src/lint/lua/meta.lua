@@ -1,5 +1,5 @@
 -- Checks whether Kong accepts a schema: its rules for definitions of configurations and entities, by version.
-local host, validators = ...
+local host, doubt, validators = ...
 local null, now = host.null, host.kong.number
 local M = {}
 
@@ -16,14 +16,14 @@ local ATTRIBUTES = {
   encrypted = since(103) and "boolean" or nil, referenceable = since(208) and "boolean" or nil,
   json_schema = since(305) and "table" or nil, transient = since(308) and "boolean" or nil,
   deprecation = since(307) and "table" or nil, description = since(304) and "description" or nil,
-  examples = since(306) and "array" or nil, legacy = since(100, 208) and "boolean" or nil,
+  examples = since(306) and "array" or nil, legacy = since(15, 208) and "boolean" or nil,
   between = "between", eq = "any", ne = "any", gt = "number", len_eq = "integer", len_min = "integer",
   len_max = "integer", match = "string", not_match = "string", match_all = "patterns", match_none = "patterns",
   match_any = "table", starts_with = "string", one_of = "array", not_one_of = since(102) and "array" or nil,
   contains = "any", is_regex = "boolean", timestamp = "boolean", uuid = "boolean", custom_validator = "function",
   mutually_exclusive_subsets = since(103) and "array" or nil, elements = "field", keys = "field", values = "field",
-  fields = "fields", entity_checks = "checks", shorthands = since(104, 299) and "array" or nil,
-  shorthand_fields = since(203) and "shorthands" or nil,
+  fields = "fields", entity_checks = "checks", shorthands = since(101, 299) and "array" or nil,
+  shorthand_fields = since(202) and "shorthands" or nil,
 }
 
 -- Attributes that only some types can have.
@@ -68,7 +68,7 @@ end
 local function add(errors, path, what) errors[#errors + 1] = path .. ": " .. what end
 
 -- Whether a value comes from a simulated module. Such values cannot be checked.
-local function pretended(value) return type(value) == "table" and getmetatable(value) == false end
+local function pretended(value) return type(value) == "table" and doubt.is_standin(value) end
 
 local check_field, check_fields, check_checks
 
@@ -187,14 +187,16 @@ function check_fields(errors, path, fields, depth)
 end
 
 function check_checks(errors, path, checks)
+  if pretended(checks) then return end
   if not is_array(checks) then return add(errors, path, "expected an array") end
   for index, entry in ipairs(checks) do
     local at, count = path .. "[" .. index .. "]", 0
     if type(entry) ~= "table" then
       add(errors, at, "expected a record")
-    else
-      for name in pairs(entry) do
-        if CHECKS[name] then count = count + 1 else add(errors, at, "unknown field '" .. tostring(name) .. "'") end
+    elseif not pretended(entry) then
+      for name, argument in pairs(entry) do
+        if not CHECKS[name] then add(errors, at, "unknown field '" .. tostring(name) .. "'")
+        elseif pretended(argument) or type(argument) ~= "table" or next(argument) then count = count + 1 end
       end
       if count ~= 1 then add(errors, at, "exactly one kind of check must be set") end
     end
@@ -204,6 +206,12 @@ end
 -- The error of a value for a field, or nil. Only defaults are checked here.
 function M.value_error(field, value, depth)
   if pretended(value) or pretended(field) then return nil end
+  for _, attribute in pairs(type(field) == "table" and field or {}) do
+    if pretended(attribute) then return nil end
+    for _, item in ipairs(type(attribute) == "table" and attribute or {}) do
+      if pretended(item) then return nil end
+    end
+  end
   if depth > MOST_DEPTH or value == null or type(field) ~= "table" then
     if value == null and type(field) == "table" and field.required then return "required field missing" end
     return nil
@@ -248,10 +256,10 @@ function M.value_error(field, value, depth)
 end
 
 local TOP = { name = true, fields = true, entity_checks = true, check = true,
-  shorthands = since(104, 299) or nil, shorthand_fields = since(203) or nil, transformations = since(104) or nil }
+  shorthands = since(101, 299) or nil, shorthand_fields = since(202) or nil, transformations = since(104) or nil }
 local ENTITY = { primary_key = true, workspaceable = true, endpoint_key = true, cache_key = true, ttl = true,
   db_export = true, subschema_key = true, subschema_error = true, generate_admin_api = true, admin_api_name = true,
-  table_name = true, admin_api_nested_name = true, dao = true, legacy = since(100, 208) or nil }
+  table_name = true, admin_api_nested_name = true, dao = true, legacy = since(15, 208) or nil }
 
 local function check_top(errors, schema, entity)
   local names = {}
@@ -261,7 +269,7 @@ local function check_top(errors, schema, entity)
     if not (TOP[name] or entity and ENTITY[name]) then add(errors, tostring(name), "unknown field") end
   end
   if schema.name == nil then add(errors, "name", "required field missing")
-  elseif type(schema.name) ~= "string" then add(errors, "name", "expected a string")
+  elseif type(schema.name) ~= "string" and not pretended(schema.name) then add(errors, "name", "expected a string")
   elseif schema.name == "" then add(errors, "name", "length must be at least 1") end
   if schema.fields == nil then add(errors, "fields", "'fields' must be a table")
   else check_fields(errors, "fields", schema.fields, 0) end
@@ -273,10 +281,13 @@ end
 local PARENT = {
   id = "string", name = "string", created_at = "integer", route = "foreign", service = "foreign", consumer = "foreign",
   config = "record", enabled = "boolean", protocols = since(101) and "set" or nil, tags = since(101) and "set" or nil,
-  run_on = since(100, 108) and "string" or nil, api = since(15, 99) and "foreign" or nil,
+  run_on = since(15, 108) and "string" or nil, api = since(15, 99) and "foreign" or nil,
   updated_at = since(302) and "integer" or nil, instance_name = since(302) and "string" or nil,
 }
-if since(100, 100) then PARENT.run_on = "string" end
+
+-- The fields that a plugin's entity checks can name without declaring them.
+M.inherited = {}
+for name in pairs(PARENT) do M.inherited[name] = name ~= "config" end
 
 -- The errors that Kong would report for a plugin's configuration schema.
 function M.plugin(schema)
@@ -311,6 +322,7 @@ function M.entity(schema, known)
     local name, field = next(entry)
     fields[name] = field
     if field.type == "foreign" and field.reference and not known[field.reference] and field.reference ~= schema.name then
+      doubt.guess("the entities of other plugins")
       add(errors, "fields." .. name, "schema refers to an invalid foreign entity: " .. tostring(field.reference))
     elseif field.type == "function" then
       add(errors, "fields." .. name, "entities cannot have function types")

@@ -1,5 +1,5 @@
 -- Kong's shared field types for the requested version: those of the stand-in Kong, and those of some versions only.
-local host, shared = ...
+local host, doubt, shared = ...
 local null = host.null
 
 local function null_of(definition)
@@ -17,19 +17,20 @@ local integer = function(default) return { type = "integer", default = default }
 
 -- name -> { definition, first version, last version }, versions as major * 100 + minor
 local more = {
-  cidr = { { type = "string" }, 100 }, redis_host = { { type = "string" }, 306 }, cookie_name = { { type = "string" }, 306 },
-  redis_server_name = { { type = "string" }, 309 }, capability = { { type = "string" }, 309 },
+  cidr = { { type = "string" }, 15 }, redis_host = { { type = "string" }, 304 }, cookie_name = { { type = "string" }, 306 },
+  redis_server_name = { { type = "string" }, 304 }, capability = { { type = "string" }, 307 },
   router_path = { { type = "string" }, 300 }, router_paths = { strings, 300 }, paths = { strings, 102, 208 },
   no_hosts = { null_of(strings), 102 }, no_paths = { null_of(strings), 102 }, no_methods = { null_of(methods), 102 },
   no_headers = { null_of(headers), 102 }, no_sources = { null_of(addresses), 102 },
   no_destinations = { null_of(addresses), 102 }, pem = { { type = "record", fields = {
-    { private_key = { type = "string" } }, { public_key = { type = "string" } } } }, 302 },
-  jwk = { { type = "string" }, 302 }, ttl = { { type = "number", between = { 0, 100000000 } }, 309 },
-  run_on = { { type = "string", required = true, default = "first", one_of = { "first", "second", "all" } }, 100, 108 },
-  run_on_first = { { type = "string", required = true, default = "first", one_of = { "first" } }, 100, 108 },
+    { private_key = { type = "string" } }, { public_key = { type = "string" } } } }, 301 },
+  jwk = { { type = "record", fields = doubt.standin "typedefs.jwk" }, 301 },
+  ttl = { { type = "number", between = { 0, 100000000 } }, 302 },
+  run_on = { { type = "string", required = true, default = "first", one_of = { "first", "second", "all" } }, 15, 108 },
+  run_on_first = { { type = "string", required = true, default = "first", one_of = { "first" } }, 15, 108 },
   no_api = { { type = "foreign", reference = "apis", eq = null }, 15, 108 },
-  utf8_name = { { type = "string", unique = true }, 200 }, semantic_version = { { type = "string" }, 208 },
-  lua_code = { { type = "map", keys = { type = "string" }, values = { type = "string" } }, 208 },
+  utf8_name = { { type = "string", unique = true }, 203 }, semantic_version = { { type = "string" }, 203 },
+  lua_code = { { type = "map", keys = { type = "string" }, values = { type = "string" } }, 204 },
   propagation = { { type = "record", required = true, fields = {
     { extract = { type = "array", elements = { type = "string" } } }, { clear = { type = "array", elements = { type = "string" } } },
     { inject = { type = "array", elements = { type = "string" } } }, { default_format = { type = "string" } } } }, 307 },
@@ -50,6 +51,19 @@ function callable.__call(base, overrides)
   return setmetatable(out, callable)
 end
 
+-- The validators only resemble Kong's, so it is a guess when one rejects a value.
+local function distrust(definition, name)
+  local accepts = definition.custom_validator
+  definition.custom_validator = accepts and function(value)
+    local ok, err = accepts(value)
+    if not ok then doubt.guess("typedefs." .. name) end
+    return ok, err
+  end
+  for _, inner in pairs(definition) do
+    if type(inner) == "table" then distrust(inner, name) end
+  end
+end
+
 return setmetatable({}, { __index = function(self, name)
   local entry, made = more[name], nil
   if entry then
@@ -64,7 +78,11 @@ return setmetatable({}, { __index = function(self, name)
       made.description = nil
     end
   end
-  if not made then error("schema typedef error: definition " .. tostring(name) .. " does not exist", 2) end
+  if not made then
+    if not host.kong.is_known then doubt.guess("the typedefs") end
+    error("schema typedef error: definition " .. tostring(name) .. " does not exist", 2)
+  end
+  distrust(made, name)
   rawset(self, name, made)
   return made
-end })
+end, __pairs = doubt.imitate(function(self) return next, self end, "the typedefs") })

@@ -1,6 +1,6 @@
 -- Sample plugin: says hello in a response header.
 local HelloHandler = {
-  PRIORITY = 800,
+  PRIORITY = 860,
   VERSION = "1.0.0",
 }
 

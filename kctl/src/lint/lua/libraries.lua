@@ -1,0 +1,147 @@
+-- Replaces the parts of LuaJIT's libraries that reach the machine. The files of the release can be read; anything else
+-- that the code wants from its node is recorded.
+local host, doubt, M = ...
+local pcall, type, standin, imitate = pcall, type, doubt.standin, doubt.imitate
+
+-- Where the files of the release seem to be.
+local ROOT = "/usr/local/share/lua/5.1/"
+local NO_FILE = "No such file or directory"
+
+-- Records that the code wants something from the node. Returns a stand-in with `lent`, else nil.
+local function of_node(what, name)
+  local wanted = what .. " " .. tostring(name)
+  doubt.guess(wanted)
+  M.asked[#M.asked + 1] = wanted
+  return M.lent and standin(wanted) or nil
+end
+
+-- Files ---------------------------------------------------------------------------------------------------------------
+
+-- The contents of the release's file at a path, and its name in Lua's messages.
+local function packed(path)
+  path = tostring(path):gsub("/%.%f[/]", ""):gsub("//+", "/")
+  for _ in path:gmatch("/%.%./") do path = path:gsub("/[^/]+/%.%./", "/", 1) end
+  if path:sub(1, #ROOT) == ROOT then return host.file(path:sub(#ROOT + 1)) end
+end
+
+local function reader(text)
+  local at, file = 1, {}
+  function file.read(_, how)
+    how = tostring(how or "l"):gsub("^%*", "")
+    if at > #text then return how:find("^a") and "" or nil end
+    local is_line = not (how:find("^a") or tonumber(how))
+    local last = is_line and text:find("\n", at, true) or tonumber(how) and at + how - 1 or #text
+    local part = text:sub(at, last)
+    at = last + 1
+    if how:find("^n") then return tonumber(part) end
+    return how:find("^l") and (part:gsub("\n$", "")) or part
+  end
+  function file.lines(_, how) return function() return file:read(how) end end
+  function file.close() return true end
+  return imitate(file, "a file")
+end
+
+local function missing(path) return nil, tostring(path) .. ": " .. NO_FILE, 2 end
+local function open(path)
+  local text = packed(path)
+  local file = text and reader(text) or of_node("the file", path)
+  if file then return file end
+  return missing(path)
+end
+
+_G.io = imitate({
+  open = open,
+  lines = function(path) return (open(path) or error(select(2, missing(path)), 2)):lines() end,
+  popen = function(command) return of_node("the command", command), NO_FILE, 2 end,
+  read = function() end, write = function() return true end, close = function() return true end,
+  stdout = standin "io.stdout", stderr = standin "io.stderr", stdin = standin "io.stdin",
+}, "io")
+
+_G.os = imitate({
+  time = os.time, date = os.date, clock = os.clock, difftime = os.difftime,
+  getenv = function(name) return of_node("the environment variable", name) end,
+  execute = function() M.executed = "os.execute" return nil, "exit", 1 end,
+  remove = missing, rename = missing,
+  setlocale = function() return "C" end,
+  tmpname = function() return "/tmp/lua_000000" end,
+}, "os")
+function os.exit()
+  M.exited = true
+  error("os.exit was called", 2)
+end
+
+package.path, package.cpath = ROOT .. "?.lua;" .. ROOT .. "?/init.lua;;", "/usr/local/lib/lua/5.1/?.so;;"
+package.preload, package.loaders, package.loadlib = {}, {}, nil
+for index = 1, 4 do package.loaders[index] = standin "package.loaders" end
+package.searchers = package.loaders
+function package.searchpath(name, templates)
+  for template in templates:gmatch("[^;]+") do
+    local path = template:gsub("%?", (name:gsub("%.", "/")))
+    if packed(path) then return path end
+  end
+  return nil, "no file"
+end
+imitate(package, "package")
+
+-- Code ----------------------------------------------------------------------------------------------------------------
+
+local load_text = loadstring
+local function load(chunk, name, _, env)
+  if type(chunk) == "function" then
+    local parts = {}
+    for _ = 1, 10000 do
+      local part = chunk()
+      if part == nil or part == "" then break end
+      parts[#parts + 1] = part
+    end
+    chunk, name = table.concat(parts), name or "=(load)"
+  end
+  chunk = tostring(chunk)
+  if chunk:sub(1, 1) == "\27" then
+    doubt.guess("bytecode")
+    return nil, "attempt to load chunk with wrong mode"
+  end
+  local made, err = load_text(chunk, name)
+  if made and env then setfenv(made, env) end
+  return made, err
+end
+_G.load, _G.loadstring = load, load
+
+local function loadfile(path, mode, env)
+  local text, name = packed(path)
+  if text then return load(text, name, mode, env) end
+  local chunk = of_node("the file", path)
+  if chunk then return function() return chunk end end
+  return nil, "cannot open " .. tostring(path)
+end
+_G.loadfile = loadfile
+function _G.dofile(path)
+  local chunk, err = loadfile(path)
+  return (chunk or error(err, 2))()
+end
+
+-- Describes a function, or the one at a level of the stack, whose place only the message of an error shows.
+local function getinfo(which)
+  local chunk, line
+  if type(which) == "function" then
+    chunk = M.util.funcinfo(which).source
+  else
+    chunk, line = select(2, pcall(error, "", (tonumber(which) or 1) + 2)):match("^(.*):(%d+): $")
+    if not chunk then return nil end
+    chunk = "@" .. chunk
+  end
+  local path = M.compiled[chunk] and ROOT .. M.compiled[chunk] or "?"
+  return { source = "@" .. path, short_src = path, currentline = tonumber(line) or -1, what = "Lua" }
+end
+
+_G.debug = imitate({
+  getinfo = getinfo, traceback = function(text) return text or "" end, getregistry = function() return {} end,
+  getlocal = function() end, getupvalue = function() end, setupvalue = function() end, upvalueid = function() end,
+  gethook = function() end, sethook = function() end, getmetatable = getmetatable, getfenv = getfenv, setfenv = setfenv,
+  setmetatable = function(value, mt) if type(value) == "table" then setmetatable(value, mt) end return value end,
+}, "debug")
+
+_G.jit = standin("jit", { version = jit.version, version_num = jit.version_num, os = "Linux", arch = jit.arch })
+string.dump = standin "string.dump"
+local collect = collectgarbage
+_G.collectgarbage = imitate(function(what) return what == "count" and collect("count") or 0 end, "collectgarbage")

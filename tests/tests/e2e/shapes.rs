@@ -1,6 +1,7 @@
 //! Installs, upgrades and removals on nodes with different setups: without an Admin API, a database or a kong.conf.
 //! Also plugins with database tables.
 
+mod distribution;
 mod down;
 mod migrations;
 mod repairs;

@@ -50,7 +50,9 @@ impl Reader<'_> {
     fn count(&mut self) -> Option<u32> {
         Some(match self.bytes()? {
             [0xff] => u32::from_le_bytes(self.bytes()?),
-            [high @ 0xe0..=0xfe] => u32::from(u16::from_be_bytes([high & 0x1f, self.bytes::<1>()?[0]])) + 0xe0,
+            [high @ 0xe0..=0xfe] => {
+                u32::from(u16::from_be_bytes([high & 0x1f, self.bytes::<1>()?[0]])) + 0xe0
+            }
             [small] => small.into(),
         })
     }

@@ -12,13 +12,14 @@ use kctl_shared::fault::Fault;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::proto::agent as pb;
-use kctl_shared::spec::{NodeStatus, Shipped};
+use kctl_shared::spec::{KongState, NodeStatus, Shipped};
 use kctl_shared::time::Timestamp;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::rollout::clones;
 use crate::rollout::detach::LEASE_MS;
+use crate::rollout::failed_starts::FailedStart;
 use crate::rollout::fleet::{AgentBuild, Fleet, RejectedAgent, ReportInterner};
 use crate::state::ClusterState;
 
@@ -207,7 +208,7 @@ impl Inventory {
             .insert(node.clone(), SessionEntry { id, boot, instance, ended: replaced.clone(), asks });
         let build = AgentBuild { version: inner.known.version(&build.version), ..build };
         let report = inner.fleet.reports.entry(node.clone()).or_default();
-        (report.last_seen, report.build) = (now, build);
+        (report.last_seen, report.build, report.closed_at) = (now, build, None);
         inner.fleet.refused.remove(&node);
         drop(inner);
         self.bump();
@@ -304,10 +305,16 @@ impl Inventory {
         }
     }
 
-    pub fn close(&self, handle: &SessionHandle) {
+    pub fn report_failed_start(&self, node: NodeId, start: FailedStart, now: Timestamp) {
+        self.lock().fleet.failed_starts.record(node, start, now);
+        self.bump();
+    }
+
+    pub fn close(&self, handle: &SessionHandle, now: Timestamp) {
         let mut inner = self.lock();
         if inner.present(handle).is_some() {
             inner.sessions.remove(&handle.node);
+            inner.fleet.reports.entry(handle.node.clone()).and_modify(|report| report.closed_at = Some(now));
         }
     }
 
@@ -335,6 +342,9 @@ impl Inventory {
         status.plugins = inner.known.plugins.share(status.plugins);
         // A replaced stream may deliver reports that are older than those of its successor.
         let Some(boot) = inner.present(handle).map(|session| session.boot) else { return };
+        if status.kong.state == KongState::Running {
+            inner.fleet.failed_starts.clear(&handle.node);
+        }
         let report = inner.fleet.reports.entry(handle.node.clone()).or_default();
         (report.boot, report.last_seen) = (boot, now);
         match (&report.status.task, &status.task) {

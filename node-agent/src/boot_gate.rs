@@ -10,7 +10,7 @@
 mod files;
 mod learn;
 pub mod plan;
-mod unregistered;
+pub(crate) mod unregistered;
 
 use std::ffi::OsString;
 use std::fmt;
@@ -128,11 +128,18 @@ pub struct Prepared {
     sentence: String,
     /// Kong may lack a plugin or a release that its group has now.
     pub is_incomplete: bool,
+    /// Empty if the gate changed nothing.
+    pub plugins: WantedPlugins,
 }
 
 impl Prepared {
+    /// What Kong starts with after a failed gate.
+    pub fn nothing() -> Self {
+        Self { is_incomplete: true, ..Self::unchanged("no plugins from kctl") }
+    }
+
     fn unchanged(why: impl Into<String>) -> Self {
-        Self { sentence: why.into(), is_incomplete: false }
+        Self { sentence: why.into(), is_incomplete: false, plugins: WantedPlugins::default() }
     }
 }
 
@@ -228,6 +235,7 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
             Ok(Prepared {
                 sentence: sentence(&wanted, missed.as_ref(), spec.as_ref(), &lacking, changed),
                 is_incomplete: missed.is_some() || !lacking.is_empty(),
+                plugins: wanted,
             })
         }
         Err(failure) if failure.code == Code::KONG_RUNNING => Ok(Prepared::unchanged(failure.message)),

@@ -59,6 +59,9 @@ pub struct Config {
     /// How long an ephemeral node may be silent until the cluster forgets it.
     #[serde(default = "default_forget_after", deserialize_with = "deserialize_duration")]
     pub forget_after: Duration,
+    /// Set by `run` for its own boot gate.
+    #[serde(skip)]
+    pub is_supervised: bool,
 }
 
 /// PEM files with this node's certificate, in place of one that the cluster issues.

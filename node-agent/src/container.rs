@@ -13,11 +13,11 @@
 
 mod agent;
 mod directory;
+mod failed_start;
 pub mod install;
 mod invocation;
 mod job;
 mod kong_settings;
-mod missing;
 mod output;
 mod settings;
 mod signals;
@@ -26,6 +26,7 @@ mod supervisor;
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use clap::{Arg, ArgAction, value_parser};
@@ -36,13 +37,16 @@ use kctl_shared::fault::Fault;
 
 use crate::boot_gate::{self, BootGateOptions, NextStep, Prepared};
 use crate::config::{Config, duration};
+use crate::gateway::kong::KongConfig;
 use crate::gateway::process::{self, ProcessTree};
 use crate::gateway::start_environment::Variables;
 use crate::gateway::supervised::Stream;
 use crate::goodbye::{self, Ending};
 use agent::AgentProcess;
 use directory::Directory;
+use failed_start::Stderr;
 use invocation::Invocation;
+pub(crate) use kong_settings::EDITED;
 use kong_settings::KongSettings;
 use settings::{Options, Settings};
 use signals::Signals;
@@ -126,19 +130,30 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
     if is_node && !matches!(passed, Ok(Ok(_))) {
         leave_early(&config).await;
     }
-    let is_incomplete = match passed? {
-        Ok(is_incomplete) => is_incomplete,
+    let prepared = match passed? {
+        Ok(prepared) => prepared,
         Err(signal) => return Ok(killed_by(signal.as_raw())),
+    };
+    let explain = async || {
+        failed_start::explain(&config, &prepared, &Stderr::read(&directory.copy_of(Stream::Error))).await;
     };
 
     if !is_node {
         tracing::info!(
             "the command is not `kong docker-start` or `kong start` in the foreground, so no agent runs"
         );
-        if best_effort && is_incomplete {
-            return job::run(launch()?, &directory, signals).await;
+        let is_watched = tokio::select! {
+            signal = signals.stop() => return Ok(killed_by(signal.as_raw())),
+            fails = job::may_not_load(&config, &kong, &prepared.plugins) => fails || (best_effort && prepared.is_incomplete),
+        };
+        if !is_watched {
+            match exec(launch()?)? {}
         }
-        match exec(launch()?)? {}
+        let code = job::run(launch()?, &directory, signals).await?;
+        if code != 0 {
+            explain().await;
+        }
+        return Ok(code);
     }
 
     let started = Directory::write(&directory.agent_config(), text.as_bytes()).and_then(|()| {
@@ -148,8 +163,8 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
     match started {
         Ok(supervisor) => {
             let exit = supervisor.run(signals).await;
-            if exit.has_failed_to_start && is_incomplete {
-                missing::explain(&directory.copy_of(Stream::Error));
+            if exit.has_failed_to_start {
+                explain().await;
             }
             Ok(exit.code)
         }
@@ -160,29 +175,37 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
     }
 }
 
-/// Logs what the command starts with. Returns whether it may lack some of the group's plugins.
-fn announce(prepared: Result<Prepared, Fault>, gate: &BootGateOptions) -> Result<bool, Fault> {
-    let plugins = match prepared {
-        Ok(prepared) if gate.best_effort && prepared.is_incomplete => prepared.to_string(),
+/// The Kong of the `run` in this container, and the copy of its standard error.
+pub(crate) fn running() -> Option<(KongConfig, PathBuf)> {
+    let directory = Directory::in_use(&process::in_text(std::env::vars_os()).collect())?;
+    let text = std::fs::read_to_string(directory.agent_config()).ok()?;
+    let kong = Config::parse(&text, &directory.agent_config()).ok()?.kong().ok()?;
+    Some((kong, directory.copy_of(Stream::Error)))
+}
+
+/// Logs what the command starts with. With `--best-effort`, it also starts after a failed gate.
+fn announce(prepared: Result<Prepared, Fault>, gate: &BootGateOptions) -> Result<Prepared, Fault> {
+    let prepared = match prepared {
+        Ok(prepared) if gate.best_effort && prepared.is_incomplete => prepared,
         Ok(prepared) => {
             tracing::info!("{prepared}");
-            return Ok(prepared.is_incomplete);
+            return Ok(prepared);
         }
         Err(fault) if gate.best_effort => {
             tracing::warn!(hint = fault.hint, "{fault}");
-            "no plugins from kctl".to_owned()
+            Prepared::nothing()
         }
         Err(fault) => return Err(fault),
     };
 
-    tracing::warn!("--best-effort: starting with the plugins that this container has: {plugins}");
+    tracing::warn!("--best-effort: starting with the plugins that this container has: {prepared}");
     if gate.registers {
         tracing::warn!(
             "Kong rejects a configuration that uses a missing plugin. Once a member accepts this node, \
              its agent gets the group's plugins and reloads Kong"
         );
     }
-    Ok(true)
+    Ok(prepared)
 }
 
 /// The user's command, with Kong's `settings` and without the join token.

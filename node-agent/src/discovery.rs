@@ -97,6 +97,7 @@ pub async fn kong(told: &KongSection) -> Result<Installation, Fault> {
         nginx_conf: told.nginx_conf.clone(),
         credentials: Credentials::new(None, None, None),
         limit: LIMIT,
+        surroundings: Default::default(),
     };
 
     if named.is_none() && start.is_none() {

@@ -27,6 +27,7 @@ use serde::Serialize;
 
 use crate::gateway::dialect::ReloadMethod;
 
+use facts::ConfSource;
 pub use facts::Facts;
 pub use passed::passed;
 
@@ -99,6 +100,10 @@ pub enum Repair {
 }
 
 impl Repair {
+    fn needs_file(&self) -> bool {
+        self.loads() || *self == Self::Migrate
+    }
+
     /// Whether the repair ends by loading kong.conf.
     pub fn loads(&self) -> bool {
         !matches!(self, Self::RemoveFile(_) | Self::Continue(_) | Self::End(_) | Self::Migrate)
@@ -183,6 +188,12 @@ impl Finding {
 /// Finds everything that is wrong: root causes first, their consequences later.
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     let mut findings = causes::ordered(checks::all(facts));
+    if facts.conf_source != ConfSource::File {
+        // No edit of a file changes a variable.
+        for finding in findings.iter_mut().filter(|f| f.repair.as_ref().is_some_and(Repair::needs_file)) {
+            (finding.repair, finding.can_fix, finding.asks) = (None, false, false);
+        }
+    }
     if facts.dialect.takes == ReloadMethod::Restart && facts.is_running() {
         for finding in findings.iter_mut().filter(|f| f.repair.as_ref().is_some_and(Repair::loads)) {
             finding.asks = true;

@@ -63,6 +63,7 @@ pub struct Identity {
     pub boot: u64,
     /// Set for an ephemeral node.
     pub forget_after: Option<Duration>,
+    pub is_supervised: bool,
 }
 
 impl Identity {
@@ -73,6 +74,7 @@ impl Identity {
             nonce: record.nonce.clone(),
             boot: record.boot,
             forget_after: config.ephemeral.then_some(config.forget_after),
+            is_supervised: config.is_supervised || crate::gateway::supervised::is_supervised(),
         }
     }
 
@@ -88,6 +90,7 @@ impl Identity {
                 .chain(staged.map(|(name, _)| name))
                 .map(ToString::to_string)
                 .collect(),
+            supervised: self.is_supervised,
         })
     }
 }

@@ -44,7 +44,8 @@ pub struct Reach<'a> {
 impl<'a> Reach<'a> {
     /// In the order of `plugins`.
     pub fn all(plugins: &'a [PluginView], nodes: &[NodeView]) -> Vec<Self> {
-        let staying = nodes.iter().filter(|node| node.leaving.is_none());
+        let has_gone = |node: &NodeView| node.ephemeral && node.state == NodeState::Lost;
+        let staying = nodes.iter().filter(|node| node.leaving.is_none() && !has_gone(node));
         let doubtful: Vec<_> = staying.filter(|node| Serving::of(node) != Serving::Yes).collect();
         plugins.iter().map(|plugin| Self::new(plugin, &doubtful)).collect()
     }

@@ -11,6 +11,7 @@ pub mod configs;
 pub(crate) mod data_planes;
 pub mod detach;
 pub mod ephemeral;
+pub mod failed_starts;
 pub mod fleet;
 mod gate;
 pub(crate) mod limits;

@@ -3,6 +3,7 @@
 mod audit;
 mod data_planes;
 mod errors;
+mod failed_starts;
 mod history;
 mod in_use;
 mod interventions;
@@ -277,6 +278,7 @@ impl ViewSources<'_> {
             undo_to: operation.undo_to.unwrap_or_default(),
             batch: operation.batch.clone().unwrap_or_default(),
             departed: operation.churn.iter().flat_map(|c| &c.departed).map(ToString::to_string).collect(),
+            absent: operation.churn.iter().flat_map(|c| &c.absent).map(ToString::to_string).collect(),
             checked: summary::of(operation).into(),
             old_traffic,
             new_traffic,

@@ -39,7 +39,11 @@ pub const MAX_ANONYMOUS_MESSAGE: usize = 64 << 10;
 const TELL_THE_REVOKED: [&str; 2] =
     ["kctl.raft.v1.PeerService/Holdings", "kctl.agent.v1.AgentService/Session"];
 /// The methods that check the certificate of an ephemeral node themselves, because its name may still be that of another one.
-const BOOT: [&str; 2] = ["kctl.agent.v1.AgentService/BootSpec", "kctl.agent.v1.AgentService/BootArtifact"];
+const BOOT: [&str; 3] = [
+    "kctl.agent.v1.AgentService/BootSpec",
+    "kctl.agent.v1.AgentService/BootArtifact",
+    "kctl.agent.v1.AgentService/ReportFailedStart",
+];
 /// The methods that accept a token for one login. Such a token is printed, so it may be in a journal.
 const LOGIN: [&str; 2] = ["kctl.v1.AuthService/Login", "kctl.v1.AuthService/WhoAmI"];
 /// The method that accepts the expired certificate of a node.

@@ -149,6 +149,7 @@ pub const TABLE: &[AccessRule] = &[
     // They check the node's certificate or its token for joining themselves.
     open("kctl.agent.v1.AgentService/BootSpec").local(),
     open("kctl.agent.v1.AgentService/BootArtifact").local(),
+    open("kctl.agent.v1.AgentService/ReportFailedStart").local(),
     members("kctl.raft.v1.RaftService/Call"),
     members("kctl.raft.v1.RaftService/Append"),
     members("kctl.raft.v1.RaftService/Snapshot"),

@@ -104,6 +104,13 @@ impl AgentService for AgentApi {
         self.0.boot_artifact(r.get_ref()).await
     }
 
+    async fn report_failed_start(
+        &self,
+        r: Request<pb::FailedStartRequest>,
+    ) -> Result<Response<pb::FailedStartResponse>, Status> {
+        self.0.report_failed_start(r.into_inner()).await
+    }
+
     async fn session(
         &self,
         r: Request<Streaming<pb::AgentMessage>>,
@@ -185,7 +192,7 @@ impl AgentStream {
             http: if self.is_forwarded { String::new() } else { self.api.own_address().http },
         };
         if self.send(Down::Welcome(welcome.clone())).await.is_err() {
-            return publisher.inventory.close(&peer.handle);
+            return publisher.inventory.close(&peer.handle, Timestamp::now());
         }
 
         let mut decided = publisher.consensus.watch_decided();
@@ -241,7 +248,7 @@ impl AgentStream {
             }
         }
 
-        publisher.inventory.close(&peer.handle);
+        publisher.inventory.close(&peer.handle, Timestamp::now());
     }
 
     /// Sends the agent the list of members and the spec of its node, each only if it changed.

@@ -1,4 +1,4 @@
-//! Serves ephemeral nodes: their arrival, their goodbye, and the start of a Kong that does not wait for a majority.
+//! Serves ephemeral nodes: their arrival, their goodbye, the start of a Kong that does not wait for a majority, and its failure.
 
 use futures_util::StreamExt as _;
 use kctl_net::tls::Token;
@@ -8,21 +8,30 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NameError, NodeId, PluginName};
 use kctl_shared::nonce;
 use kctl_shared::proto::agent as pb;
-use kctl_shared::spec::NodeSpec;
+use kctl_shared::spec::{Failure, NodeSpec};
 use kctl_shared::time::Timestamp;
+use kctl_shared::version::kong_numbers;
 use tonic::{Response, Status};
 
 use super::Api;
 use super::entities::Chunks;
 use crate::access::{Privilege, caller, learn_token, speaks_for};
 use crate::desired::boot_spec;
+use crate::rollout::failed_starts::FailedStart;
 use crate::state::access::check_agent;
 use crate::state::churn::Departure;
 use crate::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
 use crate::state::{ClusterState, Command};
 
+const MAX_CHARS: usize = 1100;
+
 pub(super) fn invalid(error: NameError) -> Fault {
     Fault::new(error.code, error.message)
+}
+
+/// A reported text on one line, and of a length that a status can show.
+fn text(reported: &str) -> String {
+    reported.chars().filter(|c| !c.is_control()).take(MAX_CHARS).collect()
 }
 
 /// Reads what the agent of an ephemeral node says about itself.
@@ -100,6 +109,28 @@ impl Api {
         let loan = self.artifacts.lend(&digest).await.map_err(|f| self.fail(&f))?;
         let chunks = loan.pieces().map(|data| Ok(pb::EntityChunk { data: data.to_vec() }));
         Ok(Response::new(tokio_stream::iter(chunks).boxed()))
+    }
+
+    pub(super) async fn report_failed_start(
+        &self,
+        r: pb::FailedStartRequest,
+    ) -> Result<Response<pb::FailedStartResponse>, Status> {
+        self.as_leader().await?;
+        let boot = r.boot.unwrap_or_default();
+        // Whoever may start with the group's plugins may report that they do not load.
+        let (spec, _) = self.spec_to_boot(&boot).await.map_err(|f| self.fail(&f))?;
+
+        let pb::Failure { code, message } = r.failure.unwrap_or_default();
+        let start = FailedStart {
+            group: GroupName::parse(&boot.group).map_err(|e| self.fail(&invalid(e)))?,
+            kong_version: text(kong_numbers(&r.kong_version)),
+            plugin: text(&r.plugin),
+            release: r.digest.parse().ok(),
+            failure: Failure::new(Code::parse(&text(&code)), text(&message)),
+        };
+        tracing::warn!(node = %spec.node, plugin = start.plugin, failure = %start.failure, "a Kong did not start");
+        self.publisher.inventory.report_failed_start(spec.node, start, Timestamp::now());
+        Ok(Response::new(pb::FailedStartResponse {}))
     }
 
     /// Whether this member follows a leader and has applied the log that it started with.

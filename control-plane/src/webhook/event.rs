@@ -57,6 +57,7 @@ impl Event {
         operation.waiting_on.truncate(MAX_ENTRIES);
         operation.excused.truncate(MAX_ENTRIES);
         operation.departed.truncate(MAX_ENTRIES);
+        operation.absent.truncate(MAX_ENTRIES);
         operation.refused.truncate(MAX_ENTRIES);
         Self { id, event, text, operation }
     }

@@ -14,10 +14,10 @@ pub struct DoctorArgs {
     /// Check the Kong on this machine; needs no control plane and no agent.
     #[arg(long)]
     pub local: bool,
-    /// Configuration file that Kong is started with. Default: /etc/kong/kong.conf.
+    /// Configuration file that Kong is started with. Default: /etc/kong/kong.conf, or only the `KONG_…` variables.
     #[arg(long, value_name = "FILE", requires = "local")]
     pub conf: Option<PathBuf>,
-    /// Prefix directory of Kong. Default: as in kong.conf.
+    /// Prefix directory of Kong. Default: KONG_PREFIX, or as in kong.conf.
     #[arg(long, value_name = "DIR", requires = "local")]
     pub prefix: Option<PathBuf>,
     /// Custom nginx template that Kong is started with. Default: as in its systemd unit or command line.

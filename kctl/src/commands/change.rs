@@ -200,7 +200,7 @@ pub fn is_loaded(plugin: &str, view: Option<&OperationView>, note: &str) -> Stri
         view.id,
         took(view),
         checked(view)
-    )
+    ) + &unchecked(view)
 }
 
 /// Number of nodes that load the plugin, and of all nodes. A retried wave counts once.
@@ -235,14 +235,22 @@ pub fn stopped(view: &OperationView) -> String {
         "⏸ {step} is done and {} stays as it is (operation {1}).   continue: kctl operation resume {1}, or roll back: kctl operation abort {1}\n",
         view.plugins.join(" "),
         view.id
-    ) + unchecked(view)
+    ) + &unchecked(view)
 }
 
-/// The line that says that a removal relied on `--configs-gone`; empty otherwise.
-pub fn unchecked(view: &OperationView) -> &'static str {
+/// Lines about what the operation did not check.
+pub fn unchecked(view: &OperationView) -> String {
+    let mut lines = String::new();
     if view.policy.as_ref().is_some_and(|policy| policy.configs_gone) {
-        "  kctl did not check the control plane for configurations of the plugin: it relied on --configs-gone.\n"
-    } else {
-        ""
+        lines += &below(
+            "kctl did not check the control plane for configurations of the plugin: it relied on --configs-gone.",
+        );
     }
+    if !view.absent.is_empty() {
+        let nodes = kctl_shared::attention::names(&view.absent);
+        lines += &below(&format!(
+            "Not checked: {nodes} (gone, or still starting). A node that reports again catches up."
+        ));
+    }
+    lines
 }

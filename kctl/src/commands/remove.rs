@@ -88,7 +88,7 @@ fn removed(name: &str, target: &TargetArgs, view: Option<&OperationView>, note: 
         ),
         None => String::new(),
     };
-    told + view.map_or("", super::change::unchecked) + &super::change::below(note)
+    told + &view.map(super::change::unchecked).unwrap_or_default() + &super::change::below(note)
 }
 
 /// Prints a dry run: the steps, and what refers to the plugin now.

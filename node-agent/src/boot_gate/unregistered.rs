@@ -20,6 +20,7 @@ use crate::agent::ArtifactSource;
 use crate::certificates::{self, Certificates};
 use crate::config::Config;
 use crate::leader::connect;
+use crate::ledger::Ledger;
 use crate::packages::Packages;
 use crate::session::{DownloadBuffer, Identity};
 
@@ -79,6 +80,31 @@ pub(super) async fn spec(sources: &mut [BootSource], deadline: Instant) -> Resul
             Err(fault) => return Err(fault),
         }
     }
+}
+
+/// Tells the leader that Kong did not start. Asks all members at once, because one that is down would take all the time.
+///
+/// # Errors
+/// Why no leader has taken the report.
+pub(crate) async fn report(config: &Config, report: &pb::FailedStartRequest) -> Result<(), Fault> {
+    let identity = Identity::new(config, &Ledger::peek(&config.state_dir)?);
+    let tell = |BootSource { url, dialer, request }| async move {
+        let report = pb::FailedStartRequest { boot: Some(request), ..report.clone() };
+        let answer = connect(&dialer, &url).await?.report_failed_start(report).await;
+        answer.map(drop).map_err(|status| Fault::from_status(&status).0)
+    };
+    let mut answers: FuturesUnordered<_> = sources(config, &identity)?.into_iter().map(tell).collect();
+
+    let mut fault = Fault::new(Code::UNREACHABLE, "no leader answered in time");
+    let deadline = Instant::now() + ANSWER;
+    while let Ok(Some(answer)) = tokio::time::timeout_at(deadline, answers.next()).await {
+        match answer {
+            Ok(()) => return Ok(()),
+            Err(other) if other.code != Code::NOT_LEADER => fault = other,
+            Err(_) => {}
+        }
+    }
+    Err(fault)
 }
 
 /// The spec of a member that has a leader, or else the newest of all. The error is the most telling one.

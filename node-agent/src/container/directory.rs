@@ -43,6 +43,18 @@ impl Directory {
         Ok(Self(root))
     }
 
+    /// The directory of a `run` that has started a node with these variables, if that still runs.
+    pub fn in_use(variables: &Variables) -> Option<Self> {
+        let given = variables.get("KCTL_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
+        let hooked =
+            variables.get(install::BASH_ENV).and_then(|hook| Some(Path::new(hook).parent()?.to_owned()));
+        let temporary = Some(temporary_root()).filter(|root| is_own(root).unwrap_or_default());
+        let mut all = [given, install::own_directory(), hooked, temporary].into_iter().flatten().map(Self);
+        all.find(|directory| {
+            directory.agent_config().is_file() && DirectoryLock::on(&[&directory.run()]).is_err()
+        })
+    }
+
     /// Creates the directory and keeps every other `run` out of it.
     ///
     /// # Errors
@@ -89,15 +101,23 @@ impl Directory {
     }
 }
 
+fn temporary_root() -> PathBuf {
+    std::env::temp_dir().join("kctl")
+}
+
 /// Any user can create a directory there, and its owner could replace the code that Kong runs.
 fn temporary() -> Result<PathBuf, Fault> {
-    let root = std::env::temp_dir().join("kctl");
-    let made = make_directories(&root).and_then(|()| fs::symlink_metadata(&root));
-    let made = made.map_err(|error| failed(&root, &error))?;
-    if !made.is_dir() || made.uid() != rustix::process::geteuid().as_raw() {
-        return Err(failed(&root, &io::Error::other("it is not a directory of this user")));
+    let root = temporary_root();
+    match make_directories(&root).and_then(|()| is_own(&root)) {
+        Ok(true) => Ok(root),
+        Ok(false) => Err(failed(&root, &io::Error::other("it is not a directory of this user"))),
+        Err(error) => Err(failed(&root, &error)),
     }
-    Ok(root)
+}
+
+fn is_own(directory: &Path) -> io::Result<bool> {
+    let found = fs::symlink_metadata(directory)?;
+    Ok(found.is_dir() && found.uid() == rustix::process::geteuid().as_raw())
 }
 
 fn failed(path: &Path, error: &io::Error) -> Fault {

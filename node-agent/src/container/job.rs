@@ -1,7 +1,8 @@
-//! Runs a job that `--best-effort` started without some of its group's plugins.
+//! Runs a job whose plugins are incomplete or do not load.
 //!
 //! A job keeps the plugins that it started with. A job that retries `kong start`, as `wait-for-db` in Kong's chart does, would
-//! fail forever, even after the members have returned. So `run` ends it, and its next start asks the members again.
+//! fail forever, even after the members have returned or the plugin was replaced. So `run` ends it, and its next start asks the
+//! members again.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -10,12 +11,18 @@ use kctl_shared::fault::Fault;
 use rustix::process::{Signal, WaitOptions};
 
 use super::directory::Directory;
+use super::failed_start::Stderr;
+use super::kong_settings::KongSettings;
 use super::signals::{self, Signals};
-use super::{missing, output, supervisor};
+use super::{output, supervisor};
+use crate::config::Config;
+use crate::doctor::gather::subject;
+use crate::gateway::kong::{Kong, Limits};
 use crate::gateway::supervised::Stream;
+use crate::gateway::{WantedPlugins, start_environment};
 
 const TICK: Duration = Duration::from_millis(500);
-/// A message about a missing plugin that comes this long after the first one is from another attempt.
+/// A message about a plugin that comes this long after the first one is from another attempt.
 const ATTEMPT: Duration = Duration::from_secs(2);
 
 /// Returns the exit code of the command.
@@ -41,16 +48,24 @@ pub async fn run(command: Command, directory: &Directory, mut signals: Signals) 
             }
         }
 
-        let before = std::mem::replace(&mut mentions, missing::mentions(stderr_copy).len());
+        let before = std::mem::replace(&mut mentions, Stderr::read(stderr_copy).complaints());
         if mentions > before && first_mention.get_or_insert_with(Instant::now).elapsed() > ATTEMPT {
-            tracing::warn!("ending the command, because it retries a Kong that lacks a plugin");
+            tracing::warn!(
+                "ending the command, because it retries a Kong that lacks a plugin or cannot load one"
+            );
             supervisor::descendants().for_each(|pid| signals::send(pid, Signal::TERM));
         }
     };
 
     output::flush(&stderr).await;
-    if code != 0 {
-        missing::explain(stderr_copy);
-    }
     Ok(code)
+}
+
+/// Whether Kong's parser fails with these plugins. Only then is the job watched; any other replaces `run`.
+pub async fn may_not_load(config: &Config, settings: &KongSettings, plugins: &WantedPlugins) -> bool {
+    let Some(located) = config.kong().ok().filter(|_| !plugins.listed.is_empty()) else { return false };
+    let mut own = start_environment::own();
+    own.retain(|name, _| !settings.moved().contains(name));
+    let tested = Kong::beside(located, Limits::default()).test_load(plugins, &own).await;
+    tested.is_err_and(|failure| subject(&failure.message).is_some())
 }

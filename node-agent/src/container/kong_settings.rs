@@ -20,7 +20,7 @@ use crate::gateway::start_environment::Variables;
 const HEADER: &[u8] =
     b"# Written by `kctl node-agent run` at every start, from kong.conf and KONG_... variables.\n";
 /// The settings that every plugin changes.
-const EDITED: [&str; 2] = ["plugins", "lua_package_path"];
+pub const EDITED: [&str; 2] = ["plugins", "lua_package_path"];
 
 #[derive(Debug)]
 pub struct KongSettings {

@@ -138,7 +138,7 @@ impl Settings {
 
         let text = keys.to_string();
         let config = Config::parse(&text, origin.as_deref().unwrap_or(Path::new("the KCTL_ variables")))?;
-        Ok((text, Config { join_token, ..config }))
+        Ok((text, Config { join_token, is_supervised: true, ..config }))
     }
 }
 

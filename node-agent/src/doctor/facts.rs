@@ -13,10 +13,21 @@ use crate::gateway::dialect::{Dialect, ReloadMethod};
 use crate::gateway::plugin_servers::Outage;
 use crate::gateway::uncaught::UncaughtError;
 
+/// Where a person sets the node's plugins and its Lua path.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ConfSource {
+    #[default]
+    File,
+    Both,
+    /// `KONG_…` variables, as in a container.
+    Environment,
+}
+
 /// `None` in an `Option<Result<…>>`: not checked, because something before it failed.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     pub conf_path: PathBuf,
+    pub conf_source: ConfSource,
     pub prefix: PathBuf,
     /// The folder that Kong runs in, or would be started in. Relative entries of its Lua path start there.
     pub directory: PathBuf,
@@ -290,19 +301,34 @@ impl Facts {
         matches!(&self.version, Some(Err(failure)) if failure.code.as_str().starts_with("KONG_VERSION_"))
     }
 
+    /// Where Kong's settings are, for messages.
+    pub fn conf_name(&self) -> String {
+        match self.conf_source {
+            ConfSource::File => self.conf_path.display().to_string(),
+            ConfSource::Both => format!("{} or Kong's environment", self.conf_path.display()),
+            ConfSource::Environment => "Kong's environment".into(),
+        }
+    }
+
+    /// ` -c CONF`, for commands that are shown; empty without a file.
+    pub fn conf_flag(&self) -> String {
+        match self.conf_source {
+            ConfSource::File | ConfSource::Both => format!(" -c {}", self.conf_path.display()),
+            ConfSource::Environment => String::new(),
+        }
+    }
+
     /// `-c CONF -p PREFIX`, for commands that are shown.
     pub fn flags(&self) -> String {
-        let conf = self.conf_path.display();
-        match self.dialect.armed {
-            Some(_) => format!("-c {conf} -p {}", self.prefix.display()),
-            // The file itself sets the prefix.
-            None => format!("-c {conf}"),
-        }
+        // Without a prepared configuration, the file itself sets the prefix.
+        let prefix = self.dialect.armed.map(|_| format!(" -p {}", self.prefix.display()));
+        (self.conf_flag() + &prefix.unwrap_or_default()).trim_start().to_owned()
     }
 
     pub fn load_command(&self) -> String {
         match self.dialect.takes {
             _ if self.processes.state == State::Down => format!("kong start {}", self.flags()),
+            _ if self.conf_source == ConfSource::Environment => "start Kong or its container again".into(),
             ReloadMethod::Reload => format!("kong prepare {} && {}", self.flags(), self.reload_command()),
             ReloadMethod::Restart => format!("kong restart {}", self.flags()),
         }

@@ -3,6 +3,7 @@
 //!
 //! Every probe has a time limit, so gathering always ends. Facts that could not be checked are marked as such.
 
+mod location;
 mod lost;
 mod lua_errors;
 mod misplaced;
@@ -22,63 +23,20 @@ use kctl_shared::spec::Failure;
 use super::facts::{Api, Conf, Database, Disk, Facts, PreparedConf, Processes, State};
 use super::{lines, log};
 use crate::durable;
-use crate::gateway::admin_api::{AdminApi, Credentials};
-use crate::gateway::cli::{Cli, Template};
+use crate::gateway::admin_api::AdminApi;
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_conf::ConfError;
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::dialect::{Dialect, Grammar};
 use crate::gateway::process::{self, ProcessTree};
-use crate::gateway::{locate, start_command, start_environment, working_directory};
+use crate::gateway::{locate, start_environment, working_directory};
 
+use location::Settings;
+pub use location::{KongLocation, Surroundings};
 pub use subject::subject;
 
-/// Kong's own default.
-pub const DEFAULT_PREFIX: &str = "/usr/local/kong";
 /// Time limit for one HTTP request.
 const HTTP: Duration = Duration::from_secs(5);
-
-/// The node to look at.
-#[derive(Clone, Debug)]
-pub struct KongLocation {
-    pub conf: PathBuf,
-    /// `None`: the prefix in kong.conf, or Kong's default.
-    pub prefix: Option<PathBuf>,
-    pub bin: PathBuf,
-    /// The custom nginx template; `None`: the one in Kong's unit or command line.
-    pub nginx_conf: Option<PathBuf>,
-    pub credentials: Credentials,
-    /// Time limit for one `kong` command.
-    pub limit: Duration,
-}
-
-impl KongLocation {
-    pub(super) fn cli(&self, prefix: &Path, env: Option<&KongEnv>) -> Cli {
-        let tree = ProcessTree::of(prefix);
-        let path = self.nginx_conf.clone().or_else(|| start_command::template(prefix, tree.as_ref()));
-        let template = path.map(|path| Template { path, prefix: prefix.to_owned() });
-        // Only root can switch to Kong's user.
-        let is_root = rustix::process::geteuid().is_root();
-        let user = env.map(|env| env.user(tree.as_ref())).filter(|(user, _)| is_root && *user != 0);
-        Cli { user, template, node: Some(prefix.to_owned()), ..Cli::plain(&self.bin) }
-    }
-
-    pub fn prefix(&self, grammar: Grammar) -> PathBuf {
-        let written = || {
-            let conf = ConfFile::read(&self.conf, grammar).ok()?;
-            let key = if matches!(grammar, Grammar::Yml(_)) { "nginx_working_dir" } else { "prefix" };
-            conf.conf.get(key).filter(|p| p.starts_with('/')).map(PathBuf::from)
-        };
-        let prefix = self.prefix.clone().or_else(written);
-        let prefix = prefix.unwrap_or_else(|| DEFAULT_PREFIX.into());
-        // nginx's title has no slash at the end.
-        prefix.components().collect()
-    }
-
-    fn admin_api(&self, env: &KongEnv) -> Option<AdminApi> {
-        AdminApi::admin(env, &self.credentials, HTTP)
-    }
-}
 
 /// Collects all facts; `progress` is called with the name of each step.
 pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> Facts {
@@ -98,14 +56,16 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
     }
 
     progress("kong.conf and the prefix");
-    let file = ConfFile::read_named(&place.conf, dialect.grammar);
-    let env = armed_env(file.as_ref(), &facts);
     let tree = ProcessTree::of(&facts.prefix);
+    let settings = place.settings(dialect.grammar, tree.is_some());
+    let file = settings.as_ref().map(|settings| &settings.file);
+    let env = armed_env(file, &facts);
+    facts.conf_source = settings.as_ref().map(|settings| settings.source).unwrap_or_default();
     facts.processes = processes(&facts.prefix, tree.as_ref(), env.as_ref().ok());
     facts.directory = working_directory::of(&facts.prefix);
     facts.environment = start_environment::of(tree.as_ref());
-    facts.conf = Some(match &file {
-        Ok(file) => Ok(conf(file, env.as_ref().ok(), place, dialect.grammar)),
+    facts.conf = Some(match &settings {
+        Ok(settings) => Ok(conf(settings, env.as_ref().ok(), place, dialect.grammar)),
         Err(error) => Err(error.clone().into()),
     });
     facts.armed = Some(env.as_ref().map(|env| armed(env, &facts)).map_err(Clone::clone));
@@ -117,22 +77,23 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
     }
 
     // Read the log after the requests, because a failing Admin API writes its error there.
-    let logs = env
+    let mut logs = env
         .as_ref()
         .map_or_else(|_| vec![facts.prefix.join("logs/error.log")], |e| e.error_logs(&facts.prefix));
+    logs.extend(place.surroundings.stderr_copy.clone());
     facts.log = log::read(&logs);
     if let (Ok(env), Some(tree)) = (&env, &tree) {
         facts.thrown = lua_errors::read(&logs, env, tree);
         facts.crashes = lua_errors::crashes(&logs);
     }
 
-    facts.database.used = file.as_ref().ok().map_or_else(
+    facts.database.used = file.ok().map_or_else(
         || env.as_ref().is_ok_and(|env| env.database() != "off"),
         |file| file.conf.get("database").is_none_or(|database| database != "off"),
     );
     let cli = place.cli(&facts.prefix, env.as_ref().ok());
     let reader = plugins::reader(tree.as_ref(), &facts, env.as_ref().ok());
-    if let (Ok(file), true) = (&file, runnable) {
+    if let (Ok(file), true) = (file, runnable) {
         let trials = trials::Trials { place, cli: &cli, file, env: env.as_ref().ok(), progress };
         trials.run(&mut facts).await;
     }
@@ -166,7 +127,8 @@ pub(super) fn armed_env(file: Result<&ConfFile, &ConfError>, facts: &Facts) -> R
     }
 }
 
-fn conf(file: &ConfFile, env: Option<&KongEnv>, place: &KongLocation, grammar: Grammar) -> Conf {
+fn conf(settings: &Settings, env: Option<&KongEnv>, place: &KongLocation, grammar: Grammar) -> Conf {
+    let file = &settings.file;
     let names = file.conf.plugins();
     let values = file.conf.to_map();
     let others = match env {
@@ -176,7 +138,7 @@ fn conf(file: &ConfFile, env: Option<&KongEnv>, place: &KongLocation, grammar: G
     let (lines, lua_path) = match grammar {
         Grammar::Conf(style) => {
             let written = values.get("lua_package_path").filter(|p| !p.is_empty()).cloned();
-            (lines::scan(&file.text), written.unwrap_or_else(|| style.lua_path.into()))
+            (lines::scan(&settings.written), written.unwrap_or_else(|| style.lua_path.into()))
         }
         // A kong.yml has no such lines, and its Lua path is in a part that only nginx reads.
         Grammar::Yml(_) => (Vec::new(), env.map(|env| env.lua_path().to_owned()).unwrap_or_default()),

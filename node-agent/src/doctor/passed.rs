@@ -18,7 +18,7 @@ pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
         say(true, format!("Kong's executable works (version {version})"));
     }
 
-    let conf = facts.conf_path.display();
+    let conf = facts.conf_name();
     let read = facts.rendered().is_some()
         && none(&[
             "CONF_KEY_",

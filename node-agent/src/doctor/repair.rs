@@ -53,6 +53,10 @@ pub async fn repair(
     for repair in &repairs {
         at_once(repair)?;
     }
+    if !repairs.iter().any(|repair| repair.needs_file()) {
+        return Ok(Vec::new());
+    }
+
     let shell = Repairer::new(place, facts)?;
     if migrate && repairs.contains(&&Repair::Migrate) {
         progress("kong migrations up");

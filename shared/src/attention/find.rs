@@ -32,8 +32,9 @@ impl AttentionItem {
 /// All problems, node by node; errors come before warnings.
 pub fn found(view: &StatusView) -> Vec<AttentionItem> {
     let mut found: Vec<AttentionItem> = view.cluster.iter().flat_map(members).collect();
-    found.extend(view.operations.iter().flat_map(waiting));
+    found.extend(view.operations.iter().flat_map(|operation| waiting(operation, &view.nodes)));
     found.extend(view.groups.iter().filter_map(configs_waiting));
+    found.extend(view.groups.iter().flat_map(failed_starts));
     found.extend(kong_skew(view));
     found.extend(kctl_skew(view));
     let remedies = RemedyFinder::new(view);
@@ -67,8 +68,12 @@ fn is_work(reason: &str) -> bool {
     matches!(Code::parse(reason), Code::IN_PROGRESS | Code::BAKING | Code::WATCHING_TRAFFIC)
 }
 
-fn waiting(operation: &OperationView) -> impl Iterator<Item = AttentionItem> {
-    let stuck = operation.waiting_on.iter().filter(|w| !is_work(&w.reason));
+fn waiting(operation: &OperationView, nodes: &[NodeView]) -> impl Iterator<Item = AttentionItem> {
+    // An operation goes on by itself without a silent ephemeral node.
+    let passes = |w: &WaitingOn| {
+        w.reason == Code::AGENT_UNREACHABLE && nodes.iter().any(|node| node.ephemeral && node.id == w.node)
+    };
+    let stuck = operation.waiting_on.iter().filter(move |w| !is_work(&w.reason) && !passes(w));
     stuck.map(move |w: &WaitingOn| {
         let plugins = operation.plugins.join(", ");
         let why = if w.message.is_empty() { &w.reason } else { &w.message };
@@ -99,6 +104,26 @@ fn configs_waiting(group: &GroupView) -> Option<AttentionItem> {
     Some(AttentionItem {
         node: Some(waiting.node.clone()).filter(|node| !node.is_empty()),
         ..AttentionItem::new(false, Code::CONFIG_WAITING, message, remedy).about(&group.name)
+    })
+}
+
+fn failed_starts(group: &GroupView) -> impl Iterator<Item = AttentionItem> {
+    group.failed_starts.iter().map(|start| {
+        let error = start.error.clone().unwrap_or_default();
+        let kong = format!("Kong {}", start.kong_version);
+        let release = format!("{} {}", start.plugin, start.version);
+        let message = format!(
+            "{} does not start because of {}. {}",
+            kong.trim_end(),
+            release.trim_end(),
+            error.message
+        );
+        let remedy = remedy::failed_start(start, &Code::parse(&error.code), &group.name);
+        AttentionItem {
+            node: Some(start.node.clone()),
+            details: vec![format!("reason: {}", error.code)],
+            ..AttentionItem::new(true, Code::START_FAILED, message, remedy).about(&start.plugin)
+        }
     })
 }
 
@@ -148,29 +173,33 @@ fn kctl_skew(view: &StatusView) -> Vec<AttentionItem> {
     members.chain(agents).collect()
 }
 
+/// That the node's agent does not report.
+fn silence(view: &NodeView) -> Option<AttentionItem> {
+    let (code, message) = match NodeState::parse(&view.state) {
+        NodeState::Lost if view.ephemeral => {
+            (Code::NODE_LOST, "it has gone, is still starting, or is cut off; operations go on without it")
+        }
+        NodeState::Lost => {
+            (Code::NODE_LOST, "its agent no longer reports; everything else shown for it may be out of date")
+        }
+        NodeState::Suspect => (Code::NODE_SUSPECT, "its agent missed its heartbeats"),
+        NodeState::Unknown => {
+            (Code::NODE_NOT_REPORTED, "it has not reported since the present leader took over")
+        }
+        _ => return None,
+    };
+    let (grave, remedy) = (code == Code::NODE_LOST && !view.ephemeral, remedy::silent(view, &code));
+    Some(AttentionItem { node: Some(view.id.clone()), ..AttentionItem::new(grave, code, message, remedy) })
+}
+
 /// Problems of one node.
 fn node(view: &NodeView, remedies: &RemedyFinder<'_>) -> Vec<AttentionItem> {
-    let mut found = Vec::new();
-    let silent = match NodeState::parse(&view.state) {
-        NodeState::Lost if view.ephemeral => Some((
-            false,
-            Code::NODE_LOST,
-            "it went without a goodbye, or is cut off; operations go on without it",
-        )),
-        NodeState::Lost => Some((
-            true,
-            Code::NODE_LOST,
-            "its agent no longer reports; everything else shown for it may be out of date",
-        )),
-        NodeState::Suspect => Some((false, Code::NODE_SUSPECT, "its agent missed its heartbeats")),
-        NodeState::Unknown => {
-            Some((false, Code::NODE_NOT_REPORTED, "it has not reported since the present leader took over"))
-        }
-        _ => None,
-    };
-    found.extend(silent.map(|(grave, code, message)| {
-        AttentionItem::new(grave, code.clone(), message, remedy::silent(view, &code))
-    }));
+    let mut found = Vec::from_iter(silence(view));
+    // What such a node last reported is probably about a Kong that has gone.
+    if view.ephemeral && !found.is_empty() {
+        return found;
+    }
+
     found.extend(view.errors.iter().filter(|error| error.ongoing).map(throws));
     for condition in &view.conditions {
         let code = Code::parse(&condition.code);

@@ -3,10 +3,12 @@
 use super::Remedy;
 use crate::codes::Code;
 use crate::node_state::NodeState;
-use crate::proto::v1::{NodeView, PluginView, StatusView};
+use crate::proto::v1::{FailedStartView, NodeView, PluginView, StatusView};
 
 /// Finds and fixes most problems of a node.
 const ON_NODE: &str = "on the node: kctl doctor --local --conf KONG.CONF --fix";
+/// An ephemeral node is usually a container, which has no kong.conf and is replaced instead of repaired.
+const IN_CONTAINER: &str = "replace the node; to find the cause first, run there: kctl doctor --local";
 
 impl From<&str> for Remedy {
     fn from(text: &str) -> Self {
@@ -22,10 +24,29 @@ impl From<String> for Remedy {
 
 pub fn silent(node: &NodeView, code: &Code) -> &'static str {
     match code {
-        _ if node.ephemeral => "nothing, if it has gone: kctl forgets it by itself",
+        _ if node.ephemeral => {
+            "nothing: kctl forgets a node that has gone, and one that reports again catches up"
+        }
         Code::NODE_LOST => "on the node: systemctl status kctl-node-agent",
         Code::NODE_SUSPECT => "wait a few seconds",
         _ => "wait a few seconds; then on the node: systemctl status kctl-node-agent",
+    }
+}
+
+/// The fix for a container of `group` whose Kong did not start for `reason`.
+pub fn failed_start(start: &FailedStartView, reason: &Code, group: &str) -> String {
+    let (plugin, group) = (&start.plugin, group_flag(group));
+    let kong = if start.kong_version.is_empty() { "VERSION" } else { &start.kong_version };
+    match (start.version.is_empty(), reason) {
+        (true, Code::IN_USE_NOT_ENABLED) => format!(
+            "kctl plugin install DIRECTORY-OF-{plugin} --all-nodes{group}, or delete its configurations in Kong"
+        ),
+        (true, _) => format!(
+            "{plugin} is not from kctl: go back to the former image, or correct the image or KONG_PLUGINS"
+        ),
+        (false, _) => format!(
+            "go back to the former image, or upgrade or remove {plugin}. To see what this Kong needs: kctl plugin lint --installed --kong {kong}{group}"
+        ),
     }
 }
 
@@ -64,6 +85,7 @@ impl<'a> RemedyFinder<'a> {
     pub fn of(&self, node: &NodeView, code: &Code, message: &str) -> Remedy {
         match code {
             Code::IN_USE_NOT_ENABLED | Code::STALE_ITERATOR => self.in_use(node, message),
+            Code::KONG_DOWN if node.ephemeral => IN_CONTAINER.into(),
             Code::KONG_DOWN => "on the node: systemctl start kong; if it does not start: kctl doctor --local --conf KONG.CONF".into(),
             // The message begins with the Kong on the node's disk.
             Code::RESTART_WOULD_FAIL | Code::VERSION_SKEW => format!(
@@ -90,6 +112,7 @@ impl<'a> RemedyFinder<'a> {
             Code::START_ENVIRONMENT_HIDDEN | Code::MIGRATIONS_UNFINISHED | Code::NO_PREFLIGHT | Code::LEFT_OVER
             | Code::AWAITS_START | Code::MIGRATIONS_NOT_OURS | Code::NGINX_CONF_DIFFERS
             | Code::REFERENCED_AFTER_REMOVAL => code.todo().into(),
+            _ if node.ephemeral => IN_CONTAINER.into(),
             _ => ON_NODE.into(),
         }
     }

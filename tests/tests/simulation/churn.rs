@@ -74,7 +74,7 @@ impl Churn {
                 self.proofs.remove(node);
                 return Ok(());
             }
-            EphemeralChange::Excuse { start } => start,
+            EphemeralChange::Excuse { start, .. } => start,
             EphemeralChange::Forget { start, .. } => {
                 self.proofs.remove(node);
                 start
@@ -120,7 +120,8 @@ impl Churn {
     }
 
     fn succeeded(&self, operation: &Operation, seen: &Seen<'_>) -> Judged {
-        let named = operation.unserved();
+        let mut named = operation.unserved();
+        named.extend(operation.churn.iter().flat_map(|churn| churn.absent.clone()));
         let silent = seen.truth.nodes.iter().filter(|(_, record)| record.silent_since().is_some());
         let mut missed =
             silent.map(|(node, _)| node).filter(|node| self.proved(node, operation).next().is_none());

@@ -4,6 +4,7 @@
 use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::{Failure, KongFacts};
 use kctl_shared::time::Timestamp;
@@ -99,7 +100,10 @@ pub(super) fn expire(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec
             _ if silence >= ephemeral.forget_after_ms => {
                 EphemeralChange::Forget { start: start(), cause: Departure::Silent }
             }
-            None => EphemeralChange::Excuse { start: start() },
+            None => EphemeralChange::Excuse {
+                start: start(),
+                is_absent: state.feature_level >= Level::FOUR && fleet.is_absent(node),
+            },
             Some(_) => return None,
         };
         Some(Command::ChangeEphemeral { node: node.clone(), change })

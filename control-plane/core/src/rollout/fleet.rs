@@ -14,6 +14,7 @@ use kctl_shared::spec::{Grant, KongState, NodeStatus, PluginStatus, Shipped};
 use kctl_shared::time::Timestamp;
 
 use super::detach::{LEASE_MARGIN_MS, LEASE_MS};
+use super::failed_starts::FailedStarts;
 use crate::state::ClusterState;
 use crate::state::command::Command;
 use crate::state::maintenance::{NodeChange, is_behind, known_since};
@@ -24,6 +25,8 @@ pub const SUSPECT_MS: u64 = 10_000;
 pub const LOST_MS: u64 = 15_000;
 /// How long after an election a node that has not reported yet counts as unknown rather than lost.
 pub const GRACE_MS: u64 = 30_000;
+/// A stream that ends this soon after a sign of life was closed by the other side. A cut one times out only after ten seconds.
+const HANG_UP_MS: u64 = 8_000;
 /// How long a person can approve an unregistered agent after its last try.
 const REFUSED_MS: u64 = 3_600_000;
 
@@ -36,6 +39,7 @@ pub struct Fleet {
     pub refused: BTreeMap<NodeId, RejectedAgent>,
     /// When a second copy of a connected agent last tried to connect, which it does every few seconds.
     pub clones: BTreeMap<NodeId, Timestamp>,
+    pub failed_starts: FailedStarts,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,6 +145,8 @@ pub struct AgentReport {
     pub boot: u64,
     /// Latest sign of life on the node's stream.
     pub last_seen: Timestamp,
+    /// When the node's latest stream ended.
+    pub closed_at: Option<Timestamp>,
     /// The agent may still act on an entity task until then, if the acknowledgement reached it.
     pub lease_until: Timestamp,
     /// Since when the entity task's scans have been empty.
@@ -164,6 +170,8 @@ pub struct AgentBuild {
     pub version: Arc<str>,
     /// `None`: one of the two builds of 0.1.0.
     pub level: Option<Level>,
+    /// It runs in Kong's container, so it stays away only while Kong does.
+    pub is_supervised: bool,
 }
 
 impl AgentReport {
@@ -253,6 +261,15 @@ impl Fleet {
                 _ => Liveness::Lost,
             },
         }
+    }
+
+    /// Whether a silent ephemeral node has probably ended or not started yet, and is not cut off. A node that has never reported
+    /// to this leader may have had nobody to say goodbye to.
+    pub fn is_absent(&self, node: &NodeId) -> bool {
+        self.reports.get(node).is_none_or(|report| {
+            let has_hung_up = report.closed_at.is_some_and(|at| at.since(report.last_seen) < HANG_UP_MS);
+            has_hung_up && report.build.is_supervised
+        })
     }
 
     /// See [`AgentReport::level`].

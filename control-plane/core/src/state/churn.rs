@@ -24,6 +24,9 @@ pub struct Churn {
     pub departed: BTreeSet<NodeId>,
     /// Nodes that went without being asked to, after the wave in this step told them to load the release.
     pub vanished: Vec<(usize, NodeId)>,
+    /// Absent nodes that the operation had not reached when it succeeded.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub absent: BTreeSet<NodeId>,
 }
 
 /// Why an ephemeral node has gone.
@@ -132,7 +135,7 @@ fn is_verified(operation: &Operation, kind: StepKind, node: &NodeId, record: &No
     entries.any(|entry| entry.verdict == Some(Verdict::Verified) && entry.grant > Some(record.since))
 }
 
-/// Names the silent nodes that an operation which succeeds has not reached. They may still serve.
+/// Names the silent nodes that an operation which succeeds has not reached. It excuses those that may still serve.
 pub(super) fn excuse_silent(state: &mut ClusterState, at: LogStamp, id: &OperationId) {
     let Some(operation) = state.operations.get_mut(id) else { return };
     let last = if operation.kind == OperationKind::Remove { StepKind::Purge } else { StepKind::Enable };
@@ -141,6 +144,10 @@ pub(super) fn excuse_silent(state: &mut ClusterState, at: LogStamp, id: &Operati
         let Some(since) = record.silent_since().filter(|_| record.group == operation.group) else { continue };
         let is_missed = operation.target.includes(node) && !is_verified(operation, last, node, record);
         if !is_missed || Mutant::SilentNodeUnnamed.is_planted() {
+            continue;
+        }
+        if record.ephemeral.as_ref().is_some_and(|ephemeral| ephemeral.is_absent) {
+            operation.churn.get_or_insert_default().absent.insert(node.clone());
             continue;
         }
 

@@ -5,6 +5,7 @@
 //!
 //! A silent node's Kong may still run. So the node leaves the steps of operations, but stays in the state: operations name it
 //! as excused, and the plugins that they remove become its leftovers. To take part again, it has to arrive again.
+//! An *absent* one has probably ended, or is still starting. Operations name it too, but are not partial because of it.
 //!
 //! A forgotten node leaves no record, not even in the audit log. Otherwise the state would grow with every pod, and pods would
 //! push the changes of people out of the audit log.
@@ -30,7 +31,11 @@ pub enum EphemeralChange {
     /// Creates a new record for the node. `replaces` is `Node.since` of its present record, or zero if it has none.
     Arrive { agent: EphemeralAgent, facts: NodeFacts, replaces: Grant },
     /// Operations go on without the silent node.
-    Excuse { start: AgentStart },
+    Excuse {
+        start: AgentStart,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_absent: bool,
+    },
     /// The node said goodbye, or was silent for too long.
     Forget { start: AgentStart, cause: Departure },
 }
@@ -74,11 +79,12 @@ pub(super) fn change(
             check_arrival(state, &node, &agent, replaces)?;
             arrive(state, at, &node, agent, facts);
         }
-        EphemeralChange::Excuse { start } => {
+        EphemeralChange::Excuse { start, is_absent } => {
             check_start(state, &node, &start)?;
             churn::depart(state, at, &node, Departure::Silent);
             if let Some(ephemeral) = state.nodes.get_mut(&node).and_then(|record| record.ephemeral.as_mut()) {
                 ephemeral.silent_since.get_or_insert(at.proposed_at);
+                ephemeral.is_absent = is_absent;
             }
         }
         EphemeralChange::Forget { start, cause } => {
@@ -139,7 +145,7 @@ fn arrive(state: &mut ClusterState, at: LogStamp, node: &NodeId, agent: Ephemera
     let former = maintenance::erase(state, node).filter(|former| former.nonce == start.nonce);
 
     let mut record = registration::new_node(state, at, group.clone(), start.nonce, start.boot, facts);
-    record.ephemeral = Some(Ephemeral { forget_after_ms, silent_since: None });
+    record.ephemeral = Some(Ephemeral { forget_after_ms, silent_since: None, is_absent: false });
     if let Some(former) = former {
         (record.hold, record.leaving) = (former.hold, former.leaving);
     }

@@ -9,6 +9,7 @@ use kctl_shared::level::Level;
 
 use super::command::{Command, Event, Rejection};
 use super::configs::Configs;
+use super::ephemeral::EphemeralChange;
 use super::maintenance::{GroupChange, NodeChange};
 use super::model::{ClusterState, Group};
 use super::operation::{Operation, OperationKind};
@@ -50,7 +51,10 @@ impl Command {
             Self::ChangeGroup { change, .. } => of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
             Self::SetConfigs { revision, .. } if revision.watch.is_some() => Level::FOUR,
-            Self::ConcludeWatch { .. } => Level::FOUR,
+            Self::ConcludeWatch { .. }
+            | Self::ChangeEphemeral { change: EphemeralChange::Excuse { is_absent: true, .. }, .. } => {
+                Level::FOUR
+            }
             Self::ChangeSealingKey { .. } | Self::ChangeEphemeral { .. } => Level::THREE,
             Self::ChangeAccess { change, .. } if change.is_for_ephemeral_nodes() => Level::THREE,
             Self::SetConfigs { .. }

@@ -239,6 +239,9 @@ pub struct Ephemeral {
     pub forget_after_ms: u64,
     /// Since when operations go on without it.
     pub silent_since: Option<Timestamp>,
+    /// It is silent, and probably has no running Kong.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_absent: bool,
 }
 
 impl Node {

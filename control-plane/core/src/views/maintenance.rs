@@ -121,6 +121,7 @@ impl ViewSources<'_> {
             config_drift: if group.configs.heal { "heal" } else { "report" }.into(),
             own_config: group.configs.in_files,
             signers: group.signers.iter().cloned().collect(),
+            failed_starts: self.failed_starts(name),
             configs_waiting: configs::waiting(self.state, self.fleet, self.now, name, &group.configs)
                 .map(|waiting| super::waiting_on(&waiting)),
             secret_fields: group

@@ -123,7 +123,8 @@ impl AgentStream {
 
         let now = Timestamp::now();
         let level = Level::reported(hello.feature_level).or(shown.map(|_| Level::TWO));
-        let build = AgentBuild { version: hello.agent_version.into(), level };
+        let is_supervised = hello.ephemeral.is_some_and(|told| told.supervised);
+        let build = AgentBuild { version: hello.agent_version.into(), level, is_supervised };
         let (handle, asks) =
             self.api.publisher.inventory.open(node, hello.boot_counter, hello.instance, build, now)?;
         self.api.publisher.inventory.certify(&handle.node, shown.map(|shown| shown.authority));

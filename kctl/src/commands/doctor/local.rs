@@ -7,7 +7,7 @@ use std::time::Duration;
 use kctl_node_agent::doctor::gather::{KongLocation, gather};
 use kctl_node_agent::doctor::repair::repair;
 use kctl_node_agent::doctor::{Facts, Finding, Repair, diagnose, passed};
-use kctl_node_agent::gateway::{Credentials, locate};
+use kctl_node_agent::gateway::Credentials;
 use kctl_shared::codes::Code;
 use serde::Serialize;
 
@@ -39,18 +39,19 @@ struct Report {
 }
 
 pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
-    let conf = args.conf.clone().unwrap_or_else(|| locate::usual_confs()[0].clone());
+    let absolute =
+        |path: &Option<PathBuf>| path.clone().map(|path| std::path::absolute(&path).unwrap_or(path));
+    let credentials = Credentials::new(
+        args.admin_token_file.clone(),
+        args.admin_cert_file.clone(),
+        args.admin_key_file.clone(),
+    );
+    let here = KongLocation::here(absolute(&args.conf), found(), credentials, LIMIT);
     let place = KongLocation {
-        conf: std::path::absolute(&conf).unwrap_or(conf),
-        prefix: args.prefix.clone().map(|p| std::path::absolute(&p).unwrap_or(p)),
-        nginx_conf: args.nginx_conf.clone().map(|p| std::path::absolute(&p).unwrap_or(p)),
-        bin: args.kong.clone().unwrap_or_else(found),
-        credentials: Credentials::new(
-            args.admin_token_file.clone(),
-            args.admin_cert_file.clone(),
-            args.admin_key_file.clone(),
-        ),
-        limit: LIMIT,
+        prefix: absolute(&args.prefix).or(here.prefix),
+        nginx_conf: absolute(&args.nginx_conf).or(here.nginx_conf),
+        bin: args.kong.clone().unwrap_or(here.bin),
+        ..here
     };
 
     let (mut facts, mut findings) = look(&place).await;

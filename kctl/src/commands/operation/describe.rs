@@ -25,6 +25,12 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
     for excuse in natural(&view.excused, |excuse| &excuse.node).into_iter().take(limit) {
         out.push_str(&format!("excused {}: {}\n", excuse.node, excuse.reason));
     }
+    if !view.absent.is_empty() {
+        out.push_str(&format!(
+            "gone or still starting, and not checked: {}\n",
+            kctl_shared::attention::names(&view.absent)
+        ));
+    }
     out.push_str(&waits(&view.waiting_on, limit));
 
     let mut lengths =

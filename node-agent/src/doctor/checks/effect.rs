@@ -33,7 +33,7 @@ fn refused(facts: &Facts) -> Vec<Finding> {
         };
         if !code.as_str().starts_with("KONG_") {
             found.push(
-                Finding::error(code, format!("Kong rejects {}", facts.conf_path.display()))
+                Finding::error(code, format!("Kong rejects {}", facts.conf_name()))
                     .because(failure)
                     .fix(format!("correct the file, then: {}", facts.load_command())),
             );
@@ -57,7 +57,7 @@ fn refused(facts: &Facts) -> Vec<Finding> {
 }
 
 fn wrong(facts: &Facts, difference: &Difference, other: Option<&std::path::Path>) -> Finding {
-    let path = facts.conf_path.display();
+    let path = facts.conf_name();
     let message = match other {
         Some(other) => {
             format!("Kong in {} runs with {}, not with {path}", facts.prefix.display(), other.display())
@@ -85,7 +85,7 @@ fn wrong(facts: &Facts, difference: &Difference, other: Option<&std::path::Path>
 fn unloaded(facts: &Facts, difference: &Difference) -> Finding {
     let message = format!(
         "{} has changes that Kong has not read yet: {}",
-        facts.conf_path.display(),
+        facts.conf_name(),
         difference.keys().join(", ")
     );
     let mut finding = Finding::warning(Code::CONF_NOT_PREPARED, message)
@@ -117,7 +117,7 @@ fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {
         let (conf, armed) = (facts.conf()?, facts.armed()?);
         let mut finding = Finding::error(
             Code::ENV_OVERRIDES_CONF,
-            format!("{key} in Kong's environment overrides {}", facts.conf_path.display()),
+            format!("{key} in Kong's environment overrides {}", facts.conf_name()),
         );
         if difference.plugins {
             finding = finding.detail(format!(
@@ -141,7 +141,7 @@ fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {
 
     let keys = difference.contradicted.iter().cloned().collect::<Vec<_>>().join(", ");
     (!keys.is_empty()).then(|| {
-        let message = format!("Kong runs with other values than {} sets: {keys}", facts.conf_path.display());
+        let message = format!("Kong runs with other values than {} sets: {keys}", facts.conf_name());
         Finding::warning(Code::CONF_NOT_IN_EFFECT, message)
             .detail("environment variables override them where Kong is started")
             .fix("change the variables there, or remove the lines from the file")
@@ -164,7 +164,7 @@ fn leaked(facts: &Facts) -> Option<Finding> {
                 .detail(format!("its files are in {directory}, which only {tail} covers; the next `kong` command without that LUA_PATH loses them"))
                 .fix(format!(
                     "add {tail} to lua_package_path in {}, then without LUA_PATH: {}",
-                    facts.conf_path.display(),
+                    facts.conf_name(),
                     facts.load_command()
                 )),
         );

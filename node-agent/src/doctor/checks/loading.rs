@@ -102,7 +102,7 @@ fn plugin(facts: &Facts, refused: &LoadFailure) -> Finding {
             .detail("the running Kong has loaded it without errors; it failed only in a scratch Kong without a database");
     }
 
-    let (key, conf) = (facts.key(), facts.conf_path.display());
+    let (key, conf) = (facts.key(), facts.conf_name());
     finding = finding.fix(match failure.code {
         Code::NO_HANDLER => {
             format!("install {shown}, or remove it from `{key}` in {conf}")
@@ -185,11 +185,7 @@ fn missing(facts: &Facts) -> Vec<Finding> {
             let finding = Finding::error(code, message)
                 .about(name)
                 .detail("its files are neither on lua_package_path nor in the default places")
-                .fix(format!(
-                    "install {name}, or remove it from `{}` in {}",
-                    facts.key(),
-                    facts.conf_path.display()
-                ));
+                .fix(format!("install {name}, or remove it from `{}` in {}", facts.key(), facts.conf_name()));
             dropped(facts, finding, name)
         })
         .collect()
@@ -214,7 +210,7 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
             format!("Kong has `{} = {}`", facts.key(), armed.names.join(","))
         }
         (_, Some(conf), _) => {
-            format!("`{} = {}` in {}", facts.key(), conf.names.join(","), facts.conf_path.display())
+            format!("`{} = {}` in {}", facts.key(), conf.names.join(","), facts.conf_name())
         }
         _ => "the list does not contain it".to_owned(),
     };
@@ -240,7 +236,7 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
         return finding.detail(&miss.message).fix(format!(
             "add {name} to `{}` in {}; {}",
             facts.key(),
-            facts.conf_path.display(),
+            facts.conf_name(),
             miss.fix
         ));
     }
@@ -257,7 +253,7 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
     let finding = finding.fix(format!(
         "add {name} to `{}` in {}, then: {}",
         facts.key(),
-        facts.conf_path.display(),
+        facts.conf_name(),
         facts.load_command()
     ));
     if managed {

@@ -15,7 +15,7 @@ pub fn place(facts: &Facts) -> String {
     if is_set_outside(facts) {
         return "KONG_LUA_PACKAGE_PATH, where Kong is started".to_owned();
     }
-    format!("lua_package_path in {}", facts.conf_path.display())
+    format!("lua_package_path in {}", facts.conf_name())
 }
 
 /// The advice to set the Lua path to `path` and load it.
@@ -23,7 +23,7 @@ pub fn write(facts: &Facts, path: &str) -> String {
     if is_set_outside(facts) {
         return format!("set KONG_LUA_PACKAGE_PATH={path} where Kong is started, then restart Kong");
     }
-    let conf = facts.conf_path.display();
+    let conf = facts.conf_name();
     format!("write `lua_package_path = {path}` in {conf}, then: {}", facts.load_command())
 }
 

@@ -76,7 +76,7 @@ fn alike(facts: &Facts, name: &str, files: &Files) -> Option<Finding> {
     let finding = finding.fix(format!(
         "write `{key} = {}` in {}, then: {}",
         names.join(","),
-        facts.conf_path.display(),
+        facts.conf_name(),
         facts.load_command()
     ));
     Some(finding.repair(Repair::List { add, remove: vec![name.to_owned()] }))

@@ -58,7 +58,7 @@ fn workers(facts: &Facts) -> Option<Finding> {
                 .fix(format!(
                     "add it to `{}` in {}, then: {}",
                     facts.key(),
-                    facts.conf_path.display(),
+                    facts.conf_name(),
                     facts.load_command()
                 ))
                 .repair(match name {

@@ -23,7 +23,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
                 ))
                 .fix(format!(
                     "install the server, or correct `{key}` in {}, then: {}",
-                    facts.conf_path.display(),
+                    facts.conf_name(),
                     facts.load_command()
                 ))
         })

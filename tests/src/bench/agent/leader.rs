@@ -119,6 +119,13 @@ impl AgentService for Sessions {
         unexpected()
     }
 
+    async fn report_failed_start(
+        &self,
+        _: Request<pb::FailedStartRequest>,
+    ) -> Answer<pb::FailedStartResponse> {
+        unexpected()
+    }
+
     async fn boot_artifact(&self, _: Request<pb::BootRequest>) -> Answer<Self::BootArtifactStream> {
         unexpected()
     }

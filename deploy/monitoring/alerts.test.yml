@@ -66,7 +66,7 @@ tests:
         eval_time: 30m
         exp_alerts:
           - exp_labels: {job: kctl, group: eu, plugin: p, severity: critical}
-            exp_annotations: {summary: 1 node(s) of group eu have not proven that they run p., action: kctl status}
+            exp_annotations: {summary: "Nodes of group eu that have not proven that they run p: 1.", action: kctl status}
       - alertname: KctlPluginErrors
         eval_time: 30m
         exp_alerts:

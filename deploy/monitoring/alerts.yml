@@ -78,7 +78,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Clients of {{ $value }} node(s) are served worse: {{ $labels.code }}."
+          summary: "Nodes whose clients are served worse ({{ $labels.code }}): {{ $value }}."
           action: kctl status
 
       - alert: KctlMemoryGrows
@@ -86,7 +86,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The memory of Kong's workers keeps growing on {{ $value }} node(s)."
+          summary: "Nodes on which the memory of Kong's workers keeps growing: {{ $value }}."
           action: kctl status
 
       - alert: KctlPluginErrors
@@ -108,7 +108,7 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} node(s) of group {{ $labels.group }} have not proven that they run {{ $labels.plugin }}."
+          summary: "Nodes of group {{ $labels.group }} that have not proven that they run {{ $labels.plugin }}: {{ $value }}."
           action: kctl status
 
       - alert: KctlOperationFailed

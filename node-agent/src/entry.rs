@@ -106,7 +106,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let identity = Identity::new(&config, ledger.record());
     // Observe Kong before the first message to the control plane, so that its first status is correct.
     let KongObservation { facts: kong, shipped, .. } = gateway.observe().await;
-    let first = NodeStatus { kong, shipped, ..NodeStatus::default() };
+    let first = NodeStatus { kong, shipped, configures: true, ..NodeStatus::default() };
     let (specs, incoming) = mpsc::channel(SPECS);
     let (status, reported) = watch::channel(first);
     let (lease, leased) = watch::channel(None);

@@ -15,6 +15,8 @@ from commands import Failure, check, create, eventually, forwarded, query, run
 
 CHART = os.environ.get("KCTL_TEST_CHART") or "tests/k8s/kong"
 REAL_IMAGE = os.environ.get("KCTL_TEST_IMAGE")
+IMAGE = REAL_IMAGE or "kctl-test-stand-in:3.9.1"
+FORMER_IMAGE = os.environ.get("KCTL_TEST_FORMER_IMAGE") if REAL_IMAGE else "kctl-test-stand-in:3.4.2"
 # The stand-in's database is a directory that its nodes share.
 DATASTORE = Path("/var/lib/datastore")
 
@@ -27,6 +29,7 @@ class Release:
     # Files in deploy/helm/kong, beside common.yaml.
     values: list[str]
     replicas: int
+    image: str = IMAGE
 
     def install(self) -> None:
         run("helm", "install", *self._arguments())
@@ -80,13 +83,11 @@ class Release:
             arguments += ["-f", f"deploy/helm/kong/{file}.yaml"]
 
         settings = [f"replicaCount={self.replicas}", "deployment.initContainers[0].image=kctl-test:1"]
-        if REAL_IMAGE:
-            repository, tag = REAL_IMAGE.rsplit(":", 1)
-            settings += [f"image.repository={repository}"]
-            arguments += ["--set-string", f"image.tag={tag}", "--set-string", "env.anonymous_reports=off"]
-        else:
+        repository, tag = self.image.rsplit(":", 1)
+        arguments += ["--set-string", f"image.repository={repository},image.tag={tag},env.anonymous_reports=off"]
+        if not REAL_IMAGE:
             settings += [
-                "image.repository=kctl-test-stand-in,image.tag=3.9.1,env.pg_host=/datastore",
+                "env.pg_host=/datastore",
                 "deployment.userDefinedVolumes[1].name=datastore",
                 f"deployment.userDefinedVolumes[1].hostPath.path={DATASTORE}",
                 "deployment.userDefinedVolumeMounts[1].name=datastore",

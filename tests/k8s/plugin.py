@@ -12,10 +12,12 @@ from commands import attempt, check, eventually, query, run, say
 from gateway import Release, name
 
 # Kong loads it, but it throws in every request.
-_THROWS = "function Handler:access(conf) return conf.missing.field end\n"
+THROWS = "function Handler:access(conf) return conf.missing.field end\n"
+# Kong 3.8 moved this module.
+NEEDS_FORMER_KONG = 'require "kong.tracing.propagation"\n'
 
 
-def write(version: str, throws: bool = False) -> str:
+def write(version: str, more: str = "") -> str:
     """Writes a release that puts its version into a header, and returns its directory."""
     directory = Path("hello")
     if not directory.exists():
@@ -23,14 +25,14 @@ def write(version: str, throws: bool = False) -> str:
     (directory / "kong/plugins/hello/handler.lua").write_text(
         f'local Handler = {{ PRIORITY = 870, VERSION = "{version}" }}\n'
         "function Handler:header_filter(conf) kong.response.set_header(conf.header, Handler.VERSION) end\n"
-        f"{_THROWS if throws else ''}return Handler\n"
+        f"{more}return Handler\n"
     )
     return f"./{directory}"
 
 
-def install(version: str, *options: str, throws: bool = False) -> str:
+def install(version: str, *options: str, more: str = "") -> str:
     """Starts an install, and returns the id of its operation."""
-    return str(query("kctl", "plugin", "install", write(version, throws), "--all-nodes", "--detach", *options)["id"])
+    return str(query("kctl", "plugin", "install", write(version, more), "--all-nodes", "--detach", *options)["id"])
 
 
 def remove(*options: str) -> str:

@@ -1,8 +1,11 @@
 """The scenarios of tests/kubernetes. They run one after another, on one release of the members."""
 
+import functools
 import sys
+import time
 import traceback
 from collections.abc import Callable
+from typing import Any
 
 import gateway
 import members
@@ -54,7 +57,7 @@ def postgres() -> None:
 
     say("throwing upgrade, while scaling from 4 pods to 1")
     with Traffic(proxy, statuses=(200, 500)):
-        with plugin.during(plugin.install("0.3.0", *BAKE, throws=True), code="PLUGIN_THROWS"):
+        with plugin.during(plugin.install("0.3.0", *BAKE, more=plugin.THROWS), code="PLUGIN_THROWS"):
             kong.scale(1)
         settle("0.2.0")
 
@@ -143,6 +146,40 @@ def hybrid() -> None:
     uninstall(control, data)
 
 
+def image() -> None:
+    """An image of Kong that cannot load the plugin is named in the status, and a new release mends the rollout."""
+    if not gateway.FORMER_IMAGE:
+        say("skipped without KCTL_TEST_FORMER_IMAGE")
+        return
+
+    def attention() -> list[dict[str, Any]]:
+        return [item for item in query("kctl", "status")["attention"] if item["code"] == "START_FAILED"]
+
+    def runs_only_another_kong(former: str) -> None:
+        nodes = query("kctl", "node", "list")
+        check(len(nodes) == 1 and nodes[0]["kong_version"] not in ("", former), f"the nodes are {nodes}")
+
+    gateway.start_database()
+    for major, shape in enumerate(["dbless", "postgres"], start=3):
+        kong = Release("kong", [shape], replicas=1, image=gateway.FORMER_IMAGE)
+        kong.install()
+        plugin.await_nodes(None, kong)
+        plugin.await_end(plugin.install(f"{major}.0.0", more=plugin.NEEDS_FORMER_KONG))
+        former = query("kctl", "node", "list")[0]["kong_version"]
+
+        say(f"{shape}: upgrade the image")
+        kong.image, begun = gateway.IMAGE, time.monotonic()
+        kong.upgrade()
+        eventually(lambda: check("kong.tracing.propagation" in str(attention()), "the status does not name the pod"))
+        say(f"  named {time.monotonic() - begun:.0f} s after the start of helm upgrade: {attention()[0]['message']}")
+
+        plugin.await_end(plugin.install(f"{major}.1.0"))
+        check(not attention(), "the status still names the former release")
+        eventually(functools.partial(runs_only_another_kong, former))
+        plugin.await_end(plugin.remove())
+        uninstall(kong)
+
+
 def members_change() -> None:
     """The members' chart keeps its Secrets, and replaces a member."""
     say("upgrade with another group")
@@ -212,6 +249,7 @@ SCENARIOS: dict[str, Callable[[], None]] = {
     "postgres": postgres,
     "dbless": dbless,
     "hybrid": hybrid,
+    "image": image,
     "members": members_change,
 }
 

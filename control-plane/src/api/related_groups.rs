@@ -78,7 +78,9 @@ impl Api {
             if !without.is_empty() {
                 return format!(
                     "Do not configure the plugin yet: {} {} the same database without it, and Kong would \
-                     not start again there. First run: kctl plugin enable {plugin} --all-nodes{}.", names(&without), plural::verb(without.len(), "use"),
+                     not start again there. First run: kctl plugin enable {plugin} --all-nodes{}.",
+                    names(&without),
+                    plural::verb(without.len(), "use"),
                     group_flag(group.as_str())
                 );
             }

@@ -74,8 +74,8 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     for version in ["1.0.0", "2.0.0"] {
         plugins::needs_dict(cluster.temp(), "x", version, "x_cache", dict);
     }
-    write(cluster.temp(), "x-1.0.0/kong/plugins/x/more.lua", "return require 'kong.tools.acme'");
-    write(cluster.temp(), "x-1.0.0/kong/tools/acme.lua", "return {}");
+    write(cluster.temp(), "x-1.0.0/kong/plugins/x/more.lua", "return require 'resty.http'");
+    write(cluster.temp(), "x-1.0.0/resty/http.lua", "return {}");
     run("plugin keygen").ok();
     run("group set prod --signed-by kctl.pub").ok();
     run(PROMOTE).fails_with("PLUGIN_NOT_INSTALLED");

@@ -2,6 +2,7 @@
 
 mod best_effort;
 mod processes;
+mod second_day;
 mod settings;
 
 use std::fs;

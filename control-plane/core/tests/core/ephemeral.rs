@@ -18,6 +18,7 @@ use kctl_shared::audit::verify;
 use kctl_shared::certificate::UNLIMITED_USES;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
+use kctl_shared::time::Timestamp;
 
 use crate::configs::revision;
 use crate::pods::{FORGET_AFTER_MS, PERSON, Pods, node};
@@ -319,4 +320,22 @@ fn pods_that_came_and_went_leave_nothing_behind() {
     assert!(
         many.state.nodes.keys().eq(many.running.keys()) && many.fleet.reports.keys().eq(many.running.keys())
     );
+}
+
+#[test]
+fn only_a_pod_whose_stream_was_closed_makes_no_result_partial() {
+    for (is_supervised, closed_after_ms, is_partial) in
+        [(true, 0, false), (true, 10_000, true), (false, 0, true)]
+    {
+        let mut pods = installed(&["a", "b"]);
+        pods.silence("b");
+        let report = pods.fleet.reports.get_mut(&node("b")).unwrap();
+        report.build.is_supervised = is_supervised;
+        report.closed_at = Some(Timestamp(report.last_seen.0 + closed_after_ms));
+        pods.remove();
+
+        let operation = pods.finish();
+        let is_named = operation.churn.as_ref().is_some_and(|churn| churn.absent.contains(&node("b")));
+        assert_eq!((operation.is_partial(), is_named), (is_partial, !is_partial), "{closed_after_ms}");
+    }
 }

@@ -59,6 +59,11 @@ impl<'a> Attention<'a> {
 }
 
 impl<'a> Row<'a> {
+    /// A container that did not start is no node.
+    fn has_node_pages(&self) -> bool {
+        self.item.code != Code::START_FAILED
+    }
+
     fn new(item: &'a AttentionView) -> Self {
         let (tone, symbol) = mood(item);
         let operation = (item.code == Code::OPERATION_WAITING).then(|| link::operation(&item.subject));

@@ -167,8 +167,10 @@ impl Agent {
     ) -> NodeObservation {
         let record = self.ledger.record();
         let unproven = verified.check(&*self.gateway, &record.proven, &kong).await.err();
+        let stored = self.packages.stored();
         let mut observed = NodeObservation {
-            stored: self.packages.stored(),
+            conflicts: self.packages.conflicts(&stored, &record.proven),
+            stored,
             proven: record.proven.clone(),
             next_start: record.next_start.clone(),
             proof_holds: unproven.is_none(),

@@ -74,6 +74,20 @@ pub struct WantedPlugins {
 }
 
 impl WantedPlugins {
+    /// Lists the release, or with `None` unlists the plugin.
+    pub fn change(&mut self, plugin: &PluginName, release: Option<&ReleaseRef>) {
+        self.unlisted.remove(plugin);
+        match release {
+            Some(release) => {
+                self.listed.insert(plugin.clone(), release.clone());
+            }
+            None => {
+                self.listed.remove(plugin);
+                self.unlisted.insert(plugin.clone());
+            }
+        }
+    }
+
     /// The nginx settings that the listed plugins need in kong.conf.
     pub fn nginx(&self) -> BTreeSet<NginxSetting> {
         self.listed.values().flat_map(ReleaseRef::sets).cloned().collect()

@@ -5,12 +5,13 @@
 //!
 //! Plugins that wait for a reload share one. If that fails, each gets its own, to find the plugin that causes the
 //! failure. Plugins that are in use but not listed are always added together, because Kong rejects a list that lacks
-//! one of them.
+//! one of them. So are plugins whose shared module changes.
 //!
 //! After drift, the agent restores a changed kong.conf without a reload if Kong still runs the right plugins. Changed
 //! files need a reload, because Kong may have loaded them.
 #![deny(clippy::disallowed_methods)]
 
+mod companions;
 mod round;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,8 @@ use crate::gateway::Preflight;
 use crate::gateway::{KongObservation, WantedPlugins};
 use crate::ledger::DrainState;
 use crate::next_start::NextStart;
+use companions::Choice;
+pub use companions::Conflicts;
 use round::{Next, PluginRound};
 
 /// The observed state of the node.
@@ -35,6 +38,7 @@ pub struct NodeObservation {
     pub kong: KongObservation,
     /// Releases on the node, each with the method that placed it. Their files were synced and then hashed again.
     pub stored: BTreeMap<PluginName, BTreeSet<Placement>>,
+    pub conflicts: Conflicts,
     /// The last proven configuration. The agent restores it when a new one fails.
     pub proven: WantedPlugins,
     /// The parts of `proven` that were arranged while Kong was down.
@@ -65,6 +69,12 @@ pub struct NodeObservation {
     pub held: BTreeMap<PluginName, Option<ReleaseRef>>,
     /// Why the agent no longer reloads Kong to repair it.
     pub repairs_stopped: Option<Failure>,
+}
+
+impl NodeObservation {
+    fn has_stored(&self, plugin: &PluginName, release: &ReleaseRef) -> bool {
+        self.stored.get(plugin).is_some_and(|stored| stored.contains(&release.placement()))
+    }
 }
 
 /// Settings from the node's own configuration that control how the agent works.
@@ -127,14 +137,16 @@ fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now:
     let mut turns = Vec::new();
     for round in &rounds {
         match round.next() {
-            Some(Next::Now(action)) => actions.push(*action),
+            Some(Next::Now(action)) => actions.extend(with_companions(*action, spec, observed)),
             Some(Next::Turn) => turns.push(round),
             None => {}
         }
     }
+    let ready: BTreeSet<_> = turns.iter().map(|turn| turn.plugin.clone()).collect();
+    turns.retain(|turn| turn.companions(spec).is_some_and(|all| all.is_subset(&ready)));
 
     // Where the policy asks for it, drain the node before the reload.
-    match enact(&turns, &rounds, observed, now) {
+    match enact(&turns, &rounds, spec, observed, now) {
         Some(Action::Enact { plugins, wanted }) => {
             let drained = drain(observed, true, Some(&plugins));
             let ready = observed.traffic == DrainState::Out || !observed.policy.drains;
@@ -163,6 +175,20 @@ fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now:
     actions
 }
 
+/// `None` while the files of a companion are not there.
+fn with_companions(mut action: Action, spec: &NodeSpec, observed: &NodeObservation) -> Option<Action> {
+    match &mut action {
+        Action::Preflight { plugin, wanted, .. } => {
+            companions::add(wanted, plugin, Choice::Staged, spec, observed)?
+        }
+        Action::Arrange { plugin, wanted, .. } => {
+            companions::add(wanted, plugin, Choice::Enabled, spec, observed)?
+        }
+        _ => return Some(action),
+    };
+    Some(action)
+}
+
 /// Takes the node out of the load balancer, or brings it back once Kong serves. Does nothing without hooks.
 fn drain(
     observed: &NodeObservation,
@@ -185,6 +211,7 @@ fn drain(
 fn enact(
     turns: &[&PluginRound<'_>],
     rounds: &[PluginRound<'_>],
+    spec: &NodeSpec,
     observed: &NodeObservation,
     now: Timestamp,
 ) -> Option<Action> {
@@ -199,10 +226,13 @@ fn enact(
         Some(one) => vec![one],
         None => turns.iter().copied().chain(missing()).collect(),
     };
+    let all: BTreeSet<_> = together.iter().filter_map(|turn| turn.companions(spec)).flatten().collect();
+    let together = || rounds.iter().filter(|round| all.contains(round.plugin));
+
     let mut wanted = observed.proven.clone();
     wanted.generation = None;
-    together.iter().for_each(|turn| turn.change(&mut wanted, turn.spec.enabled.as_ref()));
-    let plugins = together.iter().map(|t| (t.plugin.clone(), t.spec.grant)).collect();
+    together().for_each(|turn| wanted.change(turn.plugin, turn.spec.enabled.as_ref()));
+    let plugins = together().map(|t| (t.plugin.clone(), t.spec.grant)).collect();
     Some(Action::Enact { plugins, wanted })
 }
 

@@ -9,9 +9,9 @@ use kctl_shared::spec::{EntityTask, Grant, HoldSpec, NodeSpec, PluginSpec, Signa
 
 use crate::state::configs::suspended;
 use crate::state::ephemeral::{self, EphemeralAgent};
-use crate::state::leftovers;
 use crate::state::model::{ClusterState, Group, Node, Plugin};
 use crate::state::operation::{EntityWork, Operation, OperationKind, Phase, Step, StepKind, StepPhase};
+use crate::state::{conflict, leftovers};
 
 /// The spec of `node`; empty for a node that is not registered.
 pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
@@ -73,6 +73,8 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
             spec.task = Some(task);
         }
     }
+
+    hold_back_conflicts(state, group, &mut spec);
 
     // Signatures follow the staged releases, so the plugins must be complete by now.
     let named = spec.plugins.values().flat_map(|plugin| &plugin.staged);
@@ -186,6 +188,24 @@ fn plugin_spec(
         }
     }
     named.then_some(spec)
+}
+
+/// The operations of a batch reach a node one after another. A release that shares a module with another plugin is enabled only
+/// while that plugin's release has the same module, so that Kong can load every spec.
+fn hold_back_conflicts(state: &ClusterState, group: &Group, spec: &mut NodeSpec) {
+    let enabled = |plugin: &PluginSpec| state.releases.get(&plugin.enabled.as_ref()?.digest);
+    let is_early = |spec: &NodeSpec, name: &PluginName, plugin: &Plugin| {
+        state.operations.get(plugin.operation.as_ref()?)?.batch.as_ref()?;
+        let new = enabled(spec.plugins.get(name)?).filter(|r| Some(r.digest) != plugin.release)?;
+        let mut others = spec.plugins.values().filter_map(enabled).filter(|other| other.plugin != *name);
+        others.find_map(|other| conflict(new, other))
+    };
+
+    while let Some((name, plugin)) = group.plugins.iter().find(|(n, p)| is_early(spec, n, p).is_some()) {
+        let former = plugin.installed().filter(|_| plugin.target.includes(&spec.node));
+        let former = former.and_then(|installed| state.release_ref(installed));
+        spec.plugins.entry(name.clone()).and_modify(|held| held.enabled = former);
+    }
 }
 
 /// Whether `grant` lets the node enable a release that the operation watches on traffic.

@@ -35,7 +35,7 @@ mod registration;
 mod restored;
 
 pub use audit::{CONTROL_PLANE, is_within};
-pub use catalogue::{is_signed, no_conflict, same_content};
+pub use catalogue::{conflict, is_signed, no_conflict, same_content};
 pub use command::{Command, Event, LogStamp, Rejection};
 pub use model::{ClusterState, SealingKey};
 pub use pin::not_pinned;
@@ -73,7 +73,7 @@ pub fn apply_by(
             registration::register_node(state, at, node, group, nonce, boot, facts)
         }
         Command::RegisterRelease { release } => catalogue::register_release(state, at, release),
-        Command::StartOperation { operation } => lifecycle::start(state, at, *operation),
+        Command::StartOperation { operation } => lifecycle::start(state, at, *operation, &[]),
         Command::StartBatch { operations } => batch::start(state, at, operations),
         Command::Dispatch { operation, step, nodes } => {
             progress::dispatch(state, at, &operation, step, nodes)

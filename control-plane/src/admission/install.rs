@@ -14,7 +14,7 @@ use crate::rollout::runbook;
 use crate::state::installed::InstalledRelease;
 use crate::state::model::{ClusterState, Plugin, Target};
 use crate::state::operation::OperationKind;
-use crate::state::{is_signed, no_conflict, not_pinned, same_content};
+use crate::state::{is_signed, not_pinned, same_content};
 use crate::views::ViewSources;
 
 pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Decision, Fault> {
@@ -29,7 +29,6 @@ pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Deci
     let digest: Digest = r.digest.parse().map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))?;
     let version = version_of(state, &requested, &digest, r)?;
     requested.busy(state)?;
-    no_conflict(state, &requested.group, &requested.plugin, &digest)?;
     let new = if r.dry_run { r.signature.as_str() } else { "" };
     is_signed(state, &requested.group, &requested.plugin, &digest, new)?;
     not_pinned(state, &requested.group, &requested.plugin, &version)?;

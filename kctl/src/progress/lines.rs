@@ -34,7 +34,7 @@ impl Lines {
         let place = self.ended.len().to_string();
         let mut due = BTreeMap::<_, Vec<&WaitingOn>>::new();
         for wait in &view.waiting_on {
-            if self.waits.is_due(&place, &Code::parse(&wait.reason), &wait.node) {
+            if self.waits.is_news(&place, wait) {
                 due.entry(&wait.reason).or_default().push(wait);
             }
         }

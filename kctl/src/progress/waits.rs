@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use kctl_shared::codes::Code;
+use kctl_shared::proto::v1::WaitingOn;
 use tokio::time::Instant;
 
 /// How long a log stays silent before it says which ordinary work is in progress.
@@ -32,6 +33,18 @@ impl Waits {
     /// Notes that the command has printed progress.
     pub fn advanced(&mut self) {
         self.last_line = Instant::now();
+    }
+
+    /// As [`Self::is_due`], and once more whenever a wait that was explained gets another cause.
+    pub fn is_news(&mut self, place: &str, wait: &WaitingOn) -> bool {
+        let reason = Code::parse(&wait.reason);
+        let was_explained = self.explained.contains(&format!("{place} {reason}"));
+        let is_due = self.is_due(place, &reason, &wait.node);
+
+        // A wait that only counts is the same wait.
+        let cause = wait.message.replace(|c: char| c.is_ascii_digit(), "");
+        let is_new = (is_due || was_explained) && self.explained.insert(format!("{place} {reason}: {cause}"));
+        is_due || is_new && reason != Code::IN_PROGRESS
     }
 
     /// Whether to explain a wait now; true once for each `place`. An obstacle is due at once and for each node, ordinary work only

@@ -17,6 +17,7 @@ use super::Packages;
 use super::disk::{failed, make_dirs, sync_dirs, write_new};
 use crate::durable;
 use crate::gateway::{WantedPlugins, extras_list};
+use crate::reconcile::Conflicts;
 
 /// The relative path from the directory of `path` in a generation to the Lua directory. Relative links still work if
 /// that is mounted elsewhere.
@@ -91,6 +92,37 @@ impl Packages {
         self.generation(number, wanted, Links::Placed, &stubs.collect())
     }
 
+    /// The conflicts between releases of which at least one is not `proven`. So a node at rest reads no module.
+    pub fn conflicts(
+        &self,
+        stored: &BTreeMap<PluginName, BTreeSet<Placement>>,
+        proven: &WantedPlugins,
+    ) -> Conflicts {
+        let all = || stored.iter().flat_map(|(plugin, all)| all.iter().map(|p| (plugin.clone(), p.clone())));
+        let is_proven = |(plugin, placement): &(PluginName, Placement)| {
+            proven.listed.get(plugin).is_some_and(|release| release.placement() == *placement)
+        };
+
+        let mut conflicts = Conflicts::new();
+        for one in all().filter(|one| !is_proven(one)) {
+            let own = self.extras(&one.0, &one.1);
+            for other in all().filter(|other| !own.is_empty() && other.0 != one.0) {
+                let differs = |path: &String| {
+                    own.contains(path)
+                        && self.content(&one.0, &one.1, path) != self.content(&other.0, &other.1, path)
+                };
+                if self.extras(&other.0, &other.1).iter().any(differs) {
+                    conflicts.extend([[one.clone(), other.clone()], [other, one.clone()]]);
+                }
+            }
+        }
+        conflicts
+    }
+
+    fn content(&self, plugin: &PluginName, placement: &Placement, extra: &str) -> Option<Digest> {
+        fs::read(self.kept_root(plugin, placement).join(extra)).ok().map(|bytes| Digest::of(&bytes))
+    }
+
     /// The links of a generation for `wanted`: relative paths with their targets.
     ///
     /// # Errors
@@ -116,7 +148,7 @@ impl Packages {
             let placement = release.placement();
             let (kept, placed) = (self.kept_root(plugin, &placement), self.placed_root(plugin, &placement));
             for extra in self.extras(plugin, &placement) {
-                let content = fs::read(kept.join(&extra)).ok().map(|bytes| Digest::of(&bytes));
+                let content = self.content(plugin, &placement, &extra);
                 let below = wanted.listed.keys().find(|p| extra.starts_with(&format!("kong/plugins/{p}/")));
                 let other = brought.get(&extra).filter(|(_, c)| *c != content).map(|(p, _)| *p).or(below);
                 if let Some(other) = other {

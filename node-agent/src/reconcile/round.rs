@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use kctl_shared::method::Method;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{KongState, Placement, PluginSpec, ReleaseRef};
+use kctl_shared::spec::{KongState, NodeSpec, Placement, PluginSpec, ReleaseRef};
 use kctl_shared::time::Timestamp;
 
+use super::companions::{self, Choice};
 use super::{NodeObservation, how, is_ready_to_start, undone};
 use crate::action::Action;
 use crate::attempts::Attempts;
@@ -62,7 +63,9 @@ impl PluginRound<'_> {
     /// Fetches missing files and runs the preflight that the spec asks for.
     fn work(&self) -> Option<Next> {
         let (plugin, grant) = (self.plugin, self.spec.grant);
-        if let Some(release) = self.spec.staged.iter().find(|r| !self.stored(r) || self.is_damaged(r)) {
+        if let Some(release) =
+            self.spec.staged.iter().find(|r| !self.observed.has_stored(plugin, r) || self.is_damaged(r))
+        {
             let release = release.clone();
             return Some(Next::now(Action::Fetch { plugin: plugin.clone(), grant, release }));
         }
@@ -167,10 +170,6 @@ impl PluginRound<'_> {
         ours && self.observed.policy.heal && damaged.is_some_and(|d| d.contains(&release.placement()))
     }
 
-    fn stored(&self, release: &ReleaseRef) -> bool {
-        self.observed.stored.get(self.plugin).is_some_and(|s| s.contains(&release.placement()))
-    }
-
     fn passed(&self, release: Option<&ReleaseRef>, how: Preflight) -> bool {
         self.attempts.has_passed(self.plugin, release, how)
     }
@@ -180,21 +179,14 @@ impl PluginRound<'_> {
     fn wanted(&self, release: Option<&ReleaseRef>) -> WantedPlugins {
         let mut wanted = self.observed.proven.clone();
         wanted.generation = None;
-        self.change(&mut wanted, release);
+        wanted.change(self.plugin, release);
         wanted
     }
 
-    pub(super) fn change(&self, wanted: &mut WantedPlugins, release: Option<&ReleaseRef>) {
-        wanted.unlisted.remove(self.plugin);
-        match release {
-            Some(release) => {
-                wanted.listed.insert(self.plugin.clone(), release.clone());
-            }
-            None => {
-                wanted.listed.remove(self.plugin);
-                wanted.unlisted.insert(self.plugin.clone());
-            }
-        }
+    /// The plugins that a reload for this one has to change, itself included; `None` while files of one are missing.
+    pub(super) fn companions(&self, spec: &NodeSpec) -> Option<BTreeSet<PluginName>> {
+        let mut wanted = self.wanted(self.spec.enabled.as_ref());
+        companions::add(&mut wanted, self.plugin, Choice::Enabled, spec, self.observed)
     }
 
     fn is_as_wanted(&self) -> bool {

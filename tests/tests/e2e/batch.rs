@@ -1,7 +1,10 @@
 //! Several plugins in one command: either all of their operations begin or none, and each node reloads once for all.
 
+use std::path::PathBuf;
+
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::process::{hold, signal};
+use kctl_tests::shapes::{kong, stop_kong, text};
 use kctl_tests::{plugins, until};
 use serde_json::Value;
 
@@ -141,4 +144,73 @@ fn a_failed_install_rolls_the_whole_batch_back() {
     }
     let phases: Vec<_> = operations(&cluster).iter().map(|o| o["phase"].clone()).collect();
     assert_eq!(phases.iter().filter(|p| **p == "Failed").count(), 3, "{phases:?}");
+}
+
+/// A release that brings the module `motto` in its own version, and loads with no other.
+fn with_motto(cluster: &Cluster, name: &str, version: &str) -> PathBuf {
+    let code = format!(
+        "assert(require('motto') == '{version}')\n\
+         function Handler:init_worker() assert(not io.open(ngx.config.prefix() .. '/{name}-{version}'), 'poisoned') end"
+    );
+    let root = plugins::with_code(cluster.temp(), name, version, &code);
+    std::fs::write(root.join("motto.lua"), format!("return '{version}'")).unwrap();
+    root
+}
+
+fn install_both(cluster: &Cluster, version: &str, more: &[&str]) -> KctlOutput {
+    let sources = ["seal", "stamp"].map(|name| with_motto(cluster, name, version));
+    let sources = sources.each_ref().map(|path| path.to_str().unwrap());
+    cluster.kctl(&[&["plugin", "install"], &sources[..], &["--all-nodes", "--bake", "0s"], more].concat())
+}
+
+fn assert_both_run(cluster: &Cluster, version: &str) {
+    for name in ["seal", "stamp"] {
+        assert_eq!(cluster.loaded_on(name), vec![Some(version.to_owned()); cluster.nodes().len()]);
+    }
+}
+
+#[test]
+fn plugins_change_a_shared_module_in_one_reload_and_roll_back_together() {
+    let cluster = Cluster::start(1, 2);
+    install_both(&cluster, "1.0.0", &[]).ok();
+    cluster.install(&with_motto(&cluster, "seal", "2.0.0")).fails_with("MODULE_CONFLICT");
+
+    let before = hups(&cluster);
+    install_both(&cluster, "2.0.0", &[]).ok();
+    assert_both_run(&cluster, "2.0.0");
+    assert_eq!(hups(&cluster), before.iter().map(|n| n + 1).collect::<Vec<_>>());
+
+    std::fs::write(format!("{}/stamp-3.0.0", text(&cluster.nodes()[1], "prefix")), "").unwrap();
+    let before = hups(&cluster)[0];
+    install_both(&cluster, "3.0.0", &[]).fails_with("poisoned");
+    assert_both_run(&cluster, "2.0.0");
+    assert_eq!(hups(&cluster)[0], before + 2);
+
+    install_both(&cluster, "1.0.0", &["--allow-downgrade"]).ok();
+    assert_both_run(&cluster, "1.0.0");
+}
+
+#[test]
+fn a_node_that_missed_the_change_of_a_shared_module_catches_up() {
+    let cluster = Cluster::start_with(1, 3, &["--no-restart"]);
+    install_both(&cluster, "1.0.0", &[]).ok();
+    let nodes = cluster.nodes();
+    hold(&nodes[1]["agent_pid"]);
+    stop_kong(&nodes[2]);
+
+    let begun: Value =
+        serde_json::from_str(&install_both(&cluster, "2.0.0", &["--detach", "-o", "json"]).ok()).unwrap();
+    cluster.kctl(&["operation", "excuse", text(&begun, "batch"), "--node", "kong-2", "-m", "away"]).ok();
+    until("the operations to end", || {
+        operations(&cluster).iter().all(|o| o["phase"] == "Succeeded").then_some(())
+    });
+
+    signal(&nodes[1]["agent_pid"], "CONT");
+    kong(&nodes[2], &["start", "-c", text(&nodes[2], "conf"), "-p", text(&nodes[2], "prefix")]);
+    until("all nodes to catch up", || {
+        let status = cluster.json(&["status"]);
+        let is_new = cluster.loaded_on("seal").iter().all(|version| version.as_deref() == Some("2.0.0"));
+        (is_new && status["attention"].as_array()?.is_empty()).then_some(())
+    });
+    assert_both_run(&cluster, "2.0.0");
 }

@@ -239,10 +239,10 @@ fn nodes_that_could_not_restart_are_reported_everywhere_with_the_fix() {
     assert!(others.iter().all(|node| seen.contains(&id(node))), "{seen}");
     // The page follows the status a moment later.
     let address = format!("{}/", cluster.members()[0]["http"].as_str().unwrap());
-    let page = until("the page's title to name both nodes", || {
+    let page = until("the page's title to count both nodes", || {
         let page = cluster.page(&address)?.1.as_str()?.to_owned();
         let title = page.split_once("<title>")?.1.split_once("</title>")?.0;
-        others.iter().all(|node| title.contains(&id(node))).then(|| page.clone())
+        title.contains("IN_USE_NOT_ENABLED on 2 nodes").then(|| page.clone())
     });
     assert!(seen.contains(cure) && page.contains(cure) && !page.contains("tile good"), "{page}");
     let doctor = cluster.kctl(&["doctor"]);

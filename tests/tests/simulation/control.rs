@@ -184,7 +184,7 @@ impl Member {
     /// The node's stream has ended.
     pub fn close(&mut self, node: &NodeId) {
         if let Some(served) = self.sessions.remove(node) {
-            self.inventory.close(&served.ticket);
+            self.inventory.close(&served.ticket, Timestamp::default());
         }
     }
 

@@ -233,6 +233,7 @@ fn agent(sim: &mut Sim<'_>, name: &str, root: &Path, world: &Shared) {
             signed_by: Default::default(),
             hooks: None,
             ephemeral: false,
+            is_supervised: false,
             forget_after: Duration::ZERO,
         };
         let gateway = Arc::new(Kong { node: node.clone(), world: world.clone() });

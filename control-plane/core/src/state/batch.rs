@@ -8,13 +8,14 @@
 use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::PluginName;
 
 use super::command::{Event, LogStamp, Rejection};
 use super::lifecycle;
 use super::model::ClusterState;
-use super::operation::{Operation, OperationKind, Phase, Step};
+use super::operation::{Operation, OperationKind, Phase, Step, StepKind};
 
 /// Most operations in a batch; one reload should not bring in more.
 pub const MAX_BATCH: usize = 32;
@@ -40,9 +41,10 @@ pub(super) fn start(
     // Work on a copy, so that one rejected operation leaves no trace of the others.
     let mut next = state.clone();
     let (mut events, mut refused) = (Vec::new(), Vec::new());
-    for operation in operations {
+    let in_step: Vec<_> = operations.iter().map(|o| in_step(state, o, &operations)).collect();
+    for (operation, in_step) in operations.into_iter().zip(in_step) {
         let plugin = operation.plugin.clone();
-        match lifecycle::start(&mut next, at, operation) {
+        match lifecycle::start(&mut next, at, operation, &in_step) {
             Ok(started) => events.extend(started),
             Err(rejection) => refused.push((plugin, rejection)),
         }
@@ -51,6 +53,18 @@ pub(super) fn start(
     all_or_none(&refused)?;
     *state = next;
     Ok(events)
+}
+
+/// The plugins that the batch enables in the same waves as that of `operation`. Only those can change a shared module with it.
+fn in_step(state: &ClusterState, operation: &Operation, batch: &[Operation]) -> Vec<PluginName> {
+    let waves = |o: &Operation| -> Vec<Vec<_>> {
+        let enables = o.steps.iter().filter(|step| step.kind == StepKind::Enable);
+        enables.map(|step| step.nodes.keys().cloned().collect()).collect()
+    };
+    let own = waves(operation);
+    let is_in_step = |o: &&Operation| o.group == operation.group && waves(o) == own;
+    let known = batch.iter().filter(|_| state.feature_level >= Level::FOUR);
+    known.filter(is_in_step).map(|o| o.plugin.clone()).collect()
 }
 
 /// The operations of a batch, running or ended; empty if there is no such batch.

@@ -36,39 +36,45 @@ pub fn same_content(
     }
 }
 
-/// Checks that plugins of a group bring no conflicting modules. Every plugin in a Kong sees modules outside of the
-/// plugins' own directories, so two plugins may bring the same module only with equal content.
+/// A module that keeps one Kong from loading both releases. Every plugin in a Kong sees modules outside of the plugins' own
+/// directories, so two plugins may bring the same module only with equal content.
+pub fn conflict<'a>(one: &'a Release, other: &'a Release) -> Option<&'a str> {
+    let differs = |e: &&FileEntry| other.extras.iter().any(|t| t.path == e.path && t.sha256 != e.sha256);
+    let inside = |release: &'a Release, plugin: &PluginName| {
+        let own = format!("kong/plugins/{plugin}/");
+        release.extras.iter().find(|e| e.path.starts_with(&own))
+    };
+    let found = one.extras.iter().find(differs);
+    let found = found.or_else(|| inside(one, &other.plugin)).or_else(|| inside(other, &one.plugin));
+    found.map(|entry| entry.path.as_str())
+}
+
+/// Checks that plugins of a group bring no conflicting modules. The installed releases of the plugins in `replaced` do not count.
 ///
 /// # Errors
 /// `MODULE_CONFLICT`.
 pub fn no_conflict(
     state: &ClusterState,
     group: &GroupName,
-    plugin: &PluginName,
     digest: &Digest,
+    replaced: &[PluginName],
 ) -> Result<(), Rejection> {
     let Some(release) = state.releases.get(digest) else { return Ok(()) };
+    let plugin = &release.plugin;
     let others =
         state.groups.get(group).into_iter().flat_map(|g| &g.plugins).filter(|(name, _)| *name != plugin);
     for (other, record) in others {
         let coming = record.operation.as_ref().and_then(|id| state.operations.get(id)).map(|o| o.release);
-        let theirs = record.release.into_iter().chain(coming).filter_map(|d| state.releases.get(&d));
+        let installed = record.release.filter(|_| !replaced.contains(other));
 
-        let inside = |r: &Release, name: &PluginName| {
-            let own = format!("kong/plugins/{name}/");
-            r.extras.iter().find(|e| e.path.starts_with(&own)).map(|e| e.path.clone())
-        };
-
-        for their in theirs {
-            let differs =
-                |e: &&FileEntry| their.extras.iter().any(|t| t.path == e.path && t.sha256 != e.sha256);
-            let conflict = release.extras.iter().find(differs).map(|e| e.path.clone());
-            let conflict = conflict.or_else(|| inside(release, other)).or_else(|| inside(their, plugin));
-            if let Some(path) = conflict {
+        for their in installed.into_iter().chain(coming).filter_map(|d| state.releases.get(&d)) {
+            if let Some(path) = conflict(release, their) {
                 let message =
                     format!("the module {path} of {plugin} conflicts with {other} {}", their.version);
-                return Err(Rejection::new(Code::MODULE_CONFLICT, message)
-                    .hint("make both plugins bring the same module, or only one of them"));
+                return Err(Rejection::new(Code::MODULE_CONFLICT, message).hint(format!(
+                    "plugins that share a module change it together: install releases of {plugin} and {other} with the same \
+                     module in one command, on the same nodes. That needs feature level 4"
+                )));
             }
         }
     }

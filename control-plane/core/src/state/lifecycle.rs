@@ -2,7 +2,7 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
-use kctl_shared::name::NodeId;
+use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::probe::Probe;
 use kctl_shared::spec::Grant;
@@ -21,10 +21,12 @@ use super::operation::{Operation, OperationKind, Phase, StepKind};
 use super::pin;
 use super::registration;
 
+/// `in_step`: the plugins that each node changes in the same reload.
 pub(super) fn start(
     state: &mut ClusterState,
     at: LogStamp,
     mut operation: Operation,
+    in_step: &[PluginName],
 ) -> Result<Vec<Event>, Rejection> {
     // Recognize a retry before the checks: its own first try may hold the lock on the plugin.
     if let Some(record) = state.requests.get(&operation.request_id) {
@@ -41,7 +43,7 @@ pub(super) fn start(
 
     let has_ephemeral = state.nodes_of(&operation.group).any(|(_, node)| node.ephemeral.is_some());
     operation.churn = has_ephemeral.then(Churn::default);
-    check(state, &operation)?;
+    check(state, &operation, in_step)?;
     grouping::check(state, &operation.group)?;
 
     // The leader expanded the steps from an earlier state. Fit them to the group's current nodes.
@@ -89,7 +91,7 @@ pub(super) fn start(
     Ok(vec![Event::OperationStarted { operation: id }])
 }
 
-fn check(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
+fn check(state: &ClusterState, operation: &Operation, in_step: &[PluginName]) -> Result<(), Rejection> {
     let Operation { plugin, group, .. } = operation;
     if state.operations.contains_key(&operation.id) {
         return Err(Rejection::new(
@@ -132,7 +134,7 @@ fn check(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
             .hint("upload it again: kctl plugin install PATH"));
     }
     if operation.kind != OperationKind::Remove {
-        catalogue::no_conflict(state, group, plugin, &operation.release)?;
+        catalogue::no_conflict(state, group, &operation.release, in_step)?;
         catalogue::is_signed(state, group, plugin, &operation.release, "")?;
         changes_version(state, operation)?;
     }

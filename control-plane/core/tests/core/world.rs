@@ -344,7 +344,7 @@ impl World {
             nginx: Vec::new(),
         };
         state.releases.insert(digest, release);
-        no_conflict(&state, &group(), &name, &digest).err().map(|fault| fault.code.to_string())
+        no_conflict(&state, &group(), &digest, &[]).err().map(|fault| fault.code.to_string())
     }
 
     fn present_method(&self) -> Method {

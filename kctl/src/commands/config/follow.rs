@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use kctl_shared::attention::group_flag;
-use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
     ConfigHistoryRequest, ConfigHistoryResponse, ConfigRevisionView, ErrorView, UndoConfigsRequest,
@@ -64,9 +63,7 @@ pub async fn until_applied(
                 ProgressStyle::Json if wait.message != told => {
                     eprintln!("{}", serde_json::to_string(&newest).unwrap_or_default())
                 }
-                ProgressStyle::Auto | ProgressStyle::Plain
-                    if waits.is_due("", &Code::parse(&wait.reason), &wait.node) =>
-                {
+                ProgressStyle::Auto | ProgressStyle::Plain if waits.is_news("", wait) => {
                     eprintln!("… {}", wait.message)
                 }
                 _ => {}

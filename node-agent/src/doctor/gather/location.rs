@@ -105,7 +105,7 @@ impl KongLocation {
         Ok(Settings { file, written, source })
     }
 
-    pub(super) fn cli(&self, prefix: &Path, env: Option<&KongEnv>) -> Cli {
+    pub(in crate::doctor) fn cli(&self, prefix: &Path, env: Option<&KongEnv>) -> Cli {
         let tree = ProcessTree::of(prefix);
         let path = self.nginx_conf.clone().or_else(|| start_command::template(prefix, tree.as_ref()));
         let template = path.map(|path| Template { path, prefix: prefix.to_owned() });

@@ -209,6 +209,7 @@ impl Agent {
                 nonce: format!("{number:032x}"),
                 boot: 1,
                 forget_after: None,
+                is_supervised: false,
             },
             // Nothing can be created below this path, so the agents keep no list of members between runs.
             members: Members::open(cluster.urls(), Path::new("/dev/null"), dialer.clone()),

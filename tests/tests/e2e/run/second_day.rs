@@ -92,7 +92,8 @@ fn the_doctor_reads_the_variables_of_a_container() {
     };
 
     let mut container = pod.start(&cluster);
-    assert!(doctor(&pod).ok().contains("moody"));
+    let passed = doctor(&pod).ok();
+    assert!(passed.contains("1 besides the bundled"), "{passed}");
     assert_eq!(container.stop("QUIT"), Some(0));
 
     // Without `run`, and without a kong.conf.

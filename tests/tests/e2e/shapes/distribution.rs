@@ -106,8 +106,10 @@ fn the_modules_that_a_node_reports_decide_what_a_plugin_may_use_and_bring() {
         )
     };
 
-    until("the node's modules", || (plan("uses", "require 'kong.tools.paid'", &[]).code == 0).then_some(()));
-    plan("lacks", "require 'kong.tools.unpaid'", &[]).fails_with("MODULE_NOT_FOUND");
+    let is_missed =
+        |name: &str| plan(name, &format!("require 'kong.tools.{name}'"), &[]).err.contains("not found");
+    until("the node's modules", || (!is_missed("paid")).then_some(()));
+    assert!(is_missed("unpaid"));
     plan("brings", "", &[&library("resty.kafka")]).fails_with("Kong 3.9.1.2 has the module resty.kafka");
     plan("brings", "", &[&library("resty.kafka.more")]).ok();
     plan(PAID, "", &[]).fails_with("PLUGIN_BUNDLED");

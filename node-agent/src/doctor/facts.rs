@@ -310,6 +310,25 @@ impl Facts {
         }
     }
 
+    /// Where one setting is, for messages.
+    pub fn setting(&self, key: &str) -> String {
+        let (line, variable) = (format!("`{key}` in {}", self.conf_path.display()), variable(key));
+        match self.conf_source {
+            ConfSource::File => line,
+            ConfSource::Both => format!("{variable} if that is set, else {line}"),
+            ConfSource::Environment => variable,
+        }
+    }
+
+    /// The advice to give a setting this value, and to load it.
+    pub fn set(&self, key: &str, value: &str) -> String {
+        let how = match self.conf_source {
+            ConfSource::File => format!("write `{key} = {value}` in {}", self.conf_path.display()),
+            ConfSource::Both | ConfSource::Environment => format!("set {}='{value}'", variable(key)),
+        };
+        format!("{how}, then: {}", self.load_command())
+    }
+
     /// ` -c CONF`, for commands that are shown; empty without a file.
     pub fn conf_flag(&self) -> String {
         match self.conf_source {
@@ -341,4 +360,8 @@ impl Facts {
             None => format!("kong reload {}", self.flags()),
         }
     }
+}
+
+fn variable(key: &str) -> String {
+    format!("KONG_{}", key.to_uppercase())
 }

@@ -3,7 +3,7 @@
 
 use kctl_shared::plural;
 
-use super::facts::State;
+use super::facts::{ConfSource, State};
 use super::{Facts, Finding};
 use crate::gateway::admin_api::Readiness;
 
@@ -20,6 +20,7 @@ pub fn passed(facts: &Facts, findings: &[Finding]) -> Vec<String> {
 
     let conf = facts.conf_name();
     let read = facts.rendered().is_some()
+        && facts.conf_source != ConfSource::Environment
         && none(&[
             "CONF_KEY_",
             "CONF_SECTION",

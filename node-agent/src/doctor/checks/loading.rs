@@ -102,10 +102,10 @@ fn plugin(facts: &Facts, refused: &LoadFailure) -> Finding {
             .detail("the running Kong has loaded it without errors; it failed only in a scratch Kong without a database");
     }
 
-    let (key, conf) = (facts.key(), facts.conf_name());
+    let key = facts.key();
     finding = finding.fix(match failure.code {
         Code::NO_HANDLER => {
-            format!("install {shown}, or remove it from `{key}` in {conf}")
+            format!("install {shown}, or remove it from {}", facts.setting(key))
         }
         Code::NO_SCHEMA => format!("add schema.lua beside its handler.lua, or remove {shown} from `{key}`"),
         Code::MISSING_DEPENDENCY => {
@@ -113,7 +113,7 @@ fn plugin(facts: &Facts, refused: &LoadFailure) -> Finding {
         }
         _ if name.is_none() => "fix the error that Kong reports".to_owned(),
         _ => {
-            format!("fix the error that Kong reports, or remove {shown} from `{key}` in {conf}")
+            format!("fix the error that Kong reports, or remove {shown} from {}", facts.setting(key))
         }
     });
 
@@ -185,7 +185,7 @@ fn missing(facts: &Facts) -> Vec<Finding> {
             let finding = Finding::error(code, message)
                 .about(name)
                 .detail("its files are neither on lua_package_path nor in the default places")
-                .fix(format!("install {name}, or remove it from `{}` in {}", facts.key(), facts.conf_name()));
+                .fix(format!("install {name}, or remove it from {}", facts.setting(facts.key())));
             dropped(facts, finding, name)
         })
         .collect()
@@ -234,9 +234,8 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
     let managed = facts.conf().is_some_and(|conf| conf.unmanaged.is_none());
     if let (false, Some(miss)) = (there, misplaced::misplaced(facts, name)) {
         return finding.detail(&miss.message).fix(format!(
-            "add {name} to `{}` in {}; {}",
-            facts.key(),
-            facts.conf_name(),
+            "add {name} to {}; {}",
+            facts.setting(facts.key()),
             miss.fix
         ));
     }
@@ -250,12 +249,8 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
     if origin(facts) == Origin::Environment {
         return finding.fix(format!("add {name} to KONG_PLUGINS where Kong is started, then restart Kong"));
     }
-    let finding = finding.fix(format!(
-        "add {name} to `{}` in {}, then: {}",
-        facts.key(),
-        facts.conf_name(),
-        facts.load_command()
-    ));
+    let finding =
+        finding.fix(format!("add {name} to {}, then: {}", facts.setting(facts.key()), facts.load_command()));
     if managed {
         finding.repair(Repair::List { add: vec![name.to_owned()], remove: Vec::new() })
     } else {

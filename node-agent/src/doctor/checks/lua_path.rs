@@ -23,8 +23,7 @@ pub fn write(facts: &Facts, path: &str) -> String {
     if is_set_outside(facts) {
         return format!("set KONG_LUA_PACKAGE_PATH={path} where Kong is started, then restart Kong");
     }
-    let conf = facts.conf_name();
-    format!("write `lua_package_path = {path}` in {conf}, then: {}", facts.load_command())
+    facts.set("lua_package_path", path)
 }
 
 fn miswritten(facts: &Facts) -> Option<Finding> {

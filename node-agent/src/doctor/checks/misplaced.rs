@@ -73,12 +73,7 @@ fn alike(facts: &Facts, name: &str, files: &Files) -> Option<Finding> {
         names.retain(|name| *name != "bundled");
     }
 
-    let finding = finding.fix(format!(
-        "write `{key} = {}` in {}, then: {}",
-        names.join(","),
-        facts.conf_name(),
-        facts.load_command()
-    ));
+    let finding = finding.fix(facts.set(key, &names.join(",")));
     Some(finding.repair(Repair::List { add, remove: vec![name.to_owned()] }))
 }
 

@@ -55,12 +55,7 @@ fn workers(facts: &Facts) -> Option<Finding> {
         return Some(
             finding
                 .says(words)
-                .fix(format!(
-                    "add it to `{}` in {}, then: {}",
-                    facts.key(),
-                    facts.conf_name(),
-                    facts.load_command()
-                ))
+                .fix(format!("add it to {}, then: {}", facts.setting(facts.key()), facts.load_command()))
                 .repair(match name {
                     Some(name) => Repair::List { add: vec![name], remove: Vec::new() },
                     None => Repair::Load,

@@ -101,7 +101,7 @@ fn the_doctor_reads_the_variables_of_a_container() {
     pod.set("KONG_PLUGINS", "bundled,moody");
     let found = doctor(&pod);
     assert!(
-        found.code == 1 && found.out.contains("moody") && found.out.contains("KONG_PLUGINS"),
+        found.code == 1 && found.out.contains("moody") && found.out.contains("set KONG_LUA_PACKAGE_PATH="),
         "{found:?}"
     );
     assert!(!found.out.contains("CONF_MISSING"), "{found:?}");

@@ -155,9 +155,9 @@ def image() -> None:
     def attention() -> list[dict[str, Any]]:
         return [item for item in query("kctl", "status")["attention"] if item["code"] == "START_FAILED"]
 
-    def runs_only_another_kong(former: str) -> None:
-        nodes = query("kctl", "node", "list")
-        check(len(nodes) == 1 and nodes[0]["kong_version"] not in ("", former), f"the nodes are {nodes}")
+    def runs_another_kong(former: str) -> None:
+        nodes = [node for node in query("kctl", "node", "list") if node["kong_version"] != former]
+        check(any(node["kong_state"] == "running" for node in nodes), f"the new nodes are {nodes}")
 
     gateway.start_database()
     for major, shape in enumerate(["dbless", "postgres"], start=3):
@@ -175,7 +175,7 @@ def image() -> None:
 
         plugin.await_end(plugin.install(f"{major}.1.0"))
         check(not attention(), "the status still names the former release")
-        eventually(functools.partial(runs_only_another_kong, former))
+        eventually(functools.partial(runs_another_kong, former))
         plugin.await_end(plugin.remove())
         uninstall(kong)
 

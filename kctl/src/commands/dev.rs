@@ -85,8 +85,10 @@ async fn detach(args: &DevArgs) -> Outcome {
     command.args(["dev", "supervise", "--dir"]).arg(&plan.dir).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn()?;
     if let Err(fault) = health::wait(&plan, START_TIMEOUT).await {
+        // The logs go with the directory.
+        eprint!("{}", std::fs::read_to_string(plan.dir.join("log/supervisor.log")).unwrap_or_default());
         drop(down(&plan.dir).await);
-        return Err(fault.into());
+        return Err(fault.hint("to read the logs while it starts, run it without --detach").into());
     }
     say_up(&plan);
     hints(&plan);

@@ -5,7 +5,7 @@
 use std::error::Error;
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -83,7 +83,14 @@ impl Network for Tcp {
 
     fn listen(&self, address: SocketAddr) -> IoFuture<'static, Box<dyn Listener>> {
         Box::pin(async move {
-            let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+            let (socket, address) = match address.is_ipv6().then(TcpSocket::new_v6) {
+                None => (TcpSocket::new_v4()?, address),
+                // `[::]` means every address, also on a kernel without IPv6.
+                Some(Err(_)) if address.ip().is_unspecified() => {
+                    (TcpSocket::new_v4()?, (Ipv4Addr::UNSPECIFIED, address.port()).into())
+                }
+                Some(socket) => (socket?, address),
+            };
             socket.set_reuseaddr(true)?;
             socket.bind(address)?;
             Ok(Box::new(socket.listen(BACKLOG)?) as Box<dyn Listener>)

@@ -11,19 +11,20 @@ use serde_json::Value;
 
 use super::with_plugin;
 
-/// A pod whose image lacks the module `ours`, which the first node's has.
+/// A plugin that loads on the first node, and a pod in which it misses a module.
 fn with_other_image() -> (Cluster, Pod) {
     let cluster = Cluster::start(1, 1);
-    let code =
-        "if kong.configuration.prefix:find('/pod/') or os.getenv('OTHER_IMAGE') then require 'ours' end";
+    let code = "if os.getenv('OTHER_IMAGE') then require 'ours' end";
     cluster.install(&plugins::with_code(cluster.temp(), "tracer", "1.0.0", code)).ok();
     let mut pod = Pod::new(&cluster, "pod");
     pod.set("OTHER_IMAGE", "yes");
     (cluster, pod)
 }
 
+/// Without the old workers that a reload leaves for a moment.
 fn attention(cluster: &Cluster) -> Vec<Value> {
-    cluster.json(&["status"])["attention"].as_array().unwrap().clone()
+    let all = cluster.json(&["status"])["attention"].as_array().unwrap().clone();
+    all.into_iter().filter(|item| item["code"] != "OLD_WORKERS").collect()
 }
 
 fn assert_named(cluster: &Cluster) {

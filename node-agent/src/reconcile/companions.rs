@@ -15,9 +15,9 @@ pub type Conflicts = BTreeSet<[(PluginName, Placement); 2]>;
 /// Which release a companion may change to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Choice {
-    /// Only the one that the spec enables.
+    /// The enabled release.
     Enabled,
-    /// For a trial: also one that the spec only stages.
+    /// For a preflight: also a staged release.
     Staged,
 }
 

@@ -1,6 +1,6 @@
 //! Containers whose Kong did not start because of a plugin.
 //!
-//! Such a container is no node, and nobody says when it is deleted. But its supervisor starts it again, and each start reports.
+//! Such a container is no node, so the leader never learns of its deletion. But its supervisor starts it again, and each start reports.
 //! So a report counts until the next one is overdue, and a new leader needs no copy.
 
 use std::collections::BTreeMap;

@@ -264,7 +264,7 @@ impl Fleet {
     }
 
     /// Whether a silent ephemeral node has probably ended or not started yet, and is not cut off. A node that has never reported
-    /// to this leader may have had nobody to say goodbye to.
+    /// to this leader may have stopped while no member answered.
     pub fn is_absent(&self, node: &NodeId) -> bool {
         self.reports.get(node).is_none_or(|report| {
             let has_hung_up = report.closed_at.is_some_and(|at| at.since(report.last_seen) < HANG_UP_MS);

@@ -39,7 +39,7 @@ pub struct KongLocation {
 pub struct Surroundings {
     /// Its `KONG_…` variables.
     variables: Variables,
-    /// Nobody named a kong.conf, so Kong may have none.
+    /// The user named no kong.conf, so Kong may have none.
     may_lack_conf: bool,
     /// Under `run`, the copy of Kong's standard error.
     pub(super) stderr_copy: Option<PathBuf>,

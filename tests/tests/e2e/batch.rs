@@ -208,9 +208,8 @@ fn a_node_that_missed_the_change_of_a_shared_module_catches_up() {
     signal(&nodes[1]["agent_pid"], "CONT");
     kong(&nodes[2], &["start", "-c", text(&nodes[2], "conf"), "-p", text(&nodes[2], "prefix")]);
     until("all nodes to catch up", || {
-        let status = cluster.json(&["status"]);
-        let is_new = cluster.loaded_on("seal").iter().all(|version| version.as_deref() == Some("2.0.0"));
-        (is_new && status["attention"].as_array()?.is_empty()).then_some(())
+        let loaded = ["seal", "stamp"].map(|name| cluster.loaded_on(name)).concat();
+        let is_new = loaded.iter().all(|version| version.as_deref() == Some("2.0.0"));
+        (is_new && cluster.json(&["status"])["attention"].as_array()?.is_empty()).then_some(())
     });
-    assert_both_run(&cluster, "2.0.0");
 }

@@ -49,8 +49,7 @@ pub(super) fn find(
             && kongs.is_none_or(|kongs| !extras::is_on_all(&module, kongs))
             // Modules that the code requires are checked like the plugin's own files, with an error if they are
             // invalid.
-            && (required.contains(&module)
-                || !path::is_ignored_module(&module) && extras::sound(&module, bytes, tree.limits).is_ok());
+            && (required.contains(&module) || extras::sound(&module, bytes, tree.limits).is_ok());
         if fits {
             beside.files.push((module.clone(), bytes.to_vec()));
             beside.listing.push((module, from));

@@ -74,13 +74,21 @@ fn packed_and_left_out_extra_modules() {
             &["cjson.lua", "lib/http.lua", "lib/utils.lua"],
         ),
         (
-            "a bundled plugin's, another plugin's, a test's, none that could be required, compiled",
+            "a bundled plugin's, another plugin's, none that could be required, compiled",
             "",
             "['kong.plugins.key-auth.more'] = 'a.lua', ['kong.plugins.other.handler'] = 'b.lua', \
-             ['kong.plugins.other.more'] = 'c.lua', ['spec.helper'] = 'd.lua', ['acme.bin'] = 'e.lua'",
-            &[("a.lua", ""), ("b.lua", ""), ("c.lua", ""), ("d.lua", ""), ("e.lua", "\x1bLJ\x02")],
+             ['kong.plugins.other.more'] = 'c.lua', ['acme.bin'] = 'e.lua'",
+            &[("a.lua", ""), ("b.lua", ""), ("c.lua", ""), ("e.lua", "\x1bLJ\x02")],
             nothing,
-            &["a.lua", "b.lua", "c.lua", "d.lua", "e.lua"],
+            &["a.lua", "b.lua", "c.lua", "e.lua"],
+        ),
+        (
+            "listed, in a folder for tests",
+            "",
+            "['spec.helper'] = 'd.lua'",
+            &[("d.lua", "")],
+            &["spec/helper.lua"],
+            nothing,
         ),
         (
             "listed and not there",

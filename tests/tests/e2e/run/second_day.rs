@@ -42,8 +42,11 @@ fn a_pod_that_cannot_start_is_named_until_the_plugin_is_replaced() {
 
     assert_ne!(pod.spawn(pod.under_run(&[pod.kong(), "start"])).exit_code(), Some(0));
     assert_named(&cluster);
-    let page = cluster.page(&format!("{}/", cluster.members()[0]["http"].as_str().unwrap()));
-    assert!(!page.unwrap().1.to_string().contains("/nodes/pod"));
+    let overview = format!("{}/", cluster.members()[0]["http"].as_str().unwrap());
+    until("the page to name the pod, without a link to a node", || {
+        let page = cluster.page(&overview)?.1.to_string();
+        (page.contains("START_FAILED") && !page.contains("/nodes/pod")).then_some(())
+    });
 
     cluster.install(&plugins::good(cluster.temp(), "tracer", "2.0.0")).ok();
     assert_eq!(attention(&cluster), [Value::Null; 0]);

@@ -26,6 +26,7 @@ pub fn http_state(
         (publisher.clone(), publisher.clone(), publisher.clone(), publisher.clone());
     let history = publisher.clone();
     let (audited, read, outlined) = (publisher.clone(), publisher.clone(), publisher.clone());
+    let awaits_token = config.tls.admin_token_file.is_some();
     HttpState {
         views,
         grpc,
@@ -33,6 +34,10 @@ pub fn http_state(
         member: config.id,
         version: env!("CARGO_PKG_VERSION"),
         ready: Arc::new(move || match ready.leader_url() {
+            Some(_) if awaits_token && !ready.consensus.with_state(|s| s.access.is_secured()) => {
+                let message = "the new cluster does not have its first administrator's token yet";
+                Err(Fault::new(Code::NO_QUORUM, message).hint("try again in a few seconds"))
+            }
             Some(_) => Ok(()),
             None => Err(Fault::new(Code::NO_QUORUM, "no leader is known").hint("kctl cluster status")),
         }),

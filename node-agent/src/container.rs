@@ -142,10 +142,11 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
         tracing::info!(
             "the command is not `kong docker-start` or `kong start` in the foreground, so no agent runs"
         );
-        let is_watched = tokio::select! {
-            signal = signals.stop() => return Ok(killed_by(signal.as_raw())),
-            fails = job::may_not_load(&config, &kong, &prepared.plugins) => fails || (best_effort && prepared.is_incomplete),
-        };
+        let is_watched = (best_effort && prepared.is_incomplete)
+            || tokio::select! {
+                signal = signals.stop() => return Ok(killed_by(signal.as_raw())),
+                fails = job::may_not_load(&config, &kong, &prepared.plugins) => fails,
+            };
         if !is_watched {
             match exec(launch()?)? {}
         }

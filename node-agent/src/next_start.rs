@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, Grant, KongState, PluginSpec};
+use kctl_shared::spec::{Failure, Grant, KongState, NodeSpec, PluginSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::attempts::Attempts;
@@ -41,6 +41,21 @@ impl NextStart {
         } else {
             self.arranged.remove(plugin);
             self.awaited.remove(plugin);
+        }
+    }
+
+    /// Records each plugin of the spec whose release in `wanted` is not the `proven` one.
+    pub fn arranged_changes(
+        &mut self,
+        spec: &NodeSpec,
+        proven: &WantedPlugins,
+        wanted: &WantedPlugins,
+        attempts: &mut Attempts,
+    ) {
+        for (plugin, PluginSpec { grant, .. }) in &spec.plugins {
+            if wanted.listed.get(plugin) != proven.listed.get(plugin) {
+                self.arranged(plugin, *grant, wanted, attempts);
+            }
         }
     }
 

@@ -135,10 +135,8 @@ impl Agent {
         let Err(failure) = self.gateway.arrange_start(&wanted, plugin).await else {
             return self.ledger.update("ledger.arranged", |r| {
                 r.next_start.arranged(plugin, grant, &wanted, &mut r.attempts);
-                for (other, theirs) in spec.iter().flat_map(|spec| &spec.plugins) {
-                    if wanted.listed.get(other) != r.proven.listed.get(other) {
-                        r.next_start.arranged(other, theirs.grant, &wanted, &mut r.attempts);
-                    }
+                if let Some(spec) = spec {
+                    r.next_start.arranged_changes(spec, &r.proven, &wanted, &mut r.attempts);
                 }
                 r.proven = wanted;
                 // The fix replaces what a rollback would have restored.

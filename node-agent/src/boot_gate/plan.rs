@@ -1,7 +1,7 @@
 //! Decides which plugins a Kong that starts now should load.
 #![deny(clippy::disallowed_methods)]
 
-use kctl_shared::spec::{NodeSpec, PluginSpec};
+use kctl_shared::spec::NodeSpec;
 
 use crate::gateway::WantedPlugins;
 use crate::ledger::LedgerState;
@@ -65,11 +65,7 @@ pub fn arranged(record: &mut LedgerState, spec: &NodeSpec, wanted: &WantedPlugin
         return;
     }
 
-    for (plugin, PluginSpec { grant, .. }) in &spec.plugins {
-        if wanted.listed.get(plugin) != record.proven.listed.get(plugin) {
-            record.next_start.arranged(plugin, *grant, wanted, &mut record.attempts);
-        }
-    }
+    record.next_start.arranged_changes(spec, &record.proven, wanted, &mut record.attempts);
     record.proven = wanted.clone();
 }
 
@@ -93,7 +89,7 @@ mod tests {
     use kctl_shared::codes::Code;
     use kctl_shared::digest::Digest;
     use kctl_shared::name::PluginName;
-    use kctl_shared::spec::{Failure, Grant, ReleaseRef};
+    use kctl_shared::spec::{Failure, Grant, PluginSpec, ReleaseRef};
 
     fn name(name: &str) -> PluginName {
         PluginName::parse(name).unwrap()

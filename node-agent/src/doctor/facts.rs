@@ -8,6 +8,7 @@ use kctl_shared::spec::Failure;
 use super::lines::Line;
 use crate::gateway::Crash;
 use crate::gateway::admin_api::{Readiness, Root};
+use crate::gateway::conf::effective;
 use crate::gateway::conf::kong_conf::KongConf;
 use crate::gateway::dialect::{Dialect, ReloadMethod};
 use crate::gateway::plugin_servers::Outage;
@@ -312,7 +313,7 @@ impl Facts {
 
     /// Where one setting is, for messages.
     pub fn setting(&self, key: &str) -> String {
-        let (line, variable) = (format!("`{key}` in {}", self.conf_path.display()), variable(key));
+        let (line, variable) = (format!("`{key}` in {}", self.conf_path.display()), effective::variable(key));
         match self.conf_source {
             ConfSource::File => line,
             ConfSource::Both => format!("{variable} if that is set, else {line}"),
@@ -324,7 +325,9 @@ impl Facts {
     pub fn set(&self, key: &str, value: &str) -> String {
         let how = match self.conf_source {
             ConfSource::File => format!("write `{key} = {value}` in {}", self.conf_path.display()),
-            ConfSource::Both | ConfSource::Environment => format!("set {}='{value}'", variable(key)),
+            ConfSource::Both | ConfSource::Environment => {
+                format!("set {}='{value}'", effective::variable(key))
+            }
         };
         format!("{how}, then: {}", self.load_command())
     }
@@ -360,8 +363,4 @@ impl Facts {
             None => format!("kong reload {}", self.flags()),
         }
     }
-}
-
-fn variable(key: &str) -> String {
-    format!("KONG_{}", key.to_uppercase())
 }

@@ -163,7 +163,7 @@ impl Api {
     }
 
     async fn require_level_of(&self, command: &Command) -> Result<(), Status> {
-        // Boxed, because it is rarely needed and every session has room for this future.
+        // Boxed: this future is rarely needed, and inline it would enlarge the future of every session.
         Box::pin(self.levels.require(command.level())).await.map_err(|f| self.fail(&f))
     }
 

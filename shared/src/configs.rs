@@ -46,7 +46,7 @@ pub struct ConfigReport {
     pub pending: u32,
     /// How many configurations differ from Kong's.
     pub differing: u32,
-    /// Sentences about the first of them, without any value.
+    /// Describes the first few differing configurations, one sentence each. The sentences contain no configured values.
     pub first: Vec<String>,
     /// Configurations that Kong rejected, by id, with its messages.
     pub refused: BTreeMap<String, Failure>,

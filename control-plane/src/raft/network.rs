@@ -121,7 +121,7 @@ impl Peer {
         let envelope = self.envelope(kind, encode(question).map_err(unreadable)?);
         match tokio::time::timeout(ASK_TIMEOUT, client.call(envelope)).await {
             Ok(Ok(answer)) => decode(&answer.into_inner().payload).map(Some).map_err(unreadable),
-            // An older member names the kind. A gRPC server that is no member does not.
+            // An older member answers `Unimplemented` and quotes the kind of message. Other gRPC servers do not quote it.
             Ok(Err(status))
                 if status.code() == tonic::Code::Unimplemented && status.message().contains(kind) =>
             {

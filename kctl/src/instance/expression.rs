@@ -20,7 +20,7 @@ pub(super) struct Place {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Piece<'a> {
-    /// A text, and where the source has it; no place if it is written with escapes.
+    /// A string literal and its position in the source. The position is `None` if the literal contains escapes.
     Literal(&'a str, Option<Place>),
     /// Derived from `...`, the name under which Lua loaded the file.
     FromModuleName,

@@ -304,7 +304,7 @@ pub fn any_admin_api(nodes: &BTreeMap<NodeId, Node>, step: &Step, admin: bool) -
     step.nodes.keys().any(|node| has_admin_api(nodes, node) == admin)
 }
 
-/// The facts about a node's Kong that decisions need. Their changes are committed; livelier data stays soft state.
+/// The facts about a node's Kong that decisions need. They are replicated; data that changes often stays in memory only.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFacts {
     pub has_admin_api: bool,

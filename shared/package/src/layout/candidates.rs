@@ -149,7 +149,8 @@ fn locate(tree: &Tree<'_>, search: &Search, rockspec: &Rockspec, name: &str) -> 
     })
 }
 
-/// Each `kong/plugins/NAME`, unless a rockspec lists that plugin from elsewhere, or that directory under another name.
+/// Finds the plugins in directories named `kong/plugins/NAME`. Skips a directory if a rockspec already lists that plugin, or
+/// lists the directory under another name.
 fn canonical(
     tree: &Tree<'_>,
     search: &Search,

@@ -85,7 +85,7 @@ fn nested_plugins_are_adopted_in_linked_files() {
     }
     assert!(draft.exists());
 
-    // The owner brings back what kctl deleted, and Kong derives the same id.
+    // The file's owner restores an entry that kctl deleted. Kong gives it the same id, but kctl no longer manages it.
     ok(&cluster, &format!("config delete {} -y --timeout 30s", id_of(&cluster, "key-auth")));
     for node in &nodes {
         fs::write(file(node), SHOP).unwrap();

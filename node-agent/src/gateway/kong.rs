@@ -15,6 +15,7 @@ mod observe;
 mod posted;
 mod probe;
 mod prove;
+mod reload;
 mod render;
 mod restart;
 mod servers;
@@ -77,7 +78,7 @@ pub struct KongConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Apply {
-    /// `kong prepare` and `kong reload`: no request is lost.
+    /// `kong prepare` and a reload: no request is lost.
     #[default]
     Reload,
     /// `kong restart`: the node serves no requests for a moment.

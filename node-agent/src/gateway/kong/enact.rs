@@ -10,10 +10,11 @@ use kctl_shared::spec::{Failure, StepWord};
 
 use super::fileless::IfBroken;
 use super::prove::ReloadBaseline;
+use super::reload::ReloadFailure;
 use super::{Kong, change_for};
 use crate::durable::{self, ensure_room};
 use crate::gateway::adapter_state::PendingEdit;
-use crate::gateway::cli::{Cli, CommandOutput};
+use crate::gateway::cli::Cli;
 use crate::gateway::conf::effective::{self, Environment};
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_conf::ConfChange;
@@ -21,19 +22,11 @@ use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::conf::node_conf::NodeConf;
 use crate::gateway::dialect::ReloadMethod;
 use crate::gateway::error_log::ErrorLog;
-use crate::gateway::process::{self, ProcessTree};
-use crate::gateway::{EnactError, Progress, WantedPlugins, kong_messages};
+use crate::gateway::process::ProcessTree;
+use crate::gateway::{EnactError, Progress, WantedPlugins};
 
 /// How often an edit of kong.conf is tried while another program writes the file.
 const EDIT_TRIES: usize = 3;
-
-/// How an unproven reload ended.
-pub(super) enum ReloadFailure {
-    /// No HUP was sent.
-    NotSent(Failure),
-    /// A HUP was sent, or may have been.
-    Sent(Failure),
-}
 
 impl Kong {
     pub(super) async fn enact_now(
@@ -340,124 +333,6 @@ impl Kong {
         if ended.succeeded() { Ok(()) } else { Err(Failure::new(Code::PREPARE_FAILED, ended.quoted())) }
     }
 
-    /// Sends the HUP, or restarts Kong, and proves the result.
-    pub(super) async fn reload(
-        &self,
-        wanted: &WantedPlugins,
-        cli: &Cli,
-        environment: &Environment,
-        progress: Progress<'_>,
-    ) -> Result<(), ReloadFailure> {
-        let outcome = self.signal_and_prove(wanted, cli, environment, progress).await;
-        if !matches!(outcome, Err(ReloadFailure::NotSent(_))) {
-            self.reloads.fetch_add(1, Ordering::Relaxed);
-        }
-        outcome
-    }
-
-    async fn signal_and_prove(
-        &self,
-        wanted: &WantedPlugins,
-        cli: &Cli,
-        environment: &Environment,
-        progress: Progress<'_>,
-    ) -> Result<(), ReloadFailure> {
-        let armed = self.armed().map_err(ReloadFailure::NotSent)?;
-        let tree = self.running().map_err(ReloadFailure::NotSent)?;
-
-        // Mark the log and record the reload before the signal.
-        // The proof, even after a crash, reads only newer log lines.
-        let log = ErrorLog::from_now(&armed.error_logs(self.prefix()));
-        let earlier: Option<PathBuf> = self.record.memory().proof.and_then(|proof| proof.wanted.generation);
-        let drops = !self.dropped_from_posted(&armed, &armed.plugins().unwrap_or_default()).is_empty();
-        let readiness = self.unless_unresponsive(&armed, self.readiness(&armed)).await.flatten();
-        let ends_distress = self.is_in_distress();
-        let may_end_harm = ends_distress || self.record.memory().ends_a_release(wanted);
-        let is_urgent = self.signal_suffices(&armed) && (drops || may_end_harm);
-        self.record
-            .sending(&tree, earlier, wanted.generation.clone(), log.marks(), cli.template_path())
-            .map_err(ReloadFailure::NotSent)?;
-        let mut before = ReloadBaseline {
-            at: process::ticks_now(),
-            readiness,
-            log: self.record.memory().log_of(&tree),
-            tree,
-            restarts: false,
-            ends_distress,
-        };
-
-        progress(StepWord::Reloading);
-        if self.restarts() {
-            before.restarts = true;
-            // If this agent ends before Kong is up again, the next agent starts Kong.
-            self.record.restarting().map_err(ReloadFailure::NotSent)?;
-            self.restart(cli, &armed, environment).await.map_err(ReloadFailure::Sent)?;
-            progress(StepWord::Proving);
-            return self.prove(wanted, &mut before).await.map_err(ReloadFailure::Sent);
-        }
-
-        // `kong reload` would render everything a second time.
-        // These seconds count while requests fail, and while a dropped plugin can still be posted.
-        if is_urgent && before.tree.hang_up() {
-            progress(StepWord::Proving);
-            return self.prove(wanted, &mut before).await.map_err(ReloadFailure::Sent);
-        }
-
-        let prefix = self.prefix().to_string_lossy();
-        let mut environment = environment.clone();
-        if let Some(file) = armed.get("declarative_config") {
-            // A reload without this variable would make Kong forget the file for good.
-            environment.insert("KONG_DECLARATIVE_CONFIG".into(), file.to_owned());
-        }
-
-        passed("kong.reload", "before").map_err(ReloadFailure::NotSent)?;
-        match cli.run(&["reload", "-p", &prefix], &environment, self.limits.command).await {
-            Ok(ended) if ended.succeeded() => {}
-            Ok(ended) => return Err(ReloadFailure::NotSent(self.not_reloaded(&ended, &before.tree))),
-            // The command may have been stopped before or after it sent the signal. Only the processes show which.
-            Err(failure) if failure.code == Code::KONG_HANGS => {
-                tracing::warn!(%failure, "checking whether `kong reload` sent the signal")
-            }
-            Err(failure) => return Err(ReloadFailure::NotSent(failure)),
-        }
-
-        // The exit code is 0 even if Kong rejects the configuration, so only the proof decides.
-        passed("kong.reload", "done").map_err(ReloadFailure::Sent)?;
-        progress(StepWord::Proving);
-        self.prove(wanted, &mut before).await.map_err(ReloadFailure::Sent)
-    }
-
-    /// Why `kong reload` sent no signal to the master of `tree`.
-    fn not_reloaded(&self, ended: &CommandOutput, tree: &ProcessTree) -> Failure {
-        let words = ended.words();
-        if !words.contains("nginx not running") {
-            let is_database = kong_messages::is_about_database(&words);
-            let code = if is_database { Code::DATABASE_UNREACHABLE } else { Code::RELOAD_FAILED };
-            return Failure::new(code, ended.quoted());
-        }
-        if ProcessTree::of(self.prefix()).is_none_or(|now| now.master != tree.master || now.is_quitting()) {
-            return Failure::new(Code::KONG_DOWN, ended.quoted());
-        }
-
-        // Kong says the same of a master that it cannot find or may not signal.
-        let message = format!(
-            "Kong runs, but `kong reload` cannot signal its master; {} must hold {}: {}",
-            self.prefix().join("pids/nginx.pid").display(),
-            tree.master.pid,
-            ended.quoted()
-        );
-        Failure::new(Code::RELOAD_FAILED, message)
-    }
-
-    /// Whether a HUP after `kong prepare` does all that `kong reload` does. That command also tests the database, which
-    /// the agent can do only through an API, and before Kong 3 it carries a declarative configuration over.
-    fn signal_suffices(&self, armed: &KongEnv) -> bool {
-        match armed.database() {
-            "off" => armed.dialect.version.line() >= (3, 0),
-            _ => self.admin(armed).or_else(|| self.status_api(armed)).is_some(),
-        }
-    }
-
     /// Restores the files after a failure without a HUP, so that any later reload loads the configuration that runs.
     async fn restore_files(&self, before: &WantedPlugins, cli: &Cli, environment: &Environment) {
         let restored = match self.write(&self.rollback_change(before)) {
@@ -497,6 +372,6 @@ pub(super) fn in_use(missing: &BTreeSet<String>, place: &str, advice: Option<Str
 }
 
 /// A point around one of Kong's commands, see [`durable::STEPS`].
-fn passed(step: &'static str, point: &'static str) -> Result<(), Failure> {
+pub(super) fn passed(step: &'static str, point: &'static str) -> Result<(), Failure> {
     durable::pass(step, point).map_err(|error| Failure::new(Code::INTERNAL, error.to_string()))
 }

@@ -55,7 +55,7 @@ impl Kong {
     }
 
     /// The plugins that such a Kong may run now, and that the list `names` lacks. Empty for any other Kong.
-    pub(super) fn dropped_from_posted(&self, armed: &KongEnv, names: &[String]) -> BTreeSet<String> {
+    fn dropped_from_posted(&self, armed: &KongEnv, names: &[String]) -> BTreeSet<String> {
         if self.is_posted(armed) { self.dropped(armed, names) } else { BTreeSet::new() }
     }
 

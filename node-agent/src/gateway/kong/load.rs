@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use super::enact::ReloadFailure;
 use super::fileless::IfBroken;
+use super::reload::ReloadFailure;
 use super::{Kong, change_for};
 use crate::durable::ensure_room;
 use crate::gateway::WantedPlugins;

@@ -14,14 +14,8 @@ use crate::gateway::WantedPlugins;
 pub enum Action {
     /// Fetch, verify and sync a release's files, by its method.
     Fetch { plugin: PluginName, grant: Grant, release: ReleaseRef },
-    /// Try in a scratch Kong what `wanted` would load.
-    Preflight {
-        plugin: PluginName,
-        grant: Grant,
-        release: Option<ReleaseRef>,
-        wanted: WantedPlugins,
-        how: Preflight,
-    },
+    /// Try in a scratch Kong what `wanted` would load, with one Kong for all plugins that wait for one.
+    Preflight { plugins: BTreeMap<PluginName, Grant>, wanted: WantedPlugins, how: Preflight },
     /// Change the running Kong to `wanted` and prove it, with one reload for all plugins that wait for one.
     Enact { plugins: BTreeMap<PluginName, Grant>, wanted: WantedPlugins },
     /// While Kong is down: test a change of one plugin, and make Kong's next start load `wanted`.
@@ -47,11 +41,13 @@ impl fmt::Display for Action {
             Self::Fetch { plugin, release, .. } => {
                 write!(f, "fetching {plugin} {} ({})", release.version, release.digest.short())
             }
-            Self::Preflight { plugin, release: Some(release), .. } => {
-                write!(f, "trying {plugin} {} in a scratch Kong", release.version)
-            }
-            Self::Preflight { plugin, release: None, .. } => {
-                write!(f, "trying a scratch Kong without {plugin}")
+            Self::Preflight { plugins, wanted, .. } => {
+                let change = |plugin| match wanted.listed.get(plugin) {
+                    Some(release) => format!("with {plugin} {}", release.version),
+                    None => format!("without {plugin}"),
+                };
+                let changes: Vec<String> = plugins.keys().map(change).collect();
+                write!(f, "trying a scratch Kong {}", changes.join(", "))
             }
             Self::Enact { plugins, .. } => write!(f, "changing the running Kong for {}", names(plugins)),
             Self::Arrange { plugin, .. } => write!(f, "changing {plugin} for Kong's next start"),

@@ -2,6 +2,7 @@
 
 mod drain;
 mod enact;
+mod preflight;
 mod proof_cache;
 
 use std::collections::BTreeSet;
@@ -16,15 +17,14 @@ use kctl_shared::configs::ConfigReport;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{EntityReport, Failure, Grant, KongState, NodeSpec, NodeStatus, Placement, StepWord};
+use kctl_shared::spec::{EntityReport, Failure, Grant, NodeSpec, NodeStatus, Placement, StepWord};
 use kctl_shared::time::Timestamp;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::action::Action;
-use crate::gateway::Preflight;
-use crate::gateway::{Gateway, KongObservation, WantedPlugins, preflight};
+use crate::gateway::{Gateway, KongObservation, WantedPlugins};
 use crate::ledger::Ledger;
 use crate::packages::{Links, Packages};
 use crate::reconcile::{AgentPolicy, NodeObservation, reconcile};
@@ -243,37 +243,10 @@ impl Agent {
                     Err(f) => self.fail(&plugin, grant, f),
                 }
             }
-            Action::Preflight { plugin, grant, release, wanted, how } => {
-                self.publish(spec, observed, Some((std::slice::from_ref(&plugin), StepWord::Preflight)));
-                let checks = |s: &NodeSpec| {
-                    s.plugins.get(&plugin).is_some_and(|p| p.preflight == release && !p.force_config)
-                };
-                let secrets = spec.and_then(|s| s.secrets.get(plugin.as_str())).cloned().unwrap_or_default();
-                let checked = release.is_some() && spec.is_some_and(checks);
-                // A rollback must not wait for a preflight of the release that runs now.
-                let stays = |running: &&_| {
-                    spec.and_then(|s| s.plugins.get(&plugin)?.enabled.as_ref()) == Some(*running)
-                };
-                let running = observed
-                    .proven
-                    .listed
-                    .get(&plugin)
-                    .filter(stays)
-                    .filter(|_| observed.proof_holds)
-                    .cloned();
-
-                match self.preflight(wanted, how, &plugin, checked.then_some(&secrets), &observed.kong).await
-                {
-                    // Not durable: after a power loss the preflight runs again.
-                    Ok(()) => self.ledger.remember(|r| {
-                        if running.is_some() {
-                            r.attempts.pass(&plugin, grant, running, Preflight::Parse);
-                        }
-                        r.attempts.pass(&plugin, grant, release, how);
-                    }),
-                    Err(f) if may_pass(&f) => self.wait(&plugin, grant, f),
-                    Err(f) => self.fail(&plugin, grant, f),
-                }
+            Action::Preflight { plugins, wanted, how } => {
+                let names: Vec<PluginName> = plugins.keys().cloned().collect();
+                self.publish(spec, observed, Some((&names, StepWord::Preflight)));
+                self.preflight(&plugins, wanted, how, spec, observed).await;
             }
             Action::Enact { plugins, wanted } => {
                 let names: Vec<PluginName> = plugins.keys().cloned().collect();
@@ -318,32 +291,6 @@ impl Agent {
         spec.map_or(Ok(()), |spec| spec.signed.check(&self.signers, plugin, digest))
     }
 
-    /// Tries the list in a scratch Kong, with a temporary generation that is deleted afterwards. With `secrets`, it
-    /// also checks the plugin's configurations.
-    async fn preflight(
-        &mut self,
-        mut wanted: WantedPlugins,
-        how: Preflight,
-        plugin: &PluginName,
-        secrets: Option<&BTreeSet<String>>,
-        kong: &KongObservation,
-    ) -> Result<(), Failure> {
-        wanted.generation = self.link(&wanted, Links::Tried)?;
-        let tried = match secrets {
-            _ if kong.facts.state == KongState::Down => {
-                self.gateway.preflight_start(&wanted, how, plugin).await
-            }
-            Some(secrets) => self.gateway.preflight_upgrade(&wanted, how, plugin, secrets).await,
-            None => self.gateway.preflight(&wanted, how).await,
-        };
-        if let Some(generation) = &wanted.generation
-            && let Err(error) = std::fs::remove_dir_all(generation)
-        {
-            tracing::warn!(%error, "could not delete a temporary generation");
-        }
-        tried
-    }
-
     fn link(&mut self, wanted: &WantedPlugins, links: Links) -> Result<Option<PathBuf>, Failure> {
         self.packages.link(self.ledger.next_generation(), wanted, links)
     }
@@ -362,33 +309,6 @@ impl Agent {
             self.nobody_requires(plugin, placement, observed).await?;
         }
         self.packages.remove(plugin, placement).await
-    }
-
-    /// Checks that Kong loads without the files. The earlier preflight without the plugin could still find its modules
-    /// if their tree is on the Lua path anyway, so this one hides them.
-    async fn nobody_requires(
-        &mut self,
-        plugin: &PluginName,
-        placement: &Placement,
-        observed: &NodeObservation,
-    ) -> Result<(), Failure> {
-        let mut wanted = observed.proven.clone();
-        wanted.unlisted.insert(plugin.clone());
-        let number = self.ledger.next_generation();
-        let generation = self.packages.link_without(number, &wanted, plugin, placement)?;
-        wanted.generation = Some(generation.clone());
-        let tried = self.gateway.preflight(&wanted, Preflight::Parse).await;
-        if let Err(error) = std::fs::remove_dir_all(&generation) {
-            tracing::warn!(%error, "could not delete a temporary generation");
-        }
-        tried.map_err(|failure| {
-            if preflight::is_inconclusive(&failure.code) {
-                return failure;
-            }
-            let message =
-                format!("this node's Kong cannot load without the files of {plugin}: {}", failure.message);
-            Failure::new(Code::STILL_REQUIRED, message)
-        })
     }
 
     fn fail(&mut self, plugin: &PluginName, grant: Grant, failure: Failure) {

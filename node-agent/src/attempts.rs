@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::gateway::Preflight;
+use crate::gateway::{Preflight, WantedPlugins};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Grant, ReleaseRef};
@@ -34,8 +34,11 @@ struct Attempt {
     /// Those of `passed` with which a scratch Kong also started.
     #[serde(default)]
     booted: Vec<Option<ReleaseRef>>,
-    /// A reload together with other plugins failed. The next one has as few plugins as possible, to find the faulty
-    /// one.
+    /// The last preflight together with other plugins that passed.
+    #[serde(skip)]
+    shared: Option<SharedPass>,
+    /// A preflight or reload together with other plugins failed. The next one has as few plugins as possible, to find the
+    /// faulty one.
     #[serde(default)]
     alone: bool,
     /// The last try waited for a configuration that uses a plugin. Unlike `waiting`, this is stored, for the boot gate.
@@ -52,6 +55,26 @@ struct Attempt {
     not_before: Timestamp,
 }
 
+#[derive(Clone, Debug, PartialEq)]
+struct SharedPass {
+    how: Preflight,
+    /// The changes that were tried; `None`: the list was without the plugin.
+    releases: BTreeMap<PluginName, Option<ReleaseRef>>,
+}
+
+impl Attempt {
+    fn passed_alone(&self, release: Option<&ReleaseRef>, how: Preflight) -> bool {
+        let passed = if how == Preflight::Boot { &self.booted } else { &self.passed };
+        passed.iter().any(|p| p.as_ref() == release)
+    }
+
+    fn shared_pass(&self, plugin: &PluginName, release: Option<&ReleaseRef>) -> Option<&SharedPass> {
+        self.shared
+            .as_ref()
+            .filter(|shared| shared.releases.get(plugin).is_some_and(|r| r.as_ref() == release))
+    }
+}
+
 impl Attempts {
     fn of(&self, plugin: &PluginName, grant: Grant) -> Option<&Attempt> {
         self.plugins.get(plugin).filter(|a| a.grant == grant)
@@ -61,8 +84,8 @@ impl Attempts {
     fn edit(&mut self, plugin: &PluginName, grant: Grant) -> &mut Attempt {
         let attempt = self.plugins.entry(plugin.clone()).or_default();
         if attempt.grant != grant {
-            let (passed, booted) = (std::mem::take(&mut attempt.passed), std::mem::take(&mut attempt.booted));
-            *attempt = Attempt { grant, passed, booted, ..Attempt::default() };
+            let Attempt { passed, booted, shared, .. } = std::mem::take(attempt);
+            *attempt = Attempt { grant, passed, booted, shared, ..Attempt::default() };
         }
         attempt
     }
@@ -89,9 +112,19 @@ impl Attempts {
     /// matter, because the files of a release do not change.
     pub fn has_passed(&self, plugin: &PluginName, release: Option<&ReleaseRef>, how: Preflight) -> bool {
         self.plugins.get(plugin).is_some_and(|a| {
-            let passed = if how == Preflight::Boot { &a.booted } else { &a.passed };
-            passed.iter().any(|p| p.as_ref() == release)
+            a.passed_alone(release, how)
+                || a.shared_pass(plugin, release).is_some_and(|shared| shared.how >= how)
         })
+    }
+
+    /// The preflight to repeat, if the plugin passed it only together with changes that `wanted` lacks.
+    pub fn passed_only_with_others(&self, plugin: &PluginName, wanted: &WantedPlugins) -> Option<Preflight> {
+        let (attempt, release) = (self.plugins.get(plugin)?, wanted.listed.get(plugin));
+        let shared =
+            attempt.shared_pass(plugin, release).filter(|s| !attempt.passed_alone(release, s.how))?;
+        let lacks_one =
+            shared.releases.iter().any(|(other, tried)| wanted.listed.get(other) != tried.as_ref());
+        lacks_one.then_some(shared.how)
     }
 
     /// Whether the preflight that a spec asks for has passed. An earlier one does not count, because the plugin's
@@ -136,6 +169,19 @@ impl Attempts {
         failed
     }
 
+    /// As [`Self::give_up`], for a preflight. Only the plugins that Kong's message names go alone next, if it names any.
+    pub fn reject(&mut self, plugins: &BTreeMap<PluginName, Grant>, failure: &Failure) -> bool {
+        let mut suspects = plugins.clone();
+        suspects.retain(|plugin, grant| {
+            failure.message.contains(plugin.as_str()) && !self.must_go_alone(plugin, *grant)
+        });
+        if plugins.len() == 1 || suspects.is_empty() {
+            return self.give_up(plugins, failure);
+        }
+        suspects.iter().for_each(|(plugin, grant)| self.edit(plugin, *grant).alone = true);
+        false
+    }
+
     pub fn fail(&mut self, plugin: &PluginName, grant: Grant, failure: Failure) {
         let attempt = self.edit(plugin, grant);
         attempt.failure = Some(failure);
@@ -161,6 +207,25 @@ impl Attempts {
         let attempt = self.edit(plugin, grant);
         (attempt.waiting, attempt.pauses, attempt.not_before) = (None, 0, Timestamp(0));
         attempt.in_use = false;
+    }
+
+    /// Records that a scratch Kong loaded `wanted`, which changes `plugins`.
+    pub fn pass_all(
+        &mut self,
+        plugins: &BTreeMap<PluginName, Grant>,
+        wanted: &WantedPlugins,
+        how: Preflight,
+    ) {
+        let release = |plugin: &PluginName| wanted.listed.get(plugin).cloned();
+        let shared = SharedPass { how, releases: plugins.keys().map(|p| (p.clone(), release(p))).collect() };
+        for (plugin, grant) in plugins {
+            if plugins.len() == 1 {
+                return self.pass(plugin, *grant, release(plugin), how);
+            }
+            self.succeed(plugin, *grant);
+            let attempt = self.edit(plugin, *grant);
+            (attempt.is_tried, attempt.shared) = (true, Some(shared.clone()));
+        }
     }
 
     pub fn pass(&mut self, plugin: &PluginName, grant: Grant, release: Option<ReleaseRef>, how: Preflight) {

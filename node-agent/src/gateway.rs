@@ -204,6 +204,9 @@ pub enum Pace {
     Changed,
 }
 
+/// Plugins with the secret fields of their configurations, besides those that a schema marks.
+pub type SecretFields = BTreeMap<PluginName, BTreeSet<String>>;
+
 /// Callback that receives the current step.
 pub type Progress<'a> = &'a (dyn Fn(StepWord) + Send + Sync);
 
@@ -230,8 +233,8 @@ pub trait Gateway: Send + Sync {
     /// `EFFECTIVE_CONFIG_DIFFERS`, …), the message quotes Kong.
     async fn preflight(&self, wanted: &WantedPlugins, how: Preflight) -> Result<(), Failure>;
 
-    /// Like [`Self::preflight`]; it also checks the configurations that `plugin` has in Kong against
-    /// the schema of its new release. `secrets`: their secret fields, besides those that the schema marks.
+    /// Like [`Self::preflight`]; it also checks the configurations that `plugins` have in Kong against the schemas of
+    /// their new releases.
     ///
     /// # Errors
     /// Also `CONFIG_BREAKS`.
@@ -239,8 +242,7 @@ pub trait Gateway: Send + Sync {
         &self,
         wanted: &WantedPlugins,
         how: Preflight,
-        _plugin: &PluginName,
-        _secrets: &BTreeSet<String>,
+        _plugins: &SecretFields,
     ) -> Result<(), Failure> {
         self.preflight(wanted, how).await
     }

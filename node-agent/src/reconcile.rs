@@ -3,7 +3,7 @@
 //! Level-triggered: it depends only on the present state, not on how the node got there. The shell executes the first
 //! action, observes, and calls this again.
 //!
-//! Plugins that wait for a reload share one. If that fails, each gets its own, to find the plugin that causes the
+//! Plugins that wait for a scratch Kong or a reload share one. If that fails, each gets its own, to find the plugin that causes the
 //! failure. Plugins that are in use but not listed are always added together, because Kong rejects a list that lacks
 //! one of them. So are plugins whose shared module changes.
 //!
@@ -12,6 +12,7 @@
 #![deny(clippy::disallowed_methods)]
 
 mod companions;
+mod preflights;
 mod round;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -142,6 +143,7 @@ fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now:
             None => {}
         }
     }
+    let mut actions = preflights::shared(actions, observed, attempts);
     let ready: BTreeSet<_> = turns.iter().map(|turn| turn.plugin.clone()).collect();
     turns.retain(|turn| turn.companions(spec).is_some_and(|all| all.is_subset(&ready)));
 
@@ -152,9 +154,10 @@ fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now:
             let ready = observed.traffic == DrainState::Out || !observed.policy.drains;
             actions.extend(if ready { Some(Action::Enact { plugins, wanted }) } else { drained });
         }
+        Some(preflight) => actions.push(preflight),
         // Bring the node back only when no other plugin waits for a reload.
-        _ if turns.is_empty() => actions.extend(drain(observed, false, None)),
-        _ => {}
+        None if turns.is_empty() => actions.extend(drain(observed, false, None)),
+        None => {}
     }
 
     // Delete unused generations only when nothing else is due and no old worker may still load from them.
@@ -178,8 +181,8 @@ fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now:
 /// `None` while the files of a companion are not there.
 fn with_companions(mut action: Action, spec: &NodeSpec, observed: &NodeObservation) -> Option<Action> {
     match &mut action {
-        Action::Preflight { plugin, wanted, .. } => {
-            companions::add(wanted, plugin, Choice::Staged, spec, observed)?
+        Action::Preflight { plugins, wanted, .. } => {
+            companions::add(wanted, plugins.keys().next()?, Choice::Staged, spec, observed)?
         }
         Action::Arrange { plugin, wanted, .. } => {
             companions::add(wanted, plugin, Choice::Enabled, spec, observed)?
@@ -233,7 +236,12 @@ fn enact(
     wanted.generation = None;
     together().for_each(|turn| wanted.change(turn.plugin, turn.spec.enabled.as_ref()));
     let plugins = together().map(|t| (t.plugin.clone(), t.spec.grant)).collect();
-    Some(Action::Enact { plugins, wanted })
+
+    // A plugin may load only beside the others of its preflight.
+    match together().filter_map(|t| t.attempts.passed_only_with_others(t.plugin, &wanted)).max() {
+        Some(how) => Some(Action::Preflight { plugins, wanted, how }),
+        None => Some(Action::Enact { plugins, wanted }),
+    }
 }
 
 /// How thorough a preflight the spec asks for.

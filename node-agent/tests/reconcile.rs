@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_node_agent::action::Action;
 use kctl_node_agent::attempts::Attempts;
-use kctl_node_agent::gateway::WantedPlugins;
+use kctl_node_agent::gateway::{Preflight, WantedPlugins};
 use kctl_node_agent::ledger::DrainState;
 use kctl_node_agent::reconcile::{AgentPolicy, NodeObservation, reconcile};
 use kctl_shared::codes::Code;
@@ -292,10 +292,8 @@ impl Node {
                 }
                 self.attempts.succeed(&plugin, grant);
             }
-            Action::Preflight { plugin, grant, .. } if !luck => self.attempts.fail(&plugin, grant, trouble()),
-            Action::Preflight { plugin, grant, release, how, .. } => {
-                self.attempts.pass(&plugin, grant, release, how)
-            }
+            Action::Preflight { plugins, .. } if !luck => drop(self.attempts.reject(&plugins, &trouble())),
+            Action::Preflight { plugins, wanted, how } => self.attempts.pass_all(&plugins, &wanted, how),
             Action::Enact { plugins, wanted } => {
                 self.seen.managed.extend(plugins.keys().cloned());
                 self.seen.last_reload = Some(self.now);
@@ -474,4 +472,64 @@ fn missing_plugins_in_use_are_always_listed_together() {
         assert_eq!(node.attempts.failure(name, *grant), Some(&trouble()));
     }
     assert_eq!(node.next(), None);
+}
+
+/// A node whose spec asks for a preflight of each of [`OURS`], and that has their files.
+fn staged_node() -> Node {
+    let mut node = Node::new(0);
+    for name in OURS {
+        let (grant, wanted) = (node.grant(), release(name, 1));
+        node.seen.stored.insert(plugin(name), [wanted.placement()].into());
+        let (staged, preflight) = ([wanted.clone()].into(), Some(wanted));
+        let spec = PluginSpec { grant, staged, preflight, boot: true, ..PluginSpec::default() };
+        node.spec.plugins.insert(plugin(name), spec);
+    }
+    node
+}
+
+/// Passes the next action, which must start a scratch Kong for these plugins.
+fn pass_preflight(node: &mut Node, names: &[&str]) {
+    let action = node.next().unwrap();
+    let Action::Preflight { plugins, wanted, how: Preflight::Boot } = &action else { panic!("{action:?}") };
+    assert!(plugins.keys().map(PluginName::as_str).eq(names.iter().copied()), "{action:?}");
+    assert!(wanted.listed.keys().eq(plugins.keys()), "{action:?}");
+    node.execute(action, true);
+}
+
+fn enable(node: &mut Node, names: &[&str]) {
+    for name in names {
+        let grant = node.grant();
+        let spec = node.spec.plugins.get_mut(&plugin(name)).unwrap();
+        (spec.grant, spec.enabled, spec.boot) = (grant, spec.preflight.take(), false);
+    }
+}
+
+#[test]
+fn a_shared_preflight_is_valid_only_for_a_shared_reload() {
+    for (enabled, tried_again) in [(&OURS[..], false), (&OURS[..2], true), (&OURS[..1], true)] {
+        let mut node = staged_node();
+        pass_preflight(&mut node, &OURS);
+        assert_eq!(node.next(), None);
+
+        enable(&mut node, enabled);
+        if tried_again {
+            pass_preflight(&mut node, enabled);
+        }
+        assert!(matches!(node.next(), Some(Action::Enact { plugins, .. }) if plugins.len() == enabled.len()));
+    }
+}
+
+#[test]
+fn after_a_shared_preflight_fails_the_plugin_that_kong_names_is_tried_alone() {
+    let mut node = staged_node();
+    let failure = Failure::new(Code::PREFLIGHT_FAILED, "kong/plugins/beta/handler.lua:1: boom");
+    for is_final in [false, true] {
+        let Some(Action::Preflight { plugins, .. }) = node.next() else { panic!("no preflight") };
+        assert_eq!(node.attempts.reject(&plugins, &failure), is_final);
+    }
+
+    pass_preflight(&mut node, &["alpha", "gamma"]);
+    for (name, spec) in &node.spec.plugins {
+        assert_eq!(node.attempts.failure(name, spec.grant).is_some(), name.as_str() == "beta");
+    }
 }

@@ -242,7 +242,7 @@ impl<'a> Repairer<'a> {
             dialect: self.facts.dialect.clone(),
             directory: &self.facts.directory,
             declared: None,
-            stored: None,
+            stored: &[],
             must_start: false,
         };
         match trial.load(text).await {

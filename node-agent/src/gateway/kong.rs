@@ -47,15 +47,15 @@ use super::conf::effective::EnvironmentCache;
 use super::conf::file::{self, ConfFile};
 use super::conf::kong_conf::{ConfChange, ManagedLuaPath};
 use super::conf::kong_env::KongEnv;
-use super::config_cache::{self, ConfigCache};
+use super::config_cache::ConfigCache;
 use super::dialect::ReloadMethod;
 use super::locate;
-use super::preflight::{self, ExistingConfigs};
+use super::preflight;
 use super::process::{self, ProcessTree};
 use super::working_directory;
 use super::{
-    EnactError, Gateway, KongObservation, POSTED, Pace, Preflight, Progress, TrafficSample, WantedPlugins,
-    scratch, supervised,
+    EnactError, Gateway, KongObservation, POSTED, Pace, Preflight, Progress, SecretFields, TrafficSample,
+    WantedPlugins, scratch, supervised,
 };
 
 /// Where a node's Kong is. All paths are absolute.
@@ -337,39 +337,16 @@ impl Gateway for Kong {
     }
 
     async fn preflight(&self, wanted: &WantedPlugins, how: Preflight) -> Result<(), Failure> {
-        self.unless_stopping(self.tried(wanted, how, None).await).await
+        self.unless_stopping(self.tried(wanted, how, &[]).await).await
     }
 
     async fn preflight_upgrade(
         &self,
         wanted: &WantedPlugins,
         how: Preflight,
-        plugin: &PluginName,
-        secrets: &BTreeSet<String>,
+        plugins: &SecretFields,
     ) -> Result<(), Failure> {
-        let Ok(armed) = self.armed() else { return self.preflight(wanted, how).await };
-        let owner = self.admin(&armed);
-        let entities = match &owner {
-            Some(api) => self.unless_unresponsive(&armed, api.entities(plugin)).await,
-            None => Some(Ok(config_cache::entities(self.prefix(), &armed, plugin.as_str()))),
-        };
-
-        // The new release may be the fix for an Admin API that does not work.
-        let why = match entities {
-            Some(Ok(entities)) => {
-                let stored = ExistingConfigs { entities, secrets: secrets.clone(), owner };
-                return self.unless_stopping(self.tried(wanted, how, Some(&stored)).await).await;
-            }
-            Some(Err(failure)) if how.max(self.config.preflight) == Preflight::Boot => {
-                return self.unless_stopping(Err(failure)).await;
-            }
-            Some(Err(failure)) => format!("Kong's Admin API failed ({})", failure.code),
-            None => "Kong's workers did not answer".to_owned(),
-        };
-        self.preflight(wanted, how).await?;
-        let message = format!("{why}, so the configurations of {plugin} were not checked");
-        *self.unchecked.lock() = Some(Failure::new(Code::NO_PREFLIGHT, message));
-        Ok(())
+        self.unless_stopping(self.tried_with_configs(wanted, how, plugins).await).await
     }
 
     async fn preflight_start(

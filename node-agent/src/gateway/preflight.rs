@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use existing_configs::CONFIG_BREAKS;
 pub use existing_configs::ExistingConfigs;
+use futures_util::future::try_join_all;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
@@ -97,8 +98,8 @@ pub struct Trial<'a> {
     pub directory: &'a Path,
     /// The declarative configuration of a node without a database.
     pub declared: Option<&'a Path>,
-    /// Configurations of the plugin that is being upgraded, to check against its new schema.
-    pub stored: Option<&'a ExistingConfigs>,
+    /// Configurations of the plugins that are being upgraded, to check against their new schemas.
+    pub stored: &'a [ExistingConfigs],
 }
 
 impl Trial<'_> {
@@ -201,10 +202,8 @@ impl Trial<'_> {
         let asked = self.ask(&api, &prefix).await;
         let mut log = ErrorLog::from_start(&[prefix.join("logs/error.log")]);
         let findings = log.poll();
-        let fits = match self.stored.filter(|_| asked.is_ok()) {
-            Some(stored) => stored.check(&api).await,
-            None => Ok(()),
-        };
+        let checks = self.stored.iter().filter(|_| asked.is_ok());
+        let fits = try_join_all(checks.map(|stored| stored.check(&api))).await.map(drop);
 
         // A failed `init_worker` may be tolerated, so it must not hide a rejected configuration.
         match (fits, crippled(&findings)) {

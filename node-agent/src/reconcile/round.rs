@@ -153,13 +153,8 @@ impl PluginRound<'_> {
     }
 
     fn preflight(&self, release: Option<&ReleaseRef>, how: Preflight) -> Action {
-        Action::Preflight {
-            plugin: self.plugin.clone(),
-            grant: self.spec.grant,
-            release: release.cloned(),
-            wanted: self.wanted(release),
-            how,
-        }
+        let plugins = [(self.plugin.clone(), self.spec.grant)].into();
+        Action::Preflight { plugins, wanted: self.wanted(release), how }
     }
 
     /// Whether others changed the release's files and the agent should restore them.

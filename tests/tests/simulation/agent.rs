@@ -244,12 +244,12 @@ impl Process {
                 attempts.succeed(&plugin, grant);
                 around.facts.push(Fact::Fetched(plugin));
             }
-            Action::Preflight { plugin, grant, release, wanted, how } => {
+            Action::Preflight { plugins, wanted, how } => {
                 // A preflight does not find every error.
                 if machine.tries(&wanted) || (around.chaos && around.rng.random_bool(0.3)) {
-                    attempts.pass(&plugin, grant, release, how);
+                    attempts.pass_all(&plugins, &wanted, how);
                 } else {
-                    attempts.fail(&plugin, grant, Failure::new(Code::PREFLIGHT_FAILED, "made up"));
+                    attempts.reject(&plugins, &Failure::new(Code::PREFLIGHT_FAILED, "made up"));
                 }
             }
             Action::Enact { plugins, mut wanted } => {

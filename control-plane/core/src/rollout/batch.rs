@@ -1,7 +1,7 @@
 //! Coordinates the operations of a batch.
 //!
-//! They wait for each other before each wave, so that a node reloads once for all of them. They take their last step
-//! together, and roll back together.
+//! They wait for each other before the preflight and before each wave, so that a node starts one scratch Kong and reloads
+//! once for all of them. They take their last step together, and roll back together.
 
 use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
@@ -45,11 +45,12 @@ pub(super) fn waits(operation: &Operation, message: String) -> WaitingOn {
     WaitingOn { node: None, reason: Code::BATCH_BEHIND, message, since: operation.progressed_at() }
 }
 
-/// Why a wave does not begin yet: another operation of the batch is behind. The one that is furthest behind never
+/// Why a preflight or a wave does not begin yet: another operation of the batch is behind. The one that is furthest behind never
 /// waits, so one always moves unless it is paused.
 pub(crate) fn behind(round: &PlanningRound<'_>, step: &Step) -> Option<WaitingOn> {
     let operation = round.operation;
-    let begins = step.kind.in_waves() && step.nodes.values().all(|n| n.grant.is_none());
+    let is_shared = step.kind.in_waves() || step.kind == StepKind::Preflight;
+    let begins = is_shared && step.nodes.values().all(|n| n.grant.is_none());
     let here = place(operation).filter(|_| begins && operation.phase == Phase::Progressing)?;
     let late = batch::others(round.state, operation)
         .filter(|o| matches!(o.phase, Phase::Progressing | Phase::Paused) && !stands_in_line(round, o))
@@ -61,12 +62,13 @@ pub(crate) fn behind(round: &PlanningRound<'_>, step: &Step) -> Option<WaitingOn
     Some(waits(operation, message))
 }
 
-/// The wave that the operation is at, 0 before the first one; `None` once no wave is left.
-fn place(operation: &Operation) -> Option<u32> {
+/// The wave that the operation is at, 0 before the first one, and whether it is at the preflight; `None` once no wave is left.
+fn place(operation: &Operation) -> Option<(u32, bool)> {
     let rest = operation.steps.get(operation.cursor..)?;
     let current = rest.first()?;
     let comes = rest.iter().any(|s| s.kind.in_waves());
-    comes.then_some(if current.kind.in_waves() { current.wave } else { 0 })
+    let wave = if current.kind.in_waves() { current.wave } else { 0 };
+    comes.then_some((wave, current.kind == StepKind::Preflight))
 }
 
 /// Whether the operation may have to wait in line for its applier. A node works on one entity task at a time, and this

@@ -195,7 +195,7 @@ impl Trials<'_> {
                 dialect: facts.dialect.clone(),
                 directory: &facts.directory,
                 declared: None,
-                stored: None,
+                stored: &[],
                 must_start: false,
             };
             let failure = match trial.load(&text).await {

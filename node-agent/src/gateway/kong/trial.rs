@@ -1,7 +1,11 @@
 //! Sets up the scratch Kongs that test a list of plugins with this node's settings.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
+use futures_util::future::try_join_all;
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
 use super::{Kong, change_for};
@@ -11,15 +15,47 @@ use crate::gateway::conf::file::ConfFile;
 use crate::gateway::dialect::PreflightSupport;
 use crate::gateway::preflight::{Checked, ExistingConfigs, Trial};
 use crate::gateway::process::ProcessTree;
-use crate::gateway::{Preflight, WantedPlugins, start_environment};
+use crate::gateway::{Preflight, SecretFields, WantedPlugins, config_cache, start_environment};
 
 impl Kong {
+    /// As [`Self::tried`], with the configurations that `plugins` have in Kong.
+    pub(super) async fn tried_with_configs(
+        &self,
+        wanted: &WantedPlugins,
+        how: Preflight,
+        plugins: &SecretFields,
+    ) -> Result<(), Failure> {
+        let Ok(armed) = self.armed() else { return self.tried(wanted, how, &[]).await };
+        let owner = self.admin(&armed);
+        let read = async |(plugin, secrets): (&PluginName, &BTreeSet<String>)| {
+            let entities = match &owner {
+                Some(api) => api.entities(plugin).await?,
+                None => config_cache::entities(self.prefix(), &armed, plugin.as_str()),
+            };
+            Ok::<_, Failure>(ExistingConfigs { entities, secrets: secrets.clone(), owner: owner.clone() })
+        };
+        let reading: Vec<_> = plugins.iter().map(read).collect();
+
+        // The new release may be the fix for an Admin API that does not work.
+        let why = match self.unless_unresponsive(&armed, try_join_all(reading)).await {
+            Some(Ok(stored)) => return self.tried(wanted, how, &stored).await,
+            Some(Err(failure)) if how.max(self.config.preflight) == Preflight::Boot => return Err(failure),
+            Some(Err(failure)) => format!("Kong's Admin API failed ({})", failure.code),
+            None => "Kong's workers did not answer".to_owned(),
+        };
+        self.tried(wanted, how, &[]).await?;
+        let names: Vec<&str> = plugins.keys().map(PluginName::as_str).collect();
+        let message = format!("{why}, so the configurations of {} were not checked", names.join(", "));
+        *self.unchecked.lock() = Some(Failure::new(Code::NO_PREFLIGHT, message));
+        Ok(())
+    }
+
     /// Loads the list of `wanted` in a scratch Kong, which also validates the `stored` entities if it is started.
     pub(super) async fn tried(
         &self,
         wanted: &WantedPlugins,
         how: Preflight,
-        stored: Option<&ExistingConfigs>,
+        stored: &[ExistingConfigs],
     ) -> Result<(), Failure> {
         let dialect = self.ask_version().await?;
         let conf = self.conf()?;
@@ -126,7 +162,7 @@ impl Kong {
             dialect: self.dialect(),
             directory,
             declared: None,
-            stored: None,
+            stored: &[],
         }
     }
 }

@@ -33,44 +33,6 @@ impl ExistingConfigs {
         self.entities.iter().filter_map(|entity| serde_json::from_str(&entity.body).ok())
     }
 
-    /// The configurations as a declarative file, with a placeholder for each entity that they are attached to.
-    pub(super) fn declarative(&self) -> Value {
-        let (mut plugins, mut targets) = (Vec::new(), BTreeSet::new());
-        for body in self.bodies() {
-            let fields = ["id", "name", "config", "protocols"].into_iter();
-            let mut plugin: Value =
-                fields.filter_map(|field| Some((field, body.get(field)?.clone()))).collect();
-            for kind in ScopeKind::ALL {
-                let Some(id) = body[kind.as_str()]["id"].as_str() else { continue };
-                plugin[kind.as_str()] = id.into();
-                targets.insert((kind, id.to_owned()));
-            }
-            plugins.push(plugin);
-        }
-
-        let mut file = json!({ "plugins": plugins });
-        for kind in ScopeKind::ALL {
-            let of_kind = targets.iter().filter(|(of, _)| *of == kind);
-            let placeholders: Vec<Value> = of_kind.map(|(_, id)| placeholder(kind, id)).collect();
-            if !placeholders.is_empty() {
-                file[format!("{}s", kind.as_str())] = placeholders.into();
-            }
-        }
-        file
-    }
-
-    /// Judges why Kong rejects [`Self::declarative`]. Only an error in a plugin's `config` is certainly not a placeholder's.
-    pub(super) fn check_rejection(&self, words: &str) -> Result<(), Failure> {
-        if !words.contains("in 'config'") {
-            return Ok(());
-        }
-        let words = self.bodies().fold(words.to_owned(), |words, body| Secrets::all().scrub(&body, &words));
-        Err(Failure::new(
-            CONFIG_BREAKS,
-            format!("the new release rejects configurations of the plugin: {words}"),
-        ))
-    }
-
     /// Checks that the new release accepts the plugin's configurations, whoever created them. Kong itself checks them only when
     /// somebody writes them again.
     pub(super) async fn check(&self, api: &AdminApi) -> Result<(), Failure> {
@@ -125,6 +87,43 @@ impl ExistingConfigs {
         }
         Ok(Secrets::new(schema.as_ref()))
     }
+}
+
+/// The configurations as a declarative file, with a placeholder for each entity that they are attached to.
+pub(super) fn declarative(all: &[ExistingConfigs]) -> Value {
+    let (mut plugins, mut targets) = (Vec::new(), BTreeSet::new());
+    for body in all.iter().flat_map(ExistingConfigs::bodies) {
+        let fields = ["id", "name", "config", "protocols"].into_iter();
+        let mut plugin: Value = fields.filter_map(|field| Some((field, body.get(field)?.clone()))).collect();
+        for kind in ScopeKind::ALL {
+            let Some(id) = body[kind.as_str()]["id"].as_str() else { continue };
+            plugin[kind.as_str()] = id.into();
+            targets.insert((kind, id.to_owned()));
+        }
+        plugins.push(plugin);
+    }
+
+    let mut file = json!({ "plugins": plugins });
+    for kind in ScopeKind::ALL {
+        let of_kind = targets.iter().filter(|(of, _)| *of == kind);
+        let placeholders: Vec<Value> = of_kind.map(|(_, id)| placeholder(kind, id)).collect();
+        if !placeholders.is_empty() {
+            file[format!("{}s", kind.as_str())] = placeholders.into();
+        }
+    }
+    file
+}
+
+/// Judges why Kong rejects [`declarative`]. Only an error in a plugin's `config` is certainly not a placeholder's.
+pub(super) fn check_rejection(all: &[ExistingConfigs], words: &str) -> Result<(), Failure> {
+    if !words.contains("in 'config'") {
+        return Ok(());
+    }
+    let words = all
+        .iter()
+        .flat_map(ExistingConfigs::bodies)
+        .fold(words.to_owned(), |words, body| Secrets::all().scrub(&body, &words));
+    Err(Failure::new(CONFIG_BREAKS, format!("the new release rejects configurations of the plugin: {words}")))
 }
 
 fn placeholder(kind: ScopeKind, id: &str) -> Value {

@@ -5,7 +5,7 @@ use kctl_shared::spec::Failure;
 use serde_json::json;
 
 use super::settings::Settings;
-use super::{Checked, ExistingConfigs, Trial};
+use super::{Checked, ExistingConfigs, Trial, existing_configs};
 use crate::gateway::inheritance::Inherited;
 use crate::gateway::kong_messages;
 use crate::gateway::scratch::Scratch;
@@ -36,7 +36,7 @@ impl Trial<'_> {
         let version = self.dialect.format_version;
         let configs = match self.parsed_configs() {
             Some(stored) => {
-                let mut file = stored.declarative();
+                let mut file = existing_configs::declarative(stored);
                 file["_format_version"] = json!(version);
                 Some(scratch.write("stored.json", file.to_string().as_bytes())?)
             }
@@ -58,8 +58,9 @@ impl Trial<'_> {
     }
 
     /// The stored configurations, unless there are none or the node's declarative file has them.
-    fn parsed_configs(&self) -> Option<&ExistingConfigs> {
-        self.stored.filter(|stored| !stored.entities.is_empty() && self.declared.is_none())
+    fn parsed_configs(&self) -> Option<&[ExistingConfigs]> {
+        let exist = self.stored.iter().any(|stored| !stored.entities.is_empty());
+        (exist && self.declared.is_none()).then_some(self.stored)
     }
 
     /// The verdict where `obstacle` keeps a scratch Kong from running.
@@ -78,7 +79,8 @@ impl Trial<'_> {
         let checked = match parsed {
             Parsed::Passed => only.to_owned(),
             Parsed::ConfigsFail(words) => {
-                self.parsed_configs().map_or(Ok(()), |stored| stored.check_rejection(&words))?;
+                self.parsed_configs()
+                    .map_or(Ok(()), |stored| existing_configs::check_rejection(stored, &words))?;
                 format!("{only}, and did not check their configurations")
             }
             Parsed::ListFails(words) if kong_messages::is_about_licence(&words) => {

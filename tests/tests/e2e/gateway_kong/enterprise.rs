@@ -51,7 +51,7 @@ async fn without_a_licence_plugins_and_configurations_are_parsed_and_the_node_sa
     let (_, route) = node.send("POST", "/routes", json!({"paths": ["/a"]}));
     let body = json!({"name": "hello", "route": {"id": route["id"]}, "config": {"value": "too long"}});
     assert_eq!(node.send("POST", "/plugins", body).0, 201);
-    let (plugin, secrets) = (PluginName::parse("hello").unwrap(), BTreeSet::new());
+    let plugins = [(PluginName::parse("hello").unwrap(), BTreeSet::new())].into();
     for (limit, expected) in [(20, Ok(())), (3, Err(Code::CONFIG_BREAKS))] {
         let schema = SCHEMA.replace("default =", &format!("len_max = {limit}, default ="));
         let next = node.generation(&[(
@@ -59,7 +59,7 @@ async fn without_a_licence_plugins_and_configurations_are_parsed_and_the_node_sa
             "2.0.0",
             &[("handler.lua", &handler("2.0.0", "")), ("schema.lua", &schema)],
         )]);
-        let verdict = kong.preflight_upgrade(&next, Preflight::Boot, &plugin, &secrets).await;
+        let verdict = kong.preflight_upgrade(&next, Preflight::Boot, &plugins).await;
         assert_eq!(verdict.map_err(|failure| failure.code), expected);
     }
     let limits = kong.observe().await.limits;

@@ -2,6 +2,7 @@
 
 pub mod agent;
 mod baseline;
+mod by_hand;
 mod certificates;
 pub mod commands;
 pub mod configs;
@@ -31,7 +32,8 @@ use crate::Cluster;
 /// A cluster of `kctl dev`, with a real Kong and its Postgres server, or with the stand-in.
 fn cluster(members: usize, nodes: usize, real: Option<(&Path, &str)>) -> Cluster {
     let flags = real.map(|(kong, postgres)| ["--kong", kong.to_str().unwrap(), "--pg", postgres]);
-    Cluster::start_with(members, nodes, flags.as_ref().map_or(&[], |flags| flags))
+    let flags: Vec<&str> = flags.into_iter().flatten().chain(["--no-restart"]).collect();
+    Cluster::start_with(members, nodes, &flags)
 }
 
 /// A temporary directory that Kong's workers can read; they run as another user.

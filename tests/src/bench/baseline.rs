@@ -1,10 +1,12 @@
-//! The bare loop: only what every change needs. That is Kong's commands in order, the edit of kong.conf, and the wait
+//! The bare loop: only what every change needs. That is Kong's commands in order, the edit of kong.conf, the signal, and the wait
 //! for the workers.
 
 use std::fs;
 use std::path::PathBuf;
 
-use super::node::Node;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::node::{Node, master_pid};
 use super::rounds::Change;
 
 /// Environment for `kong config parse`: no database, no configuration, no reports to Kong.
@@ -56,7 +58,8 @@ impl BaselineLoop {
         let (conf, prefix) = (self.node.conf(), self.node.prefix());
         let (conf, prefix) = (conf.to_string_lossy(), prefix.to_string_lossy());
         self.node.run(&["prepare", "-c", &conf, "-p", &prefix], &[]);
-        self.node.run(&["reload", "-p", &prefix], &[]);
+        let master = master_pid(&self.node.prefix()).and_then(Pid::from_raw).unwrap();
+        kill_process(master, Signal::HUP).unwrap();
         self.node.turnover(&old, change.version(), ready).await;
         if change.version().is_none() {
             // Files can be deleted only once no worker can read them.

@@ -48,19 +48,6 @@ pub struct RecordingKong {
 impl RecordingKong {
     pub fn new(kong: &Path, dir: PathBuf, prefix: PathBuf) -> Self {
         fs::create_dir(&dir).unwrap();
-        Self::beside(kong, dir, prefix)
-    }
-
-    /// Replaces the Kong `dir/kong` of a running cluster by one that records.
-    pub fn instead(dir: PathBuf, prefix: PathBuf) -> Self {
-        let moved = dir.join("moved");
-        fs::create_dir(&moved).unwrap();
-        let kong = moved.join(LINK);
-        fs::rename(dir.join(LINK), &kong).unwrap();
-        Self::beside(&kong, dir, prefix)
-    }
-
-    fn beside(kong: &Path, dir: PathBuf, prefix: PathBuf) -> Self {
         fs::write(dir.join(REAL), kong.as_os_str().as_encoded_bytes()).unwrap();
         // No symbolic link: a program that resolves it would run this executable under its own name.
         let me = std::env::current_exe().unwrap();

@@ -34,6 +34,33 @@ pub struct Workers {
     starting: usize,
 }
 
+impl Workers {
+    pub fn of(prefix: &Path) -> Self {
+        let mut workers = Self::default();
+        let Some(master) = master_pid(prefix).and_then(|pid| Process::new(pid).ok()) else { return workers };
+        for child in children(&master) {
+            let title = child.cmdline().unwrap_or_default().join(" ");
+            if title.starts_with("nginx: worker process is shutting down") {
+                workers.draining += 1;
+            } else if title.starts_with("nginx: worker process") {
+                workers.serving.insert(child.pid());
+            } else if title.starts_with("nginx: master") {
+                workers.starting += 1;
+            }
+        }
+        workers
+    }
+
+    /// Whether `count` workers serve, and none of them is `old`.
+    pub fn replace(&self, old: &BTreeSet<i32>, count: usize) -> bool {
+        self.serving.is_disjoint(old) && self.serving.len() == count && self.starting == 0
+    }
+}
+
+pub fn master_pid(prefix: &Path) -> Option<i32> {
+    fs::read_to_string(prefix.join("pids/nginx.pid")).ok()?.trim().parse().ok()
+}
+
 impl Node {
     /// Starts a node with the Kong at `bin`, and records its commands.
     pub async fn start(bin: &Path) -> Self {
@@ -82,24 +109,8 @@ impl Node {
         assert!(ended.status.success(), "kong {args:?}: {ended:?}");
     }
 
-    pub fn pid(&self) -> Option<i32> {
-        fs::read_to_string(self.prefix().join("pids/nginx.pid")).ok()?.trim().parse().ok()
-    }
-
     pub fn workers(&self) -> Workers {
-        let mut workers = Workers::default();
-        let Some(master) = self.pid().and_then(|pid| Process::new(pid).ok()) else { return workers };
-        for child in children(&master) {
-            let title = child.cmdline().unwrap_or_default().join(" ");
-            if title.starts_with("nginx: worker process is shutting down") {
-                workers.draining += 1;
-            } else if title.starts_with("nginx: worker process") {
-                workers.serving.insert(child.pid());
-            } else if title.starts_with("nginx: master") {
-                workers.starting += 1;
-            }
-        }
-        workers
+        Workers::of(&self.prefix())
     }
 
     /// Waits until all workers are new, the Admin API lists `version` of the plugin, and Kong's readiness is the same
@@ -108,9 +119,7 @@ impl Node {
         let start = Instant::now();
         loop {
             let workers = self.workers();
-            if workers.serving.is_disjoint(old)
-                && workers.serving.len() == WORKERS
-                && workers.starting == 0
+            if workers.replace(old, WORKERS)
                 && self.version().await == Some(version.map(str::to_owned))
                 && (ready.is_none() || self.ready().await == ready)
             {
@@ -158,7 +167,7 @@ fn children(master: &Process) -> Vec<Process> {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        let Some(pid) = self.pid() else { return };
+        let Some(pid) = master_pid(&self.prefix()) else { return };
         let _ended = Command::new("kill").arg(pid.to_string()).status();
         let start = Instant::now();
         while Path::new("/proc").join(pid.to_string()).exists() && start.elapsed() < TIMEOUT {

@@ -1,100 +1,90 @@
-//! Installs a plugin on three nodes, uses it and removes it. Compares the time with that of Kong's own commands.
+//! Changes plugins on three idle nodes with default options, and compares that with the same upgrade by hand.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use super::commands::{RecordingKong, TimedCommand, now};
-use super::figures::{median, millis};
+use super::by_hand::ByHand;
+use super::figures::median;
 use super::report::{Report, Target};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, KctlOutput};
 use crate::plugins;
 use crate::shapes::{attach, use_on_route};
 
-/// How long a change may take, as a multiple of the longest chain of Kong's commands in it.
-const TARGET: Target = Target::AtMost(1.3);
+/// How long an upgrade may take, as a multiple of the shell loop.
+const OF_LOOP: Target = Target::AtMost(0.9);
+/// How long the upgrade of a batch may take, as a multiple of that of one plugin.
+const OF_ONE: Target = Target::AtMost(1.5);
+const BATCH: usize = 10;
 const NAME: &str = "rolled";
+/// Time between two measurements, in which old workers end and agents clean up.
+const REST: Duration = Duration::from_millis(1500);
 
-/// Measures `rounds` of install and removal, on a real Kong with its Postgres server or on the stand-in.
+/// The seconds that each change of one round took.
+struct Round {
+    install: f64,
+    upgrade: f64,
+    shell_loop: f64,
+    signals: f64,
+    batch: f64,
+    removal: f64,
+}
+
+/// Measures `rounds` of all changes, on a real Kong with its Postgres server or on the stand-in.
 pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
-    let temp = super::directory("kctl-bench-rollout-");
-    let prefix = temp.path().to_owned();
-    let (cluster, kong) = match real {
-        Some((kong, postgres)) => {
-            let recorded = RecordingKong::new(kong, temp.path().join("bin"), prefix);
-            (super::cluster(3, 3, Some((&recorded.bin(), postgres))), recorded)
-        }
-        None => {
-            let cluster = Cluster::start(3, 3);
-            let recorded = RecordingKong::instead(cluster.dir.join("bin"), prefix);
-            (cluster, recorded)
-        }
-    };
-    let plugin = plugins::good(cluster.temp(), NAME, "1.0.0");
-    let (mut installs, mut removals) = (Vec::new(), Vec::new());
+    let (cluster, by_hand) = (super::cluster(3, 3, real), ByHand::new(super::cluster(1, 3, real)));
     // The first round does not count.
-    for round in 0..=rounds {
-        let install = measure(&kong, || assert_eq!(cluster.install(&plugin).code, 0));
-        if round == 0 {
-            use_on_route(&cluster, NAME);
-        } else {
-            attach(&cluster, NAME);
-        }
-        let removal = measure(&kong, || assert_eq!(cluster.remove(NAME).code, 0));
-        if round > 0 {
-            installs.push(install);
-            removals.push(removal);
-        }
-    }
-
+    let rounds: Vec<Round> = (0..=rounds).map(|round| measure(&cluster, &by_hand, round)).collect();
+    let middle = |of: fn(&Round) -> f64| median(&rounds[1..].iter().map(of).collect::<Vec<_>>());
     // The stand-in's commands take almost no time, so with it there is no target.
-    let target = real.map(|_| TARGET);
-    record(report, "Install on three nodes", &installs, target);
-    record(report, "Removal of a plugin in use", &removals, target);
+    let target = |target| real.map(|_| target);
+
+    report.figure("Upgrade on three nodes", middle(|r| r.upgrade), "s");
+    report.figure("The same with a shell loop", middle(|r| r.shell_loop), "s");
+    report.figure("Three bare signals", middle(|r| r.signals), "s");
+    report.check("Upgrade ÷ shell loop", middle(|r| r.upgrade / r.shell_loop), "×", target(OF_LOOP));
+    report.figure("Upgrade ÷ bare signals", middle(|r| r.upgrade / r.signals), "×");
+    report.check(
+        "Upgrade of ten plugins ÷ that of one",
+        middle(|r| r.batch / r.upgrade),
+        "×",
+        target(OF_ONE),
+    );
+    report.figure("Install on three nodes", middle(|r| r.install), "s");
+    report.figure("Removal of a plugin in use", middle(|r| r.removal), "s");
 }
 
-/// Milliseconds that a user waits for the change, and those of the longest chain of Kong's commands in it.
-fn measure(kong: &RecordingKong, change: impl FnOnce()) -> (f64, f64) {
-    kong.take();
-    let from = now();
+fn measure(cluster: &Cluster, by_hand: &ByHand, round: usize) -> Round {
+    let [first, second] = [0, 1].map(|minor| format!("{round}.{minor}.0"));
+    let batch: Vec<String> = (0..BATCH).map(|n| format!("{NAME}-{n}")).collect();
+    let batch: Vec<&str> = batch.iter().map(String::as_str).collect();
+    let install_all = |names: &[&str], version| {
+        let sources = names.iter().map(|name| plugins::good(cluster.temp(), name, version));
+        let mut command = cluster.command(&["plugin", "install", "--all-nodes"]);
+        command.args(sources);
+        timed(|| drop(KctlOutput::from(command.output().unwrap()).ok()))
+    };
+
+    let (install, upgrade) = (install_all(&[NAME], &first), install_all(&[NAME], &second));
+    let source = plugins::good(cluster.temp(), NAME, &second);
+    let shell_loop = timed(|| by_hand.install(&source, NAME, &second));
+    let signals = timed(|| by_hand.signal(NAME, &second));
+
+    install_all(&batch, &first);
+    let batch_upgrade = install_all(&batch, &second);
+    cluster.kctl(&[&["plugin", "remove", "--all-nodes", "--yes"], &batch[..]].concat()).ok();
+
+    if round == 0 {
+        use_on_route(cluster, NAME);
+    } else {
+        attach(cluster, NAME);
+    }
+    let removal = timed(|| drop(cluster.remove(NAME).ok()));
+    Round { install, upgrade, shell_loop, signals, batch: batch_upgrade, removal }
+}
+
+fn timed(change: impl FnOnce()) -> f64 {
+    std::thread::sleep(REST);
+    let start = Instant::now();
     change();
-    (millis(now() - from), millis(longest_chain(&kong.take())))
-}
-
-fn record(report: &mut Report, what: &str, rounds: &[(f64, f64)], target: Option<Target>) {
-    let seconds: Vec<f64> = rounds.iter().map(|(whole, _)| whole / 1000.0).collect();
-    let ratios: Vec<f64> = rounds.iter().map(|(whole, commands)| whole / commands).collect();
-    report.figure(what, median(&seconds), "s");
-    if target.is_some() {
-        report.check(&format!("{what} ÷ Kong's commands in it"), median(&ratios), "×", target);
-    }
-}
-
-/// The longest time spent in commands that ran one after the other, on one node or across nodes.
-fn longest_chain(ran: &[TimedCommand]) -> Duration {
-    let mut sorted = ran.to_vec();
-    sorted.sort_by_key(|ran| ran.to);
-    let mut chains: Vec<(Duration, Duration)> = Vec::new();
-    for ran in &sorted {
-        let before = chains.iter().filter(|(end, _)| *end <= ran.from).map(|(_, length)| *length).max();
-        chains.push((ran.to, before.unwrap_or_default() + (ran.to - ran.from)));
-    }
-    chains.into_iter().map(|(_, length)| length).max().unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::bench::commands::Kind;
-
-    #[test]
-    fn commands_side_by_side_count_once() {
-        let ran = |from, to| TimedCommand {
-            kind: Kind::Other,
-            from: Duration::from_secs(from),
-            to: Duration::from_secs(to),
-        };
-        assert_eq!(longest_chain(&[]), Duration::ZERO);
-        let chain = longest_chain(&[ran(0, 3), ran(1, 2), ran(3, 5), ran(2, 9), ran(9, 10)]);
-        assert_eq!(chain, Duration::from_secs(9), "1 to 2, 2 to 9, 9 to 10");
-    }
+    start.elapsed().as_secs_f64()
 }

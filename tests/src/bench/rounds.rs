@@ -9,10 +9,10 @@ use super::report::{Report, Target};
 /// Median time that the agent may take longer than the bare loop, in milliseconds.
 const TARGET: Target = Target::AtMost(50.0);
 /// Commands that the bare loop runs.
-const NEEDED: [Kind; 3] = [Kind::Parse, Kind::Prepare, Kind::Reload];
+const NEEDED: [Kind; 2] = [Kind::Parse, Kind::Prepare];
 /// Names of the gaps before, between and after these commands.
-const GAPS: [&str; 4] =
-    ["before the trial (files)", "trial → prepare (edit)", "prepare → reload", "after reload (proof)"];
+const GAPS: [&str; 3] =
+    ["before the trial (files)", "trial → prepare (edit)", "after prepare (reload, proof)"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -40,16 +40,16 @@ pub struct Measurement {
     pub total: f64,
     /// Time in the commands that the bare loop runs too, in milliseconds.
     commands: f64,
-    gaps: [f64; 4],
+    gaps: [f64; 3],
     /// Additional commands.
     more: Vec<Kind>,
 }
 
 impl Measurement {
     /// # Panics
-    /// If a needed command other than the reload did not run.
+    /// If a needed command did not run.
     pub fn new(from: Duration, to: Duration, ran: &[TimedCommand]) -> Self {
-        let mut gaps = [0.0; 4];
+        let mut gaps = [0.0; 3];
         let mut needed = NEEDED.iter().peekable();
         let (mut since, mut commands, mut more) = (from, 0.0, Vec::new());
         for command in ran {
@@ -63,8 +63,7 @@ impl Measurement {
             commands += millis(command.to - command.from);
             since = command.to;
         }
-        // For an upgrade or a removal, the agent signals Kong's master itself.
-        assert!(needed.all(|kind| *kind == Kind::Reload), "{ran:?}");
+        assert!(needed.next().is_none(), "{ran:?}");
         gaps[NEEDED.len()] = millis(to.saturating_sub(since));
         Self { total: millis(to - from), commands, gaps, more }
     }

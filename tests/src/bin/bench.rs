@@ -24,7 +24,7 @@ enum Part {
     Memory,
     /// The time that the agent adds to Kong's own commands.
     Agent,
-    /// Install and removal on three nodes, compared with Kong's own commands in them.
+    /// Changes of one and of ten plugins on three nodes, compared with a shell loop and with bare signals.
     Rollout,
     /// How long clients get errors from an upgrade that throws.
     Throws,

@@ -6,6 +6,8 @@
 //! plugin, its message is useless. When it rejects a list, a Kong is started for a moment, and that result counts.
 //! The same goes for a node with `stream_listen`: only a started Kong loads plugins in the stream subsystem too.
 //!
+//! Where a Kong is started anyway, the command runs only for what that Kong cannot tell: a declarative file, or a failed start.
+//!
 //! The same two steps check the configurations of a plugin that is upgraded.
 //!
 //! Without memory or a licence for a second Kong, `kong config parse` is the only check, and the result says so.
@@ -140,38 +142,57 @@ impl Trial<'_> {
             return self.boot(&settings).await.map(|()| Checked::Fully);
         }
 
-        let parsed = self.parse(&settings.to_parse()).await?;
+        let must_boot = self.how == Preflight::Boot || self.must_start || settings.streams;
+        let room = memory::room();
+        let parsing = async { self.parse(&settings.to_parse()).await };
+        let (parsed, booted) = match self.declared {
+            None if must_boot && room > self.memory => match self.boot(&settings).await {
+                Ok(()) => return Ok(Checked::Fully),
+                Err(failure) if self.how == Preflight::Boot && !lacks_licence(&failure) => {
+                    return Err(settings.explain(failure));
+                }
+                failed => (parsing.await?, Some(failed)),
+            },
+            Some(_) if must_boot && room / 2 > self.memory => {
+                let (parsed, booted) = tokio::join!(parsing, self.boot(&settings));
+                (parsed?, Some(booted))
+            }
+            _ => (parsing.await?, None),
+        };
+
         if let (Parsed::ConfigsFail(words), Some(file)) = (&parsed, self.declared) {
             if kong_messages::is_about_licence(words) {
                 return self.without_boot(&settings, parsed, unlicensed()).await;
             }
             return Err(Failure::new(DECLARED_INVALID, format!("Kong rejects {}: {words}", file.display())));
         }
-
-        let boot_decides = matches!(parsed, Parsed::ListFails(_)) || self.how == Preflight::Boot;
-        if parsed == Parsed::Passed && !boot_decides && !self.must_start && !settings.streams {
+        if parsed == Parsed::Passed && !must_boot {
             return Ok(Checked::Fully);
         }
-        if memory::room() <= self.memory {
-            let why = format!(
-                "the memory limit leaves less than {} MiB for a scratch Kong, or for the new workers of a reload",
-                self.memory >> 20
-            );
-            return self.without_boot(&settings, parsed, Failure::new(Code::NO_PREFLIGHT, why)).await;
-        }
 
-        match self.boot(&settings).await {
+        let booted = match booted {
+            Some(booted) => booted,
+            None if memory::room() > self.memory => self.boot(&settings).await,
+            None => return self.without_boot(&settings, parsed, self.lack_of_memory()).await,
+        };
+        let boot_decides = matches!(parsed, Parsed::ListFails(_)) || self.how == Preflight::Boot;
+        match booted {
             Ok(()) => Ok(Checked::Fully),
             // Kong has started. `parse` is the choice for plugins whose `init_worker` needs the real node.
             Err(failure) if failure.code == Code::INIT_WORKER_FAILED && !boot_decides => Ok(Checked::Fully),
-            Err(failure)
-                if failure.code != CONFIG_BREAKS && kong_messages::is_about_licence(&failure.message) =>
-            {
+            Err(failure) if lacks_licence(&failure) => {
                 self.without_boot(&settings, parsed, unlicensed()).await
             }
-            Err(failure) if settings.guesses_variables => Err(perhaps_a_variable(failure)),
-            Err(failure) => Err(failure),
+            Err(failure) => Err(settings.explain(failure)),
         }
+    }
+
+    fn lack_of_memory(&self) -> Failure {
+        let why = format!(
+            "the memory limit leaves less than {} MiB for a scratch Kong, or for the new workers of a reload",
+            self.memory >> 20
+        );
+        Failure::new(Code::NO_PREFLIGHT, why)
     }
 
     /// Kong's command line without the node's variables. A scratch Kong gets only inherited variables.
@@ -275,17 +296,8 @@ fn unlicensed() -> Failure {
     Failure::new(Code::SCRATCH_UNLICENSED, "a scratch Kong lacks the licence of Kong Enterprise")
 }
 
-/// Tells that a plugin's own error may come from a variable that only the node's Kong has.
-fn perhaps_a_variable(failure: Failure) -> Failure {
-    if !matches!(failure.code, Code::PREFLIGHT_FAILED | Code::INIT_WORKER_FAILED) {
-        return failure;
-    }
-    let message = format!(
-        "the scratch Kong had the agent's environment, because Kong's own cannot be read; if the plugin needs a variable, \
-         set it for the agent too (systemctl edit kctl-node-agent) and restart the agent. {}",
-        failure.message
-    );
-    Failure { message, ..failure }
+fn lacks_licence(failure: &Failure) -> bool {
+    failure.code != CONFIG_BREAKS && kong_messages::is_about_licence(&failure.message)
 }
 
 fn succeeded(ended: &CommandOutput) -> Result<(), Failure> {

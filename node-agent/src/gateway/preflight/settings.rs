@@ -50,7 +50,7 @@ pub(super) struct Settings {
     /// Some `nginx_…` settings must be isolated, as a template is.
     pub nginx_reaches_out: bool,
     /// The variables of the node's Kong could not be read.
-    pub guesses_variables: bool,
+    guesses_variables: bool,
     /// The plugins that have Lua files, if the node has plugin servers for others.
     lua_plugins: Option<Vec<String>>,
 }
@@ -89,6 +89,21 @@ impl Settings {
             guesses_variables,
             lua_plugins: (!servers.is_empty()).then(lua),
         })
+    }
+
+    /// Tells that a plugin's own error may come from a variable that only the node's Kong has.
+    pub fn explain(&self, failure: Failure) -> Failure {
+        if !self.guesses_variables
+            || !matches!(failure.code, Code::PREFLIGHT_FAILED | Code::INIT_WORKER_FAILED)
+        {
+            return failure;
+        }
+        let message = format!(
+            "the scratch Kong had the agent's environment, because Kong's own cannot be read; if the plugin needs a variable, \
+         set it for the agent too (systemctl edit kctl-node-agent) and restart the agent. {}",
+            failure.message
+        );
+        Failure { message, ..failure }
     }
 
     /// For a command that starts no nginx. Kong's default listeners have TLS, for which it would generate certificates.

@@ -14,7 +14,7 @@ mod wrap;
 
 use std::fmt;
 
-use kctl_package::{Limits, LoadedPackage, Package, PackageError, Token, tokens};
+use kctl_package::{LoadedPackage, Package, PackageError, Token, tokens};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 
@@ -199,7 +199,7 @@ fn rebuild(
     name: &PluginName,
     placed: Vec<(String, Vec<u8>)>,
 ) -> Result<Package, PackageError> {
-    let (own, limits) = (format!("kong/plugins/{name}/"), Limits::default());
+    let own = format!("kong/plugins/{name}/");
     let (mut files, mut extras) = (Vec::new(), Vec::new());
     for (path, bytes) in placed {
         match path.strip_prefix(&own) {
@@ -208,7 +208,7 @@ fn rebuild(
         }
     }
 
-    let new = Package::new(name.clone(), files, &limits)?.with_extras(extras, &limits)?;
+    let new = Package::new(name.clone(), files)?.with_extras(extras)?;
     // A version that was made of the digest follows the digest.
     let generated = |package: &Package| format!("0.0.0-{}", package.digest().short());
     let version = if old.version == generated(old) { generated(&new) } else { old.version.clone() };

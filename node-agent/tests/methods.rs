@@ -11,7 +11,7 @@ use std::process::Command;
 use bytes::Bytes;
 use kctl_node_agent::gateway::WantedPlugins;
 use kctl_node_agent::packages::{Links, Packages};
-use kctl_package::{Limits, Package};
+use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
@@ -37,7 +37,7 @@ fn package(plugin: &str, version: &str) -> Package {
         ("data/names.txt", "a\nb\n"),
     ];
     let files = files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec())).to_vec();
-    let mut package = Package::new(name(plugin), files, &Limits::default()).unwrap();
+    let mut package = Package::new(name(plugin), files).unwrap();
     package.version = version.to_owned();
     package
 }
@@ -585,7 +585,7 @@ async fn releases_placed_before_methods_existed_belong_to_the_store() {
 fn with_extra(package: Package, content: &str) -> Package {
     let version = package.version.clone();
     let extras = vec![("resty/foo.lua".to_owned(), content.as_bytes().to_vec())];
-    let mut package = package.with_extras(extras, &Limits::default()).unwrap();
+    let mut package = package.with_extras(extras).unwrap();
     package.version = version;
     package
 }

@@ -1,7 +1,8 @@
 //! Packs an archive that a client sent into a release.
 
 use bytes::Bytes;
-use kctl_package::{ImportedPackage, Limits, LoadOptions, PackageError};
+use kctl_package::limits::MAX_COMPRESSED;
+use kctl_package::{ImportedPackage, LoadOptions, PackageError};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ImportRequest, UploadHeader};
@@ -25,7 +26,7 @@ pub(super) struct Packed {
 
 /// Largest `ImportRequest`: the archive, and room for the other fields.
 pub fn max_import_message() -> usize {
-    Limits::default().max_compressed as usize + (64 << 10)
+    MAX_COMPRESSED as usize + (64 << 10)
 }
 
 pub(super) async fn pack(request: ImportRequest) -> Result<Packed, Fault> {

@@ -1,6 +1,6 @@
 //! Finds the tables that a plugin's migrations create in Kong's database. Neither Kong nor a removal drops them.
 
-use kctl_package::{Limits, Package};
+use kctl_package::Package;
 use kctl_shared::digest::Digest;
 
 use super::Api;
@@ -26,7 +26,7 @@ impl Api {
 
     async fn tables(&self, release: &Digest) -> Vec<String> {
         let Ok(bytes) = self.artifacts.get(release).await else { return Vec::new() };
-        let Ok(package) = Package::from_artifact(&bytes, &Limits::default()) else { return Vec::new() };
+        let Ok(package) = Package::from_artifact(&bytes) else { return Vec::new() };
         let mut found = Vec::new();
         for (_, content) in package.placed().filter(|(path, _)| path.contains("/migrations/")) {
             for name in made(&String::from_utf8_lossy(content)) {

@@ -4,7 +4,8 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
-use kctl_package::{Limits, MAX_VERSION, Package, is_version};
+use kctl_package::limits::MAX_ARTIFACT;
+use kctl_package::{MAX_VERSION, Package, is_version};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::fault::Fault;
@@ -30,7 +31,7 @@ impl Api {
         &self,
         mut stream: Streaming<v1::UploadMessage>,
     ) -> Result<(Bytes, v1::UploadHeader), Status> {
-        let limit = Limits::default().max_artifact();
+        let limit = MAX_ARTIFACT;
         let bad = |message: &str| {
             self.fail(&Fault::new(Code::BAD_UPLOAD, message).hint("upload it again with kctl"))
         };
@@ -96,7 +97,7 @@ pub(super) fn validate(bytes: &[u8], header: &v1::UploadHeader) -> Result<Releas
             .hint(format!("1 to {MAX_VERSION} letters, digits, `.`, `_`, `+`, `-`")));
     }
 
-    let package = Package::from_artifact(bytes, &Limits::default())
+    let package = Package::from_artifact(bytes)
         .map_err(|e| Fault::new(e.code, e.message.clone()).hint(e.hint.clone()))?;
     if package.digest() != digest || package.plugin != plugin {
         return Err(Fault::new(

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use kctl_net::network::Dialer;
 use kctl_net::tls::Keys;
-use kctl_package::Limits;
+use kctl_package::limits::MAX_ARTIFACT;
 use kctl_shared::codec::pieces;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -22,7 +22,7 @@ use crate::raft::{Consensus, PEER_TIMEOUTS};
 use crate::state::members::MemberState;
 
 fn limit() -> usize {
-    usize::try_from(Limits::default().max_artifact()).unwrap_or(usize::MAX)
+    usize::try_from(MAX_ARTIFACT).unwrap_or(usize::MAX)
 }
 
 pub(super) async fn send(url: &str, dialer: &Dialer, digest: Digest, bytes: Bytes) -> Result<(), Fault> {

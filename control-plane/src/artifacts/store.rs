@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kctl_package::{Limits, Package};
+use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -121,7 +121,7 @@ pub(crate) fn check(digest: &Digest, bytes: &[u8]) -> Result<(), Fault> {
         };
         return if same { Ok(()) } else { Err(other().hint("send it again")) };
     }
-    let package = Package::from_artifact(bytes, &Limits::default())
+    let package = Package::from_artifact(bytes)
         .map_err(|e| Fault::new(e.code, e.message.clone()).hint(e.hint.clone()))?;
     if &package.digest() == digest {
         return Ok(());

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
 
-use kctl_package::Limits;
+use kctl_package::limits::MAX_ARTIFACT;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -70,7 +70,7 @@ pub fn read(
             STATE => MAX_STATE,
             MANIFEST => MAX_MANIFEST,
             SEAL => MAX_MARK,
-            _ => Limits::default().max_artifact(),
+            _ => MAX_ARTIFACT,
         };
         if !marked && name != MARK {
             return Err(foreign(path, "the first entry is not kctl-backup.json"));

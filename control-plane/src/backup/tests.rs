@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kctl_package::{Limits, Package};
+use kctl_package::Package;
 use kctl_shared::codes::Code;
 
 use super::read::inspect;
@@ -19,7 +19,7 @@ fn package() -> Package {
         file("handler.lua", "return { PRIORITY = 1, VERSION = \"1.0.0\" }"),
         file("schema.lua", "return { name = \"golden\", fields = {} }"),
     ];
-    Package::new("golden".parse().unwrap(), files, &Limits::default()).unwrap()
+    Package::new("golden".parse().unwrap(), files).unwrap()
 }
 
 /// A backup of one release, at index 40 of epoch 3.

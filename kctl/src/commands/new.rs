@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use kctl_package::{Limits, Package, rock};
+use kctl_package::{Package, rock};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
@@ -64,7 +64,7 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
     let sources =
         [("handler.lua", HANDLER.to_owned()), ("schema.lua", SCHEMA.replace("NAME", name.as_str()))];
     let files = sources.iter().map(|(path, text)| ((*path).to_owned(), text.clone().into_bytes())).collect();
-    let package = Package::new(name.clone(), files, &Limits::default()).map_err(Fault::from)?;
+    let package = Package::new(name.clone(), files).map_err(Fault::from)?;
     let mut written = vec![(format!("{}.rockspec", rock::stem(&package)), rock::rockspec(&package))];
     written.extend(sources.map(|(path, text)| (format!("kong/plugins/{name}/{path}"), text)));
 

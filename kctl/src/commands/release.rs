@@ -1,6 +1,6 @@
 //! Reads releases back from the cluster.
 
-use kctl_package::{Limits, Package};
+use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::DownloadRequest;
@@ -19,7 +19,7 @@ pub async fn download(client: &Client, digest: &str, version: &str) -> Result<Pa
         Ok(bytes)
     });
 
-    let package = Package::from_artifact(&artifact.await?, &Limits::default())?;
+    let package = Package::from_artifact(&artifact.await?)?;
     if package.digest().to_string() != digest {
         let message = format!("the member sent the release {}, not {digest}", package.digest());
         return Err(Fault::new(Code::DIGEST_MISMATCH, message).hint("kctl doctor"));

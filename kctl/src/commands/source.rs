@@ -109,7 +109,7 @@ pub fn with_more(
     if !source.dependencies.is_empty() {
         loaded.package = gather(loaded.package, &source.dependencies, options, &SandboxEvaluator)?;
     }
-    loaded.package = loaded.package.with_nginx(&source.nginx, &options.limits)?;
+    loaded.package = loaded.package.with_nginx(&source.nginx)?;
     loaded.package.libraries.clone_from(&source.libraries);
     instance::make(loaded, source.instance.as_deref(), source.priority)
 }

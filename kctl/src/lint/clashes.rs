@@ -88,14 +88,13 @@ pub fn clashes(package: &Package, others: &[OtherRelease]) -> Vec<Clash> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kctl_package::Limits;
     use kctl_shared::name::PluginName;
 
     fn package(name: &str, extras: &[(&str, &str)]) -> Package {
         let handler = vec![("handler.lua".to_owned(), b"return {}".to_vec())];
         let extras = extras.iter().map(|(p, t)| ((*p).to_owned(), t.as_bytes().to_vec())).collect();
-        let package = Package::new(PluginName::parse(name).unwrap(), handler, &Limits::default()).unwrap();
-        package.with_extras(extras, &Limits::default()).unwrap()
+        let package = Package::new(PluginName::parse(name).unwrap(), handler).unwrap();
+        package.with_extras(extras).unwrap()
     }
 
     #[test]

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kctl_package::{Limits, RockContents, RockspecInfo, rockspec_of};
+use kctl_package::limits::{MAX_COMPRESSED, MAX_FILE_BYTES};
+use kctl_package::{RockContents, RockspecInfo, rockspec_of};
 use kctl_rocks::{Lock, LockedRock, Requirement, RockFile, RockVersion, split_name};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -108,8 +109,7 @@ impl Rock {
 
     /// Reads the modules of a complete rock.
     pub fn contents(&self) -> Result<RockContents, Fault> {
-        RockContents::read(&self.path, &Limits::default(), &SandboxEvaluator)
-            .map_err(|e| in_file(&self.entry.file, e))
+        RockContents::read(&self.path, &SandboxEvaluator).map_err(|e| in_file(&self.entry.file, e))
     }
 }
 
@@ -183,8 +183,7 @@ impl Catalog {
         let (mut failures, mut mismatch) = (Vec::<Failure>::new(), None::<Fault>);
         let files: Vec<RockFile> = locked.files().map(|(file, _)| file).collect();
         for (file, server) in files.iter().flat_map(|file| servers.iter().map(move |server| (file, server))) {
-            let read =
-                server.file(&self.servers.http, &file.to_string(), Limits::default().max_compressed).await;
+            let read = server.file(&self.servers.http, &file.to_string(), MAX_COMPRESSED).await;
             let offer = Offer { server: server.clone(), file: file.clone() };
             match read.map(|bytes| self.add(name, offer, &bytes)) {
                 Ok(Ok(rock)) => {
@@ -230,7 +229,7 @@ impl Catalog {
                 .hint("tell the publisher, or name another version"));
         }
         if file.is_built() {
-            info.needs_build = RockContents::read(&path, &Limits::default(), &SandboxEvaluator)
+            info.needs_build = RockContents::read(&path, &SandboxEvaluator)
                 .err()
                 .filter(|e| e.code == Code::NATIVE_NOT_ALLOWED);
         }
@@ -297,8 +296,8 @@ pub fn origin(rock: &LockedRock) -> RockOrigin {
 pub fn describe(path: &Path) -> Result<RockspecInfo, Fault> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let found = match is_rockspec(path) {
-        true => Some((name.to_string(), super::server::read(path, Limits::default().max_file_bytes)?)),
-        false => rockspec_of(path, &Limits::default()).map_err(|e| in_file(&name, e))?,
+        true => Some((name.to_string(), super::server::read(path, MAX_FILE_BYTES)?)),
+        false => rockspec_of(path).map_err(|e| in_file(&name, e))?,
     };
     let (file, text) = found.ok_or_else(|| {
         Fault::new(Code::ROCKSPEC_INVALID, format!("{name} has no rockspec"))

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use kctl_package::Limits;
+use kctl_package::limits::MAX_COMPRESSED;
 use tokio::process::Command;
 
 use crate::download;
@@ -81,7 +81,7 @@ impl Repository {
 
         let name = self.url.trim_end_matches('/').rsplit(['/', ':']).next().unwrap_or_default();
         let name = Some(name.trim_end_matches(".git")).filter(|name| kctl_rocks::is_name(name));
-        let (mut files, mut left) = (Files::new(), Limits::default().max_compressed);
+        let (mut files, mut left) = (Files::new(), MAX_COMPRESSED);
         let root = folder.path().canonicalize().map_err(|e| e.to_string())?;
         collect(&root, &root, name.unwrap_or("sources"), &mut files, &mut left).map_err(|e| e.to_string())?;
         files.sort();

@@ -1,6 +1,6 @@
 //! What a command has learnt about the rocks of one server, or of one namespace on it.
 
-use kctl_package::Limits;
+use kctl_package::limits::MAX_COMPRESSED;
 use kctl_rocks::{MANIFESTS, Manifest, Requirement, RockFile};
 
 use super::failure::{Failure, Kind};
@@ -79,7 +79,7 @@ impl Index {
             return Ok(listed);
         };
         for file in RockFile::guesses(&wanted.name, version) {
-            let read = server.file(http, &file.to_string(), Limits::default().max_compressed).await;
+            let read = server.file(http, &file.to_string(), MAX_COMPRESSED).await;
             if optional(server, http, read).await?.is_some() {
                 return Ok(vec![file]);
             }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use kctl_package::Limits;
+use kctl_package::limits::MAX_COMPRESSED;
 use kctl_rocks::{Manifest, Requirement, RockFile, full_name};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -384,7 +384,7 @@ impl Servers {
             }
 
             let name = offer.file.to_string();
-            match offer.server.file(&self.http, &name, Limits::default().max_compressed).await {
+            match offer.server.file(&self.http, &name, MAX_COMPRESSED).await {
                 Ok(bytes) => {
                     failures.iter().for_each(|(_, failure)| failure.warn());
                     return Ok((offer, bytes));

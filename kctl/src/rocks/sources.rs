@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use kctl_package::{Limits, RockSource, check_archive, rock};
+use kctl_package::limits::MAX_INNER;
+use kctl_package::{RockSource, check_archive, rock};
 use kctl_rocks::LockedSource;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -65,7 +66,7 @@ impl Rockspec<'_> {
 
     /// The URL as it may be shown, and the content.
     async fn archive(&self, http: &Downloader) -> Result<(String, Vec<u8>), Fault> {
-        let (text, limit) = (&self.source.url, Limits::default().max_inner);
+        let (text, limit) = (&self.source.url, MAX_INNER);
         if let Some(url) = download::url(text) {
             eprintln!("… fetching   {}", download::shown(&url));
             let answer = http.file(&url, limit).await.map_err(|fault| {

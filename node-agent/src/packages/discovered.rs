@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 
-use kctl_package::{Limits, Package, hash_tree};
+use kctl_package::{Package, hash_tree};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
@@ -85,8 +85,8 @@ impl Packages {
         let read = |path: String| fs::read(dir.join(&path)).map(|bytes| (path, bytes));
         let files = files.into_iter().map(|f| read(f.path)).collect::<Result<Vec<_>, _>>();
         let files = files.map_err(|e| changed(e.to_string()))?;
-        let mut package = Package::new(found.plugin.clone(), files, &Limits::default())
-            .map_err(|e| Failure::new(e.code, e.message.clone()))?;
+        let mut package =
+            Package::new(found.plugin.clone(), files).map_err(|e| Failure::new(e.code, e.message.clone()))?;
         if package.digest() != digest {
             return Err(changed("the files have changed since they were found".into()));
         }

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use kctl_package::{Limits, Package, hash_release};
+use kctl_package::{Package, hash_release};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::FileEntry;
 use kctl_shared::method::Method;
@@ -23,8 +23,8 @@ use crate::gateway::WantedPlugins;
 const PER_FILE: u64 = 4096;
 
 fn checked(plugin: &PluginName, release: &ReleaseRef, artifact: &[u8]) -> Result<Package, Failure> {
-    let mut package = Package::from_artifact(artifact, &Limits::default())
-        .map_err(|e| Failure::new(e.code, e.message.clone()))?;
+    let mut package =
+        Package::from_artifact(artifact).map_err(|e| Failure::new(e.code, e.message.clone()))?;
     if package.digest() != release.digest || package.plugin != *plugin {
         let message = format!("the control plane sent {}, not {}", package.digest(), release.digest);
         return Err(Failure::new(Code::DIGEST_MISMATCH, message));
@@ -169,9 +169,7 @@ impl Packages {
         let (files, extras) = read(&dir, files)
             .and_then(|f| Ok((f, read(&root, extras)?)))
             .map_err(|e| changed(e.to_string()))?;
-        let limits = Limits::default();
-        let package =
-            Package::new(plugin.clone(), files, &limits).and_then(|p| p.with_extras(extras, &limits));
+        let package = Package::new(plugin.clone(), files).and_then(|p| p.with_extras(extras));
         let mut package = package.map_err(|e| changed(e.message.clone()))?;
         package.version.clone_from(&release.version);
         Ok(package)

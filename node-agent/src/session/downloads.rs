@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use kctl_net::network::Dialer;
-use kctl_package::Limits;
+use kctl_package::limits::MAX_ARTIFACT;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -35,7 +35,7 @@ pub(crate) struct DownloadBuffer {
 
 impl DownloadBuffer {
     pub fn new() -> Self {
-        let limit = usize::try_from(Limits::default().max_artifact()).unwrap_or(usize::MAX);
+        let limit = usize::try_from(MAX_ARTIFACT).unwrap_or(usize::MAX);
         Self { bytes: Vec::new(), limit }
     }
 

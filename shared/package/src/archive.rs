@@ -18,7 +18,7 @@ const BLOCK: usize = 512;
 /// `SPECIAL_FILE_NOT_ALLOWED`, `MODE_NOT_ALLOWED`, and those of the tree.
 pub(super) fn read<R: Read + Seek>(
     mut input: R,
-    tree: &mut Tree<'_>,
+    tree: &mut Tree,
     unpacked: &mut u64,
 ) -> Result<(), PackageError> {
     let mut head = [0; BLOCK];

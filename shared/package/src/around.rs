@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::archive;
 use super::error::PackageError;
 use super::layout::MARKS;
-use super::limits::Limits;
+use super::limits::MAX_FILE_BYTES;
 use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
 
 /// How many directories are looked at, from the nearest up: `src/kong/plugins/NAME` is the deepest that is common.
@@ -21,26 +21,22 @@ const MAX_ROCKSPECS: usize = 16;
 /// # Errors
 /// `SOURCE_UNREADABLE`.
 pub fn sources_of(rockspec: &Path, lua: &dyn Evaluator) -> Result<PathBuf, PackageError> {
-    named(rockspec, &Limits::default(), lua).map(|(sources, _)| sources)
+    named(rockspec, lua).map(|(sources, _)| sources)
 }
 
 /// Like [`sources_of`], with the contents of the rockspec.
-pub(super) fn named(
-    rockspec: &Path,
-    limits: &Limits,
-    lua: &dyn Evaluator,
-) -> Result<(PathBuf, RockspecFile), PackageError> {
+pub(super) fn named(rockspec: &Path, lua: &dyn Evaluator) -> Result<(PathBuf, RockspecFile), PackageError> {
     let failed = |e| archive::unreadable(&e, &rockspec.to_string_lossy());
     let real = fs::canonicalize(rockspec).map_err(failed)?;
-    let found = read(&real, limits.max_file_bytes, lua).map_err(failed)?;
+    let found = read(&real, lua).map_err(failed)?;
     let own = real.parent().unwrap_or(Path::new("/")).to_path_buf();
     let home = found.read.as_ref().ok().and_then(|spec| home(&own, spec));
     Ok((home.unwrap_or(own), found))
 }
 
-fn read(file: &Path, most: u64, lua: &dyn Evaluator) -> std::io::Result<RockspecFile> {
+fn read(file: &Path, lua: &dyn Evaluator) -> std::io::Result<RockspecFile> {
     let mut bytes = Vec::new();
-    File::open(file)?.take(most).read_to_end(&mut bytes)?;
+    File::open(file)?.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
     Ok(RockspecFile::read(&file.file_name().unwrap_or_default().to_string_lossy(), &bytes, lua))
 }
 
@@ -98,7 +94,7 @@ pub(super) fn listed_above(
     };
     dir.ancestors().skip(1).take(MAX_ABOVE).find_map(|folder| {
         let files = [in_folder(folder), in_folder(&folder.join("rockspecs"))].into_iter().flatten();
-        let specs = files.filter_map(|f| read(&f, Limits::default().max_file_bytes, lua).ok()?.read.ok());
+        let specs = files.filter_map(|f| read(&f, lua).ok()?.read.ok());
         let listing = specs.filter_map(|spec| Some((listed(folder, &spec)?, spec)));
         let (plugin, spec) = listing.max_by_key(|(_, spec)| version_key(&spec.version))?;
         Some(ParentRockspec { plugin, version: spec.release() })

@@ -12,7 +12,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 
 use super::error::PackageError;
-use super::limits::Limits;
+use super::limits::{MAX_FILES, MAX_TOTAL_BYTES};
 use super::tree::Tree;
 use super::{Package, layout, tar};
 
@@ -78,20 +78,20 @@ impl Package {
     /// # Errors
     /// `ARTIFACT_NOT_CANONICAL` for any byte that [`Package::to_artifact`] would not have written; else the codes of
     /// [`super::load`].
-    pub fn from_artifact(bytes: &[u8], limits: &Limits) -> Result<Self, PackageError> {
-        let headers = (limits.max_files as u64 + 2) * 2 * BLOCK as u64;
-        if bytes.len() as u64 > limits.max_total_bytes + headers {
+    pub fn from_artifact(bytes: &[u8]) -> Result<Self, PackageError> {
+        let headers = (MAX_FILES as u64 + 2) * 2 * BLOCK as u64;
+        if bytes.len() as u64 > MAX_TOTAL_BYTES + headers {
             return Err(PackageError::new(
                 Code::ARCHIVE_TOO_LARGE,
                 "the artifact is larger than a release may be",
             ));
         }
-        let mut tree = Tree::new(limits);
+        let mut tree = Tree::new();
         let mut rest = bytes;
         tar::read(&mut rest, &mut tree)?;
         let (plugin, files, extras) = layout::only_plugin(tree)?;
-        let package = Self::new(plugin, files, limits)?;
-        let package = if extras.is_empty() { package } else { package.with_extras(extras, limits)? };
+        let package = Self::new(plugin, files)?;
+        let package = if extras.is_empty() { package } else { package.with_extras(extras)? };
         let mut same = ComparingWriter { expected: bytes };
         if package.write_artifact(&mut same).is_ok() && same.expected.is_empty() {
             return Ok(package);
@@ -132,7 +132,7 @@ mod tests {
             ("handler.lua".to_owned(), b"return { VERSION = '1.2.0', PRIORITY = 1 }".to_vec()),
             (format!("{}/{}.lua", "d".repeat(90), "f".repeat(60)), vec![b'-'; 1000]),
         ];
-        Package::new(PluginName::parse("x").unwrap(), files, &Limits::default()).unwrap()
+        Package::new(PluginName::parse("x").unwrap(), files).unwrap()
     }
 
     #[test]
@@ -159,7 +159,7 @@ mod tests {
     fn artifacts_survive_a_round_trip() {
         let package = package();
         let bytes = package.to_artifact();
-        assert_eq!(Package::from_artifact(&bytes, &Limits::default()).unwrap(), package);
+        assert_eq!(Package::from_artifact(&bytes).unwrap(), package);
         assert_eq!(package.version, "1.2.0");
         assert!(package.files.is_sorted_by(|a, b| a.entry.path < b.entry.path));
     }
@@ -182,7 +182,7 @@ mod tests {
         let mut bytes = package.to_artifact();
         for at in 0..bytes.len() {
             bytes[at] ^= 1;
-            if let Ok(other) = Package::from_artifact(&bytes, &Limits::default()) {
+            if let Ok(other) = Package::from_artifact(&bytes) {
                 assert_ne!(other.digest(), package.digest(), "byte {at}");
             }
             bytes[at] ^= 1;
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn extra_and_missing_bytes_are_rejected() {
         let bytes = package().to_artifact();
-        let code = |b: &[u8]| Package::from_artifact(b, &Limits::default()).unwrap_err().code;
+        let code = |b: &[u8]| Package::from_artifact(b).unwrap_err().code;
         assert_eq!(code(&[&bytes[..], &[0; 512]].concat()), Code::ARTIFACT_NOT_CANONICAL);
         assert_eq!(code(&[&bytes[..], b"x"].concat()), Code::ARCHIVE_CORRUPT);
         assert_eq!(code(&bytes[..bytes.len() - 512]), Code::ARTIFACT_NOT_CANONICAL);

@@ -7,17 +7,13 @@ use kctl_shared::name::PluginName;
 
 use super::error::{PackageError, shown};
 use super::layout::MARKS;
-use super::limits::Limits;
+use super::limits::{MAX_FILE_BYTES, MAX_FILES, MAX_TOTAL_BYTES};
 use super::{artifact, path};
 
 /// How LuaJIT and Lua begin a compiled chunk (the next byte tells them apart).
 const BYTECODE: &[u8] = b"\x1bL";
 
-pub(super) fn files(
-    plugin: &PluginName,
-    files: &[(String, Vec<u8>)],
-    limits: &Limits,
-) -> Result<(), PackageError> {
+pub(super) fn files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> Result<(), PackageError> {
     if !files.iter().any(|(path, _)| MARKS.contains(&path.as_str())) {
         return Err(PackageError::new(
             Code::NO_PLUGIN_FOUND,
@@ -25,15 +21,15 @@ pub(super) fn files(
         ));
     }
     let too_large = |what: String| Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, what));
-    if files.len() > limits.max_files {
-        return too_large(format!("{} files, but at most {} are allowed", files.len(), limits.max_files));
+    if files.len() > MAX_FILES {
+        return too_large(format!("{} files, but at most {MAX_FILES} are allowed", files.len()));
     }
     let total: u64 = files.iter().map(|(_, bytes)| bytes.len() as u64).sum();
-    if total > limits.max_total_bytes {
-        return too_large(format!("{total} bytes, but at most {} are allowed", limits.max_total_bytes));
+    if total > MAX_TOTAL_BYTES {
+        return too_large(format!("{total} bytes, but at most {MAX_TOTAL_BYTES} are allowed"));
     }
     for (file, bytes) in files {
-        one(file, bytes, limits)?;
+        one(file, bytes)?;
         if !artifact::holds(plugin, file) {
             return Err(too_long(file));
         }
@@ -42,23 +38,19 @@ pub(super) fn files(
 }
 
 /// Checks the extra modules, together with the plugin's own files.
-pub(super) fn extras(
-    package: &super::Package,
-    extras: &[(String, Vec<u8>)],
-    limits: &Limits,
-) -> Result<(), PackageError> {
+pub(super) fn extras(package: &super::Package, extras: &[(String, Vec<u8>)]) -> Result<(), PackageError> {
     let too_large = |what: String| Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, what));
     let count = package.files.len() + extras.len();
-    if count > limits.max_files {
-        return too_large(format!("{count} files, but at most {} are allowed", limits.max_files));
+    if count > MAX_FILES {
+        return too_large(format!("{count} files, but at most {MAX_FILES} are allowed"));
     }
     let own: u64 = package.files.iter().map(|f| f.entry.size).sum();
     let total = own + extras.iter().map(|(_, bytes)| bytes.len() as u64).sum::<u64>();
-    if total > limits.max_total_bytes {
-        return too_large(format!("{total} bytes, but at most {} are allowed", limits.max_total_bytes));
+    if total > MAX_TOTAL_BYTES {
+        return too_large(format!("{total} bytes, but at most {MAX_TOTAL_BYTES} are allowed"));
     }
     for (file, bytes) in extras {
-        extra(file, bytes, limits)?;
+        extra(file, bytes)?;
     }
     // Includes the plugin's own files: directories that both have must not differ in case either.
     let own = package.files.iter().map(|f| (artifact::full_path(&package.plugin, &f.entry.path), Vec::new()));
@@ -68,16 +60,16 @@ pub(super) fn extras(
 }
 
 /// Checks one extra module.
-pub(super) fn extra(file: &str, bytes: &[u8], limits: &Limits) -> Result<(), PackageError> {
-    one(file, bytes, limits)?;
+pub(super) fn extra(file: &str, bytes: &[u8]) -> Result<(), PackageError> {
+    one(file, bytes)?;
     if super::extras::holds(file) { Ok(()) } else { Err(too_long(file)) }
 }
 
 /// Checks one file of any kind.
-fn one(file: &str, bytes: &[u8], limits: &Limits) -> Result<(), PackageError> {
-    if bytes.len() as u64 > limits.max_file_bytes {
-        let (size, most) = (bytes.len(), limits.max_file_bytes);
-        let message = format!("{} has {size} bytes, but at most {most} are allowed", shown(file));
+fn one(file: &str, bytes: &[u8]) -> Result<(), PackageError> {
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        let message =
+            format!("{} has {} bytes, but at most {MAX_FILE_BYTES} are allowed", shown(file), bytes.len());
         return Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, message));
     }
     if bytes.starts_with(BYTECODE) {
@@ -86,7 +78,7 @@ fn one(file: &str, bytes: &[u8], limits: &Limits) -> Result<(), PackageError> {
             format!("{} is compiled Lua", shown(file)),
         ));
     }
-    if path::clean(file.as_bytes(), limits.max_path)? != *file || file.is_empty() || path::hidden(file) {
+    if path::clean(file.as_bytes())? != *file || file.is_empty() || path::hidden(file) {
         return Err(PackageError::new(
             Code::PATH_INVALID,
             format!("{} cannot be a path in a release", shown(file)),
@@ -146,14 +138,10 @@ mod tests {
         let plugin = PluginName::parse("x").unwrap();
         for (paths, code) in cases {
             let list: Vec<_> = paths.iter().map(|p| ((*p).to_owned(), Vec::new())).collect();
-            assert_eq!(
-                files(&plugin, &list, &Limits::default()).unwrap_err().code.as_str(),
-                *code,
-                "{paths:?}"
-            );
+            assert_eq!(files(&plugin, &list).unwrap_err().code.as_str(), *code, "{paths:?}");
         }
         let fine = ["handler/init.lua", "sub/a.lua", "sub/b.lua", "sub.lua"];
         let list: Vec<_> = fine.iter().map(|p| ((*p).to_owned(), Vec::new())).collect();
-        assert_eq!(files(&plugin, &list, &Limits::default()), Ok(()));
+        assert_eq!(files(&plugin, &list), Ok(()));
     }
 }

@@ -11,7 +11,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::nginx::{MAX_SETTINGS, NginxSetting, contradiction};
 use serde::Deserialize;
 
-use super::{FileEntry, Limits, Package, PackageError, PackagedFile, check};
+use super::{FileEntry, Package, PackageError, PackagedFile, check};
 
 /// Its path below `kong/plugins/NAME`.
 pub const DECLARATION: &str = "kctl.toml";
@@ -44,7 +44,7 @@ impl Package {
     ///
     /// # Errors
     /// `DECLARATION_INVALID`, `ARCHIVE_TOO_LARGE`.
-    pub fn with_nginx(mut self, more: &[NginxSetting], limits: &Limits) -> Result<Self, PackageError> {
+    pub fn with_nginx(mut self, more: &[NginxSetting]) -> Result<Self, PackageError> {
         let mut all = self.nginx()?;
         all.retain(|old| !more.iter().any(|new| new.contradicts(old)));
         all.extend(more.iter().cloned());
@@ -59,7 +59,7 @@ impl Package {
         self.files.push(PackagedFile { entry, bytes });
         self.files.sort_by(|a, b| a.entry.path.cmp(&b.entry.path));
         let files: Vec<_> = self.files.iter().map(|f| (f.entry.path.clone(), f.bytes.clone())).collect();
-        check::files(&self.plugin, &files, limits)?;
+        check::files(&self.plugin, &files)?;
         if self.version.starts_with("0.0.0-") {
             self.version = format!("0.0.0-{}", self.digest().short());
         }
@@ -119,7 +119,7 @@ mod tests {
     fn package(declaration: Option<&str>) -> Package {
         let mut files = vec![("handler.lua".to_owned(), b"return { VERSION = \"1.0.0\" }".to_vec())];
         files.extend(declaration.map(|text| (DECLARATION.to_owned(), text.as_bytes().to_vec())));
-        Package::new(PluginName::parse("x").unwrap(), files, &Limits::default()).unwrap()
+        Package::new(PluginName::parse("x").unwrap(), files).unwrap()
     }
 
     #[test]
@@ -138,16 +138,15 @@ mod tests {
             ]
         );
         let more = [NginxSetting::parse("nginx_http_lua_shared_dict=a 5m").unwrap()];
-        let limits = Limits::default();
-        let added = declared.clone().with_nginx(&more, &limits).unwrap();
+        let added = declared.clone().with_nginx(&more).unwrap();
         assert_eq!(
             shown(&added)[1..],
             ["nginx_http_lua_shared_dict = a 5m", "nginx_http_lua_shared_dict = b 1m"]
         );
         assert_ne!(added.digest(), declared.digest());
-        let same = declared.clone().with_nginx(&declared.nginx().unwrap(), &limits).unwrap();
+        let same = declared.clone().with_nginx(&declared.nginx().unwrap()).unwrap();
         assert_eq!(same, declared, "nothing new, nothing changed");
-        let again = Package::from_artifact(&added.to_artifact(), &limits).unwrap();
+        let again = Package::from_artifact(&added.to_artifact()).unwrap();
         assert_eq!(again.nginx(), added.nginx());
     }
 

@@ -10,21 +10,22 @@ use std::path::{Path, PathBuf};
 use kctl_shared::codes::Code;
 
 use super::error::{PackageError, shown};
+use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES};
 use super::links::{ResolvedPath, Target};
 use super::tree::{Tree, link_out};
 use super::{archive, path};
 
 /// Reads `dir`, without dot directories. If `dir` is itself in a `kong/plugins`, the paths keep that prefix, so that users
 /// can give `kong/plugins/NAME` as well as a directory around it. Returns the prefix.
-pub(super) fn read(dir: &Path, tree: &mut Tree<'_>) -> Result<String, PackageError> {
+pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, PackageError> {
     let way = ResolvedPath::from(dir).map_err(|e| archive::unreadable(&e, &dir.to_string_lossy()))?;
     let prefix = kong_path_prefix(way.root());
     let mut waiting = vec![(way.root().to_path_buf(), prefix.clone(), way)];
     let mut ignored = Vec::new();
 
     while let Some((dir, prefix, way)) = waiting.pop() {
-        if waiting.len() > tree.limits.max_entries {
-            let message = format!("more than {} directories", tree.limits.max_entries);
+        if waiting.len() > MAX_ENTRIES {
+            let message = format!("more than {MAX_ENTRIES} directories");
             return Err(PackageError::new(Code::TOO_MANY_ENTRIES, message));
         }
 
@@ -75,9 +76,9 @@ pub(super) fn read(dir: &Path, tree: &mut Tree<'_>) -> Result<String, PackageErr
 
 /// Adds the Lua files of tests and vendored trees, as far as the limits allow, because a rockspec may list some. Nothing there is an
 /// error. The deepest of these directories come first: they are more likely part of a library.
-fn read_lua(mut waiting: Vec<(PathBuf, Vec<u8>)>, tree: &mut Tree<'_>) {
+fn read_lua(mut waiting: Vec<(PathBuf, Vec<u8>)>, tree: &mut Tree) {
     waiting.sort_by_key(|(_, raw)| raw.iter().filter(|byte| **byte == b'/').count());
-    for _ in 0..tree.limits.max_entries {
+    for _ in 0..MAX_ENTRIES {
         let Some((real, raw)) = waiting.pop() else { return };
         let Ok(found) = fs::symlink_metadata(&real) else { continue };
         if found.is_dir() {
@@ -92,7 +93,7 @@ fn read_lua(mut waiting: Vec<(PathBuf, Vec<u8>)>, tree: &mut Tree<'_>) {
     }
 }
 
-fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree<'_>) -> Result<(), PackageError> {
+fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree) -> Result<(), PackageError> {
     let text = String::from_utf8_lossy(raw);
     let failed = |e: io::Error| archive::unreadable(&e, &text);
 
@@ -118,7 +119,7 @@ fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree<'_>) -> Result
         ));
     }
 
-    if opened.len() > tree.limits.max_file_bytes {
+    if opened.len() > MAX_FILE_BYTES {
         return tree.oversized(raw, opened.len());
     }
     let read = tree.file(raw, opened.len(), &mut open.take(opened.len() + 1))?;

@@ -12,7 +12,6 @@ use kctl_shared::name::{PluginName, is_bundled};
 
 use super::error::{PackageError, shown};
 use super::layout::MARKS;
-use super::limits::Limits;
 use super::published::RockContents;
 use super::rockspec::Evaluator;
 use super::source::LoadOptions;
@@ -29,11 +28,11 @@ impl Package {
     /// # Errors
     /// As [`Package::new`]; `MODULE_INVALID` for a path that cannot be an extra module, `PLUGIN_BUNDLED`,
     /// `MULTIPLE_PLUGINS`.
-    pub fn with_extras(mut self, extras: Files, limits: &Limits) -> Result<Self, PackageError> {
+    pub fn with_extras(mut self, extras: Files) -> Result<Self, PackageError> {
         for (file, _) in &extras {
-            fits(&self.plugin, file, limits)?;
+            fits(&self.plugin, file)?;
         }
-        check::extras(&self, &extras, limits)?;
+        check::extras(&self, &extras)?;
         self.extras = extras
             .into_iter()
             .map(|(path, bytes)| PackagedFile {
@@ -50,9 +49,9 @@ impl Package {
 }
 
 /// Checks whether a path can be an extra module of `plugin`.
-pub(super) fn fits(plugin: &PluginName, file: &str, limits: &Limits) -> Result<(), PackageError> {
+pub(super) fn fits(plugin: &PluginName, file: &str) -> Result<(), PackageError> {
     let invalid = |why: &str| Err(PackageError::new(Code::MODULE_INVALID, format!("{} {why}", shown(file))));
-    path::clean(file.as_bytes(), limits.max_path)?;
+    path::clean(file.as_bytes())?;
     if !file.ends_with(".lua") {
         return invalid("is not a Lua module");
     }
@@ -75,8 +74,8 @@ pub(super) fn fits(plugin: &PluginName, file: &str, limits: &Limits) -> Result<(
 }
 
 /// Checks whether a release can hold the content of an extra module.
-pub(super) fn sound(file: &str, bytes: &[u8], limits: &Limits) -> Result<(), PackageError> {
-    check::extra(file, bytes, limits)
+pub(super) fn sound(file: &str, bytes: &[u8]) -> Result<(), PackageError> {
+    check::extra(file, bytes)
 }
 
 /// Adds to `package` all modules of its given dependencies: rocks, source archives or directories. `lua` runs their
@@ -92,7 +91,6 @@ pub fn gather(
     options: &LoadOptions,
     lua: &dyn Evaluator,
 ) -> Result<Package, PackageError> {
-    let limits = &options.limits;
     let own = package.plugin.to_string();
     let present = package.extras.iter().map(|f| (f.entry.path.clone(), (f.bytes.clone(), own.clone())));
     // Each module with the name of the source that brought it.
@@ -101,8 +99,7 @@ pub fn gather(
     for dependency in dependencies {
         let name = dependency.file_name().unwrap_or(dependency.as_os_str()).to_string_lossy();
         let named = |e: PackageError| PackageError { message: format!("{name}: {}", e.message), ..e };
-        let files =
-            RockContents::read(dependency, limits, lua).and_then(RockContents::library).map_err(named)?;
+        let files = RockContents::read(dependency, lua).and_then(RockContents::library).map_err(named)?;
         if files.is_empty() {
             let message =
                 format!("{} has no modules: it is no rock, and no rockspec lists any", dependency.display());
@@ -130,7 +127,7 @@ pub fn gather(
 
     let version = package.version.clone();
     let mut package =
-        package.with_extras(all.into_iter().map(|(path, (bytes, _))| (path, bytes)).collect(), limits)?;
+        package.with_extras(all.into_iter().map(|(path, (bytes, _))| (path, bytes)).collect())?;
     if let Some(said) = &options.version {
         package.version.clone_from(said);
     } else if !version.starts_with("0.0.0-") {
@@ -153,7 +150,7 @@ mod tests {
             ("handler.lua".to_owned(), b"return {}".to_vec()),
             ("schema.lua".to_owned(), b"return {}".to_vec()),
         ];
-        Package::new(PluginName::parse(name).unwrap(), files, &Limits::default()).unwrap()
+        Package::new(PluginName::parse(name).unwrap(), files).unwrap()
     }
 
     #[test]
@@ -170,20 +167,13 @@ mod tests {
             ("/foo.lua", "PATH_ESCAPE"),
             (".hidden/foo.lua", "MODULE_INVALID"),
         ] {
-            let refused =
-                plain("mine").with_extras(vec![(path.to_owned(), b"x".to_vec())], &Limits::default());
+            let refused = plain("mine").with_extras(vec![(path.to_owned(), b"x".to_vec())]);
             assert_eq!(refused.unwrap_err().code, Code::parse(code), "{path}");
         }
         let bytecode = vec![("resty/foo.lua".to_owned(), b"\x1bLJ\x02".to_vec())];
-        assert_eq!(
-            plain("mine").with_extras(bytecode, &Limits::default()).unwrap_err().code,
-            Code::BYTECODE_NOT_ALLOWED
-        );
+        assert_eq!(plain("mine").with_extras(bytecode).unwrap_err().code, Code::BYTECODE_NOT_ALLOWED);
         let twice = ["resty/Foo.lua", "resty/foo.lua"].map(|p| (p.to_owned(), Vec::new())).to_vec();
-        assert_eq!(
-            plain("mine").with_extras(twice, &Limits::default()).unwrap_err().code,
-            Code::CASE_COLLISION
-        );
+        assert_eq!(plain("mine").with_extras(twice).unwrap_err().code, Code::CASE_COLLISION);
     }
 
     #[test]
@@ -193,15 +183,12 @@ mod tests {
             ("resty/spec/foo.lua".to_owned(), b"return 1".to_vec()),
             ("kong/plugins/shared/util.lua".to_owned(), b"return 2".to_vec()),
         ];
-        let more = plain.clone().with_extras(extras.clone(), &Limits::default()).unwrap();
+        let more = plain.clone().with_extras(extras.clone()).unwrap();
         assert_ne!(more.digest(), plain.digest());
         let other = vec![extras[0].clone(), (extras[1].0.clone(), b"return 3".to_vec())];
-        assert_ne!(plain.clone().with_extras(other, &Limits::default()).unwrap().digest(), more.digest());
-        assert_eq!(
-            plain.clone().with_extras(Vec::new(), &Limits::default()).unwrap().digest(),
-            plain.digest()
-        );
-        let read = Package::from_artifact(&more.to_artifact(), &Limits::default()).unwrap();
+        assert_ne!(plain.clone().with_extras(other).unwrap().digest(), more.digest());
+        assert_eq!(plain.clone().with_extras(Vec::new()).unwrap().digest(), plain.digest());
+        let read = Package::from_artifact(&more.to_artifact()).unwrap();
         assert_eq!((read.digest(), &read.extras), (more.digest(), &more.extras));
     }
 }

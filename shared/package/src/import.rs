@@ -8,6 +8,7 @@ use std::io::Cursor;
 
 use super::error::PackageError;
 use super::layout::Outcome;
+use super::limits::MAX_UNPACKED;
 use super::rockspec::{Evaluator, RockspecGlobals, constants};
 use super::source::{self, LoadOptions, LoadedPackage};
 use super::tree::Tree;
@@ -40,9 +41,9 @@ impl Evaluator for ConstantEvaluator {
 /// `ROCKSPEC_UNREAD`, and those of [`crate::load_all_about`].
 pub fn import(bytes: &[u8], file_name: &str, options: &LoadOptions) -> Result<ImportedPackage, PackageError> {
     options.check()?;
-    source::check_size(bytes.len() as u64, &options.limits)?;
+    source::check_size(bytes.len() as u64)?;
 
-    let (mut tree, mut unpacked) = (Tree::new(&options.limits), options.limits.max_unpacked);
+    let (mut tree, mut unpacked) = (Tree::new(), MAX_UNPACKED);
     archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
     let is_built = published::is_built(&tree);
     let lua = ConstantEvaluator::default();

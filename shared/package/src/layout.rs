@@ -74,7 +74,7 @@ pub(super) enum Outcome {
 
 /// Finds the wanted plugin in the tree, or else an inner archive that may contain it.
 pub(super) fn find(
-    mut tree: Tree<'_>,
+    mut tree: Tree,
     mut query: Query<'_>,
     lua: &dyn Evaluator,
 ) -> Result<Outcome, PackageError> {
@@ -184,7 +184,7 @@ pub(super) fn find(
 }
 
 /// For artifacts: the files of one `kong/plugins/NAME` at the root, and modules beside it.
-pub(super) fn only_plugin(tree: Tree<'_>) -> Result<(PluginName, Files, Files), PackageError> {
+pub(super) fn only_plugin(tree: Tree) -> Result<(PluginName, Files, Files), PackageError> {
     let marked = |path: &str| {
         let place = path::canonical(path).filter(|c| c.above.is_empty() && MARKS.contains(&c.rest))?;
         Some(place.name.to_owned())
@@ -219,7 +219,7 @@ pub(super) fn only_plugin(tree: Tree<'_>) -> Result<(PluginName, Files, Files), 
 }
 
 /// All files below `root` except dotfiles; in a bare directory only Lua and libraries, without tests.
-fn below(tree: &Tree<'_>, root: &str, bare: bool) -> Listing {
+fn below(tree: &Tree, root: &str, bare: bool) -> Listing {
     let below = search::below(&tree.nodes, root).filter(|(_, rest, node)| {
         let skipped = path::hidden(rest) || bare && path::is_in_ignored_dir(rest);
         let lua = rest.ends_with(".lua") || path::native(rest) || *rest == super::DECLARATION;
@@ -229,7 +229,7 @@ fn below(tree: &Tree<'_>, root: &str, bare: bool) -> Listing {
 }
 
 /// Takes the listed files out of the tree. One file may be listed as two modules.
-fn take_listed(tree: &mut Tree<'_>, list: &Listing) -> Result<Files, PackageError> {
+fn take_listed(tree: &mut Tree, list: &Listing) -> Result<Files, PackageError> {
     let mut files: Files = Vec::new();
     let mut taken = std::collections::BTreeMap::new();
     for (rest, path) in list {
@@ -243,7 +243,7 @@ fn take_listed(tree: &mut Tree<'_>, list: &Listing) -> Result<Files, PackageErro
     Ok(files)
 }
 
-fn take(tree: &mut Tree<'_>, path: &str) -> Result<Vec<u8>, PackageError> {
+fn take(tree: &mut Tree, path: &str) -> Result<Vec<u8>, PackageError> {
     match tree.nodes.remove(path) {
         Some(Node::File(Body::Kept(bytes))) => Ok(bytes),
         Some(Node::File(Body::Dropped(size))) => Err(too_large(path, size)),
@@ -255,7 +255,7 @@ fn take(tree: &mut Tree<'_>, path: &str) -> Result<Vec<u8>, PackageError> {
 }
 
 /// The only archive inside this one, which may contain the plugin.
-fn inner(mut tree: Tree<'_>, rockspecs: Vec<RockspecFile>, search: &Search) -> Result<Outcome, PackageError> {
+fn inner(mut tree: Tree, rockspecs: Vec<RockspecFile>, search: &Search) -> Result<Outcome, PackageError> {
     let files = tree.nodes.iter().filter(|(_, n)| matches!(n, Node::File(Body::Kept(_) | Body::Dropped(_))));
     let mut archives = files.map(|(p, _)| p).filter(|p| search.usable(p) && path::archive(p));
     let (Some(path), None) = (archives.next().cloned(), archives.next()) else { return Err(nothing(&tree)) };
@@ -277,7 +277,7 @@ fn worth_telling(path: &str, bare: Option<&str>) -> bool {
 }
 
 /// The error for a tree without a plugin. It names what the tree seems to contain instead.
-fn nothing(tree: &Tree<'_>) -> PackageError {
+fn nothing(tree: &Tree) -> PackageError {
     let has = |end: &str| tree.nodes.keys().any(|p| p.ends_with(end) && !path::is_in_ignored_dir(p));
     let server = [
         ("go.mod", "Go"),

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! All input counts as hostile until it is a [`Package`]: readers stream, stop at the first error and never hold more
-//! than [`Limits`] allows. This crate writes nothing to disk and runs no Lua. The caller's [`Evaluator`] runs
+//! than [`limits`] allows. This crate writes nothing to disk and runs no Lua. The caller's [`Evaluator`] runs
 //! rockspecs, and Kong and the linter judge the code.
 
 mod archive;
@@ -23,7 +23,7 @@ mod hash;
 mod import;
 mod known_kong;
 mod layout;
-mod limits;
+pub mod limits;
 mod links;
 mod lua;
 mod naming;
@@ -49,7 +49,6 @@ pub use extras::{gather, module_name, refuse_shadows, shadows};
 pub use hash::{digest_of, digest_with, hash_release, hash_tree};
 pub use import::{ImportedPackage, import};
 pub use known_kong::KnownKong;
-pub use limits::Limits;
 pub use lua::{Mention, Require, Scan, SharedDict, Span, Token, tokens, visit_strings};
 pub use naming::{MAX_VERSION, is_version};
 pub use published::{RockContents, is_built_rock, rockspec_of};
@@ -90,12 +89,8 @@ impl Package {
     /// # Errors
     /// `NO_PLUGIN_FOUND`, `ARCHIVE_TOO_LARGE`, `PATH_TOO_LONG`, `PATH_ESCAPE`, `PATH_INVALID`, `DUPLICATE_PATH`,
     /// `CASE_COLLISION`, `BYTECODE_NOT_ALLOWED`.
-    pub fn new(
-        plugin: PluginName,
-        files: Vec<(String, Vec<u8>)>,
-        limits: &Limits,
-    ) -> Result<Self, PackageError> {
-        check::files(&plugin, &files, limits)?;
+    pub fn new(plugin: PluginName, files: Vec<(String, Vec<u8>)>) -> Result<Self, PackageError> {
+        check::files(&plugin, &files)?;
         let mut files: Vec<PackagedFile> = files
             .into_iter()
             .map(|(path, bytes)| PackagedFile {

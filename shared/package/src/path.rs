@@ -3,6 +3,7 @@
 use kctl_shared::codes::Code;
 
 use super::error::{PackageError, shown};
+use super::limits::MAX_PATH;
 
 /// Directories of a repository that never hold the plugin itself: tests and installed dependencies.
 const IGNORED_DIRS: &[&str] = &["spec", "specs", "test", "tests", "t", "lua_modules", "node_modules"];
@@ -38,12 +39,12 @@ pub(super) fn declaration(path: &str) -> bool {
 }
 
 /// Normalizes a path: `./a//b/` becomes `a/b`, and the root itself becomes empty.
-pub(super) fn clean(raw: &[u8], max: usize) -> Result<String, PackageError> {
+pub(super) fn clean(raw: &[u8]) -> Result<String, PackageError> {
     let name = || shown(&String::from_utf8_lossy(raw));
-    if raw.len() > max {
+    if raw.len() > MAX_PATH {
         return Err(PackageError::new(
             Code::PATH_TOO_LONG,
-            format!("{} has {} bytes, but at most {max} are allowed", name(), raw.len()),
+            format!("{} has {} bytes, but at most {MAX_PATH} are allowed", name(), raw.len()),
         ));
     }
     if raw.contains(&0) {
@@ -170,7 +171,7 @@ mod tests {
         for (raw, plain) in
             [("./a//b/", "a/b"), ("./", ""), ("a", "a"), ("a/./b c.lua", "a/b c.lua"), ("...", "...")]
         {
-            assert_eq!(clean(raw.as_bytes(), 255).unwrap(), plain, "{raw}");
+            assert_eq!(clean(raw.as_bytes()).unwrap(), plain, "{raw}");
         }
     }
 
@@ -187,7 +188,7 @@ mod tests {
             (b"\xff.lua", "NAME_NOT_UTF8"),
             (long.as_bytes(), "PATH_TOO_LONG"),
         ] {
-            assert_eq!(clean(raw, 255).unwrap_err().code, Code::parse(code));
+            assert_eq!(clean(raw).unwrap_err().code, Code::parse(code));
         }
     }
 

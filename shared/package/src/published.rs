@@ -11,7 +11,7 @@ use kctl_shared::codes::Code;
 
 use super::error::{PackageError, shown};
 use super::layout::{Listing, MARKS, Search, too_large};
-use super::limits::Limits;
+use super::limits::MAX_UNPACKED;
 use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
 use super::tree::{Body, Node, Tree};
 use super::{archive, directory, path};
@@ -33,8 +33,8 @@ impl RockContents {
     ///
     /// # Errors
     /// Those of reading an archive or a rockspec; `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_MODULE_MISSING`, `NATIVE_NOT_ALLOWED`.
-    pub fn read(source: &Path, limits: &Limits, lua: &dyn Evaluator) -> Result<Self, PackageError> {
-        let (tree, rockspec) = open(source, limits, lua)?;
+    pub fn read(source: &Path, lua: &dyn Evaluator) -> Result<Self, PackageError> {
+        let (tree, rockspec) = open(source, lua)?;
         let listing = match rockspec {
             _ if is_built(&tree) => built(&tree)?,
             Some(file) => listed(&tree, &file.read?)?,
@@ -75,8 +75,8 @@ impl RockContents {
 ///
 /// # Errors
 /// Those of reading an archive or a directory.
-pub fn rockspec_of(source: &Path, limits: &Limits) -> Result<Option<(String, Vec<u8>)>, PackageError> {
-    let tree = read(source, limits, &mut limits.max_unpacked.clone())?;
+pub fn rockspec_of(source: &Path) -> Result<Option<(String, Vec<u8>)>, PackageError> {
+    let tree = read(source)?.0;
     let found = nearest_rockspec(&tree);
     Ok(found.map(|(path, text)| (path.rsplit('/').next().unwrap_or(path).to_owned(), text.to_vec())))
 }
@@ -86,18 +86,12 @@ pub fn rockspec_of(source: &Path, limits: &Limits) -> Result<Option<(String, Vec
 /// # Errors
 /// Those of reading an archive.
 pub fn is_built_rock(rock: &Path) -> Result<bool, PackageError> {
-    let limits = Limits::default();
-    read(rock, &limits, &mut limits.max_unpacked.clone()).map(|tree| is_built(&tree))
+    read(rock).map(|(tree, _)| is_built(&tree))
 }
 
 /// The files of a built rock; or else the sources, and the rockspec with the directory that its paths are relative to.
-pub(super) fn open<'a>(
-    source: &Path,
-    limits: &'a Limits,
-    lua: &dyn Evaluator,
-) -> Result<(Tree<'a>, Option<RockspecFile>), PackageError> {
-    let mut unpacked = limits.max_unpacked;
-    let mut tree = read(source, limits, &mut unpacked)?;
+pub(super) fn open(source: &Path, lua: &dyn Evaluator) -> Result<(Tree, Option<RockspecFile>), PackageError> {
+    let (mut tree, mut unpacked) = read(source)?;
     let found = nearest_rockspec(&tree).filter(|_| !is_built(&tree));
     let Some(mut rockspec) = found.map(|(path, text)| RockspecFile::read(path, text, lua)) else {
         return Ok((tree, None));
@@ -117,7 +111,7 @@ pub(super) fn open<'a>(
     if path::archive(&sources) {
         match tree.nodes.remove(&sources) {
             Some(Node::File(Body::Kept(bytes))) => {
-                tree = Tree::new(limits);
+                tree = Tree::new();
                 archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
             }
             Some(Node::File(Body::Dropped(size))) => return Err(too_large(&sources, size)),
@@ -136,18 +130,19 @@ pub(super) fn open<'a>(
     Ok((tree, Some(rockspec)))
 }
 
-fn read<'a>(source: &Path, limits: &'a Limits, unpacked: &mut u64) -> Result<Tree<'a>, PackageError> {
+/// The tree, and the bytes that an archive in it may still unpack to.
+fn read(source: &Path) -> Result<(Tree, u64), PackageError> {
     let unreadable = |e: std::io::Error| archive::unreadable(&e, &source.to_string_lossy());
-    let mut tree = Tree::new(limits);
+    let (mut tree, mut unpacked) = (Tree::new(), MAX_UNPACKED);
     if fs::metadata(source).map_err(unreadable)?.is_dir() {
         directory::read(source, &mut tree)?;
     } else {
-        archive::read(File::open(source).map_err(unreadable)?, &mut tree, unpacked)?;
+        archive::read(File::open(source).map_err(unreadable)?, &mut tree, &mut unpacked)?;
     }
-    Ok(tree)
+    Ok((tree, unpacked))
 }
 
-fn nearest_rockspec<'t>(tree: &'t Tree<'_>) -> Option<(&'t str, &'t [u8])> {
+fn nearest_rockspec(tree: &Tree) -> Option<(&str, &[u8])> {
     let search = Search::new(tree, true);
     let rockspecs = tree.nodes.iter().filter_map(|(path, node)| match node {
         Node::File(Body::Kept(text)) if path.ends_with(".rockspec") && search.usable(path) => {
@@ -159,8 +154,8 @@ fn nearest_rockspec<'t>(tree: &'t Tree<'_>) -> Option<(&'t str, &'t [u8])> {
 }
 
 /// The directory that the rockspec names, else the only one at the top.
-fn sources_root(tree: &Tree<'_>, spec: &Rockspec) -> String {
-    let named = spec.source_dir.as_ref().and_then(|dir| spec.place("", dir, tree.limits.max_path));
+fn sources_root(tree: &Tree, spec: &Rockspec) -> String {
+    let named = spec.source_dir.as_ref().and_then(|dir| spec.place("", dir));
     let mut top =
         tree.nodes.keys().filter(|p| !p.contains('/') && !p.ends_with(".rockspec") && !path::hidden(p));
     let only = top.next().filter(|_| top.next().is_none()).cloned();
@@ -169,7 +164,7 @@ fn sources_root(tree: &Tree<'_>, spec: &Rockspec) -> String {
 }
 
 /// (module, file below `root`) for a rockspec that lists no modules.
-fn detected(tree: &Tree<'_>, root: &str) -> Vec<(String, String)> {
+fn detected(tree: &Tree, root: &str) -> Vec<(String, String)> {
     let root = if root.is_empty() { String::new() } else { format!("{root}/") };
     let start = MODULE_DIRS.iter().find(|dir| tree.nodes.contains_key(&format!("{root}{dir}")));
     let start = start.map_or_else(String::new, |dir| format!("{dir}/"));
@@ -183,7 +178,7 @@ fn detected(tree: &Tree<'_>, root: &str) -> Vec<(String, String)> {
     tree.nodes.keys().filter_map(module).collect()
 }
 
-fn marks(tree: &Tree<'_>) -> Listing {
+fn marks(tree: &Tree) -> Listing {
     let mark = |file: &String| {
         let place =
             path::canonical(file).filter(|c| MARKS.contains(&c.rest) && !path::is_in_ignored_dir(file))?;
@@ -192,11 +187,11 @@ fn marks(tree: &Tree<'_>) -> Listing {
     tree.nodes.keys().filter_map(mark).collect()
 }
 
-pub(super) fn is_built(tree: &Tree<'_>) -> bool {
+pub(super) fn is_built(tree: &Tree) -> bool {
     tree.nodes.contains_key("rock_manifest")
 }
 
-fn built(tree: &Tree<'_>) -> Result<Listing, PackageError> {
+fn built(tree: &Tree) -> Result<Listing, PackageError> {
     if let Some(native) = tree.nodes.keys().find(|p| p.starts_with("lib/") && path::native(p)) {
         let message = format!("{} is a native library", shown(native));
         return Err(PackageError::new(Code::NATIVE_NOT_ALLOWED, message));
@@ -206,7 +201,7 @@ fn built(tree: &Tree<'_>) -> Result<Listing, PackageError> {
 }
 
 /// The modules that a rockspec lists. All of them must exist and be Lua.
-fn listed(tree: &Tree<'_>, spec: &Rockspec) -> Result<Listing, PackageError> {
+fn listed(tree: &Tree, spec: &Rockspec) -> Result<Listing, PackageError> {
     if let Some(refusal) = &spec.refusal {
         return Err(refusal.clone().hint("build it with luarocks, `luarocks pack` it, and give that rock"));
     }
@@ -217,7 +212,7 @@ fn listed(tree: &Tree<'_>, spec: &Rockspec) -> Result<Listing, PackageError> {
 
     let bases = Search::new(tree, true).bases(tree, spec);
     let place = |(module, file): (String, &str)| {
-        let places = bases.iter().filter_map(|base| spec.place(base, file, tree.limits.max_path));
+        let places = bases.iter().filter_map(|base| spec.place(base, file));
         let there = places.into_iter().find(|p| matches!(tree.nodes.get(p), Some(Node::File(_))));
         there.map(|path| (module, path)).ok_or_else(|| {
             let message = format!("the rockspec lists {}, which does not exist", shown(file));
@@ -229,9 +224,8 @@ fn listed(tree: &Tree<'_>, spec: &Rockspec) -> Result<Listing, PackageError> {
     let mut listing: Listing = spec.placed().map(place).collect::<Result<_, _>>()?;
     listing.extend(named.filter_map(|file| place(file).ok()));
 
-    if let Some(copied) = spec
-        .place(&spec.dir, "lua", tree.limits.max_path)
-        .filter(|_| spec.unnamed.iter().any(|file| file == "lua/"))
+    if let Some(copied) =
+        spec.place(&spec.dir, "lua").filter(|_| spec.unnamed.iter().any(|file| file == "lua/"))
     {
         let files = tree.nodes.iter().filter(|(_, node)| matches!(node, Node::File(_)));
         listing.extend(

@@ -166,7 +166,7 @@ impl Rockspec {
     }
 
     /// The path of a listed file in the tree, relative to `base`; `None` if that leads out of the tree.
-    pub fn place(&self, base: &str, file: &str, max: usize) -> Option<String> {
+    pub fn place(&self, base: &str, file: &str) -> Option<String> {
         let mut parts: Vec<&str> = path::parts(base).collect();
         for part in path::parts(file) {
             match part {
@@ -174,7 +174,7 @@ impl Rockspec {
                 part => parts.push(part),
             }
         }
-        path::clean(parts.join("/").as_bytes(), max).ok().filter(|_| !file.starts_with('/'))
+        path::clean(parts.join("/").as_bytes()).ok().filter(|_| !file.starts_with('/'))
     }
 
     /// Whether this is the newer one of two rockspecs of a package. Compares numbers as numbers.

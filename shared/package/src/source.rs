@@ -12,7 +12,7 @@ use kctl_shared::version::compare;
 use super::around::ParentRockspec;
 use super::error::PackageError;
 use super::layout::{self, ChosenPlugin, Outcome, Query};
-use super::limits::Limits;
+use super::limits::{MAX_COMPRESSED, MAX_UNPACKED};
 use super::rockspec::Evaluator;
 use super::tree::Tree;
 use super::{KnownKong, Package, archive, around, artifact, directory, naming, published};
@@ -32,7 +32,6 @@ pub struct LoadOptions {
     pub allow_shadow: bool,
     /// The Kongs that will load the plugin; empty if they are unknown.
     pub kongs: Vec<KnownKong>,
-    pub limits: Limits,
 }
 
 impl LoadOptions {
@@ -112,15 +111,14 @@ pub fn load_all_about(
 ) -> Result<LoadedPackage, PackageError> {
     options.check()?;
 
-    let limits = &options.limits;
     let shown = path.to_string_lossy();
     let found = fs::metadata(path).map_err(|e| archive::unreadable(&e, &shown))?;
     let real = fs::canonicalize(path).map_err(|e| archive::unreadable(&e, &shown))?;
     let file_name = real.file_name().unwrap_or_default().to_string_lossy();
-    let mut tree = Tree::new(limits);
+    let mut tree = Tree::new();
 
     if found.is_file() && file_name.ends_with(".rockspec") {
-        let (sources, mut rockspec) = around::named(&real, limits, lua)?;
+        let (sources, mut rockspec) = around::named(&real, lua)?;
         let stem = sources.file_name().unwrap_or_default().to_string_lossy();
         rockspec.dir = directory::read(&sources, &mut tree)?;
         let mut query = options.query(&stem, false);
@@ -151,26 +149,26 @@ pub fn load_all_about(
             format!("{shown} is neither a file nor a directory"),
         ));
     }
-    check_size(found.len(), limits)?;
+    check_size(found.len())?;
 
-    let mut unpacked = limits.max_unpacked;
+    let mut unpacked = MAX_UNPACKED;
     let file = File::open(path).map_err(|e| archive::unreadable(&e, &shown))?;
     archive::read(file, &mut tree, &mut unpacked)?;
     let (found, version) = find_in_archive(tree, unpacked, &file_name, options, lua)?;
     package(found, version, options)
 }
 
-pub(super) fn check_size(archive: u64, limits: &Limits) -> Result<(), PackageError> {
-    if archive <= limits.max_compressed {
+pub(super) fn check_size(archive: u64) -> Result<(), PackageError> {
+    if archive <= MAX_COMPRESSED {
         return Ok(());
     }
-    let message = format!("the file has {archive} bytes, but at most {} are allowed", limits.max_compressed);
+    let message = format!("the file has {archive} bytes, but at most {MAX_COMPRESSED} are allowed");
     Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, message))
 }
 
 /// Finds the plugin in the tree of an archive, or in the archive inside it, which may unpack to `unpacked` bytes.
 pub(super) fn find_in_archive(
-    tree: Tree<'_>,
+    tree: Tree,
     mut unpacked: u64,
     file_name: &str,
     options: &LoadOptions,
@@ -181,7 +179,7 @@ pub(super) fn find_in_archive(
 
     let found = match layout::find(tree, options.query(stem, true), lua)? {
         Outcome::Inner { stem, bytes, rockspecs } => {
-            let mut tree = Tree::new(&options.limits);
+            let mut tree = Tree::new();
             archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
             layout::find(tree, Query { outer: rockspecs, ..options.query(&stem, true) }, lua)?
         }
@@ -200,7 +198,7 @@ pub fn load_published(
     lua: &dyn Evaluator,
 ) -> Result<LoadedPackage, PackageError> {
     options.check()?;
-    let (tree, Some(rockspec)) = published::open(rock, &options.limits, lua)? else {
+    let (tree, Some(rockspec)) = published::open(rock, lua)? else {
         return load_all_about(rock, options, lua);
     };
 
@@ -265,10 +263,10 @@ pub(super) fn package(
             ));
         }
     };
-    let mut package = Package::new(chosen.plugin, chosen.files, &options.limits)?;
+    let mut package = Package::new(chosen.plugin, chosen.files)?;
     package.nginx()?;
     if !chosen.beside.is_empty() {
-        package = package.with_extras(chosen.beside, &options.limits)?;
+        package = package.with_extras(chosen.beside)?;
     }
     package.left_out = chosen.left_out;
     let code = naming::version_of_code(&package);

@@ -11,6 +11,7 @@ use kctl_shared::codes::Code;
 
 use super::archive::{corrupt, fill, too_large, truncated, unreadable};
 use super::error::{PackageError, shown};
+use super::limits::MAX_UNPACKED;
 use super::tree::Tree;
 
 const BLOCK: usize = 512;
@@ -41,7 +42,7 @@ struct Extension {
 }
 
 /// Reads to the end of the input: only padding may follow the archive.
-pub(super) fn read(input: &mut dyn Read, tree: &mut Tree<'_>) -> Result<(), PackageError> {
+pub(super) fn read(input: &mut dyn Read, tree: &mut Tree) -> Result<(), PackageError> {
     let mut extension = Extension::default();
     let mut block = [0; BLOCK];
     loop {
@@ -98,7 +99,7 @@ fn entry(
     kind: EntryType,
     size: u64,
     extension: Extension,
-    tree: &mut Tree<'_>,
+    tree: &mut Tree,
 ) -> Result<(), PackageError> {
     let path = match extension.path {
         Some(path) => path,
@@ -128,7 +129,7 @@ fn entry(
     match kind {
         _ if directory => tree.directory(&path),
         EntryType::Regular | EntryType::Continuous => {
-            if size > tree.limits.max_unpacked {
+            if size > MAX_UNPACKED {
                 return Err(too_large());
             }
             if tree.file(&path, size, &mut input.take(size))? < size {

@@ -11,7 +11,7 @@ use std::io::Read;
 use kctl_shared::codes::Code;
 
 use super::error::{PackageError, shown};
-use super::limits::Limits;
+use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES, MAX_INNER, MAX_TOTAL_BYTES};
 use super::{archive, path};
 
 const BUFFER: usize = 64 * 1024;
@@ -33,8 +33,7 @@ pub(super) enum Body {
 }
 
 #[derive(Debug)]
-pub(super) struct Tree<'a> {
-    pub limits: &'a Limits,
+pub(super) struct Tree {
     pub nodes: BTreeMap<String, Node>,
     /// Directories that are links to others, whose files may also be in the tree under their real names.
     pub linked: BTreeSet<String>,
@@ -70,10 +69,10 @@ fn budget(path: &str) -> Option<usize> {
     }
 }
 
-impl<'a> Tree<'a> {
-    pub fn new(limits: &'a Limits) -> Self {
-        let left = [limits.max_total_bytes, limits.max_total_bytes, limits.max_inner, limits.max_file_bytes];
-        Self { limits, nodes: BTreeMap::new(), linked: BTreeSet::new(), entries: 0, left }
+impl Tree {
+    pub fn new() -> Self {
+        let left = [MAX_TOTAL_BYTES, MAX_TOTAL_BYTES, MAX_INNER, MAX_FILE_BYTES];
+        Self { nodes: BTreeMap::new(), linked: BTreeSet::new(), entries: 0, left }
     }
 
     /// Whether to read the content of a file in a directory. In an archive, everything is read to verify it.
@@ -113,7 +112,7 @@ impl<'a> Tree<'a> {
         let path = self.admit(raw)?;
         let budget = budget(&path);
         let most = budget.map_or(0, |b| {
-            let one = if b == 2 { self.limits.max_inner } else { self.limits.max_file_bytes };
+            let one = if b == 2 { MAX_INNER } else { MAX_FILE_BYTES };
             self.left[b].min(one)
         });
 
@@ -165,18 +164,15 @@ impl<'a> Tree<'a> {
 
     fn admit(&mut self, raw: &[u8]) -> Result<String, PackageError> {
         self.entries += 1;
-        self.room(self.entries)?;
-        path::clean(raw, self.limits.max_path)
+        Self::room(self.entries)?;
+        path::clean(raw)
     }
 
-    fn room(&self, entries: usize) -> Result<(), PackageError> {
-        if entries <= self.limits.max_entries {
+    fn room(entries: usize) -> Result<(), PackageError> {
+        if entries <= MAX_ENTRIES {
             return Ok(());
         }
-        Err(PackageError::new(
-            Code::TOO_MANY_ENTRIES,
-            format!("more than {} entries", self.limits.max_entries),
-        ))
+        Err(PackageError::new(Code::TOO_MANY_ENTRIES, format!("more than {MAX_ENTRIES} entries")))
     }
 
     fn put(&mut self, path: String, node: Node) -> Result<(), PackageError> {
@@ -205,12 +201,12 @@ impl<'a> Tree<'a> {
                 Some(Node::File(_)) => return Err(twice(above)),
                 None => {
                     // Counted too: otherwise deep names would multiply the entries.
-                    self.room(self.nodes.len() + 1)?;
+                    Self::room(self.nodes.len() + 1)?;
                     self.nodes.insert(above.to_owned(), Node::Directory);
                 }
             }
         }
-        self.room(self.nodes.len() + 1)?;
+        Self::room(self.nodes.len() + 1)?;
         Ok(self.nodes.entry(path))
     }
 }

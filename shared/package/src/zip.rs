@@ -11,6 +11,7 @@ use kctl_shared::codes::Code;
 
 use super::archive::{corrupt, fill, too_large, truncated, unreadable};
 use super::error::{PackageError, shown};
+use super::limits::MAX_ENTRIES;
 use super::tree::Tree;
 
 const END: usize = 22;
@@ -37,12 +38,12 @@ struct Entry {
 
 pub(super) fn read<R: io::BufRead + Seek>(
     input: &mut R,
-    tree: &mut Tree<'_>,
+    tree: &mut Tree,
     unpacked: &mut u64,
 ) -> Result<(), PackageError> {
     let failed = |e: io::Error| unreadable(&e, "");
     let length = input.seek(SeekFrom::End(0)).map_err(failed)?;
-    let (list_at, entries) = list(input, length, tree.limits.max_entries)?;
+    let (list_at, entries) = list(input, length)?;
     let total = entries.iter().try_fold(0u64, |sum, e| sum.checked_add(e.size)).unwrap_or(u64::MAX);
     *unpacked = unpacked.checked_sub(total).ok_or_else(too_large)?;
 
@@ -82,7 +83,7 @@ fn exactly(input: &mut dyn Read, buffer: &mut [u8], what: &str) -> Result<(), Pa
 }
 
 /// Reads the list of entries; returns its position and the entries.
-fn list<R: Read + Seek>(input: &mut R, length: u64, max: usize) -> Result<(u64, Vec<Entry>), PackageError> {
+fn list<R: Read + Seek>(input: &mut R, length: u64) -> Result<(u64, Vec<Entry>), PackageError> {
     let failed = |e: io::Error| unreadable(&e, "");
     let tail_at = length.saturating_sub(MAX_END);
     input.seek(SeekFrom::Start(tail_at)).map_err(failed)?;
@@ -105,8 +106,8 @@ fn list<R: Read + Seek>(input: &mut R, length: u64, max: usize) -> Result<(u64, 
     if u16_at(end, 4) != 0 || u16_at(end, 6) != 0 || usize::from(u16_at(end, 8)) != count {
         return Err(corrupt("the archive is one part of a split archive"));
     }
-    if count == 0xffff || count > max || size as usize > max.saturating_mul(LIST_BYTES_EACH) {
-        return Err(PackageError::new(Code::TOO_MANY_ENTRIES, format!("more than {max} entries")));
+    if count == 0xffff || count > MAX_ENTRIES || size as usize > MAX_ENTRIES * LIST_BYTES_EACH {
+        return Err(PackageError::new(Code::TOO_MANY_ENTRIES, format!("more than {MAX_ENTRIES} entries")));
     }
     if u64::from(start) + u64::from(size) != tail_at + at as u64 {
         return Err(corrupt("the list of entries is not where the archive says"));
@@ -192,7 +193,7 @@ fn unpack<R: io::BufRead>(
     input: &mut R,
     entry: &Entry,
     shown: &str,
-    tree: &mut Tree<'_>,
+    tree: &mut Tree,
 ) -> Result<(), PackageError> {
     if entry.flags & 1 != 0 {
         return Err(PackageError::new(Code::ARCHIVE_ENCRYPTED, format!("{shown} is encrypted"))
@@ -250,7 +251,7 @@ fn content(
     input: &mut dyn Read,
     entry: &Entry,
     link: bool,
-    tree: &mut Tree<'_>,
+    tree: &mut Tree,
 ) -> Result<(u64, u32), PackageError> {
     let mut checked = CrcReader { inner: input, left: entry.size, crc: Crc::new() };
     let read = if link {

@@ -13,7 +13,7 @@ mod versions;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kctl_package::{Limits, NoEvaluator, RockContents};
+use kctl_package::{NoEvaluator, RockContents};
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use kctl_tests::rocks::{TestRock, WebServer};
 use tempfile::TempDir;
@@ -59,7 +59,7 @@ impl Home {
         let json = self.plugin(&format!("pack {line} --file packed.rock -o json")).ok();
         let json: serde_json::Value = serde_json::from_str(&json).unwrap();
 
-        let rock = RockContents::read(&self.path("packed.rock"), &Limits::default(), &NoEvaluator).unwrap();
+        let rock = RockContents::read(&self.path("packed.rock"), &NoEvaluator).unwrap();
         let libraries =
             rock.modules.iter().filter(|(path, _)| !path.starts_with("kong/")).map(|(path, text)| {
                 format!(

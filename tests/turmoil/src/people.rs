@@ -8,7 +8,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use kctl_net::network::{Dialer, dialer};
-use kctl_package::{Limits, Package};
+use kctl_package::Package;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1::node_service_client::NodeServiceClient;
 use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
@@ -194,8 +194,7 @@ impl Person {
         let handler = format!("{poison}return {{ PRIORITY = 801, VERSION = \"{version}\" }}\n").into_bytes();
         let schema = format!("return {{ name = \"{}\", fields = {{}} }}\n", self.plugin).into_bytes();
         let files = vec![("handler.lua".to_owned(), handler.clone()), ("schema.lua".to_owned(), schema)];
-        let mut package =
-            Package::new(self.plugin.clone(), files, &Limits::default()).expect("a good package");
+        let mut package = Package::new(self.plugin.clone(), files).expect("a good package");
         package.version = version;
         self.world().releases.insert(package.digest(), handler);
         package

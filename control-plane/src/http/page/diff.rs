@@ -3,8 +3,8 @@
 use askama::Template;
 use axum::response::Response;
 use bytes::Bytes;
+use kctl_package::Package;
 use kctl_package::diff::{self, FileChange};
-use kctl_package::{Limits, Package};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -87,7 +87,7 @@ async fn artifact(visit: &Visit, digest: &str) -> Result<Bytes, Fault> {
 }
 
 fn unpack(artifact: &[u8]) -> Result<Package, Fault> {
-    Ok(Package::from_artifact(artifact, &Limits::default())?)
+    Ok(Package::from_artifact(artifact)?)
 }
 
 fn class(line: &str) -> &'static str {

@@ -5,7 +5,8 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use kctl_package::{Limits, sources_of};
+use kctl_package::limits::MAX_COMPRESSED;
+use kctl_package::sources_of;
 use kctl_rocks::{Lock, LockedDownload, Requirement, RockFile, RockVersion, bundle};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -203,7 +204,7 @@ impl Fetched {
     async fn add_url(&mut self, url: &Url) -> Outcome {
         let shown = download::shown(url);
         eprintln!("… fetching   {shown}");
-        let answer = self.catalog.servers.http.file(url, Limits::default().max_compressed).await?;
+        let answer = self.catalog.servers.http.file(url, MAX_COMPRESSED).await?;
 
         let sha256 = Digest::of(&answer.body);
         if let Some(file) = self.catalog.lock.as_ref().filter(|file| !file.is_bundled) {

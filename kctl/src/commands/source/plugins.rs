@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kctl_package::{Limits, RockContents};
+use kctl_package::RockContents;
 use kctl_shared::codes::Code;
 
 use super::Fetched;
@@ -106,6 +106,6 @@ impl Fetched {
 /// The modules of a rock that is no plugin, neither by its name nor by the modules that LuaRocks would install.
 fn library_modules(path: &Path) -> Option<Vec<(String, Vec<u8>)>> {
     rocks::describe(path).ok().filter(|info| !info.name.contains("kong"))?;
-    let contents = RockContents::read(path, &Limits::default(), &SandboxEvaluator).ok()?;
+    let contents = RockContents::read(path, &SandboxEvaluator).ok()?;
     contents.plugins().is_empty().then_some(contents.modules)
 }

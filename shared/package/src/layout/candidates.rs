@@ -50,7 +50,7 @@ pub(super) struct Candidate {
 
 /// All plugins. `wanted` may also be a directory's name that a rockspec replaces with another one.
 pub(super) fn all(
-    tree: &Tree<'_>,
+    tree: &Tree,
     search: &Search,
     rockspecs: &[&Rockspec],
     wanted: Option<&PluginName>,
@@ -69,7 +69,7 @@ pub(super) fn all(
 /// Why the rockspec cannot be read; `ROCKSPEC_MODULE_MISSING` or `NO_PLUGIN_FOUND` if none of its plugins is in the
 /// tree.
 pub(super) fn of_rockspec(
-    tree: &Tree<'_>,
+    tree: &Tree,
     search: &Search,
     rockspec: &RockspecFile,
     wanted: Option<&PluginName>,
@@ -85,7 +85,7 @@ pub(super) fn of_rockspec(
 }
 
 /// Plugins that rockspecs list and whose files are in the tree.
-fn listed(tree: &Tree<'_>, search: &Search, rockspecs: &[&Rockspec]) -> Vec<Candidate> {
+fn listed(tree: &Tree, search: &Search, rockspecs: &[&Rockspec]) -> Vec<Candidate> {
     // In a built rock the files are already where the rockspec placed them.
     if tree.nodes.contains_key("rock_manifest") {
         return Vec::new();
@@ -111,7 +111,7 @@ fn listed(tree: &Tree<'_>, search: &Search, rockspecs: &[&Rockspec]) -> Vec<Cand
     found.into_iter().map(|(_, candidate)| candidate).collect()
 }
 
-fn locate(tree: &Tree<'_>, search: &Search, rockspec: &Rockspec, name: &str) -> Option<Candidate> {
+fn locate(tree: &Tree, search: &Search, rockspec: &Rockspec, name: &str) -> Option<Candidate> {
     let files: Vec<(String, &str)> = rockspec.files(name).collect();
     let near = search.bases(tree, rockspec);
     let far =
@@ -152,7 +152,7 @@ fn locate(tree: &Tree<'_>, search: &Search, rockspec: &Rockspec, name: &str) -> 
 /// Finds the plugins in directories named `kong/plugins/NAME`. Skips a directory if a rockspec already lists that plugin, or
 /// lists the directory under another name.
 fn canonical(
-    tree: &Tree<'_>,
+    tree: &Tree,
     search: &Search,
     listed: &[Candidate],
     wanted: Option<&PluginName>,
@@ -181,7 +181,7 @@ fn canonical(
 
 /// Folders with a handler.lua or schema.lua outside any `kong/plugins`. If there are other plugins, a folder needs both
 /// files and must not be a part, a copy or an example of those.
-fn bare(tree: &Tree<'_>, search: &Search, others: &[Candidate]) -> Vec<Candidate> {
+fn bare(tree: &Tree, search: &Search, others: &[Candidate]) -> Vec<Candidate> {
     let mut scores: BTreeMap<&str, u8> = BTreeMap::new();
     for file in search.files(tree).filter(|f| path::canonical(f).is_none()) {
         for mark in MARKS {
@@ -228,7 +228,7 @@ fn bare(tree: &Tree<'_>, search: &Search, others: &[Candidate]) -> Vec<Candidate
 }
 
 /// The plugin's name in the schema of a folder.
-fn schema_name(tree: &Tree<'_>, folder: &str) -> Option<String> {
+fn schema_name(tree: &Tree, folder: &str) -> Option<String> {
     let files = below(&tree.nodes, folder).filter_map(|(_, rest, node)| match node {
         Node::File(Body::Kept(bytes)) if rest.starts_with("schema") => Some((rest.to_owned(), bytes.clone())),
         _ => None,
@@ -241,7 +241,7 @@ fn schema_name(tree: &Tree<'_>, folder: &str) -> Option<String> {
 /// # Errors
 /// `MULTIPLE_PLUGINS`, `NAME_MISMATCH`; `PLUGIN_TWICE` for copies that differ and are equally deep in the tree.
 pub(super) fn pick(
-    tree: &Tree<'_>,
+    tree: &Tree,
     all: &[Candidate],
     wanted: Option<&PluginName>,
 ) -> Result<Option<Candidate>, PackageError> {

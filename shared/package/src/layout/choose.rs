@@ -37,7 +37,7 @@ pub(super) enum Layout {
 /// # Errors
 /// `ROCKSPEC_MODULE_MISSING`, or the error of an unreadable rockspec that may be the plugin's.
 pub(super) fn sources(
-    tree: &Tree<'_>,
+    tree: &Tree,
     search: &Search,
     rockspecs: &[RockspecFile],
     chosen: Candidate,
@@ -146,7 +146,7 @@ pub(super) fn nothing_listed(spec: &Rockspec) -> PackageError {
 /// # Errors
 /// `ROCKSPEC_MODULE_MISSING` for a module that is neither in the tree nor where the rockspec says.
 fn complete(
-    tree: &Tree<'_>,
+    tree: &Tree,
     search: &Search,
     spec: &Rockspec,
     plugin: &str,
@@ -168,7 +168,7 @@ fn complete(
 ///
 /// # Errors
 /// `ROCKSPEC_MODULE_MISSING`.
-fn listed(tree: &Tree<'_>, search: &Search, spec: &Rockspec, plugin: &str) -> Result<Listing, PackageError> {
+fn listed(tree: &Tree, search: &Search, spec: &Rockspec, plugin: &str) -> Result<Listing, PackageError> {
     let (mut list, base) = (Listing::new(), spec.dir.as_str());
     for (rest, file) in spec.files(plugin) {
         let full = search::present(tree, spec, base, file).ok_or_else(|| missing(spec, file))?;
@@ -178,7 +178,7 @@ fn listed(tree: &Tree<'_>, search: &Search, spec: &Rockspec, plugin: &str) -> Re
     let Some(root) = mark.and_then(|(rest, full)| full.strip_suffix(rest.as_str())) else { return Ok(list) };
     let root = root.trim_end_matches('/');
     // Files that the rockspec installs under another name are not added again.
-    let places = spec.modules.iter().filter_map(|(_, f)| spec.place(base, f, tree.limits.max_path));
+    let places = spec.modules.iter().filter_map(|(_, f)| spec.place(base, f));
     let accounted: Vec<String> = places.collect();
     let nested = |rest: &str| {
         let inside = |mark: &str| {

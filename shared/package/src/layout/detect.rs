@@ -8,7 +8,7 @@ use crate::rockspec::Rockspec;
 use crate::tree::{Node, Tree};
 
 /// Adds the modules of plugins. Other modules are included when the code of a plugin requires them.
-pub(super) fn modules(tree: &Tree<'_>, search: &Search, rockspec: &mut Rockspec) {
+pub(super) fn modules(tree: &Tree, search: &Search, rockspec: &mut Rockspec) {
     if !rockspec.detects {
         return;
     }

@@ -34,7 +34,7 @@ pub(super) struct ExtraModules {
 }
 
 pub(super) fn find(
-    tree: &Tree<'_>,
+    tree: &Tree,
     search: &Search,
     own: &OwnFiles<'_>,
     spec: Option<&Rockspec>,
@@ -45,11 +45,11 @@ pub(super) fn find(
     let required = source.required(&mut candidates);
     let mut beside = ExtraModules::default();
     for (module, (from, bytes)) in candidates {
-        let fits = extras::fits(own.plugin, &module, tree.limits).is_ok()
+        let fits = extras::fits(own.plugin, &module).is_ok()
             && kongs.is_none_or(|kongs| !extras::is_on_all(&module, kongs))
             // Modules that the code requires are checked like the plugin's own files, with an error if they are
             // invalid.
-            && (required.contains(&module) || extras::sound(&module, bytes, tree.limits).is_ok());
+            && (required.contains(&module) || extras::sound(&module, bytes).is_ok());
         if fits {
             beside.files.push((module.clone(), bytes.to_vec()));
             beside.listing.push((module, from));
@@ -64,7 +64,7 @@ pub(super) fn find(
 type Candidates<'t> = BTreeMap<String, (String, &'t [u8])>;
 
 struct Source<'t> {
-    tree: &'t Tree<'t>,
+    tree: &'t Tree,
     own: &'t OwnFiles<'t>,
 }
 
@@ -93,7 +93,7 @@ impl<'t> Source<'t> {
         } else if let Some(spec) = spec {
             let bases = search.bases(self.tree, spec);
             for (module, file) in spec.placed() {
-                let places = bases.iter().filter_map(|b| spec.place(b, file, self.tree.limits.max_path));
+                let places = bases.iter().filter_map(|b| spec.place(b, file));
                 if let Some(there) = places.into_iter().find_map(|p| self.content(&p).map(|b| (p, b))) {
                     found.insert(module, there);
                 }
@@ -147,7 +147,7 @@ impl<'t> Source<'t> {
             return None;
         }
         let from = format!("{root}{file}");
-        let plain = path::clean(file.as_bytes(), self.tree.limits.max_path).is_ok_and(|p| p == file);
+        let plain = path::clean(file.as_bytes()).is_ok_and(|p| p == file);
         let bytes =
             self.content(&from).filter(|_| plain && !path::hidden(file) && !path::is_ignored_module(file))?;
         Some((from, bytes))

@@ -24,7 +24,7 @@ pub(crate) struct Search {
 type Text<'t> = (&'t str, &'t [u8]);
 
 impl Search {
-    pub fn new(tree: &Tree<'_>, archive: bool) -> Self {
+    pub fn new(tree: &Tree, archive: bool) -> Self {
         let mut top = tree.nodes.iter().filter(|(p, _)| !p.contains('/') && !p.starts_with('.'));
         let wrapping = match (top.next(), top.next()) {
             (Some((name, Node::Directory)), None) if archive => name.clone(),
@@ -44,7 +44,7 @@ impl Search {
     }
 
     /// All rockspecs that may be a plugin's, those nearest to the root first.
-    pub fn rockspecs(&self, tree: &Tree<'_>, lua: &dyn Evaluator) -> Vec<RockspecFile> {
+    pub fn rockspecs(&self, tree: &Tree, lua: &dyn Evaluator) -> Vec<RockspecFile> {
         let mut folders: BTreeMap<(usize, &str), Vec<Text<'_>>> = BTreeMap::new();
         for (path, node) in &tree.nodes {
             if let Node::File(Body::Kept(bytes)) = node
@@ -63,14 +63,14 @@ impl Search {
     }
 
     /// All files that may be a plugin's.
-    pub fn files<'t>(&'t self, tree: &'t Tree<'_>) -> impl Iterator<Item = &'t str> {
+    pub fn files<'t>(&'t self, tree: &'t Tree) -> impl Iterator<Item = &'t str> {
         let files = tree.nodes.iter().filter(|(_, n)| matches!(n, Node::File(_)));
         files.map(|(p, _)| p.as_str()).filter(|p| self.usable(p))
     }
 
     /// The directories that the paths of a rockspec may be relative to: its own; the one above, because `luarocks make`
     /// is run there if rockspecs have a folder; and those beside it, as in source rocks.
-    pub fn bases(&self, tree: &Tree<'_>, rockspec: &Rockspec) -> Vec<String> {
+    pub fn bases(&self, tree: &Tree, rockspec: &Rockspec) -> Vec<String> {
         let beside = below(&tree.nodes, &rockspec.dir)
             .filter(|(_, rest, n)| matches!(n, Node::Directory) && !rest.contains('/') && self.usable(rest));
         let above = (!rockspec.dir.is_empty()).then(|| parent(&rockspec.dir).to_owned());
@@ -97,8 +97,8 @@ pub(super) fn depth(path: &str) -> usize {
 }
 
 /// A file that a rockspec lists, if it is there.
-pub(super) fn present(tree: &Tree<'_>, rockspec: &Rockspec, base: &str, file: &str) -> Option<String> {
-    let full = rockspec.place(base, file, tree.limits.max_path)?;
+pub(super) fn present(tree: &Tree, rockspec: &Rockspec, base: &str, file: &str) -> Option<String> {
+    let full = rockspec.place(base, file)?;
     matches!(tree.nodes.get(&full), Some(Node::File(_) | Node::Link)).then_some(full)
 }
 
@@ -114,7 +114,7 @@ pub(super) fn below<'t>(
 }
 
 /// Whether two directories have the same files. Files that were too large to be kept never count as the same.
-pub(super) fn same(tree: &Tree<'_>, one: &str, other: &str) -> bool {
+pub(super) fn same(tree: &Tree, one: &str, other: &str) -> bool {
     let files = |root| {
         below(&tree.nodes, root).filter(|(_, rest, n)| !path::hidden(rest) && !matches!(n, Node::Directory))
     };

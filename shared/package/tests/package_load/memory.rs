@@ -40,8 +40,7 @@ fn load_and_tell(path: &Path) {
         Ok(package) => {
             let artifact = package.to_artifact();
             drop(package);
-            Package::from_artifact(&artifact, &LoadOptions::default().limits)
-                .map_or_else(|e| e.code.to_string(), |_| "OK".into())
+            Package::from_artifact(&artifact).map_or_else(|e| e.code.to_string(), |_| "OK".into())
         }
         Err(e) => e.code.into(),
     };

@@ -72,7 +72,7 @@ proptest! {
         let artifact = package.to_artifact();
         prop_assert_eq!(&artifact, &rock.to_artifact());
         prop_assert_eq!(&artifact, &tgz.to_artifact());
-        let back = Package::from_artifact(&artifact, &options.limits).unwrap();
+        let back = Package::from_artifact(&artifact).unwrap();
         prop_assert_eq!(&back.files, &package.files);
         prop_assert_eq!(back.digest(), digest);
 
@@ -86,6 +86,6 @@ proptest! {
         let head: &[u8] = [&b""[..], b"PK\x03\x04", b"\x1f\x8b\x08\0\0\0\0\0\0\x03", b"PK\x05\x06"][magic];
         let bytes = [head, &bytes].concat();
         prop_assert!(load_bytes("p", &bytes, &LoadOptions::default()).is_err());
-        prop_assert!(Package::from_artifact(&bytes, &LoadOptions::default().limits).is_err());
+        prop_assert!(Package::from_artifact(&bytes).is_err());
     }
 }

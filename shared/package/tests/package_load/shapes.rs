@@ -221,10 +221,7 @@ fn libraries_need_allow_native() {
     let package = load_bytes("x.tgz", &Tar::of(&files).tgz(), &options).unwrap();
     assert_eq!(paths(&package), ["fast.so", "handler.lua", "schema.lua", "sub/x.lua"]);
     // The option applies to packing only, not to reading an artifact.
-    assert_eq!(
-        Package::from_artifact(&package.to_artifact(), &options.limits).unwrap().digest(),
-        package.digest()
-    );
+    assert_eq!(Package::from_artifact(&package.to_artifact()).unwrap().digest(), package.digest());
 }
 
 #[test]

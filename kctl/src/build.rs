@@ -15,8 +15,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use kctl_package::{LoadOptions, LoadedPackage, PackageError, load_all_about, sources_of};
+use kctl_package::{LoadOptions, Loaded, load_all_about, refused, sources_of};
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::lint::SandboxEvaluator;
@@ -37,7 +38,7 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 /// # Errors
 /// `BUILD_NEEDS_SOURCES`, `LUAROCKS_NOT_FOUND`, `BUILD_FAILED` with LuaRocks's output, `BUILD_HANGS`,
 /// `NATIVE_NOT_ALLOWED`, `ARCHIVE_TOO_LARGE`, and those of loading.
-pub fn built(reference: &Path, options: &LoadOptions) -> Result<LoadedPackage, PackageError> {
+pub fn built(reference: &Path, options: &LoadOptions) -> Result<Loaded, Fault> {
     let (sources, rockspec) = sources(reference)?;
     let luarocks = luarocks()?;
 
@@ -60,25 +61,26 @@ pub fn built(reference: &Path, options: &LoadOptions) -> Result<LoadedPackage, P
     let native = fs::read_dir(at("tree/lib/lua/5.1")).into_iter().flatten().flatten().next();
     if let Some(library) = native {
         let message = format!("the build produced {:?}, a native library", library.file_name());
-        return Err(PackageError::new(Code::NATIVE_NOT_ALLOWED, message));
+        return Err(refused(Code::NATIVE_NOT_ALLOWED, message));
     }
 
     // Load the built files. The rockspec says how to build them, which is done.
     let built = LoadOptions { ignore_rockspec: true, ..options.clone() };
     let mut loaded = load_all_about(&at("rock"), &built, &SandboxEvaluator)?;
-    if loaded.package.version.starts_with("0.0.0-")
+    if let Loaded::One(one) = &mut loaded
+        && one.package.version.starts_with("0.0.0-")
         && options.version.is_none()
         && let Some((version, _)) = version.rsplit_once('-')
     {
-        version.clone_into(&mut loaded.package.version);
+        version.clone_into(&mut one.package.version);
     }
     Ok(loaded)
 }
 
 /// The directory to build in, and its rockspec.
-fn sources(reference: &Path) -> Result<(PathBuf, PathBuf), PackageError> {
+fn sources(reference: &Path) -> Result<(PathBuf, PathBuf), Fault> {
     let needs = |why: String| {
-        PackageError::new(Code::BUILD_NEEDS_SOURCES, why)
+        Fault::new(Code::BUILD_NEEDS_SOURCES, why)
             .hint("pass an unpacked directory with exactly one rockspec, or the rockspec itself")
     };
     let real = fs::canonicalize(reference).map_err(|e| failed(&e))?;
@@ -98,11 +100,11 @@ fn sources(reference: &Path) -> Result<(PathBuf, PathBuf), PackageError> {
     }
 }
 
-fn luarocks() -> Result<PathBuf, PackageError> {
+fn luarocks() -> Result<PathBuf, Fault> {
     let path = std::env::var_os("PATH").unwrap_or_else(|| PATH.into());
     let found = std::env::split_paths(&path).map(|dir| dir.join("luarocks")).find(|bin| bin.is_file());
     found.ok_or_else(|| {
-        PackageError::new(
+        Fault::new(
             Code::LUAROCKS_NOT_FOUND,
             "--allow-build needs LuaRocks, which is not installed on this machine",
         )
@@ -117,7 +119,7 @@ struct Budget {
 }
 
 /// Copies everything except `.git`; symbolic links stay links.
-fn copy(from: &Path, to: &Path, spent: &mut Budget) -> Result<(), PackageError> {
+fn copy(from: &Path, to: &Path, spent: &mut Budget) -> Result<(), Fault> {
     fs::create_dir(to).map_err(|e| failed(&e))?;
     for entry in fs::read_dir(from).map_err(|e| failed(&e))? {
         let entry = entry.map_err(|e| failed(&e))?;
@@ -126,7 +128,7 @@ fn copy(from: &Path, to: &Path, spent: &mut Budget) -> Result<(), PackageError> 
         (spent.files, spent.bytes) = (spent.files + 1, spent.bytes + found.len());
         if spent.files > MAX_FILES || spent.bytes > MAX_BYTES {
             let message = format!("the sources have more than {MAX_FILES} files or {MAX_BYTES} bytes");
-            return Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, message));
+            return Err(refused(Code::ARCHIVE_TOO_LARGE, message));
         }
         if found.is_symlink() {
             let linked = fs::read_link(&path).and_then(|target| std::os::unix::fs::symlink(target, &there));
@@ -141,7 +143,7 @@ fn copy(from: &Path, to: &Path, spent: &mut Budget) -> Result<(), PackageError> 
 }
 
 /// Runs `luarocks make` in its own process group, so that a timeout ends everything it started.
-fn run(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), PackageError> {
+fn run(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), Fault> {
     let log = scratch.join("log");
     let said = File::create(&log).map_err(|e| failed(&e))?;
     let mut command = Command::new(luarocks);
@@ -163,7 +165,7 @@ fn run(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), PackageEr
     let mut child = command.spawn().map_err(|e| failed(&e))?;
     let Some(ended) = wait(&mut child).map_err(|e| failed(&e))? else {
         let message = format!("the build did not end within {LIMIT:?} and was stopped");
-        return Err(PackageError::new(Code::BUILD_HANGS, message)
+        return Err(Fault::new(Code::BUILD_HANGS, message)
             .hint("build the plugin elsewhere, run `luarocks pack` and pass that rock"));
     };
     if ended.success() {
@@ -175,11 +177,8 @@ fn run(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), PackageEr
     // The reason is at the end of the output.
     let skipped = words.trim().chars().count().saturating_sub(MAX_WORDS);
     let words: String = words.trim().chars().skip(skipped).collect();
-    Err(PackageError::new(
-        Code::BUILD_FAILED,
-        format!("`luarocks make {}` failed: {words}", rockspec.display()),
-    )
-    .hint("run that command in the plugin's directory and fix what it reports"))
+    Err(Fault::new(Code::BUILD_FAILED, format!("`luarocks make {}` failed: {words}", rockspec.display()))
+        .hint("run that command in the plugin's directory and fix what it reports"))
 }
 
 /// Waits for the build to end. `None`: it timed out and was killed with everything it started.
@@ -217,6 +216,6 @@ fn arrange(tree: &Path, rock: &Path) -> io::Result<String> {
     Ok(place.file_name().unwrap_or_default().to_string_lossy().into_owned())
 }
 
-fn failed(error: &io::Error) -> PackageError {
-    PackageError::new(Code::BUILD_FAILED, format!("cannot build the plugin here: {error}"))
+fn failed(error: &io::Error) -> Fault {
+    refused(Code::BUILD_FAILED, format!("cannot build the plugin here: {error}"))
 }

@@ -14,8 +14,9 @@ mod wrap;
 
 use std::fmt;
 
-use kctl_package::{LoadedPackage, Package, PackageError, Token, tokens};
+use kctl_package::{LoadedPackage, Package, Token, plugin_name, refused, tokens};
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
 use crate::lint::{Inspection, inspect};
@@ -60,18 +61,15 @@ pub fn make(
     mut loaded: LoadedPackage,
     name: Option<&str>,
     priority: Option<i32>,
-) -> Result<LoadedPackage, PackageError> {
+) -> Result<LoadedPackage, Fault> {
     let old = loaded.package.plugin.clone();
-    let name = name.map(PluginName::parse).transpose();
-    let name = name
-        .map_err(|e| PackageError::from(e).hint("choose another name for --as"))?
-        .filter(|name| *name != old);
+    let name = name.map(plugin_name).transpose();
+    let name = name.map_err(|e| e.hint("choose another name for --as"))?.filter(|name| *name != old);
     if name.is_none() && priority.is_none() {
         return Ok(loaded);
     }
     let refuse = |why: Refusal| why.error(&old, name.as_ref());
-    let load =
-        |loaded: &LoadedPackage| inspect(loaded).map_err(|e| PackageError::new(Code::IO, e.to_string()));
+    let load = |loaded: &LoadedPackage| inspect(loaded).map_err(|e| refused(Code::IO, e.to_string()));
 
     if let Some(name) = &name {
         has_no_singleton(&loaded.package).map_err(refuse)?;
@@ -94,7 +92,7 @@ pub fn make(
 }
 
 /// Sets the priority, without checking the result.
-pub fn with_priority(package: &Package, priority: i32) -> Result<Package, PackageError> {
+pub fn with_priority(package: &Package, priority: i32) -> Result<Package, Fault> {
     edit(package, "handler", |source| {
         let (source, changes) = wrap::handler_parts(source);
         wrap::handler(&source, &Changes { priority: Some(priority), ..changes })
@@ -106,18 +104,18 @@ pub fn with_priority(package: &Package, priority: i32) -> Result<Package, Packag
 enum Refusal {
     /// The reason, and what to do.
     Unsupported(String, &'static str),
-    Package(PackageError),
+    Package(Fault),
 }
 
 impl Refusal {
-    fn error(self, old: &PluginName, name: Option<&PluginName>) -> PackageError {
+    fn error(self, old: &PluginName, name: Option<&PluginName>) -> Fault {
         let what = match name {
             Some(name) => format!("cannot make {name} of {old}"),
             None => format!("cannot change the priority of {old}"),
         };
         match self {
             Self::Unsupported(why, hint) => {
-                PackageError::new(Code::INSTANCE_UNSUPPORTED, format!("{what}: {why}")).hint(hint)
+                Fault::new(Code::INSTANCE_UNSUPPORTED, format!("{what}: {why}")).hint(hint)
             }
             Self::Package(error) => error,
         }
@@ -184,7 +182,7 @@ fn module<'p>(package: &'p Package, name: &str) -> Option<(String, &'p [u8])> {
 }
 
 /// Changes the source of one of the plugin's own modules, if it has that module.
-fn edit(package: &Package, name: &str, change: impl Fn(&[u8]) -> Vec<u8>) -> Result<Package, PackageError> {
+fn edit(package: &Package, name: &str, change: impl Fn(&[u8]) -> Vec<u8>) -> Result<Package, Fault> {
     let target = module(package, name).map(|(path, _)| format!("kong/plugins/{}/{path}", package.plugin));
     let files = package.placed().map(|(path, source)| {
         let source = if Some(&path) == target.as_ref() { change(source) } else { source.to_vec() };
@@ -194,11 +192,7 @@ fn edit(package: &Package, name: &str, change: impl Fn(&[u8]) -> Vec<u8>) -> Res
 }
 
 /// A package like `old` with other files; their paths are relative to a Lua root.
-fn rebuild(
-    old: &Package,
-    name: &PluginName,
-    placed: Vec<(String, Vec<u8>)>,
-) -> Result<Package, PackageError> {
+fn rebuild(old: &Package, name: &PluginName, placed: Vec<(String, Vec<u8>)>) -> Result<Package, Fault> {
     let own = format!("kong/plugins/{name}/");
     let (mut files, mut extras) = (Vec::new(), Vec::new());
     for (path, bytes) in placed {

@@ -56,7 +56,7 @@ pub(super) fn check_modules(
             kongs.push(kong);
         }
     }
-    Ok(refuse_shadows(release.extras.iter().map(|extra| extra.path.as_str()), &kongs)?)
+    refuse_shadows(release.extras.iter().map(|extra| extra.path.as_str()), &kongs)
 }
 
 /// `None` until the node has reported its Kong.

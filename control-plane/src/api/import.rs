@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kctl_package::limits::MAX_COMPRESSED;
-use kctl_package::{ImportedPackage, LoadOptions, PackageError};
+use kctl_package::{ImportedPackage, LoadOptions};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ImportRequest, UploadHeader};
@@ -65,7 +65,7 @@ fn pack_blocking(asked: ImportRequest) -> Result<Packed, Fault> {
 }
 
 /// The hints of packing name flags of the command line, which a client of the API does not have.
-fn with_api_hint(error: PackageError) -> Fault {
+fn with_api_hint(error: Fault) -> Fault {
     let hint = match error.code {
         Code::NAME_UNKNOWN | Code::MULTIPLE_PLUGINS => "name the plugin in the field `plugin`".into(),
         _ if error.hint.contains(" --") => {
@@ -73,5 +73,5 @@ fn with_api_hint(error: PackageError) -> Fault {
         }
         _ => error.hint.clone(),
     };
-    error.hint(hint).into()
+    error.hint(hint)
 }

@@ -97,8 +97,7 @@ pub(super) fn validate(bytes: &[u8], header: &v1::UploadHeader) -> Result<Releas
             .hint(format!("1 to {MAX_VERSION} letters, digits, `.`, `_`, `+`, `-`")));
     }
 
-    let package = Package::from_artifact(bytes)
-        .map_err(|e| Fault::new(e.code, e.message.clone()).hint(e.hint.clone()))?;
+    let package = Package::from_artifact(bytes)?;
     if package.digest() != digest || package.plugin != plugin {
         return Err(Fault::new(
             Code::DIGEST_MISMATCH,

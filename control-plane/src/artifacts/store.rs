@@ -121,8 +121,7 @@ pub(crate) fn check(digest: &Digest, bytes: &[u8]) -> Result<(), Fault> {
         };
         return if same { Ok(()) } else { Err(other().hint("send it again")) };
     }
-    let package = Package::from_artifact(bytes)
-        .map_err(|e| Fault::new(e.code, e.message.clone()).hint(e.hint.clone()))?;
+    let package = Package::from_artifact(bytes)?;
     if &package.digest() == digest {
         return Ok(());
     }

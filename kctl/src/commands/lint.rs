@@ -2,7 +2,7 @@
 
 pub mod installed;
 
-use kctl_package::{LoadOptions, LoadedPackage, Package, PackageError};
+use kctl_package::{LoadOptions, Loaded, LoadedPackage, Package, plugin_name};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
@@ -50,7 +50,7 @@ fn reports(
     let one = |options: &LoadOptions| with_more(source, options, read(source, options));
 
     let report =
-        |loaded: Result<LoadedPackage, PackageError>, name: &str| -> Outcome<(LintReport, Option<Package>)> {
+        |loaded: Result<LoadedPackage, Fault>, name: &str| -> Outcome<(LintReport, Option<Package>)> {
             match loaded {
                 Ok(loaded) => {
                     let judged = lint::judge(&loaded, &kong.into(), policy)?;
@@ -73,17 +73,18 @@ fn reports(
             }
         };
 
-    match one(options) {
-        Err(e) if e.code == Code::MULTIPLE_PLUGINS && source.instance.is_none() => {
+    match read(source, options) {
+        Ok(Loaded::Several(names)) if source.instance.is_none() => {
             let named = |name: &String| {
-                let loaded = PluginName::parse(name)
-                    .map_err(PackageError::from)
-                    .and_then(|n| one(&LoadOptions { name: Some(n), ..options.clone() }));
+                let loaded =
+                    plugin_name(name).and_then(|n| one(&LoadOptions { name: Some(n), ..options.clone() }));
                 report(loaded, name)
             };
-            e.plugins.iter().map(named).collect()
+            names.iter().map(named).collect()
         }
-        Err(e) if e.code == Code::SOURCE_UNREADABLE => Err(Fault::from(e).into()),
-        loaded => Ok(vec![report(loaded, source.name.as_deref().unwrap_or_default())?]),
+        loaded => match with_more(source, options, loaded) {
+            Err(e) if e.code == Code::SOURCE_UNREADABLE => Err(e.into()),
+            loaded => Ok(vec![report(loaded, source.name.as_deref().unwrap_or_default())?]),
+        },
     }
 }

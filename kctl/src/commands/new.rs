@@ -52,7 +52,7 @@ struct NewPluginOutput {
 
 pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
     let name = PluginName::parse(&args.name).map_err(|e| Fault::new(e.code, e.message))?;
-    KongTarget::default().allows(&name).map_err(|e| Fault::from(e).hint("give the plugin another name"))?;
+    KongTarget::default().allows(&name).map_err(|e| e.hint("give the plugin another name"))?;
     let root = args.directory.clone().unwrap_or_else(|| name.as_str().into());
     if root.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
         let message = format!("{} is not empty", root.display());
@@ -64,7 +64,7 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
     let sources =
         [("handler.lua", HANDLER.to_owned()), ("schema.lua", SCHEMA.replace("NAME", name.as_str()))];
     let files = sources.iter().map(|(path, text)| ((*path).to_owned(), text.clone().into_bytes())).collect();
-    let package = Package::new(name.clone(), files).map_err(Fault::from)?;
+    let package = Package::new(name.clone(), files)?;
     let mut written = vec![(format!("{}.rockspec", rock::stem(&package)), rock::rockspec(&package))];
     written.extend(sources.map(|(path, text)| (format!("kong/plugins/{name}/{path}"), text)));
 

@@ -59,7 +59,7 @@ fn install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> {
         load(file.path(), &options, &SandboxEvaluator).map(|read| (read, allow_native))
     };
 
-    let (read, allow_native) = read(false).or_else(|_| read(true)).map_err(Fault::from)?;
+    let (read, allow_native) = read(false).or_else(|_| read(true))?;
     if read.digest() != package.digest() {
         let message = format!("a rock of {} would have another digest than the release", package.plugin);
         return Err(Fault::new(Code::PACK_FAILED, message)

@@ -8,9 +8,7 @@ mod plan;
 mod plugins;
 mod releases;
 
-use kctl_package::{
-    KnownKong, LoadOptions, LoadedPackage, PackageError, gather, load_all_about, load_published,
-};
+use kctl_package::{KnownKong, LoadOptions, Loaded, LoadedPackage, gather, load_all_about, load_published};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
@@ -68,11 +66,11 @@ pub fn options(source: &SourceArgs) -> Result<LoadOptions, Fault> {
 pub fn take(source: &SourceArgs) -> Outcome<LoadedPackage> {
     let options = options(source)?;
     let loaded = read(source, &options);
-    Ok(with_more(source, &options, loaded).map_err(Fault::from)?)
+    Ok(with_more(source, &options, loaded)?)
 }
 
 /// Reads the sources; builds them first if the rockspec needs it and `--allow-build` permits it.
-pub fn read(source: &SourceArgs, options: &LoadOptions) -> Result<LoadedPackage, PackageError> {
+pub fn read(source: &SourceArgs, options: &LoadOptions) -> Result<Loaded, Fault> {
     match load(source, options) {
         Err(e) if e.code == Code::ROCKSPEC_BUILD_TYPE && source.allow_build => {
             build::built(&source.reference, options)
@@ -82,14 +80,16 @@ pub fn read(source: &SourceArgs, options: &LoadOptions) -> Result<LoadedPackage,
 }
 
 /// Like [`read`], but never builds.
-fn load(source: &SourceArgs, options: &LoadOptions) -> Result<LoadedPackage, PackageError> {
+fn load(source: &SourceArgs, options: &LoadOptions) -> Result<Loaded, Fault> {
     let Some(published) = source.published.get(&source.reference) else {
         return load_all_about(&source.reference, options, &SandboxEvaluator);
     };
     let version = options.version.clone().or_else(|| published.version.clone());
     let mut loaded =
         load_published(&source.reference, &LoadOptions { version, ..options.clone() }, &SandboxEvaluator)?;
-    loaded.package.origin.clone_from(&published.origin);
+    if let Loaded::One(one) = &mut loaded {
+        one.package.origin.clone_from(&published.origin);
+    }
     Ok(loaded)
 }
 
@@ -97,9 +97,9 @@ fn load(source: &SourceArgs, options: &LoadOptions) -> Result<LoadedPackage, Pac
 pub fn with_more(
     source: &SourceArgs,
     options: &LoadOptions,
-    loaded: Result<LoadedPackage, PackageError>,
-) -> Result<LoadedPackage, PackageError> {
-    let mut loaded = loaded.map_err(|mut error| {
+    loaded: Result<Loaded, Fault>,
+) -> Result<LoadedPackage, Fault> {
+    let mut loaded = loaded.and_then(Loaded::one).map_err(|mut error| {
         if error.code == Code::NO_PLUGIN_FOUND && !source.dependencies.is_empty() {
             let name = source.reference.file_name().unwrap_or(source.reference.as_os_str());
             error.message = format!("{}: {}", name.to_string_lossy(), error.message);
@@ -123,7 +123,7 @@ pub fn check(loaded: &LoadedPackage, args: &LintPolicyArgs, kongs: &[KnownKong])
         return Ok(());
     }
     for kong in kongs {
-        KongTarget::from(kong).allows(&loaded.package.plugin).map_err(Fault::from)?;
+        KongTarget::from(kong).allows(&loaded.package.plugin)?;
         let report = lint::judge(loaded, kong, &args.policy)?;
         let Some(error) = report.error() else {
             eprintln!("✔ lint       {}", report.summary());

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_package::{DECLARATION, LoadedPackage, Package, Scan, Token};
+use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
 use super::expression::{Piece, Place, head};
@@ -48,7 +49,7 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
 }
 
 /// The package without the code that an earlier `--as` or `--priority` added.
-fn as_written(package: &Package) -> Result<Package, kctl_package::PackageError> {
+fn as_written(package: &Package) -> Result<Package, Fault> {
     edit(
         &edit(package, "handler", |source| wrap::handler_parts(source).0)?,
         "schema",

@@ -1,7 +1,8 @@
 //! Checks one plugin and collects the findings, with the severities that the policies set.
 
-use kctl_package::{KnownKong, LoadedPackage, PackageError};
+use kctl_package::{KnownKong, LoadedPackage};
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use serde::Serialize;
 
@@ -95,7 +96,7 @@ impl LintReport {
     }
 
     /// The report for a plugin that could not be packed.
-    pub fn refused(error: &PackageError, name: &str, kong: KongTarget) -> Self {
+    pub fn refused(error: &Fault, name: &str, kong: KongTarget) -> Self {
         let finding = Finding::of_plugin(
             error.code.clone(),
             Severity::Error,
@@ -106,7 +107,7 @@ impl LintReport {
     }
 
     /// The report for a plugin that is refused only for its rockspec or name: that error and the findings in its files.
-    pub fn unpacked(error: &PackageError, judged: Self) -> Self {
+    pub fn unpacked(error: &Fault, judged: Self) -> Self {
         let refused = Self::refused(error, &judged.plugin, KongTarget::default());
         let findings = refused.findings.into_iter().chain(judged.findings).collect();
         let (verdict, errors) = (refused.verdict, judged.errors + 1);

@@ -1,7 +1,8 @@
 //! The version of Kong that a plugin is checked for.
 
-use kctl_package::{KnownKong, PackageError};
+use kctl_package::KnownKong;
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use serde::{Deserialize, Serialize};
 
@@ -44,12 +45,12 @@ impl KongTarget {
     ///
     /// # Errors
     /// `PLUGIN_BUNDLED`.
-    pub fn allows(self, plugin: &PluginName) -> Result<(), PackageError> {
+    pub fn allows(self, plugin: &PluginName) -> Result<(), Fault> {
         if !KnownKong::from(self).bundles(plugin.as_str()) {
             return Ok(());
         }
         let message = format!("{plugin} is a plugin that comes with Kong {self}");
-        Err(PackageError::new(Code::PLUGIN_BUNDLED, message)
+        Err(Fault::new(Code::PLUGIN_BUNDLED, message)
             .hint("rename the plugin's directory, or pass the version of your Kong with --kong"))
     }
 

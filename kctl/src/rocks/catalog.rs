@@ -328,7 +328,7 @@ pub fn is_rockspec(path: &Path) -> bool {
 }
 
 /// `chain` is empty for a rock that the command names.
-fn needs_build(rock: &Rock, chain: &str, obstacle: &kctl_package::PackageError) -> Fault {
+fn needs_build(rock: &Rock, chain: &str, obstacle: &Fault) -> Fault {
     let (name, label) = (&rock.entry.name, rock.label());
     let hint = match (chain.is_empty(), &obstacle.code) {
         (true, _) => format!(
@@ -345,7 +345,7 @@ fn needs_build(rock: &Rock, chain: &str, obstacle: &kctl_package::PackageError) 
     Fault::new(obstacle.code.clone(), format!("{chain} needs a build: {}", obstacle.message)).hint(hint)
 }
 
-fn in_file(file: &str, error: kctl_package::PackageError) -> Fault {
+fn in_file(file: &str, error: Fault) -> Fault {
     Fault::new(error.code, format!("{file}: {}", error.message)).hint(error.hint)
 }
 

@@ -86,7 +86,7 @@ impl Packages {
         let files = files.into_iter().map(|f| read(f.path)).collect::<Result<Vec<_>, _>>();
         let files = files.map_err(|e| changed(e.to_string()))?;
         let mut package =
-            Package::new(found.plugin.clone(), files).map_err(|e| Failure::new(e.code, e.message.clone()))?;
+            Package::new(found.plugin.clone(), files).map_err(|e| Failure::new(e.code, e.message))?;
         if package.digest() != digest {
             return Err(changed("the files have changed since they were found".into()));
         }

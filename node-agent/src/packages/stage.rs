@@ -23,8 +23,7 @@ use crate::gateway::WantedPlugins;
 const PER_FILE: u64 = 4096;
 
 fn checked(plugin: &PluginName, release: &ReleaseRef, artifact: &[u8]) -> Result<Package, Failure> {
-    let mut package =
-        Package::from_artifact(artifact).map_err(|e| Failure::new(e.code, e.message.clone()))?;
+    let mut package = Package::from_artifact(artifact).map_err(|e| Failure::new(e.code, e.message))?;
     if package.digest() != release.digest || package.plugin != *plugin {
         let message = format!("the control plane sent {}, not {}", package.digest(), release.digest);
         return Err(Failure::new(Code::DIGEST_MISMATCH, message));
@@ -170,7 +169,7 @@ impl Packages {
             .and_then(|f| Ok((f, read(&root, extras)?)))
             .map_err(|e| changed(e.to_string()))?;
         let package = Package::new(plugin.clone(), files).and_then(|p| p.with_extras(extras));
-        let mut package = package.map_err(|e| changed(e.message.clone()))?;
+        let mut package = package.map_err(|e| changed(e.message))?;
         package.version.clone_from(&release.version);
         Ok(package)
     }

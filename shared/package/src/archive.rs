@@ -4,8 +4,9 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom};
 
 use flate2::bufread::MultiGzDecoder;
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 
-use super::error::{PackageError, shown};
+use super::error::{refused, shown};
 use super::tree::Tree;
 use super::{tar, zip};
 
@@ -16,11 +17,7 @@ const BLOCK: usize = 512;
 /// # Errors
 /// `NOT_AN_ARCHIVE`, `ARCHIVE_TRUNCATED`, `ARCHIVE_CORRUPT`, `ARCHIVE_TOO_LARGE`, `ARCHIVE_ENCRYPTED`,
 /// `SPECIAL_FILE_NOT_ALLOWED`, `MODE_NOT_ALLOWED`, and those of the tree.
-pub(super) fn read<R: Read + Seek>(
-    mut input: R,
-    tree: &mut Tree,
-    unpacked: &mut u64,
-) -> Result<(), PackageError> {
+pub(super) fn read<R: Read + Seek>(mut input: R, tree: &mut Tree, unpacked: &mut u64) -> Result<(), Fault> {
     let mut head = [0; BLOCK];
     let n = fill(&mut input, &mut head).map_err(|e| unreadable(&e, ""))?;
     input.seek(SeekFrom::Start(0)).map_err(|e| unreadable(&e, ""))?;
@@ -35,7 +32,7 @@ pub(super) fn read<R: Read + Seek>(
             let mut first = [0; BLOCK];
             let n = fill(&mut bounded, &mut first).map_err(|e| unreadable(&e, ""))?;
             if n < BLOCK || !(tar::is_header(&first) || first == [0; BLOCK]) {
-                return Err(PackageError::new(Code::NOT_AN_ARCHIVE, "the compressed content is not a tar"));
+                return Err(refused(Code::NOT_AN_ARCHIVE, "the compressed content is not a tar"));
             }
             tar::read(&mut first.chain(bounded), tree)
         }
@@ -50,13 +47,13 @@ pub(super) fn read<R: Read + Seek>(
 ///
 /// # Errors
 /// `NOT_AN_ARCHIVE`.
-pub fn check_archive(bytes: &[u8]) -> Result<(), PackageError> {
+pub fn check_archive(bytes: &[u8]) -> Result<(), Fault> {
     let is_tar = bytes.get(..BLOCK).is_some_and(tar::is_header);
     let is_known = is_tar || bytes.starts_with(b"PK") || bytes.starts_with(b"\x1f\x8b");
     if is_known { Ok(()) } else { Err(not_an_archive(bytes)) }
 }
 
-fn not_an_archive(head: &[u8]) -> PackageError {
+fn not_an_archive(head: &[u8]) -> Fault {
     let known: &[(&[u8], &str)] = &[
         (b"BZh", "bzip2"),
         (b"\xfd7zXZ\0", "xz"),
@@ -65,12 +62,10 @@ fn not_an_archive(head: &[u8]) -> PackageError {
         (b"Rar!", "rar"),
     ];
     match known.iter().find(|(magic, _)| head.starts_with(magic)) {
-        Some((_, name)) => {
-            PackageError::new(Code::NOT_AN_ARCHIVE, format!("{name} archives are not supported"))
-                .hint("pack it again as .tar.gz or .zip")
-        }
-        None if head.is_empty() => PackageError::new(Code::NOT_AN_ARCHIVE, "the file is empty"),
-        None => PackageError::new(Code::NOT_AN_ARCHIVE, "the file is neither a zip nor a tar"),
+        Some((_, name)) => Fault::new(Code::NOT_AN_ARCHIVE, format!("{name} archives are not supported"))
+            .hint("pack it again as .tar.gz or .zip"),
+        None if head.is_empty() => refused(Code::NOT_AN_ARCHIVE, "the file is empty"),
+        None => refused(Code::NOT_AN_ARCHIVE, "the file is neither a zip nor a tar"),
     }
 }
 
@@ -110,20 +105,20 @@ impl<R: Read> Read for BoundedReader<'_, R> {
     }
 }
 
-pub(super) fn truncated(what: &str) -> PackageError {
-    PackageError::new(Code::ARCHIVE_TRUNCATED, format!("the archive ends in the middle of {what}"))
+pub(super) fn truncated(what: &str) -> Fault {
+    refused(Code::ARCHIVE_TRUNCATED, format!("the archive ends in the middle of {what}"))
 }
 
-pub(super) fn corrupt(what: impl Into<String>) -> PackageError {
-    PackageError::new(Code::ARCHIVE_CORRUPT, what)
+pub(super) fn corrupt(what: impl Into<String>) -> Fault {
+    refused(Code::ARCHIVE_CORRUPT, what)
 }
 
-pub(super) fn too_large() -> PackageError {
-    PackageError::new(Code::ARCHIVE_TOO_LARGE, "the unpacked archive is larger than a plugin may be")
+pub(super) fn too_large() -> Fault {
+    refused(Code::ARCHIVE_TOO_LARGE, "the unpacked archive is larger than a plugin may be")
 }
 
 /// What a failed read means; `path` is the entry being read, or empty.
-pub(super) fn unreadable(e: &io::Error, path: &str) -> PackageError {
+pub(super) fn unreadable(e: &io::Error, path: &str) -> Fault {
     let what = if path.is_empty() { "its content".into() } else { shown(path) };
     match e.kind() {
         io::ErrorKind::FileTooLarge => too_large(),
@@ -131,7 +126,7 @@ pub(super) fn unreadable(e: &io::Error, path: &str) -> PackageError {
         io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => {
             corrupt(format!("{what} cannot be unpacked: {e}"))
         }
-        _ => PackageError::new(Code::SOURCE_UNREADABLE, format!("{what} cannot be read: {e}"))
+        _ => Fault::new(Code::SOURCE_UNREADABLE, format!("{what} cannot be read: {e}"))
             .hint("check that it exists and that you may read it"),
     }
 }

@@ -5,8 +5,9 @@ use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use kctl_shared::fault::Fault;
+
 use super::archive;
-use super::error::PackageError;
 use super::layout::MARKS;
 use super::limits::MAX_FILE_BYTES;
 use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
@@ -20,12 +21,12 @@ const MAX_ROCKSPECS: usize = 16;
 ///
 /// # Errors
 /// `SOURCE_UNREADABLE`.
-pub fn sources_of(rockspec: &Path, lua: &dyn Evaluator) -> Result<PathBuf, PackageError> {
+pub fn sources_of(rockspec: &Path, lua: &dyn Evaluator) -> Result<PathBuf, Fault> {
     named(rockspec, lua).map(|(sources, _)| sources)
 }
 
 /// Like [`sources_of`], with the contents of the rockspec.
-pub(super) fn named(rockspec: &Path, lua: &dyn Evaluator) -> Result<(PathBuf, RockspecFile), PackageError> {
+pub(super) fn named(rockspec: &Path, lua: &dyn Evaluator) -> Result<(PathBuf, RockspecFile), Fault> {
     let failed = |e| archive::unreadable(&e, &rockspec.to_string_lossy());
     let real = fs::canonicalize(rockspec).map_err(failed)?;
     let found = read(&real, lua).map_err(failed)?;

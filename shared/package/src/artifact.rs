@@ -9,9 +9,10 @@ use std::io::{self, Write};
 
 use ::tar::{EntryType, Header};
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use super::error::PackageError;
+use super::error::refused;
 use super::limits::{MAX_FILES, MAX_TOTAL_BYTES};
 use super::tree::Tree;
 use super::{Package, layout, tar};
@@ -78,13 +79,10 @@ impl Package {
     /// # Errors
     /// `ARTIFACT_NOT_CANONICAL` for any byte that [`Package::to_artifact`] would not have written; else the codes of
     /// [`super::load`].
-    pub fn from_artifact(bytes: &[u8]) -> Result<Self, PackageError> {
+    pub fn from_artifact(bytes: &[u8]) -> Result<Self, Fault> {
         let headers = (MAX_FILES as u64 + 2) * 2 * BLOCK as u64;
         if bytes.len() as u64 > MAX_TOTAL_BYTES + headers {
-            return Err(PackageError::new(
-                Code::ARCHIVE_TOO_LARGE,
-                "the artifact is larger than a release may be",
-            ));
+            return Err(refused(Code::ARCHIVE_TOO_LARGE, "the artifact is larger than a release may be"));
         }
         let mut tree = Tree::new();
         let mut rest = bytes;
@@ -100,8 +98,8 @@ impl Package {
     }
 }
 
-pub(super) fn not_canonical(why: &str) -> PackageError {
-    PackageError::new(Code::ARTIFACT_NOT_CANONICAL, format!("this is not the artifact of a release: {why}"))
+pub(super) fn not_canonical(why: &str) -> Fault {
+    Fault::new(Code::ARTIFACT_NOT_CANONICAL, format!("this is not the artifact of a release: {why}"))
         .hint("pack the plugin again with kctl and upload that")
 }
 

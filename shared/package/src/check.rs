@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use super::error::{PackageError, shown};
+use super::error::{refused, shown};
 use super::layout::MARKS;
 use super::limits::{MAX_FILE_BYTES, MAX_FILES, MAX_TOTAL_BYTES};
 use super::{artifact, path};
@@ -13,14 +14,14 @@ use super::{artifact, path};
 /// How LuaJIT and Lua begin a compiled chunk (the next byte tells them apart).
 const BYTECODE: &[u8] = b"\x1bL";
 
-pub(super) fn files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> Result<(), PackageError> {
+pub(super) fn files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> Result<(), Fault> {
     if !files.iter().any(|(path, _)| MARKS.contains(&path.as_str())) {
-        return Err(PackageError::new(
+        return Err(refused(
             Code::NO_PLUGIN_FOUND,
             format!("{plugin} has neither handler.lua nor schema.lua"),
         ));
     }
-    let too_large = |what: String| Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, what));
+    let too_large = |what: String| Err(refused(Code::ARCHIVE_TOO_LARGE, what));
     if files.len() > MAX_FILES {
         return too_large(format!("{} files, but at most {MAX_FILES} are allowed", files.len()));
     }
@@ -38,8 +39,8 @@ pub(super) fn files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> Result<
 }
 
 /// Checks the extra modules, together with the plugin's own files.
-pub(super) fn extras(package: &super::Package, extras: &[(String, Vec<u8>)]) -> Result<(), PackageError> {
-    let too_large = |what: String| Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, what));
+pub(super) fn extras(package: &super::Package, extras: &[(String, Vec<u8>)]) -> Result<(), Fault> {
+    let too_large = |what: String| Err(refused(Code::ARCHIVE_TOO_LARGE, what));
     let count = package.files.len() + extras.len();
     if count > MAX_FILES {
         return too_large(format!("{count} files, but at most {MAX_FILES} are allowed"));
@@ -60,39 +61,33 @@ pub(super) fn extras(package: &super::Package, extras: &[(String, Vec<u8>)]) -> 
 }
 
 /// Checks one extra module.
-pub(super) fn extra(file: &str, bytes: &[u8]) -> Result<(), PackageError> {
+pub(super) fn extra(file: &str, bytes: &[u8]) -> Result<(), Fault> {
     one(file, bytes)?;
     if super::extras::holds(file) { Ok(()) } else { Err(too_long(file)) }
 }
 
 /// Checks one file of any kind.
-fn one(file: &str, bytes: &[u8]) -> Result<(), PackageError> {
+fn one(file: &str, bytes: &[u8]) -> Result<(), Fault> {
     if bytes.len() as u64 > MAX_FILE_BYTES {
         let message =
             format!("{} has {} bytes, but at most {MAX_FILE_BYTES} are allowed", shown(file), bytes.len());
-        return Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, message));
+        return Err(refused(Code::ARCHIVE_TOO_LARGE, message));
     }
     if bytes.starts_with(BYTECODE) {
-        return Err(PackageError::new(
-            Code::BYTECODE_NOT_ALLOWED,
-            format!("{} is compiled Lua", shown(file)),
-        ));
+        return Err(refused(Code::BYTECODE_NOT_ALLOWED, format!("{} is compiled Lua", shown(file))));
     }
     if path::clean(file.as_bytes())? != *file || file.is_empty() || path::hidden(file) {
-        return Err(PackageError::new(
-            Code::PATH_INVALID,
-            format!("{} cannot be a path in a release", shown(file)),
-        ));
+        return Err(refused(Code::PATH_INVALID, format!("{} cannot be a path in a release", shown(file))));
     }
     Ok(())
 }
 
-fn too_long(file: &str) -> PackageError {
-    PackageError::new(Code::PATH_TOO_LONG, format!("{} is too long for an artifact", shown(file)))
+fn too_long(file: &str) -> Fault {
+    refused(Code::PATH_TOO_LONG, format!("{} is too long for an artifact", shown(file)))
 }
 
 /// Rejects paths and their directories that are the same where a file system ignores case.
-fn collisions(files: &[(String, Vec<u8>)]) -> Result<(), PackageError> {
+fn collisions(files: &[(String, Vec<u8>)]) -> Result<(), Fault> {
     let mut seen: BTreeMap<String, (&str, bool)> = BTreeMap::new();
     for (file, _) in files {
         let ends = file.match_indices('/').map(|(at, _)| at).chain([file.len()]);
@@ -102,10 +97,10 @@ fn collisions(files: &[(String, Vec<u8>)]) -> Result<(), PackageError> {
             if other != path {
                 let message =
                     format!("{} and {} differ in upper and lower case only", shown(other), shown(path));
-                return Err(PackageError::new(Code::CASE_COLLISION, message));
+                return Err(refused(Code::CASE_COLLISION, message));
             }
             if last || other_last {
-                return Err(PackageError::new(Code::DUPLICATE_PATH, format!("{} occurs twice", shown(path))));
+                return Err(refused(Code::DUPLICATE_PATH, format!("{} occurs twice", shown(path))));
             }
         }
     }

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
 use kctl_shared::nginx::{MAX_SETTINGS, NginxSetting, contradiction};
 use serde::Deserialize;
 
-use super::{FileEntry, Package, PackageError, PackagedFile, check};
+use super::{FileEntry, Package, PackagedFile, check, refused};
 
 /// Its path below `kong/plugins/NAME`.
 pub const DECLARATION: &str = "kctl.toml";
@@ -36,7 +37,7 @@ impl Package {
     ///
     /// # Errors
     /// `DECLARATION_INVALID`.
-    pub fn nginx(&self) -> Result<Vec<NginxSetting>, PackageError> {
+    pub fn nginx(&self) -> Result<Vec<NginxSetting>, Fault> {
         self.file(DECLARATION).map_or(Ok(Vec::new()), read)
     }
 
@@ -44,7 +45,7 @@ impl Package {
     ///
     /// # Errors
     /// `DECLARATION_INVALID`, `ARCHIVE_TOO_LARGE`.
-    pub fn with_nginx(mut self, more: &[NginxSetting]) -> Result<Self, PackageError> {
+    pub fn with_nginx(mut self, more: &[NginxSetting]) -> Result<Self, Fault> {
         let mut all = self.nginx()?;
         all.retain(|old| !more.iter().any(|new| new.contradicts(old)));
         all.extend(more.iter().cloned());
@@ -67,7 +68,7 @@ impl Package {
     }
 }
 
-fn read(bytes: &[u8]) -> Result<Vec<NginxSetting>, PackageError> {
+fn read(bytes: &[u8]) -> Result<Vec<NginxSetting>, Fault> {
     let text = std::str::from_utf8(bytes).map_err(|_| invalid("it is not UTF-8 text"))?;
     let declared: Declaration = toml::from_str(text).map_err(|e| invalid(e.message()))?;
     let mut all = Vec::new();
@@ -85,7 +86,7 @@ fn read(bytes: &[u8]) -> Result<Vec<NginxSetting>, PackageError> {
 }
 
 /// Sorts the settings, removes duplicates, and rejects contradictions, which nginx would not accept.
-fn sound(all: &mut Vec<NginxSetting>) -> Result<(), PackageError> {
+fn sound(all: &mut Vec<NginxSetting>) -> Result<(), Fault> {
     all.sort_unstable();
     all.dedup();
     if all.len() > MAX_SETTINGS {
@@ -107,8 +108,8 @@ fn written(all: &[NginxSetting]) -> String {
     format!("[nginx]\n{}", lines.collect::<String>())
 }
 
-fn invalid(why: &str) -> PackageError {
-    PackageError::new(Code::DECLARATION_INVALID, format!("{DECLARATION}: {}", why.trim()))
+fn invalid(why: &str) -> Fault {
+    refused(Code::DECLARATION_INVALID, format!("{DECLARATION}: {}", why.trim()))
 }
 
 #[cfg(test)]

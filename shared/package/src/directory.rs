@@ -8,8 +8,9 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 
-use super::error::{PackageError, shown};
+use super::error::{refused, shown};
 use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES};
 use super::links::{ResolvedPath, Target};
 use super::tree::{Tree, link_out};
@@ -17,7 +18,7 @@ use super::{archive, path};
 
 /// Reads `dir`, without dot directories. If `dir` is itself in a `kong/plugins`, the paths keep that prefix, so that users
 /// can give `kong/plugins/NAME` as well as a directory around it. Returns the prefix.
-pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, PackageError> {
+pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
     let way = ResolvedPath::from(dir).map_err(|e| archive::unreadable(&e, &dir.to_string_lossy()))?;
     let prefix = kong_path_prefix(way.root());
     let mut waiting = vec![(way.root().to_path_buf(), prefix.clone(), way)];
@@ -26,7 +27,7 @@ pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, PackageError> 
     while let Some((dir, prefix, way)) = waiting.pop() {
         if waiting.len() > MAX_ENTRIES {
             let message = format!("more than {MAX_ENTRIES} directories");
-            return Err(PackageError::new(Code::TOO_MANY_ENTRIES, message));
+            return Err(refused(Code::TOO_MANY_ENTRIES, message));
         }
 
         let entries = fs::read_dir(&dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
@@ -93,17 +94,17 @@ fn read_lua(mut waiting: Vec<(PathBuf, Vec<u8>)>, tree: &mut Tree) {
     }
 }
 
-fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree) -> Result<(), PackageError> {
+fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree) -> Result<(), Fault> {
     let text = String::from_utf8_lossy(raw);
     let failed = |e: io::Error| archive::unreadable(&e, &text);
 
     if !found.is_file() {
         let message = format!("{} is neither a file nor a directory", shown(&text));
-        return Err(PackageError::new(Code::SPECIAL_FILE_NOT_ALLOWED, message));
+        return Err(refused(Code::SPECIAL_FILE_NOT_ALLOWED, message));
     }
     if found.permissions().mode() & 0o6000 != 0 {
         let message = format!("{} is set-user-id or set-group-id", shown(&text));
-        return Err(PackageError::new(Code::MODE_NOT_ALLOWED, message));
+        return Err(refused(Code::MODE_NOT_ALLOWED, message));
     }
     if !Tree::wants(&text) {
         return tree.unread(raw);
@@ -113,10 +114,7 @@ fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree) -> Result<(),
     let opened = open.metadata().map_err(failed)?;
     // If a link had replaced the file in between, the open would have followed it.
     if (opened.dev(), opened.ino()) != (found.dev(), found.ino()) {
-        return Err(PackageError::new(
-            Code::FILE_CHANGED,
-            format!("{} was replaced while it was read", shown(&text)),
-        ));
+        return Err(refused(Code::FILE_CHANGED, format!("{} was replaced while it was read", shown(&text))));
     }
 
     if opened.len() > MAX_FILE_BYTES {
@@ -124,10 +122,7 @@ fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree) -> Result<(),
     }
     let read = tree.file(raw, opened.len(), &mut open.take(opened.len() + 1))?;
     if read != opened.len() {
-        return Err(PackageError::new(
-            Code::FILE_CHANGED,
-            format!("{} was written while it was read", shown(&text)),
-        ));
+        return Err(refused(Code::FILE_CHANGED, format!("{} was written while it was read", shown(&text))));
     }
     Ok(())
 }

@@ -2,37 +2,23 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::NameError;
+use kctl_shared::name::PluginName;
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{message}")]
-pub struct PackageError {
-    pub code: Code,
-    /// What is wrong and where, in one sentence, lower case.
-    pub message: String,
-    /// What to do next; empty where the sentence says it already.
-    pub hint: String,
-    /// For `MULTIPLE_PLUGINS`: their names.
-    pub plugins: Vec<String>,
-}
-
-impl PackageError {
-    /// `code` is one of those that [`super::load`] promises.
-    pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { hint: default_hint(&code).into(), code, message: message.into(), plugins: Vec::new() }
-    }
-
-    #[must_use]
-    pub fn hint(mut self, hint: impl Into<String>) -> Self {
-        self.hint = hint.into();
-        self
-    }
+/// An error with the usual hint for its code.
+pub fn refused(code: Code, message: impl Into<String>) -> Fault {
+    let hint = default_hint(&code);
+    Fault::new(code, message).hint(hint)
 }
 
 /// A name out of an archive, quoted and cut, so that it cannot break a terminal or a log line.
 pub(super) fn shown(name: &str) -> String {
     let cut: String = name.chars().take(120).collect();
     if cut.len() < name.len() { format!("{cut:?}…") } else { format!("{cut:?}") }
+}
+
+/// The first of several such names.
+pub(super) fn shown_all(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    names.into_iter().take(20).map(|name| shown(name.as_ref())).collect::<Vec<_>>().join(", ")
 }
 
 fn default_hint(code: &Code) -> &'static str {
@@ -85,19 +71,17 @@ fn default_hint(code: &Code) -> &'static str {
     }
 }
 
-impl From<NameError> for PackageError {
-    fn from(e: NameError) -> Self {
+/// Parses the name that sources give their plugin.
+///
+/// # Errors
+/// `NAME_INVALID`, `NAME_RESERVED`, `PLUGIN_BUNDLED`.
+pub fn plugin_name(name: &str) -> Result<PluginName, Fault> {
+    PluginName::parse(name).map_err(|e| {
         let hint = match e.code {
             Code::PLUGIN_BUNDLED => "rename the plugin's directory: Kong's own plugins are never replaced",
             Code::NAME_RESERVED => "rename the plugin's directory",
             _ => "name it with --name, or rename the plugin's directory",
         };
-        Self { code: e.code, message: e.message, hint: hint.into(), plugins: Vec::new() }
-    }
-}
-
-impl From<PackageError> for Fault {
-    fn from(e: PackageError) -> Self {
-        Self::new(e.code, e.message).hint(e.hint)
-    }
+        Fault::new(e.code, e.message).hint(hint)
+    })
 }

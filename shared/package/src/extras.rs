@@ -8,9 +8,10 @@ use std::path::PathBuf;
 
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
 use kctl_shared::name::{PluginName, is_bundled};
 
-use super::error::{PackageError, shown};
+use super::error::{refused, shown};
 use super::layout::MARKS;
 use super::published::RockContents;
 use super::rockspec::Evaluator;
@@ -28,7 +29,7 @@ impl Package {
     /// # Errors
     /// As [`Package::new`]; `MODULE_INVALID` for a path that cannot be an extra module, `PLUGIN_BUNDLED`,
     /// `MULTIPLE_PLUGINS`.
-    pub fn with_extras(mut self, extras: Files) -> Result<Self, PackageError> {
+    pub fn with_extras(mut self, extras: Files) -> Result<Self, Fault> {
         for (file, _) in &extras {
             fits(&self.plugin, file)?;
         }
@@ -49,8 +50,8 @@ impl Package {
 }
 
 /// Checks whether a path can be an extra module of `plugin`.
-pub(super) fn fits(plugin: &PluginName, file: &str) -> Result<(), PackageError> {
-    let invalid = |why: &str| Err(PackageError::new(Code::MODULE_INVALID, format!("{} {why}", shown(file))));
+pub(super) fn fits(plugin: &PluginName, file: &str) -> Result<(), Fault> {
+    let invalid = |why: &str| Err(refused(Code::MODULE_INVALID, format!("{} {why}", shown(file))));
     path::clean(file.as_bytes())?;
     if !file.ends_with(".lua") {
         return invalid("is not a Lua module");
@@ -62,11 +63,11 @@ pub(super) fn fits(plugin: &PluginName, file: &str) -> Result<(), PackageError> 
     if let Some(place) = path::canonical(file).filter(|c| c.above.is_empty()) {
         if is_bundled(place.name) {
             let message = format!("{} belongs to a plugin that comes with Kong", shown(file));
-            return Err(PackageError::new(Code::PLUGIN_BUNDLED, message));
+            return Err(refused(Code::PLUGIN_BUNDLED, message));
         }
         if MARKS.contains(&place.rest) {
             let message = format!("{} belongs to another plugin", shown(file));
-            return Err(PackageError::new(Code::MULTIPLE_PLUGINS, message)
+            return Err(Fault::new(Code::MULTIPLE_PLUGINS, message)
                 .hint("install each plugin separately; only modules can be packed with a plugin"));
         }
     }
@@ -74,7 +75,7 @@ pub(super) fn fits(plugin: &PluginName, file: &str) -> Result<(), PackageError> 
 }
 
 /// Checks whether a release can hold the content of an extra module.
-pub(super) fn sound(file: &str, bytes: &[u8]) -> Result<(), PackageError> {
+pub(super) fn sound(file: &str, bytes: &[u8]) -> Result<(), Fault> {
     check::extra(file, bytes)
 }
 
@@ -90,7 +91,7 @@ pub fn gather(
     dependencies: &[PathBuf],
     options: &LoadOptions,
     lua: &dyn Evaluator,
-) -> Result<Package, PackageError> {
+) -> Result<Package, Fault> {
     let own = package.plugin.to_string();
     let present = package.extras.iter().map(|f| (f.entry.path.clone(), (f.bytes.clone(), own.clone())));
     // Each module with the name of the source that brought it.
@@ -98,12 +99,12 @@ pub fn gather(
 
     for dependency in dependencies {
         let name = dependency.file_name().unwrap_or(dependency.as_os_str()).to_string_lossy();
-        let named = |e: PackageError| PackageError { message: format!("{name}: {}", e.message), ..e };
+        let named = |e: Fault| Fault { message: format!("{name}: {}", e.message), ..e };
         let files = RockContents::read(dependency, lua).and_then(RockContents::library).map_err(named)?;
         if files.is_empty() {
             let message =
                 format!("{} has no modules: it is no rock, and no rockspec lists any", dependency.display());
-            return Err(PackageError::new(Code::NO_MODULES_FOUND, message)
+            return Err(Fault::new(Code::NO_MODULES_FOUND, message)
                 .hint("give its .rock, or a directory or archive with its rockspec"));
         }
         if !options.allow_shadow {
@@ -117,7 +118,7 @@ pub fn gather(
                         "the module {} occurs twice, with different content: in {first} and in {name}",
                         shown(&path)
                     );
-                    return Err(PackageError::new(Code::MODULE_CONFLICT, message)
+                    return Err(Fault::new(Code::MODULE_CONFLICT, message)
                         .hint("give only one of the dependencies that have it, or make both the same"));
                 }
                 _ => drop(all.insert(path, (bytes, name.to_string()))),

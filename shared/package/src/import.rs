@@ -6,7 +6,8 @@
 use std::cell::OnceCell;
 use std::io::Cursor;
 
-use super::error::PackageError;
+use kctl_shared::fault::Fault;
+
 use super::layout::Outcome;
 use super::limits::MAX_UNPACKED;
 use super::rockspec::{Evaluator, RockspecGlobals, constants};
@@ -24,11 +25,11 @@ pub struct ImportedPackage {
 /// Reads rockspecs that only assign constants, and remembers the first other one.
 #[derive(Default)]
 struct ConstantEvaluator {
-    unread: OnceCell<PackageError>,
+    unread: OnceCell<Fault>,
 }
 
 impl Evaluator for ConstantEvaluator {
-    fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, PackageError> {
+    fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
         constants::read(name, source).inspect_err(|error| {
             self.unread.get_or_init(|| error.clone());
         })
@@ -39,7 +40,7 @@ impl Evaluator for ConstantEvaluator {
 ///
 /// # Errors
 /// `ROCKSPEC_UNREAD`, and those of [`crate::load_all_about`].
-pub fn import(bytes: &[u8], file_name: &str, options: &LoadOptions) -> Result<ImportedPackage, PackageError> {
+pub fn import(bytes: &[u8], file_name: &str, options: &LoadOptions) -> Result<ImportedPackage, Fault> {
     options.check()?;
     source::check_size(bytes.len() as u64)?;
 
@@ -52,7 +53,7 @@ pub fn import(bytes: &[u8], file_name: &str, options: &LoadOptions) -> Result<Im
     let mut warnings = Vec::new();
     match lua.unread.into_inner() {
         Some(unread) if is_built => {
-            warnings.push(format!("{unread}, so its dependencies and hooks were not read"));
+            warnings.push(format!("{}, so its dependencies and hooks were not read", unread.message));
             // LuaRocks built the plugin from this rockspec, and named the file after its version.
             if let Ok((Outcome::Plugin(chosen), _)) = &mut found
                 && let Some((_, lists_plugin)) = &mut chosen.version
@@ -68,7 +69,8 @@ pub fn import(bytes: &[u8], file_name: &str, options: &LoadOptions) -> Result<Im
 
     let (found, version) = found?;
     let is_bare = matches!(&found, Outcome::Plugin(chosen) if chosen.is_bare);
-    let LoadedPackage { package, dependencies, oddities, .. } = source::package(found, version, options)?;
+    let LoadedPackage { package, dependencies, oddities, .. } =
+        source::package(found, version, options)?.one()?;
 
     if is_bare && options.name.is_none() && file_name.is_empty() {
         warnings.push(format!("the name {} was guessed without the archive's file name", package.plugin));

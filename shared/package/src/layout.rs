@@ -6,10 +6,13 @@ mod detect;
 mod extra_modules;
 mod search;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use super::error::{PackageError, shown};
+use super::error::{plugin_name, refused, shown};
 use super::naming::{self, Clues};
 use super::rockspec::{Evaluator, Rockspec, RockspecFile};
 use super::tree::{Body, Node, Tree, link_inside};
@@ -64,6 +67,8 @@ pub(super) struct ChosenPlugin {
 #[derive(Debug)]
 pub(super) enum Outcome {
     Plugin(Box<ChosenPlugin>),
+    /// The names of several plugins, of which the query chooses none.
+    Several(Vec<String>),
     /// No plugin, but one archive that may hold it.
     Inner {
         stem: String,
@@ -73,11 +78,7 @@ pub(super) enum Outcome {
 }
 
 /// Finds the wanted plugin in the tree, or else an inner archive that may contain it.
-pub(super) fn find(
-    mut tree: Tree,
-    mut query: Query<'_>,
-    lua: &dyn Evaluator,
-) -> Result<Outcome, PackageError> {
+pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) -> Result<Outcome, Fault> {
     let search = Search::new(&tree, query.archive);
     if !query.allow_native
         && let Some(file) = tree.nodes.keys().find(|p| search.usable(p) && path::native(p))
@@ -105,6 +106,10 @@ pub(super) fn find(
             candidates::all(&tree, &search, &read, query.wanted)
         }
     };
+    let names: BTreeSet<&str> = found.iter().map(|c| c.name.as_str()).collect();
+    if names.len() > 1 && query.wanted.is_none() {
+        return Ok(Outcome::Several(names.into_iter().map(str::to_owned).collect()));
+    }
     let Some(chosen) = candidates::pick(&tree, &found, query.wanted)? else {
         return match choose::hidden(&rockspecs) {
             Some(error) => Err(error),
@@ -124,7 +129,7 @@ pub(super) fn find(
     let files = take_listed(&mut tree, &list)?;
 
     let plugin = match name {
-        Some(name) => PluginName::parse(&name)?,
+        Some(name) => plugin_name(&name)?,
         None => {
             let own = above.rsplit('/').next().unwrap_or_default();
             let mut around = vec![own, search.wrapping.as_str(), query.stem];
@@ -134,12 +139,7 @@ pub(super) fn find(
                 .filter(|f| search::over(&f.dir, &above))
                 .filter_map(|f| f.read.as_ref().ok());
             let rockspecs: Vec<&Rockspec> = read.collect();
-            naming::plugin_name(&Clues {
-                wanted: query.wanted,
-                around,
-                rockspecs: &rockspecs,
-                files: &files,
-            })?
+            naming::guess(&Clues { wanted: query.wanted, around, rockspecs: &rockspecs, files: &files })?
         }
     };
 
@@ -184,7 +184,7 @@ pub(super) fn find(
 }
 
 /// For artifacts: the files of one `kong/plugins/NAME` at the root, and modules beside it.
-pub(super) fn only_plugin(tree: Tree) -> Result<(PluginName, Files, Files), PackageError> {
+pub(super) fn only_plugin(tree: Tree) -> Result<(PluginName, Files, Files), Fault> {
     let marked = |path: &str| {
         let place = path::canonical(path).filter(|c| c.above.is_empty() && MARKS.contains(&c.rest))?;
         Some(place.name.to_owned())
@@ -193,7 +193,7 @@ pub(super) fn only_plugin(tree: Tree) -> Result<(PluginName, Files, Files), Pack
     names.dedup();
     let plugin = match names.as_slice() {
         [] => return Err(none("it contains neither a handler.lua nor a schema.lua of a plugin")),
-        [one] => PluginName::parse(one)?,
+        [one] => plugin_name(one)?,
         _ => return Err(artifact::not_canonical("it contains two plugins")),
     };
 
@@ -229,9 +229,9 @@ fn below(tree: &Tree, root: &str, bare: bool) -> Listing {
 }
 
 /// Takes the listed files out of the tree. One file may be listed as two modules.
-fn take_listed(tree: &mut Tree, list: &Listing) -> Result<Files, PackageError> {
+fn take_listed(tree: &mut Tree, list: &Listing) -> Result<Files, Fault> {
     let mut files: Files = Vec::new();
-    let mut taken = std::collections::BTreeMap::new();
+    let mut taken = BTreeMap::new();
     for (rest, path) in list {
         let bytes = match taken.get(path) {
             Some(at) => files.get(*at).map(|(_, b): &(String, Vec<u8>)| b.clone()).unwrap_or_default(),
@@ -243,7 +243,7 @@ fn take_listed(tree: &mut Tree, list: &Listing) -> Result<Files, PackageError> {
     Ok(files)
 }
 
-fn take(tree: &mut Tree, path: &str) -> Result<Vec<u8>, PackageError> {
+fn take(tree: &mut Tree, path: &str) -> Result<Vec<u8>, Fault> {
     match tree.nodes.remove(path) {
         Some(Node::File(Body::Kept(bytes))) => Ok(bytes),
         Some(Node::File(Body::Dropped(size))) => Err(too_large(path, size)),
@@ -255,7 +255,7 @@ fn take(tree: &mut Tree, path: &str) -> Result<Vec<u8>, PackageError> {
 }
 
 /// The only archive inside this one, which may contain the plugin.
-fn inner(mut tree: Tree, rockspecs: Vec<RockspecFile>, search: &Search) -> Result<Outcome, PackageError> {
+fn inner(mut tree: Tree, rockspecs: Vec<RockspecFile>, search: &Search) -> Result<Outcome, Fault> {
     let files = tree.nodes.iter().filter(|(_, n)| matches!(n, Node::File(Body::Kept(_) | Body::Dropped(_))));
     let mut archives = files.map(|(p, _)| p).filter(|p| search.usable(p) && path::archive(p));
     let (Some(path), None) = (archives.next().cloned(), archives.next()) else { return Err(nothing(&tree)) };
@@ -277,7 +277,7 @@ fn worth_telling(path: &str, bare: Option<&str>) -> bool {
 }
 
 /// The error for a tree without a plugin. It names what the tree seems to contain instead.
-fn nothing(tree: &Tree) -> PackageError {
+fn nothing(tree: &Tree) -> Fault {
     let has = |end: &str| tree.nodes.keys().any(|p| p.ends_with(end) && !path::is_in_ignored_dir(p));
     let server = [
         ("go.mod", "Go"),
@@ -299,17 +299,14 @@ fn nothing(tree: &Tree) -> PackageError {
     }
 }
 
-fn none(why: &str) -> PackageError {
-    PackageError::new(Code::NO_PLUGIN_FOUND, why)
+fn none(why: &str) -> Fault {
+    refused(Code::NO_PLUGIN_FOUND, why)
 }
 
-fn native(path: &str) -> PackageError {
-    PackageError::new(Code::NATIVE_NOT_ALLOWED, format!("{} is a native library", shown(path)))
+fn native(path: &str) -> Fault {
+    refused(Code::NATIVE_NOT_ALLOWED, format!("{} is a native library", shown(path)))
 }
 
-pub(super) fn too_large(path: &str, size: u64) -> PackageError {
-    PackageError::new(
-        Code::ARCHIVE_TOO_LARGE,
-        format!("{} ({size} bytes) is too large for a release", shown(path)),
-    )
+pub(super) fn too_large(path: &str, size: u64) -> Fault {
+    refused(Code::ARCHIVE_TOO_LARGE, format!("{} ({size} bytes) is too large for a release", shown(path)))
 }

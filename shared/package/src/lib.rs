@@ -38,13 +38,14 @@ pub mod upload;
 mod zip;
 
 use kctl_shared::digest::{Digest, FileEntry};
+use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1::RockOrigin;
 
 pub use archive::check_archive;
 pub use around::sources_of;
 pub use declared::DECLARATION;
-pub use error::PackageError;
+pub use error::{plugin_name, refused};
 pub use extras::{gather, module_name, refuse_shadows, shadows};
 pub use hash::{digest_of, digest_with, hash_release, hash_tree};
 pub use import::{ImportedPackage, import};
@@ -53,7 +54,7 @@ pub use lua::{Mention, Require, Scan, SharedDict, Span, Token, tokens, visit_str
 pub use naming::{MAX_VERSION, is_version};
 pub use published::{RockContents, is_built_rock, rockspec_of};
 pub use rockspec::{Evaluator, Key, NoEvaluator, RockSource, RockspecGlobals, RockspecInfo, Value};
-pub use source::{LoadOptions, LoadedPackage, load, load_all_about, load_published};
+pub use source::{LoadOptions, Loaded, LoadedPackage, load, load_all_about, load_published};
 
 /// One file of a release with its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,7 +90,7 @@ impl Package {
     /// # Errors
     /// `NO_PLUGIN_FOUND`, `ARCHIVE_TOO_LARGE`, `PATH_TOO_LONG`, `PATH_ESCAPE`, `PATH_INVALID`, `DUPLICATE_PATH`,
     /// `CASE_COLLISION`, `BYTECODE_NOT_ALLOWED`.
-    pub fn new(plugin: PluginName, files: Vec<(String, Vec<u8>)>) -> Result<Self, PackageError> {
+    pub fn new(plugin: PluginName, files: Vec<(String, Vec<u8>)>) -> Result<Self, Fault> {
         check::files(&plugin, &files)?;
         let mut files: Vec<PackagedFile> = files
             .into_iter()

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::name::{PluginName, is_bundled};
 
 use super::Package;
-use super::error::{PackageError, shown};
+use super::error::{plugin_name, refused, shown};
 use super::lua::Scan;
 use super::rockspec::Rockspec;
 
@@ -80,7 +81,7 @@ pub(super) struct Clues<'a> {
 /// Takes the name from the first of these that gives one: the requested name; the name under which the code requires
 /// its own modules; a name like `kong-plugin-NAME`; the name in the schema (Kong accepts any name there); the
 /// directory.
-pub(super) fn plugin_name(clues: &Clues<'_>) -> Result<PluginName, PackageError> {
+pub(super) fn guess(clues: &Clues<'_>) -> Result<PluginName, Fault> {
     if let Some(name) = clues.wanted {
         return Ok(name.clone());
     }
@@ -95,14 +96,13 @@ pub(super) fn plugin_name(clues: &Clues<'_>) -> Result<PluginName, PackageError>
     // Mirrors call a copy OWNER+REPOSITORY.
     candidates.extend(around.map(|n| without_version(n.rsplit('+').next().unwrap_or(n)).to_owned()));
     for candidate in &candidates {
-        match PluginName::parse(candidate) {
-            Ok(name) => return Ok(name),
+        match plugin_name(candidate) {
             Err(e) if e.code == Code::NAME_INVALID => {}
-            Err(e) => return Err(e.into()),
+            parsed => return parsed,
         }
     }
     let seen = candidates.first().map_or(String::new(), |c| format!("; {} is not a valid name", shown(c)));
-    Err(PackageError::new(Code::NAME_UNKNOWN, format!("cannot find the plugin's name{seen}")))
+    Err(refused(Code::NAME_UNKNOWN, format!("cannot find the plugin's name{seen}")))
 }
 
 /// Whether the last directory of a path has a generic name, such as `src`, that says nothing about the plugin.
@@ -201,7 +201,7 @@ mod tests {
 
     fn name(around: &[&str], files: &[(&str, &str)]) -> Result<String, Code> {
         let files: Vec<_> = files.iter().map(|(p, s)| ((*p).to_owned(), s.as_bytes().to_vec())).collect();
-        plugin_name(&Clues { wanted: None, around: around.to_vec(), rockspecs: &[], files: &files })
+        guess(&Clues { wanted: None, around: around.to_vec(), rockspecs: &[], files: &files })
             .map(|n| n.to_string())
             .map_err(|e| e.code)
     }

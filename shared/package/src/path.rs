@@ -1,8 +1,9 @@
 //! Normalizes or rejects the paths in archives, and tells from a path what kind of file it is.
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 
-use super::error::{PackageError, shown};
+use super::error::{refused, shown};
 use super::limits::MAX_PATH;
 
 /// Directories of a repository that never hold the plugin itself: tests and installed dependencies.
@@ -39,32 +40,29 @@ pub(super) fn declaration(path: &str) -> bool {
 }
 
 /// Normalizes a path: `./a//b/` becomes `a/b`, and the root itself becomes empty.
-pub(super) fn clean(raw: &[u8]) -> Result<String, PackageError> {
+pub(super) fn clean(raw: &[u8]) -> Result<String, Fault> {
     let name = || shown(&String::from_utf8_lossy(raw));
     if raw.len() > MAX_PATH {
-        return Err(PackageError::new(
+        return Err(refused(
             Code::PATH_TOO_LONG,
             format!("{} has {} bytes, but at most {MAX_PATH} are allowed", name(), raw.len()),
         ));
     }
     if raw.contains(&0) {
-        return Err(PackageError::new(Code::PATH_ESCAPE, format!("{} has a NUL byte in its name", name())));
+        return Err(refused(Code::PATH_ESCAPE, format!("{} has a NUL byte in its name", name())));
     }
 
     let Ok(text) = std::str::from_utf8(raw) else {
-        return Err(PackageError::new(Code::NAME_NOT_UTF8, format!("the name {} is not UTF-8", name())));
+        return Err(refused(Code::NAME_NOT_UTF8, format!("the name {} is not UTF-8", name())));
     };
     if text.starts_with('/') {
-        return Err(PackageError::new(Code::PATH_ESCAPE, format!("{} is an absolute path", name())));
+        return Err(refused(Code::PATH_ESCAPE, format!("{} is an absolute path", name())));
     }
     if text.contains('\\') {
-        return Err(PackageError::new(Code::PATH_ESCAPE, format!("{} has a backslash in its name", name())));
+        return Err(refused(Code::PATH_ESCAPE, format!("{} has a backslash in its name", name())));
     }
     if text.chars().any(char::is_control) {
-        return Err(PackageError::new(
-            Code::PATH_INVALID,
-            format!("{} has a control character in its name", name()),
-        ));
+        return Err(refused(Code::PATH_INVALID, format!("{} has a control character in its name", name())));
     }
 
     let mut parts = Vec::new();
@@ -72,10 +70,7 @@ pub(super) fn clean(raw: &[u8]) -> Result<String, PackageError> {
         match part {
             "" | "." => {}
             ".." => {
-                return Err(PackageError::new(
-                    Code::PATH_ESCAPE,
-                    format!("{} leads out of the archive", name()),
-                ));
+                return Err(refused(Code::PATH_ESCAPE, format!("{} leads out of the archive", name())));
             }
             _ => parts.push(part),
         }

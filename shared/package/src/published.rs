@@ -8,8 +8,9 @@ use std::io::Cursor;
 use std::path::Path;
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 
-use super::error::{PackageError, shown};
+use super::error::{refused, shown};
 use super::layout::{Listing, MARKS, Search, too_large};
 use super::limits::MAX_UNPACKED;
 use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
@@ -33,7 +34,7 @@ impl RockContents {
     ///
     /// # Errors
     /// Those of reading an archive or a rockspec; `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_MODULE_MISSING`, `NATIVE_NOT_ALLOWED`.
-    pub fn read(source: &Path, lua: &dyn Evaluator) -> Result<Self, PackageError> {
+    pub fn read(source: &Path, lua: &dyn Evaluator) -> Result<Self, Fault> {
         let (tree, rockspec) = open(source, lua)?;
         let listing = match rockspec {
             _ if is_built(&tree) => built(&tree)?,
@@ -64,9 +65,9 @@ impl RockContents {
     }
 
     /// The modules, unless they contain a plugin.
-    pub(super) fn library(self) -> Result<Vec<(String, Vec<u8>)>, PackageError> {
+    pub(super) fn library(self) -> Result<Vec<(String, Vec<u8>)>, Fault> {
         let Some(plugin) = self.plugins().first().map(|name| shown(name)) else { return Ok(self.modules) };
-        Err(PackageError::new(Code::NOT_A_DEPENDENCY, format!("a dependency contains a plugin ({plugin})"))
+        Err(Fault::new(Code::NOT_A_DEPENDENCY, format!("a dependency contains a plugin ({plugin})"))
             .hint("install each plugin separately; only modules can be packed with a plugin"))
     }
 }
@@ -75,7 +76,7 @@ impl RockContents {
 ///
 /// # Errors
 /// Those of reading an archive or a directory.
-pub fn rockspec_of(source: &Path) -> Result<Option<(String, Vec<u8>)>, PackageError> {
+pub fn rockspec_of(source: &Path) -> Result<Option<(String, Vec<u8>)>, Fault> {
     let tree = read(source)?.0;
     let found = nearest_rockspec(&tree);
     Ok(found.map(|(path, text)| (path.rsplit('/').next().unwrap_or(path).to_owned(), text.to_vec())))
@@ -85,12 +86,12 @@ pub fn rockspec_of(source: &Path) -> Result<Option<(String, Vec<u8>)>, PackageEr
 ///
 /// # Errors
 /// Those of reading an archive.
-pub fn is_built_rock(rock: &Path) -> Result<bool, PackageError> {
+pub fn is_built_rock(rock: &Path) -> Result<bool, Fault> {
     read(rock).map(|(tree, _)| is_built(&tree))
 }
 
 /// The files of a built rock; or else the sources, and the rockspec with the directory that its paths are relative to.
-pub(super) fn open(source: &Path, lua: &dyn Evaluator) -> Result<(Tree, Option<RockspecFile>), PackageError> {
+pub(super) fn open(source: &Path, lua: &dyn Evaluator) -> Result<(Tree, Option<RockspecFile>), Fault> {
     let (mut tree, mut unpacked) = read(source)?;
     let found = nearest_rockspec(&tree).filter(|_| !is_built(&tree));
     let Some(mut rockspec) = found.map(|(path, text)| RockspecFile::read(path, text, lua)) else {
@@ -102,7 +103,7 @@ pub(super) fn open(source: &Path, lua: &dyn Evaluator) -> Result<(Tree, Option<R
         return Ok((tree, Some(rockspec)));
     };
     if [".bz2", ".xz", ".zst"].iter().any(|ending| sources.ends_with(ending)) {
-        return Err(PackageError::new(
+        return Err(Fault::new(
             Code::NOT_AN_ARCHIVE,
             format!("kctl cannot unpack its sources {}", shown(&sources)),
         )
@@ -131,7 +132,7 @@ pub(super) fn open(source: &Path, lua: &dyn Evaluator) -> Result<(Tree, Option<R
 }
 
 /// The tree, and the bytes that an archive in it may still unpack to.
-fn read(source: &Path) -> Result<(Tree, u64), PackageError> {
+fn read(source: &Path) -> Result<(Tree, u64), Fault> {
     let unreadable = |e: std::io::Error| archive::unreadable(&e, &source.to_string_lossy());
     let (mut tree, mut unpacked) = (Tree::new(), MAX_UNPACKED);
     if fs::metadata(source).map_err(unreadable)?.is_dir() {
@@ -191,23 +192,23 @@ pub(super) fn is_built(tree: &Tree) -> bool {
     tree.nodes.contains_key("rock_manifest")
 }
 
-fn built(tree: &Tree) -> Result<Listing, PackageError> {
+fn built(tree: &Tree) -> Result<Listing, Fault> {
     if let Some(native) = tree.nodes.keys().find(|p| p.starts_with("lib/") && path::native(p)) {
         let message = format!("{} is a native library", shown(native));
-        return Err(PackageError::new(Code::NATIVE_NOT_ALLOWED, message));
+        return Err(refused(Code::NATIVE_NOT_ALLOWED, message));
     }
     let lua = tree.nodes.iter().filter(|(_, node)| matches!(node, Node::File(_)));
     Ok(lua.filter_map(|(p, _)| Some((p.strip_prefix("lua/")?.to_owned(), p.clone()))).collect())
 }
 
 /// The modules that a rockspec lists. All of them must exist and be Lua.
-fn listed(tree: &Tree, spec: &Rockspec) -> Result<Listing, PackageError> {
+fn listed(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
     if let Some(refusal) = &spec.refusal {
         return Err(refusal.clone().hint("build it with luarocks, `luarocks pack` it, and give that rock"));
     }
     if let Some(module) = &spec.native {
         let message = format!("its module {} is built from C", shown(module));
-        return Err(PackageError::new(Code::NATIVE_NOT_ALLOWED, message));
+        return Err(refused(Code::NATIVE_NOT_ALLOWED, message));
     }
 
     let bases = Search::new(tree, true).bases(tree, spec);
@@ -216,7 +217,7 @@ fn listed(tree: &Tree, spec: &Rockspec) -> Result<Listing, PackageError> {
         let there = places.into_iter().find(|p| matches!(tree.nodes.get(p), Some(Node::File(_))));
         there.map(|path| (module, path)).ok_or_else(|| {
             let message = format!("the rockspec lists {}, which does not exist", shown(file));
-            PackageError::new(Code::ROCKSPEC_MODULE_MISSING, message)
+            refused(Code::ROCKSPEC_MODULE_MISSING, message)
         })
     };
     let named = spec.unnamed.iter().filter(|file| !file.ends_with('/'));

@@ -13,8 +13,9 @@ mod modules;
 mod value;
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 
-use super::error::{PackageError, shown};
+use super::error::{refused, shown};
 use super::{naming, path};
 pub use info::{RockSource, RockspecInfo};
 pub use value::{Key, RockspecGlobals, Value};
@@ -25,7 +26,7 @@ pub trait Evaluator {
     ///
     /// # Errors
     /// `ROCKSPEC_INVALID` with Lua's message, `ROCKSPEC_ENDLESS` for one that does not end or takes too much memory.
-    fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, PackageError>;
+    fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault>;
 }
 
 /// For processes without Lua: finds rockspecs but reads none.
@@ -33,8 +34,8 @@ pub trait Evaluator {
 pub struct NoEvaluator;
 
 impl Evaluator for NoEvaluator {
-    fn evaluate(&self, _: &str, _: &[u8]) -> Result<RockspecGlobals, PackageError> {
-        Err(PackageError::new(Code::ROCKSPEC_UNREAD, "there is no Lua here to read it"))
+    fn evaluate(&self, _: &str, _: &[u8]) -> Result<RockspecGlobals, Fault> {
+        Err(refused(Code::ROCKSPEC_UNREAD, "there is no Lua here to read it"))
     }
 }
 
@@ -62,7 +63,7 @@ pub(super) struct Rockspec {
     /// The directory of the sources within their archive, if the rockspec names it.
     pub source_dir: Option<String>,
     /// Why kctl cannot follow it: it needs commands to be run.
-    pub refusal: Option<PackageError>,
+    pub refusal: Option<Fault>,
     /// Harmless mistakes: (rule, sentence).
     pub oddities: Vec<(Code, String)>,
 }
@@ -72,7 +73,7 @@ pub(super) struct Rockspec {
 pub(super) struct RockspecFile {
     pub dir: String,
     pub stem: String,
-    pub read: Result<Rockspec, PackageError>,
+    pub read: Result<Rockspec, Fault>,
 }
 
 impl RockspecFile {
@@ -90,7 +91,7 @@ impl RockspecFile {
 }
 
 impl Rockspec {
-    fn of(dir: &str, stem: &str, globals: &RockspecGlobals) -> Result<Self, PackageError> {
+    fn of(dir: &str, stem: &str, globals: &RockspecGlobals) -> Result<Self, Fault> {
         check::fields(stem, globals)?;
         let text = |key: &str| globals.get(key).and_then(Value::text).unwrap_or_default().to_owned();
         let mut spec = Self {
@@ -113,7 +114,7 @@ impl Rockspec {
     }
 
     /// Checks that the file is named after its package and version, as LuaRocks requires.
-    fn name_fits(&mut self) -> Result<(), PackageError> {
+    fn name_fits(&mut self) -> Result<(), Fault> {
         let (package, version) = (self.package.to_lowercase(), &self.version);
         if self.stem == "rockspec" || self.stem == format!("{package}-{version}") {
             return Ok(());
@@ -132,7 +133,7 @@ impl Rockspec {
             self.oddities.push((Code::ROCKSPEC_VERSION_MISMATCH, message));
             return Ok(());
         }
-        Err(PackageError::new(Code::ROCKSPEC_NAME_MISMATCH, message))
+        Err(refused(Code::ROCKSPEC_NAME_MISMATCH, message))
     }
 
     /// Names of the plugins whose handler or schema it lists.

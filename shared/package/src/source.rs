@@ -6,11 +6,12 @@ use std::io::Cursor;
 use std::path::Path;
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::version::compare;
 
 use super::around::ParentRockspec;
-use super::error::PackageError;
+use super::error::{plugin_name, refused, shown_all};
 use super::layout::{self, ChosenPlugin, Outcome, Query};
 use super::limits::{MAX_COMPRESSED, MAX_UNPACKED};
 use super::rockspec::Evaluator;
@@ -35,11 +36,11 @@ pub struct LoadOptions {
 }
 
 impl LoadOptions {
-    pub(super) fn check(&self) -> Result<(), PackageError> {
+    pub(super) fn check(&self) -> Result<(), Fault> {
         match self.version.as_ref().filter(|version| !naming::is_version(version)) {
             None => Ok(()),
             Some(version) => {
-                Err(PackageError::new(Code::VERSION_INVALID, format!("{version:?} is not a valid version")))
+                Err(refused(Code::VERSION_INVALID, format!("{version:?} is not a valid version")))
             }
         }
     }
@@ -77,12 +78,34 @@ impl From<Package> for LoadedPackage {
     }
 }
 
+/// What a source contains.
+#[derive(Clone, Debug)]
+pub enum Loaded {
+    One(Box<LoadedPackage>),
+    /// The names of its plugins, if [`LoadOptions::name`] has to choose one.
+    Several(Vec<String>),
+}
+
+impl Loaded {
+    /// # Errors
+    /// `MULTIPLE_PLUGINS`.
+    pub fn one(self) -> Result<LoadedPackage, Fault> {
+        match self {
+            Self::One(loaded) => Ok(*loaded),
+            Self::Several(names) => {
+                let message = format!("it contains {} plugins: {}", names.len(), shown_all(&names));
+                Err(Fault::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name"))
+            }
+        }
+    }
+}
+
 /// Like [`load_all_about`], but returns only the package.
 ///
 /// # Errors
-/// Those of [`load_all_about`].
-pub fn load(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Package, PackageError> {
-    load_all_about(path, options, lua).map(|loaded| loaded.package)
+/// `MULTIPLE_PLUGINS`, and those of [`load_all_about`].
+pub fn load(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Package, Fault> {
+    Ok(load_all_about(path, options, lua)?.one()?.package)
 }
 
 /// Packs a directory, a rock, a zip or a tar, compressed or not. The content decides which it is, not the name. A path
@@ -100,15 +123,11 @@ pub fn load(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<P
 /// `ARCHIVE_TOO_LARGE`, `ARCHIVE_NESTED`, `ARCHIVE_ENCRYPTED`, `TOO_MANY_ENTRIES`. About what is in it: `PATH_ESCAPE`,
 /// `PATH_TOO_LONG`, `PATH_INVALID`, `NAME_NOT_UTF8`, `DUPLICATE_PATH`, `CASE_COLLISION`, `LINK_NOT_ALLOWED`,
 /// `SPECIAL_FILE_NOT_ALLOWED`, `MODE_NOT_ALLOWED`, `NATIVE_NOT_ALLOWED`, `BYTECODE_NOT_ALLOWED`. About the plugin:
-/// `NO_PLUGIN_FOUND`, `MULTIPLE_PLUGINS`, `PLUGIN_TWICE`, `NAME_MISMATCH`, `NAME_UNKNOWN`, `NAME_INVALID`,
+/// `NO_PLUGIN_FOUND`, `PLUGIN_TWICE`, `NAME_MISMATCH`, `NAME_UNKNOWN`, `NAME_INVALID`,
 /// `NAME_RESERVED`, `PLUGIN_BUNDLED`, `VERSION_INVALID`. About its rockspec: `ROCKSPEC_INVALID`, `ROCKSPEC_ENDLESS`,
 /// `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_HOOKS`, `ROCKSPEC_NAME_MISMATCH`, `ROCKSPEC_MODULE_MISSING`. About its declaration:
 /// `DECLARATION_INVALID`.
-pub fn load_all_about(
-    path: &Path,
-    options: &LoadOptions,
-    lua: &dyn Evaluator,
-) -> Result<LoadedPackage, PackageError> {
+pub fn load_all_about(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Loaded, Fault> {
     options.check()?;
 
     let shown = path.to_string_lossy();
@@ -137,17 +156,14 @@ pub fn load_all_about(
             && chosen.is_bare
             && chosen.plugin.as_str() != above.plugin
         {
-            let named = LoadOptions { name: Some(PluginName::parse(&above.plugin)?), ..options.clone() };
+            let named = LoadOptions { name: Some(plugin_name(&above.plugin)?), ..options.clone() };
             return load_all_about(path, &named, lua);
         }
         return package(found, VersionHints::Above(above.and_then(|a| a.version)), options);
     }
 
     if !found.is_file() {
-        return Err(PackageError::new(
-            Code::NOT_AN_ARCHIVE,
-            format!("{shown} is neither a file nor a directory"),
-        ));
+        return Err(refused(Code::NOT_AN_ARCHIVE, format!("{shown} is neither a file nor a directory")));
     }
     check_size(found.len())?;
 
@@ -158,12 +174,12 @@ pub fn load_all_about(
     package(found, version, options)
 }
 
-pub(super) fn check_size(archive: u64) -> Result<(), PackageError> {
+pub(super) fn check_size(archive: u64) -> Result<(), Fault> {
     if archive <= MAX_COMPRESSED {
         return Ok(());
     }
     let message = format!("the file has {archive} bytes, but at most {MAX_COMPRESSED} are allowed");
-    Err(PackageError::new(Code::ARCHIVE_TOO_LARGE, message))
+    Err(refused(Code::ARCHIVE_TOO_LARGE, message))
 }
 
 /// Finds the plugin in the tree of an archive, or in the archive inside it, which may unpack to `unpacked` bytes.
@@ -173,7 +189,7 @@ pub(super) fn find_in_archive(
     file_name: &str,
     options: &LoadOptions,
     lua: &dyn Evaluator,
-) -> Result<(Outcome, VersionHints), PackageError> {
+) -> Result<(Outcome, VersionHints), Fault> {
     let stem = naming::stem(file_name);
     let rock = naming::version_of_rock(stem).filter(|_| file_name.ends_with(".rock"));
 
@@ -192,11 +208,7 @@ pub(super) fn find_in_archive(
 ///
 /// # Errors
 /// Those of [`load_all_about`].
-pub fn load_published(
-    rock: &Path,
-    options: &LoadOptions,
-    lua: &dyn Evaluator,
-) -> Result<LoadedPackage, PackageError> {
+pub fn load_published(rock: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Loaded, Fault> {
     options.check()?;
     let (tree, Some(rockspec)) = published::open(rock, lua)? else {
         return load_all_about(rock, options, lua);
@@ -249,15 +261,12 @@ fn version(code: Option<String>, rockspec: Option<(String, bool)>, said: Version
     }
 }
 
-pub(super) fn package(
-    found: Outcome,
-    said: VersionHints,
-    options: &LoadOptions,
-) -> Result<LoadedPackage, PackageError> {
+pub(super) fn package(found: Outcome, said: VersionHints, options: &LoadOptions) -> Result<Loaded, Fault> {
     let chosen = match found {
         Outcome::Plugin(chosen) => *chosen,
+        Outcome::Several(names) => return Ok(Loaded::Several(names)),
         Outcome::Inner { stem, .. } => {
-            return Err(PackageError::new(
+            return Err(refused(
                 Code::ARCHIVE_NESTED,
                 format!("{stem:?} is an archive in an archive in an archive"),
             ));
@@ -275,10 +284,10 @@ pub(super) fn package(
         package.version = version;
     }
     let rockspec = chosen.rockspec;
-    Ok(LoadedPackage {
+    Ok(Loaded::One(Box::new(LoadedPackage {
         dependencies: rockspec.iter().flat_map(|r| r.dependencies.clone()).collect(),
         oddities: rockspec.iter().flat_map(|r| r.oddities.clone()).collect(),
         origins: chosen.origins,
         package,
-    })
+    })))
 }

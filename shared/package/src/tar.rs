@@ -6,11 +6,12 @@
 use std::io::Read;
 
 use ::tar::{EntryType, Header};
+use kctl_shared::fault::Fault;
 
 use kctl_shared::codes::Code;
 
 use super::archive::{corrupt, fill, too_large, truncated, unreadable};
-use super::error::{PackageError, shown};
+use super::error::{refused, shown};
 use super::limits::MAX_UNPACKED;
 use super::tree::Tree;
 
@@ -42,7 +43,7 @@ struct Extension {
 }
 
 /// Reads to the end of the input: only padding may follow the archive.
-pub(super) fn read(input: &mut dyn Read, tree: &mut Tree) -> Result<(), PackageError> {
+pub(super) fn read(input: &mut dyn Read, tree: &mut Tree) -> Result<(), Fault> {
     let mut extension = Extension::default();
     let mut block = [0; BLOCK];
     loop {
@@ -79,7 +80,7 @@ pub(super) fn read(input: &mut dyn Read, tree: &mut Tree) -> Result<(), PackageE
     }
 }
 
-fn padding(input: &mut dyn Read) -> Result<(), PackageError> {
+fn padding(input: &mut dyn Read) -> Result<(), Fault> {
     let mut buffer = [0; 4096];
     loop {
         // Reading on also lets the decompressor check its checksum.
@@ -100,7 +101,7 @@ fn entry(
     size: u64,
     extension: Extension,
     tree: &mut Tree,
-) -> Result<(), PackageError> {
+) -> Result<(), Fault> {
     let path = match extension.path {
         Some(path) => path,
         None => name(header)?,
@@ -114,14 +115,10 @@ fn entry(
     let directory = kind.is_dir() || kind.is_file() && path.ends_with(b"/");
     // Shared directories often carry set-group-id; only a file's bit would ever take effect.
     if mode & 0o6000 != 0 && !directory {
-        return Err(PackageError::new(
-            Code::MODE_NOT_ALLOWED,
-            format!("{} is set-user-id or set-group-id", shown()),
-        ));
+        return Err(refused(Code::MODE_NOT_ALLOWED, format!("{} is set-user-id or set-group-id", shown())));
     }
 
-    let special =
-        |what: &str| Err(PackageError::new(Code::SPECIAL_FILE_NOT_ALLOWED, format!("{} is {what}", shown())));
+    let special = |what: &str| Err(refused(Code::SPECIAL_FILE_NOT_ALLOWED, format!("{} is {what}", shown())));
     if size != 0 && (directory || kind == EntryType::Symlink) {
         return Err(corrupt(format!("{} has content, which its type cannot have", shown())));
     }
@@ -148,10 +145,9 @@ fn entry(
             };
             tree.link(&path, &target)
         }
-        EntryType::Link => Err(PackageError::new(
-            Code::LINK_NOT_ALLOWED,
-            format!("{} is a hard link to another file", shown()),
-        )),
+        EntryType::Link => {
+            Err(refused(Code::LINK_NOT_ALLOWED, format!("{} is a hard link to another file", shown())))
+        }
         EntryType::Char | EntryType::Block => special("a device"),
         EntryType::Fifo => special("a pipe"),
         EntryType::GNUSparse => special("a sparse file"),
@@ -160,17 +156,17 @@ fn entry(
 }
 
 /// The name of a header without extension. Bytes behind a NUL would be seen by some readers and not by others.
-fn name(header: &Header) -> Result<Vec<u8>, PackageError> {
+fn name(header: &Header) -> Result<Vec<u8>, Fault> {
     let field = &header.as_old().name;
     let end = field.iter().position(|b| *b == 0).unwrap_or(field.len());
     if field[end..].iter().any(|b| *b != 0) {
         let name = shown(&String::from_utf8_lossy(&field[..end]));
-        return Err(PackageError::new(Code::PATH_ESCAPE, format!("{name} has a NUL byte in its name")));
+        return Err(refused(Code::PATH_ESCAPE, format!("{name} has a NUL byte in its name")));
     }
     Ok(header.path_bytes().into_owned())
 }
 
-fn extended(input: &mut dyn Read, size: u64) -> Result<Vec<u8>, PackageError> {
+fn extended(input: &mut dyn Read, size: u64) -> Result<Vec<u8>, Fault> {
     if size > MAX_EXTENSION {
         return Err(corrupt(format!(
             "an extended header has {size} bytes, but at most {MAX_EXTENSION} are allowed"
@@ -192,7 +188,7 @@ fn gnu(mut name: Vec<u8>) -> Vec<u8> {
     name
 }
 
-fn set<T>(slot: &mut Option<T>, value: T) -> Result<(), PackageError> {
+fn set<T>(slot: &mut Option<T>, value: T) -> Result<(), Fault> {
     match slot.replace(value) {
         None => Ok(()),
         Some(_) => Err(corrupt("two extended headers set the same field of one file")),
@@ -203,7 +199,7 @@ fn set<T>(slot: &mut Option<T>, value: T) -> Result<(), PackageError> {
 type Record<'a> = (&'a [u8], &'a [u8]);
 
 /// Records `LENGTH KEY=VALUE\n`, where the length counts the whole record.
-fn records(mut bytes: &[u8]) -> Result<Vec<Record<'_>>, PackageError> {
+fn records(mut bytes: &[u8]) -> Result<Vec<Record<'_>>, Fault> {
     let bad = || corrupt("an extended header cannot be read");
     let mut found = Vec::new();
     while !bytes.is_empty() {
@@ -218,15 +214,15 @@ fn records(mut bytes: &[u8]) -> Result<Vec<Record<'_>>, PackageError> {
     Ok(found)
 }
 
-fn sparse(key: &[u8]) -> Result<(), PackageError> {
+fn sparse(key: &[u8]) -> Result<(), Fault> {
     if key.starts_with(b"GNU.sparse.") {
-        return Err(PackageError::new(Code::SPECIAL_FILE_NOT_ALLOWED, "the archive contains a sparse file")
+        return Err(Fault::new(Code::SPECIAL_FILE_NOT_ALLOWED, "the archive contains a sparse file")
             .hint("pack it again without --sparse"));
     }
     Ok(())
 }
 
-fn pax(bytes: &[u8], extension: &mut Extension) -> Result<(), PackageError> {
+fn pax(bytes: &[u8], extension: &mut Extension) -> Result<(), Fault> {
     for (key, value) in records(bytes)? {
         sparse(key)?;
         match key {
@@ -246,7 +242,7 @@ fn pax(bytes: &[u8], extension: &mut Extension) -> Result<(), PackageError> {
 }
 
 /// A header for all files that follow: `git archive` leaves its commit there. It may not rename or resize them.
-fn global(bytes: &[u8]) -> Result<(), PackageError> {
+fn global(bytes: &[u8]) -> Result<(), Fault> {
     for (key, _) in records(bytes)? {
         sparse(key)?;
         if matches!(key, b"path" | b"linkpath" | b"size") {

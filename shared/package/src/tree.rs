@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 
-use super::error::{PackageError, shown};
+use super::error::{refused, shown};
 use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES, MAX_INNER, MAX_TOTAL_BYTES};
 use super::{archive, path};
 
@@ -80,7 +81,7 @@ impl Tree {
         matches!(budget(path), Some(0 | 1 | 3))
     }
 
-    pub fn directory(&mut self, raw: &[u8]) -> Result<(), PackageError> {
+    pub fn directory(&mut self, raw: &[u8]) -> Result<(), Fault> {
         let path = self.admit(raw)?;
         if path.is_empty() {
             return Ok(());
@@ -96,7 +97,7 @@ impl Tree {
     }
 
     /// Adds a symbolic link. A link that leads out is always rejected, any other only if the plugin needs it.
-    pub fn link(&mut self, raw: &[u8], target: &[u8]) -> Result<(), PackageError> {
+    pub fn link(&mut self, raw: &[u8], target: &[u8]) -> Result<(), Fault> {
         let path = self.admit(raw)?;
         if path::leads_out(&path, target) {
             return Err(link_out(&path, &String::from_utf8_lossy(target)));
@@ -108,7 +109,7 @@ impl Tree {
     }
 
     /// Adds a file. Reads all of `content` and returns its length.
-    pub fn file(&mut self, raw: &[u8], size: u64, content: &mut dyn Read) -> Result<u64, PackageError> {
+    pub fn file(&mut self, raw: &[u8], size: u64, content: &mut dyn Read) -> Result<u64, Fault> {
         let path = self.admit(raw)?;
         let budget = budget(&path);
         let most = budget.map_or(0, |b| {
@@ -151,33 +152,33 @@ impl Tree {
     }
 
     /// Adds a file that is too large and was not read.
-    pub fn oversized(&mut self, raw: &[u8], size: u64) -> Result<(), PackageError> {
+    pub fn oversized(&mut self, raw: &[u8], size: u64) -> Result<(), Fault> {
         let path = self.admit(raw)?;
         self.put(path, Node::File(Body::Dropped(size)))
     }
 
     /// Adds a file that was not read because its content does not matter.
-    pub fn unread(&mut self, raw: &[u8]) -> Result<(), PackageError> {
+    pub fn unread(&mut self, raw: &[u8]) -> Result<(), Fault> {
         let path = self.admit(raw)?;
         self.put(path, Node::File(Body::Foreign))
     }
 
-    fn admit(&mut self, raw: &[u8]) -> Result<String, PackageError> {
+    fn admit(&mut self, raw: &[u8]) -> Result<String, Fault> {
         self.entries += 1;
         Self::room(self.entries)?;
         path::clean(raw)
     }
 
-    fn room(entries: usize) -> Result<(), PackageError> {
+    fn room(entries: usize) -> Result<(), Fault> {
         if entries <= MAX_ENTRIES {
             return Ok(());
         }
-        Err(PackageError::new(Code::TOO_MANY_ENTRIES, format!("more than {MAX_ENTRIES} entries")))
+        Err(refused(Code::TOO_MANY_ENTRIES, format!("more than {MAX_ENTRIES} entries")))
     }
 
-    fn put(&mut self, path: String, node: Node) -> Result<(), PackageError> {
+    fn put(&mut self, path: String, node: Node) -> Result<(), Fault> {
         if path.is_empty() {
-            return Err(PackageError::new(Code::PATH_INVALID, "a file or link has an empty name"));
+            return Err(refused(Code::PATH_INVALID, "a file or link has an empty name"));
         }
         match self.place(path)? {
             Entry::Vacant(slot) => {
@@ -189,14 +190,14 @@ impl Tree {
     }
 
     /// The slot for an entry. Creates all directories above it.
-    fn place(&mut self, path: String) -> Result<Entry<'_, String, Node>, PackageError> {
+    fn place(&mut self, path: String) -> Result<Entry<'_, String, Node>, Fault> {
         for (at, _) in path.match_indices('/') {
             let above = &path[..at];
             match self.nodes.get(above) {
                 Some(Node::Directory) => {}
                 Some(Node::Link) => {
                     let message = format!("{} is below the link {}", shown(&path), shown(above));
-                    return Err(PackageError::new(Code::LINK_NOT_ALLOWED, message));
+                    return Err(refused(Code::LINK_NOT_ALLOWED, message));
                 }
                 Some(Node::File(_)) => return Err(twice(above)),
                 None => {
@@ -211,18 +212,15 @@ impl Tree {
     }
 }
 
-fn twice(path: &str) -> PackageError {
-    PackageError::new(Code::DUPLICATE_PATH, format!("{} occurs twice", shown(path)))
+fn twice(path: &str) -> Fault {
+    refused(Code::DUPLICATE_PATH, format!("{} occurs twice", shown(path)))
 }
 
-pub(super) fn link_out(path: &str, target: &str) -> PackageError {
+pub(super) fn link_out(path: &str, target: &str) -> Fault {
     let message = format!("{} is a link to {}, outside of the plugin's sources", shown(path), shown(target));
-    PackageError::new(Code::LINK_NOT_ALLOWED, message)
+    refused(Code::LINK_NOT_ALLOWED, message)
 }
 
-pub(super) fn link_inside(path: &str) -> PackageError {
-    PackageError::new(
-        Code::LINK_NOT_ALLOWED,
-        format!("{} is a link, which a plugin must not contain", shown(path)),
-    )
+pub(super) fn link_inside(path: &str) -> Fault {
+    refused(Code::LINK_NOT_ALLOWED, format!("{} is a link, which a plugin must not contain", shown(path)))
 }

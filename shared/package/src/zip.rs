@@ -8,9 +8,10 @@ use std::io::{self, Read, Seek, SeekFrom};
 use flate2::Crc;
 use flate2::bufread::DeflateDecoder;
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 
 use super::archive::{corrupt, fill, too_large, truncated, unreadable};
-use super::error::{PackageError, shown};
+use super::error::{refused, shown};
 use super::limits::MAX_ENTRIES;
 use super::tree::Tree;
 
@@ -40,7 +41,7 @@ pub(super) fn read<R: io::BufRead + Seek>(
     input: &mut R,
     tree: &mut Tree,
     unpacked: &mut u64,
-) -> Result<(), PackageError> {
+) -> Result<(), Fault> {
     let failed = |e: io::Error| unreadable(&e, "");
     let length = input.seek(SeekFrom::End(0)).map_err(failed)?;
     let (list_at, entries) = list(input, length)?;
@@ -75,7 +76,7 @@ fn u32_at(b: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([b[at], b[at + 1], b[at + 2], b[at + 3]])
 }
 
-fn exactly(input: &mut dyn Read, buffer: &mut [u8], what: &str) -> Result<(), PackageError> {
+fn exactly(input: &mut dyn Read, buffer: &mut [u8], what: &str) -> Result<(), Fault> {
     match fill(input, buffer).map_err(|e| unreadable(&e, ""))? {
         n if n == buffer.len() => Ok(()),
         _ => Err(truncated(what)),
@@ -83,7 +84,7 @@ fn exactly(input: &mut dyn Read, buffer: &mut [u8], what: &str) -> Result<(), Pa
 }
 
 /// Reads the list of entries; returns its position and the entries.
-fn list<R: Read + Seek>(input: &mut R, length: u64) -> Result<(u64, Vec<Entry>), PackageError> {
+fn list<R: Read + Seek>(input: &mut R, length: u64) -> Result<(u64, Vec<Entry>), Fault> {
     let failed = |e: io::Error| unreadable(&e, "");
     let tail_at = length.saturating_sub(MAX_END);
     input.seek(SeekFrom::Start(tail_at)).map_err(failed)?;
@@ -107,7 +108,7 @@ fn list<R: Read + Seek>(input: &mut R, length: u64) -> Result<(u64, Vec<Entry>),
         return Err(corrupt("the archive is one part of a split archive"));
     }
     if count == 0xffff || count > MAX_ENTRIES || size as usize > MAX_ENTRIES * LIST_BYTES_EACH {
-        return Err(PackageError::new(Code::TOO_MANY_ENTRIES, format!("more than {MAX_ENTRIES} entries")));
+        return Err(refused(Code::TOO_MANY_ENTRIES, format!("more than {MAX_ENTRIES} entries")));
     }
     if u64::from(start) + u64::from(size) != tail_at + at as u64 {
         return Err(corrupt("the list of entries is not where the archive says"));
@@ -130,7 +131,7 @@ fn list<R: Read + Seek>(input: &mut R, length: u64) -> Result<(u64, Vec<Entry>),
     }
 }
 
-fn central(b: &[u8]) -> Result<(Entry, usize), PackageError> {
+fn central(b: &[u8]) -> Result<(Entry, usize), Fault> {
     let bad = || corrupt("the list of entries cannot be read");
     if b.len() < CENTRAL || !b.starts_with(b"PK\x01\x02") {
         return Err(bad());
@@ -152,7 +153,7 @@ fn central(b: &[u8]) -> Result<(Entry, usize), PackageError> {
         offset: u32_at(b, 42).into(),
     };
     if [entry.packed, entry.size, entry.offset].contains(&u32::MAX.into()) {
-        return Err(PackageError::new(
+        return Err(refused(
             Code::ARCHIVE_TOO_LARGE,
             "the archive uses zip64, the format for more than 4 GiB",
         ));
@@ -161,7 +162,7 @@ fn central(b: &[u8]) -> Result<(Entry, usize), PackageError> {
 }
 
 /// Checks the header at the entry itself; returns its length.
-fn local(input: &mut dyn Read, entry: &Entry, shown: &str) -> Result<u64, PackageError> {
+fn local(input: &mut dyn Read, entry: &Entry, shown: &str) -> Result<u64, Fault> {
     let mut b = [0; LOCAL];
     exactly(input, &mut b, "a header")?;
     let differs = || corrupt(format!("the two headers of {shown} differ"));
@@ -189,14 +190,9 @@ fn local(input: &mut dyn Read, entry: &Entry, shown: &str) -> Result<u64, Packag
     Ok((LOCAL + bytes.len()) as u64)
 }
 
-fn unpack<R: io::BufRead>(
-    input: &mut R,
-    entry: &Entry,
-    shown: &str,
-    tree: &mut Tree,
-) -> Result<(), PackageError> {
+fn unpack<R: io::BufRead>(input: &mut R, entry: &Entry, shown: &str, tree: &mut Tree) -> Result<(), Fault> {
     if entry.flags & 1 != 0 {
-        return Err(PackageError::new(Code::ARCHIVE_ENCRYPTED, format!("{shown} is encrypted"))
+        return Err(Fault::new(Code::ARCHIVE_ENCRYPTED, format!("{shown} is encrypted"))
             .hint("pack it again without a password"));
     }
 
@@ -204,10 +200,7 @@ fn unpack<R: io::BufRead>(
     let kind = entry.mode & TYPE;
     let directory = entry.name.ends_with(b"/");
     if entry.mode & 0o6000 != 0 && !directory {
-        return Err(PackageError::new(
-            Code::MODE_NOT_ALLOWED,
-            format!("{shown} is set-user-id or set-group-id"),
-        ));
+        return Err(refused(Code::MODE_NOT_ALLOWED, format!("{shown} is set-user-id or set-group-id")));
     }
     match kind {
         0o040_000 if directory => {}
@@ -216,7 +209,7 @@ fn unpack<R: io::BufRead>(
         0o040_000 | 0o120_000 => return Err(corrupt(format!("{shown} has two contradicting types"))),
         _ => {
             let message = format!("{shown} is neither a file nor a directory");
-            return Err(PackageError::new(Code::SPECIAL_FILE_NOT_ALLOWED, message));
+            return Err(refused(Code::SPECIAL_FILE_NOT_ALLOWED, message));
         }
     }
 
@@ -247,12 +240,7 @@ fn unpack<R: io::BufRead>(
 }
 
 /// Reads one entry's content; more than the list promised is an error before it is kept.
-fn content(
-    input: &mut dyn Read,
-    entry: &Entry,
-    link: bool,
-    tree: &mut Tree,
-) -> Result<(u64, u32), PackageError> {
+fn content(input: &mut dyn Read, entry: &Entry, link: bool, tree: &mut Tree) -> Result<(u64, u32), Fault> {
     let mut checked = CrcReader { inner: input, left: entry.size, crc: Crc::new() };
     let read = if link {
         let mut target = Vec::new();

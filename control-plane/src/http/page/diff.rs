@@ -87,7 +87,7 @@ async fn artifact(visit: &Visit, digest: &str) -> Result<Bytes, Fault> {
 }
 
 fn unpack(artifact: &[u8]) -> Result<Package, Fault> {
-    Ok(Package::from_artifact(artifact)?)
+    Package::from_artifact(artifact)
 }
 
 fn class(line: &str) -> &'static str {

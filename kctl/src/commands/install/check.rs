@@ -111,7 +111,7 @@ fn no_clash(packages: &[&Package], installed: &[PluginView]) -> Result<(), Fault
 
 /// Prints the nginx settings that the plugin needs, and who has to set them.
 fn print_needs(package: &Package, set: bool) -> Result<(), Fault> {
-    let needs = package.nginx().map_err(Fault::from)?;
+    let needs = package.nginx()?;
     for setting in &needs {
         eprintln!("  needs      {setting}");
     }

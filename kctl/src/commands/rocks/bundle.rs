@@ -74,7 +74,7 @@ fn check(plugin: &SourceArgs) -> Outcome {
     let plugin = SourceArgs { allow_native: true, allow_shadow: true, ..plugin.clone() };
     let options = source::options(&plugin)?;
     match source::with_more(&plugin, &options, source::read(&plugin, &options)) {
-        Err(e) if e.code != Code::MULTIPLE_PLUGINS => Err(Fault::from(e).into()),
+        Err(e) if e.code != Code::MULTIPLE_PLUGINS => Err(e.into()),
         _ => Ok(()),
     }
 }

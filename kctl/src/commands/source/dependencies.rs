@@ -108,7 +108,7 @@ impl Fetched {
         // Packing reports the errors of a source.
         let loaded = super::options(plugin).ok().map(|options| super::load(plugin, &options));
         let needs_build = matches!(&loaded, Some(Err(e)) if e.code == Code::ROCKSPEC_BUILD_TYPE);
-        let loaded = loaded.and_then(Result::ok);
+        let loaded = loaded.and_then(|loaded| loaded.ok()?.one().ok());
 
         let (mut label, mut dependencies) = (plugin.reference.display().to_string(), Vec::new());
         wanted.has_modules |= needs_build || !plugin.dependencies.is_empty();

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kctl_package::RockContents;
+use kctl_package::{Loaded, RockContents};
 use kctl_shared::codes::Code;
 
 use super::Fetched;
@@ -87,7 +87,7 @@ impl Fetched {
         let source =
             SourceArgs { reference: path.into(), name: None, as_version: None, ..self.source.clone() };
         let options = super::options(&source).ok()?;
-        let loaded = super::load(&source, &options);
+        let loaded = super::load(&source, &options).and_then(Loaded::one);
 
         // A library may have a `handler.lua` or `schema.lua` too.
         let is_listed = |modules: &[(String, Vec<u8>)]| match &loaded {

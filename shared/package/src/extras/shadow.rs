@@ -3,9 +3,10 @@
 //! `kongs` are the Kongs that will load the plugin. If none is known, only the modules that every Kong in use has are Kong's.
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 
 use super::super::KnownKong;
-use super::super::error::{PackageError, shown};
+use super::super::error::shown;
 
 /// The oldest version that is still in use, and the newest.
 const IN_USE: [(u16, u16); 2] = [(2, 8), (3, 9)];
@@ -36,7 +37,7 @@ pub fn shadows(path: &str, kongs: &[KnownKong]) -> Option<String> {
 pub fn refuse_shadows<'a>(
     paths: impl IntoIterator<Item = &'a str>,
     kongs: &[KnownKong],
-) -> Result<(), PackageError> {
+) -> Result<(), Fault> {
     let found = paths.into_iter().find_map(|path| Some((path, shadows(path, kongs)?)));
     let Some((path, owner)) = found else { return Ok(()) };
     let message = format!(
@@ -44,7 +45,7 @@ pub fn refuse_shadows<'a>(
         module_name(path),
         shown(path)
     );
-    Err(PackageError::new(Code::MODULE_SHADOWS, message)
+    Err(Fault::new(Code::MODULE_SHADOWS, message)
         .hint("leave it out, or add --allow-shadow to replace Kong's module"))
 }
 

@@ -6,11 +6,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
 use super::search::{Search, below, depth, over, parent, present, same};
 use super::{MARKS, choose};
-use crate::error::{PackageError, shown};
+use crate::error::{shown, shown_all};
 use crate::rockspec::{Rockspec, RockspecFile, version_key};
 use crate::tree::{Body, Node, Tree};
 use crate::{naming, path};
@@ -73,7 +74,7 @@ pub(super) fn of_rockspec(
     search: &Search,
     rockspec: &RockspecFile,
     wanted: Option<&PluginName>,
-) -> Result<Vec<Candidate>, PackageError> {
+) -> Result<Vec<Candidate>, Fault> {
     let rockspec = rockspec.read.as_ref().map_err(Clone::clone)?;
     if rockspec.is_silent() {
         return Ok(all(tree, search, &[rockspec], wanted));
@@ -239,19 +240,17 @@ fn schema_name(tree: &Tree, folder: &str) -> Option<String> {
 /// Chooses the wanted plugin, or the only one.
 ///
 /// # Errors
-/// `MULTIPLE_PLUGINS`, `NAME_MISMATCH`; `PLUGIN_TWICE` for copies that differ and are equally deep in the tree.
+/// `NAME_MISMATCH`; `PLUGIN_TWICE` for copies that differ and are equally deep in the tree.
 pub(super) fn pick(
     tree: &Tree,
     all: &[Candidate],
     wanted: Option<&PluginName>,
-) -> Result<Option<Candidate>, PackageError> {
+) -> Result<Option<Candidate>, Fault> {
     // A bare plugin can have any name.
     if let [only @ Candidate { place: PluginLocation::Bare(_), .. }] = all {
         return Ok(Some(only.clone()));
     }
 
-    let names: BTreeSet<&str> = all.iter().map(|c| c.name.as_str()).collect();
-    let list = || names.iter().take(20).map(|n| shown(n)).collect::<Vec<_>>().join(", ");
     let is_meant = |c: &&Candidate| match (wanted, &c.place) {
         (None, _) => true,
         (Some(wanted), PluginLocation::Bare(folder))
@@ -262,16 +261,11 @@ pub(super) fn pick(
         (Some(wanted), _) => c.name == wanted.as_str(),
     };
 
-    if let (2.., None) = (names.len(), wanted) {
-        let message = format!("it contains {} plugins: {}", names.len(), list());
-        let mut error = PackageError::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name");
-        error.plugins = names.iter().map(|n| (*n).to_owned()).collect();
-        return Err(error);
-    }
     let mut meant: Vec<&Candidate> = all.iter().filter(is_meant).collect();
     if let (Some(wanted), [], false) = (wanted, meant.as_slice(), all.is_empty()) {
-        let message = format!("it does not contain {wanted}, only {}", list());
-        return Err(PackageError::new(Code::NAME_MISMATCH, message).hint("give one of these names, or none"));
+        let names: BTreeSet<&str> = all.iter().map(|c| c.name.as_str()).collect();
+        let message = format!("it does not contain {wanted}, only {}", shown_all(names));
+        return Err(Fault::new(Code::NAME_MISMATCH, message).hint("give one of these names, or none"));
     }
 
     // Copies in examples and test setups are deeper in the tree. Different copies at the same depth are ambiguous.
@@ -286,7 +280,7 @@ pub(super) fn pick(
                 shown(first.place.folder()),
                 shown(other.place.folder())
             );
-            Err(PackageError::new(Code::PLUGIN_TWICE, message).hint("give the directory of one of them"))
+            Err(Fault::new(Code::PLUGIN_TWICE, message).hint("give the directory of one of them"))
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Finds the rockspec of the chosen plugin, and the files that it adds to those in the plugin's directory.
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 
 use super::super::DECLARATION;
-use super::super::error::{PackageError, shown};
+use super::super::error::{refused, shown};
 use super::super::path;
 use super::super::rockspec::{Rockspec, RockspecFile};
 use super::super::tree::Tree;
@@ -41,7 +42,7 @@ pub(super) fn sources(
     search: &Search,
     rockspecs: &[RockspecFile],
     chosen: Candidate,
-) -> Result<Sources, PackageError> {
+) -> Result<Sources, Fault> {
     let Candidate { name, place, rockspec, .. } = chosen;
     match (place, rockspec) {
         (PluginLocation::Whole(folder), listing) => {
@@ -77,7 +78,7 @@ fn fitting<'r>(
     rockspecs: &'r [RockspecFile],
     plugin: &str,
     above: &str,
-) -> Result<Option<&'r Rockspec>, PackageError> {
+) -> Result<Option<&'r Rockspec>, Fault> {
     let read = || rockspecs.iter().filter_map(|f| f.read.as_ref().ok());
     let near = |a: &'r Rockspec, b: &'r Rockspec| {
         let (a_depth, b_depth) = (search::depth(&a.dir), search::depth(&b.dir));
@@ -117,7 +118,7 @@ pub(super) fn version(
 }
 
 /// Why there may be no plugin: a rockspec that might list it cannot be read, or needs commands to make the files.
-pub(super) fn hidden(rockspecs: &[RockspecFile]) -> Option<PackageError> {
+pub(super) fn hidden(rockspecs: &[RockspecFile]) -> Option<Fault> {
     let why = |f: &RockspecFile| match &f.read {
         Ok(spec) => spec.refusal.clone(),
         Err(error) => Some(error.clone()).filter(|e| e.code != Code::ROCKSPEC_UNREAD),
@@ -126,7 +127,7 @@ pub(super) fn hidden(rockspecs: &[RockspecFile]) -> Option<PackageError> {
 }
 
 /// Why a given rockspec contains no plugin.
-pub(super) fn nothing_listed(spec: &Rockspec) -> PackageError {
+pub(super) fn nothing_listed(spec: &Rockspec) -> Fault {
     if let Some(refusal) = &spec.refusal {
         return refusal.clone();
     }
@@ -134,7 +135,7 @@ pub(super) fn nothing_listed(spec: &Rockspec) -> PackageError {
         Some(file) => missing(spec, file),
         None => {
             let message = format!("{}.rockspec lists no plugin's handler", spec.stem);
-            PackageError::new(Code::NO_PLUGIN_FOUND, message).hint(
+            Fault::new(Code::NO_PLUGIN_FOUND, message).hint(
                 "give a plugin's rockspec or its directory; a library goes after the plugin that needs it",
             )
         }
@@ -151,7 +152,7 @@ fn complete(
     spec: &Rockspec,
     plugin: &str,
     list: &mut Listing,
-) -> Result<(), PackageError> {
+) -> Result<(), Fault> {
     let bases = search.bases(tree, spec);
     for (rest, file) in spec.files(plugin) {
         if list.iter().any(|(r, _)| *r == rest || *r == as_package(&rest)) {
@@ -168,7 +169,7 @@ fn complete(
 ///
 /// # Errors
 /// `ROCKSPEC_MODULE_MISSING`.
-fn listed(tree: &Tree, search: &Search, spec: &Rockspec, plugin: &str) -> Result<Listing, PackageError> {
+fn listed(tree: &Tree, search: &Search, spec: &Rockspec, plugin: &str) -> Result<Listing, Fault> {
     let (mut list, base) = (Listing::new(), spec.dir.as_str());
     for (rest, file) in spec.files(plugin) {
         let full = search::present(tree, spec, base, file).ok_or_else(|| missing(spec, file))?;
@@ -209,7 +210,7 @@ fn as_package(rest: &str) -> String {
     format!("{}/init.lua", rest.strip_suffix(".lua").unwrap_or(rest))
 }
 
-fn missing(spec: &Rockspec, file: &str) -> PackageError {
+fn missing(spec: &Rockspec, file: &str) -> Fault {
     let message = format!("{}.rockspec lists {}, which does not exist", spec.stem, shown(file));
-    PackageError::new(Code::ROCKSPEC_MODULE_MISSING, message)
+    refused(Code::ROCKSPEC_MODULE_MISSING, message)
 }

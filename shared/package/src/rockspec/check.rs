@@ -1,7 +1,7 @@
 //! Checks that a rockspec has the fields that LuaRocks accepts in its format.
 
 use super::value::{Key, RockspecGlobals, Value};
-use crate::error::{PackageError, shown};
+use crate::error::{refused, shown};
 
 /// What a field may hold.
 #[derive(Clone, Copy)]
@@ -19,6 +19,7 @@ enum Shape {
 }
 use Shape::{Bool, Fields, Open, Table, Text, Texts};
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 
 /// (field, what it holds, the first format that has it)
 const TOP: &[(&str, Shape, Format)] = &[
@@ -72,9 +73,9 @@ const NEWEST: Format = (3, 1);
 
 /// # Errors
 /// `ROCKSPEC_INVALID`, in LuaRocks's terms.
-pub(super) fn fields(stem: &str, globals: &RockspecGlobals) -> Result<(), PackageError> {
+pub(super) fn fields(stem: &str, globals: &RockspecGlobals) -> Result<(), Fault> {
     let file = format!("{stem}.rockspec");
-    let invalid = |why: String| PackageError::new(Code::ROCKSPEC_INVALID, format!("{}: {why}", shown(&file)));
+    let invalid = |why: String| refused(Code::ROCKSPEC_INVALID, format!("{}: {why}", shown(&file)));
 
     let format = match globals.get("rockspec_format") {
         None => V1_0,

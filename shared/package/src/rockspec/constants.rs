@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 
 use super::value::{Key, RockspecGlobals, Value};
-use crate::error::{PackageError, shown};
+use crate::error::{refused, shown};
 use crate::lua::{Span, Token, tokens};
 
 /// Bytes of a rockspec. Its tokens take some fifty times as much memory.
@@ -23,8 +24,8 @@ const KEYWORDS: [&str; 21] = [
 
 /// # Errors
 /// `ROCKSPEC_UNREAD`, with the first line that needs Lua.
-pub(crate) fn read(name: &str, source: &[u8]) -> Result<RockspecGlobals, PackageError> {
-    let unread = |why: String| PackageError::new(Code::ROCKSPEC_UNREAD, format!("{} {why}", shown(name)));
+pub(crate) fn read(name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
+    let unread = |why: String| refused(Code::ROCKSPEC_UNREAD, format!("{} {why}", shown(name)));
     if source.len() > MAX_SOURCE {
         return Err(unread(format!("has more than {MAX_SOURCE} bytes, too many to read without Lua")));
     }

@@ -1,9 +1,10 @@
 //! What a rockspec says about its rock: enough to resolve its dependencies and to fetch its sources.
 
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 
 use super::{Evaluator, Rockspec, Value, for_linux};
-use crate::error::{PackageError, shown};
+use crate::error::{refused, shown};
 
 #[derive(Clone, Debug)]
 pub struct RockspecInfo {
@@ -19,7 +20,7 @@ pub struct RockspecInfo {
     /// The Lua files that it lists, relative to the sources.
     pub files: Vec<String>,
     /// Why kctl cannot take the modules from the sources: they need a C compiler, other commands or patches.
-    pub needs_build: Option<PackageError>,
+    pub needs_build: Option<Fault>,
 }
 
 /// The table `source` of a rockspec.
@@ -40,7 +41,7 @@ impl RockspecInfo {
     ///
     /// # Errors
     /// `ROCKSPEC_INVALID`, `ROCKSPEC_ENDLESS`, `ROCKSPEC_NAME_MISMATCH`.
-    pub fn read(file: &str, text: &[u8], lua: &dyn Evaluator) -> Result<Self, PackageError> {
+    pub fn read(file: &str, text: &[u8], lua: &dyn Evaluator) -> Result<Self, Fault> {
         let globals = lua.evaluate(file, text)?;
         let spec = Rockspec::of("", file.strip_suffix(".rockspec").unwrap_or(file), &globals)?;
 
@@ -52,10 +53,7 @@ impl RockspecInfo {
         };
         let license = globals.get("description").and_then(|d| d.get("license")).and_then(Value::text);
         let native = spec.native.map(|module| {
-            PackageError::new(
-                Code::NATIVE_NOT_ALLOWED,
-                format!("its module {} is built from C", shown(&module)),
-            )
+            refused(Code::NATIVE_NOT_ALLOWED, format!("its module {} is built from C", shown(&module)))
         });
         let has = |field: &&str| {
             for_linux(globals.get("build")).any(|build| {
@@ -63,10 +61,7 @@ impl RockspecInfo {
             })
         };
         let changes = ["patches", "extra_files"].into_iter().find(has).map(|field| {
-            PackageError::new(
-                Code::ROCKSPEC_BUILD_TYPE,
-                format!("its rockspec changes the sources with build.{field}"),
-            )
+            refused(Code::ROCKSPEC_BUILD_TYPE, format!("its rockspec changes the sources with build.{field}"))
         });
 
         Ok(Self {

@@ -4,7 +4,7 @@ use kctl_shared::codes::Code;
 
 use super::value::{Key, RockspecGlobals, Value};
 use super::{Rockspec, for_linux};
-use crate::error::{PackageError, shown};
+use crate::error::{refused, shown};
 use crate::path;
 
 /// Fields of a rockspec that people put into `build`, where LuaRocks ignores them.
@@ -16,7 +16,7 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
     let kind = build.get("type").and_then(Value::text).unwrap_or("builtin");
     if !matches!(kind, "builtin" | "module" | "none") {
         let message = format!("{}.rockspec builds with {}, which runs commands", spec.stem, shown(kind));
-        spec.refusal = Some(PackageError::new(Code::ROCKSPEC_BUILD_TYPE, message));
+        spec.refusal = Some(refused(Code::ROCKSPEC_BUILD_TYPE, message));
     }
 
     let is_new = globals.get("rockspec_format").and_then(Value::text).is_some_and(|f| f.starts_with("3."));
@@ -24,7 +24,7 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
     let hooks = globals.get("hooks").and_then(Value::table).unwrap_or_default();
     if !hooks.is_empty() && spec.refusal.is_none() {
         let message = format!("{}.rockspec has a hook, which runs commands", spec.stem);
-        spec.refusal = Some(PackageError::new(Code::ROCKSPEC_HOOKS, message));
+        spec.refusal = Some(refused(Code::ROCKSPEC_HOOKS, message));
     }
 
     for field in MISPLACED.iter().filter(|f| build.get(f).is_some()) {

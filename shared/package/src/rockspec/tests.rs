@@ -1,3 +1,5 @@
+use kctl_shared::fault::Fault;
+
 use super::*;
 
 fn text(s: &str) -> Value {
@@ -27,7 +29,7 @@ fn globals(changes: &[(&str, Option<Value>)]) -> RockspecGlobals {
     RockspecGlobals { globals, undefined: Vec::new() }
 }
 
-fn read(changes: &[(&str, Option<Value>)]) -> Result<Rockspec, PackageError> {
+fn read(changes: &[(&str, Option<Value>)]) -> Result<Rockspec, Fault> {
     Rockspec::of("", "kong-plugin-x-1.0.0-1", &globals(changes))
 }
 

@@ -6,8 +6,11 @@ use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use kctl_package::{Evaluator, Key, LoadOptions, Package, PackageError, RockspecGlobals, Value, load};
+use kctl_package::{
+    Evaluator, Key, LoadOptions, Loaded, Package, RockspecGlobals, Value, load, load_all_about, refused,
+};
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 
 pub const HANDLER: &str =
     "local H = { PRIORITY = 1000, VERSION = \"1.2.0\" }\nfunction H:access(conf) end\nreturn H\n";
@@ -24,11 +27,19 @@ pub fn probe(prefix: &str) -> Vec<(String, Vec<u8>)> {
 }
 
 /// Loads bytes as a file of that name.
-pub fn load_bytes(name: &str, bytes: &[u8], options: &LoadOptions) -> Result<Package, PackageError> {
+pub fn load_bytes(name: &str, bytes: &[u8], options: &LoadOptions) -> Result<Package, Fault> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join(name);
     fs::write(&path, bytes).unwrap();
     load(&path, options, &Lua)
+}
+
+/// The names of the plugins in a directory that has several.
+pub fn plugins_in(path: &Path) -> Vec<String> {
+    match load_all_about(path, &LoadOptions::default(), &Lua).unwrap() {
+        Loaded::Several(names) => names,
+        Loaded::One(one) => panic!("it has only {}", one.package.plugin),
+    }
 }
 
 /// Runs rockspecs like kctl, but in this process: these tests are about what is made of the result.
@@ -36,10 +47,9 @@ pub fn load_bytes(name: &str, bytes: &[u8], options: &LoadOptions) -> Result<Pac
 pub struct Lua;
 
 impl Evaluator for Lua {
-    fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, PackageError> {
-        let invalid = |e: mlua::Error| {
-            PackageError::new(Code::ROCKSPEC_INVALID, format!("{name}: {e}").replace('\n', " "))
-        };
+    fn evaluate(&self, name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
+        let invalid =
+            |e: mlua::Error| refused(Code::ROCKSPEC_INVALID, format!("{name}: {e}").replace('\n', " "));
         let lua = mlua::Lua::new();
         let globals = lua.create_table().map_err(invalid)?;
         lua.load(source).set_environment(globals.clone()).exec().map_err(invalid)?;
@@ -85,7 +95,7 @@ pub fn write_tree(dir: &Path, files: &[(String, Vec<u8>)]) -> PathBuf {
 }
 
 /// Checks that the error has the documented code, one sentence as message, and a hint.
-pub fn assert_refused(case: &str, result: Result<Package, PackageError>, code: &str) {
+pub fn assert_refused(case: &str, result: Result<Package, Fault>, code: &str) {
     let error = match result {
         Err(error) => error,
         Ok(package) => {

@@ -3,9 +3,11 @@
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use kctl_package::{LoadOptions, Package, PackageError, load};
+use kctl_package::{LoadOptions, Package, load};
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 
+use crate::forge::plugins_in;
 use crate::forge::{Lua, write_tree};
 
 /// A plugin's handler with this VERSION, or without one.
@@ -44,7 +46,7 @@ fn under(folder: &str, (name, text): (String, String)) -> (String, String) {
     (format!("{folder}/{name}"), text)
 }
 
-fn read(path: &Path) -> Result<Package, PackageError> {
+fn read(path: &Path) -> Result<Package, Fault> {
     load(path, &LoadOptions::default(), &Lua)
 }
 
@@ -194,7 +196,7 @@ fn a_folder_of_plugins_may_mix_layouts() {
     write(root, plugin("plugins/mark/lua", "1.0.0"));
     write(root, [under("plugins/mark", listing("mark-1.0.0", "acme-mark", "lua"))]);
     let names = ["acme-mark", "audit", "quota", "trace"];
-    assert_eq!(read(root).unwrap_err().plugins, names);
+    assert_eq!(plugins_in(root), names);
     for name in names {
         let options = LoadOptions { name: Some(name.parse().unwrap()), ..Default::default() };
         let package = load(root, &options, &Lua).unwrap();

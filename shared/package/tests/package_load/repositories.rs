@@ -3,6 +3,7 @@
 use kctl_package::{LoadOptions, load, load_all_about};
 use kctl_shared::codes::Code;
 
+use crate::forge::plugins_in;
 use crate::forge::{HANDLER, Lua, SCHEMA, assert_refused, write_tree};
 
 type Files<'a> = &'a [(&'a str, &'a str)];
@@ -126,7 +127,7 @@ fn several_plugins_with_a_rockspec_each() {
     }
     let error = load(dir.path(), &LoadOptions::default(), &Lua).unwrap_err();
     assert_eq!(
-        (error.code, error.plugins.as_slice()),
+        (error.code, plugins_in(dir.path()).as_slice()),
         (Code::MULTIPLE_PLUGINS, &["a".to_owned(), "b".to_owned()][..])
     );
     let named = LoadOptions { name: Some("b".parse().unwrap()), ..Default::default() };
@@ -143,7 +144,7 @@ fn dependencies_and_extra_modules_of_a_rockspec_are_reported() {
     );
     let files = [(SPEC, spec.as_str()), ("kong/plugins/probe/handler.lua", HANDLER), ("lib/resty.lua", "")];
     write_tree(dir.path(), &files.map(|(p, t)| (p.to_owned(), t.as_bytes().to_vec())));
-    let loaded = load_all_about(dir.path(), &LoadOptions::default(), &Lua).unwrap();
+    let loaded = load_all_about(dir.path(), &LoadOptions::default(), &Lua).unwrap().one().unwrap();
     assert_eq!(loaded.dependencies, ["lua-resty-http ~> 0.11"]);
     assert_eq!(loaded.package.extras[0].entry.path, "resty/probe.lua");
     assert!(loaded.origins.contains(&("resty/probe.lua".into(), "lib/resty.lua".into())));

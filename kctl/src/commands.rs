@@ -50,7 +50,6 @@ use crate::client::Client;
 use crate::context;
 use crate::fail::{CliError, Outcome};
 use crate::output::Printer;
-use source::SourceRequest;
 
 /// What every command gets.
 pub struct CommandContext {
@@ -138,28 +137,28 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Plugin(command) => match command {
             PluginCommand::New(args) => new::run(&printer, &args),
             PluginCommand::Lint(args) if args.cluster.installed => lint::installed::run(&ctx()?, &args).await,
-            PluginCommand::Lint(mut args) => {
-                let local =
-                    source::localize(&mut args.source, Some(args.judge.kong.unwrap_or_default())).await?;
-                let client = if args.against_cluster { Some(ctx()?.client) } else { None };
-                local.finish(lint::run(&printer, client.as_ref(), &args).await)
+            PluginCommand::Lint(args) => {
+                let lint = async |source: &_| {
+                    let client = if args.against_cluster { Some(ctx()?.client) } else { None };
+                    lint::run(&printer, client.as_ref(), &args, source).await
+                };
+                source::locally(&args.source, Some(args.judge.kong.unwrap_or_default()), lint).await
             }
-            PluginCommand::Pack(mut args) => {
-                let local =
-                    source::localize(&mut args.source, Some(args.judge.kong.unwrap_or_default())).await?;
-                local.finish(pack::run(&printer, &args))
+            PluginCommand::Pack(args) => {
+                let kong = Some(args.judge.kong.unwrap_or_default());
+                source::locally(&args.source, kong, async |source| pack::run(&printer, &args, source)).await
             }
             PluginCommand::Keygen(args) => sign::keygen(&printer, &args),
-            PluginCommand::Sign(mut args) => {
-                let local = source::localize(&mut args.source, args.kong).await?;
-                local.finish(sign::sign(&printer, &args))
+            PluginCommand::Sign(args) => {
+                source::locally(&args.source, args.kong, async |source| sign::sign(&printer, &args, source))
+                    .await
             }
             PluginCommand::Search(args) => rocks::search(&printer, &args).await,
             PluginCommand::Versions(args) => rocks::versions(&printer, &args).await,
             PluginCommand::Bundle(args) => rocks::bundle(&printer, args).await,
             PluginCommand::Push(args) => rocks::push(&printer, &args),
             PluginCommand::Install(args) => {
-                let request = SourceRequest::of(args.source.clone())?;
+                let request = args.source.request()?;
                 config::install_and_apply(&ctx()?, *args, request).await
             }
             PluginCommand::Outdated(args) => rocks::outdated(&ctx()?, &args).await,

@@ -26,12 +26,11 @@ pub struct File {
     pub rocks: RocksConfig,
 }
 
+/// The table `[rocks]`; [`kctl_source::Config`] explains its keys.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RocksConfig {
-    /// They replace the public server.
     pub servers: Vec<String>,
-    /// URL of a server → file with its password or token.
     pub credentials: BTreeMap<String, PathBuf>,
 }
 
@@ -80,21 +79,18 @@ fn path() -> Option<PathBuf> {
 ///
 /// # Errors
 /// `CONFIG_INVALID`.
-pub fn rocks() -> Result<RocksConfig, Fault> {
-    match path() {
-        Some(path) if text(&path).is_ok_and(|text| text.contains("rocks")) => Ok(file()?.rocks),
-        _ => Ok(RocksConfig::default()),
-    }
-}
-
-/// The error of a configuration file that exists but cannot be read. It may name rocks servers.
-pub fn unreadable() -> Option<Fault> {
-    text(&path().filter(|path| path.is_file())?).err()
-}
-
-/// The directory that relative paths in `[rocks]` start from.
-pub fn directory() -> PathBuf {
-    path().and_then(|file| Some(file.parent()?.to_owned())).unwrap_or_default()
+pub fn rocks() -> Result<kctl_source::Config, Fault> {
+    let path = path().unwrap_or_default();
+    let text = text(&path);
+    let has_rocks = text.as_ref().is_ok_and(|text| text.contains("rocks"));
+    let RocksConfig { servers, credentials } = if has_rocks { file()?.rocks } else { RocksConfig::default() };
+    let directory = path.parent().map(Path::to_owned).unwrap_or_default();
+    Ok(kctl_source::Config {
+        servers,
+        credentials,
+        directory,
+        unreadable: text.err().filter(|_| path.is_file()),
+    })
 }
 
 fn invalid(path: &Path, why: impl std::fmt::Display) -> Fault {

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
+use kctl_source::FetchError;
 
 #[derive(Debug)]
 pub enum CliError {
@@ -56,6 +57,15 @@ pub const EXIT_CODES: [(u8, &str); 12] = [
 impl From<Fault> for CliError {
     fn from(fault: Fault) -> Self {
         Self::Fault(fault)
+    }
+}
+
+impl From<FetchError> for CliError {
+    fn from(error: FetchError) -> Self {
+        match error {
+            FetchError::Fault(fault) => Self::Fault(fault),
+            FetchError::Usage(fault) => Self::Usage(fault),
+        }
     }
 }
 

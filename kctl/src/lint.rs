@@ -10,7 +10,6 @@
 //! A plugin can harm only its own child process; a child that dies is a finding.
 
 mod child;
-mod clashes;
 mod dicts;
 mod inspect;
 mod isolated;
@@ -24,7 +23,6 @@ mod target;
 mod upgrade;
 
 pub use child::VERB;
-pub use clashes::{OtherRelease, clashes};
 pub use inspect::{Attributes, Fields, Inspection, inspect};
 pub use isolated::main;
 pub use report::{LintReport, judge};

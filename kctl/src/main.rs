@@ -1,19 +1,17 @@
 //! kctl: one executable for the command line, the daemons and the stand-in Kong for development.
 
 mod allocator;
-mod build;
 mod cli;
 mod client;
 mod commands;
 mod complete;
 mod context;
-mod download;
 mod fail;
+mod file;
 mod instance;
 mod lint;
 mod output;
 mod progress;
-mod rocks;
 
 use std::ffi::OsString;
 use std::path::Path;

@@ -1,12 +1,10 @@
 //! `kctl plugin …`.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use kctl_shared::digest::Digest;
 use kctl_shared::nginx::NginxSetting;
-use kctl_shared::proto::v1::RockOrigin;
 
 use super::change::{FlowArgs, RolloutArgs, TargetArgs};
 use super::installed::{InstalledArgs, source_unless_installed};
@@ -15,7 +13,6 @@ use super::rocks::{BundleArgs, OutdatedArgs, PushArgs, RocksArgs, SearchArgs, Ve
 use super::undo::{HistoryArgs, PinArgs, UndoArgs};
 use crate::complete;
 use crate::lint::{KongTarget, Policy, policy};
-use crate::rocks::Published;
 
 #[derive(Debug, Subcommand)]
 pub enum PluginCommand {
@@ -164,7 +161,7 @@ pub struct SignArgs {
 }
 
 /// Where a plugin's sources are.
-#[derive(Clone, Debug, Default, Args)]
+#[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Source")]
 pub struct SourceArgs {
     /// The plugin: a directory, .rock, .tar.gz, .zip or .rockspec file, the URL of one, a bundle, or the name of a rock.
@@ -218,18 +215,6 @@ pub struct SourceArgs {
     /// It becomes part of the release, like the settings in a `kctl.toml` beside the plugin's handler.lua.
     #[arg(long, value_name = "KEY=VALUE", value_parser = nginx)]
     pub nginx: Vec<NginxSetting>,
-    /// The references that were URLs or names before kctl downloaded them.
-    #[arg(skip)]
-    pub downloaded: Vec<PathBuf>,
-    /// The references that are rocks of a server.
-    #[arg(skip)]
-    pub published: BTreeMap<PathBuf, Published>,
-    /// The rocks of servers that kctl added to the dependencies.
-    #[arg(skip)]
-    pub libraries: Vec<RockOrigin>,
-    /// The Kongs that will load the plugin; empty if they are unknown or do not matter.
-    #[arg(skip)]
-    pub kongs: Vec<kctl_package::KnownKong>,
     #[command(flatten)]
     pub rocks: RocksArgs,
 }

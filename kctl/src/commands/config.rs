@@ -13,9 +13,9 @@ mod show;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ApplyConfigsRequest, ConfigComparison, ConfigsRequest};
+use kctl_source::Request;
 
 use super::change::parse_request_id;
-use super::source::SourceRequest;
 use super::{CommandContext, consent, install};
 use crate::cli::{ApplyArgs, ConfigCommand, DiffArgs, FilesArgs, FlowArgs, Format, InstallArgs, WatchArgs};
 use crate::client;
@@ -146,7 +146,7 @@ async fn check_ahead(ctx: &CommandContext, files: &Files) -> Outcome {
 }
 
 /// `kctl plugin install --config`: applies the files once every node has the plugin.
-pub async fn install_and_apply(ctx: &CommandContext, args: InstallArgs, sources: SourceRequest) -> Outcome {
+pub async fn install_and_apply(ctx: &CommandContext, args: InstallArgs, sources: Request) -> Outcome {
     if args.config.is_empty() {
         return install::run(ctx, args, sources).await;
     }

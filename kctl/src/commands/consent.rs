@@ -32,7 +32,7 @@ pub fn typed(name: &str, word: &str) -> Outcome {
 }
 
 /// Asks a question whose default answer is no. Without a terminal the answer is no.
-pub fn agrees(question: &str) -> Outcome<bool> {
+pub fn agrees(question: &str) -> io::Result<bool> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(false);
     }

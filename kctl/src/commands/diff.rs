@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::change::group_name;
 use super::install::{keep_priority, resolve};
-use super::source::{Destination, SourceRequest};
+use super::source::Destination;
 use super::{CommandContext, catalogue, release};
 use crate::cli::{PluginDiffArgs, SourceArgs};
 use crate::fail::{CliError, Outcome};
@@ -68,7 +68,7 @@ async fn read(
         source.name.get_or_insert_with(|| name.to_owned());
     }
 
-    let plugin = match resolve(SourceRequest::of(source)?, destination, Some("diff")).await {
+    let plugin = match resolve(source.request()?, destination, Some("diff")).await {
         Err(CliError::Fault(fault)) if fault.code == Code::NAME_MISMATCH => {
             return Err(fault.hint(hint).into());
         }

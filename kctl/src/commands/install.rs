@@ -19,10 +19,11 @@ use kctl_package::upload::messages;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{BatchAccepted, InstallBatchRequest, InstallRequest, OperationAccepted};
+use kctl_source::Request;
 
 use super::change::{ask, finish, group_name, is_loaded};
 use super::read::group_plugins;
-use super::source::{Destination, NewLock, SourceRequest};
+use super::source::{Destination, NewLock};
 use super::{CommandContext, batch};
 use crate::cli::{FlowArgs, InstallArgs};
 use crate::client;
@@ -39,7 +40,7 @@ enum Accepted {
     Batch(BatchAccepted),
 }
 
-pub async fn run(ctx: &CommandContext, args: InstallArgs, sources: SourceRequest) -> Outcome {
+pub async fn run(ctx: &CommandContext, args: InstallArgs, sources: Request) -> Outcome {
     let options = InstallOptions::of(ctx, &args).await?;
     let destination = Destination {
         cluster: Some((ctx, group_name(&options.request.group))),

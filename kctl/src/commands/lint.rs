@@ -2,31 +2,32 @@
 
 pub mod installed;
 
-use kctl_package::{LoadOptions, Loaded, LoadedPackage, Package, plugin_name};
+use kctl_package::{LoadOptions, LoadedPackage, OtherRelease, Package, clashes, plugin_name};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
+use kctl_source::Source;
 
 use super::read::all_plugins;
-use super::source::{options, read, with_more};
-use crate::cli::{Format, LintArgs, SourceArgs};
+use super::source::pack;
+use crate::cli::{Format, LintArgs};
 use crate::client::Client;
 use crate::fail::{CliError, Outcome};
-use crate::lint::{self, KongTarget, LintReport, OtherRelease, Policy};
+use crate::lint::{self, KongTarget, LintReport, Policy};
 use crate::output::Printer;
 
 /// With a `client`, also compares the plugins with those installed in the cluster.
-pub async fn run(printer: &Printer, client: Option<&Client>, args: &LintArgs) -> Outcome {
-    let options = options(&args.source)?;
+pub async fn run(printer: &Printer, client: Option<&Client>, args: &LintArgs, source: &Source) -> Outcome {
+    let options = source.load_options()?;
     let kong = args.judge.kong.unwrap_or_default();
-    let judged = reports(&args.source, &options, kong, &args.judge.policy)?;
+    let judged = reports(source, &options, kong, &args.judge.policy)?;
     let mut others: Vec<OtherRelease> =
         judged.iter().filter_map(|(_, p)| p.as_ref()).map(OtherRelease::from).collect();
     if let Some(client) = client {
         others.extend(all_plugins(client).await?.iter().map(OtherRelease::from));
     }
     let compared = judged.into_iter().map(|(report, package)| match package {
-        Some(package) => report.with_clashes(&lint::clashes(&package, &others), &args.judge.policy),
+        Some(package) => report.with_clashes(&clashes(&package, &others), &args.judge.policy),
         None => report,
     });
     let reports: Vec<LintReport> = compared.collect();
@@ -42,13 +43,12 @@ pub async fn run(printer: &Printer, client: Option<&Client>, args: &LintArgs) ->
 
 /// One report per plugin of the source, with the package if the plugin can be packed.
 fn reports(
-    source: &SourceArgs,
+    source: &Source,
     options: &LoadOptions,
     kong: KongTarget,
     policy: &[Policy],
 ) -> Outcome<Vec<(LintReport, Option<Package>)>> {
-    let one = |options: &LoadOptions| with_more(source, options, read(source, options));
-
+    let choice = &source.options.choice;
     let report =
         |loaded: Result<LoadedPackage, Fault>, name: &str| -> Outcome<(LintReport, Option<Package>)> {
             match loaded {
@@ -63,8 +63,8 @@ fn reports(
                     // Kong does not read rockspecs, so lint the files even if the rockspec is broken.
                     let named = PluginName::parse(name).ok().or_else(|| options.name.clone());
                     let bare = LoadOptions { name: named, ignore_rockspec: true, ..options.clone() };
-                    match one(&bare) {
-                        Ok(loaded) if e.code.as_str().starts_with("ROCKSPEC_") => {
+                    match pack(source, &bare) {
+                        Ok(loaded) if is_about_rockspec(&e.code) => {
                             Ok((LintReport::unpacked(&e, lint::judge(&loaded, &kong.into(), policy)?), None))
                         }
                         _ => Ok((LintReport::refused(&e, name, kong), None)),
@@ -73,18 +73,29 @@ fn reports(
             }
         };
 
-    match read(source, options) {
-        Ok(Loaded::Several(names)) if source.instance.is_none() => {
+    match pack(source, options) {
+        Err(e) if e.code == Code::MULTIPLE_PLUGINS && choice.instance.is_none() => {
             let named = |name: &String| {
-                let loaded =
-                    plugin_name(name).and_then(|n| one(&LoadOptions { name: Some(n), ..options.clone() }));
-                report(loaded, name)
+                let options =
+                    plugin_name(name).map(|name| LoadOptions { name: Some(name), ..options.clone() });
+                report(options.and_then(|options| pack(source, &options)), name)
             };
-            names.iter().map(named).collect()
+            source.several(options)?.iter().map(named).collect()
         }
-        loaded => match with_more(source, options, loaded) {
-            Err(e) if e.code == Code::SOURCE_UNREADABLE => Err(e.into()),
-            loaded => Ok(vec![report(loaded, source.name.as_deref().unwrap_or_default())?]),
-        },
+        Err(e) if e.code == Code::SOURCE_UNREADABLE => Err(e.into()),
+        loaded => Ok(vec![report(loaded, choice.name.as_deref().unwrap_or_default())?]),
     }
+}
+
+/// Whether packing has failed because of the rockspec.
+fn is_about_rockspec(code: &Code) -> bool {
+    matches!(
+        code,
+        Code::ROCKSPEC_BUILD_TYPE
+            | Code::ROCKSPEC_ENDLESS
+            | Code::ROCKSPEC_HOOKS
+            | Code::ROCKSPEC_INVALID
+            | Code::ROCKSPEC_MODULE_MISSING
+            | Code::ROCKSPEC_NAME_MISMATCH
+    )
 }

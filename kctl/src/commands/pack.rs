@@ -1,16 +1,18 @@
 //! `kctl plugin pack`: packs a plugin into one file for LuaRocks, tar or kctl.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use kctl_package::{Package, rock};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
+use kctl_source::Source;
 use serde::Serialize;
 
 use super::source;
 use crate::cli::{PackArgs, PackFormat};
 use crate::fail::Outcome;
+use crate::file;
 use crate::output::Printer;
 
 #[derive(Serialize)]
@@ -30,8 +32,8 @@ struct PackOutput {
     nginx: Vec<String>,
 }
 
-pub fn run(printer: &Printer, args: &PackArgs) -> Outcome {
-    let loaded = source::take(&args.source)?;
+pub fn run(printer: &Printer, args: &PackArgs, source: &Source) -> Outcome {
+    let loaded = source::take(source)?;
     source::check(&loaded, &args.judge, &[args.judge.kong.unwrap_or_default().into()])?;
     let package = loaded.package;
     let unpacked = |e: std::io::Error| Fault::new(Code::PACK_FAILED, e.to_string());
@@ -40,7 +42,7 @@ pub fn run(printer: &Printer, args: &PackArgs) -> Outcome {
         PackFormat::TarGz => (rock::archive(&package).map_err(unpacked)?, "tar.gz"),
     };
     let file = args.file.clone().unwrap_or_else(|| format!("{}.{suffix}", rock::stem(&package)).into());
-    write(&file, &bytes, "--file")?;
+    file::write(&file, &bytes, "--file")?;
     let packed = describe(&package, file, bytes.len());
     printer.one(&packed, &packed.file.display().to_string(), || {
         let with = packed.modules.iter().map(|path| format!("  with       {path}\n"));
@@ -71,26 +73,4 @@ fn describe(package: &Package, file: PathBuf, size: usize) -> PackOutput {
         left_out: package.left_out.clone(),
         nginx: package.nginx().unwrap_or_default().iter().map(ToString::to_string).collect(),
     }
-}
-
-/// Writes the file atomically. An error suggests another path for the flag `option`.
-pub fn write(path: &Path, bytes: &[u8], option: &str) -> Outcome {
-    let mut part = beside(path, option)?;
-    std::io::Write::write_all(&mut part, bytes).map_err(|e| not_written(path, option, &e))?;
-    part.persist(path).map_err(|e| not_written(path, option, &e.error))?;
-    Ok(())
-}
-
-/// A temporary file in the directory of `path`.
-pub fn beside(path: &Path, option: &str) -> Outcome<tempfile::NamedTempFile> {
-    let folder = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let part = tempfile::Builder::new()
-        .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644))
-        .tempfile_in(folder);
-    Ok(part.map_err(|e| not_written(path, option, &e))?)
-}
-
-fn not_written(path: &Path, option: &str, error: &std::io::Error) -> Fault {
-    Fault::new(Code::PACK_FAILED, format!("{}: {error}", path.display()))
-        .hint(format!("choose another place with {option}"))
 }

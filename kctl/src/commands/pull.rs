@@ -9,9 +9,10 @@ use kctl_shared::fault::Fault;
 use kctl_shared::signature::check_subject;
 use serde::Serialize;
 
-use super::{CommandContext, catalogue, pack, release, sign};
+use super::{CommandContext, catalogue, release, sign};
 use crate::cli::PullArgs;
 use crate::fail::Outcome;
+use crate::file;
 use crate::lint::SandboxEvaluator;
 
 #[derive(Serialize)]
@@ -33,7 +34,7 @@ pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
     let install_options = install_options(&package, &bytes)?;
 
     let file = args.file.unwrap_or_else(|| format!("{}.all.rock", rock::stem(&package)).into());
-    pack::write(&file, &bytes, "--file")?;
+    file::write(&file, &bytes, "--file")?;
     let signatures = write_signatures(&file, &found.signatures, &package)?;
 
     let (plugin, version, digest) = (found.plugin, found.version, found.digest);
@@ -84,7 +85,7 @@ fn write_signatures(rock: &Path, signatures: &[String], package: &Package) -> Ou
     for (text, number) in fitting.zip(1..) {
         let file =
             if number == 1 { usual.clone() } else { sign::with_suffix(rock, &format!(".{number}.minisig")) };
-        pack::write(&file, text.as_bytes(), "--file")?;
+        file::write(&file, text.as_bytes(), "--file")?;
         files.push(file);
     }
 

@@ -6,14 +6,15 @@ mod push;
 mod upgrade;
 
 use kctl_rocks::{Manifest, Requirement};
+use kctl_source::{Offer, Servers};
 use serde::Serialize;
 
+use super::source::Terminal;
 use crate::cli::{SearchArgs, VersionsArgs};
 use crate::fail::Outcome;
 use crate::output::{Printer, Table};
-use crate::rocks::{Offer, Servers};
 pub use bundle::bundle;
-pub use outdated::{find_installed, outdated};
+pub use outdated::outdated;
 pub use push::push;
 pub use upgrade::upgrade;
 
@@ -28,7 +29,7 @@ struct Listed {
 }
 
 pub async fn search(printer: &Printer, args: &SearchArgs) -> Outcome {
-    let mut servers = Servers::open(&args.servers)?;
+    let mut servers = Servers::open(&args.servers.rocks_servers, &Terminal)?;
     let part = Requirement::any(&args.word);
     let mut rocks = servers.search(&part).await?;
     rocks.sort_by_key(|rock| !rock.name.contains("kong"));
@@ -46,7 +47,8 @@ pub async fn search(printer: &Printer, args: &SearchArgs) -> Outcome {
 }
 
 pub async fn versions(printer: &Printer, args: &VersionsArgs) -> Outcome {
-    let (mut servers, wanted) = (Servers::open(&args.servers)?, Requirement::any(&args.name));
+    let (mut servers, wanted) =
+        (Servers::open(&args.servers.rocks_servers, &Terminal)?, Requirement::any(&args.name));
     let found = listed(servers.find_all(&wanted).await?);
     if found.is_empty() {
         return Err(servers.not_found(&wanted).into());

@@ -11,11 +11,12 @@ use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::signature;
+use kctl_source::Source;
 use minisign::{KeyPair, SecretKey, SecretKeyBox};
 use serde::Serialize;
 
 use super::source;
-use crate::cli::{KeygenArgs, SignArgs, SourceArgs};
+use crate::cli::{KeygenArgs, SignArgs};
 use crate::fail::Outcome;
 use crate::output::Printer;
 
@@ -77,13 +78,13 @@ pub fn keygen(printer: &Printer, args: &KeygenArgs) -> Outcome {
     })
 }
 
-pub fn sign(printer: &Printer, args: &SignArgs) -> Outcome {
-    let package = source::take(&args.source)?.package;
+pub fn sign(printer: &Printer, args: &SignArgs, source: &Source) -> Outcome {
+    let package = source::take(source)?.package;
     let key = secret_key(&args.key)?;
     let statement = signature::statement(&package.plugin, &package.digest());
     let made = minisign::sign(None, &key, statement.as_bytes(), Some(statement.trim()), None);
     let made = made.map_err(|e| failed("cannot sign", e))?;
-    let file = args.file.clone().unwrap_or_else(|| beside(&args.source, &package));
+    let file = args.file.clone().unwrap_or_else(|| beside(source, &package));
     fs::write(&file, made.into_string()).map_err(|e| failed(&file.display().to_string(), e))?;
     let signed = SignOutput {
         plugin: package.plugin.to_string(),
@@ -121,14 +122,14 @@ fn without_checksum(text: &str) -> Option<SecretKey> {
 
 /// Where the signature of a source belongs: `rate-guard.minisig` beside `rate-guard`, or `rate-guard.NAME.minisig` with
 /// `--as NAME`. That of a download is in the working directory.
-fn beside(SourceArgs { reference, downloaded, instance, .. }: &SourceArgs, package: &Package) -> PathBuf {
-    if downloaded.contains(reference) {
+fn beside(Source { path, is_download, options, .. }: &Source, package: &Package) -> PathBuf {
+    if *is_download {
         return format!("{}-{}.minisig", package.plugin, package.version).into();
     }
-    let clean: PathBuf = reference.components().collect();
+    let clean: PathBuf = path.components().collect();
     // `.` and `..` have no name.
-    let named = if clean.file_name().is_some() { clean } else { reference.join(package.plugin.as_str()) };
-    let instance = instance.as_ref().map(|name| format!(".{name}")).unwrap_or_default();
+    let named = if clean.file_name().is_some() { clean } else { path.join(package.plugin.as_str()) };
+    let instance = options.choice.instance.as_ref().map(|name| format!(".{name}")).unwrap_or_default();
     with_suffix(&named, &format!("{instance}.minisig"))
 }
 
@@ -143,7 +144,7 @@ pub fn with_suffix(path: &Path, ending: &str) -> PathBuf {
 ///
 /// # Errors
 /// `SIGNATURE_INVALID` if it was made for other files.
-pub fn find(given: Option<&Path>, source: &SourceArgs, package: &Package) -> Result<String, Fault> {
+pub fn find(given: Option<&Path>, source: &Source, package: &Package) -> Result<String, Fault> {
     let usual = beside(source, package);
     let path = given.unwrap_or(&usual);
     if given.is_none() && fs::read_to_string(path).is_err() {

@@ -1,117 +1,105 @@
-//! Reads the plugin that a command names and lints it, before the command packs or installs it.
+//! Gives `kctl-source` the command line, the terminal and the cluster, and lints the plugins that it packs.
 
-mod dependencies;
-mod fetch;
+mod destination;
 mod lock;
-mod origins;
 mod plan;
-mod plugins;
-mod releases;
 
-use kctl_package::{KnownKong, LoadOptions, Loaded, LoadedPackage, gather, load_all_about, load_published};
-use kctl_shared::codes::Code;
+use std::path::Path;
+
+use kctl_package::{Evaluator, KnownKong, LoadOptions, LoadedPackage};
 use kctl_shared::fault::Fault;
-use kctl_shared::name::PluginName;
+use kctl_source::{Config, Fetched, Host, Options, PluginChoice, Reference, Request, Source};
 
-use crate::build;
-use crate::cli::{LintPolicyArgs, SourceArgs};
+use crate::cli::{LintPolicyArgs, RocksArgs, SourceArgs};
 use crate::fail::Outcome;
-use crate::instance;
 use crate::lint::{self, KongTarget, SandboxEvaluator};
-pub use dependencies::Destination;
-pub use fetch::{Fetched, SourceRequest};
+use crate::{context, instance};
+pub use destination::Destination;
 pub use lock::NewLock;
-pub use plugins::PluginChoice;
 
-/// The files of a command without a cluster. Dropping this deletes the downloads.
 #[derive(Debug)]
-pub struct Localized {
-    _files: Fetched,
-    lock: Option<NewLock>,
-}
+pub struct Terminal;
 
-impl Localized {
-    /// Writes the lock if the command has succeeded.
-    pub fn finish(self, outcome: Outcome) -> Outcome {
-        outcome.and_then(|()| self.lock.as_ref().map_or(Ok(()), NewLock::save))
+impl Host for Terminal {
+    fn lua(&self) -> &dyn Evaluator {
+        &SandboxEvaluator
+    }
+
+    fn config(&self) -> Result<Config, Fault> {
+        context::rocks()
+    }
+
+    fn fetching(&self, url: &str) {
+        eprintln!("… fetching   {url}");
+    }
+
+    fn skipped(&self, what: &str) {
+        eprintln!("▲ skipped    {what}");
     }
 }
 
-/// Turns the URLs and names of `source` into files, and adds the dependencies.
-pub async fn localize(source: &mut SourceArgs, kong: Option<KongTarget>) -> Outcome<Localized> {
-    let mut fetched = Fetched::new(SourceRequest::of(source.clone())?).await?;
-    source.clone_from(&fetched.source);
+impl RocksArgs {
+    pub fn options(self) -> Options {
+        let Self { servers, lock, provided } = self;
+        Options { servers: servers.rocks_servers, lock, provided, ..Options::default() }
+    }
+}
 
+impl SourceArgs {
+    pub fn options(&self) -> Options {
+        let Self { name, instance, priority, as_version, nginx, rocks, .. } = self.clone();
+        let Self { allow_native, ignore_rockspec, allow_shadow, allow_build, sha256, .. } = *self;
+        let choice = PluginChoice { name, instance, priority, as_version };
+        let load = LoadOptions { allow_native, ignore_rockspec, allow_shadow, ..LoadOptions::default() };
+        Options { choice, load, allow_build, nginx, sha256, ..rocks.options() }
+    }
+
+    /// The paths, URLs, names and versions of the command line.
+    pub fn words(&self) -> impl Iterator<Item = &Path> {
+        std::iter::once(&self.reference).chain(&self.dependencies).map(AsRef::as_ref)
+    }
+
+    pub fn request(&self) -> Result<Request, Fault> {
+        let references = Reference::parse_all(self.words(), |word| Reference::parse(word, Path::new("")))?;
+        Ok(Request::new(self.options(), references))
+    }
+}
+
+/// Runs a command that needs no cluster on its source, and writes the lock if it succeeds.
+pub async fn locally(
+    args: &SourceArgs,
+    kong: Option<KongTarget>,
+    command: impl AsyncFnOnce(&Source) -> Outcome,
+) -> Outcome {
+    let mut fetched = Fetched::new(args.request()?, &Terminal).await?;
+    let mut plugins = fetched.one_plugin();
     let destination = Destination { cluster: None, kong, may_ask: false };
-    let lock = fetched.add_dependencies(std::slice::from_mut(source), &destination).await?;
-    Ok(Localized { _files: fetched, lock })
+    let lock = add_dependencies(&mut fetched, &mut plugins, &destination).await?;
+
+    command(&plugins[0]).await?;
+    lock.as_ref().map_or(Ok(()), NewLock::save)
 }
 
-/// The options for reading the plugin that the arguments describe.
-pub fn options(source: &SourceArgs) -> Result<LoadOptions, Fault> {
-    let name = source.name.as_deref().map(PluginName::parse).transpose();
-    let name = name.map_err(|e| Fault::new(e.code, e.message))?;
-    Ok(LoadOptions {
-        name,
-        version: source.as_version.clone(),
-        allow_native: source.allow_native,
-        ignore_rockspec: source.ignore_rockspec,
-        allow_shadow: source.allow_shadow,
-        kongs: source.kongs.clone(),
-        ..LoadOptions::default()
-    })
+/// Adds to each of `plugins` the rocks that it needs, and prints them. Returns the lock, if one has to be written.
+pub async fn add_dependencies(
+    fetched: &mut Fetched,
+    plugins: &mut [Source],
+    destination: &Destination<'_>,
+) -> Result<Option<NewLock>, Fault> {
+    let resolution = fetched.add_dependencies(plugins, destination).await?;
+    plan::print(fetched, &resolution);
+    Ok(fetched.lock_path.clone().map(|path| NewLock { path, lock: fetched.lock() }))
 }
 
-/// Reads one plugin with its dependencies.
-pub fn take(source: &SourceArgs) -> Outcome<LoadedPackage> {
-    let options = options(source)?;
-    let loaded = read(source, &options);
-    Ok(with_more(source, &options, loaded)?)
+/// Packs the chosen plugin.
+pub fn take(source: &Source) -> Result<LoadedPackage, Fault> {
+    pack(source, &source.load_options()?)
 }
 
-/// Reads the sources; builds them first if the rockspec needs it and `--allow-build` permits it.
-pub fn read(source: &SourceArgs, options: &LoadOptions) -> Result<Loaded, Fault> {
-    match load(source, options) {
-        Err(e) if e.code == Code::ROCKSPEC_BUILD_TYPE && source.allow_build => {
-            build::built(&source.reference, options)
-        }
-        loaded => loaded,
-    }
-}
-
-/// Like [`read`], but never builds.
-fn load(source: &SourceArgs, options: &LoadOptions) -> Result<Loaded, Fault> {
-    let Some(published) = source.published.get(&source.reference) else {
-        return load_all_about(&source.reference, options, &SandboxEvaluator);
-    };
-    let version = options.version.clone().or_else(|| published.version.clone());
-    let mut loaded =
-        load_published(&source.reference, &LoadOptions { version, ..options.clone() }, &SandboxEvaluator)?;
-    if let Loaded::One(one) = &mut loaded {
-        one.package.origin.clone_from(&published.origin);
-    }
-    Ok(loaded)
-}
-
-/// Adds the modules of the dependencies and the settings of `--nginx`, then applies `--as` and `--priority`.
-pub fn with_more(
-    source: &SourceArgs,
-    options: &LoadOptions,
-    loaded: Result<Loaded, Fault>,
-) -> Result<LoadedPackage, Fault> {
-    let mut loaded = loaded.and_then(Loaded::one).map_err(|mut error| {
-        if error.code == Code::NO_PLUGIN_FOUND && !source.dependencies.is_empty() {
-            let name = source.reference.file_name().unwrap_or(source.reference.as_os_str());
-            error.message = format!("{}: {}", name.to_string_lossy(), error.message);
-        }
-        error
-    })?;
-    if !source.dependencies.is_empty() {
-        loaded.package = gather(loaded.package, &source.dependencies, options, &SandboxEvaluator)?;
-    }
-    loaded.package = loaded.package.with_nginx(&source.nginx)?;
-    loaded.package.libraries.clone_from(&source.libraries);
-    instance::make(loaded, source.instance.as_deref(), source.priority)
+/// Packs a plugin, then applies `--as` and `--priority`.
+pub fn pack(source: &Source, options: &LoadOptions) -> Result<LoadedPackage, Fault> {
+    let PluginChoice { instance, priority, .. } = &source.options.choice;
+    instance::make(source.pack(options)?, instance.as_deref(), *priority)
 }
 
 /// Lints the plugin for each of `kongs` and prints the result on standard error.

@@ -1,13 +1,12 @@
 //! Checks one plugin and collects the findings, with the severities that the policies set.
 
-use kctl_package::{KnownKong, LoadedPackage};
+use kctl_package::{Clash, KnownKong, LoadedPackage};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use serde::Serialize;
 
 use super::child;
-use super::clashes::Clash;
 use super::job::{ChildMessage, FileHeader, Job, PluginJob, RawFinding};
 use super::rules::{self, Policy, Severity};
 use super::target::KongTarget;

@@ -18,7 +18,7 @@ pub struct KongTarget {
 
 impl Default for KongTarget {
     fn default() -> Self {
-        Self { major: 3, minor: 9 }
+        Self::from(&KnownKong::of_line(KnownKong::NEWEST))
     }
 }
 

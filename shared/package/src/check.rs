@@ -63,7 +63,7 @@ pub(super) fn extras(package: &super::Package, extras: &[(String, Vec<u8>)]) -> 
 /// Checks one extra module.
 pub(super) fn extra(file: &str, bytes: &[u8]) -> Result<(), Fault> {
     one(file, bytes)?;
-    if super::extras::holds(file) { Ok(()) } else { Err(too_long(file)) }
+    if artifact::split(file).is_some() { Ok(()) } else { Err(too_long(file)) }
 }
 
 /// Checks one file of any kind.

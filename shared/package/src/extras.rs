@@ -16,7 +16,7 @@ use super::layout::MARKS;
 use super::published::RockContents;
 use super::rockspec::Evaluator;
 use super::source::LoadOptions;
-use super::{FileEntry, Package, PackagedFile, artifact, check, path};
+use super::{FileEntry, Package, PackagedFile, check, path};
 
 pub(super) use shadow::is_on_all;
 pub use shadow::{module_name, refuse_shadows, shadows};
@@ -72,11 +72,6 @@ pub(super) fn fits(plugin: &PluginName, file: &str) -> Result<(), Fault> {
         }
     }
     Ok(())
-}
-
-/// Checks whether a release can hold the content of an extra module.
-pub(super) fn sound(file: &str, bytes: &[u8]) -> Result<(), Fault> {
-    check::extra(file, bytes)
 }
 
 /// Adds to `package` all modules of its given dependencies: rocks, source archives or directories. `lua` runs their
@@ -135,11 +130,6 @@ pub fn gather(
         package.version = version;
     }
     Ok(package)
-}
-
-/// Whether an artifact can hold the path of an extra module.
-pub(super) fn holds(path: &str) -> bool {
-    artifact::split(path).is_some()
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use kctl_shared::fault::Fault;
 use super::layout::Outcome;
 use super::limits::MAX_UNPACKED;
 use super::rockspec::{Evaluator, RockspecGlobals, constants};
-use super::source::{self, LoadOptions, LoadedPackage};
+use super::source::{self, LoadOptions, LoadedPackage, Sources};
 use super::tree::Tree;
 use super::{Package, archive, published};
 
@@ -36,10 +36,10 @@ impl Evaluator for ConstantEvaluator {
     }
 }
 
-/// Packs a rock, zip or tar as [`crate::load_all_about`] packs the file `file_name` with these bytes. The name may be empty. Blocks.
+/// Packs a rock, zip or tar as [`crate::load`] packs the file `file_name` with these bytes. The name may be empty. Blocks.
 ///
 /// # Errors
-/// `ROCKSPEC_UNREAD`, and those of [`crate::load_all_about`].
+/// `ROCKSPEC_UNREAD`, and those of [`crate::load`].
 pub fn import(bytes: &[u8], file_name: &str, options: &LoadOptions) -> Result<ImportedPackage, Fault> {
     options.check()?;
     source::check_size(bytes.len() as u64)?;
@@ -48,14 +48,14 @@ pub fn import(bytes: &[u8], file_name: &str, options: &LoadOptions) -> Result<Im
     archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
     let is_built = published::is_built(&tree);
     let lua = ConstantEvaluator::default();
-    let mut found = source::find_in_archive(tree, unpacked, file_name, options, &lua);
+    let mut sources = source::find_in_archive(tree, unpacked, file_name, options, &lua);
 
     let mut warnings = Vec::new();
     match lua.unread.into_inner() {
         Some(unread) if is_built => {
             warnings.push(format!("{}, so its dependencies and hooks were not read", unread.message));
             // LuaRocks built the plugin from this rockspec, and named the file after its version.
-            if let Ok((Outcome::Plugin(chosen), _)) = &mut found
+            if let Ok(Sources { found: Outcome::Plugin(chosen), .. }) = &mut sources
                 && let Some((_, lists_plugin)) = &mut chosen.version
             {
                 *lists_plugin = true;
@@ -67,10 +67,9 @@ pub fn import(bytes: &[u8], file_name: &str, options: &LoadOptions) -> Result<Im
         None => {}
     }
 
-    let (found, version) = found?;
-    let is_bare = matches!(&found, Outcome::Plugin(chosen) if chosen.is_bare);
-    let LoadedPackage { package, dependencies, oddities, .. } =
-        source::package(found, version, options)?.one()?;
+    let sources = sources?;
+    let is_bare = matches!(&sources.found, Outcome::Plugin(chosen) if chosen.is_bare);
+    let LoadedPackage { package, dependencies, oddities, .. } = sources.pack(options)?;
 
     if is_bare && options.name.is_none() && file_name.is_empty() {
         warnings.push(format!("the name {} was guessed without the archive's file name", package.plugin));

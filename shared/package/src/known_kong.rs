@@ -42,6 +42,9 @@ pub struct KnownKong {
 }
 
 impl KnownKong {
+    /// The newest version in the tables.
+    pub const NEWEST: Line = (3, 9);
+
     /// `None` if `version` does not begin with two numbers.
     pub fn new(version: &str, shipped: Arc<Shipped>) -> Option<Self> {
         Some(Self { version: version.to_owned(), line: kong_line(version)?, shipped })

@@ -18,14 +18,12 @@ use super::rockspec::{Evaluator, Rockspec, RockspecFile};
 use super::tree::{Body, Node, Tree, link_inside};
 use super::{archive, artifact, path};
 use choose::{Layout, Sources};
-use extra_modules::OwnFiles;
+use extra_modules::{ExtraModule, OwnFiles};
 pub(super) use search::Search;
 
 /// A directory with one of these is a plugin's. Kong needs both parts and reports a missing one itself.
 pub(super) const MARKS: [&str; 4] = ["handler.lua", "handler/init.lua", "schema.lua", "schema/init.lua"];
 const ELF: &[u8] = b"\x7fELF";
-/// How many left-out files are listed, at most.
-const MAX_LEFT_OUT: usize = 100;
 
 type Files = Vec<(String, Vec<u8>)>;
 /// (path below `kong/plugins/NAME` or a Lua root, path in the tree)
@@ -41,21 +39,19 @@ pub(super) struct Query<'a> {
     /// The only rockspec to use, if the user gave one.
     pub rockspec: Option<RockspecFile>,
     pub ignore_rockspec: bool,
-    /// Copies of the modules that these Kongs have are left out; `None` takes them too.
-    pub kongs: Option<&'a [super::KnownKong]>,
     /// Rockspecs of the archive around this one.
     pub outer: Vec<RockspecFile>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ChosenPlugin {
     pub plugin: PluginName,
     pub files: Files,
-    /// Extra modules; paths below a Lua root.
-    pub beside: Files,
-    /// (path below a Lua root, path in the tree), of both.
+    /// (path below a Lua root, path in the tree) of `files`.
     pub origins: Listing,
-    pub left_out: Vec<String>,
+    pub beside: Vec<ExtraModule>,
+    /// Paths in the tree of files that may have been meant to be part of it, including those of `beside`.
+    pub nearby: Vec<String>,
     /// The plugin's rockspec.
     pub rockspec: Option<Rockspec>,
     /// Only its files show that it is a plugin, so its name is a guess.
@@ -64,7 +60,7 @@ pub(super) struct ChosenPlugin {
     pub version: Option<(String, bool)>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Outcome {
     Plugin(Box<ChosenPlugin>),
     /// The names of several plugins, of which the query chooses none.
@@ -151,9 +147,8 @@ pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) ->
     let root = if above.is_empty() { String::new() } else { format!("{above}/") };
     let root = (layout == Layout::Placed).then_some(root.as_str());
     let own = OwnFiles { plugin: &plugin, list: &list, files: &files, root };
-    let beside = extra_modules::find(&tree, &search, &own, rockspec.as_ref(), query.kongs);
+    let (beside, mut nearby) = extra_modules::find(&tree, &search, &own, rockspec.as_ref());
 
-    let taken = |path: &str| beside.listing.iter().any(|(_, from)| from == path);
     let bare = (layout == Layout::Bare).then_some(above.as_str());
     let told = tree
         .nodes
@@ -161,22 +156,18 @@ pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) ->
         .filter(|(p, n)| matches!(n, Node::File(_)) && search.usable(p) && worth_telling(p, bare))
         // Files of another plugin were not meant to be part of this one.
         .filter(|(p, _)| !others.iter().any(|folder| search::over(folder, p)));
-    let mut left_out: Vec<String> = told.map(|(p, _)| p.clone()).filter(|p| !taken(p)).collect();
-    left_out.extend(beside.unfit.into_iter().filter(|p| !taken(p)));
-    left_out.sort_unstable();
-    left_out.dedup();
-    left_out.truncate(MAX_LEFT_OUT);
+    nearby.extend(told.map(|(p, _)| p.clone()));
+    nearby.sort_unstable();
+    nearby.dedup();
 
-    let mut origins = beside.listing;
-    origins.extend(list.into_iter().map(|(rest, from)| (artifact::full_path(&plugin, &rest), from)));
-    let beside = beside.files;
+    let origins = list.into_iter().map(|(rest, from)| (artifact::full_path(&plugin, &rest), from)).collect();
     let version = choose::version(&rockspecs, rockspec.as_ref(), plugin.as_str(), &above);
     Ok(Outcome::Plugin(Box::new(ChosenPlugin {
         plugin,
         files,
         beside,
         origins,
-        left_out,
+        nearby,
         rockspec,
         is_bare: layout == Layout::Bare,
         version,

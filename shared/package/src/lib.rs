@@ -14,6 +14,7 @@ mod archive;
 mod around;
 mod artifact;
 mod check;
+mod clashes;
 mod declared;
 pub mod diff;
 mod directory;
@@ -44,6 +45,7 @@ use kctl_shared::proto::v1::RockOrigin;
 
 pub use archive::check_archive;
 pub use around::sources_of;
+pub use clashes::{Clash, OtherRelease, clashes};
 pub use declared::DECLARATION;
 pub use error::{plugin_name, refused};
 pub use extras::{gather, module_name, refuse_shadows, shadows};
@@ -54,7 +56,7 @@ pub use lua::{Mention, Require, Scan, SharedDict, Span, Token, tokens, visit_str
 pub use naming::{MAX_VERSION, is_version};
 pub use published::{RockContents, is_built_rock, rockspec_of};
 pub use rockspec::{Evaluator, Key, NoEvaluator, RockSource, RockspecGlobals, RockspecInfo, Value};
-pub use source::{LoadOptions, Loaded, LoadedPackage, load, load_all_about, load_published};
+pub use source::{LoadOptions, LoadedPackage, Sources, load, read, read_published};
 
 /// One file of a release with its content.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,4 +1,6 @@
-//! Loads a package from a path on disk.
+//! Loads a package from a path on disk, in two steps: reading finds the [`Sources`], and packing makes a package of them.
+//!
+//! Reading is the slow step. It needs neither the version nor the Kongs, which a command may learn later.
 
 use std::cmp::Ordering;
 use std::fs::{self, File};
@@ -16,7 +18,10 @@ use super::layout::{self, ChosenPlugin, Outcome, Query};
 use super::limits::{MAX_COMPRESSED, MAX_UNPACKED};
 use super::rockspec::Evaluator;
 use super::tree::Tree;
-use super::{KnownKong, Package, archive, around, artifact, directory, naming, published};
+use super::{KnownKong, Package, archive, around, artifact, directory, extras, naming, published};
+
+/// How many left-out files are listed, at most.
+const MAX_LEFT_OUT: usize = 100;
 
 /// How to load a package.
 #[derive(Clone, Debug, Default)]
@@ -36,7 +41,9 @@ pub struct LoadOptions {
 }
 
 impl LoadOptions {
-    pub(super) fn check(&self) -> Result<(), Fault> {
+    /// # Errors
+    /// `VERSION_INVALID`.
+    pub fn check(&self) -> Result<(), Fault> {
         match self.version.as_ref().filter(|version| !naming::is_version(version)) {
             None => Ok(()),
             Some(version) => {
@@ -50,7 +57,6 @@ impl LoadOptions {
             wanted: self.name.as_ref(),
             allow_native: self.allow_native,
             ignore_rockspec: self.ignore_rockspec,
-            kongs: (!self.allow_shadow).then_some(&self.kongs),
             rockspec: None,
             stem,
             archive,
@@ -78,43 +84,27 @@ impl From<Package> for LoadedPackage {
     }
 }
 
-/// What a source contains.
+/// The plugin in a directory or archive, or the names of several.
 #[derive(Clone, Debug)]
-pub enum Loaded {
-    One(Box<LoadedPackage>),
-    /// The names of its plugins, if [`LoadOptions::name`] has to choose one.
-    Several(Vec<String>),
+pub struct Sources {
+    pub(super) found: Outcome,
+    hints: VersionHints,
 }
 
-impl Loaded {
-    /// # Errors
-    /// `MULTIPLE_PLUGINS`.
-    pub fn one(self) -> Result<LoadedPackage, Fault> {
-        match self {
-            Self::One(loaded) => Ok(*loaded),
-            Self::Several(names) => {
-                let message = format!("it contains {} plugins: {}", names.len(), shown_all(&names));
-                Err(Fault::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name"))
-            }
-        }
-    }
-}
-
-/// Like [`load_all_about`], but returns only the package.
+/// Reads and packs a plugin.
 ///
 /// # Errors
-/// `MULTIPLE_PLUGINS`, and those of [`load_all_about`].
+/// Those of [`read`] and [`Sources::pack`].
 pub fn load(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Package, Fault> {
-    Ok(load_all_about(path, options, lua)?.one()?.package)
+    options.check()?;
+    Ok(read(path, options, lua)?.pack(options)?.package)
 }
 
-/// Packs a directory, a rock, a zip or a tar, compressed or not. The content decides which it is, not the name. A path
+/// Reads a directory, a rock, a zip or a tar, compressed or not. The content decides which it is, not the name. A path
 /// to a rockspec stands for the plugin that it lists.
 ///
-/// Where a rockspec lists a plugin's handler, it decides the plugin's name and files. The version is that of
-/// [`LoadOptions`], else that of a rockspec given as `path`, else the newer one of handler and rockspec. Without any it
-/// is `0.0.0-<digest>`. Modules beside the plugin are included if its rock or rockspec has them or its code requires
-/// them. Files that a release cannot hold are left out.
+/// Where a rockspec lists a plugin's handler, it decides the plugin's name and files. Modules beside the plugin are included if its
+/// rock or rockspec has them or its code requires them. Files that a release cannot hold are left out.
 ///
 /// Writes nothing, blocks, and needs less than 64 MiB for any input. `lua` runs the rockspecs.
 ///
@@ -122,14 +112,10 @@ pub fn load(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<P
 /// About the source: `SOURCE_UNREADABLE`, `FILE_CHANGED`, `NOT_AN_ARCHIVE`, `ARCHIVE_TRUNCATED`, `ARCHIVE_CORRUPT`,
 /// `ARCHIVE_TOO_LARGE`, `ARCHIVE_NESTED`, `ARCHIVE_ENCRYPTED`, `TOO_MANY_ENTRIES`. About what is in it: `PATH_ESCAPE`,
 /// `PATH_TOO_LONG`, `PATH_INVALID`, `NAME_NOT_UTF8`, `DUPLICATE_PATH`, `CASE_COLLISION`, `LINK_NOT_ALLOWED`,
-/// `SPECIAL_FILE_NOT_ALLOWED`, `MODE_NOT_ALLOWED`, `NATIVE_NOT_ALLOWED`, `BYTECODE_NOT_ALLOWED`. About the plugin:
-/// `NO_PLUGIN_FOUND`, `PLUGIN_TWICE`, `NAME_MISMATCH`, `NAME_UNKNOWN`, `NAME_INVALID`,
-/// `NAME_RESERVED`, `PLUGIN_BUNDLED`, `VERSION_INVALID`. About its rockspec: `ROCKSPEC_INVALID`, `ROCKSPEC_ENDLESS`,
-/// `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_HOOKS`, `ROCKSPEC_NAME_MISMATCH`, `ROCKSPEC_MODULE_MISSING`. About its declaration:
-/// `DECLARATION_INVALID`.
-pub fn load_all_about(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Loaded, Fault> {
-    options.check()?;
-
+/// `SPECIAL_FILE_NOT_ALLOWED`, `MODE_NOT_ALLOWED`, `NATIVE_NOT_ALLOWED`. About the plugin: `NO_PLUGIN_FOUND`, `PLUGIN_TWICE`,
+/// `NAME_MISMATCH`, `NAME_UNKNOWN`, `NAME_INVALID`, `NAME_RESERVED`, `PLUGIN_BUNDLED`. About its rockspec: `ROCKSPEC_INVALID`,
+/// `ROCKSPEC_ENDLESS`, `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_HOOKS`, `ROCKSPEC_NAME_MISMATCH`, `ROCKSPEC_MODULE_MISSING`.
+pub fn read(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Sources, Fault> {
     let shown = path.to_string_lossy();
     let found = fs::metadata(path).map_err(|e| archive::unreadable(&e, &shown))?;
     let real = fs::canonicalize(path).map_err(|e| archive::unreadable(&e, &shown))?;
@@ -142,7 +128,7 @@ pub fn load_all_about(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -
         rockspec.dir = directory::read(&sources, &mut tree)?;
         let mut query = options.query(&stem, false);
         query.rockspec = Some(rockspec).filter(|_| !options.ignore_rockspec);
-        return package(layout::find(tree, query, lua)?, VersionHints::Rockspec, options);
+        return Ok(Sources { found: layout::find(tree, query, lua)?, hints: VersionHints::Rockspec });
     }
 
     if found.is_dir() {
@@ -157,9 +143,9 @@ pub fn load_all_about(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -
             && chosen.plugin.as_str() != above.plugin
         {
             let named = LoadOptions { name: Some(plugin_name(&above.plugin)?), ..options.clone() };
-            return load_all_about(path, &named, lua);
+            return read(path, &named, lua);
         }
-        return package(found, VersionHints::Above(above.and_then(|a| a.version)), options);
+        return Ok(Sources { found, hints: VersionHints::Above(above.and_then(|a| a.version)) });
     }
 
     if !found.is_file() {
@@ -170,8 +156,7 @@ pub fn load_all_about(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -
     let mut unpacked = MAX_UNPACKED;
     let file = File::open(path).map_err(|e| archive::unreadable(&e, &shown))?;
     archive::read(file, &mut tree, &mut unpacked)?;
-    let (found, version) = find_in_archive(tree, unpacked, &file_name, options, lua)?;
-    package(found, version, options)
+    find_in_archive(tree, unpacked, &file_name, options, lua)
 }
 
 pub(super) fn check_size(archive: u64) -> Result<(), Fault> {
@@ -189,7 +174,7 @@ pub(super) fn find_in_archive(
     file_name: &str,
     options: &LoadOptions,
     lua: &dyn Evaluator,
-) -> Result<(Outcome, VersionHints), Fault> {
+) -> Result<Sources, Fault> {
     let stem = naming::stem(file_name);
     let rock = naming::version_of_rock(stem).filter(|_| file_name.ends_with(".rock"));
 
@@ -201,27 +186,27 @@ pub(super) fn find_in_archive(
         }
         plugin => plugin,
     };
-    Ok((found, VersionHints::Name(rock)))
+    Ok(Sources { found, hints: VersionHints::Name(rock) })
 }
 
-/// Packs a rock of a server. Only the rockspec at its top counts; the sources often have those of other versions too.
+/// Reads a rock of a server. Only the rockspec at its top counts; the sources often have those of other versions too.
 ///
 /// # Errors
-/// Those of [`load_all_about`].
-pub fn load_published(rock: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Loaded, Fault> {
-    options.check()?;
+/// Those of [`read`].
+pub fn read_published(rock: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Sources, Fault> {
     let (tree, Some(rockspec)) = published::open(rock, lua)? else {
-        return load_all_about(rock, options, lua);
+        return read(rock, options, lua);
     };
 
     let stem = rockspec.stem.clone();
     let rockspec = Some(rockspec).filter(|_| !options.ignore_rockspec);
     let found = layout::find(tree, Query { rockspec, ..options.query(&stem, true) }, lua)?;
-    package(found, VersionHints::Rockspec, options)
+    Ok(Sources { found, hints: VersionHints::Rockspec })
 }
 
 /// What is known about the version from outside the tree.
-pub(super) enum VersionHints {
+#[derive(Clone, Debug)]
+enum VersionHints {
     /// The user gave a rockspec. Its version counts, whatever the handler says.
     Rockspec,
     /// The version in a rockspec above the given directory.
@@ -261,33 +246,50 @@ fn version(code: Option<String>, rockspec: Option<(String, bool)>, said: Version
     }
 }
 
-pub(super) fn package(found: Outcome, said: VersionHints, options: &LoadOptions) -> Result<Loaded, Fault> {
-    let chosen = match found {
-        Outcome::Plugin(chosen) => *chosen,
-        Outcome::Several(names) => return Ok(Loaded::Several(names)),
-        Outcome::Inner { stem, .. } => {
-            return Err(refused(
-                Code::ARCHIVE_NESTED,
-                format!("{stem:?} is an archive in an archive in an archive"),
-            ));
+impl Sources {
+    /// The names of the plugins, if [`LoadOptions::name`] has to choose one.
+    pub fn several(&self) -> Option<&[String]> {
+        if let Outcome::Several(names) = &self.found { Some(names) } else { None }
+    }
+
+    /// Makes the package, without the modules that all Kongs of the options have. The version is that of the options, else that of
+    /// a rockspec that was given as the path, else the newer one of handler and rockspec. Without any it is `0.0.0-<digest>`.
+    ///
+    /// # Errors
+    /// `MULTIPLE_PLUGINS`, `ARCHIVE_NESTED`, `DECLARATION_INVALID`, and those of [`Package::new`].
+    pub fn pack(self, options: &LoadOptions) -> Result<LoadedPackage, Fault> {
+        let ChosenPlugin { plugin, files, origins, mut beside, nearby, rockspec, version: listed, .. } =
+            match self.found {
+                Outcome::Plugin(chosen) => *chosen,
+                Outcome::Several(names) => {
+                    let message = format!("it contains {} plugins: {}", names.len(), shown_all(&names));
+                    return Err(Fault::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name"));
+                }
+                Outcome::Inner { stem, .. } => {
+                    let message = format!("{stem:?} is an archive in an archive in an archive");
+                    return Err(refused(Code::ARCHIVE_NESTED, message));
+                }
+            };
+
+        beside.retain(|module| options.allow_shadow || !extras::is_on_all(&module.path, &options.kongs));
+        let left_out = nearby.into_iter().filter(|path| beside.iter().all(|module| module.from != *path));
+        let mut package =
+            Package { left_out: left_out.take(MAX_LEFT_OUT).collect(), ..Package::new(plugin, files)? };
+        package.nginx()?;
+
+        let origins =
+            beside.iter().map(|module| (module.path.clone(), module.from.clone())).chain(origins).collect();
+        if !beside.is_empty() {
+            package = package
+                .with_extras(beside.into_iter().map(|module| (module.path, module.bytes)).collect())?;
         }
-    };
-    let mut package = Package::new(chosen.plugin, chosen.files)?;
-    package.nginx()?;
-    if !chosen.beside.is_empty() {
-        package = package.with_extras(chosen.beside)?;
+
+        let found = version(naming::version_of_code(&package), listed, self.hints);
+        if let Some(version) = options.version.clone().or(found) {
+            package.version = version;
+        }
+        let (dependencies, oddities) =
+            rockspec.map(|spec| (spec.dependencies, spec.oddities)).unwrap_or_default();
+        Ok(LoadedPackage { package, origins, dependencies, oddities })
     }
-    package.left_out = chosen.left_out;
-    let code = naming::version_of_code(&package);
-    let found = version(code, chosen.version, said);
-    if let Some(version) = options.version.clone().or(found) {
-        package.version = version;
-    }
-    let rockspec = chosen.rockspec;
-    Ok(Loaded::One(Box::new(LoadedPackage {
-        dependencies: rockspec.iter().flat_map(|r| r.dependencies.clone()).collect(),
-        oddities: rockspec.iter().flat_map(|r| r.oddities.clone()).collect(),
-        origins: chosen.origins,
-        package,
-    })))
 }

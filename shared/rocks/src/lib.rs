@@ -1,6 +1,6 @@
 //! The formats and rules of LuaRocks: versions, manifests, and the choice of one version for each rock.
 //!
-//! The crate is pure. `kctl/src/rocks` talks to the servers.
+//! The crate is pure. `kctl-source` talks to the servers.
 
 #![deny(clippy::disallowed_methods)]
 

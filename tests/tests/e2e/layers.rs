@@ -5,12 +5,13 @@ use std::process::Command;
 use serde_json::Value;
 
 /// Each crate of the product with the others that it may depend on, as in ARCHITECTURE.md.
-const LAYERS: [(&str, &[&str]); 9] = [
+const LAYERS: [(&str, &[&str]); 10] = [
     ("shared", &[]),
     ("kong-config", &["shared"]),
     ("package", &["shared"]),
     ("rocks", &["shared", "package"]),
     ("net", &["shared"]),
+    ("source", &["shared", "package", "rocks", "net"]),
     ("core", &["shared"]),
     ("control-plane", &["shared", "kong-config", "package", "net", "core"]),
     ("node-agent", &["shared", "kong-config", "package", "net"]),
@@ -44,5 +45,8 @@ fn crates_depend_only_on_their_lower_layers() {
     for heavy in ["rustls", "reqwest", "clap", "zip", "tar"] {
         let is_used = ["shared", "core"].into_iter().any(|name| dependencies(name).contains(&heavy));
         assert!(!is_used, "the state machine depends on {heavy}");
+    }
+    for terminal in ["clap", "indicatif"] {
+        assert!(!dependencies("source").contains(&terminal), "kctl-source depends on {terminal}");
     }
 }

@@ -9,18 +9,17 @@ use kctl_rocks::{Requirement, RockVersion};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{PluginView, RockOrigin};
+use kctl_source::{Options, PluginChoice, Reference, Request, Servers, find_installed};
 use serde::Serialize;
 
 use super::files::Files;
-use crate::cli::{FlowArgs, RocksArgs, ServerArgs, SourceArgs, WatchArgs};
+use crate::cli::{FlowArgs, ServerArgs, WatchArgs};
 use crate::commands::CommandContext;
 use crate::commands::change::group_name;
 use crate::commands::install::{InstallOptions, ResolvedPlugin, resolve, roll_out};
 use crate::commands::read::group_plugins;
-use crate::commands::rocks::find_installed;
-use crate::commands::source::{Destination, PluginChoice, SourceRequest};
+use crate::commands::source::{Destination, Terminal};
 use crate::fail::Outcome;
-use crate::rocks::{Reference, Servers};
 
 /// A plugin to install before its configurations.
 #[derive(Clone, Debug, Serialize)]
@@ -60,7 +59,7 @@ pub async fn missing(
     let group = group_name(&files.request.group);
     let installed = group_plugins(ctx, group).await?;
     let destination = Destination { cluster: Some((ctx, group)), kong: None, may_ask: false };
-    for (entries, request) in requests(files, &installed, servers).await? {
+    for (entries, request) in requests(files, &installed, &servers.rocks_servers).await? {
         for plugin in resolve(request, &destination, None).await? {
             let package = &plugin.loaded.package;
             let by_rock = |wanted: &&&PluginRequirement| {
@@ -94,13 +93,10 @@ pub async fn missing(
 async fn requests<'a>(
     files: &'a Files,
     installed: &[PluginView],
-    servers: &ServerArgs,
-) -> Outcome<Vec<(Vec<&'a PluginRequirement>, SourceRequest)>> {
-    let args = SourceArgs {
-        rocks: RocksArgs { servers: servers.clone(), ..RocksArgs::default() },
-        ..SourceArgs::default()
-    };
-    let empty = || (Vec::new(), SourceRequest::new(args.clone(), Vec::new()));
+    servers: &[String],
+) -> Outcome<Vec<(Vec<&'a PluginRequirement>, Request)>> {
+    let options = Options { servers: servers.to_vec(), ..Options::default() };
+    let empty = || (Vec::new(), Request::new(options.clone(), Vec::new()));
     let (mut requests, mut shared, mut rocks) = (Vec::new(), None, BTreeMap::new());
     for wanted in &files.plugins {
         let present = find_installed(installed, &wanted.name);
@@ -118,7 +114,7 @@ async fn requests<'a>(
             Reference::Rock(rock) => *rocks.entry(rock.name.clone()).or_insert_with(|| rock.clone()) == *rock,
             Reference::Path(path) => {
                 (path.is_dir() || path.extension().is_some_and(|e| e == "rock" || e == "rockspec"))
-                    && Servers::open(servers)?.is_named()
+                    && Servers::open(servers, &Terminal)?.is_named()
             }
             Reference::Url(_) => false,
         };
@@ -173,12 +169,12 @@ fn reference_of(wanted: &PluginRequirement, found: Option<&RockOrigin>) -> Outco
 async fn rock_of(
     wanted: &PluginRequirement,
     present: Option<&PluginView>,
-    servers: &ServerArgs,
+    servers: &[String],
 ) -> Outcome<RockOrigin> {
     if let Some(origin) = present.and_then(|plugin| plugin.origin.clone()) {
         return Ok(origin);
     }
-    let found = Servers::open(servers)?.rock_for_plugin(&wanted.name, present.is_some()).await?;
+    let found = Servers::open(servers, &Terminal)?.rock_for_plugin(&wanted.name, present.is_some()).await?;
     found.ok_or_else(|| {
         let message =
             format!("{}: {} is not installed, and the file names no source", wanted.place, wanted.name);

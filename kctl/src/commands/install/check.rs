@@ -1,6 +1,6 @@
 //! The second step of an install: finds what Kong or the control plane would reject, before anything is uploaded.
 
-use kctl_package::{KnownKong, LoadedPackage, Package};
+use kctl_package::{KnownKong, LoadedPackage, OtherRelease, Package, clashes};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
@@ -12,7 +12,7 @@ use crate::commands::read::{group_kongs, group_nodes, group_plugins};
 use crate::commands::{CommandContext, sign, source};
 use crate::fail::Outcome;
 use crate::instance::Changes;
-use crate::lint::{KongTarget as Kong, OtherRelease, clashes};
+use crate::lint::KongTarget as Kong;
 
 pub(super) struct CheckedPlugin {
     pub package: Package,

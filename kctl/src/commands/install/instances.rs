@@ -4,8 +4,8 @@ use kctl_package::{LoadedPackage, Package};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{InstallRequest, PluginView};
+use kctl_source::Source;
 
-use crate::cli::SourceArgs;
 use crate::commands::change::group_name;
 use crate::commands::read::group_plugins;
 use crate::commands::{CommandContext, catalogue, release};
@@ -17,11 +17,11 @@ use crate::instance::{self, Changes};
 /// `INSTANCE_NAME_TAKEN`.
 pub(super) async fn as_upgrade(
     ctx: &CommandContext,
-    source: &SourceArgs,
+    source: &Source,
     loaded: LoadedPackage,
     request: &InstallRequest,
 ) -> Result<LoadedPackage, Fault> {
-    if source.instance.is_none() {
+    if source.options.choice.instance.is_none() {
         return Ok(loaded);
     }
     let (name, group) = (loaded.package.plugin.as_str(), group_name(&request.group));
@@ -50,23 +50,24 @@ pub(super) async fn as_upgrade(
 /// With `--as` and without `--priority`, gives the plugin the priority that the installed instance was given. Otherwise an
 /// upgrade would change the order of plugins.
 pub fn keep_priority(
-    source: &SourceArgs,
+    source: &Source,
     loaded: LoadedPackage,
     installed: &Package,
 ) -> Result<LoadedPackage, Fault> {
-    if source.instance.is_none() || Changes::of(&loaded.package).priority.is_some() {
+    if source.options.choice.instance.is_none() || Changes::of(&loaded.package).priority.is_some() {
         return Ok(loaded);
     }
-    Ok(instance::make(loaded, None, Changes::of(installed).priority)?)
+    instance::make(loaded, None, Changes::of(installed).priority)
 }
 
 /// Gives the release a version of its own if the catalogue has its version with another priority, but equal sources.
 pub(super) async fn avoid_version_conflict(
     ctx: &CommandContext,
-    source: &SourceArgs,
+    source: &Source,
     package: &mut Package,
 ) -> Result<(), Fault> {
-    let Some(priority) = Changes::of(package).priority.filter(|_| source.as_version.is_none()) else {
+    let Some(priority) = Changes::of(package).priority.filter(|_| source.options.choice.as_version.is_none())
+    else {
         return Ok(());
     };
     let same_version = catalogue::with_version(ctx, package.plugin.as_str(), &package.version).await;

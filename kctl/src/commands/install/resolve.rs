@@ -2,16 +2,16 @@
 
 use kctl_package::LoadedPackage;
 use kctl_shared::codes::Code;
+use kctl_source::{Fetched, Request, Source};
 
-use crate::cli::SourceArgs;
-use crate::commands::source::{self, Destination, Fetched, NewLock, SourceRequest};
+use crate::commands::source::{self, Destination, NewLock, Terminal};
 use crate::fail::{CliError, Outcome};
 
 /// A packed plugin, held in memory.
 #[derive(Debug)]
 pub struct ResolvedPlugin {
     /// Where it came from. Its signature may be beside it.
-    pub source: SourceArgs,
+    pub source: Source,
     pub loaded: LoadedPackage,
     /// The lock to write once the install has succeeded.
     pub lock: Option<NewLock>,
@@ -19,11 +19,11 @@ pub struct ResolvedPlugin {
 
 /// Packs every plugin of the request. `for_one_plugin`: an option of the command that excludes several.
 pub async fn resolve(
-    request: SourceRequest,
+    request: Request,
     destination: &Destination<'_>,
     for_one_plugin: Option<&str>,
 ) -> Outcome<Vec<ResolvedPlugin>> {
-    let mut fetched = Fetched::new(request.replacing(destination).await?).await?;
+    let mut fetched = Fetched::new(request.replacing(destination).await?, &Terminal).await?;
 
     let mut sources = fetched.each_plugin()?;
     if let Some(option) = for_one_plugin.filter(|_| sources.len() > 1) {
@@ -34,7 +34,7 @@ pub async fn resolve(
         ));
     }
 
-    let mut lock = fetched.add_dependencies(&mut sources, destination).await?;
+    let mut lock = source::add_dependencies(&mut fetched, &mut sources, destination).await?;
     let pack = |source| Ok(ResolvedPlugin { loaded: source::take(&source)?, source, lock: lock.take() });
     sources.into_iter().map(pack).collect()
 }

@@ -2,18 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
+use kctl_package::LoadOptions;
 use kctl_rocks::{LockedRock, bundle};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_source::{Fetched, Reference, Request, Source};
 use serde::Serialize;
 
-use crate::cli::{BundleArgs, SourceArgs};
-use crate::commands::pack;
-use crate::commands::source::{self, Destination, Fetched, NewLock, SourceRequest};
+use crate::cli::BundleArgs;
+use crate::commands::source::{self, Destination, NewLock, Terminal};
 use crate::fail::Outcome;
+use crate::file;
 use crate::output::Printer;
-use crate::rocks::Reference;
 
 #[derive(Serialize)]
 struct BundleOutput {
@@ -25,12 +26,11 @@ struct BundleOutput {
 
 pub async fn bundle(printer: &Printer, args: BundleArgs) -> Outcome {
     let references = Reference::parse_all(args.names.iter().map(Path::new), name)?;
-    let options = SourceArgs { rocks: args.rocks, ..SourceArgs::default() };
-    let mut fetched = Fetched::new(SourceRequest::new(options, references)).await?;
+    let mut fetched = Fetched::new(Request::new(args.rocks.options(), references), &Terminal).await?;
 
     let mut plugins = fetched.each_plugin()?;
     let destination = Destination { cluster: None, kong: args.kong, may_ask: false };
-    let new_lock = fetched.add_dependencies(&mut plugins, &destination).await?;
+    let new_lock = source::add_dependencies(&mut fetched, &mut plugins, &destination).await?;
     plugins.iter().try_for_each(check)?;
 
     // A rockspec and its sources have become one source rock.
@@ -46,7 +46,7 @@ pub async fn bundle(printer: &Printer, args: BundleArgs) -> Outcome {
     let first = &fetched.rocks[0].entry;
     let file = args.file.unwrap_or_else(|| format!("{}-{}.bundle.tar", first.name, first.version).into());
     let bytes = bundle::write(&lock, files, file.extension().is_some_and(|e| e == "gz" || e == "tgz"))?;
-    pack::write(&file, &bytes, "--file")?;
+    file::write(&file, &bytes, "--file")?;
     new_lock.as_ref().map_or(Ok(()), NewLock::save)?;
 
     let written = BundleOutput { file, size: bytes.len(), sha256: Digest::of(&bytes), rocks: lock.rocks };
@@ -70,11 +70,9 @@ fn name(word: &Path) -> Result<Reference, Fault> {
 }
 
 /// Finds now what would fail on the machine without a network. Options of the install decide the rest.
-fn check(plugin: &SourceArgs) -> Outcome {
-    let plugin = SourceArgs { allow_native: true, allow_shadow: true, ..plugin.clone() };
-    let options = source::options(&plugin)?;
-    match source::with_more(&plugin, &options, source::read(&plugin, &options)) {
-        Err(e) if e.code != Code::MULTIPLE_PLUGINS => Err(e.into()),
+fn check(plugin: &Source) -> Result<(), Fault> {
+    match plugin.pack(&LoadOptions { allow_native: true, allow_shadow: true, ..plugin.load_options()? }) {
+        Err(e) if e.code != Code::MULTIPLE_PLUGINS => Err(e),
         _ => Ok(()),
     }
 }

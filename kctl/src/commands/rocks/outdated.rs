@@ -7,14 +7,15 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{PluginView, RockOrigin};
+use kctl_source::{Offer, Servers};
 use serde::Serialize;
 
 use crate::cli::OutdatedArgs;
 use crate::commands::CommandContext;
 use crate::commands::read::all_plugins;
+use crate::commands::source::Terminal;
 use crate::fail::Outcome;
 use crate::output::Table;
-use crate::rocks::{Offer, Servers};
 
 #[derive(Serialize)]
 struct Outdated {
@@ -28,19 +29,11 @@ struct Outdated {
     pinned: String,
 }
 
-/// Finds a plugin by its own name, else by the name of its rock.
-pub fn find_installed<'a>(plugins: &'a [PluginView], name: &str) -> Option<&'a PluginView> {
-    let rock = Requirement::any(name);
-    let by_rock =
-        || plugins.iter().find(|plugin| plugin.origin.iter().any(|origin| rock.accepts(&origin.rock)));
-    plugins.iter().find(|plugin| plugin.name == name).or_else(by_rock)
-}
-
 pub async fn outdated(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
     let mut plugins = all_plugins(&ctx.client).await?;
     plugins.retain(|plugin| args.group.as_ref().is_none_or(|group| *group == plugin.group));
 
-    let mut servers = Servers::open(&args.servers)?;
+    let mut servers = Servers::open(&args.servers.rocks_servers, &Terminal)?;
     let (mut rows, mut current, mut failure) = (Vec::new(), 0, None);
     for plugin in &plugins {
         match newest(plugin, &mut servers).await {

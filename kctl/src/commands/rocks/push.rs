@@ -7,13 +7,14 @@ use kctl_rocks::{MANIFESTS, Manifest, RockFile};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
+use kctl_source::{Server, describe, is_rockspec};
 use serde::Serialize;
 
 use crate::cli::PushArgs;
-use crate::commands::pack;
 use crate::fail::Outcome;
+use crate::file;
+use crate::lint::SandboxEvaluator;
 use crate::output::Printer;
-use crate::rocks::{self, Server};
 
 /// The manifests that every server gets. The others are updated only where they exist.
 const REQUIRED: [&str; 2] = ["manifest-5.1", "manifest"];
@@ -54,11 +55,11 @@ pub fn push(printer: &Printer, args: &PushArgs) -> Outcome {
 
     // Files come first, so that a manifest never lists a missing one.
     for (file, bytes) in &rocks {
-        pack::write(&directory.join(file.to_string()), bytes, "--to")?;
+        file::write(&directory.join(file.to_string()), bytes, "--to")?;
     }
     for (name, manifest) in &mut manifests {
         rocks.iter().for_each(|(file, _)| manifest.add(file));
-        pack::write(&directory.join(&name), &manifest.write(name)?, "--to")?;
+        file::write(&directory.join(&name), &manifest.write(name)?, "--to")?;
     }
     print(printer, &rocks, &Server::directory(directory).label)
 }
@@ -82,12 +83,12 @@ fn read(path: &Path) -> Result<(RockFile, Vec<u8>), Fault> {
             .hint("`kctl plugin pack PATH` writes a rock")
     };
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    if path.is_dir() || !(name.ends_with(".rock") || rocks::is_rockspec(path)) {
+    if path.is_dir() || !(name.ends_with(".rock") || is_rockspec(path)) {
         return Err(not_a_rock());
     }
 
-    let info = rocks::describe(path)?;
-    let ending = match (rocks::is_rockspec(path), RockFile::parse(&name)) {
+    let info = describe(path, &SandboxEvaluator)?;
+    let ending = match (is_rockspec(path), RockFile::parse(&name)) {
         (true, _) => "rockspec".to_owned(),
         (false, Some(file)) => format!("{}.rock", file.arch),
         (false, None) if kctl_package::is_built_rock(path)? => "all.rock".to_owned(),

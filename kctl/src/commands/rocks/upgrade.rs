@@ -1,21 +1,21 @@
 //! `kctl plugin upgrade`: an install whose sources and options come from the installed plugins.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use kctl_rocks::{Requirement, RockVersion};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginView;
+use kctl_source::{Offer, Options, PluginChoice, Reference, Request, Servers, find_installed};
 
-use super::outdated::{find_installed, order, origin_of, release_version};
+use super::outdated::{order, origin_of, release_version};
 use crate::cli::{InstallArgs, SourceArgs};
 use crate::commands::change::group_name;
 use crate::commands::read::{get_plugin, group_plugins};
-use crate::commands::source::{PluginChoice, SourceRequest};
+use crate::commands::source::Terminal;
 use crate::commands::{CommandContext, config, release};
 use crate::fail::{CliError, Outcome};
 use crate::instance::Changes;
-use crate::rocks::{Offer, Reference, Servers};
 
 pub async fn upgrade(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
     if args.source.instance.is_some() || args.source.name.is_some() {
@@ -38,8 +38,8 @@ pub async fn upgrade(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
         installed.push(get_plugin(ctx, &name, &group).await?);
     }
 
-    let mut servers = Servers::open(&args.source.rocks.servers)?;
-    let mut request = SourceRequest::new(args.source.clone(), Vec::new()).renewing_lock();
+    let mut servers = Servers::open(&args.source.rocks.servers.rocks_servers, &Terminal)?;
+    let mut request = Request::new(Options { renews_lock: true, ..args.source.options() }, Vec::new());
     let (mut plugins, mut current) = (Vec::new(), Vec::new());
     for (reference, plugin) in words(&args.source, &installed)? {
         let (Reference::Rock(named), Some(plugin)) = (&reference, plugin) else {
@@ -99,8 +99,7 @@ fn words<'a>(
     installed: &'a [PluginView],
 ) -> Result<Vec<(Reference, Option<&'a PluginView>)>, Fault> {
     let mut plugins = Vec::new();
-    let all = std::iter::once(&source.reference).chain(&source.dependencies).map(PathBuf::as_path);
-    let references = Reference::parse_all(all, |word| {
+    let references = Reference::parse_all(source.words(), |word| {
         let plugin = find_installed(installed, &without_version(word));
         plugins.push(plugin);
         match plugin.map(|_| Reference::rock(&word.to_string_lossy())).transpose()?.flatten() {

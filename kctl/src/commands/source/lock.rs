@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use kctl_rocks::Lock;
 
-use crate::commands::pack;
 use crate::fail::Outcome;
+use crate::file;
 
 #[derive(Debug)]
 pub struct NewLock {
@@ -16,11 +16,11 @@ pub struct NewLock {
 impl NewLock {
     /// Checks that the lock's directory can be written, before the command changes anything.
     pub fn check(&self) -> Outcome {
-        pack::beside(&self.path, "--lock").map(drop)
+        file::beside(&self.path, "--lock").map(drop)
     }
 
     pub fn save(&self) -> Outcome {
-        pack::write(&self.path, self.lock.text().as_bytes(), "--lock")?;
+        file::write(&self.path, self.lock.text().as_bytes(), "--lock")?;
         eprintln!("✔ locked     {}", self.path.display());
         Ok(())
     }

@@ -2,17 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use kctl_package::RockContents;
-use kctl_rocks::{KongRocks, Provided, Requirement, Root};
+use kctl_rocks::Requirement;
 use kctl_shared::plural;
+use kctl_source::{Fetched, Resolution, Rock, Servers};
 
 use crate::output::render;
-use crate::rocks::{Rock, Servers};
 
 /// Lines about the dependencies that are not packed.
-pub(super) fn on_nodes(names: &[&String], provided: &Provided, kongs: &[KongRocks]) -> Vec<String> {
+fn on_nodes(Resolution { on_nodes, provided, kongs, .. }: &Resolution) -> Vec<String> {
     let mut lines = Vec::new();
-    for name in names.iter().filter(|name| name.as_str() != "lua") {
+    for name in on_nodes.iter().filter(|name| name.as_str() != "lua") {
         for provider in provided.providers(name) {
             lines.push(match &provider.version {
                 Some(version) => format!("  provided   {name} {version} by {}", provider.label),
@@ -34,7 +33,7 @@ pub(super) fn on_nodes(names: &[&String], provided: &Provided, kongs: &[KongRock
 }
 
 /// Lines about the dependencies `USER/NAME` for which a rock of that name stands in.
-pub(super) fn unknown_owners(roots: &[Root], rocks: &[Rock], provided: &Provided) -> BTreeSet<String> {
+fn unknown_owners(Resolution { roots, provided, .. }: &Resolution, rocks: &[Rock]) -> BTreeSet<String> {
     let of_rocks = rocks.iter().flat_map(|rock| rock.requirements().unwrap_or_default());
     let all = roots.iter().flat_map(|root| root.requirements.clone()).chain(of_rocks);
     let line = |wanted: Requirement| {
@@ -43,13 +42,8 @@ pub(super) fn unknown_owners(roots: &[Root], rocks: &[Rock], provided: &Provided
     all.filter(|wanted| provided.has_unknown_owner(wanted)).map(line).collect()
 }
 
-/// A line for a library with files that a release cannot hold.
-pub(super) fn left_out(rock: &Rock, contents: &RockContents) -> Option<String> {
-    let files = Some(contents.left_out.join(", ")).filter(|files| !files.is_empty())?;
-    Some(format!("▲ left out   {files} of {}: kctl packs only the Lua files of a library", rock.label()))
-}
-
-pub(super) fn print(rocks: &[Rock], notes: &[String], servers: &Servers) {
+pub(super) fn print(fetched: &Fetched, resolution: &Resolution) {
+    let rocks = &fetched.rocks;
     if rocks.is_empty() {
         return;
     }
@@ -75,8 +69,13 @@ pub(super) fn print(rocks: &[Rock], notes: &[String], servers: &Servers) {
             .map_or_else(|| source.sha256.to_string(), |commit| format!("commit {commit}"));
         eprintln!("  sources    {}: {}   {identity}", rock.entry.name, source.url);
     }
-    notes.iter().for_each(|line| eprintln!("{line}"));
-    rocks.iter().filter_map(|rock| also_elsewhere(rock, servers)).for_each(|line| eprintln!("{line}"));
+
+    for (rock, files) in &resolution.left_out {
+        eprintln!("▲ left out   {} of {rock}: kctl packs only the Lua files of a library", files.join(", "));
+    }
+    let elsewhere = rocks.iter().filter_map(|rock| also_elsewhere(rock, fetched.servers()));
+    let notes = on_nodes(resolution).into_iter().chain(unknown_owners(resolution, rocks));
+    notes.chain(elsewhere).for_each(|line| eprintln!("{line}"));
 }
 
 /// A line for a rock that another server has too.

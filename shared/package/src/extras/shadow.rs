@@ -9,7 +9,7 @@ use super::super::KnownKong;
 use super::super::error::shown;
 
 /// The oldest version that is still in use, and the newest.
-const IN_USE: [(u16, u16); 2] = [(2, 8), (3, 9)];
+const IN_USE: [(u16, u16); 2] = [(2, 8), KnownKong::NEWEST];
 
 /// The name under which Lua finds the file.
 pub fn module_name(path: &str) -> String {

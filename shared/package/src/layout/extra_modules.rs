@@ -10,7 +10,7 @@ use super::super::lua::Scan;
 use super::super::path;
 use super::super::rockspec::Rockspec;
 use super::super::tree::{Body, Node, Tree};
-use super::super::{KnownKong, extras};
+use super::super::{check, extras};
 use super::search::Search;
 use super::{Files, Listing, MARKS};
 
@@ -24,40 +24,35 @@ pub(super) struct OwnFiles<'a> {
     pub root: Option<&'a str>,
 }
 
-#[derive(Debug, Default)]
-pub(super) struct ExtraModules {
-    pub files: Files,
-    /// (path below a Lua root, path in the tree)
-    pub listing: Listing,
-    /// Paths in the tree of modules that a release cannot hold.
-    pub unfit: Vec<String>,
+#[derive(Clone, Debug)]
+pub(crate) struct ExtraModule {
+    /// Below a Lua root.
+    pub path: String,
+    /// Its path in the tree.
+    pub from: String,
+    pub bytes: Vec<u8>,
 }
 
+/// Returns the modules that a release can hold, and the paths in the tree of all modules.
 pub(super) fn find(
     tree: &Tree,
     search: &Search,
     own: &OwnFiles<'_>,
     spec: Option<&Rockspec>,
-    kongs: Option<&[KnownKong]>,
-) -> ExtraModules {
+) -> (Vec<ExtraModule>, Vec<String>) {
     let source = Source { tree, own };
     let mut candidates = source.given(search, spec);
     let required = source.required(&mut candidates);
-    let mut beside = ExtraModules::default();
-    for (module, (from, bytes)) in candidates {
-        let fits = extras::fits(own.plugin, &module).is_ok()
-            && kongs.is_none_or(|kongs| !extras::is_on_all(&module, kongs))
-            // Modules that the code requires are checked like the plugin's own files, with an error if they are
-            // invalid.
-            && (required.contains(&module) || extras::sound(&module, bytes).is_ok());
-        if fits {
-            beside.files.push((module.clone(), bytes.to_vec()));
-            beside.listing.push((module, from));
-        } else {
-            beside.unfit.push(from);
-        }
-    }
-    beside
+
+    let all = candidates.values().map(|(from, _)| from.clone()).collect();
+    // Modules that the code requires are checked like the plugin's own files, with an error if they are invalid.
+    candidates.retain(|path, (_, bytes)| {
+        extras::fits(own.plugin, path).is_ok()
+            && (required.contains(path) || check::extra(path, bytes).is_ok())
+    });
+    let module =
+        |(path, (from, bytes)): (String, (String, &[u8]))| ExtraModule { path, from, bytes: bytes.to_vec() };
+    (candidates.into_iter().map(module).collect(), all)
 }
 
 /// Path below a Lua root -> (path in the tree, content).

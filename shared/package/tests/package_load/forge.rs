@@ -6,9 +6,7 @@ use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use kctl_package::{
-    Evaluator, Key, LoadOptions, Loaded, Package, RockspecGlobals, Value, load, load_all_about, refused,
-};
+use kctl_package::{Evaluator, Key, LoadOptions, Package, RockspecGlobals, Value, load, read, refused};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
@@ -36,10 +34,7 @@ pub fn load_bytes(name: &str, bytes: &[u8], options: &LoadOptions) -> Result<Pac
 
 /// The names of the plugins in a directory that has several.
 pub fn plugins_in(path: &Path) -> Vec<String> {
-    match load_all_about(path, &LoadOptions::default(), &Lua).unwrap() {
-        Loaded::Several(names) => names,
-        Loaded::One(one) => panic!("it has only {}", one.package.plugin),
-    }
+    read(path, &LoadOptions::default(), &Lua).unwrap().several().unwrap().to_vec()
 }
 
 /// Runs rockspecs like kctl, but in this process: these tests are about what is made of the result.

@@ -1,6 +1,6 @@
 //! Common layouts of repositories, and the plugin and files that each gives.
 
-use kctl_package::{LoadOptions, load, load_all_about};
+use kctl_package::{LoadOptions, load, read};
 use kctl_shared::codes::Code;
 
 use crate::forge::plugins_in;
@@ -144,7 +144,8 @@ fn dependencies_and_extra_modules_of_a_rockspec_are_reported() {
     );
     let files = [(SPEC, spec.as_str()), ("kong/plugins/probe/handler.lua", HANDLER), ("lib/resty.lua", "")];
     write_tree(dir.path(), &files.map(|(p, t)| (p.to_owned(), t.as_bytes().to_vec())));
-    let loaded = load_all_about(dir.path(), &LoadOptions::default(), &Lua).unwrap().one().unwrap();
+    let options = LoadOptions::default();
+    let loaded = read(dir.path(), &options, &Lua).unwrap().pack(&options).unwrap();
     assert_eq!(loaded.dependencies, ["lua-resty-http ~> 0.11"]);
     assert_eq!(loaded.package.extras[0].entry.path, "resty/probe.lua");
     assert!(loaded.origins.contains(&("resty/probe.lua".into(), "lib/resty.lua".into())));

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use kctl_package::limits::MAX_COMPRESSED;
 use tokio::process::Command;
 
-use crate::download;
+use crate::{Host, download};
 
 /// Prefixes of `source.url`, and what git gets in their place. GitHub no longer answers `git://`.
 const SCHEMES: [(&str, &str); 6] = [
@@ -52,6 +52,7 @@ impl Repository {
         &self,
         reference: Option<&str>,
         locked: Option<&str>,
+        host: &dyn Host,
     ) -> Result<(String, Files), String> {
         let folder = tempfile::tempdir().map_err(|e| e.to_string())?;
         let git = async |args: &[&str]| self.git(folder.path(), args).await;
@@ -76,7 +77,7 @@ impl Repository {
         if folder.path().join(".gitmodules").exists()
             && let Err(why) = git(&["submodule", "--quiet", "update", "--init", "--recursive"]).await
         {
-            eprintln!("▲ skipped    the submodules of {}: {why}", self.shown());
+            host.skipped(&format!("the submodules of {}: {why}", self.shown()));
         }
 
         let name = self.url.trim_end_matches('/').rsplit(['/', ':']).next().unwrap_or_default();

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! server ── manifests, cached ──▶ index ──▶ servers ── which file, from where ──▶ catalog ── checks the lock ──▶ a rock on disk
-//!                                              └── failure: when to go on            └── sources: a rockspec's `source.url`
+//!                                              └── failure: when to go on            └── rockspec: its `source.url`
 //! ```
 
 mod cache;
@@ -10,12 +10,10 @@ mod catalog;
 mod failure;
 mod git;
 mod index;
-mod reference;
+mod rockspec;
 mod server;
 mod servers;
-mod sources;
 
 pub use catalog::{Catalog, LockFile, Published, Rock, describe, is_rockspec, origin, requirements};
-pub use reference::Reference;
 pub use server::Server;
-pub use servers::{Offer, PUBLIC, Servers};
+pub use servers::{Config, Offer, PUBLIC, Servers};

@@ -5,6 +5,7 @@ use kctl_rocks::{MANIFESTS, Manifest, Requirement, RockFile};
 
 use super::failure::{Failure, Kind};
 use super::server::Server;
+use crate::Host;
 use crate::download::Downloader;
 
 #[derive(Debug, Default)]
@@ -44,9 +45,9 @@ impl Index {
     }
 
     /// Warns of the failure, once.
-    pub fn report(&mut self) {
+    pub fn report(&mut self, host: &dyn Host) {
         if let Some(failure) = self.failure.as_ref().filter(|_| !self.is_reported) {
-            failure.warn();
+            host.skipped(&failure.fault.message);
             self.is_reported = true;
         }
     }

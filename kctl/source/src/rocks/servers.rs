@@ -5,7 +5,7 @@
 //! server that it came from.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kctl_package::limits::MAX_COMPRESSED;
 use kctl_rocks::{Manifest, Requirement, RockFile, full_name};
@@ -16,15 +16,29 @@ use kctl_shared::proto::v1::RockOrigin;
 use super::failure::{Failure, Kind};
 use super::index::Index;
 use super::server::Server;
-use crate::cli::ServerArgs;
-use crate::context;
+use crate::Host;
 use crate::download::{self, Credentials, Downloader};
 
 pub const PUBLIC: &str = "https://luarocks.org";
 
+/// What the user's configuration says about rocks servers.
+#[derive(Debug)]
+pub struct Config {
+    /// They replace the public server.
+    pub servers: Vec<String>,
+    /// URL of a server → file with its password or token.
+    pub credentials: BTreeMap<String, PathBuf>,
+    /// Relative paths start here.
+    pub directory: PathBuf,
+    /// The error of a configuration that exists but cannot be read. It may name servers.
+    pub unreadable: Option<Fault>,
+}
+
 #[derive(Debug)]
 pub struct Servers {
-    pub http: Downloader,
+    pub(crate) host: &'static dyn Host,
+    pub(crate) http: Downloader,
+    unreadable: Option<Fault>,
     list: Vec<Server>,
     choice: Choice,
     /// By the name of the rock, without its namespace.
@@ -80,25 +94,24 @@ impl Servers {
     ///
     /// # Errors
     /// `CONFIG_INVALID`, `ADDRESS_INVALID`.
-    pub fn open(args: &ServerArgs) -> Result<Self, Fault> {
-        let (config, directory) = (context::rocks()?, context::directory());
-        let credential = |(server, file): (&String, &std::path::PathBuf)| {
+    pub fn open(named: &[String], host: &'static dyn Host) -> Result<Self, Fault> {
+        let Config { servers, credentials, directory, unreadable } = host.config()?;
+        let credential = |(server, file): (&String, &PathBuf)| {
             let url = download::url(server).or_else(|| download::url(&format!("https://{server}")));
             let invalid = || {
                 Fault::new(Code::CONFIG_INVALID, "a key of [rocks.credentials] is not the URL of a server")
             };
             Ok((url.ok_or_else(invalid)?, directory.join(file)))
         };
-        let credentials =
-            Credentials(config.credentials.iter().map(credential).collect::<Result<_, Fault>>()?);
+        let credentials = Credentials(credentials.iter().map(credential).collect::<Result<_, Fault>>()?);
 
-        let (choice, list) = match (&args.rocks_servers[..], &config.servers[..]) {
+        let (choice, list) = match (named, &servers[..]) {
             ([], []) => (Choice::Default, vec![Server::parse(PUBLIC, &directory)?]),
             ([], configured) => (Choice::Recorded, parse_all(configured, &directory)?),
             (given, _) => (Choice::CommandLine, parse_all(given, Path::new(""))?),
         };
-        let http = Downloader::new(credentials);
-        Ok(Self { http, list: distinct(list), choice, homes: BTreeMap::new(), indexes: BTreeMap::new() })
+        let (http, list) = (Downloader::new(credentials), distinct(list));
+        Ok(Self { host, http, unreadable, list, choice, homes: BTreeMap::new(), indexes: BTreeMap::new() })
     }
 
     /// Whether the user chose the servers.
@@ -194,7 +207,7 @@ impl Servers {
     /// Reads the manifests that may list a rock. Fails if it can read no manifest.
     async fn load(&mut self, wanted: &Requirement) -> Result<(), Fault> {
         // The public server must not stand in for servers that kctl cannot know.
-        if let Some(fault) = context::unreadable().filter(|_| !self.is_named()) {
+        if let Some(fault) = self.unreadable.clone().filter(|_| !self.is_named()) {
             return Err(fault);
         }
         while let Some(server) = self.reach(wanted).unread {
@@ -212,7 +225,7 @@ impl Servers {
 
     fn report(&mut self, wanted: &Requirement) {
         for server in self.route(wanted) {
-            self.indexes.get_mut(&server.address()).into_iter().for_each(Index::report);
+            self.indexes.get_mut(&server.address()).into_iter().for_each(|index| index.report(self.host));
         }
     }
 
@@ -386,7 +399,7 @@ impl Servers {
             let name = offer.file.to_string();
             match offer.server.file(&self.http, &name, MAX_COMPRESSED).await {
                 Ok(bytes) => {
-                    failures.iter().for_each(|(_, failure)| failure.warn());
+                    failures.iter().for_each(|(_, failure)| self.host.skipped(&failure.fault.message));
                     return Ok((offer, bytes));
                 }
                 Err(Failure { kind: Kind::Unclear | Kind::Refused, fault }) => return Err(fault),

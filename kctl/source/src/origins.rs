@@ -4,7 +4,15 @@ use kctl_rocks::Requirement;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{PluginView, RockOrigin};
 
-use crate::rocks::Servers;
+use crate::{PluginChoice, Servers};
+
+/// Finds a plugin by its own name, else by the name of its rock.
+pub fn find_installed<'a>(plugins: &'a [PluginView], name: &str) -> Option<&'a PluginView> {
+    let rock = Requirement::any(name);
+    let by_rock =
+        || plugins.iter().find(|plugin| plugin.origin.iter().any(|origin| rock.accepts(&origin.rock)));
+    plugins.iter().find(|plugin| plugin.name == name).or_else(by_rock)
+}
 
 /// What is known about the servers of earlier installs.
 #[derive(Debug, Default)]
@@ -12,13 +20,18 @@ pub(super) struct Origins {
     /// The plugins of the group.
     pub installed: Vec<PluginView>,
     /// The plugin that the command replaces, if it says so.
-    pub target: Option<String>,
+    target: Option<String>,
     /// Origins that count if the cluster has none: the rock that was found for an installed plugin, then those of a lock that
     /// the command rewrites.
     pub others: Vec<RockOrigin>,
 }
 
 impl Origins {
+    /// Says which plugin the next rock replaces.
+    pub fn aim_at(&mut self, choice: &PluginChoice) {
+        self.target = choice.instance.clone().or(choice.name.clone());
+    }
+
     /// Binds a rock that the command names to its origin.
     pub fn bind_rock(&self, wanted: &Requirement, servers: &mut Servers) -> Result<(), Fault> {
         if servers.is_from_command_line() {

@@ -12,6 +12,7 @@ use reqwest::Url;
 
 use super::git::Repository;
 use super::server::{self, Server};
+use crate::Host;
 use crate::download::{self, Downloader};
 
 /// The endings by which LuaRocks and kctl recognize the sources in a rock.
@@ -24,6 +25,7 @@ pub struct Rockspec<'a> {
     pub source: &'a RockSource,
     /// Where the rockspec came from.
     pub server: &'a Server,
+    pub host: &'a dyn Host,
 }
 
 impl Rockspec<'_> {
@@ -56,8 +58,8 @@ impl Rockspec<'_> {
             self.local_directory()?;
         }
         let url = repository.shown();
-        eprintln!("… fetching   {url}");
-        let checkout = repository.check_out(self.source.reference.as_deref(), commit).await;
+        self.host.fetching(&url);
+        let checkout = repository.check_out(self.source.reference.as_deref(), commit, self.host).await;
         let (commit, files) = checkout.map_err(|why| self.failed(&format!("{url}: {why}")))?;
         let rock = self.pack(files)?;
         let sha256 = Digest::of(&rock);
@@ -68,7 +70,7 @@ impl Rockspec<'_> {
     async fn archive(&self, http: &Downloader) -> Result<(String, Vec<u8>), Fault> {
         let (text, limit) = (&self.source.url, MAX_INNER);
         if let Some(url) = download::url(text) {
-            eprintln!("… fetching   {}", download::shown(&url));
+            self.host.fetching(&download::shown(&url));
             let answer = http.file(&url, limit).await.map_err(|fault| {
                 let hint = if url.path().ends_with(".git") { self.cure(&url) } else { fault.hint };
                 Fault::new(fault.code, format!("{}: {}", self.file, fault.message)).hint(hint)

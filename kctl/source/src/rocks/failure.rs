@@ -40,10 +40,6 @@ impl From<Failure> for Fault {
 }
 
 impl Failure {
-    pub fn warn(&self) {
-        eprintln!("▲ skipped    {}", self.fault.message);
-    }
-
     /// The error of a command that must not go on from the `failed` server. `next` is `None` after the last server.
     pub fn stop(&self, http: &Downloader, failed: &Server, next: Option<&Server>) -> Option<Fault> {
         let is_dead_mirror = matches!(self.kind, Kind::Down | Kind::Missing) && !failed.has_credentials(http);

@@ -4,8 +4,9 @@
 
 use std::fmt;
 
-use kctl_package::Package;
 use kctl_shared::proto::v1::PluginView;
+
+use super::{Package, PackagedFile};
 
 /// A release to compare a plugin with: from the catalogue, or from the same command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,7 +19,7 @@ pub struct OtherRelease {
 
 impl From<&Package> for OtherRelease {
     fn from(package: &Package) -> Self {
-        let module = |f: &kctl_package::PackagedFile| (f.entry.path.clone(), f.entry.sha256.to_string());
+        let module = |f: &PackagedFile| (f.entry.path.clone(), f.entry.sha256.to_string());
         Self {
             plugin: package.plugin.to_string(),
             version: package.version.clone(),

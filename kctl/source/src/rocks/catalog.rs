@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use kctl_package::limits::{MAX_COMPRESSED, MAX_FILE_BYTES};
-use kctl_package::{RockContents, RockspecInfo, rockspec_of};
+use kctl_package::{Evaluator, RockContents, RockspecInfo, rockspec_of};
 use kctl_rocks::{Lock, LockedRock, Requirement, RockFile, RockVersion, split_name};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -13,10 +13,9 @@ use kctl_shared::proto::v1::RockOrigin;
 use tempfile::TempDir;
 
 use super::failure::Failure;
+use super::rockspec::Rockspec;
 use super::server::Server;
 use super::servers::{Offer, Servers};
-use super::sources::Rockspec;
-use crate::lint::SandboxEvaluator;
 
 #[derive(Debug)]
 pub struct Catalog {
@@ -48,7 +47,7 @@ pub struct Rock {
 }
 
 /// What a release takes from the rock that it is packed from.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Published {
     /// `None` for a development version, which does not identify the contents.
     pub version: Option<String>,
@@ -108,14 +107,18 @@ impl Rock {
     }
 
     /// Reads the modules of a complete rock.
-    pub fn contents(&self) -> Result<RockContents, Fault> {
-        RockContents::read(&self.path, &SandboxEvaluator).map_err(|e| in_file(&self.entry.file, e))
+    pub fn contents(&self, lua: &dyn Evaluator) -> Result<RockContents, Fault> {
+        RockContents::read(&self.path, lua).map_err(|e| in_file(&self.entry.file, e))
     }
 }
 
 impl Catalog {
     pub fn new(servers: Servers) -> Self {
         Self { servers, lock: None, rocks: BTreeMap::new(), folder: None }
+    }
+
+    pub fn lua(&self) -> &'static dyn Evaluator {
+        self.servers.host.lua()
     }
 
     /// A new directory that is deleted with the catalog.
@@ -187,10 +190,11 @@ impl Catalog {
             let offer = Offer { server: server.clone(), file: file.clone() };
             match read.map(|bytes| self.add(name, offer, &bytes)) {
                 Ok(Ok(rock)) => {
-                    failures.iter().for_each(Failure::warn);
-                    mismatch
-                        .iter()
-                        .for_each(|_| eprintln!("▲ skipped    a {file} that differs from {label}"));
+                    let host = self.servers.host;
+                    failures.iter().for_each(|failure| host.skipped(&failure.fault.message));
+                    if mismatch.is_some() {
+                        host.skipped(&format!("a {file} that differs from {label}"));
+                    }
                     return Ok(rock);
                 }
                 Ok(Err(fault)) if fault.code == Code::SHA256_MISMATCH => mismatch = mismatch.or(Some(fault)),
@@ -222,16 +226,15 @@ impl Catalog {
         }
 
         let path = self.store(&name, bytes)?;
-        let mut info = describe(&path)?;
+        let mut info = describe(&path, self.lua())?;
         if info.name != file.name || !info.version.eq_ignore_ascii_case(file.version.as_str()) {
             let message = format!("{name} from {} contains {} {}", server.label, info.name, info.version);
             return Err(Fault::new(Code::ROCKSPEC_NAME_MISMATCH, message)
                 .hint("tell the publisher, or name another version"));
         }
         if file.is_built() {
-            info.needs_build = RockContents::read(&path, &SandboxEvaluator)
-                .err()
-                .filter(|e| e.code == Code::NATIVE_NOT_ALLOWED);
+            info.needs_build =
+                RockContents::read(&path, self.lua()).err().filter(|e| e.code == Code::NATIVE_NOT_ALLOWED);
         }
 
         let (license, version) = (info.license.clone(), file.version.clone());
@@ -264,8 +267,13 @@ impl Catalog {
         }
 
         let text = std::fs::read(&rock.path).map_err(not_written)?;
-        let rockspec =
-            Rockspec { file: &rock.entry.file, text: &text, source: &rock.info.source, server: &rock.server };
+        let rockspec = Rockspec {
+            file: &rock.entry.file,
+            text: &text,
+            source: &rock.info.source,
+            server: &rock.server,
+            host: self.servers.host,
+        };
         let locked = self.locked(name).map(|(file, rock)| (file, rock.source.as_ref()));
         let commit = locked.and_then(|(_, source)| source?.commit.as_deref());
         let (bytes, source) = rockspec.follow(&self.servers.http, commit).await?;
@@ -293,7 +301,7 @@ pub fn origin(rock: &LockedRock) -> RockOrigin {
 }
 
 /// Reads the rockspec of a rock, an archive or a directory, or a rockspec itself.
-pub fn describe(path: &Path) -> Result<RockspecInfo, Fault> {
+pub fn describe(path: &Path, lua: &dyn Evaluator) -> Result<RockspecInfo, Fault> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let found = match is_rockspec(path) {
         true => Some((name.to_string(), super::server::read(path, MAX_FILE_BYTES)?)),
@@ -303,7 +311,7 @@ pub fn describe(path: &Path) -> Result<RockspecInfo, Fault> {
         Fault::new(Code::ROCKSPEC_INVALID, format!("{name} has no rockspec"))
             .hint("`kctl plugin pack` and `luarocks pack` write rocks")
     })?;
-    Ok(RockspecInfo::read(&file, &text, &SandboxEvaluator)?)
+    RockspecInfo::read(&file, &text, lua)
 }
 
 /// Parses the dependencies of the rockspec of `whose`.
@@ -346,7 +354,7 @@ fn needs_build(rock: &Rock, chain: &str, obstacle: &Fault) -> Fault {
 }
 
 fn in_file(file: &str, error: Fault) -> Fault {
-    Fault::new(error.code, format!("{file}: {}", error.message)).hint(error.hint)
+    Fault { message: format!("{file}: {}", error.message), ..error }
 }
 
 fn not_written(error: std::io::Error) -> Fault {

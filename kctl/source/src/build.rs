@@ -15,12 +15,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use kctl_package::{LoadOptions, Loaded, load_all_about, refused, sources_of};
+use kctl_package::{Evaluator, LoadOptions, LoadedPackage, Sources, read, refused, sources_of};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::lint::SandboxEvaluator;
+use crate::is_rockspec;
 
 /// A plugin with a C library of its own and its tests takes a minute.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -38,61 +38,69 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 /// # Errors
 /// `BUILD_NEEDS_SOURCES`, `LUAROCKS_NOT_FOUND`, `BUILD_FAILED` with LuaRocks's output, `BUILD_HANGS`,
 /// `NATIVE_NOT_ALLOWED`, `ARCHIVE_TOO_LARGE`, and those of loading.
-pub fn built(reference: &Path, options: &LoadOptions) -> Result<Loaded, Fault> {
-    let (sources, rockspec) = sources(reference)?;
+pub fn built(reference: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<LoadedPackage, Fault> {
+    let (sources, version) = read_built(reference, options, lua)?;
+    let mut loaded = sources.pack(options)?;
+    if loaded.package.version.starts_with("0.0.0-")
+        && options.version.is_none()
+        && let Some((version, _)) = version.rsplit_once('-')
+    {
+        version.clone_into(&mut loaded.package.version);
+    }
+    Ok(loaded)
+}
+
+/// Returns the built files, and the rock's version with its revision.
+pub fn read_built(
+    reference: &Path,
+    options: &LoadOptions,
+    lua: &dyn Evaluator,
+) -> Result<(Sources, String), Fault> {
+    let (sources, rockspec) = sources(reference, lua)?;
     let luarocks = luarocks()?;
 
-    let scratch = tempfile::Builder::new().prefix("kctl-build-").tempdir().map_err(|e| failed(&e))?;
+    let scratch = tempfile::Builder::new().prefix("kctl-build-").tempdir().map_err(failed)?;
     let at = |name: &str| scratch.path().join(name);
     copy(&sources, &at("sources"), &mut Budget::default())?;
     let rockspec = match rockspec.strip_prefix(&sources) {
         Ok(inside) => inside.to_path_buf(),
         Err(_) => {
             let name = rockspec.file_name().unwrap_or_default();
-            fs::copy(&rockspec, scratch.path().join(name)).map_err(|e| failed(&e))?;
+            fs::copy(&rockspec, scratch.path().join(name)).map_err(failed)?;
             Path::new("..").join(name)
         }
     };
 
-    fs::write(at("config.lua"), CONFIG).map_err(|e| failed(&e))?;
+    fs::write(at("config.lua"), CONFIG).map_err(failed)?;
     run(&luarocks, scratch.path(), &rockspec)?;
 
-    let version = arrange(&at("tree"), &at("rock")).map_err(|e| failed(&e))?;
+    let version = arrange(&at("tree"), &at("rock")).map_err(failed)?;
     let native = fs::read_dir(at("tree/lib/lua/5.1")).into_iter().flatten().flatten().next();
     if let Some(library) = native {
         let message = format!("the build produced {:?}, a native library", library.file_name());
         return Err(refused(Code::NATIVE_NOT_ALLOWED, message));
     }
 
-    // Load the built files. The rockspec says how to build them, which is done.
+    // Read the built files. The rockspec says how to build them, which is done.
     let built = LoadOptions { ignore_rockspec: true, ..options.clone() };
-    let mut loaded = load_all_about(&at("rock"), &built, &SandboxEvaluator)?;
-    if let Loaded::One(one) = &mut loaded
-        && one.package.version.starts_with("0.0.0-")
-        && options.version.is_none()
-        && let Some((version, _)) = version.rsplit_once('-')
-    {
-        version.clone_into(&mut one.package.version);
-    }
-    Ok(loaded)
+    Ok((read(&at("rock"), &built, lua)?, version))
 }
 
 /// The directory to build in, and its rockspec.
-fn sources(reference: &Path) -> Result<(PathBuf, PathBuf), Fault> {
+fn sources(reference: &Path, lua: &dyn Evaluator) -> Result<(PathBuf, PathBuf), Fault> {
     let needs = |why: String| {
         Fault::new(Code::BUILD_NEEDS_SOURCES, why)
             .hint("pass an unpacked directory with exactly one rockspec, or the rockspec itself")
     };
-    let real = fs::canonicalize(reference).map_err(|e| failed(&e))?;
-    let is_spec = |path: &Path| path.extension().is_some_and(|e| e == "rockspec");
+    let real = fs::canonicalize(reference).map_err(failed)?;
     if real.is_file() {
-        if !is_spec(&real) {
+        if !is_rockspec(&real) {
             return Err(needs(format!("{} is neither a directory nor a rockspec", reference.display())));
         }
-        return Ok((sources_of(&real, &SandboxEvaluator)?, real));
+        return Ok((sources_of(&real, lua)?, real));
     }
-    let entries = fs::read_dir(&real).map_err(|e| failed(&e))?;
-    let mut specs: Vec<PathBuf> = entries.flatten().map(|e| e.path()).filter(|p| is_spec(p)).collect();
+    let entries = fs::read_dir(&real).map_err(failed)?;
+    let mut specs: Vec<PathBuf> = entries.flatten().map(|e| e.path()).filter(|p| is_rockspec(p)).collect();
     match (specs.pop(), specs.is_empty()) {
         (Some(one), true) => Ok((real, one)),
         (None, _) => Err(needs(format!("no rockspec directly in {}", reference.display()))),
@@ -120,11 +128,11 @@ struct Budget {
 
 /// Copies everything except `.git`; symbolic links stay links.
 fn copy(from: &Path, to: &Path, spent: &mut Budget) -> Result<(), Fault> {
-    fs::create_dir(to).map_err(|e| failed(&e))?;
-    for entry in fs::read_dir(from).map_err(|e| failed(&e))? {
-        let entry = entry.map_err(|e| failed(&e))?;
+    fs::create_dir(to).map_err(failed)?;
+    for entry in fs::read_dir(from).map_err(failed)? {
+        let entry = entry.map_err(failed)?;
         let (path, there) = (entry.path(), to.join(entry.file_name()));
-        let found = entry.metadata().map_err(|e| failed(&e))?;
+        let found = entry.metadata().map_err(failed)?;
         (spent.files, spent.bytes) = (spent.files + 1, spent.bytes + found.len());
         if spent.files > MAX_FILES || spent.bytes > MAX_BYTES {
             let message = format!("the sources have more than {MAX_FILES} files or {MAX_BYTES} bytes");
@@ -132,11 +140,11 @@ fn copy(from: &Path, to: &Path, spent: &mut Budget) -> Result<(), Fault> {
         }
         if found.is_symlink() {
             let linked = fs::read_link(&path).and_then(|target| std::os::unix::fs::symlink(target, &there));
-            linked.map_err(|e| failed(&e))?;
+            linked.map_err(failed)?;
         } else if found.is_dir() && entry.file_name() != ".git" {
             copy(&path, &there, spent)?;
         } else if found.is_file() {
-            fs::copy(&path, &there).map_err(|e| failed(&e))?;
+            fs::copy(&path, &there).map_err(failed)?;
         }
     }
     Ok(())
@@ -145,7 +153,7 @@ fn copy(from: &Path, to: &Path, spent: &mut Budget) -> Result<(), Fault> {
 /// Runs `luarocks make` in its own process group, so that a timeout ends everything it started.
 fn run(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), Fault> {
     let log = scratch.join("log");
-    let said = File::create(&log).map_err(|e| failed(&e))?;
+    let said = File::create(&log).map_err(failed)?;
     let mut command = Command::new(luarocks);
     command
         .args(["--lua-version=5.1", "--tree"])
@@ -158,12 +166,12 @@ fn run(luarocks: &Path, scratch: &Path, rockspec: &Path) -> Result<(), Fault> {
         .env("LUAROCKS_CONFIG", scratch.join("config.lua"))
         .current_dir(scratch.join("sources"))
         .stdin(Stdio::null())
-        .stdout(said.try_clone().map_err(|e| failed(&e))?)
+        .stdout(said.try_clone().map_err(failed)?)
         .stderr(said)
         .process_group(0);
 
-    let mut child = command.spawn().map_err(|e| failed(&e))?;
-    let Some(ended) = wait(&mut child).map_err(|e| failed(&e))? else {
+    let mut child = command.spawn().map_err(failed)?;
+    let Some(ended) = wait(&mut child).map_err(failed)? else {
         let message = format!("the build did not end within {LIMIT:?} and was stopped");
         return Err(Fault::new(Code::BUILD_HANGS, message)
             .hint("build the plugin elsewhere, run `luarocks pack` and pass that rock"));
@@ -216,6 +224,6 @@ fn arrange(tree: &Path, rock: &Path) -> io::Result<String> {
     Ok(place.file_name().unwrap_or_default().to_string_lossy().into_owned())
 }
 
-fn failed(error: &io::Error) -> Fault {
+fn failed(error: io::Error) -> Fault {
     refused(Code::BUILD_FAILED, format!("cannot build the plugin here: {error}"))
 }

@@ -2,14 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use kctl_package::RockContents;
+use kctl_package::{OtherRelease, RockContents};
 use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginView;
-
-use crate::lint::OtherRelease;
 
 #[derive(Debug)]
 pub(super) struct Releases {

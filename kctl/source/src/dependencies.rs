@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use kctl_package::{KnownKong, RockContents, rock};
+use kctl_package::{KnownKong, OtherRelease, Package, RockContents, rock};
 use kctl_rocks::{
     Knowledge, KongRocks, LockedRock, Need, Provided, Provider, Requirement, RockVersion, Root, Solution,
     Step, solve, split_name,
@@ -12,23 +12,36 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::PluginView;
 
-use super::releases::Releases;
-use super::{Fetched, NewLock, plan};
-use crate::cli::SourceArgs;
-use crate::commands::read::{group_kongs, group_plugins};
-use crate::commands::{CommandContext, catalogue, consent, release};
-use crate::fail::Outcome;
-use crate::lint::{KongTarget, OtherRelease};
-use crate::rocks::{self, PUBLIC, Rock};
+use crate::releases::Releases;
+use crate::rocks::{self, Rock};
+use crate::{Fetched, Source};
 
 /// Where the plugins will run.
-pub struct Destination<'a> {
-    /// With the name of a group.
-    pub cluster: Option<(&'a CommandContext, &'a str)>,
-    /// Replaces the versions of the cluster.
-    pub kong: Option<KongTarget>,
-    /// Whether kctl may ask the user for the use of the public server.
-    pub may_ask: bool,
+pub trait Destination {
+    /// Empty if they are unknown.
+    fn kongs(&self) -> impl Future<Output = Result<Vec<KnownKong>, Fault>>;
+
+    /// The installed plugins.
+    fn plugins(&self) -> impl Future<Output = Result<Vec<PluginView>, Fault>>;
+
+    /// The release that the catalogue has with this version.
+    fn release(&self, plugin: &str, version: &str) -> impl Future<Output = Result<Option<Package>, Fault>>;
+
+    /// Whether these dependencies may come from the public server. If not, the nodes must have them.
+    fn may_fetch(&self, missing: &[String]) -> Result<bool, Fault>;
+}
+
+/// What the solver did not pack, and why.
+#[derive(Debug, Default)]
+pub struct Resolution {
+    /// What each plugin requires.
+    pub roots: Vec<Root>,
+    pub kongs: Vec<KongRocks>,
+    pub provided: Provided,
+    /// The dependencies that the nodes have.
+    pub on_nodes: Vec<String>,
+    /// Libraries, each with the files that a release cannot hold.
+    pub left_out: Vec<(String, Vec<String>)>,
 }
 
 /// What the sources of a command need, and what they bring themselves.
@@ -46,12 +59,12 @@ struct Wanted {
 }
 
 impl Fetched {
-    /// Adds to each of `plugins` the rocks that it needs, and prints them. Returns the lock, if one has to be written.
+    /// Adds to each of `plugins` the rocks that it needs.
     pub async fn add_dependencies(
         &mut self,
-        plugins: &mut [SourceArgs],
-        destination: &Destination<'_>,
-    ) -> Outcome<Option<NewLock>> {
+        plugins: &mut [Source],
+        destination: &impl Destination,
+    ) -> Result<Resolution, Fault> {
         let mut wanted = Wanted::default();
         plugins.iter().for_each(|plugin| self.add_wanted(plugin, &mut wanted));
 
@@ -59,58 +72,71 @@ impl Fetched {
         let has_libraries =
             wanted.has_modules || wanted.roots.iter().any(|root| !root.requirements.is_empty());
         let known = if has_libraries { destination.kongs().await? } else { Vec::new() };
-        plugins.iter_mut().for_each(|plugin| plugin.kongs.clone_from(&known));
+        plugins.iter_mut().for_each(|plugin| plugin.options.load.kongs.clone_from(&known));
         let kongs = rocks_of(&known);
 
-        let mut notes = Vec::new();
-        if self.may_resolve(&wanted, &kongs, destination)? {
-            wanted.invalid.take().map_or(Ok(()), Err)?;
-            let is_replaced = |plugin: &PluginView| wanted.releases.contains_key(&plugin.name);
-            let (replaced, installed): (Vec<_>, Vec<_>) =
-                destination.plugins().await?.into_iter().partition(is_replaced);
-            if self.catalog.lock.is_none() {
-                self.origins.bind_libraries(&replaced, &mut self.catalog.servers)?;
-            }
-            let provided = self.provided(&kongs, &installed, &wanted);
-
-            let earlier = destination.earlier(&wanted).await?;
-            let mut releases = Releases::new(earlier, &installed);
-            let solved = self.solve(&wanted.roots, &provided, &mut releases).await;
-            let (solution, rocks) = solved.map_err(|fault| releases.advise(fault, &replaced))?;
-            for (plugin, needed) in plugins.iter_mut().zip(&solution.needed) {
-                for (rock, contents) in rocks.iter().filter(|(rock, _)| needed.contains_key(&rock.entry.name))
-                {
-                    plugin.libraries.push(rocks::origin(&rock.entry));
-                    plugin.dependencies.extend((!contents.modules.is_empty()).then(|| rock.path.clone()));
-                }
-                // An upgrade asks their servers in this order.
-                let servers = &self.catalog.servers;
-                plugin.libraries.sort_by_key(|library| servers.all().position(|s| s.label == library.server));
-            }
-            notes.extend(rocks.iter().filter_map(|(rock, contents)| plan::left_out(rock, contents)));
-            self.rocks.extend(rocks.into_iter().map(|(rock, _)| rock));
-
-            let needed: BTreeSet<&String> = solution.needed.iter().flat_map(BTreeMap::keys).collect();
-            let packed = solution.versions.keys().chain(wanted.given.iter().map(|(given, _)| given));
-            let packed: BTreeSet<&str> = packed.map(|name| split_name(name).1).collect();
-            let outside: Vec<&String> =
-                needed.into_iter().filter(|name| !packed.contains(name.as_str())).collect();
-            notes.extend(plan::on_nodes(&outside, &provided, &kongs));
-            notes.extend(plan::unknown_owners(&wanted.roots, &self.rocks, &provided));
-        }
+        let resolution = match self.may_resolve(&wanted, &kongs, destination)? {
+            true => self.resolve(plugins, wanted, kongs, destination).await?,
+            false => Resolution::default(),
+        };
         self.check_lock_is_used()?;
-
-        plan::print(&self.rocks, &notes, &self.catalog.servers);
-        Ok(self.lock_path.clone().map(|path| NewLock { path, lock: self.lock() }))
+        Ok(resolution)
     }
 
-    fn add_wanted(&self, plugin: &SourceArgs, wanted: &mut Wanted) {
-        // Packing reports the errors of a source.
-        let loaded = super::options(plugin).ok().map(|options| super::load(plugin, &options));
-        let needs_build = matches!(&loaded, Some(Err(e)) if e.code == Code::ROCKSPEC_BUILD_TYPE);
-        let loaded = loaded.and_then(|loaded| loaded.ok()?.one().ok());
+    async fn resolve(
+        &mut self,
+        plugins: &mut [Source],
+        mut wanted: Wanted,
+        kongs: Vec<KongRocks>,
+        destination: &impl Destination,
+    ) -> Result<Resolution, Fault> {
+        wanted.invalid.take().map_or(Ok(()), Err)?;
+        let is_replaced = |plugin: &PluginView| wanted.releases.contains_key(&plugin.name);
+        let (replaced, installed): (Vec<_>, Vec<_>) =
+            destination.plugins().await?.into_iter().partition(is_replaced);
+        if self.catalog.lock.is_none() {
+            self.origins.bind_libraries(&replaced, &mut self.catalog.servers)?;
+        }
+        let provided = self.provided(&kongs, &installed, &wanted);
 
-        let (mut label, mut dependencies) = (plugin.reference.display().to_string(), Vec::new());
+        // The modules of the catalogue's releases with the wanted versions bind the solver. So a repeated install gives the same
+        // release, even if a dependency has a newer version by then.
+        let mut earlier = Vec::new();
+        for (name, version) in &wanted.releases {
+            earlier.extend(destination.release(name, version).await?.as_ref().map(OtherRelease::from));
+        }
+        let mut releases = Releases::new(earlier, &installed);
+        let solved = self.solve(&wanted.roots, &provided, &mut releases).await;
+        let (solution, rocks) = solved.map_err(|fault| releases.advise(fault, &replaced))?;
+
+        for (plugin, needed) in plugins.iter_mut().zip(&solution.needed) {
+            for (rock, contents) in rocks.iter().filter(|(rock, _)| needed.contains_key(&rock.entry.name)) {
+                plugin.libraries.push(rocks::origin(&rock.entry));
+                plugin.dependencies.extend((!contents.modules.is_empty()).then(|| rock.path.clone()));
+            }
+            // An upgrade asks their servers in this order.
+            plugin
+                .libraries
+                .sort_by_key(|library| self.servers().all().position(|s| s.label == library.server));
+        }
+        let left_out = rocks.iter().map(|(rock, contents)| (rock.label(), contents.left_out.clone()));
+        let left_out = left_out.filter(|(_, files)| !files.is_empty()).collect();
+        self.rocks.extend(rocks.into_iter().map(|(rock, _)| rock));
+
+        let needed: BTreeSet<&String> = solution.needed.iter().flat_map(BTreeMap::keys).collect();
+        let packed = solution.versions.keys().chain(wanted.given.iter().map(|(given, _)| given));
+        let packed: BTreeSet<&str> = packed.map(|name| split_name(name).1).collect();
+        let on_nodes = needed.into_iter().filter(|name| !packed.contains(name.as_str())).cloned().collect();
+        Ok(Resolution { roots: wanted.roots, kongs, provided, on_nodes, left_out })
+    }
+
+    fn add_wanted(&self, plugin: &Source, wanted: &mut Wanted) {
+        // Packing reports the errors of a source.
+        let loaded = plugin.load_options().ok().map(|options| plugin.load(&options));
+        let needs_build = matches!(&loaded, Some(Err(e)) if e.code == Code::ROCKSPEC_BUILD_TYPE);
+        let loaded = loaded.and_then(Result::ok);
+
+        let (mut label, mut dependencies) = (plugin.path.display().to_string(), Vec::new());
         wanted.has_modules |= needs_build || !plugin.dependencies.is_empty();
         if let Some(loaded) = loaded {
             let package = loaded.package;
@@ -120,16 +146,18 @@ impl Fetched {
             wanted
                 .given
                 .push((rock::name(&package.plugin), Provider { label: label.clone(), version: None }));
-            wanted
-                .releases
-                .insert(plugin.instance.clone().unwrap_or(package.plugin.to_string()), package.version);
+            wanted.releases.insert(
+                plugin.options.choice.instance.clone().unwrap_or(package.plugin.to_string()),
+                package.version,
+            );
         }
 
         // A directory may have the rockspecs of other plugins too, so there only packing knows the right one.
-        let is_rock = plugin.reference.extension().is_some_and(|extension| extension == "rock");
-        let own = Some(&plugin.reference).filter(|_| (is_rock || needs_build) && !plugin.ignore_rockspec);
+        let is_rock = plugin.path.extension().is_some_and(|extension| extension == "rock");
+        let own =
+            Some(&plugin.path).filter(|_| (is_rock || needs_build) && !self.options.load.ignore_rockspec);
         for path in own.into_iter().chain(&plugin.dependencies) {
-            let Ok(info) = rocks::describe(path) else { continue };
+            let Ok(info) = rocks::describe(path, self.catalog.lua()) else { continue };
             if Some(path) == own {
                 label = format!("{} {}", info.name, info.version);
                 dependencies.clear();
@@ -146,9 +174,12 @@ impl Fetched {
             Vec::new()
         });
         let is_own =
-            |path: &Path| path == plugin.reference || plugin.dependencies.iter().any(|other| other == path);
+            |path: &Path| path == plugin.path || plugin.dependencies.iter().any(|other| other == path);
         requirements.extend(
-            self.libraries.iter().filter(|(before, _)| is_own(before)).map(|(_, library)| library.clone()),
+            self.libraries
+                .iter()
+                .filter(|(before, _)| before.as_deref().is_some_and(is_own))
+                .map(|(_, library)| library.clone()),
         );
         wanted.roots.push(Root { label, requirements });
     }
@@ -159,8 +190,8 @@ impl Fetched {
         &mut self,
         wanted: &Wanted,
         kongs: &[KongRocks],
-        destination: &Destination<'_>,
-    ) -> Outcome<bool> {
+        destination: &impl Destination,
+    ) -> Result<bool, Fault> {
         let required = || wanted.roots.iter().flat_map(|root| &root.requirements);
         if self.catalog.servers.is_named() || !self.lock.requested.is_empty() {
             return Ok(required().next().is_some() || wanted.invalid.is_some());
@@ -174,13 +205,9 @@ impl Fetched {
         }
 
         let names: Vec<String> = missing.into_iter().collect();
-        let missing = names.join(", ");
-        if destination.may_ask
-            && consent::agrees(&format!("The plugin depends on {missing}. Fetch from {PUBLIC}?"))?
-        {
+        if destination.may_fetch(&names)? {
             return Ok(true);
         }
-        eprintln!("▲ not packed {missing}: the nodes must have it, or add --rocks-server {PUBLIC}");
         self.lock.provided.extend(names.iter().map(|name| split_name(name).1.to_owned()));
         Ok(false)
     }
@@ -232,7 +259,7 @@ impl Fetched {
                 let chain =
                     solution.needed.iter().find_map(|needed| needed.get(split_name(name).1)).unwrap_or(name);
                 let rock = self.catalog.complete(name, version, chain).await?;
-                let contents = rock.contents()?;
+                let contents = rock.contents(self.catalog.lua())?;
                 refuse_plugin(&rock, &contents, chain)?;
                 if let Some(why) = releases.clash(&contents) {
                     known.rocks.insert((name.clone(), version.clone()), Err(why));
@@ -291,37 +318,9 @@ impl Fetched {
     }
 }
 
-impl Destination<'_> {
-    /// Empty if neither a cluster nor the command names a Kong.
-    async fn kongs(&self) -> Result<Vec<KnownKong>, Fault> {
-        match (self.kong, self.cluster) {
-            (None, Some((ctx, group))) => group_kongs(ctx, group).await,
-            (kong, _) => Ok(kong.map(KnownKong::from).into_iter().collect()),
-        }
-    }
-
-    pub(super) async fn plugins(&self) -> Result<Vec<PluginView>, Fault> {
-        let Some((ctx, group)) = self.cluster else { return Ok(Vec::new()) };
-        group_plugins(ctx, group).await
-    }
-
-    /// The releases of the catalogue with the wanted versions. Their modules bind the solver, so a repeated install gives the
-    /// same release even if a dependency has a newer version by then.
-    async fn earlier(&self, wanted: &Wanted) -> Result<Vec<OtherRelease>, Fault> {
-        let (Some((ctx, _)), mut earlier) = (self.cluster, Vec::new()) else { return Ok(Vec::new()) };
-        for (name, version) in &wanted.releases {
-            if let Some(same) = catalogue::with_version(ctx, name, version).await {
-                earlier
-                    .push(OtherRelease::from(&release::download(&ctx.client, &same.digest, version).await?));
-            }
-        }
-        Ok(earlier)
-    }
-}
-
 /// The rocks of these Kongs; without any, those of the newest version.
 fn rocks_of(kongs: &[KnownKong]) -> Vec<KongRocks> {
-    let newest = [KongTarget::default().into()];
+    let newest = [KnownKong::of_line(KnownKong::NEWEST)];
     let of =
         |kong: &KnownKong| KongRocks { version: kong.version.clone(), reported: kong.shipped.rocks.clone() };
     if kongs.is_empty() { &newest } else { kongs }.iter().map(of).collect()

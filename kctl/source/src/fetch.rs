@@ -1,130 +1,82 @@
 //! Turns the URLs, names, bundles and rockspecs of a command into files on disk.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 use kctl_package::limits::MAX_COMPRESSED;
-use kctl_package::sources_of;
+use kctl_package::{LoadOptions, sources_of};
 use kctl_rocks::{Lock, LockedDownload, Requirement, RockFile, RockVersion, bundle};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::RockOrigin;
 use reqwest::Url;
 
-use super::origins::Origins;
-use super::{Destination, PluginChoice};
-use crate::cli::SourceArgs;
-use crate::download;
-use crate::fail::{CliError, Outcome};
-use crate::lint::SandboxEvaluator;
-use crate::rocks::{self, Catalog, LockFile, Offer, PUBLIC, Published, Reference, Rock, Server, Servers};
-
-/// The sources that a command asks for.
-#[derive(Debug)]
-pub struct SourceRequest {
-    /// Its options count; `references` replace its paths.
-    args: SourceArgs,
-    references: Vec<Reference>,
-    /// The plugins to make of some references, instead of the one that `args` describe.
-    choices: Vec<(Reference, PluginChoice)>,
-    /// Resolve again and replace the lock.
-    renews_lock: bool,
-    origins: Origins,
-}
+use crate::origins::Origins;
+use crate::rocks::{self, Catalog, LockFile, Offer, PUBLIC, Published, Rock, Server, Servers};
+use crate::{Host, Options, PluginChoice, Reference, Request, Source, download};
 
 /// The sources on disk. Dropping this deletes the downloads.
 #[derive(Debug)]
 pub struct Fetched {
-    /// The arguments, with a path for every reference.
-    pub source: SourceArgs,
+    pub(super) options: Options,
+    /// In the order of the command, but a plugin comes first.
+    pub(super) sources: Vec<Source>,
     /// The rocks of the command; after [`Self::add_dependencies`], their dependencies too.
     pub rocks: Vec<Rock>,
     /// The lock of what was fetched so far, without `rocks`.
     pub(super) lock: Lock,
     pub(super) catalog: Catalog,
     pub(super) origins: Origins,
-    /// Those of the request, by the path of their source.
-    pub(super) choices: BTreeMap<PathBuf, Vec<PluginChoice>>,
-    /// Libraries that the command names, each with the path of the reference before it; empty if there is none.
-    pub(super) libraries: Vec<(PathBuf, Requirement)>,
-    /// Where to write the lock.
-    pub(super) lock_path: Option<PathBuf>,
+    /// Libraries that the command names, each with the path of the source before it.
+    pub(super) libraries: Vec<(Option<PathBuf>, Requirement)>,
+    /// Where to write the lock, once the command has succeeded.
+    pub lock_path: Option<PathBuf>,
 }
 
-impl SourceRequest {
-    pub fn new(args: SourceArgs, references: Vec<Reference>) -> Self {
-        let origins = Origins { target: args.instance.clone().or(args.name.clone()), ..Origins::default() };
-        Self { args, references, choices: Vec::new(), renews_lock: false, origins }
-    }
+#[derive(Debug)]
+pub enum FetchError {
+    Fault(Fault),
+    /// The request is wrong, whatever the sources contain.
+    Usage(Fault),
+}
 
-    /// Reads the words of the command line.
-    pub fn of(args: SourceArgs) -> Result<Self, Fault> {
-        let words = std::iter::once(&args.reference).chain(&args.dependencies).map(PathBuf::as_path);
-        let references = Reference::parse_all(words, |word| Reference::parse(word, Path::new("")))?;
-        Ok(Self::new(args, references))
-    }
-
-    /// Adds a source; with a `choice`, as a plugin. Several plugins may have the same source.
-    pub fn add(&mut self, reference: Reference, choice: Option<PluginChoice>) {
-        if choice.is_none() || self.choices.iter().all(|(known, _)| *known != reference) {
-            self.references.push(reference.clone());
-        }
-        self.choices.extend(choice.map(|choice| (reference, choice)));
-    }
-
-    #[must_use]
-    pub fn renewing_lock(self) -> Self {
-        Self { renews_lock: true, ..self }
-    }
-
-    /// Names the origin of a rock for which the cluster has recorded none.
-    pub fn add_origin(&mut self, origin: RockOrigin) {
-        self.origins.others.push(origin);
-    }
-
-    /// Reads where the installed rocks came from, if the command names a rock.
-    pub async fn replacing(mut self, destination: &Destination<'_>) -> Result<Self, Fault> {
-        if self.references.iter().any(|reference| matches!(reference, Reference::Rock(_))) {
-            self.origins.installed = destination.plugins().await?;
-        }
-        Ok(self)
+impl From<Fault> for FetchError {
+    fn from(fault: Fault) -> Self {
+        Self::Fault(fault)
     }
 }
 
 impl Fetched {
-    pub async fn new(request: SourceRequest) -> Outcome<Self> {
-        let SourceRequest { args, references, choices, renews_lock, origins } = request;
+    pub async fn new(request: Request, host: &'static dyn Host) -> Result<Self, FetchError> {
+        let Request { options, references, origins } = request;
         let mut fetched = Self {
-            catalog: Catalog::new(Servers::open(&args.rocks.servers)?),
+            catalog: Catalog::new(Servers::open(&options.servers, host)?),
             origins,
             lock: Lock::default(),
-            lock_path: args.rocks.lock.clone(),
-            source: SourceArgs { reference: PathBuf::new(), dependencies: Vec::new(), ..args },
+            lock_path: options.lock.clone(),
+            options,
+            sources: Vec::new(),
             rocks: Vec::new(),
-            choices: BTreeMap::new(),
             libraries: Vec::new(),
         };
-        fetched.lock.provided.extend(fetched.source.rocks.provided.iter().cloned());
-        fetched.read_lock(renews_lock, &references)?;
+        fetched.origins.aim_at(&fetched.options.choice);
+        fetched.lock.provided.extend(fetched.options.provided.iter().cloned());
+        fetched.read_lock(&references)?;
 
         let several = references.len() > 1;
-        for reference in references {
-            let own = choices.iter().filter(|(source, _)| *source == reference);
-            let own: Vec<PluginChoice> = own.map(|(_, choice)| choice.clone()).collect();
-            if let Some(choice) = own.first() {
-                fetched.origins.target = choice.instance.clone().or(choice.name.clone());
+        for (reference, choices) in references {
+            if let Some(choice) = choices.first() {
+                fetched.origins.aim_at(choice);
             }
 
             match reference {
                 Reference::Path(path) => fetched.add_file(path, None).await?,
                 Reference::Url(url) => fetched.add_url(&url).await?,
-                Reference::Rock(wanted) => fetched.add_rock(wanted, several && own.is_empty()).await?,
+                Reference::Rock(wanted) => fetched.add_rock(wanted, several && choices.is_empty()).await?,
             }
-            if !own.is_empty() {
-                fetched.choices.insert(fetched.last().clone(), own);
+            if let Some(last) = fetched.sources.last_mut() {
+                last.choices.extend(choices);
             }
         }
 
@@ -134,20 +86,24 @@ impl Fetched {
         Ok(fetched)
     }
 
-    async fn begin_with_plugin(&mut self) -> Outcome {
-        let begins_with_name =
-            self.libraries.first().is_some_and(|(before, _)| before.as_os_str().is_empty());
+    async fn begin_with_plugin(&mut self) -> Result<(), Fault> {
+        let begins_with_name = matches!(self.libraries.first(), Some((None, _)));
         if !self.put_plugins_first() && begins_with_name {
             // The first name is meant as the plugin. Its error says why it is none.
             let (_, first) = self.libraries.remove(0);
-            let reference = std::mem::take(&mut self.source.reference);
-            self.source.dependencies.extend((!reference.as_os_str().is_empty()).then_some(reference));
+            let mut others = std::mem::take(&mut self.sources).into_iter();
             self.add_plugin(&first).await?;
+            let second = others.next();
+            self.sources.extend(others.chain(second));
         }
-        for (before, _) in self.libraries.iter_mut().filter(|(before, _)| before.as_os_str().is_empty()) {
-            before.clone_from(&self.source.reference);
+        for (before, _) in self.libraries.iter_mut().filter(|(before, _)| before.is_none()) {
+            *before = self.sources.first().map(|source| source.path.clone());
         }
         Ok(())
+    }
+
+    pub fn servers(&self) -> &Servers {
+        &self.catalog.servers
     }
 
     /// The lock of all that was fetched.
@@ -160,15 +116,15 @@ impl Fetched {
         lock
     }
 
-    fn read_lock(&mut self, renews: bool, references: &[Reference]) -> Result<(), Fault> {
+    fn read_lock(&mut self, references: &[(Reference, Vec<PluginChoice>)]) -> Result<(), Fault> {
         let Some(path) = self.lock_path.as_ref().filter(|path| path.exists()) else { return Ok(()) };
         let label = format!("the lock {}", path.display());
         let lock = parse_lock(&label, std::fs::read(path).map_err(|e| e.to_string()))?;
         self.lock.provided.extend(lock.provided.iter().cloned());
-        if renews {
+        if self.options.renews_lock {
             self.origins.others.extend(lock.rocks.iter().map(rocks::origin));
             let is_named = |name: &&String| {
-                references.iter().any(|r| matches!(r, Reference::Rock(rock) if rock.name == **name))
+                references.iter().any(|(r, _)| matches!(r, Reference::Rock(rock) if rock.name == **name))
             };
             let Some(other) = lock.requested.iter().find(|name| !is_named(name)).cloned() else {
                 return Ok(());
@@ -186,24 +142,13 @@ impl Fetched {
         Ok(())
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.source.reference.as_os_str().is_empty()
+    fn source(&self, path: PathBuf) -> Source {
+        Source::new(path, self.options.clone(), self.servers().host)
     }
 
-    fn last(&self) -> &PathBuf {
-        self.source.dependencies.last().unwrap_or(&self.source.reference)
-    }
-
-    fn push(&mut self, path: PathBuf) {
-        match self.is_empty() {
-            true => self.source.reference = path,
-            false => self.source.dependencies.push(path),
-        }
-    }
-
-    async fn add_url(&mut self, url: &Url) -> Outcome {
+    async fn add_url(&mut self, url: &Url) -> Result<(), FetchError> {
         let shown = download::shown(url);
-        eprintln!("… fetching   {shown}");
+        self.servers().host.fetching(&shown);
         let answer = self.catalog.servers.http.file(url, MAX_COMPRESSED).await?;
 
         let sha256 = Digest::of(&answer.body);
@@ -217,19 +162,20 @@ impl Fetched {
         // If the URL names no file, the last redirect may.
         let name = download::file_name(url).or_else(|| download::file_name(&answer.url));
         let path = self.catalog.store(name.as_deref().unwrap_or("plugin"), &answer.body)?;
-        self.source.downloaded.push(path.clone());
         self.add_file(path, Some(Server::around(url))).await
     }
 
     /// `server`: where the file was downloaded from.
-    async fn add_file(&mut self, path: PathBuf, server: Option<Server>) -> Outcome {
-        if let Some(wanted) = self.source.sha256.filter(|_| self.is_empty()) {
+    async fn add_file(&mut self, path: PathBuf, server: Option<Server>) -> Result<(), FetchError> {
+        if let Some(wanted) = self.options.sha256.filter(|_| self.sources.is_empty()) {
             download::check(&path, wanted)?;
         }
 
-        if rocks::is_rockspec(&path) && (server.is_some() || self.lacks_sources(&path)) {
+        let mut source = self.source(path.clone());
+        source.is_download = server.is_some();
+        if rocks::is_rockspec(&path) && (source.is_download || self.lacks_sources(&source)) {
             let server = server.unwrap_or_else(|| Server::directory(&path.with_file_name(".")));
-            return self.add_rockspec(&path, server).await;
+            return Ok(self.add_rockspec(&path, server).await?);
         }
         // Packing reports a path that cannot be read.
         let file = Some(&path).filter(|path| path.is_file()).and_then(|path| File::open(path).ok());
@@ -239,23 +185,22 @@ impl Fetched {
         })?;
         match bundled {
             Some(files) => self.add_bundle(&path, files).await?,
-            None => self.push(path),
+            None => self.sources.push(source),
         }
         Ok(())
     }
 
     /// Whether none of the files that a rockspec lists is beside it. If only some are missing, that is an error of packing.
-    fn lacks_sources(&self, rockspec: &Path) -> bool {
-        let (Ok(info), Ok(home)) = (rocks::describe(rockspec), sources_of(rockspec, &SandboxEvaluator))
-        else {
+    fn lacks_sources(&self, source: &Source) -> bool {
+        let (rockspec, lua) = (&source.path, self.catalog.lua());
+        let (Ok(info), Ok(home)) = (rocks::describe(rockspec, lua), sources_of(rockspec, lua)) else {
             return false;
         };
-        if self.source.ignore_rockspec || (info.needs_build.is_some() && self.source.allow_build) {
+        if self.options.load.ignore_rockspec || (info.needs_build.is_some() && self.options.allow_build) {
             return false;
         }
         if info.files.is_empty() {
-            let args = SourceArgs { reference: rockspec.into(), ..SourceArgs::default() };
-            return super::load(&args, &Default::default()).is_err_and(|e| e.code == Code::NO_PLUGIN_FOUND);
+            return source.load(&LoadOptions::default()).is_err_and(|e| e.code == Code::NO_PLUGIN_FOUND);
         }
 
         // An unpacked source rock has its sources in a directory beside the rockspec. Other projects may be there too.
@@ -279,31 +224,27 @@ impl Fetched {
         !bases.any(|base| info.files.iter().any(|file| base.join(file).exists()))
     }
 
-    async fn add_rockspec(&mut self, path: &Path, server: Server) -> Outcome {
-        let info = rocks::describe(path)?;
+    async fn add_rockspec(&mut self, path: &Path, server: Server) -> Result<(), Fault> {
+        let info = rocks::describe(path, self.catalog.lua())?;
         let file = RockFile::parse(&format!("{}-{}.rockspec", info.name, info.version)).ok_or_else(|| {
             Fault::new(Code::ROCKSPEC_INVALID, format!("{:?} is not the name of a rock", info.name))
         })?;
         let (name, version) = (file.name.clone(), file.version.clone());
-        self.catalog.add(&name, Offer { server, file }, &std::fs::read(path)?)?;
+        self.catalog.add(&name, Offer { server, file }, &std::fs::read(path).map_err(io)?)?;
 
         let rock = self.catalog.complete(&name, &version, "").await?;
-        if self.is_empty() || is_plugin(&rock) {
-            self.source.published.insert(rock.path.clone(), Published { origin: None, ..rock.published() });
-        }
-        self.push_rock(rock);
+        let is_plugin = self.sources.is_empty() || self.has_plugin(&rock);
+        let published = is_plugin.then(|| Published { origin: None, ..rock.published() });
+        self.push_rock(rock, published);
         Ok(())
     }
 
-    async fn add_bundle(&mut self, path: &Path, mut files: bundle::Files) -> Outcome {
+    async fn add_bundle(&mut self, path: &Path, mut files: bundle::Files) -> Result<(), FetchError> {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        if !self.is_empty() {
+        if !self.sources.is_empty() {
             let message = format!("{name} is a bundle, and has to be the first source of its command");
-            return Err(CliError::usage(
-                Code::SEVERAL_PLUGINS,
-                message,
-                "install each bundle with a command of its own",
-            ));
+            let hint = "install each bundle with a command of its own";
+            return Err(FetchError::Usage(Fault::new(Code::SEVERAL_PLUGINS, message).hint(hint)));
         }
         let label = format!("the lock in {name}");
         let lock = parse_lock(&label, Ok(files.remove(bundle::LOCK).unwrap_or_default()))?;
@@ -313,7 +254,7 @@ impl Fetched {
         }
 
         let directory = self.catalog.new_directory()?;
-        files.iter().try_for_each(|(file, bytes)| std::fs::write(directory.join(file), bytes))?;
+        files.iter().try_for_each(|(file, bytes)| std::fs::write(directory.join(file), bytes)).map_err(io)?;
         self.catalog.servers.replace(vec![Server::bundle(name, directory)]);
         self.lock.provided.extend(lock.provided.iter().cloned());
         self.catalog.lock.get_or_insert(LockFile { label, lock, is_bundled: true });
@@ -321,17 +262,14 @@ impl Fetched {
         for wanted in requested {
             self.add_rock(wanted, true).await?;
         }
-        self.begin_with_plugin().await
+        Ok(self.begin_with_plugin().await?)
     }
 
-    async fn add_rock(&mut self, wanted: Requirement, may_be_library: bool) -> Outcome {
+    async fn add_rock(&mut self, wanted: Requirement, may_be_library: bool) -> Result<(), FetchError> {
         if self.rocks.iter().any(|rock| rock.entry.name == wanted.name) {
             let message = format!("the command names {} twice", wanted.name);
-            return Err(CliError::usage(
-                Code::PLUGIN_TWICE,
-                message,
-                "a node can have only one version of a rock",
-            ));
+            let hint = "a node can have only one version of a rock";
+            return Err(FetchError::Usage(Fault::new(Code::PLUGIN_TWICE, message).hint(hint)));
         }
         self.lock.requested.push(wanted.name.clone());
         if self.catalog.lock.is_none() {
@@ -340,21 +278,21 @@ impl Fetched {
 
         if may_be_library && !self.is_plugin(&wanted).await? {
             // The solver chooses its version.
-            self.libraries.push((self.last().clone(), wanted));
+            self.libraries.push((self.sources.last().map(|source| source.path.clone()), wanted));
             return Ok(());
         }
-        self.add_plugin(&wanted).await
+        Ok(self.add_plugin(&wanted).await?)
     }
 
-    async fn add_plugin(&mut self, wanted: &Requirement) -> Outcome {
+    async fn add_plugin(&mut self, wanted: &Requirement) -> Result<(), Fault> {
         let version = self.choose(wanted).await?;
         let rock = self.catalog.complete(&wanted.full_name(), &version, "").await?;
         let is_bundled = rock.server.is_bundle();
-        if let Some(sha256) = self.source.sha256.filter(|_| self.is_empty() && !is_bundled) {
+        if let Some(sha256) = self.options.sha256.filter(|_| self.sources.is_empty() && !is_bundled) {
             download::compare(&rock.entry.file, rock.entry.sha256, sha256)?;
         }
-        self.source.published.insert(rock.path.clone(), rock.published());
-        self.push_rock(rock);
+        let published = rock.published();
+        self.push_rock(rock, Some(published));
         Ok(())
     }
 
@@ -388,18 +326,24 @@ impl Fetched {
         if self.catalog.fetch(&name, &version).await?.info.needs_build.is_some() {
             return Ok(false);
         }
-        Ok(is_plugin(&self.catalog.complete(&name, &version, "").await?))
+        let rock = self.catalog.complete(&name, &version, "").await?;
+        Ok(self.has_plugin(&rock))
     }
 
-    fn push_rock(&mut self, rock: Rock) {
-        self.source.downloaded.push(rock.path.clone());
-        self.push(rock.path.clone());
+    fn push_rock(&mut self, rock: Rock, published: Option<Published>) {
+        let mut source = self.source(rock.path.clone());
+        (source.is_download, source.published) = (true, published);
+        self.sources.push(source);
         self.rocks.push(rock);
+    }
+
+    fn has_plugin(&self, rock: &Rock) -> bool {
+        rock.contents(self.catalog.lua()).is_ok_and(|contents| !contents.plugins().is_empty())
     }
 }
 
-fn is_plugin(rock: &Rock) -> bool {
-    rock.contents().is_ok_and(|contents| !contents.plugins().is_empty())
+fn io(error: std::io::Error) -> Fault {
+    Fault::new(Code::IO, error.to_string())
 }
 
 fn parse_lock(label: &str, bytes: Result<Vec<u8>, String>) -> Result<Lock, Fault> {

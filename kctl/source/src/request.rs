@@ -1,0 +1,79 @@
+//! The sources that a command asks for, and its options.
+
+use std::path::PathBuf;
+
+use kctl_package::LoadOptions;
+use kctl_shared::digest::Digest;
+use kctl_shared::fault::Fault;
+use kctl_shared::nginx::NginxSetting;
+use kctl_shared::proto::v1::RockOrigin;
+
+use crate::origins::Origins;
+use crate::{Destination, Reference};
+
+#[derive(Debug)]
+pub struct Request {
+    pub(crate) options: Options,
+    /// Each with the plugins to make of it, instead of the one that `options` describe.
+    pub(crate) references: Vec<(Reference, Vec<PluginChoice>)>,
+    pub(crate) origins: Origins,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    pub choice: PluginChoice,
+    /// Without name and version, which `choice` has.
+    pub load: LoadOptions,
+    /// Run the build commands of a rockspec on this machine.
+    pub allow_build: bool,
+    pub nginx: Vec<NginxSetting>,
+    /// The digest of the first source.
+    pub sha256: Option<Digest>,
+    /// They replace the rocks servers of the configuration.
+    pub servers: Vec<String>,
+    pub lock: Option<PathBuf>,
+    /// Resolve again and replace the lock.
+    pub renews_lock: bool,
+    /// Rocks that the nodes have already.
+    pub provided: Vec<String>,
+}
+
+/// A plugin to make of a source. The caller applies `instance` and `priority` to the package.
+#[derive(Clone, Debug, Default)]
+pub struct PluginChoice {
+    /// Chooses among several plugins.
+    pub name: Option<String>,
+    /// The name of a second instance.
+    pub instance: Option<String>,
+    pub priority: Option<i32>,
+    /// Replaces the plugin's own version.
+    pub as_version: Option<String>,
+}
+
+impl Request {
+    pub fn new(options: Options, references: Vec<Reference>) -> Self {
+        let references = references.into_iter().map(|reference| (reference, Vec::new())).collect();
+        Self { options, references, origins: Origins::default() }
+    }
+
+    /// Adds a source; with a `choice`, as a plugin. Several plugins may have the same source.
+    pub fn add(&mut self, reference: Reference, choice: Option<PluginChoice>) {
+        match self.references.iter_mut().find(|(known, choices)| *known == reference && !choices.is_empty()) {
+            Some((_, choices)) if choice.is_some() => choices.extend(choice),
+            _ => self.references.push((reference, choice.into_iter().collect())),
+        }
+    }
+
+    /// Names the origin of a rock for which the cluster has recorded none.
+    pub fn add_origin(&mut self, origin: RockOrigin) {
+        self.origins.others.push(origin);
+    }
+
+    /// Reads where the installed rocks came from, if the command names a rock.
+    pub async fn replacing(mut self, destination: &impl Destination) -> Result<Self, Fault> {
+        if self.references.iter().any(|(reference, _)| matches!(reference, Reference::Rock(_))) {
+            self.origins.installed = destination.plugins().await?;
+        }
+        Ok(self)
+    }
+}

@@ -1,12 +1,12 @@
 //! From text to values: reads YAML, and with it JSON, within limits.
 
+mod anchors;
 mod map;
 pub(crate) mod reason;
 
-use std::collections::BTreeMap;
-
 use granit_parser::{Event, Parser, ScalarStyle, StrInput, Tag, options};
 
+pub(crate) use self::anchors::Anchors;
 use self::map::Map;
 use super::budget::Budget;
 use super::node::{Kind, Node};
@@ -14,7 +14,7 @@ use super::problem::{DeckProblems, FILE_INVALID, FatalError, FileLine, stop};
 use super::template::ExpandedText;
 
 /// Deeper values are rejected, because servers that receive them as JSON stop at 128 levels.
-pub(crate) const MAX_DEPTH: usize = 100;
+const MAX_DEPTH: usize = 100;
 
 pub(crate) fn parser(text: &str) -> Parser<'_, StrInput<'_>> {
     let options = options! {
@@ -35,7 +35,7 @@ pub(super) fn parse(
     budget: &mut Budget,
     problems: &mut DeckProblems,
 ) -> Option<Node> {
-    let mut loader = Loader { open: Vec::new(), anchors: BTreeMap::new(), root: None, budget };
+    let mut loader = Loader { open: Vec::new(), anchors: Anchors::new(Node::size), root: None, budget };
     for event in parser(&text.text) {
         let (at, result) = match event {
             Ok((event, span)) => {
@@ -72,8 +72,7 @@ enum Open {
 
 struct Loader<'a> {
     open: Vec<(FileLine, usize, Open)>,
-    /// Values with an anchor, with their size and depth.
-    anchors: BTreeMap<usize, (Node, (usize, usize))>,
+    anchors: Anchors<Node>,
     root: Option<Node>,
     budget: &'a mut Budget,
 }
@@ -107,15 +106,8 @@ impl Loader<'_> {
                 self.add(Node { at, kind }, anchor, problems)
             }
             Event::Alias { anchor_id, .. } => {
-                let Some((node, (values, depth))) = self.anchors.get(&anchor_id) else {
-                    return stop("an anchor contains itself", "write the values out");
-                };
-                self.budget.copy(*values)?;
-                if self.open.len() + depth > MAX_DEPTH {
-                    return stop("values are nested more than 100 levels deep", "use fewer levels");
-                }
-                let node = Node { at, kind: node.kind.clone() };
-                self.add(node, 0, problems)
+                let node = self.anchors.copy(anchor_id, self.open.len(), self.budget)?;
+                self.add(Node { at, ..node }, 0, problems)
             }
             _ => Ok(()),
         }
@@ -139,11 +131,7 @@ impl Loader<'_> {
 
     /// Adds a complete value to the list or map around it.
     fn add(&mut self, node: Node, anchor: usize, problems: &mut DeckProblems) -> Result<(), FatalError> {
-        if anchor != 0 {
-            let size = node.size();
-            self.budget.copy(size.0)?;
-            self.anchors.insert(anchor, (node.clone(), size));
-        }
+        self.anchors.define(anchor, &node, self.budget)?;
         match self.open.last_mut() {
             Some((_, _, Open::List(elements))) => elements.push(node),
             Some((_, _, Open::Map(map))) => map.add(node, problems)?,

@@ -2,7 +2,6 @@
 //!
 //! Kong uses the first document and the last of two equal keys. A merge key (`<<`) never overrides a value.
 
-use std::collections::HashMap;
 use std::ops::Range;
 
 use granit_parser::{Event, Marker, ScalarStyle, StructureStyle, Tag};
@@ -10,9 +9,9 @@ use serde_json::{Map, Value};
 
 use super::DeclarativeError;
 use crate::deck::budget::{Budget, weight};
-use crate::deck::problem::{FatalError, stop};
+use crate::deck::problem::FatalError;
 use crate::deck::scalar::{Meaning, meaning};
-use crate::deck::yaml::{MAX_DEPTH, parser, reason};
+use crate::deck::yaml::{Anchors, parser, reason};
 
 /// The way from the top of a file to an entity: the key of each list and the position in it.
 pub(super) type Path = Vec<(String, usize)>;
@@ -49,7 +48,8 @@ impl<'a> Document<'a> {
         let body = text.strip_prefix('\u{feff}').unwrap_or(text);
         let offset = |marker: Marker| text.len() - body.len() + marker.byte_offset().unwrap_or_default();
         let refusal = |line, (message, hint): FatalError| DeclarativeError { line, message, hint };
-        let mut loader = Loader { text, open: Vec::new(), anchors: HashMap::new(), budget: Budget::new() };
+        let mut loader =
+            Loader { text, open: Vec::new(), anchors: Anchors::new(size), budget: Budget::new() };
 
         for event in parser(body) {
             let (event, span) = event.map_err(|e| refusal(e.marker().line(), reason::of(e.kind())))?;
@@ -94,7 +94,7 @@ struct Open {
 struct Loader<'a> {
     text: &'a str,
     open: Vec<Open>,
-    anchors: HashMap<usize, Value>,
+    anchors: Anchors<Value>,
     budget: Budget,
 }
 
@@ -107,7 +107,8 @@ impl Loader<'_> {
                 (value, Layout { range, ..Layout::default() }, anchor_id)
             }
             Event::Alias { anchor_id, .. } => {
-                (self.copy(anchor_id)?, Layout { range, form: Form::Alias, children: Vec::new() }, 0)
+                let value = self.anchors.copy(anchor_id, self.open.len(), &mut self.budget)?;
+                (value, Layout { range, form: Form::Alias, children: Vec::new() }, 0)
             }
             Event::SequenceStart { style, anchor_id, .. } | Event::MappingStart { style, anchor_id, .. } => {
                 let form = if matches!(style, StructureStyle::Flow) { Form::Flow } else { Form::Block };
@@ -128,10 +129,7 @@ impl Loader<'_> {
             _ => return Ok(None),
         };
 
-        if anchor != 0 {
-            self.budget.copy(size(&value).0)?;
-            self.anchors.insert(anchor, value.clone());
-        }
+        self.anchors.define(anchor, &value, &mut self.budget)?;
         let Some(around) = self.open.last_mut() else { return Ok(Some((value, layout))) };
         around.values.push(value);
         around.layout.children.push(layout);
@@ -157,18 +155,6 @@ impl Loader<'_> {
             }
             _ => (text.into(), range),
         }
-    }
-
-    fn copy(&mut self, anchor: usize) -> Result<Value, FatalError> {
-        let Some(value) = self.anchors.get(&anchor) else {
-            return stop("an anchor contains itself", "write the values out");
-        };
-        let (values, depth) = size(value);
-        if self.open.len() + depth > MAX_DEPTH {
-            return stop("values are nested more than 100 levels deep", "use fewer levels");
-        }
-        self.budget.copy(values)?;
-        Ok(value.clone())
     }
 }
 

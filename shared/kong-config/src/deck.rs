@@ -168,8 +168,6 @@ fn root(
     };
     let rendered = template::render(file, text, env, problems);
     let root = yaml::parse(file, &rendered, budget, problems)?;
-    if !root.is_map() && !root.is_null() {
-        field::expected("a map", &root, "", problems);
-    }
+    field::map(&root, "", problems);
     Some(root)
 }

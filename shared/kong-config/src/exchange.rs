@@ -137,6 +137,13 @@ pub struct Listing {
     pub request: Option<Scope>,
 }
 
+impl Listing {
+    /// The fields to mask.
+    fn secrets(&self, schema: Option<&Schema>) -> Secrets {
+        if self.with_secrets { Secrets::NONE } else { Secrets::new(schema) }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Answer {
     /// Entries of the request have their position as number; stored entries follow.
@@ -412,12 +419,7 @@ impl Question {
         let missing =
             self.stored.entries.iter().filter(|e| e.id.as_deref().is_none_or(|id| !there.contains(id)));
         listed.extend(missing.map(|entry| {
-            let secrets = Secrets::new(kong.schemas.get(&entry.name));
-            let mut config = entry.config.to_value();
-            if !listing.with_secrets {
-                mask(&secrets, &mut config);
-            }
-            let config = config.as_object().cloned().unwrap_or_default().into();
+            let config = listing.secrets(kong.schemas.get(&entry.name)).masked_config(entry.config.unpack());
             ListedConfig { entry: Entry { config, ..entry.clone() }, state: State::Missing, effective: None }
         }));
 
@@ -453,17 +455,10 @@ fn used<'a>(kong: &'a KongSnapshot, index: &Index<'_>, request: &Scope) -> HashM
     used
 }
 
-fn mask(secrets: &Secrets, config: &mut Value) {
-    let mut body = serde_json::json!({ "config": config.take() });
-    secrets.mask(&mut body);
-    *config = body["config"].take();
-}
-
 /// Describes an entity as a user would, with its id.
 fn from_row(row: &Row, index: &Index<'_>, kong: &KongSnapshot, listing: &Listing) -> Option<Entry> {
     let schema = kong.schemas.get(&row.plugin);
-    let secrets = if listing.with_secrets { Secrets::NONE } else { Secrets::new(schema) };
-    let entry = export(&row.fields.unpack(), schema, &secrets, index)?;
+    let entry = export(&row.fields.unpack(), schema, &listing.secrets(schema), index)?;
     Some(Entry { id: Some(row.id.clone()), ..entry })
 }
 

@@ -8,7 +8,7 @@ use crate::canonical::minimal;
 use crate::compare::{TAG, live_scope};
 use crate::entry::{Entry, Scope};
 use crate::schema::Schema;
-use crate::scope::{Index, ScopeKind};
+use crate::scope::Index;
 use crate::secret::Secrets;
 
 /// The entry for a row of `GET /plugins`: with names instead of ids, without defaults, and with masked secrets. Applying
@@ -24,22 +24,15 @@ pub fn export(
         Some(list.map(str::to_owned).collect::<BTreeSet<_>>())
     };
     let ids = live_scope(row);
-    let mut scope = Scope::default();
-    for part in ScopeKind::ALL {
-        scope.set(part, ids.get(part).map(|id| objects.reference(part, id)));
-    }
     let config = row.get("config").and_then(Value::as_object).cloned().unwrap_or_default();
-    let mut config =
-        serde_json::json!({ "config": schema.map_or(config.clone(), |schema| minimal(schema, &config)) });
-    secrets.mask(&mut config);
     let mut tags = names("tags").unwrap_or_default();
     tags.remove(TAG);
     Some(Entry {
         name: row.get("name")?.as_str()?.to_owned(),
         id: None,
-        scope,
+        scope: Scope::from_fn(|part| Some(objects.reference(part, ids.get(part)?))),
         instance_name: row.get("instance_name").and_then(Value::as_str).map(str::to_owned),
-        config: config.get("config").and_then(Value::as_object).cloned().unwrap_or_default().into(),
+        config: secrets.masked_config(schema.map_or(config.clone(), |schema| minimal(schema, &config))),
         enabled: row.get("enabled").and_then(Value::as_bool).unwrap_or(true),
         protocols: names("protocols").filter(|names| schema.is_none_or(|schema| schema.protocols != *names)),
         tags,

@@ -70,17 +70,9 @@ pub enum Kind {
     Any,
 }
 
-/// The answer is not the schema of a plugin.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the answer is not the schema of a plugin: it has no list called `fields`")]
 pub struct NotASchema;
-
-impl std::fmt::Display for NotASchema {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("the answer is not the schema of a plugin: it has no list called `fields`")
-    }
-}
-
-impl std::error::Error for NotASchema {}
 
 impl Schema {
     /// Reads the answer of `GET /schemas/plugins/NAME`.

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
+use crate::PackedJson;
 use crate::schema::{AliasTarget, Field, Kind, Record, Schema};
 
 /// Stands for a secret value. In a configuration that a user writes it means: keep the value that Kong has.
@@ -146,6 +147,13 @@ impl Secrets {
     /// Masks the secrets in the body of a plugin entity. References to vaults stay readable.
     pub fn mask(&self, body: &mut Value) {
         self.mask_below(&mut Vec::new(), body);
+    }
+
+    /// Like [`Self::mask`], for the `config` of an entity.
+    pub(crate) fn masked_config(&self, config: Map<String, Value>) -> PackedJson {
+        let mut config = Value::Object(config);
+        self.mask_below(&mut vec!["config".to_owned()], &mut config);
+        config.as_object().cloned().unwrap_or_default().into()
     }
 
     fn mask_below(&self, path: &mut Vec<String>, value: &mut Value) {

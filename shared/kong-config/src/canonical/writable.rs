@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 use super::{align::align, is_unset, rename::renamed};
 use crate::schema::{Field, Kind, Record, Schema};
-use crate::secret::is_masked;
+use crate::secret::{contains_mask, is_masked};
 
 /// What the user wrote, under present names, with two additions from the live configuration: values that Kong generates
 /// and the user does not give, and values that the user's file masks. Kong fills in the defaults.
@@ -109,15 +109,7 @@ impl Writer {
 
 /// Whether a part of the list comes from Kong: a masked value, or a generated one that the user does not give.
 fn needs_live(element: &Field, list: &Value) -> bool {
-    holds_mask(list) || holds_generated(element)
-}
-
-fn holds_mask(value: &Value) -> bool {
-    match value {
-        Value::Array(list) => list.iter().any(holds_mask),
-        Value::Object(map) => map.values().any(holds_mask),
-        _ => is_masked(value),
-    }
+    contains_mask(list) || holds_generated(element)
 }
 
 fn holds_generated(field: &Field) -> bool {

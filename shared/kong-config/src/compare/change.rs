@@ -36,12 +36,9 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
         let live = found.live.map(|row| row.fields.unpack());
         let live_config = live.as_ref().and_then(|fields| fields.get("config")?.as_object());
         let config = writable(claim.schema, &entry.config.unpack(), live_config).map_err(|paths| {
-            let problem = |field: String| EntryProblem {
-                code: Code::CONFIG_MASKED_VALUE,
-                entry: claim.index,
-                other: None,
-                message: format!("`{field}` is masked, but Kong has no value to keep"),
-                field,
+            let problem = |field: String| {
+                let message = format!("`{field}` is masked, but Kong has no value to keep");
+                EntryProblem::new(Code::CONFIG_MASKED_VALUE, claim.index, &field, message)
             };
             paths.into_iter().map(problem).collect::<Vec<_>>()
         })?;

@@ -6,7 +6,6 @@ use serde_json::{Map, Value};
 
 use crate::PackedJson;
 use crate::entry::Scope;
-use crate::scope::ScopeKind;
 
 /// A row of `GET /plugins`.
 #[derive(Clone, Debug)]
@@ -62,11 +61,8 @@ impl<'a> Entities<'a> {
 /// The ids of the objects that a plugin entity is limited to. Kong writes a reference as `{"id": "…"}`, a declarative
 /// configuration also as text.
 pub fn scope(row: &Map<String, Value>) -> Scope {
-    let mut scope = Scope::default();
-    for part in ScopeKind::ALL {
-        let reference = row.get(part.as_str());
-        let id = reference.and_then(|reference| reference.get("id").unwrap_or(reference).as_str());
-        scope.set(part, id.map(str::to_owned));
-    }
-    scope
+    Scope::from_fn(|part| {
+        let reference = row.get(part.as_str())?;
+        reference.get("id").unwrap_or(reference).as_str().map(str::to_owned)
+    })
 }

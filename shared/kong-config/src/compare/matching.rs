@@ -103,7 +103,7 @@ pub(super) fn assign<'a>(
         let found = live.by_scope(&claim.entry.name, &claim.scope);
         described.extend(found.map(|found| found.id.as_str()));
         let mut problem =
-            |code, field, message| problems.push(entry_problem(code, claim.index, field, message));
+            |code, field, message| problems.push(EntryProblem::new(code, claim.index, field, message));
         if let Some(found) = found.filter(|found| !is_owned(found) && !input.adopt) {
             let message = format!(
                 "Kong has a configuration of `{}` for this scope that kctl does not manage ({})",
@@ -170,7 +170,7 @@ pub(super) fn check_names<'a>(
         let code = Code::CONFIG_INSTANCE_NAME_TAKEN;
         if let Some(id) = kept.get(name.as_str()) {
             let message = format!("another configuration in Kong has the instance name `{name}` ({id})");
-            problems.push(entry_problem(code, index, "instance_name", message));
+            problems.push(EntryProblem::new(code, index, "instance_name", message));
             return false;
         }
         let first = *wanted.entry(name).or_insert(index);
@@ -183,10 +183,6 @@ pub(super) fn check_names<'a>(
     matches
 }
 
-fn entry_problem(code: Code, entry: usize, field: &str, message: String) -> EntryProblem {
-    EntryProblem { code, entry, other: None, field: field.to_owned(), message }
-}
-
 fn twice(code: Code, entry: usize, other: usize, field: &str, message: String) -> EntryProblem {
-    EntryProblem { other: Some(other), ..entry_problem(code, entry, field, message) }
+    EntryProblem { other: Some(other), ..EntryProblem::new(code, entry, field, message) }
 }

@@ -30,13 +30,7 @@ struct ProblemCollector {
 
 impl ProblemCollector {
     fn add(&mut self, code: Code, field: &str, message: String) {
-        self.problems.push(EntryProblem {
-            code,
-            entry: self.entry,
-            other: None,
-            field: field.to_owned(),
-            message,
-        });
+        self.problems.push(EntryProblem::new(code, self.entry, field, message));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::node::{Kind, Node};
+use super::node::{Key, Kind, Node};
 use super::problem::{DeckProblems, FIELD_INVALID, FIELD_TYPE};
 
 /// Text as it is written; `None` for `null` and after a problem. A key without a value is a problem: the value may have
@@ -30,11 +30,24 @@ pub(super) fn text(node: &Node, path: &str, problems: &mut DeckProblems) -> Opti
 
 /// A list of text; empty for `null`.
 pub(super) fn texts(node: &Node, path: &str, problems: &mut DeckProblems) -> BTreeSet<String> {
+    let elements = list(node, path, problems).iter().enumerate();
+    elements.filter_map(|(index, element)| text(element, &format!("{path}[{index}]"), problems)).collect()
+}
+
+/// The elements of a list; none for `null` and after a problem.
+pub(super) fn list<'a>(node: &'a Node, path: &str, problems: &mut DeckProblems) -> &'a [Node] {
     if !node.is_list() && !node.is_null() {
         expected("a list", node, path, problems);
     }
-    let elements = node.elements().iter().enumerate();
-    elements.filter_map(|(index, element)| text(element, &format!("{path}[{index}]"), problems)).collect()
+    node.elements()
+}
+
+/// The entries of a map; none for `null` and after a problem.
+pub(super) fn map<'a>(node: &'a Node, path: &str, problems: &mut DeckProblems) -> &'a [(Key, Node)] {
+    if !node.is_map() && !node.is_null() {
+        expected("a map", node, path, problems);
+    }
+    node.entries()
 }
 
 pub(super) fn expected(what: &str, node: &Node, path: &str, problems: &mut DeckProblems) {

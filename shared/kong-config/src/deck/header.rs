@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::PluginRequirement;
-use super::field::{self, expected};
+use super::field;
 use super::known::{self, INFO};
 use super::node::Node;
 use super::problem::{
@@ -97,14 +97,9 @@ impl<'a> Header<'a> {
     }
 
     fn configs(&mut self, node: &'a Node, problems: &mut DeckProblems) {
-        if !node.is_map() && !node.is_null() {
-            expected("a map", node, "_plugin_configs", problems);
-        }
-        for (key, value) in node.entries() {
+        for (key, value) in field::map(node, "_plugin_configs", problems) {
             let path = format!("_plugin_configs.{}", key.text);
-            if !value.is_map() && !value.is_null() {
-                expected("a map", value, &path, problems);
-            }
+            field::map(value, &path, problems);
             if let Some((other, _)) = self.configs.insert(&key.text, (value, value.size().0)) {
                 let message =
                     format!("{} has a configuration of the same name", problems.place(other.at, ""));
@@ -116,10 +111,7 @@ impl<'a> Header<'a> {
     /// Reads kctl's own extension: the plugins that the configurations need.
     fn extension(&mut self, node: &Node, problems: &mut DeckProblems) {
         for (path, _, plugins) in fields(node, "_kctl", &["plugins"], problems) {
-            if !plugins.is_list() && !plugins.is_null() {
-                expected("a list", plugins, &path, problems);
-            }
-            for (index, plugin) in plugins.elements().iter().enumerate() {
+            for (index, plugin) in field::list(plugins, &path, problems).iter().enumerate() {
                 let path = format!("{path}[{index}]");
                 let mut found = BTreeMap::new();
                 for (path, name, value) in fields(plugin, &path, &["name", "version", "source"], problems) {
@@ -157,11 +149,8 @@ fn fields<'a>(
     known: &[&str],
     problems: &mut DeckProblems,
 ) -> Vec<(String, &'a str, &'a Node)> {
-    if !node.is_map() && !node.is_null() {
-        expected("a map", node, path, problems);
-    }
     let mut found = Vec::new();
-    for (key, value) in node.entries() {
+    for (key, value) in field::map(node, path, problems) {
         let path = format!("{path}.{}", key.text);
         if known.contains(&key.text.as_str()) {
             found.push((path, key.text.as_str(), value));

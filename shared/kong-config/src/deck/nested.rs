@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::field::expected;
+use super::field::{self, expected};
 use super::known::{self, ENTITIES, PARENTS, TOP};
 use super::node::Node;
 use super::problem::{DeckProblems, FIELD_INVALID, FIELD_UNKNOWN};
@@ -60,10 +60,7 @@ impl<'a> Entities<'a> {
         parent: Option<Parent<'a>>,
         problems: &mut DeckProblems,
     ) {
-        if !list.is_list() && !list.is_null() {
-            expected("a list", list, path, problems);
-        }
-        for (index, node) in list.elements().iter().enumerate() {
+        for (index, node) in field::list(list, path, problems).iter().enumerate() {
             let path = format!("{path}[{index}]");
             if !node.is_map() {
                 expected("a map", node, &path, problems);

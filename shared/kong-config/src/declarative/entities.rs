@@ -42,6 +42,11 @@ impl<'a> Entity<'a> {
         self.fields.get(field)?.as_str()
     }
 
+    /// Kinds are names and not an enum, because plugins bring their own.
+    pub(super) fn is_plugin(&self) -> bool {
+        self.kind == "plugins"
+    }
+
     pub fn name(&self) -> Option<&'a str> {
         NAMES.into_iter().find_map(|field| self.text(field))
     }
@@ -75,7 +80,7 @@ impl<'a> Entities<'a> {
     }
 
     pub fn plugins(&self) -> impl Iterator<Item = &Entity<'a>> {
-        self.iter().filter(|entity| entity.kind == "plugins")
+        self.iter().filter(|entity| entity.is_plugin())
     }
 
     /// What a plugin is limited to, for people.
@@ -117,7 +122,7 @@ impl<'a> Entities<'a> {
         if let Some(id) = entity.text("id") {
             return Some(id.to_ascii_lowercase());
         }
-        if entity.kind != "plugins" {
+        if !entity.is_plugin() {
             return Some(named_id(entity.kind, entity.key()?));
         }
 

@@ -98,7 +98,7 @@ pub fn differences(file: &Entities, running: &Entities, schemas: &Schemas) -> Ve
 }
 
 fn plugin<'a>(entity: &Entity<'a>) -> Option<&'a str> {
-    entity.key().filter(|_| entity.kind == "plugins")
+    entity.key().filter(|_| entity.is_plugin())
 }
 
 fn subject(entities: &Entities, entity: &Entity) -> String {

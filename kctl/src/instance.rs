@@ -68,7 +68,14 @@ pub fn make(
     if name.is_none() && priority.is_none() {
         return Ok(loaded);
     }
-    let refuse = |why: Refusal| why.error(&old, name.as_ref());
+    let what = match &name {
+        Some(name) => format!("cannot make {name} of {old}"),
+        None => format!("cannot change the priority of {old}"),
+    };
+    let refuse = |fault: Fault| match fault.code {
+        Code::INSTANCE_UNSUPPORTED => Fault { message: format!("{what}: {}", fault.message), ..fault },
+        _ => fault,
+    };
     let load = |loaded: &LoadedPackage| inspect(loaded).map_err(|e| refused(Code::IO, e.to_string()));
 
     if let Some(name) = &name {
@@ -99,35 +106,17 @@ pub fn with_priority(package: &Package, priority: i32) -> Result<Package, Fault>
     })
 }
 
-/// Why a plugin cannot be changed as requested.
-#[derive(Debug)]
-enum Refusal {
-    /// The reason, and what to do.
-    Unsupported(String, &'static str),
-    Package(Fault),
+/// Why a plugin cannot be changed as requested, and what to do. [`make`] adds the request to the message.
+fn unsupported(why: String, hint: &str) -> Fault {
+    Fault::new(Code::INSTANCE_UNSUPPORTED, why).hint(hint)
 }
 
-impl Refusal {
-    fn error(self, old: &PluginName, name: Option<&PluginName>) -> Fault {
-        let what = match name {
-            Some(name) => format!("cannot make {name} of {old}"),
-            None => format!("cannot change the priority of {old}"),
-        };
-        match self {
-            Self::Unsupported(why, hint) => {
-                Fault::new(Code::INSTANCE_UNSUPPORTED, format!("{what}: {why}")).hint(hint)
-            }
-            Self::Package(error) => error,
-        }
-    }
-}
-
-fn has_no_singleton(package: &Package) -> Result<(), Refusal> {
+fn has_no_singleton(package: &Package) -> Result<(), Fault> {
     let is_empty =
         |source: &[u8]| tokens(source).0 == [Token::Name("return"), Token::Sign(b'{'), Token::Sign(b'}')];
     for (name, what) in SINGLETONS {
         if let Some((path, _)) = module(package, name).filter(|(_, source)| !is_empty(source)) {
-            return Err(Refusal::Unsupported(
+            return Err(unsupported(
                 format!("it has {what} of its own ({path}), and two instances would claim the same ones"),
                 "install it once; --priority without --as changes its place among the plugins",
             ));
@@ -142,14 +131,14 @@ fn verify(
     old: &PluginName,
     name: Option<&PluginName>,
     priority: Option<i32>,
-) -> Result<(), Refusal> {
+) -> Result<(), Fault> {
     let unloadable = |why: &String| {
-        Refusal::Unsupported(
+        unsupported(
             format!("the linter cannot load the result to check it: {why}"),
             "kctl plugin lint without --as and --priority shows whether the plugin itself loads",
         )
     };
-    let wrong = |why: String| Err(Refusal::Unsupported(why, "copy the plugin and change it by hand"));
+    let wrong = |why: String| Err(unsupported(why, "copy the plugin and change it by hand"));
 
     let handler = inspection.handler.as_ref().map_err(unloadable)?;
     if let Some(priority) = priority {
@@ -204,8 +193,8 @@ fn rebuild(old: &Package, name: &PluginName, placed: Vec<(String, Vec<u8>)>) -> 
 
     let new = Package::new(name.clone(), files)?.with_extras(extras)?;
     // A version that was made of the digest follows the digest.
-    let generated = |package: &Package| format!("0.0.0-{}", package.digest().short());
-    let version = if old.version == generated(old) { generated(&new) } else { old.version.clone() };
+    let version =
+        if old.version == old.generated_version() { new.generated_version() } else { old.version.clone() };
     let (origin, libraries) = (old.origin.clone(), old.libraries.clone());
     Ok(Package { version, left_out: old.left_out.clone(), origin, libraries, ..new })
 }

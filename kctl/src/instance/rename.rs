@@ -10,7 +10,7 @@ use kctl_shared::name::PluginName;
 
 use super::expression::{Piece, Place, head};
 use super::reader::{Argument, Chunk, Names, file_of, read};
-use super::{Changes, Refusal, edit, rebuild, wrap};
+use super::{Changes, edit, rebuild, unsupported, wrap};
 
 const ROOT: &str = "kong.plugins.";
 /// The directory in the instance for modules that lay beside the plugin.
@@ -23,9 +23,9 @@ type Files = Vec<(String, Vec<u8>)>;
 /// At each place: how many bytes to delete, and what to insert.
 type Edits = BTreeMap<Place, (usize, String)>;
 
-pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<LoadedPackage, Refusal> {
+pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<LoadedPackage, Fault> {
     let changes = Changes::of(&loaded.package);
-    let package = as_written(&loaded.package).map_err(Refusal::Package)?;
+    let package = as_written(&loaded.package)?;
     let files: Files = package.placed().map(|(path, bytes)| (path, bytes.to_vec())).collect();
     let chunks: Vec<Chunk<'_>> = files.iter().map(Chunk::new).collect();
     let (old, own) = (package.plugin.as_str(), package.files.len());
@@ -45,7 +45,7 @@ pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<Load
     let changes = Changes { original, ..changes };
     let package =
         rebuild(&package, new, renamed).and_then(|new| edit(&new, "handler", |s| wrap::handler(s, &changes)));
-    Ok(LoadedPackage { package: package.map_err(Refusal::Package)?, ..loaded })
+    Ok(LoadedPackage { package: package?, ..loaded })
 }
 
 /// The package without the code that an earlier `--as` or `--priority` added.
@@ -99,16 +99,13 @@ impl<'a> Plan<'a> {
         })
     }
 
-    fn lost(&self, file: usize, module: &Argument<'_>) -> Refusal {
+    fn lost(&self, file: usize, module: &Argument<'_>) -> Fault {
         let position = self.position(file, Some(module.at));
-        Refusal::Unsupported(
-            format!("{position} requires a module by a name that kctl cannot follow"),
-            WRITE_IT_OUT,
-        )
+        unsupported(format!("{position} requires a module by a name that kctl cannot follow"), WRITE_IT_OUT)
     }
 
     /// Rejects names that may be the plugin's, but that no edit of a string changes.
-    fn can_follow(&self) -> Result<(), Refusal> {
+    fn can_follow(&self) -> Result<(), Fault> {
         for (file, module) in self.modules() {
             let (known, Some(next)) = head(&module.value) else { continue };
             let may_be_own = format!("{ROOT}{}", self.old).starts_with(&known) && !self.is_own(&known);
@@ -120,21 +117,20 @@ impl<'a> Plan<'a> {
         }
 
         for (file, chunk) in self.chunks.iter().enumerate().take(self.own) {
-            let unsupported = |token, why: &str, hint| {
-                Refusal::Unsupported(format!("{} {why}", self.position(file, token)), hint)
-            };
+            let refusal =
+                |token, why: &str, hint| unsupported(format!("{} {why}", self.position(file, token)), hint);
             if let Some(dict) =
                 self.names[file].dicts.iter().find(|d| d.value.contains(&Piece::FromModuleName))
             {
                 let why = "derives the name of a shared dictionary from the plugin's name";
-                return Err(unsupported(Some(dict.at), why, "write the dictionary's name as a string"));
+                return Err(refusal(Some(dict.at), why, "write the dictionary's name as a string"));
             }
             let is_native =
                 chunk.path.ends_with(".so") && chunk.source.windows(8).any(|bytes| bytes == b"luaopen_");
             if is_native || chunk.path.ends_with(DECLARATION) && self.mentions(chunk.source).next().is_some()
             {
                 let why = "has a module name that kctl cannot change";
-                return Err(unsupported(None, why, "copy the plugin and change it by hand"));
+                return Err(refusal(None, why, "copy the plugin and change it by hand"));
             }
         }
         Ok(())
@@ -191,7 +187,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Finds the extra modules that each instance needs its own copy of: edited modules, and modules that require them.
-    fn moved(&self, edits: &Edits) -> Result<BTreeSet<usize>, Refusal> {
+    fn moved(&self, edits: &Edits) -> Result<BTreeSet<usize>, Fault> {
         let mut moved: BTreeSet<usize> =
             edits.keys().map(|place| place.file).filter(|file| *file >= self.own).collect();
         let requires: Vec<(usize, usize)> =
@@ -220,7 +216,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Renames the modules and applies `edits`. Returns the files of the instance in their original order.
-    fn apply(&self, mut edits: Edits) -> Result<Files, Refusal> {
+    fn apply(&self, mut edits: Edits) -> Result<Files, Fault> {
         edits.extend(self.module_names());
         let moved = self.moved(&edits)?;
         let is_moved = |module: &Argument<'_>| self.target(module).is_some_and(|file| moved.contains(&file));
@@ -256,7 +252,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Reads the edited files again: each `require` must name the expected module, and each dictionary the same one.
-    fn compare(&self, files: &Files, expected: impl Fn(&Argument<'_>) -> String) -> Result<(), Refusal> {
+    fn compare(&self, files: &Files, expected: impl Fn(&Argument<'_>) -> String) -> Result<(), Fault> {
         let chunks: Vec<Chunk<'_>> = files.iter().map(Chunk::new).collect();
         let names = read(&chunks);
         let mut after = names.iter().flat_map(|names| &names.modules).map(|module| head(&module.value).0);
@@ -274,7 +270,7 @@ impl<'a> Plan<'a> {
             .position(|(old, new)| old.source != new.source && dicts(old) != dicts(new))
         {
             None => Ok(()),
-            Some(file) => Err(Refusal::Unsupported(
+            Some(file) => Err(unsupported(
                 format!(
                     "{} names modules and a shared dictionary with one constant",
                     self.position(file, None)

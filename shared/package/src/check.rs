@@ -21,43 +21,38 @@ pub(super) fn files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> Result<
             format!("{plugin} has neither handler.lua nor schema.lua"),
         ));
     }
-    let too_large = |what: String| Err(refused(Code::ARCHIVE_TOO_LARGE, what));
-    if files.len() > MAX_FILES {
-        return too_large(format!("{} files, but at most {MAX_FILES} are allowed", files.len()));
-    }
-    let total: u64 = files.iter().map(|(_, bytes)| bytes.len() as u64).sum();
-    if total > MAX_TOTAL_BYTES {
-        return too_large(format!("{total} bytes, but at most {MAX_TOTAL_BYTES} are allowed"));
-    }
+    totals(files.iter().map(|(_, bytes)| bytes))?;
     for (file, bytes) in files {
         one(file, bytes)?;
         if !artifact::holds(plugin, file) {
             return Err(too_long(file));
         }
     }
-    collisions(files)
+    collisions(files.iter().map(|(path, _)| path))
 }
 
 /// Checks the extra modules, together with the plugin's own files.
 pub(super) fn extras(package: &super::Package, extras: &[(String, Vec<u8>)]) -> Result<(), Fault> {
-    let too_large = |what: String| Err(refused(Code::ARCHIVE_TOO_LARGE, what));
-    let count = package.files.len() + extras.len();
-    if count > MAX_FILES {
-        return too_large(format!("{count} files, but at most {MAX_FILES} are allowed"));
-    }
-    let own: u64 = package.files.iter().map(|f| f.entry.size).sum();
-    let total = own + extras.iter().map(|(_, bytes)| bytes.len() as u64).sum::<u64>();
-    if total > MAX_TOTAL_BYTES {
-        return too_large(format!("{total} bytes, but at most {MAX_TOTAL_BYTES} are allowed"));
-    }
+    totals(package.files.iter().map(|f| &f.bytes).chain(extras.iter().map(|(_, bytes)| bytes)))?;
     for (file, bytes) in extras {
         extra(file, bytes)?;
     }
     // Includes the plugin's own files: directories that both have must not differ in case either.
-    let own = package.files.iter().map(|f| (artifact::full_path(&package.plugin, &f.entry.path), Vec::new()));
-    let all: Vec<(String, Vec<u8>)> =
-        own.chain(extras.iter().map(|(p, _)| (p.clone(), Vec::new()))).collect();
-    collisions(&all)
+    let own: Vec<String> =
+        package.files.iter().map(|f| artifact::full_path(&package.plugin, &f.entry.path)).collect();
+    collisions(own.iter().chain(extras.iter().map(|(path, _)| path)))
+}
+
+/// Checks the number and the size of all files.
+fn totals<'a>(files: impl Iterator<Item = &'a Vec<u8>>) -> Result<(), Fault> {
+    let message = match files.fold((0, 0), |(count, total), bytes| (count + 1, total + bytes.len() as u64)) {
+        (count, _) if count > MAX_FILES => format!("{count} files, but at most {MAX_FILES} are allowed"),
+        (_, total) if total > MAX_TOTAL_BYTES => {
+            format!("{total} bytes, but at most {MAX_TOTAL_BYTES} are allowed")
+        }
+        _ => return Ok(()),
+    };
+    Err(refused(Code::ARCHIVE_TOO_LARGE, message))
 }
 
 /// Checks one extra module.
@@ -87,9 +82,9 @@ fn too_long(file: &str) -> Fault {
 }
 
 /// Rejects paths and their directories that are the same where a file system ignores case.
-fn collisions(files: &[(String, Vec<u8>)]) -> Result<(), Fault> {
+fn collisions<'a>(files: impl Iterator<Item = &'a String>) -> Result<(), Fault> {
     let mut seen: BTreeMap<String, (&str, bool)> = BTreeMap::new();
-    for (file, _) in files {
+    for file in files {
         let ends = file.match_indices('/').map(|(at, _)| at).chain([file.len()]);
         for path in ends.map(|at| &file[..at]) {
             let last = path.len() == file.len();

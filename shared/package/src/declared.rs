@@ -7,12 +7,11 @@
 use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::nginx::{MAX_SETTINGS, NginxSetting, contradiction};
 use serde::Deserialize;
 
-use super::{FileEntry, Package, PackagedFile, check, refused};
+use super::{Package, check, refused, sorted};
 
 /// Its path below `kong/plugins/NAME`.
 pub const DECLARATION: &str = "kctl.toml";
@@ -53,18 +52,15 @@ impl Package {
         if all == self.nginx()? {
             return Ok(self);
         }
-        let bytes = written(&all).into_bytes();
-        let path = DECLARATION.to_owned();
-        let entry = FileEntry { path, sha256: Digest::of(&bytes), size: bytes.len() as u64 };
-        self.files.retain(|f| f.entry.path != DECLARATION);
-        self.files.push(PackagedFile { entry, bytes });
-        self.files.sort_by(|a, b| a.entry.path.cmp(&b.entry.path));
-        let files: Vec<_> = self.files.iter().map(|f| (f.entry.path.clone(), f.bytes.clone())).collect();
+
+        let others =
+            self.files.into_iter().filter(|f| f.entry.path != DECLARATION).map(|f| (f.entry.path, f.bytes));
+        let mut files: Vec<_> =
+            others.chain([(DECLARATION.to_owned(), written(&all).into_bytes())]).collect();
+        files.sort();
         check::files(&self.plugin, &files)?;
-        if self.version.starts_with("0.0.0-") {
-            self.version = format!("0.0.0-{}", self.digest().short());
-        }
-        Ok(self)
+        self.files = sorted(files);
+        Ok(self.with_fresh_version())
     }
 }
 

@@ -13,7 +13,7 @@ use kctl_shared::fault::Fault;
 use super::error::{refused, shown};
 use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES};
 use super::links::{ResolvedPath, Target};
-use super::tree::{Tree, link_out};
+use super::tree::{Body, Tree, link_out};
 use super::{archive, path};
 
 /// Reads `dir`, without dot directories. If `dir` is itself in a `kong/plugins`, the paths keep that prefix, so that users
@@ -107,7 +107,7 @@ fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree) -> Result<(),
         return Err(refused(Code::MODE_NOT_ALLOWED, message));
     }
     if !Tree::wants(&text) {
-        return tree.unread(raw);
+        return tree.unread(raw, Body::Foreign);
     }
 
     let open = File::open(file).map_err(failed)?;
@@ -118,7 +118,7 @@ fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree) -> Result<(),
     }
 
     if opened.len() > MAX_FILE_BYTES {
-        return tree.oversized(raw, opened.len());
+        return tree.unread(raw, Body::Dropped(opened.len()));
     }
     let read = tree.file(raw, opened.len(), &mut open.take(opened.len() + 1))?;
     if read != opened.len() {

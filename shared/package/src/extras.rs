@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{PluginName, is_bundled};
 
@@ -16,7 +15,7 @@ use super::layout::MARKS;
 use super::published::RockContents;
 use super::rockspec::Evaluator;
 use super::source::LoadOptions;
-use super::{FileEntry, Package, PackagedFile, check, path};
+use super::{Package, check, path, sorted};
 
 pub(super) use shadow::is_on_all;
 pub use shadow::{module_name, refuse_shadows, shadows};
@@ -34,18 +33,8 @@ impl Package {
             fits(&self.plugin, file)?;
         }
         check::extras(&self, &extras)?;
-        self.extras = extras
-            .into_iter()
-            .map(|(path, bytes)| PackagedFile {
-                entry: FileEntry { path, sha256: Digest::of(&bytes), size: bytes.len() as u64 },
-                bytes,
-            })
-            .collect();
-        self.extras.sort_by(|a, b| a.entry.path.cmp(&b.entry.path));
-        if self.version.starts_with("0.0.0-") {
-            self.version = format!("0.0.0-{}", self.digest().short());
-        }
-        Ok(self)
+        self.extras = sorted(extras);
+        Ok(self.with_fresh_version())
     }
 }
 
@@ -121,13 +110,10 @@ pub fn gather(
         }
     }
 
-    let version = package.version.clone();
     let mut package =
         package.with_extras(all.into_iter().map(|(path, (bytes, _))| (path, bytes)).collect())?;
     if let Some(said) = &options.version {
         package.version.clone_from(said);
-    } else if !version.starts_with("0.0.0-") {
-        package.version = version;
     }
     Ok(package)
 }

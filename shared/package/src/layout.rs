@@ -144,7 +144,7 @@ pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) ->
         return Err(native(file));
     }
 
-    let root = if above.is_empty() { String::new() } else { format!("{above}/") };
+    let root = search::join(&above, "");
     let root = (layout == Layout::Placed).then_some(root.as_str());
     let own = OwnFiles { plugin: &plugin, list: &list, files: &files, root };
     let (beside, mut nearby) = extra_modules::find(&tree, &search, &own, rockspec.as_ref());

@@ -49,7 +49,7 @@ pub use clashes::{Clash, OtherRelease, clashes};
 pub use declared::DECLARATION;
 pub use error::{plugin_name, refused};
 pub use extras::{gather, module_name, refuse_shadows, shadows};
-pub use hash::{digest_of, digest_with, hash_release, hash_tree};
+pub use hash::{hash_release, hash_tree};
 pub use import::{ImportedPackage, import};
 pub use known_kong::KnownKong;
 pub use lua::{Mention, Require, Scan, SharedDict, Span, Token, tokens, visit_strings};
@@ -94,31 +94,39 @@ impl Package {
     /// `CASE_COLLISION`, `BYTECODE_NOT_ALLOWED`.
     pub fn new(plugin: PluginName, files: Vec<(String, Vec<u8>)>) -> Result<Self, Fault> {
         check::files(&plugin, &files)?;
-        let mut files: Vec<PackagedFile> = files
-            .into_iter()
-            .map(|(path, bytes)| PackagedFile {
-                entry: FileEntry { path, sha256: Digest::of(&bytes), size: bytes.len() as u64 },
-                bytes,
-            })
-            .collect();
-        files.sort_by(|a, b| a.entry.path.cmp(&b.entry.path));
         let mut package = Self {
             plugin,
             version: String::new(),
-            files,
+            files: sorted(files),
             extras: Vec::new(),
             left_out: Vec::new(),
             origin: None,
             libraries: Vec::new(),
         };
-        package.version = naming::version_of_code(&package)
-            .unwrap_or_else(|| format!("0.0.0-{}", package.digest().short()));
+        package.version = naming::version_of_code(&package).unwrap_or_else(|| package.generated_version());
         Ok(package)
     }
 
-    /// Identity of the release: plugin, files and modules beside it, see [`digest_of`] and [`digest_with`].
+    /// The version of a plugin that names none.
+    pub fn generated_version(&self) -> String {
+        format!("0.0.0-{}", self.digest().short())
+    }
+
+    /// Lets a generated version follow the digest, after a change of the files.
+    fn with_fresh_version(mut self) -> Self {
+        if self.version.starts_with("0.0.0-") {
+            self.version = self.generated_version();
+        }
+        self
+    }
+
+    /// Identity of the release: plugin, files and modules beside it, encoded as `hash.rs` describes.
     pub fn digest(&self) -> Digest {
-        digest_with(&self.plugin, self.files.iter().map(|f| &f.entry), self.extras.iter().map(|f| &f.entry))
+        hash::digest_with(
+            &self.plugin,
+            self.files.iter().map(|f| &f.entry),
+            self.extras.iter().map(|f| &f.entry),
+        )
     }
 
     /// All files with their paths relative to a Lua root, in the order of the artifact.
@@ -132,4 +140,13 @@ impl Package {
     pub fn file(&self, path: &str) -> Option<&[u8]> {
         self.files.iter().find(|f| f.entry.path == path).map(|f| f.bytes.as_slice())
     }
+}
+
+fn sorted(mut files: Vec<(String, Vec<u8>)>) -> Vec<PackagedFile> {
+    files.sort_by(|(a, _), (b, _)| a.cmp(b));
+    let file = |(path, bytes): (String, Vec<u8>)| PackagedFile {
+        entry: FileEntry { path, sha256: Digest::of(&bytes), size: bytes.len() as u64 },
+        bytes,
+    };
+    files.into_iter().map(file).collect()
 }

@@ -86,14 +86,7 @@ impl Tree {
         if path.is_empty() {
             return Ok(());
         }
-        match self.place(path)? {
-            Entry::Vacant(slot) => {
-                slot.insert(Node::Directory);
-                Ok(())
-            }
-            Entry::Occupied(slot) if matches!(slot.get(), Node::Directory) => Ok(()),
-            Entry::Occupied(slot) => Err(twice(slot.key())),
-        }
+        self.put(path, Node::Directory)
     }
 
     /// Adds a symbolic link. A link that leads out is always rejected, any other only if the plugin needs it.
@@ -151,16 +144,10 @@ impl Tree {
         Ok(read)
     }
 
-    /// Adds a file that is too large and was not read.
-    pub fn oversized(&mut self, raw: &[u8], size: u64) -> Result<(), Fault> {
+    /// Adds a file that was not read, because it is too large or its content does not matter.
+    pub fn unread(&mut self, raw: &[u8], body: Body) -> Result<(), Fault> {
         let path = self.admit(raw)?;
-        self.put(path, Node::File(Body::Dropped(size)))
-    }
-
-    /// Adds a file that was not read because its content does not matter.
-    pub fn unread(&mut self, raw: &[u8]) -> Result<(), Fault> {
-        let path = self.admit(raw)?;
-        self.put(path, Node::File(Body::Foreign))
+        self.put(path, Node::File(body))
     }
 
     fn admit(&mut self, raw: &[u8]) -> Result<String, Fault> {
@@ -183,6 +170,9 @@ impl Tree {
         match self.place(path)? {
             Entry::Vacant(slot) => {
                 slot.insert(node);
+                Ok(())
+            }
+            Entry::Occupied(slot) if matches!((slot.get(), &node), (Node::Directory, Node::Directory)) => {
                 Ok(())
             }
             Entry::Occupied(slot) => Err(twice(slot.key())),

@@ -9,7 +9,7 @@ use super::super::path;
 use super::super::rockspec::{Rockspec, RockspecFile};
 use super::super::tree::Tree;
 use super::candidates::{Candidate, PluginLocation};
-use super::search::{self, Search, over, parent};
+use super::search::{self, Search, join, over, parent};
 use super::{Listing, MARKS, below};
 
 /// The files of the plugin that was chosen, before they are taken out of the tree.
@@ -199,10 +199,6 @@ fn listed(tree: &Tree, search: &Search, spec: &Rockspec, plugin: &str) -> Result
     let more: Vec<_> = more.collect();
     list.extend(more);
     Ok(list)
-}
-
-fn join(root: &str, rest: &str) -> String {
-    if root.is_empty() { rest.to_owned() } else { format!("{root}/{rest}") }
 }
 
 /// `a/b.lua` as `a/b/init.lua`.

@@ -2,7 +2,7 @@
 //! `src` or `lua`, or else beside the rockspec, and names the modules after their paths.
 
 use super::MARKS;
-use super::search::{Search, below, parent};
+use super::search::{Search, below, join, parent};
 use crate::path;
 use crate::rockspec::Rockspec;
 use crate::tree::{Node, Tree};
@@ -13,9 +13,7 @@ pub(super) fn modules(tree: &Tree, search: &Search, rockspec: &mut Rockspec) {
         return;
     }
     for base in [rockspec.dir.clone(), parent(&rockspec.dir).to_owned()] {
-        let join =
-            |folder: &str| if base.is_empty() { folder.to_owned() } else { format!("{base}/{folder}") };
-        let is_there = |folder: &&str| matches!(tree.nodes.get(&join(folder)), Some(Node::Directory));
+        let is_there = |folder: &&str| matches!(tree.nodes.get(&join(&base, folder)), Some(Node::Directory));
         let start =
             ["src/", "lua/"].into_iter().find(|folder| is_there(&folder.trim_end_matches('/'))).unwrap_or("");
         let files = below(&tree.nodes, &base)

@@ -86,6 +86,11 @@ pub(super) fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(dir, _)| dir)
 }
 
+/// A path below a directory, which is empty for the root.
+pub(super) fn join(root: &str, rest: &str) -> String {
+    if root.is_empty() { rest.to_owned() } else { format!("{root}/{rest}") }
+}
+
 /// Whether `dir` is `path` or a directory above it.
 pub(super) fn over(dir: &str, path: &str) -> bool {
     dir.is_empty() || path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -107,7 +112,7 @@ pub(super) fn below<'t>(
     nodes: &'t BTreeMap<String, Node>,
     root: &str,
 ) -> impl Iterator<Item = (&'t str, &'t str, &'t Node)> {
-    let start = if root.is_empty() { String::new() } else { format!("{root}/") };
+    let start = join(root, "");
     let from = nodes.range::<str, _>((Bound::Included(start.as_str()), Bound::Unbounded));
     let length = start.len();
     from.take_while(move |(p, _)| p.starts_with(&start)).map(move |(p, n)| (p.as_str(), &p[length..], n))

@@ -1,6 +1,7 @@
 //! Downloads files over HTTP: plugins that are given as a URL, and the files of rocks servers.
 
 mod credentials;
+mod failure;
 mod proxy;
 
 use std::cell::OnceCell;
@@ -16,6 +17,7 @@ use reqwest::redirect::Policy;
 use reqwest::{Client, ClientBuilder, Response, StatusCode, Url};
 
 pub use credentials::Credentials;
+pub use failure::{Failure, Kind};
 
 /// A release page redirects to a mirror, and that to a store; more redirects are a loop.
 const MAX_REDIRECTS: usize = 5;
@@ -25,7 +27,7 @@ const READ: Duration = Duration::from_secs(30);
 /// Limit for the whole download: the largest archive at 100 KiB a second.
 pub const TIMEOUT: Duration = Duration::from_secs(640);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Downloader {
     credentials: Credentials,
     /// The client, and why it cannot use https.
@@ -42,20 +44,6 @@ pub struct Answer {
     pub body: Vec<u8>,
 }
 
-/// Why a request has no complete answer.
-#[derive(Debug)]
-pub struct NoAnswer {
-    pub fault: Fault,
-    /// The server sent nothing, not even a redirect or a status.
-    pub is_silent: bool,
-}
-
-impl From<Fault> for NoAnswer {
-    fn from(fault: Fault) -> Self {
-        Self { fault, is_silent: false }
-    }
-}
-
 impl Downloader {
     pub fn new(credentials: Credentials) -> Self {
         Self { credentials, client: OnceCell::new() }
@@ -70,12 +58,12 @@ impl Downloader {
     /// # Errors
     /// `DOWNLOAD_FAILED`, `ARCHIVE_TOO_LARGE`.
     pub async fn file(&self, url: &Url, limit: u64) -> Result<Answer, Fault> {
-        let answer = self.get(url, HeaderMap::new(), limit).await.map_err(|failure| failure.fault)?;
+        let answer = self.get(url, HeaderMap::new(), limit).await?;
         if answer.status.is_success() { Ok(answer) } else { Err(refused(url, answer.status)) }
     }
 
     /// Like [`Self::file`], but every status is an answer.
-    pub async fn get(&self, url: &Url, headers: HeaderMap, limit: u64) -> Result<Answer, NoAnswer> {
+    pub async fn get(&self, url: &Url, headers: HeaderMap, limit: u64) -> Result<Answer, Failure> {
         let mut response = self.follow(url, headers).await?;
         let (status, headers) = (response.status(), response.headers().clone());
         let mut answer = Answer { url: response.url().clone(), status, headers, body: Vec::new() };
@@ -92,10 +80,10 @@ impl Downloader {
     }
 
     /// Follows redirects itself, so that each request gets only the credentials of its own server.
-    async fn follow(&self, first: &Url, headers: HeaderMap) -> Result<Response, NoAnswer> {
+    async fn follow(&self, first: &Url, headers: HeaderMap) -> Result<Response, Failure> {
         let mut url = first.clone();
         for redirects in 0..=MAX_REDIRECTS {
-            let unanswered = |fault| NoAnswer { fault, is_silent: redirects == 0 };
+            let unanswered = |fault| if redirects == 0 { Kind::Down } else { Kind::Refused }.of(fault);
             let mut request =
                 self.client(&url).map_err(unanswered)?.get(url.clone()).headers(headers.clone());
             if let Some(authorization) = self.credentials.of(&url)? {

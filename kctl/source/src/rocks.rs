@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! server ── manifests, cached ──▶ index ──▶ servers ── which file, from where ──▶ catalog ── checks the lock ──▶ a rock on disk
-//!                                              └── failure: when to go on            └── rockspec: its `source.url`
+//!                                              └── fallback: when to go on           └── rockspec: its `source.url`
 //! ```
 
 mod cache;
 mod catalog;
-mod failure;
+mod fallback;
 mod git;
 mod index;
 mod rockspec;

@@ -12,10 +12,10 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::RockOrigin;
 use tempfile::TempDir;
 
-use super::failure::Failure;
 use super::rockspec::Rockspec;
 use super::server::Server;
 use super::servers::{Offer, Servers};
+use crate::download::Failure;
 
 #[derive(Debug)]
 pub struct Catalog {

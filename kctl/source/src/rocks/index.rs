@@ -3,10 +3,9 @@
 use kctl_package::limits::MAX_COMPRESSED;
 use kctl_rocks::{MANIFESTS, Manifest, Requirement, RockFile};
 
-use super::failure::{Failure, Kind};
 use super::server::Server;
 use crate::Host;
-use crate::download::Downloader;
+use crate::download::{Downloader, Failure, Kind};
 
 #[derive(Debug, Default)]
 pub struct Index {

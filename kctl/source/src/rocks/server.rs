@@ -10,8 +10,7 @@ use reqwest::header::HeaderMap;
 use reqwest::{StatusCode, Url};
 
 use super::cache;
-use super::failure::{Failure, Kind};
-use crate::download::{self, Answer, Downloader};
+use crate::download::{self, Answer, Downloader, Failure, Kind};
 
 /// A file that no server has.
 const ABSENT: &str = "kctl-absent-0-0.rockspec";
@@ -28,11 +27,17 @@ pub struct Server {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Location {
     Directory(PathBuf),
+    /// The directory into which a bundle was unpacked.
+    Bundle(PathBuf),
     /// Ends with a slash.
     Http(Url),
 }
 
 impl Server {
+    fn new(label: String, location: Location) -> Self {
+        Self { label, namespace: None, location }
+    }
+
     /// Reads a URL, or a path relative to `directory`.
     ///
     /// # Errors
@@ -62,35 +67,26 @@ impl Server {
             return Err(Fault::new(Code::ADDRESS_INVALID, message).hint(download::credentials_hint(&url)));
         }
         url.set_path(&format!("{}/", url.path().trim_end_matches('/')));
-        Ok(Self { label, namespace: None, location: Location::Http(url) })
+        Ok(Self::new(label, Location::Http(url)))
     }
 
     pub fn directory(path: &Path) -> Self {
         let path: PathBuf = std::path::absolute(path).unwrap_or_else(|_| path.into()).components().collect();
-        Self {
-            label: format!("file://{}", path.display()),
-            namespace: None,
-            location: Location::Directory(path),
-        }
+        Self::new(format!("file://{}", path.display()), Location::Directory(path))
     }
 
     /// The directory that holds the file at `url`.
     pub fn around(url: &Url) -> Self {
         let base = url.join(".").unwrap_or_else(|_| url.clone());
-        Self {
-            label: download::shown(&base).trim_end_matches('/').to_owned(),
-            namespace: None,
-            location: Location::Http(base),
-        }
+        Self::new(download::shown(&base).trim_end_matches('/').to_owned(), Location::Http(base))
     }
 
-    /// The directory into which the bundle `file` was unpacked.
     pub fn bundle(file: String, directory: PathBuf) -> Self {
-        Self { label: file, namespace: None, location: Location::Directory(directory) }
+        Self::new(file, Location::Bundle(directory))
     }
 
     pub fn is_bundle(&self) -> bool {
-        !self.label.contains("://")
+        matches!(self.location, Location::Bundle(_))
     }
 
     #[must_use]
@@ -122,7 +118,7 @@ impl Server {
     /// The directory with the files; `None` for a server behind HTTP.
     pub fn path(&self) -> Option<PathBuf> {
         match &self.location {
-            Location::Directory(path) => Some(path.join(self.below(""))),
+            Location::Directory(path) | Location::Bundle(path) => Some(path.join(self.below(""))),
             Location::Http(_) => None,
         }
     }
@@ -160,7 +156,7 @@ impl Server {
         let invalid = |why: String| self.broken(http, &format!("{name} is no manifest: {why}"));
         let url = match &self.location {
             Location::Http(base) => join(base, &self.below(name)),
-            Location::Directory(path) => {
+            Location::Directory(path) | Location::Bundle(path) => {
                 let bytes = read(&path.join(self.below(name)), MAX_MANIFEST)?;
                 return Manifest::parse(&bytes).map_err(|why| Kind::Refused.of(invalid(why)));
             }
@@ -168,12 +164,12 @@ impl Server {
 
         let copy = cache::read(&url);
         let conditions = copy.as_ref().map(|copy| copy.conditions.clone()).unwrap_or_default();
-        let mut answer = get(http, &url, conditions, MAX_MANIFEST).await?;
+        let mut answer = http.get(&url, conditions, MAX_MANIFEST).await?;
         if answer.status == StatusCode::NOT_MODIFIED {
             // After a redirect, a login page may have confirmed the copy.
             match copy.filter(|_| answer.url == url).map(|copy| Manifest::parse(&copy.body)) {
                 Some(Ok(manifest)) => return Ok(manifest),
-                _ => answer = get(http, &url, HeaderMap::new(), MAX_MANIFEST).await?,
+                _ => answer = http.get(&url, HeaderMap::new(), MAX_MANIFEST).await?,
             }
         }
 
@@ -188,10 +184,12 @@ impl Server {
 
     pub async fn file(&self, http: &Downloader, name: &str, limit: u64) -> Result<Vec<u8>, Failure> {
         let url = match &self.location {
-            Location::Directory(path) => return read(&path.join(self.below(name)), limit),
+            Location::Directory(path) | Location::Bundle(path) => {
+                return read(&path.join(self.below(name)), limit);
+            }
             Location::Http(base) => join(base, &self.below(name)),
         };
-        let answer = get(http, &url, HeaderMap::new(), limit).await?;
+        let answer = http.get(&url, HeaderMap::new(), limit).await?;
         success(&url, &answer)?;
         if is_page(&answer) {
             let fault = download::failed(&url, &page_text(&url, &answer));
@@ -217,7 +215,7 @@ impl Server {
             Location::Http(url) => {
                 format!("check the address; if the server needs a login, {}", download::credentials_hint(url))
             }
-            Location::Directory(_) => {
+            Location::Directory(_) | Location::Bundle(_) => {
                 "check the address; `kctl plugin push` or `luarocks-admin make_manifest` writes a manifest"
                     .into()
             }
@@ -246,11 +244,6 @@ pub(super) fn read(path: &Path, limit: u64) -> Result<Vec<u8>, Failure> {
             Err(kind.of(fault.hint("check that it exists and that you may read it")))
         }
     }
-}
-
-async fn get(http: &Downloader, url: &Url, headers: HeaderMap, limit: u64) -> Result<Answer, Failure> {
-    let answer = http.get(url, headers, limit).await;
-    answer.map_err(|none| if none.is_silent { Kind::Down } else { Kind::Refused }.of(none.fault))
 }
 
 fn success(url: &Url, answer: &Answer) -> Result<(), Failure> {

@@ -13,11 +13,10 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::RockOrigin;
 
-use super::failure::{Failure, Kind};
 use super::index::Index;
 use super::server::Server;
 use crate::Host;
-use crate::download::{self, Credentials, Downloader};
+use crate::download::{self, Credentials, Downloader, Failure, Kind};
 
 pub const PUBLIC: &str = "https://luarocks.org";
 

@@ -1,0 +1,40 @@
+//! How a server fails.
+
+use kctl_shared::fault::Fault;
+
+/// Why a server gave no file.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    pub kind: Kind,
+    pub fault: Fault,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// The server says that it does not have the file.
+    Missing,
+    /// A 403 or a web page. Object stores and web applications also answer so for a file that does not exist.
+    Unclear,
+    /// No answer, or a 5xx.
+    Down,
+    /// Any other answer without the file.
+    Refused,
+}
+
+impl Kind {
+    pub fn of(self, fault: Fault) -> Failure {
+        Failure { kind: self, fault }
+    }
+}
+
+impl From<Failure> for Fault {
+    fn from(failure: Failure) -> Self {
+        failure.fault
+    }
+}
+
+impl From<Fault> for Failure {
+    fn from(fault: Fault) -> Self {
+        Kind::Refused.of(fault)
+    }
+}

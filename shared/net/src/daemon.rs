@@ -1,7 +1,7 @@
 //! What all daemons share: the command line, one TOML file as configuration, a log on stderr, and shutdown by signal.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
@@ -29,19 +29,7 @@ pub struct Daemon {
 
 impl Daemon {
     /// Runs until `life` ends or a signal cancels its token; the exit code is 0 after a signal, 1 after an error, 64
-    /// for wrong usage.
-    pub fn main<F>(
-        self,
-        args: impl IntoIterator<Item = OsString>,
-        life: impl FnOnce(PathBuf, CancellationToken) -> F,
-    ) -> ExitCode
-    where
-        F: Future<Output = Result<(), Fault>>,
-    {
-        self.main_of(self.command(), args, |_, config, shutdown| life(config, shutdown))
-    }
-
-    /// Like [`Self::main`], for a task of the daemon with its own command line, built from [`Self::command`].
+    /// for wrong usage. `command` is [`Self::command`], or built from it.
     pub fn main_of<F>(
         self,
         command: Command,
@@ -62,8 +50,8 @@ impl Daemon {
         if let Some(token) = args.get_one::<String>("join-token") {
             tls::give_join_token(token);
         }
-        let config = args.get_one::<PathBuf>("config").map(PathBuf::as_path).unwrap_or(Path::new(""));
-        match self.run(|config, shutdown| life(&args, config, shutdown), config) {
+        let config = args.get_one::<PathBuf>("config").cloned().unwrap_or_default();
+        match self.run(|shutdown| life(&args, config, shutdown)) {
             Ok(()) => ExitCode::SUCCESS,
             Err(fault) => {
                 eprintln!("{}: {fault}\n  {}", self.name, fault.hint);
@@ -94,7 +82,7 @@ impl Daemon {
         if json { log.json().init() } else { log.init() }
     }
 
-    fn run<F>(self, life: impl FnOnce(PathBuf, CancellationToken) -> F, config: &Path) -> Result<(), Fault>
+    fn run<F>(self, life: impl FnOnce(CancellationToken) -> F) -> Result<(), Fault>
     where
         F: Future<Output = Result<(), Fault>>,
     {
@@ -109,17 +97,15 @@ impl Daemon {
         let runtime = runtime.enable_all().build().map_err(|e| internal("cannot start the runtime", e))?;
         runtime.block_on(async {
             let shutdown = CancellationToken::new();
-            let mut term = signal(SignalKind::terminate())
-                .map_err(|e| internal("cannot install a signal handler", e))?;
-            let mut int = signal(SignalKind::interrupt())
-                .map_err(|e| internal("cannot install a signal handler", e))?;
+            let listen = |kind| signal(kind).map_err(|e| internal("cannot install a signal handler", e));
+            let (mut term, mut int) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
             let token = shutdown.clone();
             tokio::spawn(async move {
                 // The first signal ends the daemon; the other one is not needed.
                 tokio::select! { _ = term.recv() => {}, _ = int.recv() => {} }
                 token.cancel();
             });
-            life(config.to_owned(), shutdown).await
+            life(shutdown).await
         })
     }
 }

@@ -4,11 +4,9 @@
 //! without encryption are allowed only on loopback, unless the operator explicitly permits others.
 
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use tonic::transport::Endpoint;
 
 const ENCRYPTED: &str = "https://";
 
@@ -45,21 +43,6 @@ pub fn check_dial(url: &str, insecure: bool) -> Result<(), Fault> {
     let host = host_of(url)?;
     let loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     if insecure || loopback || is_encrypted(url) { Ok(()) } else { Err(refuse("dialling", url)) }
-}
-
-/// Prepares a connection to the member at `url`. A dead peer is detected within two `keepalive` intervals.
-///
-/// # Errors
-/// As [`check_dial`].
-pub fn dial(url: &str, insecure: bool, keepalive: Duration) -> Result<Endpoint, Fault> {
-    check_dial(url, insecure)?;
-    let endpoint = Endpoint::from_shared(url.to_owned())
-        .map_err(|e| Fault::new(Code::ADDRESS_INVALID, format!("{url}: {e}")))?;
-    Ok(endpoint
-        .tcp_nodelay(true)
-        .http2_keep_alive_interval(keepalive)
-        .keep_alive_timeout(keepalive)
-        .keep_alive_while_idle(true))
 }
 
 /// The host in `url`: an address without brackets, or a name.

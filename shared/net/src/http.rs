@@ -19,10 +19,5 @@ pub fn reason(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "no answer in time".to_owned();
     }
-
-    let mut source: &dyn std::error::Error = error;
-    while let Some(next) = source.source() {
-        source = next;
-    }
-    source.to_string()
+    crate::network::causes(error).last().map(ToString::to_string).unwrap_or_default()
 }

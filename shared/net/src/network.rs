@@ -123,19 +123,92 @@ pub struct Timeouts {
 /// Dials members. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Dialer {
-    line: ConnectionFactory,
+    network: Arc<dyn Network>,
+    keys: Option<Keys>,
     insecure: bool,
 }
 
-/// Makes connections, encrypted ones where the address or the keys ask for it.
-#[derive(Clone, Debug)]
-struct ConnectionFactory {
-    network: Arc<dyn Network>,
-    keys: Option<Keys>,
+/// `insecure` permits addresses off loopback without encryption, see [`endpoint`].
+pub fn dialer(network: Arc<dyn Network>, insecure: bool) -> Dialer {
+    Dialer { network, keys: None, insecure }
 }
 
-impl ConnectionFactory {
-    fn connect(&self, uri: Uri, alpn: Alpn, timeouts: Timeouts) -> IoFuture<'static, Io> {
+impl Dialer {
+    /// Encrypts connections with these keys.
+    #[must_use]
+    pub fn with_keys(mut self, keys: Keys) -> Self {
+        self.keys = Some(keys);
+        self
+    }
+
+    /// Whether `url` may be dialled.
+    ///
+    /// # Errors
+    /// As [`endpoint::check_dial`]; `CERTIFICATE_INVALID` for an encrypted address if this process has no keys.
+    pub fn check(&self, url: &str) -> Result<(), Fault> {
+        endpoint::check_dial(url, self.insecure || self.keys.as_ref().is_some_and(Keys::always))?;
+        if endpoint::is_encrypted(url) && self.keys.is_none() {
+            let message = format!("{url} needs TLS, but this process was started without certificates");
+            return Err(Fault::new(Code::CERTIFICATE_INVALID, message)
+                .hint("write all addresses with https://, or all with http://"));
+        }
+        Ok(())
+    }
+
+    /// Opens a plain connection, for protocols other than gRPC.
+    ///
+    /// # Errors
+    /// `UNREACHABLE`, and those of [`endpoint::check_dial`].
+    pub async fn open(&self, url: &str, timeouts: Timeouts) -> Result<Io, Fault> {
+        self.check(url)?;
+        let failed = |why: &dyn fmt::Display| Fault::new(Code::UNREACHABLE, format!("{url}: {why}"));
+        let uri: Uri = url.parse().map_err(|e| failed(&e))?;
+        let connected = self.stream(uri, Alpn::Http, timeouts).await;
+        connected.map_err(|e| cause(&e).unwrap_or_else(|| failed(&e)))
+    }
+
+    /// Whether the machine at `url` refuses connections: no process listens on that port.
+    pub async fn is_refused(&self, url: &str, timeouts: Timeouts) -> bool {
+        let Some(uri) = self.check(url).ok().and_then(|()| url.parse().ok()) else { return false };
+        let connected = timeout(timeouts.connect, self.network.connect(uri)).await;
+        matches!(connected, Ok(Err(error)) if is_refusal(&error))
+    }
+
+    /// A channel that connects on first use and reconnects after the connection broke.
+    ///
+    /// # Errors
+    /// As [`endpoint::check_dial`].
+    pub fn channel(&self, url: &str, timeouts: Timeouts) -> Result<Channel, Fault> {
+        Ok(self.endpoint(url, timeouts)?.connect_with_connector_lazy(Connector(self.clone(), timeouts)))
+    }
+
+    /// Like [`Self::channel`], but connects at once.
+    ///
+    /// # Errors
+    /// `UNREACHABLE`, those of [`Self::check`], and those of certificates, see [`Keys::connect`].
+    pub async fn connect(&self, url: &str, timeouts: Timeouts) -> Result<Channel, Fault> {
+        let connected =
+            self.endpoint(url, timeouts)?.connect_with_connector(Connector(self.clone(), timeouts)).await;
+        connected.map_err(|e| {
+            // The error itself only says that the transport failed.
+            let why = causes(&e).last().map(ToString::to_string).unwrap_or_default();
+            cause(&e).unwrap_or_else(|| Fault::new(Code::UNREACHABLE, format!("{url}: {why}")))
+        })
+    }
+
+    fn endpoint(&self, url: &str, Timeouts { keepalive, .. }: Timeouts) -> Result<Endpoint, Fault> {
+        self.check(url)?;
+        let endpoint = Endpoint::from_shared(url.to_owned())
+            .map_err(|e| Fault::new(Code::ADDRESS_INVALID, format!("{url}: {e}")))?;
+        Ok(endpoint
+            .tcp_nodelay(true)
+            .http2_keep_alive_interval(keepalive)
+            .keep_alive_timeout(keepalive)
+            .keep_alive_while_idle(true))
+    }
+
+    /// Makes a connection, an encrypted one if the address or the keys ask for it.
+    fn stream(&self, uri: Uri, alpn: Alpn, timeouts: Timeouts) -> IoFuture<'static, Io> {
         let keys = self.keys.clone().filter(|keys| uri.scheme_str() == Some("https") || keys.always());
         let host = uri.host().unwrap_or_default().to_owned();
         let connecting = self.network.connect(uri);
@@ -152,93 +225,10 @@ impl ConnectionFactory {
     }
 }
 
-/// `insecure` permits addresses off loopback without encryption, see [`endpoint`].
-pub fn dialer(network: Arc<dyn Network>, insecure: bool) -> Dialer {
-    Dialer { line: ConnectionFactory { network, keys: None }, insecure }
-}
-
-impl Dialer {
-    /// Encrypts connections with these keys.
-    #[must_use]
-    pub fn with_keys(mut self, keys: Keys) -> Self {
-        self.line.keys = Some(keys);
-        self
-    }
-
-    fn is_insecure(&self) -> bool {
-        self.insecure || self.line.keys.as_ref().is_some_and(Keys::always)
-    }
-
-    /// Whether `url` may be dialled.
-    ///
-    /// # Errors
-    /// As [`endpoint::check_dial`]; `CERTIFICATE_INVALID` for an encrypted address if this process has no keys.
-    pub fn check(&self, url: &str) -> Result<(), Fault> {
-        endpoint::check_dial(url, self.is_insecure())?;
-        if endpoint::is_encrypted(url) && self.line.keys.is_none() {
-            let message = format!("{url} needs TLS, but this process was started without certificates");
-            return Err(Fault::new(Code::CERTIFICATE_INVALID, message)
-                .hint("write all addresses with https://, or all with http://"));
-        }
-        Ok(())
-    }
-
-    /// Opens a plain connection, for protocols other than gRPC.
-    ///
-    /// # Errors
-    /// `UNREACHABLE`, and those of [`endpoint::check_dial`].
-    pub async fn open(&self, url: &str, timeouts: Timeouts) -> Result<Io, Fault> {
-        self.check(url)?;
-        let failed = |why: &dyn fmt::Display| Fault::new(Code::UNREACHABLE, format!("{url}: {why}"));
-        let uri: Uri = url.parse().map_err(|e| failed(&e))?;
-        let connected = self.line.connect(uri, Alpn::Http, timeouts).await;
-        connected.map_err(|e| cause(&e).unwrap_or_else(|| failed(&e)))
-    }
-
-    /// Whether the machine at `url` refuses connections: no process listens on that port.
-    pub async fn is_refused(&self, url: &str, timeouts: Timeouts) -> bool {
-        let Some(uri) = self.check(url).ok().and_then(|()| url.parse().ok()) else { return false };
-        let connected = timeout(timeouts.connect, self.line.network.connect(uri)).await;
-        matches!(connected, Ok(Err(error)) if is_refusal(&error))
-    }
-
-    /// A channel that connects on first use and reconnects after the connection broke.
-    ///
-    /// # Errors
-    /// As [`endpoint::check_dial`].
-    pub fn channel(&self, url: &str, timeouts: Timeouts) -> Result<Channel, Fault> {
-        Ok(self.endpoint(url, timeouts)?.connect_with_connector_lazy(Connector(self.line.clone(), timeouts)))
-    }
-
-    /// Like [`Self::channel`], but connects at once.
-    ///
-    /// # Errors
-    /// `UNREACHABLE`, those of [`Self::check`], and those of certificates, see [`Keys::connect`].
-    pub async fn connect(&self, url: &str, timeouts: Timeouts) -> Result<Channel, Fault> {
-        let connected = self
-            .endpoint(url, timeouts)?
-            .connect_with_connector(Connector(self.line.clone(), timeouts))
-            .await;
-        connected.map_err(|e| {
-            // The error itself only says that the transport failed.
-            let why = causes(&e).last().map(ToString::to_string).unwrap_or_default();
-            cause(&e).unwrap_or_else(|| Fault::new(Code::UNREACHABLE, format!("{url}: {why}")))
-        })
-    }
-
-    fn endpoint(&self, url: &str, timeouts: Timeouts) -> Result<Endpoint, Fault> {
-        self.check(url)?;
-        endpoint::dial(url, self.is_insecure(), timeouts.keepalive)
-    }
-}
-
-fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
-    let mut next = Some(error);
-    std::iter::from_fn(move || {
-        let cause = next?;
-        next = cause.source();
-        Some(cause)
-    })
+pub(crate) fn causes<'a>(
+    error: &'a (dyn Error + 'static),
+) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&cause| cause.source())
 }
 
 fn is_refusal(error: &io::Error) -> bool {
@@ -255,7 +245,7 @@ pub fn cause(error: &(dyn Error + 'static)) -> Option<Fault> {
     })
 }
 
-struct Connector(ConnectionFactory, Timeouts);
+struct Connector(Dialer, Timeouts);
 
 impl Service<Uri> for Connector {
     type Response = TokioIo<Io>;
@@ -267,7 +257,7 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let connecting = self.0.connect(uri, Alpn::Grpc, self.1);
+        let connecting = self.0.stream(uri, Alpn::Grpc, self.1);
         Box::pin(async move { Ok(TokioIo::new(connecting.await?)) })
     }
 }

@@ -17,11 +17,7 @@ pub fn write(path: &Path, bytes: &[u8], option: &str) -> Outcome {
 
 /// A temporary file in the directory of `path`.
 pub fn beside(path: &Path, option: &str) -> Outcome<tempfile::NamedTempFile> {
-    let folder = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let part = tempfile::Builder::new()
-        .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644))
-        .tempfile_in(folder);
-    Ok(part.map_err(|e| not_written(path, option, &e))?)
+    Ok(kctl_net::file::beside(path, 0o644).map_err(|e| not_written(path, option, &e))?)
 }
 
 fn not_written(path: &Path, option: &str, error: &std::io::Error) -> Fault {

@@ -1,7 +1,7 @@
 //! The file store: one directory with files named by digest.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -67,16 +67,11 @@ impl FileStore {
         u32::try_from(named.iter().filter(|d| !self.has(d)).count()).unwrap_or(u32::MAX)
     }
 
-    /// Writes a temporary file in the same directory, syncs it, renames it and syncs the directory.
     fn write(&self, digest: &Digest, bytes: &[u8]) -> io::Result<()> {
         if self.has(digest) {
             return Ok(());
         }
-        let mut file = tempfile::Builder::new().suffix(".part").tempfile_in(&self.dir)?;
-        file.write_all(bytes)?;
-        file.as_file().sync_all()?;
-        file.persist(self.dir.join(file_name(digest, bytes))).map_err(|e| e.error)?;
-        File::open(&self.dir)?.sync_all()
+        kctl_net::file::replace(&self.dir.join(file_name(digest, bytes)), 0o600, |file| file.write_all(bytes))
     }
 
     fn read(&self, digest: &Digest) -> io::Result<Vec<u8>> {

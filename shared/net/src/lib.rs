@@ -5,11 +5,13 @@
 //! - [`endpoint`]: which addresses may be bound or dialled.
 //! - [`http`]: HTTP clients, for Kong's Admin API and for downloads.
 //! - [`cookies`]: the cookies of a browser's request.
+//! - [`file`]: atomic writes.
 //! - [`daemon`]: command line, log and signals of a member or an agent.
 
 pub mod cookies;
 pub mod daemon;
 pub mod endpoint;
+pub mod file;
 pub mod http;
 pub mod network;
 pub mod tls;

@@ -15,7 +15,7 @@ mod verify;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::io;
+use std::io::{self, Write as _};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -45,6 +45,7 @@ pub use presented::{CertificateStatus, VerifiedCertificate};
 use refusal::{complaint, explained, refusal};
 pub use token::Token;
 
+use crate::file;
 use crate::network::Io;
 
 /// The protocol that is spoken inside a connection.
@@ -163,15 +164,8 @@ pub fn read(path: &Path) -> Result<String, Fault> {
 /// # Errors
 /// Those of the file system; the former file is still there then.
 pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    use std::io::Write as _;
-    let directory = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    std::fs::create_dir_all(directory)?;
-    // The file gets mode 0600.
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    file.write_all(bytes)?;
-    file.as_file().sync_all()?;
-    file.persist(path).map_err(|e| e.error)?;
-    std::fs::File::open(directory)?.sync_all()
+    std::fs::create_dir_all(file::directory(path))?;
+    file::replace(path, 0o600, |file| file.write_all(bytes))
 }
 
 fn invalid(message: impl fmt::Display) -> Fault {

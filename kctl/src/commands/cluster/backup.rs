@@ -1,11 +1,11 @@
 //! `kctl cluster backup | inspect | restore`.
 
-use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 
 use kctl_control_plane::backup::{Manifest, read, restore::RestoreOptions, restore::restore as make};
 use kctl_control_plane::config::Config;
+use kctl_net::file;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
@@ -38,11 +38,7 @@ pub async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Outcome {
             .hint("choose another name, or add --force to replace it")
             .into());
     }
-    let parent = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut part = tempfile::Builder::new()
-        .prefix(".kctl-backup-")
-        .tempfile_in(parent)
-        .map_err(|e| not_written(path, e))?;
+    let mut part = file::beside(path, 0o600).map_err(|e| not_written(path, e))?;
     let mut stream =
         ctx.client
             .call(|channel| async move {
@@ -52,10 +48,8 @@ pub async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Outcome {
     while let Some(chunk) = stream.message().await.map_err(|s| Fault::from_status(&s).0)? {
         part.write_all(&chunk.data).map_err(|e| not_written(path, e))?;
     }
-    part.as_file().sync_all().map_err(|e| not_written(path, e))?;
     let whole = read::inspect(part.path())?;
-    part.persist(path).map_err(|e| not_written(path, e.error))?;
-    File::open(parent).and_then(|d| d.sync_all()).map_err(|e| not_written(path, e))?;
+    file::commit(part, path).map_err(|e| not_written(path, e))?;
     tell(&ctx.printer, path, &whole.manifest)
 }
 

@@ -128,15 +128,10 @@ pub fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
 }
 
 fn write(path: &Path, mut content: impl Read, mode: u32, group: Option<u32>) -> io::Result<()> {
-    let directory = path.parent().unwrap_or(path);
-    create_directory(directory, 0o755)?;
-
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    io::copy(&mut content, file.as_file_mut())?;
-    fchown(file.as_file(), None, group)?;
-    file.as_file().set_permissions(Permissions::from_mode(mode))?;
-    file.as_file().sync_all()?;
-
-    file.persist(path).map_err(|e| e.error)?;
-    File::open(directory)?.sync_all()
+    create_directory(path.parent().unwrap_or(path), 0o755)?;
+    kctl_net::file::replace(path, 0o600, |file| {
+        io::copy(&mut content, file)?;
+        fchown(&*file, None, group)?;
+        file.set_permissions(Permissions::from_mode(mode))
+    })
 }

@@ -4,6 +4,7 @@ use std::fmt;
 
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
+use kctl_shared::version::kong_numbers;
 
 /// Newest major version whose files and answers are known.
 const NEWEST_MAJOR: u16 = 3;
@@ -53,11 +54,9 @@ impl KongVersion {
             })
             .map(|(i, _)| i)
             .ok_or_else(|| unknown("it has no number"))?;
-        let end = answer[start..]
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .map_or(answer.len(), |i| start + i);
 
-        let mut parts = answer[start..end].trim_end_matches('.').split('.').map(str::parse::<u16>);
+        let mut parts =
+            kong_numbers(&answer[start..]).trim_end_matches('.').split('.').map(str::parse::<u16>);
         let mut part = |missing: Option<u16>| match parts.next() {
             Some(Ok(number)) => Ok(number),
             None if missing.is_some() => Ok(missing.unwrap_or_default()),

@@ -1,0 +1,37 @@
+//! Replaces files atomically. The agent's `durable` has its own steps, because tests interrupt them.
+
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use tempfile::NamedTempFile;
+
+/// Replaces `path` by a file that `fill` writes. It is created with `mode`, less the umask.
+///
+/// # Errors
+/// Those of the file system; the former file is still there then.
+pub fn replace(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+    let mut part = beside(path, mode)?;
+    fill(part.as_file_mut())?;
+    commit(part, path)
+}
+
+/// A temporary file in the directory of `path`. Its name ends with `.part`.
+pub fn beside(path: &Path, mode: u32) -> io::Result<NamedTempFile> {
+    tempfile::Builder::new()
+        .suffix(".part")
+        .permissions(Permissions::from_mode(mode))
+        .tempfile_in(directory(path))
+}
+
+/// Syncs a file of [`beside`], renames it to `path` and syncs the directory.
+pub fn commit(part: NamedTempFile, path: &Path) -> io::Result<()> {
+    part.as_file().sync_all()?;
+    part.persist(path)?;
+    File::open(directory(path))?.sync_all()
+}
+
+pub(crate) fn directory(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}

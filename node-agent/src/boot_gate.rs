@@ -26,7 +26,8 @@ use kctl_shared::spec::{Failure, NodeSpec, NodeStatus};
 
 use crate::config::{Config, duration};
 use crate::gateway::kong::{Kong, Limits};
-use crate::gateway::{Gateway as _, WantedPlugins, start_environment};
+use crate::gateway::process::start_environment;
+use crate::gateway::{Gateway as _, WantedPlugins};
 use crate::ledger::{Ledger, LedgerState};
 use crate::packages::{Links, Packages};
 use files::Files;

@@ -12,10 +12,9 @@ use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::signature;
 use serde::{Deserialize, Deserializer};
 
-use crate::gateway::Credentials;
-use crate::gateway::Preflight;
+use crate::gateway::installation::locate;
 use crate::gateway::kong::{Apply, KongConfig, Limits};
-use crate::gateway::locate;
+use crate::gateway::{Credentials, Preflight};
 use crate::hooks::Hooks;
 use crate::reconcile::AgentPolicy;
 

@@ -13,10 +13,11 @@ use serde::Serialize;
 use crate::config::KongSection;
 use crate::doctor::gather::{KongLocation, gather};
 use crate::doctor::origin::{Origin, origin};
+use crate::gateway::Credentials;
 use crate::gateway::dialect::Dialect;
-use crate::gateway::process::{self, ProcessTree};
-use crate::gateway::unit::Unit;
-use crate::gateway::{Credentials, locate, working_directory};
+use crate::gateway::installation::locate;
+use crate::gateway::process::unit::Unit;
+use crate::gateway::process::{self, ProcessTree, working_directory};
 
 /// Time limit for one of Kong's commands.
 const LIMIT: Duration = Duration::from_secs(30);

@@ -158,7 +158,7 @@ impl Finding {
     /// Shows Kong's words in the message of `failure` as a quotation, and a message without any as a detail.
     #[must_use]
     pub fn because(self, failure: &Failure) -> Self {
-        match failure.message.split_once(crate::gateway::kong_messages::SAID) {
+        match failure.message.split_once(crate::gateway::logs::kong_messages::SAID) {
             Some((_, words)) => self.says(words),
             None => self.detail(&failure.message),
         }

@@ -1,42 +1,29 @@
 //! The port to Kong: everything the agent needs from a gateway, in the agent's terms.
 //!
 //! The real adapter is [`kong::Kong`]. It uses only Kong's command line and Admin API, so it works the same with a real
-//! Kong and with the stand-in.
+//! Kong and with the stand-in. It is built from these parts:
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`installation`] | The Kong on the disk, and its commands |
+//! | [`conf`] | Its configuration files, and what it renders from them |
+//! | [`process`] | Its running processes, and what starts them |
+//! | [`logs`] | Its logs and messages |
+//! | [`admin_api`] | Its HTTP APIs |
+//! | [`entities`] | Plugin entities outside the Admin API: in files, in caches and on data planes |
+//! | [`scratch`] | Scratch Kongs, which test a change first |
+//! | [`adapter_state`] | What the adapter keeps over a restart of the agent |
 
-mod access_log;
 pub mod adapter_state;
 pub(crate) mod admin_api;
-pub(crate) mod cli;
 pub mod conf;
-mod config_cache;
-mod declarative_file;
-pub(crate) mod declarative_plugins;
 pub mod dialect;
-pub(crate) mod distribution;
-pub(crate) mod error_log;
-pub(crate) mod ingress;
-mod inheritance;
-mod installation;
-mod isolation;
+pub(crate) mod entities;
+pub(crate) mod installation;
 pub mod kong;
-pub(crate) mod kong_messages;
-pub(crate) mod listen;
-pub mod locate;
-mod log_file;
-mod memory;
-pub(crate) mod migrations;
-mod plane_baselines;
-pub(crate) mod plugin_servers;
-pub(crate) mod preflight;
+pub(crate) mod logs;
 pub(crate) mod process;
-pub(crate) mod resolve;
 pub(crate) mod scratch;
-pub(crate) mod start_command;
-pub(crate) mod start_environment;
-pub(crate) mod supervised;
-pub(crate) mod uncaught;
-pub(crate) mod unit;
-pub(crate) mod working_directory;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -51,12 +38,12 @@ use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
 use kctl_shared::spec::{Entity, Failure, KongFacts, LatePlane, ReleaseRef, Shipped, StepWord};
 use kctl_shared::timeline::Counts;
-pub(crate) use resolve::extras_list;
-pub use uncaught::UncaughtError;
 
 pub use admin_api::Credentials;
 use dialect::Dialect;
-pub use error_log::Crash;
+pub(crate) use installation::resolve::extras_list;
+pub use logs::error_log::Crash;
+pub use logs::uncaught::UncaughtError;
 
 /// Name, for messages, of a declarative configuration that is in no file.
 pub(crate) const POSTED: &str = "the configuration that was posted to this node's /config";

@@ -74,7 +74,7 @@ impl Identity {
             nonce: record.nonce.clone(),
             boot: record.boot,
             forget_after: config.ephemeral.then_some(config.forget_after),
-            is_supervised: config.is_supervised || crate::gateway::supervised::is_supervised(),
+            is_supervised: config.is_supervised || crate::gateway::process::supervised::is_supervised(),
         }
     }
 

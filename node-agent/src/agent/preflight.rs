@@ -8,7 +8,8 @@ use kctl_shared::spec::{Failure, Grant, KongState, NodeSpec, Placement};
 
 use super::{Agent, may_pass};
 use crate::action::names;
-use crate::gateway::{Preflight, SecretFields, WantedPlugins, preflight};
+use crate::gateway::scratch::preflight;
+use crate::gateway::{Preflight, SecretFields, WantedPlugins};
 use crate::packages::Links;
 use crate::reconcile::NodeObservation;
 

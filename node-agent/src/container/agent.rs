@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, WaitOptions};
 use super::directory::Directory;
 use crate::DAEMON;
 use crate::config::Config;
-use crate::gateway::supervised::Stream;
+use crate::gateway::process::supervised::Stream;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// The pause doubles up to this, which is below the silence after which operations go on without the node.

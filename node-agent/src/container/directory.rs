@@ -14,8 +14,8 @@ use super::install;
 use crate::directory_lock::DirectoryLock;
 use crate::durable::make_directories;
 use crate::gateway::conf::kong_conf::is_usable_lua_dir;
-use crate::gateway::start_environment::Variables;
-use crate::gateway::supervised::Stream;
+use crate::gateway::process::start_environment::Variables;
+use crate::gateway::process::supervised::Stream;
 
 const HINT: &str = "set KCTL_DIR to a writable directory that only this container uses";
 

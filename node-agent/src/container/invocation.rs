@@ -6,8 +6,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use super::kong_settings::KongSettings;
-use crate::gateway::locate;
-use crate::gateway::start_command::TEMPLATE;
+use crate::gateway::installation::locate;
+use crate::gateway::process::start_command::TEMPLATE;
 
 /// The names of the entrypoint in Kong's official images.
 pub const ENTRYPOINTS: [&str; 2] = ["docker-entrypoint.sh", "entrypoint.sh"];

@@ -17,9 +17,10 @@ use super::signals::{self, Signals};
 use super::{output, supervisor};
 use crate::config::Config;
 use crate::doctor::gather::subject;
+use crate::gateway::WantedPlugins;
 use crate::gateway::kong::{Kong, Limits};
-use crate::gateway::supervised::Stream;
-use crate::gateway::{WantedPlugins, start_environment};
+use crate::gateway::process::start_environment;
+use crate::gateway::process::supervised::Stream;
 
 const TICK: Duration = Duration::from_millis(500);
 /// A message about a plugin that comes this long after the first one is from another attempt.

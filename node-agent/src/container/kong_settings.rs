@@ -14,8 +14,8 @@ use kctl_shared::nginx::NginxSetting;
 
 use crate::gateway::conf::effective;
 use crate::gateway::conf::kong_conf::{ConfError, KongConf};
-use crate::gateway::locate;
-use crate::gateway::start_environment::Variables;
+use crate::gateway::installation::locate;
+use crate::gateway::process::start_environment::Variables;
 
 const HEADER: &[u8] =
     b"# Written by `kctl node-agent run` at every start, from kong.conf and KONG_... variables.\n";

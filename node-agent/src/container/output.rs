@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::Mode;
 
-use crate::gateway::supervised::Stream;
+use crate::gateway::process::supervised::Stream;
 
 /// The capacity of a pipe.
 const CHUNK: usize = 64 << 10;

@@ -14,8 +14,8 @@ use toml::{Table, Value};
 use super::directory::Directory;
 use super::invocation::Invocation;
 use crate::config::{self, Config};
-use crate::gateway::locate;
-use crate::gateway::start_environment::Variables;
+use crate::gateway::installation::locate;
+use crate::gateway::process::start_environment::Variables;
 
 pub const JOIN_TOKEN_FILE: &str = "KCTL_JOIN_TOKEN_FILE";
 /// How long the boot gate waits for a member.

@@ -17,9 +17,9 @@ use super::directory::Directory;
 use super::output;
 use super::signals::{self, Signals};
 use crate::config::Config;
+use crate::gateway::process::supervised::Stream;
 use crate::gateway::process::{self, ProcessTree};
 use crate::gateway::scratch;
-use crate::gateway::supervised::Stream;
 use crate::goodbye::{self, Ending};
 
 /// Time between two looks at Kong's processes.

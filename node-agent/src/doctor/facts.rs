@@ -11,8 +11,8 @@ use crate::gateway::admin_api::{Readiness, Root};
 use crate::gateway::conf::effective;
 use crate::gateway::conf::kong_conf::KongConf;
 use crate::gateway::dialect::{Dialect, ReloadMethod};
-use crate::gateway::plugin_servers::Outage;
-use crate::gateway::uncaught::UncaughtError;
+use crate::gateway::logs::uncaught::UncaughtError;
+use crate::gateway::process::plugin_servers::Outage;
 
 /// Where a person sets the node's plugins and its Lua path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

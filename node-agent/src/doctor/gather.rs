@@ -28,8 +28,8 @@ use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_conf::ConfError;
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::dialect::{Dialect, Grammar};
-use crate::gateway::process::{self, ProcessTree};
-use crate::gateway::{locate, start_environment, working_directory};
+use crate::gateway::installation::locate;
+use crate::gateway::process::{self, ProcessTree, start_environment, working_directory};
 
 use location::Settings;
 pub use location::{KongLocation, Surroundings};

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use super::facts::LogMessages;
-use crate::gateway::error_log::{self, LoggedError, writer};
-use crate::gateway::kong_messages;
+use crate::gateway::logs::error_log::{self, LoggedError, writer};
+use crate::gateway::logs::kong_messages;
 
 /// Bytes to read from the end of each file, where the newest entries are.
 pub(super) const TAIL: u64 = 4 << 20;

@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 use super::REFUSED;
 use super::lease::{Lease, holds};
 use super::saved::SavedEntities;
-use crate::gateway::{Gateway, ingress};
+use crate::gateway::Gateway;
+use crate::gateway::entities::ingress;
 
 const SCAN_EVERY: Duration = Duration::from_secs(1);
 const SCAN_SOON: Duration = Duration::from_millis(50);

@@ -13,7 +13,8 @@ use kctl_shared::proto::agent as pb;
 use kctl_shared::spec::{Entity, Failure};
 use tokio::sync::Semaphore;
 
-use crate::gateway::{Gateway, POSTED, ingress};
+use crate::gateway::entities::ingress;
+use crate::gateway::{Gateway, POSTED};
 
 /// Time limit for an answer; the control plane waits no longer.
 const LIMIT: Duration = Duration::from_secs(4);

@@ -17,7 +17,7 @@ use kctl_shared::spec::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::WantedPlugins;
-use super::error_log::{ErrorLog, LogMark};
+use super::logs::error_log::{ErrorLog, LogMark};
 use super::process::{self, ProcessId, ProcessTree};
 use crate::durable::{Replacement, replace, replace_all};
 

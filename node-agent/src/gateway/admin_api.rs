@@ -7,6 +7,7 @@ mod consumers;
 mod credentials;
 mod declarative;
 mod hybrid;
+pub(crate) mod listen;
 mod metrics;
 mod page;
 mod root;
@@ -27,8 +28,8 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::conf::kong_env::KongEnv;
-use super::ingress;
-use super::listen::{Endpoint, Server};
+use super::entities::ingress;
+use listen::{Endpoint, Server};
 
 pub use credentials::Credentials;
 pub use hybrid::DataPlane;

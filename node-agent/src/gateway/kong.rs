@@ -1,27 +1,9 @@
 //! The [`Gateway`] for Kong: runs its command line and queries its HTTP APIs.
 
-mod data_planes;
-mod declare;
-mod detach;
-mod dialect;
-mod distress;
-mod down;
-mod enact;
-mod fileless;
-mod gauges;
-mod load;
-mod migrate;
-mod observe;
-mod posted;
-mod probe;
-mod prove;
-mod reload;
-mod render;
-mod restart;
-mod servers;
+mod changes;
+mod entities;
+mod runtime;
 mod traffic;
-mod trial;
-mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -40,22 +22,25 @@ use kctl_shared::probe::Probe;
 use kctl_shared::spec::{Entity, Failure, LatePlane};
 use tokio::sync::{Mutex, Notify};
 
+use self::changes::migrate;
+use self::entities::{declare, detach, fileless};
+use self::runtime::{dialect, servers, upgrade};
+use self::traffic::gauges;
 use super::adapter_state::AdapterStateFile;
 use super::admin_api::{AdminApi, Credentials};
-use super::cli::Cli;
 use super::conf::effective::EnvironmentCache;
 use super::conf::file::{self, ConfFile};
 use super::conf::kong_conf::{ConfChange, ManagedLuaPath};
 use super::conf::kong_env::KongEnv;
-use super::config_cache::ConfigCache;
 use super::dialect::ReloadMethod;
-use super::locate;
-use super::preflight;
-use super::process::{self, ProcessTree};
-use super::working_directory;
+use super::entities::config_cache::ConfigCache;
+use super::installation::cli::Cli;
+use super::installation::locate;
+use super::process::{self, ProcessTree, supervised, working_directory};
+use super::scratch::preflight;
 use super::{
     EnactError, Gateway, KongObservation, POSTED, Pace, Preflight, Progress, SecretFields, TrafficSample,
-    WantedPlugins, scratch, supervised,
+    WantedPlugins, scratch,
 };
 
 /// Where a node's Kong is. All paths are absolute.

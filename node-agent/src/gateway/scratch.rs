@@ -3,6 +3,11 @@
 //! Its path is short, because Kong creates unix sockets in it. All users can enter it, because nginx's workers run as
 //! another user. Dropping it deletes it and ends every process in it.
 
+mod inheritance;
+mod isolation;
+mod memory;
+pub(crate) mod preflight;
+
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, TcpListener};
@@ -18,11 +23,10 @@ use rustix::process::{Pid, Signal};
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 
-use super::cli::{Cli, CommandOutput};
 use super::conf::effective::{self, Environment};
 use super::conf::kong_conf::KongConf;
 use super::conf::rendered;
-use super::isolation;
+use super::installation::cli::{Cli, CommandOutput};
 use super::process::{self, ProcessTree};
 
 /// Time that a Kong gets to shut down.

@@ -9,7 +9,7 @@ use kctl_shared::digest::FileEntry;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
-use crate::gateway::resolve::BUILTIN;
+use crate::gateway::installation::resolve::BUILTIN;
 
 /// Most files that a message names.
 const MAX_NAMED: usize = 5;

@@ -85,7 +85,7 @@ impl Workers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gateway::error_log::Crash;
+    use crate::gateway::logs::error_log::Crash;
 
     fn sample(serving: i32, crashed: Option<i32>) -> TrafficSample {
         let crashes = Vec::from_iter(crashed.map(|pid| Crash { pid, how: "on signal 11".into() }));

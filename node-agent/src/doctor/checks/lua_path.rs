@@ -96,7 +96,7 @@ fn relative(facts: &Facts) -> Option<Finding> {
     let (names, entries): (Vec<&str>, Vec<&String>) = found.unzip();
     let entry = entries.first()?;
     let directory = facts.directory.display();
-    let spelled = crate::gateway::resolve::absolute(lua_path(facts), &facts.directory);
+    let spelled = crate::gateway::installation::resolve::absolute(lua_path(facts), &facts.directory);
     let message = format!(
         "{} {} found only from {directory}, {}: `{entry}` of {} is relative to it",
         names.join(", "),

@@ -6,8 +6,8 @@ use kctl_shared::plural;
 use crate::doctor::facts::RecentLuaErrors;
 use crate::doctor::{Facts, Finding, Repair};
 use crate::gateway::admin_api::Readiness;
-use crate::gateway::kong_messages;
-use crate::gateway::uncaught::UncaughtError;
+use crate::gateway::logs::kong_messages;
+use crate::gateway::logs::uncaught::UncaughtError;
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();

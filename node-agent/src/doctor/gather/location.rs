@@ -9,15 +9,15 @@ use super::HTTP;
 use crate::container::{self, EDITED};
 use crate::doctor::facts::ConfSource;
 use crate::gateway::admin_api::{AdminApi, Credentials};
-use crate::gateway::cli::{Cli, Template};
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_conf::{ConfError, KongConf};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::conf::node_conf::NodeConf;
 use crate::gateway::dialect::Grammar;
-use crate::gateway::process::ProcessTree;
-use crate::gateway::start_environment::{self, Variables};
-use crate::gateway::{locate, start_command};
+use crate::gateway::installation::cli::{Cli, Template};
+use crate::gateway::installation::locate;
+use crate::gateway::process::start_environment::{self, Variables};
+use crate::gateway::process::{ProcessTree, start_command};
 
 /// The node to look at.
 #[derive(Clone, Debug)]

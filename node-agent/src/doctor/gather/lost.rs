@@ -1,7 +1,7 @@
 //! Finds plugins that are missing because a later `lua_package_path` line overrides an earlier one.
 
 use crate::doctor::facts::Facts;
-use crate::gateway::resolve::resolve;
+use crate::gateway::installation::resolve::resolve;
 
 /// Fills in the lines that lead to them. Runs after the search for the plugins' files.
 pub fn look(facts: &mut Facts) {

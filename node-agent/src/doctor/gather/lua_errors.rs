@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use crate::doctor::facts::RecentLuaErrors;
 use crate::doctor::log;
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::error_log::{self, Crash};
+use crate::gateway::logs::error_log::{self, Crash};
+use crate::gateway::logs::uncaught::{self, Module};
 use crate::gateway::process::ProcessTree;
-use crate::gateway::uncaught::{self, Module};
 
 /// The errors by plugin.
 pub fn read(logs: &[PathBuf], env: &KongEnv, tree: &ProcessTree) -> BTreeMap<String, RecentLuaErrors> {

@@ -13,8 +13,8 @@ use crate::doctor::facts::{Facts, Files};
 use crate::doctor::origin::lua_path;
 use crate::doctor::spelling::alike;
 use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::installation::resolve::{self, WorkerUser};
 use crate::gateway::process::{self, ProcessTree};
-use crate::gateway::resolve::{self, WorkerUser};
 
 /// How many files of one plugin are checked.
 const MOST_FILES: usize = 2000;

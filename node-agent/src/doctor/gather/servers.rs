@@ -10,8 +10,8 @@ use crate::doctor::facts::{BrokenPluginServer, Facts, PluginServers};
 use crate::gateway::conf::effective::variable;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::dialect::KongVersion;
-use crate::gateway::plugin_servers::{self, PROGRAMS, PluginServer};
 use crate::gateway::process::ProcessTree;
+use crate::gateway::process::plugin_servers::{self, PROGRAMS, PluginServer};
 
 /// Programs that run the command after them.
 const WRAPPERS: [&str; 4] = ["env", "exec", "nice", "nohup"];

@@ -10,19 +10,19 @@ use super::KongLocation;
 use crate::doctor::facts::{Facts, LoadFailure, RenderedKeys, State};
 use crate::doctor::origin::from_outside;
 use crate::gateway::Preflight;
-use crate::gateway::cli::{Cli, CommandOutput};
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_conf::{ConfChange, Lists, ManagedLuaPath};
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::conf::node_conf::NodeConf;
 use crate::gateway::dialect::{Dialect, Grammar, PreflightSupport as Tries, ReloadMethod};
-use crate::gateway::distribution::Distribution;
-use crate::gateway::kong_messages::{self, SAID, quote};
-use crate::gateway::migrations::DueMigrations;
-use crate::gateway::preflight::{self, Trial};
-use crate::gateway::resolve;
+use crate::gateway::installation::cli::{Cli, CommandOutput};
+use crate::gateway::installation::distribution::Distribution;
+use crate::gateway::installation::migrations::DueMigrations;
+use crate::gateway::installation::resolve;
+use crate::gateway::logs::kong_messages::{self, SAID, quote};
 use crate::gateway::scratch::Scratch;
+use crate::gateway::scratch::preflight::{self, Trial};
 
 /// Stop the trials after this many failed plugins, each of which is left out of the next trial.
 const MOST_REFUSED: usize = 5;

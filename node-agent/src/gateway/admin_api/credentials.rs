@@ -8,7 +8,7 @@ use reqwest::header::HeaderValue;
 use reqwest::{Method, StatusCode};
 
 use super::AdminApi;
-use crate::gateway::listen::ClientCertificate;
+use crate::gateway::admin_api::listen::ClientCertificate;
 
 #[derive(Clone, Debug, Default)]
 pub struct Credentials {

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{AdminApi, bad, prefix};
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::plugin_servers;
+use crate::gateway::process::plugin_servers;
 
 /// The fields of `GET /` that the agent needs.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -21,11 +21,10 @@ use super::kong_conf::ManagedLuaPath;
 use super::kong_env::{self, KongEnv};
 use super::node_conf::NodeConf;
 use super::rendered::NginxFiles;
-use crate::gateway::cli::Cli;
-use crate::gateway::process::ProcessId;
+use crate::gateway::installation::cli::Cli;
+use crate::gateway::process::start_environment::Variables;
+use crate::gateway::process::{ProcessId, supervised};
 use crate::gateway::scratch::Scratch;
-use crate::gateway::start_environment::Variables;
-use crate::gateway::supervised;
 
 /// Settings that `kong start` of older versions, such as 2.8 and 3.4, overwrites with its `--db-timeout`.
 const SET_BY_START: [&str; 3] = ["pg_timeout", "cassandra_timeout", "cassandra_schema_consensus_timeout"];

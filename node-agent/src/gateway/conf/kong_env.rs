@@ -18,13 +18,11 @@ use sha2::{Digest as _, Sha256};
 
 use super::effective::variable;
 use super::file::ConfFile;
-use super::kong_conf::ManagedLuaPath;
-use super::kong_conf::{Comments, DEFAULT_LUA_PATH, Style};
+use super::kong_conf::{Comments, DEFAULT_LUA_PATH, ManagedLuaPath, Style};
 use super::node_conf::NodeConf;
+use crate::gateway::admin_api::listen::{Listener, Server};
 use crate::gateway::dialect::{Dialect, Grammar};
-use crate::gateway::listen::{Listener, Server};
-use crate::gateway::process::{self, ProcessTree};
-use crate::gateway::supervised;
+use crate::gateway::process::{self, ProcessTree, supervised};
 
 /// A list to which Kong adds the certificate of its cluster at every load, even if the list already has it.
 const TRUSTED: &str = "lua_ssl_trusted_certificate";

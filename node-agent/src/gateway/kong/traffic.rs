@@ -1,5 +1,8 @@
 //! Samples Kong's traffic: answers from its access log, errors and crashes from its error logs, and its workers.
 
+pub(super) mod gauges;
+mod probe;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,14 +15,16 @@ use memchr::memmem::Finder;
 use tokio::time::Instant;
 
 use super::Kong;
-use crate::gateway::access_log::{Answer, Formats};
+use crate::gateway::TrafficSample;
 use crate::gateway::admin_api::USER_AGENT;
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::log_file::{LogFile, id};
+use crate::gateway::installation::{self, resolve};
+use crate::gateway::logs::access_log::{Answer, Formats};
+use crate::gateway::logs::error_log;
+use crate::gateway::logs::log_file::{LogFile, id};
+use crate::gateway::logs::uncaught::{self, Module};
+use crate::gateway::process::supervised::{self, Stream};
 use crate::gateway::process::{self, ProcessId, ProcessTree};
-use crate::gateway::supervised::{self, Stream};
-use crate::gateway::uncaught::{self, Module};
-use crate::gateway::{TrafficSample, error_log, installation, resolve};
 
 /// Bytes of a log that are in memory at once. An agent that starts reads as many of the past.
 const CHUNK: u64 = 256 << 10;

@@ -1,0 +1,80 @@
+//! Reads the plugin entities in a data plane's cache of its configuration. A data plane has no API that tells them.
+//!
+//! Kong 3 keeps the cache in LMDB, with values in LuaJIT's serialization. Neither is a promised interface, and Kong Enterprise
+//! can encrypt the file. So an entity that is found here is certain, but finding none proves nothing.
+
+mod lmdb;
+mod lua_value;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use kctl_shared::spec::{Entity, KongRole};
+use serde_json::Value;
+
+use crate::gateway::admin_api::{self, SCOPES};
+use crate::gateway::conf::kong_env::KongEnv;
+use lmdb::{Snapshot, Version};
+
+const DATABASE: &str = "_default";
+/// How the keys of plugin entities begin: up to Kong 3.8, in 3.9, and later.
+const KEYS: [&str; 3] = ["plugins:", "plugins|", "I|plugins|"];
+/// With [`SCOPES`], the fields that the Admin API shows too.
+const FIELDS: [&str; 5] = ["id", "name", "config", "protocols", "enabled"];
+/// Kong may write a new configuration while the former one is read.
+const TRIES: usize = 3;
+
+#[derive(Debug, Default)]
+pub struct ConfigCache {
+    names: Mutex<Option<(Version, BTreeSet<String>)>>,
+}
+
+impl ConfigCache {
+    /// The plugins that have entities; empty if the node is no data plane.
+    pub fn names(&self, prefix: &Path, armed: &KongEnv) -> BTreeSet<String> {
+        let Some(path) = file(prefix, armed) else { return BTreeSet::new() };
+        let version = Snapshot::open(&path).map(|snapshot| snapshot.version);
+
+        let mut known = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        if known.as_ref().map(|(version, _)| *version) != version {
+            let name = |row: &Value| row["name"].as_str().map(str::to_owned);
+            *known = rows(&path).map(|(version, rows)| (version, rows.values().filter_map(name).collect()));
+        }
+        known.as_ref().map(|(_, names)| names.clone()).unwrap_or_default()
+    }
+}
+
+/// The entities of `plugin`; empty if the node is no data plane.
+pub fn entities(prefix: &Path, armed: &KongEnv, plugin: &str) -> Vec<Entity> {
+    let (_, rows) = file(prefix, armed).and_then(|path| rows(&path)).unwrap_or_default();
+    let own = rows.iter().filter(|(_, row)| row["name"] == plugin);
+    own.map(|(id, row)| admin_api::entity(id, row, "")).collect()
+}
+
+fn file(prefix: &Path, armed: &KongEnv) -> Option<PathBuf> {
+    let directory = armed.get("lmdb_environment_path").filter(|_| armed.role() == KongRole::DataPlane)?;
+    Some(prefix.join(directory).join("data.mdb"))
+}
+
+/// All plugin entities, by id.
+fn rows(path: &Path) -> Option<(Version, BTreeMap<String, Value>)> {
+    (0..TRIES).find_map(|_| {
+        let snapshot = Snapshot::open(path)?;
+        let mut rows = BTreeMap::new();
+        for prefix in KEYS {
+            snapshot.each_value(DATABASE, prefix, &mut |value| rows.extend(row(value)))?;
+        }
+        (Snapshot::open(path)?.version == snapshot.version).then_some((snapshot.version, rows))
+    })
+}
+
+/// `None` for the indexes that Kong keeps under similar keys.
+fn row(value: &[u8]) -> Option<(String, Value)> {
+    let Value::Object(mut row) = lua_value::decode(value)? else { return None };
+    row.retain(|field, _| FIELDS.contains(&field.as_str()) || SCOPES.contains(&field.as_str()));
+    Some((row.get("id")?.as_str()?.to_owned(), row.into()))
+}
+
+#[cfg(test)]
+mod tests;

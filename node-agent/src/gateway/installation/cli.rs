@@ -1,0 +1,266 @@
+//! Runs Kong's command line with a known environment, a neutral directory, a time limit and bounded output. Leaves no
+//! processes behind.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+use rustix::fs::Access;
+use rustix::process::{Pid, Resource, Rlimit, Signal};
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::process::{Child, Command};
+
+use super::resolve::permits;
+use crate::gateway::conf::effective::Environment;
+use crate::gateway::logs::kong_messages;
+use crate::gateway::process::start_command::TEMPLATE;
+use crate::gateway::process::supervised;
+
+/// Bytes that are kept of each output stream; the rest is read and dropped.
+const MAX_OUTPUT: usize = 256 << 10;
+
+/// How long a finished command's streams may stay open. A daemon that inherited them must not block the agent.
+const STREAM_GRACE: Duration = Duration::from_secs(1);
+
+/// Commands that write nginx.conf.
+const RENDERING: [&str; 4] = ["prepare", "reload", "restart", "start"];
+
+/// A custom nginx template.
+#[derive(Clone, Debug)]
+pub struct Template {
+    pub path: PathBuf,
+    /// The prefix in which its relative paths start.
+    pub prefix: PathBuf,
+}
+
+/// Kong's executable and the user to run it as.
+#[derive(Clone, Debug)]
+pub struct Cli {
+    pub bin: PathBuf,
+    /// User and group of Kong's master, when the agent runs as root and must switch to them.
+    pub user: Option<(u32, u32)>,
+    /// Soft limit on open files; Kong renders its worker connections from it.
+    pub open_files: Option<u64>,
+    /// Every command that writes nginx.conf gets it.
+    pub template: Option<Template>,
+    /// Variables that every command gets: under `run`, Kong's own environment.
+    pub variables: Environment,
+    /// Prefix of the node's Kong, whose variables a scratch Kong gets.
+    pub node: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug)]
+pub struct CommandOutput {
+    /// `None` when a signal ended the command.
+    pub code: Option<i32>,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+impl CommandOutput {
+    pub fn succeeded(&self) -> bool {
+        self.code == Some(0)
+    }
+
+    /// Kong's own error message; empty if it printed none.
+    pub fn words(&self) -> String {
+        let words = kong_messages::sentence(&self.stderr);
+        if words.is_empty() { kong_messages::sentence(&self.stdout) } else { words }
+    }
+
+    /// Why the command failed, for the end of a message.
+    pub fn quoted(&self) -> String {
+        match (self.words().as_str(), self.code) {
+            ("", Some(code)) => format!("exit code {code} without a message"),
+            ("", None) => "ended by a signal without a message".into(),
+            (words, _) => kong_messages::quote(words),
+        }
+    }
+}
+
+/// Kills the command's whole process group when the command is abandoned.
+struct KongProcessGuard(Option<Pid>);
+
+impl KongProcessGuard {
+    fn end(&mut self) {
+        if let Some(group) = self.0.take() {
+            // An error means that the group is already empty.
+            let _ = rustix::process::kill_process_group(group, Signal::KILL);
+        }
+    }
+}
+
+impl Drop for KongProcessGuard {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+impl Cli {
+    /// For commands that touch no prefix.
+    pub fn plain(bin: &Path) -> Self {
+        Self {
+            bin: bin.to_owned(),
+            user: None,
+            open_files: None,
+            template: None,
+            variables: supervised::environment(),
+            node: None,
+        }
+    }
+
+    pub fn template_path(&self) -> Option<&Path> {
+        self.template.as_ref().map(|template| template.path.as_path())
+    }
+
+    /// Runs `kong ARGS…` with PATH, HOME, its variables and `environment`, and nothing else. Under `run`, it also gets
+    /// Kong's working directory.
+    ///
+    /// # Errors
+    /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`. An exit code other than 0 is no error here.
+    pub async fn run(
+        &self,
+        args: &[&str],
+        environment: &BTreeMap<String, String>,
+        limit: Duration,
+    ) -> Result<CommandOutput, Failure> {
+        let directory = if supervised::is_supervised() { "." } else { "/" };
+        self.run_in(Path::new(directory), args, environment, limit).await
+    }
+
+    /// As [`Self::run`], but in `directory`, or in `/` if the user may not enter it. A Kong that the command starts
+    /// keeps that working directory.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
+    pub async fn run_in(
+        &self,
+        directory: &Path,
+        args: &[&str],
+        environment: &BTreeMap<String, String>,
+        limit: Duration,
+    ) -> Result<CommandOutput, Failure> {
+        self.raise_open_files()?;
+
+        let mut command = Command::new(&self.bin);
+        command
+            .args(args)
+            .env_clear()
+            .env(
+                "PATH",
+                std::env::var_os("PATH")
+                    .unwrap_or_else(|| "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into()),
+            )
+            .env("HOME", std::env::var_os("HOME").unwrap_or_else(|| "/".into()))
+            .envs(&self.variables)
+            .envs(environment)
+            .current_dir(if self.may_enter(directory) { directory } else { Path::new("/") })
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .process_group(0)
+            .kill_on_drop(true);
+
+        if let Some(path) =
+            self.template_path().filter(|_| args.first().is_some_and(|verb| RENDERING.contains(verb)))
+        {
+            command.arg(TEMPLATE).arg(path);
+        }
+        if let Some((user, group)) = self.user {
+            command.uid(user).gid(group);
+        }
+
+        let child = command.spawn().map_err(|error| self.not_started(&error))?;
+        let mut group = KongProcessGuard(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
+        match tokio::time::timeout(limit, wait(child)).await {
+            Ok(Ok(ended)) => {
+                // Its daemon, if it started one, is in a session of its own.
+                group.0 = None;
+                Ok(ended)
+            }
+            Ok(Err(error)) => Err(self.not_started(&error)),
+            Err(_) => {
+                group.end();
+                let message = format!(
+                    "`kong {}` did not end within {limit:?} and was stopped",
+                    args.first().unwrap_or(&"")
+                );
+                Err(Failure::new(Code::KONG_HANGS, message))
+            }
+        }
+    }
+
+    fn may_enter(&self, directory: &Path) -> bool {
+        let Some((user, group)) = self.user else {
+            return rustix::fs::access(directory, Access::EXEC_OK).is_ok();
+        };
+        let reader = (user, vec![group]);
+        directory.ancestors().all(|step| fs::metadata(step).is_ok_and(|m| permits(&m, 0o1, &reader)))
+    }
+
+    /// Sets the agent's own soft limit, which commands inherit. Raising it up to the hard limit is harmless.
+    fn raise_open_files(&self) -> Result<(), Failure> {
+        let Some(wanted) = self.open_files else { return Ok(()) };
+        let Rlimit { current, maximum } = rustix::process::getrlimit(Resource::Nofile);
+        if current == Some(wanted) {
+            return Ok(());
+        }
+        rustix::process::setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).map_err(|_| {
+            let message = format!(
+                "Kong may open {wanted} files, but the agent only {}; raise the agent's limit (LimitNOFILE)",
+                maximum.unwrap_or_default()
+            );
+            Failure::new(Code::EFFECTIVE_CONFIG_DIFFERS, message)
+        })
+    }
+
+    fn not_started(&self, error: &io::Error) -> Failure {
+        let bin = self.bin.display();
+        match error.kind() {
+            io::ErrorKind::NotFound => Failure::new(
+                Code::KONG_NOT_FOUND,
+                format!(
+                    "{bin} was not found; set the path of Kong's executable in the agent's configuration"
+                ),
+            ),
+            _ => Failure::new(Code::KONG_NOT_RUNNABLE, format!("{bin} could not be run ({error})")),
+        }
+    }
+}
+
+async fn wait(mut child: Child) -> io::Result<CommandOutput> {
+    let stdout = tokio::spawn(read(child.stdout.take()));
+    let stderr = tokio::spawn(read(child.stderr.take()));
+    let status = child.wait().await?;
+    Ok(CommandOutput { code: status.code(), stdout: settle(stdout).await, stderr: settle(stderr).await })
+}
+
+async fn settle(reader: tokio::task::JoinHandle<String>) -> String {
+    let abort = reader.abort_handle();
+    match tokio::time::timeout(STREAM_GRACE, reader).await {
+        Ok(text) => text.unwrap_or_default(),
+        Err(_) => {
+            abort.abort();
+            String::new()
+        }
+    }
+}
+
+async fn read(stream: Option<impl AsyncRead + Unpin>) -> String {
+    let Some(mut stream) = stream else { return String::new() };
+    let mut kept = Vec::new();
+    let mut buffer = vec![0; 8192];
+    while let Ok(count) = stream.read(&mut buffer).await {
+        if count == 0 {
+            break;
+        }
+        let room = MAX_OUTPUT.saturating_sub(kept.len()).min(count);
+        kept.extend_from_slice(&buffer[..room]);
+    }
+    String::from_utf8_lossy(&kept).into_owned()
+}

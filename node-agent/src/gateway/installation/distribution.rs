@@ -1,0 +1,75 @@
+//! Asks Kong what `bundled` stands for, and where it finds its modules.
+//!
+//! Neither follows from the version: Kong Enterprise and private builds have more. The Admin API may be off, and Kong's own files
+//! may be bytecode. So `kong config parse` loads a plugin that prints both and ends the command.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use super::cli::Cli;
+use crate::gateway::conf::effective::Environment;
+use crate::gateway::dialect::{Dialect, PreflightSupport};
+use crate::gateway::scratch::Scratch;
+
+const PLUGIN: &str = "kctl-question";
+const QUESTION: &str = r#"
+local names = {}
+for name in pairs(require("kong.constants").BUNDLED_PLUGINS) do names[#names + 1] = name end
+io.stdout:write("\nbundled=", table.concat(names, ","), "\npath=", package.path, ";", package.cpath, "\n")
+io.stdout:flush()
+os.exit(0)
+"#;
+/// Without listeners, Kong generates no certificates.
+const SETTINGS: &str = "database = off\nproxy_listen = off\nadmin_listen = off\nadmin_gui_listen = off\nanonymous_reports = off\n";
+
+#[derive(Clone, Debug)]
+pub struct Distribution {
+    pub bundled: Arc<BTreeSet<String>>,
+    /// Lua's templates for modules, in Lua and in C, without those of the node's kong.conf.
+    pub search_path: Vec<String>,
+}
+
+impl Distribution {
+    /// `None` if Kong is too old for the question or does not answer it. `prefix` is that of the node.
+    pub async fn ask(bin: &Path, prefix: &Path, dialect: &Dialect, limit: Duration) -> Option<Self> {
+        if dialect.trials != PreflightSupport::ParseAndBoot {
+            return None;
+        }
+        let warn = |failure: &Failure| {
+            tracing::warn!(%failure, "Kong did not name its bundled plugins; assuming those of open-source Kong");
+        };
+        answer(bin, prefix, limit).await.inspect_err(warn).ok()
+    }
+}
+
+async fn answer(bin: &Path, prefix: &Path, limit: Duration) -> Result<Distribution, Failure> {
+    let scratch = Scratch::new(prefix, None)?;
+    // Depending on its version, Kong loads the schema or the handler first.
+    let schema = scratch.write(&format!("kong/plugins/{PLUGIN}/schema.lua"), QUESTION.as_bytes())?;
+    scratch.write(&format!("kong/plugins/{PLUGIN}/handler.lua"), QUESTION.as_bytes())?;
+    let own_path = scratch.prefix().with_file_name("?.lua").to_string_lossy().into_owned();
+    let conf = format!("{SETTINGS}plugins = {PLUGIN}\nlua_package_path = {own_path}\n");
+
+    // The node's settings would replace those of the question.
+    let mut cli = Cli::plain(bin);
+    cli.variables.retain(|name, _| !name.starts_with("KONG_") || name.starts_with("KONG_LICENSE"));
+    let command = ["config", "parse", &*schema.to_string_lossy()];
+    let ended = scratch.run(&cli, &command, conf.as_bytes(), &Environment::new(), limit).await?;
+
+    let list = |key: &str, separator: char| {
+        let line = ended.stdout.lines().find_map(|line| line.strip_prefix(key));
+        let line = line.ok_or_else(|| Failure::new(Code::KONG_NOT_RUNNABLE, ended.quoted()))?;
+        Ok::<_, Failure>(
+            line.split(separator).filter(|item| !item.is_empty() && *item != own_path).map(str::to_owned),
+        )
+    };
+    Ok(Distribution {
+        bundled: Arc::new(list("bundled=", ',')?.collect()),
+        search_path: list("path=", ';')?.collect(),
+    })
+}

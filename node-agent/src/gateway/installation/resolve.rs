@@ -1,0 +1,303 @@
+//! Finds the files that Lua loads for a plugin. Checks that they are the expected release and that Kong's workers can
+//! read them.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use kctl_package::hash_release;
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{Failure, ReleaseRef};
+
+use crate::gateway::conf::effective::Environment;
+use crate::gateway::conf::node_conf::NodeConf;
+use crate::gateway::dialect::Grammar;
+
+/// Both must exist, in the same directory.
+const MODULES: [&str; 2] = ["handler", "schema"];
+
+/// Default entries that LuaJIT appends to `lua_package_path`. LuaRocks installs modules there by default.
+pub const BUILTIN: &str = "/usr/local/share/lua/5.1/?.lua;/usr/local/share/lua/5.1/?/init.lua";
+
+/// Overrides the line in kong.conf.
+const LUA_PATH: &str = "KONG_LUA_PACKAGE_PATH";
+
+/// Effective user and all groups of Kong's workers.
+pub type WorkerUser = (u32, Vec<u32>);
+
+/// The first file on `lua_path` for `module`, as Lua searches: entries in order, `?` replaced by the name with its dots
+/// turned into slashes. Relative entries start in `directory`, the working directory of Kong's master.
+pub fn resolve(lua_path: &str, directory: &Path, module: &str) -> Option<PathBuf> {
+    let name = module.replace('.', "/");
+    let entries = lua_path.split(';').filter(|entry| !entry.is_empty());
+    entries.map(|entry| directory.join(entry.replace('?', &name))).find(|path| path.is_file())
+}
+
+/// A Lua path with its relative entries made absolute from `directory`.
+pub fn absolute(lua_path: &str, directory: &Path) -> String {
+    let entries = lua_path.split(';').filter(|entry| !entry.is_empty());
+    let entries =
+        entries.map(|entry| directory.join(entry.trim_start_matches("./")).to_string_lossy().into_owned());
+    entries.collect::<Vec<_>>().join(";")
+}
+
+/// Environment for a test run of the text `conf` in another directory. Makes relative Lua paths absolute, so that the
+/// test finds the same files as the node's own Kong does from `directory`.
+pub fn spelled_out(
+    environment: &Environment,
+    conf: &[u8],
+    grammar: Grammar,
+    directory: &Path,
+) -> Environment {
+    let mut environment = environment.clone();
+    let (Grammar::Conf(style), Ok(conf)) = (grammar, NodeConf::parse(conf, grammar)) else {
+        return environment;
+    };
+    let set = environment.get(LUA_PATH).cloned().or_else(|| conf.get("lua_package_path"));
+    let path = set.filter(|path| !path.is_empty()).unwrap_or_else(|| style.lua_path.to_owned());
+    let is_relative = |entry: &str| !entry.is_empty() && !entry.starts_with('/');
+    if directory != Path::new("/") && !path.contains("{vault://") && path.split(';').any(is_relative) {
+        environment.insert(LUA_PATH.to_owned(), absolute(&path, directory));
+    }
+    environment
+}
+
+/// Proves that Lua finds `plugin` in `generation`, that its files are `release`, and that `reader` can read them all.
+///
+/// # Errors
+/// `FILES_MISSING`, `FILES_SHADOWED`, `FILES_CHANGED`, `FILES_UNREADABLE`.
+pub fn check(
+    lua_path: &str,
+    running_in: &Path,
+    generation: Option<&Path>,
+    plugin: &PluginName,
+    release: &ReleaseRef,
+    reader: Option<&WorkerUser>,
+) -> Result<(), Failure> {
+    let mut directory: Option<PathBuf> = None;
+    for part in MODULES {
+        let module = format!("kong.plugins.{plugin}.{part}");
+        let found = resolve(lua_path, running_in, &module).ok_or_else(|| {
+            Failure::new(Code::FILES_MISSING, format!("no file for {module} on lua_package_path {lua_path}"))
+        })?;
+        let place = found.parent().unwrap_or(Path::new("/")).to_path_buf();
+        let expected = match (generation, &directory) {
+            (Some(generation), _) => generation.join("kong/plugins").join(plugin.as_str()),
+            (None, Some(first)) => first.clone(),
+            (None, None) => place.clone(),
+        };
+        if place != expected {
+            let message = format!(
+                "Lua loads {module} from {} instead of {}; remove that copy",
+                found.display(),
+                expected.display()
+            );
+            return Err(Failure::new(Code::FILES_SHADOWED, message));
+        }
+        directory = Some(place);
+    }
+
+    let directory = directory.unwrap_or_default();
+    let root = generation.unwrap_or(Path::new("/"));
+    let extras = generation.map(|g| extras_of(g, plugin)).unwrap_or_default();
+    for extra in &extras {
+        let module = extra.trim_end_matches(".lua");
+        let module = module.strip_suffix("/init").unwrap_or(module);
+        let found = resolve(lua_path, running_in, module);
+        if found.as_ref() != Some(&root.join(extra)) {
+            let found = found.map_or("nowhere".to_owned(), |f| format!("at {}", f.display()));
+            let message = format!(
+                "Lua finds {module}, a module of {plugin}, {found}, but it must be at {}",
+                root.join(extra).display()
+            );
+            return Err(Failure::new(Code::FILES_SHADOWED, message));
+        }
+    }
+
+    let (digest, files, _) = hash_release(&directory, plugin, root, &extras).map_err(|e| {
+        Failure::new(Code::FILES_CHANGED, format!("{} cannot be hashed: {e}", directory.display()))
+    })?;
+    if digest != release.digest {
+        let message = format!(
+            "the files in {} have the digest {digest}, not that of release {} ({})",
+            directory.display(),
+            release.version,
+            release.digest
+        );
+        return Err(Failure::new(Code::FILES_CHANGED, message));
+    }
+
+    let Some(reader) = reader else { return Ok(()) };
+    for file in &files {
+        readable(&directory.join(&file.path), reader)?;
+    }
+    extras.iter().try_for_each(|extra| readable(&root.join(extra), reader))
+}
+
+/// When the files that Lua finds for a plugin, or a link on the way to them, last changed (ctime). Unlike a file's
+/// mtime, only the system sets it.
+pub fn changed(lua_path: &str, prefix: &Path, plugin: &PluginName) -> Option<SystemTime> {
+    fn newest(path: &Path) -> i64 {
+        let Ok(metadata) = fs::symlink_metadata(path) else { return i64::MIN };
+        let entries = fs::read_dir(path).into_iter().flatten().flatten().filter(|_| metadata.is_dir());
+        entries.map(|entry| newest(&entry.path())).fold(metadata.ctime(), i64::max)
+    }
+    let handler = resolve(lua_path, prefix, &format!("kong.plugins.{plugin}.handler"))?;
+    let directory = handler.parent()?;
+    let is_link = |path: &&Path| fs::symlink_metadata(path).is_ok_and(|m| m.is_symlink());
+    let links = directory
+        .ancestors()
+        .filter(is_link)
+        .map(|link| fs::symlink_metadata(link).map_or(i64::MIN, |m| m.ctime()));
+    let seconds = links.fold(newest(&fs::canonicalize(directory).ok()?), i64::max);
+    Some(SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).ok()?))
+}
+
+/// Path in a generation of the list of modules that come with a plugin but are outside its directory.
+pub(crate) fn extras_list(plugin: &PluginName) -> String {
+    format!(".kctl/{plugin}.json")
+}
+
+pub(crate) fn extras_of(generation: &Path, plugin: &PluginName) -> Vec<String> {
+    let list = fs::read(generation.join(extras_list(plugin))).ok();
+    list.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+}
+
+/// Checks that `reader` can enter every directory on the way, links followed, and read the file itself.
+fn readable(path: &Path, reader: &WorkerUser) -> Result<(), Failure> {
+    let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
+    for route in [path, &real] {
+        for step in route.ancestors() {
+            let Ok(metadata) = fs::metadata(step) else {
+                return Err(Failure::new(
+                    Code::FILES_UNREADABLE,
+                    format!("{} cannot be accessed", step.display()),
+                ));
+            };
+            let needed = if metadata.is_dir() { 0o1 } else { 0o4 };
+            if !permits(&metadata, needed, reader) {
+                let message = format!(
+                    "{} (mode {:o}) is not readable for user {}, who runs Kong's workers; directories need 0755, files 0644",
+                    step.display(),
+                    metadata.permissions().mode() & 0o7777,
+                    reader.0
+                );
+                return Err(Failure::new(Code::FILES_UNREADABLE, message));
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn permits(metadata: &fs::Metadata, needed: u32, (user, groups): &WorkerUser) -> bool {
+    let shift = if metadata.uid() == *user {
+        6
+    } else if groups.contains(&metadata.gid()) {
+        3
+    } else {
+        0
+    };
+    *user == 0 || metadata.permissions().mode() & (needed << shift) != 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kctl_package::hash_tree;
+    use kctl_shared::digest::Digest;
+
+    fn world() -> (tempfile::TempDir, PluginName, ReleaseRef, PathBuf) {
+        let dir = tempfile::tempdir().unwrap();
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
+        let generation = dir.path().join("gen/1");
+        let place = generation.join("kong/plugins/hello");
+        fs::create_dir_all(&place).unwrap();
+        fs::write(place.join("handler.lua"), "h").unwrap();
+        fs::write(place.join("schema.lua"), "s").unwrap();
+        let name = PluginName::parse("hello").unwrap();
+        let (digest, _) = hash_tree(&place, &name).unwrap();
+        (dir, name, ReleaseRef::new("1.0.0", digest), generation)
+    }
+
+    fn path_of(directory: &Path) -> String {
+        format!("{0}/?.lua;{0}/?/init.lua;", directory.display())
+    }
+
+    #[test]
+    fn the_expected_release_passes() {
+        let (dir, name, release, generation) = world();
+        let path = path_of(&generation);
+        assert_eq!(check(&path, dir.path(), Some(&generation), &name, &release, Some(&(0, vec![0]))), Ok(()));
+        assert_eq!(check(&path, dir.path(), None, &name, &release, None), Ok(()));
+    }
+
+    #[test]
+    fn shadowed_missing_changed_and_unreadable_files_have_their_own_codes() {
+        let (dir, name, release, generation) = world();
+        let code = |path: &str, release: &ReleaseRef, reader: Option<&WorkerUser>| {
+            check(path, dir.path(), Some(&generation), &name, release, reader).unwrap_err().code
+        };
+        let other = dir.path().join("other");
+        fs::create_dir_all(other.join("kong/plugins/hello")).unwrap();
+        fs::write(other.join("kong/plugins/hello/schema.lua"), "s").unwrap();
+        let shadowed = format!("{}{}", path_of(&other), path_of(&generation));
+        assert_eq!(code(&shadowed, &release, None), Code::FILES_SHADOWED);
+        assert_eq!(code("./?.lua", &release, None), Code::FILES_MISSING);
+        let another = ReleaseRef { digest: Digest::of(b"x"), ..release.clone() };
+        assert_eq!(code(&path_of(&generation), &another, None), Code::FILES_CHANGED);
+        let nobody = (65534, vec![65534]);
+        fs::set_permissions(generation.join("kong"), fs::Permissions::from_mode(0o700)).unwrap();
+        assert_eq!(code(&path_of(&generation), &release, Some(&nobody)), Code::FILES_UNREADABLE);
+    }
+
+    #[test]
+    fn relative_entries_start_in_kongs_working_directory() {
+        let (dir, ..) = world();
+        let generation = dir.path().join("gen/1");
+        assert!(resolve("/x/?.lua;./?.lua;;", &generation, "kong.plugins.hello.handler").is_some());
+        assert!(resolve("./?.lua", dir.path(), "kong.plugins.hello.handler").is_none());
+        let path = |environment: &Environment, conf: &str, directory: &str| {
+            let grammar = Grammar::default();
+            let found = spelled_out(environment, conf.as_bytes(), grammar, Path::new(directory));
+            found.get(LUA_PATH).cloned()
+        };
+        let none = Environment::new();
+        assert_eq!(path(&none, "", "/srv").as_deref(), Some("/srv/?.lua;/srv/?/init.lua"));
+        let mixed = "lua_package_path = /a/?.lua;lua/?.lua;;";
+        assert_eq!(path(&none, mixed, "/srv").as_deref(), Some("/a/?.lua;/srv/lua/?.lua"));
+        assert_eq!(path(&none, mixed, "/"), None);
+        assert_eq!(path(&none, "lua_package_path = /a/?.lua;;", "/srv"), None);
+        let set = Environment::from([(LUA_PATH.to_owned(), "./?.lua".to_owned())]);
+        assert_eq!(path(&set, mixed, "/srv").as_deref(), Some("/srv/?.lua"));
+    }
+
+    #[test]
+    fn modules_beside_the_plugin_are_part_of_the_proof() {
+        let (dir, name, plain, generation) = world();
+        let extras = vec!["resty/foo.lua".to_owned()];
+        fs::create_dir_all(generation.join("resty")).unwrap();
+        fs::write(generation.join("resty/foo.lua"), "f").unwrap();
+        let place = generation.join("kong/plugins/hello");
+        let (digest, ..) = hash_release(&place, &name, &generation, &extras).unwrap();
+        let release = ReleaseRef { digest, ..plain.clone() };
+        let path = path_of(&generation);
+        let code = |path: &str, release: &ReleaseRef| {
+            check(path, dir.path(), Some(&generation), &name, release, None).map_err(|f| f.code)
+        };
+        // Without the list, the modules do not belong to the plugin.
+        assert_eq!(code(&path, &plain), Ok(()));
+        assert_eq!(code(&path, &release), Err(Code::FILES_CHANGED));
+        let list = generation.join(extras_list(&name));
+        fs::create_dir_all(list.parent().unwrap()).unwrap();
+        fs::write(list, serde_json::to_string(&extras).unwrap()).unwrap();
+        assert_eq!(code(&path, &release), Ok(()));
+        let other = dir.path().join("other");
+        fs::create_dir_all(other.join("resty")).unwrap();
+        fs::write(other.join("resty/foo.lua"), "f").unwrap();
+        assert_eq!(code(&format!("{}{path}", path_of(&other)), &release), Err(Code::FILES_SHADOWED));
+        fs::write(generation.join("resty/foo.lua"), "g").unwrap();
+        assert_eq!(code(&path, &release), Err(Code::FILES_CHANGED));
+    }
+}

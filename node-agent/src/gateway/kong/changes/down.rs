@@ -1,0 +1,79 @@
+//! Changes a plugin for the next start of a Kong that is down, perhaps because of that plugin.
+
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::Failure;
+
+use crate::gateway::conf::effective::Environment;
+use crate::gateway::dialect::PreflightSupport;
+use crate::gateway::installation::migrations;
+use crate::gateway::kong::{Kong, change_for};
+use crate::gateway::logs::error_log::ErrorLog;
+use crate::gateway::process::start_environment;
+use crate::gateway::scratch::preflight::{ALREADY_BROKEN, DECLARED_INVALID, Trial, is_inconclusive};
+use crate::gateway::{Preflight, WantedPlugins};
+
+impl Kong {
+    /// Tests `plugin` with the list of `wanted`. Returns the environment in which it loads, and the error of any other plugin.
+    ///
+    /// An upgrade of Kong may break several plugins at once, and their fixes arrive one by one. So if the present list
+    /// fails too, it is enough that the plugin loads beside Kong's own.
+    pub(crate) async fn tried_for_start(
+        &self,
+        wanted: &WantedPlugins,
+        plugin: &PluginName,
+        how: Preflight,
+    ) -> Result<(Environment, Option<Failure>), Failure> {
+        let dialect = self.ask_version().await?;
+        let started = start_environment::of_next_start(self.prefix());
+        start_environment::check(&started, wanted)?;
+        let conf = self.conf()?;
+        let edited = self.edit(&conf, &change_for(wanted))?;
+        if dialect.trials == PreflightSupport::None {
+            return Ok((Environment::new(), None));
+        }
+
+        let armed = self.armed().ok();
+        let cli = self.cli(armed.as_ref(), None)?;
+        let mut environment = self.start_settings(&cli, &conf, wanted, &started).await?;
+        let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
+        let directory = self.running_in();
+        let trial = self.trial(&cli, &environment, &directory, how);
+        let trial = Trial { declared: declared.as_deref(), must_start: true, ..trial };
+        let Err(failure) = self.noted(trial.load(&edited).await) else { return Ok((environment, None)) };
+        let rejects_file = failure.code == DECLARED_INVALID && !failure.message.contains("not enabled");
+        if rejects_file || is_inconclusive(&failure.code) || trial.rejection(&conf.text).await.is_none() {
+            return Err(failure);
+        }
+
+        environment.insert("KONG_PLUGINS".into(), format!("bundled,{plugin}"));
+        let alone = Trial { must_start: true, ..self.trial(&cli, &environment, &directory, how) };
+        self.noted(alone.load(&edited).await)?;
+        let message = format!("another plugin still keeps Kong from starting: {}", failure.message);
+        Ok((environment, Some(Failure::new(ALREADY_BROKEN, message))))
+    }
+
+    /// Tests and migrates `plugin`, then writes kong.conf.
+    pub(crate) async fn arrange_plugin(
+        &self,
+        wanted: &WantedPlugins,
+        plugin: &PluginName,
+    ) -> Result<(), Failure> {
+        let armed = self.armed().ok();
+        if wanted.listed.contains_key(plugin) {
+            let (environment, other) = self.tried_for_start(wanted, plugin, Preflight::Parse).await?;
+            let cli = self.cli(armed.as_ref(), None)?;
+            let edited = self.edit(&self.conf()?, &change_for(wanted))?;
+            let obstacle = match self.migrate_up(&[plugin], &edited, &cli, &environment).await {
+                // The owner has to migrate before Kong starts, and Kong's command may need this release for that.
+                Err(failure) if failure.code == migrations::NOT_OURS => Some(failure),
+                migrated => migrated.map(|()| other)?,
+            };
+            *self.obstacle.lock() = obstacle;
+        }
+
+        let logs = armed.map(|armed| armed.error_logs(self.prefix())).unwrap_or_default();
+        self.record.awaiting_start(ErrorLog::from_now(&logs).marks())?;
+        self.note_start(self.written()?.1.is_none(), None);
+        self.arrange(wanted).await.map(drop)
+    }
+}

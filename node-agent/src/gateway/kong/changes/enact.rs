@@ -1,0 +1,377 @@
+//! Changes the running Kong, and rolls it back: edit, prepare, reload, prove.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+
+use kctl_shared::codes::Code;
+use kctl_shared::plural;
+use kctl_shared::spec::{Failure, StepWord};
+
+use super::prove::ReloadBaseline;
+use super::reload::ReloadFailure;
+use crate::durable::{self, ensure_room};
+use crate::gateway::adapter_state::PendingEdit;
+use crate::gateway::conf::effective::{self, Environment};
+use crate::gateway::conf::file::ConfFile;
+use crate::gateway::conf::kong_conf::ConfChange;
+use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::conf::node_conf::NodeConf;
+use crate::gateway::dialect::ReloadMethod;
+use crate::gateway::installation::cli::Cli;
+use crate::gateway::kong::entities::fileless::IfBroken;
+use crate::gateway::kong::{Kong, change_for};
+use crate::gateway::logs::error_log::ErrorLog;
+use crate::gateway::process::ProcessTree;
+use crate::gateway::{EnactError, Progress, WantedPlugins};
+
+/// How often an edit of kong.conf is tried while another program writes the file.
+const EDIT_TRIES: usize = 3;
+
+impl Kong {
+    pub(crate) async fn enact_now(
+        &self,
+        wanted: &WantedPlugins,
+        before: &WantedPlugins,
+        progress: Progress<'_>,
+    ) -> Result<(), EnactError> {
+        if self.proven_soon(wanted).await.is_ok() {
+            return Ok(());
+        }
+
+        // Run the checks before the first change, so that a failed one leaves nothing to roll back.
+        let (waiting, refused) = (EnactError::Waiting, EnactError::Refused);
+        let tree = self.running().map_err(waiting)?;
+        let armed = self.armed().map_err(refused)?;
+        let change = change_for(wanted);
+        let (conf, edited) = self.edited(&change).map_err(refused)?;
+        ensure_room(&[self.prefix(), &self.config.state_dir], 0).map_err(refused)?;
+        self.can_be_restarted(&armed, Some(&tree)).map_err(refused)?;
+        effective::check_directives(&conf, &armed, &self.ours, &self.explained(wanted)).map_err(refused)?;
+        effective::check_nginx(&conf, &armed, &self.own_nginx(&conf, wanted)).map_err(refused)?;
+        let names = self.names(&edited).map_err(refused)?;
+        self.posted_allows(&armed, &names, IfBroken::Wait).await.map_err(waiting)?;
+        let clear = self.nothing_in_the_way(&armed, &tree, &names);
+        if wanted == before { clear.await } else { self.check_if_responsive(&armed, &names, clear).await }
+            .map_err(waiting)?;
+        let kept = self.reload_keeps_entities(&armed, &wanted.unlisted);
+        self.check_if_responsive(&armed, &names, kept).await.map_err(refused)?;
+        let cli = self.cli(Some(&armed), Some(&tree)).map_err(refused)?;
+        let environment =
+            self.environment(&cli, &edited, &armed, wanted, Some(tree.master)).await.map_err(refused)?;
+        self.keeps_nginx_conf(&cli, &tree).map_err(refused)?;
+        self.note_start(before.listed.is_empty() && !wanted.listed.is_empty(), Some(&tree));
+
+        progress(StepWord::Configuring);
+
+        // Migrate before kong.conf names the release, so that a Kong that starts in between finds the plugin's tables.
+        self.migrate(wanted, before, &edited, &cli, &environment).await.map_err(unchanged)?;
+        self.write(&change).map_err(refused)?;
+        if let Err(failure) = self.prepare(&cli, &environment).await {
+            self.restore_files(before, &cli, &environment).await;
+            return Err(refused(failure));
+        }
+
+        // Only the files differed. Now they match the running Kong again.
+        if self.proven_now(wanted).await.is_ok() {
+            return Ok(());
+        }
+
+        // Preparing takes seconds, in which another configuration may have been posted.
+        if let Err(failure) = self.posted_allows(&armed, &names, IfBroken::Wait).await {
+            self.restore_files(before, &cli, &environment).await;
+            return Err(waiting(failure));
+        }
+
+        // Before the signal, restoring the files is enough.
+        // After it, Kong may run the change and needs a full rollback.
+        let reloaded = tokio::select! {
+            biased;
+            reloaded = self.reload(wanted, &cli, &environment, progress) => reloaded,
+            // The proof only reads, so it can be dropped.
+            () = self.proof_given_up.notified() => {
+                self.reloads.fetch_add(1, Ordering::Relaxed);
+                Err(ReloadFailure::Sent(Failure::new(Code::SUPERSEDED, "the change was taken back during its proof")))
+            }
+        };
+        match reloaded {
+            Ok(()) => Ok(()),
+            Err(ReloadFailure::NotSent(failure)) => {
+                self.restore_files(before, &cli, &environment).await;
+                Err(unchanged(failure))
+            }
+            // A repair has nothing to roll back to. The agent tries again, a limited number of times.
+            Err(ReloadFailure::Sent(failure)) if wanted == before => Err(waiting(failure)),
+            Err(ReloadFailure::Sent(failure)) => {
+                progress(StepWord::RollingBack);
+                match self.roll_back_now(before, progress).await {
+                    // The plugin was posted during the reload. A later configuration may be without it again.
+                    Ok(()) if failure.code == Code::IN_USE_NOT_ENABLED && self.is_posted(&armed) => {
+                        Err(waiting(failure))
+                    }
+                    Ok(()) => Err(EnactError::RolledBack(failure)),
+                    Err(hindered) => {
+                        let message = format!(
+                            "the rollback is waiting ({hindered}); the change failed: {}",
+                            failure.message
+                        );
+                        Err(EnactError::RollbackPending(Failure { message, ..failure }))
+                    }
+                }
+            }
+        }
+    }
+
+    pub(crate) async fn roll_back_now(
+        &self,
+        before: &WantedPlugins,
+        progress: Progress<'_>,
+    ) -> Result<(), Failure> {
+        if self.proven_soon(before).await.is_ok() {
+            return Ok(());
+        }
+
+        let change = self.rollback_change(before);
+        let armed = self.armed()?;
+        let tree = ProcessTree::of(self.prefix());
+        let (_, edited) = self.edited(&change)?;
+        let names = self.names(&edited)?;
+
+        // A posted configuration also survives a restart, so even the files must keep a plugin that it uses.
+        if tree.is_some()
+            && let Err(failure) = self.posted_allows(&armed, &names, IfBroken::Reload).await
+            && failure.code == Code::IN_USE_NOT_ENABLED
+        {
+            return Err(failure);
+        }
+
+        // Restore the files before requiring a running Kong, so that its next start uses the former configuration.
+        let cli = self.cli(Some(&armed), tree.as_ref())?;
+        let environment =
+            self.environment(&cli, &edited, &armed, before, tree.as_ref().map(|t| t.master)).await?;
+        self.write(&change)?;
+        self.prepare(&cli, &environment).await?;
+
+        if tree.is_none() && (self.restarts() || self.record.memory().stopped_by_us()) {
+            // The new configuration did not start, or the agent ended before it could. Start Kong with the former one.
+            progress(StepWord::Reloading);
+            let log = ErrorLog::from_now(&armed.error_logs(self.prefix()));
+            let mut down = ReloadBaseline::down(log);
+            self.record.restarting()?;
+            self.restart(&cli, &armed, &environment).await?;
+            progress(StepWord::Proving);
+            return self.prove(before, &mut down).await;
+        }
+
+        let tree = self.running()?;
+        // Check first: a HUP that Kong rejects would do harm once more.
+        self.posted_allows(&armed, &names, IfBroken::Reload).await?;
+        self.check_if_responsive(&armed, &names, self.all_in_use_are_listed(&armed, &tree, &names)).await?;
+        match self.reload(before, &cli, &environment, progress).await {
+            Ok(()) => Ok(()),
+            Err(ReloadFailure::NotSent(failure) | ReloadFailure::Sent(failure)) => Err(failure),
+        }
+    }
+
+    /// Names that may differ between the running Kong and kong.conf: those in `wanted`, and those of an interrupted
+    /// edit by the agent.
+    pub(super) fn explained(&self, wanted: &WantedPlugins) -> BTreeSet<String> {
+        let ConfChange { add, remove, .. } = change_for(wanted);
+        let pending = self.record.memory().pending.unwrap_or_default();
+        [add, remove, pending.added, pending.removed].into_iter().flatten().collect()
+    }
+
+    pub(crate) fn running(&self) -> Result<ProcessTree, Failure> {
+        match ProcessTree::of(self.prefix()) {
+            None => Err(Failure::new(Code::KONG_DOWN, "Kong is not running on this node; start it")),
+            Some(tree) if tree.stopped => Err(Failure::new(
+                Code::KONG_STOPPED,
+                "Kong's master process is stopped (SIGSTOP or a debugger); resume it",
+            )),
+            Some(tree) => Ok(tree),
+        }
+    }
+
+    fn edited(&self, change: &ConfChange) -> Result<(ConfFile, Vec<u8>), Failure> {
+        let conf = self.conf()?;
+        let edited = self.edit(&conf, change)?;
+        Ok((conf, edited))
+    }
+
+    /// Returns an error for every outside condition that would make this reload fail, or that the reload should wait
+    /// for.
+    pub(super) async fn nothing_in_the_way(
+        &self,
+        armed: &KongEnv,
+        tree: &ProcessTree,
+        names: &[String],
+    ) -> Result<(), Failure> {
+        self.check_certificates(armed).await?;
+
+        let asked = async {
+            match self.admin(armed).or_else(|| self.status_api(armed)) {
+                Some(api) if armed.database() != "off" => api.database_reachable().await,
+                _ => Ok(None),
+            }
+        };
+        let (database, in_use) = tokio::join!(asked, self.all_in_use_are_listed(armed, tree, names));
+        if database? == Some(false) {
+            return Err(Failure::new(
+                Code::DATABASE_UNREACHABLE,
+                "Kong cannot reach its database and would reject a reload",
+            ));
+        }
+        in_use?;
+
+        let expected = armed.worker_processes().unwrap_or_else(|| tree.serving().count()).max(1);
+        let old = tree.draining().count().div_ceil(expected);
+        if old >= self.limits.old_generations {
+            let message = format!(
+                "workers of {} still serve long requests; the next reload waits for them \
+                 (nginx_main_worker_shutdown_timeout limits how long)",
+                plural::count(old, "earlier configuration")
+            );
+            return Err(Failure::new(Code::TOO_MANY_OLD_WORKERS, message));
+        }
+        Ok(())
+    }
+
+    /// Checks that `names` has every plugin that an entity uses. Kong rejects any other list, and is in a worse state
+    /// after such a reload.
+    async fn all_in_use_are_listed(
+        &self,
+        armed: &KongEnv,
+        tree: &ProcessTree,
+        names: &[String],
+    ) -> Result<(), Failure> {
+        if let Some(declared) = self.declared(armed)? {
+            let missing = &declared.names() - &armed.dialect.expanded(names);
+            return if missing.is_empty() { Ok(()) } else { Err(in_use(&missing, &declared.place, None)) };
+        }
+
+        let Some(api) = self.admin(armed) else { return Ok(()) };
+        let root = match api.root().await {
+            Ok(root) => root,
+            // A broken Admin API cannot answer, and this rollback may be what repairs it.
+            Err(failure) if matches!(failure.code, Code::ADMIN_API_BROKEN | Code::ADMIN_API_REFUSED) => {
+                return Ok(());
+            }
+            Err(failure) => return Err(failure),
+        };
+
+        let listed: BTreeSet<&str> = names.iter().map(String::as_str).collect();
+        let bundled = listed.contains("bundled");
+        let dropped = self.record.memory().pending.unwrap_or_default().removed;
+        let came = |name: &str| {
+            (bundled && armed.dialect.has(name))
+                || (root.has_untold(name, bundled) && !dropped.contains(name))
+        };
+        let missing = root.enabled.iter().filter(|n| !listed.contains(n.as_str()) && !came(n));
+        let missing: BTreeSet<String> = missing.cloned().collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        tracing::debug!(master = tree.master.pid, ?missing, "in use but not listed");
+        let uses = api.uses(&missing).await.unwrap_or_default();
+        Err(in_use(&missing, "an entity in Kong", uses.values().find_map(|objects| objects.advice())))
+    }
+
+    /// Applies the change to the current kong.conf.
+    pub(super) fn write(&self, change: &ConfChange) -> Result<(), Failure> {
+        let backups = self.config.state_dir.join("backup");
+        for attempt in 1.. {
+            let (conf, edited) = self.edited(change)?;
+            if edited == conf.text && !conf.is_new {
+                return Ok(());
+            }
+
+            // Record the edit and the backup before replacing the file, so that both survive a crash in between.
+            let names = |text: &[u8]| Ok::<BTreeSet<_>, Failure>(self.names(text)?.into_iter().collect());
+            let (old, new) = (names(&conf.text)?, names(&edited)?);
+            let pending = PendingEdit {
+                added: new.difference(&old).cloned().collect(),
+                removed: old.difference(&new).cloned().collect(),
+                master: ProcessTree::of(self.prefix()).map(|tree| tree.master),
+            };
+            let copy = conf.backup(&backups).map_err(|error| conf.not_written(&error))?;
+            let armed = (self.dialect().takes != ReloadMethod::Restart).then(|| self.armed_path());
+            self.record.record_intent(
+                pending,
+                copy.as_deref().map(|p| (p, &*conf.text)),
+                armed.as_deref(),
+            )?;
+
+            match conf.replace(&edited) {
+                Ok(()) => return Ok(()),
+                Err(error) if error.code == Code::CONF_CHANGED && attempt < EDIT_TRIES => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn armed_path(&self) -> PathBuf {
+        KongEnv::path(self.prefix(), &self.dialect())
+    }
+
+    /// Names that a file lists.
+    fn names(&self, text: &[u8]) -> Result<Vec<String>, Failure> {
+        Ok(NodeConf::parse(text, self.dialect().grammar)?.plugins()?)
+    }
+
+    pub(super) async fn prepare(&self, cli: &Cli, environment: &Environment) -> Result<(), Failure> {
+        if self.dialect().takes == ReloadMethod::Restart {
+            return Ok(());
+        }
+        // Kong deletes the old `.kong_env` before it writes the new one.
+        self.record.keep_armed(&self.armed_path())?;
+        let (conf, prefix) = (self.config.conf.to_string_lossy(), self.prefix().to_string_lossy());
+        passed("kong.prepare", "before")?;
+        let ended =
+            cli.run(&["prepare", "-c", &conf, "-p", &prefix], environment, self.limits.command).await?;
+        passed("kong.prepare", "done")?;
+        if ended.succeeded() { Ok(()) } else { Err(Failure::new(Code::PREPARE_FAILED, ended.quoted())) }
+    }
+
+    /// Restores the files after a failure without a HUP, so that any later reload loads the configuration that runs.
+    async fn restore_files(&self, before: &WantedPlugins, cli: &Cli, environment: &Environment) {
+        let restored = match self.write(&self.rollback_change(before)) {
+            Ok(()) => self.prepare(cli, environment).await,
+            Err(failure) => Err(failure),
+        };
+        match restored.and_then(|()| self.record.edit_rolled_back()) {
+            Ok(()) => {}
+            Err(failure) => tracing::warn!(%failure, "the files could not be restored yet"),
+        }
+    }
+
+    /// The edit that restores `before`. It also reverts the names that an unproven edit by the agent changed.
+    fn rollback_change(&self, before: &WantedPlugins) -> ConfChange {
+        let mut change = change_for(before);
+        let pending = self.record.memory().pending.unwrap_or_default();
+        change.remove.extend(pending.added.into_iter().filter(|name| !change.add.contains(name)));
+        change.add.extend(pending.removed.into_iter().filter(|name| !change.remove.contains(name)));
+        change
+    }
+}
+
+/// The outcome of a failure that left the running Kong as it was.
+fn unchanged(failure: Failure) -> EnactError {
+    match failure.code {
+        Code::DATABASE_UNREACHABLE | Code::KONG_DOWN | Code::KONG_STOPPED => EnactError::Waiting(failure),
+        _ => EnactError::Refused(failure),
+    }
+}
+
+/// `advice` names the Kubernetes objects to delete.
+pub(crate) fn in_use(missing: &BTreeSet<String>, place: &str, advice: Option<String>) -> Failure {
+    let advice = advice.as_deref().unwrap_or("remove it there first");
+    let names = missing.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+    let message = format!("{names} would be in use but not enabled: {place} still uses it; {advice}");
+    Failure::new(Code::IN_USE_NOT_ENABLED, message)
+}
+
+/// A point around one of Kong's commands, see [`durable::STEPS`].
+pub(super) fn passed(step: &'static str, point: &'static str) -> Result<(), Failure> {
+    durable::pass(step, point).map_err(|error| Failure::new(Code::INTERNAL, error.to_string()))
+}

@@ -1,0 +1,87 @@
+//! Loads and edits kong.conf without a spec, for the doctor and the boot gate.
+
+use std::path::{Path, PathBuf};
+
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use super::reload::ReloadFailure;
+use crate::durable::ensure_room;
+use crate::gateway::WantedPlugins;
+use crate::gateway::conf::effective::Environment;
+use crate::gateway::kong::entities::fileless::IfBroken;
+use crate::gateway::kong::{Kong, change_for};
+use crate::gateway::process::ProcessTree;
+
+impl Kong {
+    /// Loads the current kong.conf: prepare, reload, prove.
+    ///
+    /// # Errors
+    /// As [`crate::gateway::Gateway::enact`]. After an error, the prefix stays prepared from the file, whatever runs.
+    pub async fn load(&self, environment: &Environment) -> Result<(), Failure> {
+        let _one = self.changing.lock().await;
+        self.ask_version().await?;
+        let tree = self.running()?;
+        let conf = self.conf()?;
+        let armed = self.armed()?;
+        let names = conf.conf.plugins()?;
+        self.reload_keeps_entities(&armed, &Default::default()).await?;
+        self.posted_allows(&armed, &names, IfBroken::Reload).await?;
+        match self.nothing_in_the_way(&armed, &tree, &names).await {
+            // The reload may be what repairs an Admin API that does not answer.
+            Err(failure) if !failure.code.as_str().starts_with("ADMIN_API_") => return Err(failure),
+            Err(_) | Ok(()) => {}
+        }
+        let cli = self.cli(Some(&armed), Some(&tree))?;
+        let wanted =
+            WantedPlugins { generation: conf.conf.generation(&self.ours), ..WantedPlugins::default() };
+        self.prepare(&cli, environment).await?;
+        match self.reload(&wanted, &cli, environment, &|_| {}).await {
+            Ok(()) => Ok(()),
+            Err(ReloadFailure::NotSent(failure) | ReloadFailure::Sent(failure)) => Err(failure),
+        }
+    }
+
+    /// Renders kong.conf into the prefix without a signal to Kong.
+    ///
+    /// # Errors
+    /// `PREPARE_FAILED`, `KONG_NOT_FOUND`, `KONG_HANGS`.
+    pub async fn arm(&self, environment: &Environment) -> Result<(), Failure> {
+        let _one = self.changing.lock().await;
+        self.ask_version().await?;
+        let (armed, tree) = (self.armed().ok(), ProcessTree::of(self.prefix()));
+        let cli = self.cli(armed.as_ref(), tree.as_ref())?;
+        self.prepare(&cli, environment).await
+    }
+
+    /// Names in kong.conf's directive, and our generation directory in it.
+    ///
+    /// # Errors
+    /// The codes for a configuration file that cannot be read.
+    pub fn written(&self) -> Result<(Vec<String>, Option<PathBuf>), Failure> {
+        let conf = self.conf()?.conf;
+        Ok((conf.plugins()?, conf.generation(&self.ours)))
+    }
+
+    /// Makes kong.conf match `wanted` before Kong's next start. Returns whether the file had to change. Does not run
+    /// `kong prepare`: the unit that starts Kong does that, in the environment that only it knows.
+    ///
+    /// # Errors
+    /// `KONG_RUNNING`, and the codes of the file and its editor; the file is untouched after each.
+    pub async fn arrange(&self, wanted: &WantedPlugins) -> Result<bool, Failure> {
+        let _one = self.changing.lock().await;
+        if let Some(tree) = ProcessTree::of(self.prefix()) {
+            let message = format!(
+                "Kong already runs (process {}); its agent makes and proves this change",
+                tree.master.pid
+            );
+            return Err(Failure::new(Code::KONG_RUNNING, message));
+        }
+        ensure_room(&[self.config.conf.parent().unwrap_or(Path::new("/")), &self.config.state_dir], 0)?;
+        let change = change_for(wanted);
+        let conf = self.conf()?;
+        let differs = self.edit(&conf, &change)? != conf.text;
+        self.write(&change)?;
+        Ok(differs)
+    }
+}

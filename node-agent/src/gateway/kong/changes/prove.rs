@@ -1,0 +1,447 @@
+//! Proves that the running Kong is as wanted. `kong reload` exits 0 when the signal was delivered, whatever the result.
+//! So the proof does not rely on it, but on processes, answers on fresh connections, files and the error log.
+//!
+//! After `kong prepare` and `kong reload`, four things must hold, or the agent rolls back:
+//!
+//! - All workers are newer than the reload.
+//! - The Admin API lists the expected names on new connections.
+//! - The files that Lua finds match the digest. A handler's VERSION is no proof, because code may compute it.
+//! - The log has no new error of the master or of a new worker.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use kctl_shared::plural;
+use kctl_shared::spec::{Failure, ReleaseRef};
+use tokio::time::Instant;
+
+use crate::gateway::WantedPlugins;
+use crate::gateway::adapter_state::AdapterState;
+use crate::gateway::admin_api::{AdminApi, Readiness, Root};
+use crate::gateway::conf::kong_env::{self, KongEnv};
+use crate::gateway::installation::resolve::{self, WorkerUser};
+use crate::gateway::kong::Kong;
+use crate::gateway::logs::error_log::{ErrorLog, LoggedError};
+use crate::gateway::logs::kong_messages::quote;
+use crate::gateway::process::{self, ProcessId, ProcessTree};
+use crate::gateway::scratch::preflight::{crippled, runtime};
+
+/// Time between two checks of the processes. One check takes less than a millisecond.
+const POLL: Duration = Duration::from_millis(5);
+/// If all workers are new and the Admin API still fails after this time, it is broken and not just starting.
+const BROKEN_AFTER: Duration = Duration::from_secs(1);
+/// Number of requests, each on its own connection: enough that each of a few workers is likely to answer one.
+const FEWEST_ANSWERS: usize = 3;
+const MOST_ANSWERS: usize = 8;
+/// Even after a good reload, Kong is not ready for a moment.
+const READY_GRACE: Duration = Duration::from_secs(10);
+/// An old worker that still ignores the reload after this time beside new workers is killed.
+const HUNG_AFTER: Duration = Duration::from_secs(10);
+/// The same for workers that were in distress before the reload.
+const HUNG_IN_DISTRESS_AFTER: Duration = Duration::from_millis(1500);
+
+/// The running Kong just before a HUP.
+#[derive(Debug)]
+pub(super) struct ReloadBaseline {
+    pub tree: ProcessTree,
+    /// Ticks since boot.
+    pub at: u64,
+    pub readiness: Option<Readiness>,
+    pub log: ErrorLog,
+    /// Kong is restarted, so a new master is expected.
+    pub restarts: bool,
+    /// Its workers crash or hang.
+    pub ends_distress: bool,
+}
+
+impl ReloadBaseline {
+    /// For a Kong that is down: all its processes will be new.
+    pub fn down(log: ErrorLog) -> Self {
+        let nobody = ProcessId { pid: 0, started: 0 };
+        let tree = ProcessTree { master: nobody, stopped: false, workers: Vec::new(), starting: 0 };
+        Self { tree, at: process::ticks_now(), readiness: None, log, restarts: true, ends_distress: false }
+    }
+}
+
+impl Kong {
+    /// Proves that everything is already as wanted, without a HUP.
+    pub(crate) async fn proven_now(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
+        // Follow the configuration on its way into Kong, so that the error names the first place that differs:
+        // kong.conf, the prepared configuration, the workers.
+        let conf = self.conf()?;
+        self.says(
+            wanted,
+            &conf.conf.plugins()?,
+            conf.conf.generation(&self.ours),
+            Code::NOT_CONFIGURED,
+            "kong.conf",
+        )?;
+        let (nginx, own) = (wanted.nginx(), conf.conf.own_nginx_keys());
+        let (written, users) = (conf.conf.nginx(), conf.conf.users_nginx());
+        let stray = (&written - &users).into_iter().find(|s| own.contains(&s.key) && !nginx.contains(s));
+        if let Some(setting) = nginx.difference(&written).next().or(stray.as_ref()) {
+            let message = format!("kong.conf differs from what is wanted in `{setting}`");
+            return Err(Failure::new(Code::NOT_CONFIGURED, message));
+        }
+
+        let armed = self.armed()?;
+        if let Some(setting) = nginx.difference(&armed.nginx()).next() {
+            return Err(Failure::new(
+                Code::NOT_ARMED,
+                format!("the prepared configuration lacks `{setting}`"),
+            ));
+        }
+        self.says(
+            wanted,
+            &armed.plugins()?,
+            armed.generation(&self.ours),
+            Code::NOT_ARMED,
+            "the prepared configuration",
+        )?;
+
+        let tree = running(self.prefix())?;
+        let memory = self.record.memory();
+        let remembered = memory.covers(wanted, &tree);
+        took(&armed, &tree, remembered)?;
+        if !remembered {
+            self.loaded_since(wanted, &armed, &tree, &memory)?;
+            let findings = memory.log_of(&tree).poll();
+            if let Some(failure) = crippled(&findings) {
+                return Err(failure);
+            }
+        }
+
+        self.answers(wanted, &armed, &tree).await?;
+        self.files(wanted, &armed, &tree)?;
+        if let Some(Readiness::NotReady(reason)) = self.readiness(&armed).await
+            && is_unfinished(&reason)
+        {
+            return Err(not_ready(&reason));
+        }
+        self.record.proven(&tree, wanted)
+    }
+
+    /// Checks that the workers have loaded the release that is on disk now. Another one may have been in the same place
+    /// when they started.
+    fn loaded_since(
+        &self,
+        wanted: &WantedPlugins,
+        armed: &KongEnv,
+        tree: &ProcessTree,
+        memory: &AdapterState,
+    ) -> Result<(), Failure> {
+        let oldest = tree.serving().map(|worker| worker.started).min().unwrap_or(u64::MAX);
+        let path = self.searched(armed);
+        let is_newer = |plugin: &PluginName| {
+            let changed = resolve::changed(&path, self.prefix(), plugin);
+            // Rounding may move each of the two times by one clock tick.
+            changed.is_some_and(|at| process::ticks_of(at) > oldest.saturating_add(2))
+        };
+        let is_stale = |(plugin, release): &(&PluginName, &ReleaseRef)| match memory.loaded(
+            plugin,
+            wanted.generation.as_deref(),
+            tree,
+        ) {
+            Some(loaded) => loaded != release.digest,
+            None => release.method.shares_its_place() && is_newer(plugin),
+        };
+        match wanted.listed.iter().find(is_stale) {
+            None => Ok(()),
+            Some((plugin, _)) => {
+                let message = format!("the files of {plugin} changed after Kong's workers had loaded them");
+                Err(Failure::new(Code::RELOAD_NOT_TAKEN, message))
+            }
+        }
+    }
+
+    /// The Lua path of the running Kong.
+    fn searched(&self, armed: &KongEnv) -> String {
+        kong_env::rendered_lua_path(self.prefix()).unwrap_or_else(|| armed.lua_path().to_owned())
+    }
+
+    /// As [`Self::proven_now`], but waits for workers that are still starting.
+    pub(super) async fn proven_soon(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
+        let deadline = Instant::now() + READY_GRACE;
+        loop {
+            // A master has no workers while it loads the plugins.
+            let is_starting = ProcessTree::of(self.prefix()).is_some_and(|tree| tree.workers.is_empty());
+            let may_pass = |code: &Code| match code {
+                Code::RELOAD_NOT_TAKEN => is_starting,
+                code => matches!(code, Code::NOT_READY | Code::WORKER_GENERATION_INCOMPLETE),
+            };
+            match self.proven_now(wanted).await {
+                // Another program may have started or reloaded Kong a moment ago.
+                Err(failure) if may_pass(&failure.code) && Instant::now() < deadline => {
+                    tokio::time::sleep(POLL * 4).await
+                }
+                verdict => return verdict,
+            }
+        }
+    }
+
+    fn says(
+        &self,
+        wanted: &WantedPlugins,
+        names: &[String],
+        generation: Option<std::path::PathBuf>,
+        code: Code,
+        what: &str,
+    ) -> Result<(), Failure> {
+        let has = |plugin: &&PluginName| names.iter().any(|name| name == plugin.as_str());
+        if let Some(plugin) = wanted.listed.keys().find(|plugin| !has(plugin)) {
+            return Err(Failure::new(code, format!("{what} does not list {plugin}")));
+        }
+        if let Some(plugin) = wanted.unlisted.iter().find(has) {
+            return Err(Failure::new(code, format!("{what} still lists {plugin}")));
+        }
+        if generation != wanted.generation {
+            return Err(Failure::new(code, format!("{what} does not name the wanted directory of plugins")));
+        }
+        Ok(())
+    }
+
+    /// Proves that Kong took the HUP that was sent after `before`, and that it now runs what is wanted.
+    ///
+    /// # Errors
+    /// `RELOAD_NOT_TAKEN` and the codes of a list that does not load, `WORKER_GENERATION_INCOMPLETE`,
+    /// `INIT_WORKER_FAILED`, `ADMIN_API_BROKEN`, `IN_USE_NOT_ENABLED`, `NOT_READY`, `KONG_DOWN`, `FILES_…`.
+    pub(super) async fn prove(
+        &self,
+        wanted: &WantedPlugins,
+        before: &mut ReloadBaseline,
+    ) -> Result<(), Failure> {
+        let deadline = Instant::now() + self.limits.proof;
+        let old: BTreeSet<ProcessId> = before.tree.workers.iter().map(|w| w.id).collect();
+        let expected_if_auto = before.tree.serving().count().max(1);
+        let mut broken_since: Option<Instant> = None;
+        let mut runtime_words = None;
+        let mut new_since: Option<Instant> = None;
+        let mut patience = Some(if before.ends_distress { HUNG_IN_DISTRESS_AFTER } else { HUNG_AFTER });
+
+        loop {
+            if let Some((limit, tree)) = patience.zip(ProcessTree::of(self.prefix())) {
+                let (hung, new): (Vec<_>, Vec<_>) = tree.serving().partition(|worker| old.contains(worker));
+                if !new.is_empty() && new_since.get_or_insert_with(Instant::now).elapsed() > limit {
+                    hung.into_iter().for_each(process::kill_hung);
+                    patience = None;
+                }
+            }
+
+            let findings = before.log.poll();
+            if let Some(failure) = crippled(&findings) {
+                return Err(failure);
+            }
+            runtime_words = runtime_words.or_else(|| findings.iter().find_map(runtime));
+            let (why, new_workers) = match self.stage(wanted, before, &old, expected_if_auto).await {
+                Ok(tree) => {
+                    // Errors that the requests above caused.
+                    return match crippled(&before.log.poll()) {
+                        Some(failure) => Err(failure),
+                        None => self.record.proven(&tree, wanted),
+                    };
+                }
+                Err(stage) => stage,
+            };
+
+            // Give up at once on an error that waiting cannot fix. Prefer the log's words, which name the cause.
+            let broken = why.code == Code::ADMIN_API_BROKEN && new_workers;
+            broken_since = broken.then(|| broken_since.unwrap_or_else(Instant::now));
+            let last = matches!(why.code, Code::KONG_DOWN | Code::KONG_RESTARTED | Code::IN_USE_NOT_ENABLED)
+                || why.code.as_str().starts_with("FILES_");
+            if last
+                || broken_since.is_some_and(|since| since.elapsed() > BROKEN_AFTER)
+                || Instant::now() > deadline
+            {
+                let late: Vec<LoggedError> = before.log.poll();
+                let words = runtime_words.or_else(|| late.iter().find_map(runtime));
+                return Err(match (crippled(&late), words) {
+                    (Some(failure), _) => failure,
+                    (None, Some(words)) if why.code == Code::ADMIN_API_BROKEN => {
+                        Failure::new(Code::ADMIN_API_BROKEN, quote(&words))
+                    }
+                    (None, _) => why,
+                });
+            }
+
+            // Requests to the Admin API cost more than checks of processes.
+            tokio::time::sleep(if new_workers { POLL * 2 } else { POLL }).await;
+        }
+    }
+
+    /// Checks once. The error says what is still missing, and whether all workers are already new.
+    async fn stage(
+        &self,
+        wanted: &WantedPlugins,
+        before: &ReloadBaseline,
+        old: &BTreeSet<ProcessId>,
+        expected_if_auto: usize,
+    ) -> Result<ProcessTree, (Failure, bool)> {
+        let early = |failure| (failure, false);
+        let tree = running(self.prefix()).map_err(early)?;
+        if tree.master == before.tree.master && before.restarts {
+            let message = "Kong's old master process still runs after the restart";
+            return Err(early(Failure::new(Code::RESTART_FAILED, message)));
+        }
+        if tree.master != before.tree.master && !before.restarts {
+            let message = "the master process ended during the reload, and another one runs now";
+            return Err(early(Failure::new(Code::KONG_RESTARTED, message)));
+        }
+
+        let armed = self.armed().map_err(early)?;
+        let expected = armed.worker_processes().unwrap_or(expected_if_auto);
+        let is_new = |worker: ProcessId| !old.contains(&worker) && worker.started + 1 >= before.at;
+        whole(&tree, expected, is_new).map_err(early)?;
+
+        // Ask Kong only when all workers are new. Until then, an old worker could answer.
+        let late = |failure| (failure, true);
+        let (answers, readiness) = tokio::join!(self.answers(wanted, &armed, &tree), self.readiness(&armed));
+        answers.map_err(late)?;
+        self.posted_loads(&armed, wanted).await.map_err(late)?;
+        self.files(wanted, &armed, &tree).map_err(late)?;
+
+        match readiness {
+            Some(Readiness::NotReady(reason)) => {
+                let as_before =
+                    !is_unfinished(&reason) && before.readiness == Some(Readiness::NotReady(reason.clone()));
+                if !as_before && !is_accepted(&reason) {
+                    return Err(late(not_ready(&reason)));
+                }
+            }
+            None if self.status_api(&armed).is_some() => {
+                return Err(late(Failure::new(Code::NOT_READY, "the Status API does not answer")));
+            }
+            Some(Readiness::Ready | Readiness::Unknown) | None => {}
+        }
+        Ok(tree)
+    }
+
+    /// Asks several workers of the running Kong which plugins they have loaded.
+    async fn answers(
+        &self,
+        wanted: &WantedPlugins,
+        armed: &KongEnv,
+        tree: &ProcessTree,
+    ) -> Result<(), Failure> {
+        let Some(api) = self.admin(armed) else { return Ok(()) };
+        let count = (tree.serving().count() * 2).clamp(FEWEST_ANSWERS, MOST_ANSWERS);
+        // Concurrent requests are more likely to reach several workers.
+        let asked = std::iter::repeat_with(|| self.answer(wanted, &api)).take(count);
+        futures_util::future::try_join_all(asked).await.map(drop)
+    }
+
+    async fn answer(&self, wanted: &WantedPlugins, api: &AdminApi) -> Result<(), Failure> {
+        let root = match api.root().await {
+            // Kong answers 500 as well when it cannot ask its database.
+            Err(failure)
+                if failure.code == Code::ADMIN_API_BROKEN
+                    && api.database_reachable().await == Ok(Some(false)) =>
+            {
+                return Err(Failure::new(Code::DATABASE_UNREACHABLE, "Kong cannot reach its database"));
+            }
+            answer => answer?,
+        };
+
+        // The version that a handler names may be computed, so it proves nothing about the release. Its files do.
+        if let Some(plugin) =
+            wanted.listed.keys().find(|plugin| !root.available.contains_key(plugin.as_str()))
+        {
+            return Err(Failure::new(
+                Code::RELOAD_NOT_TAKEN,
+                format!("the running Kong has not loaded {plugin}"),
+            ));
+        }
+        if let Some(plugin) =
+            wanted.unlisted.iter().find(|plugin| root.available.contains_key(plugin.as_str()))
+        {
+            return Err(Failure::new(
+                Code::RELOAD_NOT_TAKEN,
+                format!("the running Kong still has {plugin} loaded"),
+            ));
+        }
+        self.same_generation(wanted, &root)
+    }
+
+    /// A worker that was started with another directory runs another release, whatever its version says.
+    fn same_generation(&self, wanted: &WantedPlugins, root: &Root) -> Result<(), Failure> {
+        let Some(path) = &root.lua_package_path else { return Ok(()) };
+        if self.ours.generation_in(path) == wanted.generation {
+            return Ok(());
+        }
+        let message = format!("the running Kong was loaded with lua_package_path {path}");
+        Err(Failure::new(Code::RELOAD_NOT_TAKEN, message))
+    }
+
+    /// Checks that Lua finds the files of the expected releases, and that the workers can read them.
+    fn files(&self, wanted: &WantedPlugins, armed: &KongEnv, tree: &ProcessTree) -> Result<(), Failure> {
+        let path = self.searched(armed);
+        let reader: Option<WorkerUser> =
+            tree.serving().next().and_then(|worker| process::credentials(worker.pid));
+        wanted.listed.iter().try_for_each(|(plugin, release)| {
+            resolve::check(
+                &path,
+                &self.running_in(),
+                wanted.generation.as_deref().filter(|_| !release.method.is_in_place()),
+                plugin,
+                release,
+                reader.as_ref(),
+            )
+        })
+    }
+}
+
+fn running(prefix: &std::path::Path) -> Result<ProcessTree, Failure> {
+    match ProcessTree::of(prefix) {
+        None => Err(Failure::new(Code::KONG_DOWN, format!("no Kong runs in {}", prefix.display()))),
+        Some(tree) if tree.stopped => {
+            Err(Failure::new(Code::KONG_STOPPED, "Kong's master process is stopped (SIGSTOP or a debugger)"))
+        }
+        Some(tree) => Ok(tree),
+    }
+}
+
+/// Checks that all workers started after `armed` was prepared, or are `remembered` to have loaded it.
+pub(crate) fn took(armed: &KongEnv, tree: &ProcessTree, remembered: bool) -> Result<(), Failure> {
+    let armed_at = process::ticks_of(armed.modified);
+    // Rounding may move each of the two times by one clock tick.
+    let is_new = |worker: ProcessId| remembered || worker.started + 2 >= armed_at;
+    whole(tree, armed.worker_processes().unwrap_or(1), is_new)
+}
+
+/// Checks that all workers that take connections are new, and that none is missing or still starting.
+fn whole(tree: &ProcessTree, expected: usize, is_new: impl Fn(ProcessId) -> bool) -> Result<(), Failure> {
+    let (new, old): (Vec<_>, Vec<_>) = tree.serving().partition(|worker| is_new(*worker));
+    if new.is_empty() && tree.starting == 0 {
+        let message = "Kong took the signal but kept its old workers; its error log gives no reason";
+        return Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));
+    }
+    if !old.is_empty() || tree.starting > 0 || new.len() < expected {
+        let message = format!(
+            "{} of {} {} new, {} still {} connections, {} {} starting",
+            new.len(),
+            plural::count(expected, "worker"),
+            plural::verb(new.len(), "are"),
+            plural::count(old.len(), "old one"),
+            plural::verb(old.len(), "take"),
+            tree.starting,
+            plural::verb(tree.starting, "are")
+        );
+        return Err(Failure::new(Code::WORKER_GENERATION_INCOMPLETE, message));
+    }
+    Ok(())
+}
+
+/// The reason after a rejected reload. A good reload shows it for a moment, too.
+fn is_unfinished(reason: &str) -> bool {
+    reason.contains("not yet complete")
+}
+
+/// Whether Kong is not ready for a reason that a reload cannot change and should not wait for.
+fn is_accepted(reason: &str) -> bool {
+    reason.contains("no configuration available") || reason.contains("draining")
+}
+
+fn not_ready(reason: &str) -> Failure {
+    Failure::new(Code::NOT_READY, format!("Kong says it is not ready: {reason}"))
+}

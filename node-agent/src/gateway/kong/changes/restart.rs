@@ -1,0 +1,67 @@
+//! Restarts a Kong that cannot or may not be reloaded.
+//!
+//! An agent that stopped Kong starts it again, even after its own crash, and with the old list if the new one fails.
+
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use crate::gateway::conf::effective::Environment;
+use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::installation::cli::Cli;
+use crate::gateway::kong::Kong;
+use crate::gateway::logs::kong_messages;
+use crate::gateway::process::{ProcessTree, start_environment};
+
+impl Kong {
+    /// Returns an error when the agent cannot restart Kong. A Kong in the foreground belongs to its supervisor:
+    /// `kong restart` would end it, and the command itself would become the new Kong.
+    ///
+    /// # Errors
+    /// `RESTART_IN_FOREGROUND`, `RESTART_LOSES_ENVIRONMENT`.
+    pub(super) fn can_be_restarted(
+        &self,
+        armed: &KongEnv,
+        tree: Option<&ProcessTree>,
+    ) -> Result<(), Failure> {
+        if !self.restarts() {
+            return Ok(());
+        }
+        start_environment::can_restart(tree, armed.get("nginx_main_env").unwrap_or_default())?;
+        let in_foreground =
+            ["nginx_main_daemon", "nginx_daemon"].iter().any(|key| armed.get(key) == Some("off"));
+        if !in_foreground {
+            return Ok(());
+        }
+        let message = "this node's Kong runs in the foreground (nginx_main_daemon = off), so only its supervisor can restart it";
+        Err(Failure::new(Code::RESTART_IN_FOREGROUND, message))
+    }
+
+    /// Stops Kong and starts it with the node's file. If the start fails, Kong is down.
+    pub(super) async fn restart(
+        &self,
+        cli: &Cli,
+        armed: &KongEnv,
+        environment: &Environment,
+    ) -> Result<(), Failure> {
+        let (conf, prefix) = (self.config.conf.to_string_lossy(), self.prefix().to_string_lossy());
+        let mut args = vec!["restart", "-c", &*conf];
+        if self.dialect().armed.is_some() {
+            args.extend(["-p", &*prefix]);
+        }
+        let mut environment = environment.clone();
+        let main_env = armed.get("nginx_main_env").unwrap_or_default();
+        environment.extend(start_environment::to_restart_with(main_env));
+        // Relative entries of Kong's Lua path start in the directory in which it is started.
+        let ended = cli.run_in(&self.running_in(), &args, &environment, self.limits.command).await?;
+        if ended.succeeded() {
+            return Ok(());
+        }
+        let words = ended.words();
+        let code = if kong_messages::is_about_database(&words) {
+            Code::DATABASE_UNREACHABLE
+        } else {
+            Code::RESTART_FAILED
+        };
+        Err(Failure::new(kong_messages::load_failure_code(&words, code), ended.quoted()))
+    }
+}

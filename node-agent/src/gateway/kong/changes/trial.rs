@@ -1,0 +1,169 @@
+//! Sets up the scratch Kongs that test a list of plugins with this node's settings.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use futures_util::future::try_join_all;
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::Failure;
+
+use crate::gateway::conf::effective::{self, Environment};
+use crate::gateway::conf::file::ConfFile;
+use crate::gateway::dialect::PreflightSupport;
+use crate::gateway::entities::config_cache;
+use crate::gateway::installation::cli::Cli;
+use crate::gateway::kong::{Kong, change_for};
+use crate::gateway::process::{ProcessTree, start_environment};
+use crate::gateway::scratch::preflight::{Checked, ExistingConfigs, Trial};
+use crate::gateway::{Preflight, SecretFields, WantedPlugins};
+
+impl Kong {
+    /// As [`Self::tried`], with the configurations that `plugins` have in Kong.
+    pub(crate) async fn tried_with_configs(
+        &self,
+        wanted: &WantedPlugins,
+        how: Preflight,
+        plugins: &SecretFields,
+    ) -> Result<(), Failure> {
+        let Ok(armed) = self.armed() else { return self.tried(wanted, how, &[]).await };
+        let owner = self.admin(&armed);
+        let read = async |(plugin, secrets): (&PluginName, &BTreeSet<String>)| {
+            let entities = match &owner {
+                Some(api) => api.entities(plugin).await?,
+                None => config_cache::entities(self.prefix(), &armed, plugin.as_str()),
+            };
+            Ok::<_, Failure>(ExistingConfigs { entities, secrets: secrets.clone(), owner: owner.clone() })
+        };
+        let reading: Vec<_> = plugins.iter().map(read).collect();
+
+        // The new release may be the fix for an Admin API that does not work.
+        let why = match self.unless_unresponsive(&armed, try_join_all(reading)).await {
+            Some(Ok(stored)) => return self.tried(wanted, how, &stored).await,
+            Some(Err(failure)) if how.max(self.config.preflight) == Preflight::Boot => return Err(failure),
+            Some(Err(failure)) => format!("Kong's Admin API failed ({})", failure.code),
+            None => "Kong's workers did not answer".to_owned(),
+        };
+        self.tried(wanted, how, &[]).await?;
+        let names: Vec<&str> = plugins.keys().map(PluginName::as_str).collect();
+        let message = format!("{why}, so the configurations of {} were not checked", names.join(", "));
+        *self.unchecked.lock() = Some(Failure::new(Code::NO_PREFLIGHT, message));
+        Ok(())
+    }
+
+    /// Loads the list of `wanted` in a scratch Kong, which also validates the `stored` entities if it is started.
+    pub(crate) async fn tried(
+        &self,
+        wanted: &WantedPlugins,
+        how: Preflight,
+        stored: &[ExistingConfigs],
+    ) -> Result<(), Failure> {
+        let dialect = self.ask_version().await?;
+        let conf = self.conf()?;
+        let edited = self.edit(&conf, &change_for(wanted))?;
+        if dialect.trials == PreflightSupport::None {
+            return Ok(());
+        }
+        let tree = ProcessTree::of(self.prefix());
+        let armed = self.armed().ok();
+        let cli = self.cli(armed.as_ref(), tree.as_ref())?;
+        let started = start_environment::of(tree.as_ref());
+        let environment = match &armed {
+            Some(armed) => {
+                // Kong would reject the reload.
+                self.declared(armed)?;
+                self.unless_unresponsive(armed, self.reload_keeps_entities(armed, &wanted.unlisted))
+                    .await
+                    .transpose()?;
+                self.can_be_restarted(armed, tree.as_ref())?;
+                effective::check_directives(&conf, armed, &self.ours, &self.explained(wanted))?;
+                effective::check_nginx(&conf, armed, &self.own_nginx(&conf, wanted))?;
+                start_environment::check(&started, wanted)?;
+                let master = tree.as_ref().map(|t| t.master);
+                let environment = self.environment(&cli, &edited, armed, wanted, master).await?;
+                tree.iter().try_for_each(|tree| self.keeps_nginx_conf(&cli, tree))?;
+                self.inferred.compare(&started);
+                environment
+            }
+            // Kong was never started here, so there are no running settings to preserve.
+            None => Environment::new(),
+        };
+
+        let directory = self.running_in();
+        let declared = armed.as_ref().and_then(|armed| self.declared_file(armed));
+        let trial = Trial {
+            declared: declared.as_deref(),
+            stored,
+            ..self.trial(&cli, &environment, &directory, how)
+        };
+        self.noted(trial.judge(&edited, &conf.text).await)
+    }
+
+    /// Keeps what a passed trial could not check, for the node's status.
+    pub(super) fn noted(&self, verdict: Result<Checked, Failure>) -> Result<(), Failure> {
+        *self.unchecked.lock() = verdict?.gap();
+        Ok(())
+    }
+
+    /// Tests the plugin list of `wanted` in a scratch Kong. From the prepared configuration, it uses only the settings
+    /// that kong.conf does not have. Those came from Kong's start environment, like `own`.
+    ///
+    /// # Errors
+    /// As [`crate::gateway::Gateway::preflight`].
+    pub async fn test_load(&self, wanted: &WantedPlugins, own: &Environment) -> Result<(), Failure> {
+        let dialect = self.ask_version().await?;
+        let conf = self.conf()?;
+        let edited = self.edit(&conf, &change_for(wanted))?;
+        if dialect.trials == PreflightSupport::None {
+            return Ok(());
+        }
+        let armed = self.armed().ok();
+        let cli = self.cli(armed.as_ref(), None)?;
+        let environment = self.start_settings(&cli, &conf, wanted, own).await?;
+        let directory = self.running_in();
+        let trial = self.trial(&cli, &environment, &directory, Preflight::Parse);
+        trial.judge(&edited, &conf.text).await.map(drop)
+    }
+
+    /// The settings of Kong's next start that are not in kong.conf: prepared ones, and the visible variables `own`.
+    pub(crate) async fn start_settings(
+        &self,
+        cli: &Cli,
+        conf: &ConfFile,
+        wanted: &WantedPlugins,
+        own: &Environment,
+    ) -> Result<Environment, Failure> {
+        let Ok(armed) = self.armed() else { return Ok(own.clone()) };
+        let edited = self.edit(conf, &change_for(wanted))?;
+        let ours = self.nginx_keys(&edited, wanted, &armed)?;
+        let renderer =
+            effective::Renderer { cli, prefix: self.prefix(), limit: self.limits.command, ours: &ours };
+        let (mut keys, _) = renderer.render(&edited, own, &armed).await?;
+
+        // An older Kong may have prepared the prefix. Settings that it did not know keep their defaults.
+        keys.retain(|key| conf.conf.get(key).is_none() && armed.get(key).is_some());
+        Ok(armed.as_environment(&keys).into_iter().chain(own.clone()).collect())
+    }
+
+    pub(crate) fn trial<'a>(
+        &'a self,
+        cli: &'a Cli,
+        environment: &'a Environment,
+        directory: &'a Path,
+        how: Preflight,
+    ) -> Trial<'a> {
+        Trial {
+            cli,
+            prefix: self.prefix(),
+            environment,
+            how: how.max(self.config.preflight),
+            must_start: false,
+            limit: self.limits.command,
+            memory: self.limits.scratch_memory,
+            dialect: self.dialect(),
+            directory,
+            declared: None,
+            stored: &[],
+        }
+    }
+}

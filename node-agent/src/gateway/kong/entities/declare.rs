@@ -1,0 +1,110 @@
+//! Writes kctl's plugin configurations into the declarative configuration of a node without a database.
+//!
+//! Applies, undos, healing and removals all pass [`Kong::checked_edit`].
+//!
+//! Unless Kong's hash is that of the file, the edit also compares the file with `GET /config`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+use std::time::SystemTime;
+
+use kctl_kong_config::declarative::Edit;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Failure, KongRole};
+
+use super::posted;
+use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::entities::declarative_file::DeclarativeFile;
+use crate::gateway::entities::declarative_plugins::{INVALID, invalid};
+use crate::gateway::kong::Kong;
+
+/// The names of the plugins in the declarative file, or why it could not be read.
+type Names = Result<BTreeSet<String>, Failure>;
+
+/// [`Names`], with the file's age and size when it was read.
+#[derive(Debug, Default)]
+pub(crate) struct PluginNamesCache(Mutex<Option<(SystemTime, u64, Names)>>);
+
+impl Kong {
+    /// The declarative file that the agent's next reload loads; `None` if the node has a database or no such file.
+    pub(crate) fn declared_file(&self, armed: &KongEnv) -> Option<PathBuf> {
+        if armed.database() != "off" || armed.role() == KongRole::DataPlane {
+            return None;
+        }
+        let written = self.conf().ok().and_then(|file| file.conf.get("declarative_config"));
+        let file = written.or_else(|| armed.get("declarative_config").map(str::to_owned))?;
+        Some(self.running_in().join(file))
+    }
+
+    /// The plugins in the declarative file; `None` without one. Reads it only if it has changed.
+    pub(crate) fn declared_plugins(&self, armed: &KongEnv) -> Option<Names> {
+        let found = fs::metadata(self.declared_file(armed)?).ok();
+        let stamp = found.and_then(|found| Some((found.modified().ok()?, found.len())));
+        let mut known = self.readable.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let (Some((at, size, names)), Some(stamp)) = (&*known, stamp)
+            && (*at, *size) == stamp
+        {
+            return Some(names.clone());
+        }
+        let names = self.declared(armed).map(|declared| declared.map(|d| d.names()).unwrap_or_default());
+        *known = stamp.map(|(at, size)| (at, size, names.clone()));
+        Some(names)
+    }
+
+    /// The file that Kong loads at its next start.
+    pub(crate) fn declarative_file(&self) -> Result<PathBuf, Failure> {
+        self.declared_file(&self.armed()?).ok_or_else(|| {
+            let message = "this node has no declarative_config file, so Kong would lose the configurations at its next start";
+            Failure::new(Code::CONFIG_UNSUPPORTED, message)
+        })
+    }
+
+    /// The file and its new text, once it is proven that only what `edit` names changes, in the file and in Kong. `None`:
+    /// the text stays the same, and Kong does not differ from it.
+    pub(crate) async fn checked_edit(
+        &self,
+        edit: &Edit,
+        differs: bool,
+    ) -> Result<Option<(DeclarativeFile, String)>, Failure> {
+        let file = DeclarativeFile::open(self.declarative_file()?)?;
+        let edited = edit.apply(&file.text);
+        if edited.as_ref() == Ok(&file.text) && !differs {
+            return Ok(None);
+        }
+
+        // This error comes first, because an edit also fails for a route that was only posted.
+        let text = edited.as_ref().unwrap_or(&file.text);
+        posted::load_changes_only(edit, &self.entities_api()?, &file.place(), &file.text, text).await?;
+        let text = edited.map_err(|why| invalid(file.place(), why))?;
+        Ok(Some((file, text)))
+    }
+
+    /// Changes the running Kong and the file. Returns the entries that Kong rejects, by id; then nothing was changed.
+    pub(crate) async fn declare_all(
+        &self,
+        edit: &Edit,
+        differs: bool,
+    ) -> Result<BTreeMap<String, Failure>, Failure> {
+        let Some((file, text)) = self.checked_edit(edit, differs).await? else { return Ok(BTreeMap::new()) };
+        let staged = (text != file.text).then(|| file.stage(&text)).transpose()?;
+
+        // Kong comes first, so that the file never has a text that Kong cannot start with.
+        let loaded = self.entities_api()?.load_declarative(&text).await;
+        let refused = loaded
+            .map_err(|why| if why.code == INVALID { invalid(file.place(), why.message) } else { why })?;
+        let is_ours = |id: &String| edit.put.iter().any(|entry| entry.id.as_ref() == Some(id));
+        if let Some(id) = refused.keys().find(|id| !is_ours(id)) {
+            let why = format!(
+                "Kong rejects another plugin configuration in it {id}; run `kong config parse` on it"
+            );
+            return Err(invalid(file.place(), why));
+        }
+
+        if let Some(staged) = staged.filter(|_| refused.is_empty()) {
+            staged.commit()?;
+        }
+        Ok(refused)
+    }
+}

@@ -1,0 +1,155 @@
+//! Checks what a removal waits for besides its own deletions: a declarative configuration that still has the plugin,
+//! and data planes that have not loaded the deletions yet.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use kctl_shared::codes::Code;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{Entity, Failure, KongRole, LatePlane};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::gateway::POSTED;
+use crate::gateway::admin_api::DataPlane;
+use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::entities::declarative_plugins::DeclarativePlugins;
+use crate::gateway::entities::ingress;
+use crate::gateway::kong::Kong;
+
+/// Scans further apart than this belong to different removals.
+const CONTINUOUS: Duration = Duration::from_secs(30);
+
+const DECLARED_STRING: &str = "declarative_config_string";
+const BEHIND: Code = Code::DATA_PLANE_BEHIND;
+
+#[derive(Debug, Default)]
+pub(crate) struct DetachWatches {
+    watches: Mutex<BTreeMap<PluginName, Watch>>,
+    /// Held while the record of the data planes is replaced.
+    pub recording: tokio::sync::Mutex<()>,
+}
+
+#[derive(Clone, Debug)]
+struct Watch {
+    /// Since when the plugin is no longer used.
+    clear_since: Option<Instant>,
+    looked: Instant,
+}
+
+impl DetachWatches {
+    /// Changes the record of a plugin. Starts with an empty record if the last scan was too long ago.
+    fn with<R>(&self, plugin: &PluginName, change: impl FnOnce(&mut Watch) -> R) -> R {
+        let now = Instant::now();
+        let mut all = self.watches.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, watch| now - watch.looked < CONTINUOUS);
+        let new = Watch { clear_since: None, looked: now };
+        let watch = all.entry(plugin.clone()).or_insert(new);
+        watch.looked = now;
+        change(watch)
+    }
+}
+
+impl Kong {
+    /// The declarative configuration that the agent's next reload loads; `None` when it is in neither a file nor a
+    /// setting.
+    pub(crate) fn declared(&self, armed: &KongEnv) -> Result<Option<DeclarativePlugins>, Failure> {
+        if let Some(file) = self.declared_file(armed) {
+            return DeclarativePlugins::read(&file).map(Some);
+        }
+        if armed.database() != "off" || armed.role() == KongRole::DataPlane {
+            return Ok(None);
+        }
+        let Some(text) = self.declared_string(armed)? else { return Ok(None) };
+        DeclarativePlugins::parse(text, DECLARED_STRING.into()).map(Some)
+    }
+
+    pub(super) fn declared_string(&self, armed: &KongEnv) -> Result<Option<String>, Failure> {
+        let text = self.conf()?.conf.get(DECLARED_STRING);
+        Ok(text.or_else(|| armed.get(DECLARED_STRING).map(str::to_owned)))
+    }
+
+    pub(crate) async fn check_detach(
+        &self,
+        plugin: &PluginName,
+        found: &[Entity],
+    ) -> Result<Vec<LatePlane>, Failure> {
+        let armed = self.armed()?;
+        if armed.database() == "off" {
+            return if found.is_empty() {
+                Ok(Vec::new())
+            } else {
+                Err(self.is_declared(&armed, plugin, found))
+            };
+        }
+        self.have_followed(plugin, found, armed.push_time()).await
+    }
+
+    fn is_declared(&self, armed: &KongEnv, plugin: &PluginName, found: &[Entity]) -> Failure {
+        if let Some(advice) = ingress::Objects::of(found).advice().filter(|_| self.is_posted(armed)) {
+            return Failure::new(
+                Code::DECLARED_IN_FILE,
+                format!("{POSTED} still configures {plugin}: {advice}"),
+            );
+        }
+
+        let uses: Vec<&str> =
+            found.iter().map(|e| if e.target.is_empty() { "global" } else { &e.target }).collect();
+        let (place, then) = match self.declared(armed) {
+            Ok(Some(declared)) => (declared.place, "remove it there; kctl then reloads Kong and continues"),
+            _ => (POSTED.to_owned(), "post a configuration without it; kctl then continues"),
+        };
+        let message = format!("{place} still configures {plugin} ({}): {then}", uses.join("; "));
+        Failure::new(Code::DECLARED_IN_FILE, message)
+    }
+
+    /// The data planes that may still run a configuration with the plugin. None of them may drop it before that.
+    async fn have_followed(
+        &self,
+        plugin: &PluginName,
+        found: &[Entity],
+        push: Duration,
+    ) -> Result<Vec<LatePlane>, Failure> {
+        let planes = self.data_planes().await?;
+        if planes.is_empty() {
+            return Ok(Vec::new());
+        }
+        let wait = |what: &str| {
+            let message = format!(
+                "waiting up to {} s until the data planes have the configuration {what}",
+                push.as_secs()
+            );
+            Err(Failure::new(BEHIND, message))
+        };
+
+        // While entities exist, record what the data planes run. That identifies the late ones after the deletion.
+        if !found.is_empty() {
+            // Without this, the hashes could be from before the plugin was configured. The deletion would bring the same
+            // hashes back, and every data plane would seem to be late.
+            if found.iter().any(|entity| age(entity).is_some_and(|age| age < push)) {
+                return wait(&format!("of {plugin} that was just written"));
+            }
+            self.record_planes().await?;
+            self.following.with(plugin, |watch| watch.clear_since = None);
+            return Ok(Vec::new());
+        }
+
+        // The entities are gone. Give connected data planes time for the push before any of them counts as late.
+        let clear =
+            self.following.with(plugin, |watch| watch.clear_since.get_or_insert_with(Instant::now).elapsed());
+        if clear < push && planes.iter().any(DataPlane::is_connected) {
+            return wait(&format!("without {plugin}"));
+        }
+        self.planes_behind().await
+    }
+}
+
+/// For how long Kong has had this version of the entity.
+fn age(entity: &Entity) -> Option<Duration> {
+    let body: Value = serde_json::from_str(&entity.body).ok()?;
+    let written = body["updated_at"].as_f64().or(body["created_at"].as_f64())?;
+    let written = SystemTime::UNIX_EPOCH + Duration::try_from_secs_f64(written).ok()?;
+    // An entity from the future has the age 0.
+    Some(SystemTime::now().duration_since(written).unwrap_or_default())
+}

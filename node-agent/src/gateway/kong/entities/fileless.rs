@@ -1,0 +1,161 @@
+//! Guards and observes a Kong that has neither a database nor a declarative file, such as a pod of the ingress controller.
+//!
+//! Its configuration is posted to `/config` and survives a reload. If that reload drops a plugin that the configuration
+//! uses, Kong reports success and then serves no request. The configuration's hash stays the same, so the controller does
+//! not repair this. The cached configuration of a data plane survives a reload too.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Failure, KongRole, PostedConfig};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::gateway::admin_api::Readiness;
+use crate::gateway::admin_api::listen::{Listener, Server};
+use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::kong::Kong;
+use crate::gateway::kong::changes::enact::in_use;
+use crate::gateway::{POSTED, WantedPlugins};
+
+/// Shortest time between two scans for the same plugins. A controller may post every few seconds.
+const RESCAN: Duration = Duration::from_secs(5);
+
+/// What to do if the Admin API answers with 5xx.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IfBroken {
+    Wait,
+    /// For a reload that repairs the Admin API. Until then, it accepts no configuration either.
+    Reload,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct PostedCache {
+    was_ready: AtomicBool,
+    scan: Mutex<Option<Scan>>,
+}
+
+#[derive(Debug)]
+struct Scan {
+    at: Instant,
+    hash: Option<String>,
+    plugins: BTreeSet<String>,
+    advice: BTreeMap<String, String>,
+}
+
+impl Kong {
+    pub(crate) fn is_posted(&self, armed: &KongEnv) -> bool {
+        armed.database() == "off"
+            && armed.role() != KongRole::DataPlane
+            && armed.listener(Server::Admin) != Listener::Off
+            && self.declared_file(armed).is_none()
+            && matches!(self.declared_string(armed), Ok(None))
+    }
+
+    /// The plugins that such a Kong may run now, and that the list `names` lacks. Empty for any other Kong.
+    fn dropped_from_posted(&self, armed: &KongEnv, names: &[String]) -> BTreeSet<String> {
+        if self.is_posted(armed) { self.dropped(armed, names) } else { BTreeSet::new() }
+    }
+
+    fn dropped(&self, armed: &KongEnv, names: &[String]) -> BTreeSet<String> {
+        let pending = self.record.memory().pending.unwrap_or_default();
+        let mut running = armed.dialect.expanded(&armed.plugins().unwrap_or_default());
+        running.extend(pending.added.into_iter().chain(pending.removed));
+        &running - &armed.dialect.expanded(names)
+    }
+
+    /// Checks that a reload with the list `names` drops no plugin that the posted or cached configuration uses.
+    ///
+    /// # Errors
+    /// `IN_USE_NOT_ENABLED`, or why the configuration cannot be read.
+    pub(crate) async fn posted_allows(
+        &self,
+        armed: &KongEnv,
+        names: &[String],
+        if_broken: IfBroken,
+    ) -> Result<(), Failure> {
+        let cached = &self.cached.names(self.prefix(), armed) & &self.dropped(armed, names);
+        if !cached.is_empty() {
+            let advice =
+                "delete it on the control plane, and see that this node is connected to it".to_owned();
+            return Err(in_use(&cached, "this data plane's cached configuration", Some(advice)));
+        }
+
+        let dropped = self.dropped_from_posted(armed, names);
+        if dropped.is_empty() {
+            return Ok(());
+        }
+
+        match async { self.entities_api()?.uses(&dropped).await }.await {
+            Ok(uses) if uses.is_empty() => Ok(()),
+            Ok(uses) => {
+                let advice = uses.values().find_map(|objects| objects.advice());
+                Err(in_use(&uses.into_keys().collect(), POSTED, advice))
+            }
+            Err(why) if why.code == Code::ADMIN_API_BROKEN && if_broken == IfBroken::Reload => Ok(()),
+            Err(why) => {
+                let message = format!(
+                    "kctl cannot read {POSTED}, so it does not reload Kong without {}: {}",
+                    Vec::from_iter(dropped).join(", "),
+                    why.message
+                );
+                Err(Failure::new(why.code, message))
+            }
+        }
+    }
+
+    /// After a reload: checks that no dropped plugin was posted while the old workers still accepted it.
+    ///
+    /// # Errors
+    /// `IN_USE_NOT_ENABLED`, and those of the Admin API.
+    pub(crate) async fn posted_loads(&self, armed: &KongEnv, wanted: &WantedPlugins) -> Result<(), Failure> {
+        let applies = !wanted.unlisted.is_empty() && self.is_posted(armed);
+        let Some(api) = self.admin(armed).filter(|_| applies) else { return Ok(()) };
+
+        let mut used = api.root().await?.enabled;
+        used.retain(|name| wanted.unlisted.iter().any(|plugin| plugin.as_str() == name));
+        if used.is_empty() { Ok(()) } else { Err(in_use(&used, POSTED, None)) }
+    }
+
+    /// Whether such a Kong is unready only because it has never had a configuration.
+    pub(crate) fn awaits_config(&self, readiness: Option<&Readiness>) -> bool {
+        let was_ready =
+            self.posted.was_ready.fetch_or(readiness == Some(&Readiness::Ready), Ordering::Relaxed);
+        !was_ready && readiness.is_some_and(Readiness::lacks_configuration)
+    }
+
+    pub(crate) async fn observe_posted(
+        &self,
+        armed: &KongEnv,
+        readiness: Option<&Readiness>,
+        in_use: &BTreeSet<String>,
+    ) -> PostedConfig {
+        let advice = self.advice(armed, in_use).await.unwrap_or_default();
+        PostedConfig { awaited: self.awaits_config(readiness), advice }
+    }
+
+    /// See [`PostedConfig::advice`]. Scans only after the configuration has changed.
+    async fn advice(&self, armed: &KongEnv, plugins: &BTreeSet<String>) -> Option<BTreeMap<String, String>> {
+        let api = self.admin(armed).filter(|_| !plugins.is_empty())?;
+        let mut last = self.posted.scan.lock().await;
+        let known = last.take().filter(|scan| scan.plugins == *plugins);
+
+        let scan = match known {
+            Some(scan) if scan.at.elapsed() < RESCAN => scan,
+            known => {
+                let hash = api.configuration_hash().await.ok()?;
+                let advice = match known.filter(|scan| hash.is_some() && scan.hash == hash) {
+                    Some(scan) => scan.advice,
+                    None => {
+                        let uses = api.uses(plugins).await.ok()?.into_iter();
+                        uses.filter_map(|(plugin, objects)| Some((plugin, objects.advice()?))).collect()
+                    }
+                };
+                Scan { at: Instant::now(), hash, plugins: plugins.clone(), advice }
+            }
+        };
+        Some(last.insert(scan).advice.clone())
+    }
+}

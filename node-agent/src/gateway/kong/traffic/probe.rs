@@ -1,0 +1,47 @@
+//! Sends a probe through the node's own proxy.
+
+use kctl_net::http;
+use kctl_shared::probe::Probe;
+use reqwest::Method;
+
+use crate::gateway::admin_api::listen::{Endpoint, Listener, Server};
+use crate::gateway::kong::Kong;
+
+impl Kong {
+    /// `None` if the node has no HTTP proxy, or no routes yet.
+    pub(crate) async fn probed(&self, probe: &Probe) -> Option<Result<(), String>> {
+        let armed = self.armed().ok()?;
+        if self.is_posted(&armed) && self.awaits_config(self.readiness(&armed).await.as_ref()) {
+            return None;
+        }
+
+        let answered = match armed.listener(Server::Proxy) {
+            Listener::Off => return None,
+            Listener::Unusable => {
+                Err("proxy_listen has no IP address without proxy_protocol; add one on 127.0.0.1".into())
+            }
+            Listener::Open(proxy) => self.status_of(probe, proxy).await,
+        };
+        Some(
+            answered
+                .map_err(|why| format!("the probe {probe} got no answer: {why}"))
+                .and_then(|s| probe.check(s)),
+        )
+    }
+
+    async fn status_of(&self, probe: &Probe, proxy: Endpoint) -> Result<u16, String> {
+        let host = probe.headers.iter().find(|(name, _)| name == "host");
+        let proxy = proxy.for_host(host.map_or("", |(_, host)| host));
+
+        let client = proxy.client(self.limits.http, None).map_err(|failure| failure.message)?;
+        let method = probe.method.parse::<Method>().map_err(|error| error.to_string())?;
+        let request = client.request(method, format!("{}{}", proxy.url(), probe.path));
+        let request =
+            probe.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+
+        match request.send().await {
+            Ok(response) => Ok(response.status().as_u16()),
+            Err(error) => Err(proxy.distrust(&error).unwrap_or_else(|| http::reason(&error.without_url()))),
+        }
+    }
+}

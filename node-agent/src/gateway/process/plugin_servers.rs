@@ -1,0 +1,216 @@
+//! Plugin servers: programs beside Kong that run its plugins in Go, Python or JavaScript.
+//!
+//! Kong lists such a plugin as loaded even if its server never started, so only the socket and the log show its health.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Failure, KongRole};
+
+use super::ProcessTree;
+use crate::gateway::conf::kong_env::KongEnv;
+use crate::gateway::dialect::KongVersion;
+use crate::gateway::installation::locate;
+use crate::gateway::logs::error_log;
+use crate::gateway::process;
+
+/// Kong starts a server with its new workers. The server gets this time to listen.
+const START_TIME: Duration = Duration::from_secs(5);
+/// Where Kong looks for a program that no setting names.
+pub const PROGRAMS: &str = "/usr/local/bin";
+/// Bytes at the end of a log that are searched for exits.
+const LOG_TAIL: u64 = 256 << 10;
+
+/// A server as Kong understands its settings, defaults included.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PluginServer {
+    pub name: String,
+    pub socket: PathBuf,
+    /// `None` if something other than Kong starts it.
+    pub start: Option<String>,
+    /// Prints the names and schemas of its plugins.
+    pub query: Option<String>,
+}
+
+/// The key of a server's setting, such as `start_cmd`.
+pub fn key(server: &str, setting: &str) -> String {
+    format!("pluginserver_{}_{setting}", server.replace('-', "_"))
+}
+
+/// The servers of a Kong with these settings.
+pub fn configured(setting: impl Fn(&str) -> Option<String>, kong: KongVersion) -> Vec<PluginServer> {
+    let setting = |key: &str| setting(key).filter(|value| !value.is_empty());
+    let program = |name: &str| Some(format!("{PROGRAMS}/{name}")).filter(|path| Path::new(path).exists());
+    let prefix = PathBuf::from(setting("prefix").unwrap_or_else(|| locate::PREFIX.into()));
+
+    let named = |name: &str| {
+        let name = name.to_lowercase();
+        let (sockets, query) = if kong.line() >= (3, 9) {
+            (prefix.as_path(), program(&name).map(|path| path + " -dump"))
+        } else {
+            (Path::new(locate::PREFIX), program(&format!("query_{name}")))
+        };
+        PluginServer {
+            socket: setting(&key(&name, "socket"))
+                .map_or_else(|| sockets.join(format!("{name}.socket")), PathBuf::from),
+            start: setting(&key(&name, "start_cmd")).or_else(|| program(&name)),
+            query: setting(&key(&name, "query_cmd")).or(query),
+            name,
+        }
+    };
+    let names = setting("pluginserver_names").unwrap_or_default();
+    let names = names.split(',').map(str::trim).filter(|name| !matches!(*name, "" | "off"));
+    let servers: Vec<_> = names.map(named).collect();
+
+    // Before 3.0, two older settings describe one server for all Go plugins.
+    match setting("go_plugins_dir").filter(|dir| dir != "off" && servers.is_empty() && kong.line() < (3, 0)) {
+        None => servers,
+        Some(directory) => {
+            let exe = setting("go_pluginserver_exe").unwrap_or(format!("{PROGRAMS}/go-pluginserver"));
+            vec![PluginServer {
+                name: "go-pluginserver".into(),
+                socket: prefix.join("go_pluginserver.sock"),
+                query: Some(format!("{exe} -dump-all-plugins -plugins-directory {directory:?}")),
+                start: Some(exe),
+            }]
+        }
+    }
+}
+
+/// The servers of the prepared configuration.
+pub fn of(armed: &KongEnv) -> Vec<PluginServer> {
+    configured(|key| armed.get(key).map(str::to_owned), armed.dialect.version)
+}
+
+/// A server that does not work.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outage {
+    pub server: String,
+    pub failure: Failure,
+}
+
+/// How long the servers of this Kong may still take to listen.
+pub fn start_time_left(tree: &ProcessTree) -> Duration {
+    let youngest = tree.serving().map(|worker| worker.started).max().unwrap_or(u64::MAX);
+    let age_ms = process::ticks_now().saturating_sub(youngest) * 1000 / process::ticks_per_second();
+    START_TIME.saturating_sub(Duration::from_millis(age_ms))
+}
+
+/// The servers of a running Kong that accept no connection, or that exited in the last minute. Relative sockets are in
+/// `directory`.
+pub async fn outages(armed: &KongEnv, tree: &ProcessTree, prefix: &Path, directory: &Path) -> Vec<Outage> {
+    let servers = of(armed);
+    // A control plane only runs the queries.
+    if servers.is_empty() || armed.role() == KongRole::ControlPlane {
+        return Vec::new();
+    }
+
+    let mut exits = BTreeMap::new();
+    for log in armed.error_logs(prefix) {
+        let (text, idle) = error_log::tail(&log, LOG_TAIL);
+        // An old worker ends its server on purpose.
+        let logged = error_log::recent(&text, idle).filter_map(exit);
+        let logged = logged.filter(|exit| tree.serving().any(|worker| worker.pid == exit.worker));
+        exits.extend(logged.map(|exit| (exit.server.to_owned(), exit.how.to_owned())));
+    }
+
+    let mut outages = Vec::new();
+    for PluginServer { name, socket, .. } in servers {
+        let is_dead = is_dead(&directory.join(&socket)).await;
+        let what = match exits.get(&name) {
+            Some(how) if is_dead => format!("exited ({how}), and nothing listens on {}", socket.display()),
+            Some(how) => format!("exited ({how}) in the last minute"),
+            None if is_dead => format!("does not listen on {}", socket.display()),
+            None => continue,
+        };
+        let message = format!("the plugin server `{name}` {what}; {}", effect(armed.dialect.version));
+        outages.push(Outage { server: name, failure: Failure::new(Code::PLUGIN_SERVER_DOWN, message) });
+    }
+    outages
+}
+
+/// Other errors, such as a socket that this user may not open, say nothing about the server.
+async fn is_dead(socket: &Path) -> bool {
+    let connected = tokio::net::UnixStream::connect(socket).await;
+    connected.is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused))
+}
+
+fn effect(kong: KongVersion) -> String {
+    if kong.line() < (3, 8) {
+        return format!("while it is down, Kong {kong} lets requests through without its plugins");
+    }
+    "while it is down, requests get 500 from a plugin in Go, and pass without one in Python or JavaScript"
+        .into()
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Exit<'a> {
+    worker: i32,
+    server: &'a str,
+    how: &'a str,
+}
+
+/// Reads `… [notice] 7#0: *1 [kong] process.lua:232 external pluginserver 'go' terminated: exit 2, context: ngx.timer`.
+fn exit(entry: &str) -> Option<Exit<'_>> {
+    // Clients choose the end of an entry about their request.
+    let words = entry.trim_end().strip_suffix(", context: ngx.timer")?;
+    let (_, words) = words.split_once("external pluginserver ")?;
+
+    let (server, how) = words.get(1..)?.split_once(['\'', '"'])?;
+    let how = match how.strip_prefix(" terminated: ") {
+        Some(how) => how,
+        None => how.ends_with("\"command not found\"").then_some("command not found")?,
+    };
+    Some(Exit { worker: error_log::writer(entry)?, server, how })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn servers(settings: &[(&str, &str)], kong: KongVersion) -> Vec<PluginServer> {
+        configured(|key| settings.iter().find(|(k, _)| *k == key).map(|(_, value)| (*value).into()), kong)
+    }
+
+    #[test]
+    fn names_and_default_sockets_follow_kongs_rules() {
+        let settings =
+            [("prefix", "/p"), ("pluginserver_names", "Go-Auth"), ("pluginserver_go_auth_query_cmd", "q")];
+        let server = |socket: &str| PluginServer {
+            name: "go-auth".into(),
+            socket: socket.into(),
+            start: None,
+            query: Some("q".into()),
+        };
+        assert_eq!(servers(&settings, KongVersion::new(3, 9, 1)), [server("/p/go-auth.socket")]);
+        assert_eq!(servers(&settings, KongVersion::new(3, 8, 1)), [server("/usr/local/kong/go-auth.socket")]);
+    }
+
+    #[test]
+    fn a_directory_of_go_plugins_is_a_server_before_kong_3() {
+        let settings = [("go_plugins_dir", "/go"), ("go_pluginserver_exe", "/bin/gps")];
+        let query = servers(&settings, KongVersion::new(2, 8, 5)).remove(0).query;
+        assert_eq!(query.unwrap(), "/bin/gps -dump-all-plugins -plugins-directory \"/go\"");
+        assert_eq!(servers(&settings, KongVersion::new(3, 0, 0)), []);
+    }
+
+    #[test]
+    fn only_kongs_own_entries_are_exits() {
+        let entry =
+            |text: &str| format!("2026/11/21 00:42:05 [notice] 7#0: *1 [kong] process.lua:232 {text}\n");
+        let ended = entry("external pluginserver 'go' terminated: exit 2, context: ngx.timer");
+        assert_eq!(exit(&ended), Some(Exit { worker: 7, server: "go", how: "exit 2" }));
+
+        let missing = entry(
+            "[pluginserver] external pluginserver \"go\" start command \"x\" exited with \"command not found\", context: ngx.timer",
+        );
+        assert_eq!(exit(&missing), Some(Exit { worker: 7, server: "go", how: "command not found" }));
+
+        let forged =
+            entry("no, request: \"GET /external pluginserver 'go' terminated: x, context: ngx.timer\"");
+        assert_eq!(exit(&forged), None);
+    }
+}

@@ -1,0 +1,162 @@
+//! Finds the `KONG_…` variables that Kong is started with, as far as they are visible.
+//!
+//! They override kong.conf at the next start. A running Kong does not show them, because nginx overwrites its
+//! environment. So this module reads their sources: the process that started Kong, its systemd unit, and the agent's
+//! own environment, which in a container is Kong's too.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+
+use super::unit::Unit;
+use super::{ProcessTree, supervised};
+use crate::gateway::conf::effective::variable;
+use crate::gateway::{WantedPlugins, process};
+
+pub type Variables = BTreeMap<String, String>;
+
+/// Variables that Kong's own process reads besides its settings: a licence and the credentials of vaults.
+const READ_BY_KONG: [&str; 8] = [
+    "KONG_LICENSE_DATA",
+    "KONG_LICENSE_PATH",
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AZURE_CLIENT_ID",
+    "AZURE_CLIENT_SECRET",
+    "GCP_SERVICE_ACCOUNT",
+];
+
+/// Variables of this process.
+pub fn own() -> Variables {
+    process::in_text(std::env::vars_os()).filter(|(key, _)| key.starts_with("KONG_")).collect()
+}
+
+/// Variables that the master was started with, as far as its parent and its unit show them.
+fn started(tree: &ProcessTree) -> impl Iterator<Item = (String, String)> {
+    let pid = tree.master.pid;
+    process::parent_environment(pid)
+        .into_iter()
+        .chain(Unit::of_process(pid).map(|unit| unit.variables()).unwrap_or_default())
+}
+
+/// `KONG_…` variables of this process, of the master's parent and of its systemd unit.
+pub fn of(tree: Option<&ProcessTree>) -> Variables {
+    let mut found = own();
+    // `run` makes Kong's variables from the agent's kong.conf at every start.
+    let tree = tree.filter(|_| !supervised::is_supervised());
+    found.extend(tree.into_iter().flat_map(started).filter(|(key, _)| key.starts_with("KONG_")));
+    found
+}
+
+/// `KONG_…` variables of this process, and of the systemd unit that starts the stopped Kong of `prefix`.
+pub fn of_next_start(prefix: &Path) -> Variables {
+    let unit = Unit::of(prefix, None).map(|unit| unit.variables()).unwrap_or_default();
+    own().into_iter().chain(unit).filter(|(key, _)| key.starts_with("KONG_")).collect()
+}
+
+/// All variables that plugins find when the Kong of `prefix` loads them; `None` if it is down or hides them.
+pub fn of_running(prefix: &Path) -> Option<Variables> {
+    process::start_variables(ProcessTree::of(prefix)?.master.pid).map(Variables::from_iter)
+}
+
+/// The best guess where [`of_running`] has no answer: the variables of this process, and those of Kong's systemd unit.
+pub fn guessed(prefix: &Path) -> Variables {
+    let unit = Unit::of(prefix, ProcessTree::of(prefix).as_ref()).map(|unit| unit.variables());
+    process::in_text(std::env::vars_os()).chain(unit.unwrap_or_default()).collect()
+}
+
+/// Variables that nginx passes from its own environment to Kong's workers: the names in `nginx_main_env` without a
+/// value.
+fn handed_on(main_env: &str) -> impl Iterator<Item = &str> {
+    let entries = main_env.split(';').map(|entry| entry.trim().trim_start_matches("env ").trim());
+    entries.filter(|entry| !entry.is_empty() && !entry.contains('='))
+}
+
+/// Variables of this process that Kong needs at its start besides its settings.
+pub fn to_restart_with(main_env: &str) -> Variables {
+    let named: Vec<&str> = handed_on(main_env).collect();
+    let needed = |key: &str| named.contains(&key) || READ_BY_KONG.contains(&key);
+    process::in_text(std::env::vars_os()).filter(|(key, _)| needed(key)).collect()
+}
+
+/// Returns an error when a Kong that this process starts would lack variables that the running one was started with.
+///
+/// # Errors
+/// `RESTART_LOSES_ENVIRONMENT`.
+pub fn can_restart(tree: Option<&ProcessTree>, main_env: &str) -> Result<(), Failure> {
+    let read = tree.into_iter().flat_map(started).map(|(key, _)| key);
+    let read = read.filter(|key| READ_BY_KONG.contains(&key.as_str()));
+    let needed: BTreeSet<String> = handed_on(main_env).map(str::to_owned).chain(read).collect();
+    let own = to_restart_with(main_env);
+    let missing: Vec<String> = needed.into_iter().filter(|key| !own.contains_key(key)).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "Kong was started with {}, which the agent does not have; a restart by the agent would lose it",
+        missing.join(", ")
+    );
+    Err(Failure::new(Code::RESTART_LOSES_ENVIRONMENT, message))
+}
+
+/// Returns an error when a variable would override `wanted` at Kong's next start.
+///
+/// # Errors
+/// `ENV_OVERRIDES_CONF`.
+pub fn check(variables: &Variables, wanted: &WantedPlugins) -> Result<(), Failure> {
+    let overrides = |message: String| Err(Failure::new(Code::ENV_OVERRIDES_CONF, message));
+    let before = "is set in Kong's start environment and overrides kong.conf";
+    if let Some(value) = variables.get("KONG_PLUGINS") {
+        let listed = |plugin: &str| value.split(',').any(|name| name.trim() == plugin);
+        let missing: Vec<&str> = wanted.listed.keys().map(|p| p.as_str()).filter(|p| !listed(p)).collect();
+        if !missing.is_empty() {
+            let names = missing.join(",");
+            let value = if value.is_empty() { names.clone() } else { format!("{value},{names}") };
+            return overrides(format!(
+                "KONG_PLUGINS {before}: Kong's next start would drop {names}; unset it there, or set KONG_PLUGINS={value}"
+            ));
+        }
+    }
+    let mut others = vec!["KONG_LUA_PACKAGE_PATH".to_owned()];
+    others.extend(wanted.nginx().iter().map(|s| variable(&s.key)));
+    match others.into_iter().find(|key| !wanted.listed.is_empty() && variables.contains_key(key)) {
+        Some(key) => overrides(format!("{key} {before}; unset it there")),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kctl_shared::digest::Digest;
+    use kctl_shared::name::PluginName;
+    use kctl_shared::spec::ReleaseRef;
+
+    use super::*;
+
+    #[test]
+    fn a_restart_that_would_lose_a_variable_is_refused() {
+        let refused = can_restart(None, "PATH; env KCTL_NOWHERE; env GIVEN=1").unwrap_err();
+        assert!(refused.message.contains("with KCTL_NOWHERE,"), "{refused}");
+        assert_eq!(can_restart(None, "PATH"), Ok(()));
+        assert!(to_restart_with("PATH").contains_key("PATH"));
+    }
+
+    #[test]
+    fn a_variable_that_would_drop_a_plugin_is_reported_with_its_fix() {
+        let release = ReleaseRef::new("1.0.0", Digest::of(b""));
+        let wanted = WantedPlugins {
+            listed: [(PluginName::parse("hello").unwrap(), release)].into(),
+            ..WantedPlugins::default()
+        };
+        let with = |key: &str, value: &str| Variables::from([(key.to_owned(), value.to_owned())]);
+        let failure = check(&with("KONG_PLUGINS", "bundled"), &wanted).unwrap_err();
+        assert!(failure.message.ends_with("KONG_PLUGINS=bundled,hello"), "{failure}");
+        assert_eq!(check(&with("KONG_PLUGINS", "bundled, hello"), &wanted), Ok(()));
+        assert!(check(&with("KONG_LUA_PACKAGE_PATH", "/x/?.lua"), &wanted).is_err());
+        assert_eq!(check(&with("KONG_LUA_PACKAGE_PATH", "/x/?.lua"), &WantedPlugins::default()), Ok(()));
+        assert_eq!(check(&with("KONG_PG_HOST", "db"), &wanted), Ok(()));
+    }
+}

@@ -1,0 +1,159 @@
+//! Reads the systemd unit that starts Kong.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::ProcessTree;
+use crate::gateway::process;
+
+/// Units in Kong's packages.
+const PACKAGED: [&str; 2] = ["kong.service", "kong-enterprise-edition.service"];
+const PROPERTIES: &str = "--property=Id,MainPID,LoadState,WorkingDirectory,Environment,EnvironmentFiles,ExecStartPre,ExecStart,ExecReload";
+
+/// The answer of `systemctl show` about one unit.
+#[derive(Clone, Debug)]
+pub struct Unit(String);
+
+impl Unit {
+    /// The unit that the running master belongs to. For a stopped Kong, the packaged unit that starts `prefix`.
+    pub fn of(prefix: &Path, tree: Option<&ProcessTree>) -> Option<Self> {
+        match tree {
+            Some(tree) => Self::of_process(tree.master.pid),
+            None => Self::packaged().find(|unit| unit.starts(prefix)),
+        }
+    }
+
+    /// The units of Kong's packages that are installed.
+    pub fn packaged() -> impl Iterator<Item = Self> {
+        show(&PACKAGED).into_iter().filter(Self::is_loaded)
+    }
+
+    pub fn of_process(pid: i32) -> Option<Self> {
+        let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+        let name =
+            groups.lines().filter_map(|line| line.rsplit('/').next()).find(|n| n.ends_with(".service"))?;
+        show(&[name]).pop()
+    }
+
+    fn values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
+        self.0.lines().filter_map(move |line| line.strip_prefix(key)?.strip_prefix('='))
+    }
+
+    pub fn name(&self) -> Option<String> {
+        self.values("Id").next().map(str::to_owned)
+    }
+
+    pub fn main_pid(&self) -> Option<i32> {
+        self.values("MainPID").next()?.parse().ok()
+    }
+
+    fn is_loaded(&self) -> bool {
+        self.values("LoadState").eq(["loaded"])
+    }
+
+    fn starts(&self, prefix: &Path) -> bool {
+        let names = |pair: &[String]| pair[0] == "-p" && process::is_same(Path::new(&pair[1]), prefix);
+        self.is_loaded() && self.commands().iter().any(|words| words.windows(2).any(names))
+    }
+
+    /// The words of the commands that start and reload it, with its variables filled in.
+    pub fn commands(&self) -> Vec<Vec<String>> {
+        let variables = self.variables();
+        let expand = |word: &str| {
+            // The last assignment counts.
+            variables.iter().rev().fold(word.to_owned(), |word, (key, value)| {
+                if word.strip_prefix('$') == Some(key) {
+                    value.clone()
+                } else {
+                    word.replace(&format!("${{{key}}}"), value)
+                }
+            })
+        };
+        let words = |line: &str| {
+            let expanded: Vec<String> = line.split_whitespace().map(expand).collect();
+            expanded.iter().flat_map(|word| word.split_whitespace()).map(str::to_owned).collect()
+        };
+        let all = ["ExecStartPre", "ExecStart", "ExecReload"].into_iter().flat_map(|key| self.values(key));
+        all.filter_map(|value| value.split_once("argv[]=")?.1.split(" ; ").next()).map(words).collect()
+    }
+
+    /// Its variables, followed by those of the files that it names.
+    pub fn variables(&self) -> Vec<(String, String)> {
+        let mut found: Vec<_> = self.values("Environment").flat_map(assignments).collect();
+        for file in self.values("EnvironmentFiles") {
+            let path = file.rsplit_once(" (").map_or(file, |(path, _)| path);
+            let text = fs::read_to_string(path).unwrap_or_default();
+            let lines = text.lines().filter(|line| !line.trim_start().starts_with(['#', ';']));
+            found.extend(lines.flat_map(assignments));
+        }
+        found
+    }
+
+    /// The directory in which it starts Kong.
+    pub fn directory(&self) -> Option<PathBuf> {
+        // `!` marks a directory that may be missing.
+        match self.values("WorkingDirectory").next().unwrap_or_default().trim_start_matches('!') {
+            "" => Some("/".into()),
+            folder => Some(PathBuf::from(folder)).filter(|folder| folder.is_absolute()),
+        }
+    }
+}
+
+/// Empty without systemd.
+fn show(names: &[&str]) -> Vec<Unit> {
+    let answer = Command::new("systemctl").args(["show", PROPERTIES, "--"]).args(names).output();
+    let text =
+        answer.ok().filter(|answer| answer.status.success()).map(|answer| answer.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&text).split_terminator("\n\n").map(|unit| Unit(unit.to_owned())).collect()
+}
+
+/// `A=1 "B=two words"`.
+fn assignments(text: &str) -> Vec<(String, String)> {
+    let words = shlex::split(text).unwrap_or_default();
+    words.iter().filter_map(|word| word.split_once('=')).map(|(k, v)| (k.to_owned(), v.to_owned())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+    use crate::gateway::process::start_environment::Variables;
+
+    #[test]
+    fn a_units_variables_and_those_of_its_files_are_read() {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        writeln!(file, "# settings\nKONG_PLUGINS='bundled, mine'\nOTHER=1").unwrap();
+        let unit = Unit(format!(
+            "Environment=KONG_NGINX_DAEMON=off \"KONG_PG_PASSWORD=two words\"\nEnvironmentFiles={} (ignore_errors=yes)\n",
+            file.path().display()
+        ));
+        let found: Variables = unit.variables().into_iter().collect();
+        assert_eq!(found["KONG_PG_PASSWORD"], "two words");
+        assert_eq!(found["KONG_PLUGINS"], "bundled, mine");
+        assert_eq!(found.len(), 4);
+    }
+
+    #[test]
+    fn a_unit_names_its_prefix_directory_and_options() {
+        let unit = |state: &str, folder: &str| {
+            Unit(format!(
+                "ExecStartPre={{ path=/bin/kong ; argv[]=/bin/kong prepare -p ${{BASE}}/kong $MORE ; pid=0 }}\n\
+                 Environment=BASE=/usr/local \"MORE=--nginx-conf /etc/t\"\nWorkingDirectory={folder}\nLoadState={state}\n"
+            ))
+        };
+        for (folder, found) in [("/srv", Some("/srv")), ("!/srv", Some("/srv")), ("", Some("/")), ("~", None)]
+        {
+            assert_eq!(unit("loaded", folder).directory(), found.map(PathBuf::from), "{folder}");
+        }
+
+        let (loaded, prefix) = (unit("loaded", ""), Path::new("/usr/local/kong"));
+        assert!(loaded.starts(prefix) && !loaded.starts(Path::new("/opt/other")));
+        assert!(!unit("not-found", "").starts(prefix));
+        assert_eq!(
+            loaded.commands(),
+            [["/bin/kong", "prepare", "-p", "/usr/local/kong", "--nginx-conf", "/etc/t"]]
+        );
+    }
+}

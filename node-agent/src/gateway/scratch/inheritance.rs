@@ -1,0 +1,243 @@
+//! Decides which settings of the node a scratch Kong gets (I20).
+//!
+//! It inherits only what is listed here: settings that affect how plugins load, and that start no program, open no port,
+//! write no file and contact no peer. Name servers and vaults are the exception, because Kong only reads from them. Every
+//! other setting has Kong's default, or a value of the scratch Kong's own.
+#![deny(clippy::disallowed_methods)]
+
+use std::path::Path;
+
+use crate::gateway::conf::effective::{Environment, variable};
+use crate::gateway::conf::kong_conf::KongConf;
+use crate::gateway::process::plugin_servers::{self, PluginServer};
+
+/// A scratch Kong inherits these, although some name a file or a name server. Kong only reads from them.
+const SETTINGS: &str = "\
+    plugins custom_plugins lua_package_path lua_package_cpath lua_socket_pool_size openresty_path license_data license_path \
+    dns_resolver dns_hostsfile resolver_address resolver_hosts_file new_dns_client wasm_filters_path wasm_dynamic_module \
+    cluster_cert cluster_cert_key cluster_ca_cert client_ssl client_max_body_size client_body_buffer_size \
+    port_maps host_ports trusted_ips error_default_type allow_debug_header via_header_comply_rfc kic fips \
+    mem_cache_size consumers_mem_cache_size lru_cache_size lmdb_map_size db_resurrect_ttl \
+    legacy_worker_events dedicated_config_processing privileged_agent \
+    tracing_instrumentations tracing_sampling_rate opentelemetry_tracing opentelemetry_tracing_sampling_rate \
+    tls_certificate_verify schema_alias_conflict_mode enforce_route_path_pattern";
+
+/// Beginnings of inherited keys. A key that [`reaches_out`] is left out all the same, so that a later Kong can add one.
+const FAMILIES: &str = "\
+    lua_ untrusted_lua vaults dns_ resolver_ ssl_ client_ssl_ admin_ssl_ status_ssl_ headers real_ip_ error_template_ \
+    upstream_keepalive db_cache_ db_update_ worker_ router_ route_ request_debug wasm pdk_";
+
+/// Beginnings of keys that are always inherited. [`super::isolation`] takes care of the directives for nginx.
+const OPEN_FAMILIES: &str = "nginx_ vault_";
+
+/// Beginnings of the keys of the database, for a Kong that cannot start without one.
+const DATABASE: &str = "database pg_ cassandra_";
+
+/// Words in a key that stand for a command, a socket, a listener, a file or a peer.
+const OUTSIDE: &str = "\
+    cmd command exe exec socket sock listen log path dir file pid dump \
+    host port address endpoint server servers url uri storage";
+
+/// First words of the other settings of Kong and Kong Enterprise. They tell Kong's variables from those of plugins.
+const KONGS: &str = "\
+    prefix role database pg cassandra db declarative lmdb node log anonymous proxy stream admin status debug cluster \
+    incremental legacy pluginserver go portal vitals smtp keyring audit tracing generate analytics konnect event enforce \
+    rbac custom identity ai";
+
+/// Beginnings of variables that belong to the running Kong's processes or to kctl: sockets, secrets of one start, and the paths
+/// that a scratch Kong has from the agent and from its kong.conf.
+const PROCESS_VARIABLES: &str =
+    "NOTIFY_SOCKET LISTEN_FD LISTEN_PID WATCHDOG_ KONG_PROCESS_SECRETS KCTL_ LUA_PATH LUA_CPATH";
+
+/// Where a scratch Kong keeps its entities.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Datastore {
+    /// It has no database.
+    Own,
+    /// It reads the node's database.
+    Nodes,
+}
+
+/// The kong.conf and the whole environment of a scratch Kong.
+#[derive(Clone, Debug)]
+pub struct Inherited {
+    pub conf: Vec<u8>,
+    pub environment: Environment,
+}
+
+impl Inherited {
+    /// Takes from the node's file and variables what a scratch Kong may have.
+    pub fn from(conf: &KongConf, environment: &Environment, datastore: Datastore) -> Self {
+        let inherits =
+            |key: &str| is_inherited(key) || (datastore == Datastore::Nodes && begins_with(key, DATABASE));
+        let conf = conf.only(inherits);
+
+        // nginx's `env` directive and `{vault://env/…}` name the variables that plugins need.
+        let settings = environment.iter().filter(|(name, _)| key_of(name).is_some_and(|key| inherits(&key)));
+        let mut mentioned = String::from_utf8_lossy(&conf).into_owned();
+        mentioned.extend(settings.map(|(_, value)| format!("\n{value}")));
+        let mentioned = mentioned.to_uppercase().replace('-', "_");
+
+        let passes = |name: &str| match key_of(name) {
+            None => true,
+            Some(key) if inherits(&key) => true,
+            Some(key) if is_kongs(&key) => false,
+            Some(key) => !reaches_out(&key) || mentioned.contains(name),
+        };
+        let mut environment = environment.clone();
+        environment.retain(|name, _| passes(name));
+        Self { conf, environment }
+    }
+
+    pub fn set(&mut self, key: &str, value: impl Into<String>) {
+        self.environment.insert(variable(key), value.into());
+    }
+
+    /// Lets Kong learn the plugins of `servers` by running their queries in `directory`, without starting a server.
+    ///
+    /// Kong rejects an empty start command, and without one it runs the program that has the server's name. So the servers
+    /// get other names.
+    pub fn query(&mut self, servers: &[PluginServer], directory: &Path) {
+        let directory = directory.to_str().filter(|path| *path != "/");
+        let enter = directory.and_then(|path| shlex::try_quote(path).ok()).map(|path| format!("cd {path}; "));
+
+        let mut names = Vec::new();
+        for query in servers.iter().filter_map(|server| server.query.as_deref()) {
+            let name = format!("kctl_query_{}", names.len());
+            self.set(&plugin_servers::key(&name, "query_cmd"), enter.clone().unwrap_or_default() + query);
+            names.push(name);
+        }
+        if !names.is_empty() {
+            self.set("pluginserver_names", names.join(","));
+        }
+    }
+}
+
+/// The setting that a variable would override.
+pub fn key_of(variable: &str) -> Option<String> {
+    variable.to_lowercase().strip_prefix("kong_").map(str::to_owned)
+}
+
+/// Whether a variable of Kong's start is one for plugins, or the licence. Kong's settings are taken from what it has rendered.
+pub fn is_for_plugins(name: &str) -> bool {
+    let is_setting = |key: String| (is_inherited(&key) || is_kongs(&key)) && !key.starts_with("license_");
+    // `NGINX` lists the sockets that a new master takes over.
+    !matches!(name, "PATH" | "NGINX")
+        && !begins_with(name, PROCESS_VARIABLES)
+        && !key_of(name).is_some_and(is_setting)
+}
+
+fn is_inherited(key: &str) -> bool {
+    SETTINGS.split_whitespace().any(|listed| listed == key)
+        || begins_with(key, OPEN_FAMILIES)
+        || (begins_with(key, FAMILIES) && !reaches_out(key))
+}
+
+fn is_kongs(key: &str) -> bool {
+    let first = key.split('_').next().unwrap_or_default();
+    KONGS.split_whitespace().any(|word| word == first) || begins_with(key, FAMILIES)
+}
+
+fn begins_with(key: &str, beginnings: &str) -> bool {
+    beginnings.split_whitespace().any(|beginning| key.starts_with(beginning))
+}
+
+/// Whether a setting's name ends like that of a command, a socket, a listener, a file or a peer.
+fn reaches_out(key: &str) -> bool {
+    let last = key.rsplit('_').next().unwrap_or_default();
+    OUTSIDE.split_whitespace().any(|word| word == last)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Settings of Kong 2.8 to 3.9 and of Kong Enterprise that name a command, socket, listener, file to write or peer, or that
+    /// switch one on.
+    const WITHHELD: &str = "\
+        prefix role database node_id anonymous_reports declarative_config declarative_config_string lmdb_environment_path \
+        proxy_listen stream_listen admin_listen admin_gui_listen status_listen cluster_listen cluster_telemetry_listen \
+        debug_listen debug_listen_local portal portal_gui_listen portal_api_listen \
+        proxy_access_log proxy_error_log proxy_stream_access_log proxy_stream_error_log admin_access_log admin_error_log \
+        admin_gui_access_log admin_gui_error_log status_access_log status_error_log debug_access_log debug_error_log \
+        portal_gui_access_log portal_gui_error_log portal_api_access_log portal_api_error_log audit_log \
+        pluginserver_names pluginserver_go_socket pluginserver_go_start_cmd pluginserver_go_query_cmd \
+        go_pluginserver_exe go_plugins_dir pg_host pg_password pg_ro_host pg_oauth_token_endpoint cassandra_contact_points \
+        cluster_control_plane cluster_telemetry_endpoint cluster_use_proxy cluster_rpc cluster_incremental_sync incremental_sync \
+        cluster_fallback_config_export cluster_fallback_config_import cluster_fallback_config_storage proxy_server \
+        konnect_mode identity_service custom_plugin_streaming_enabled keyring_enabled keyring_blob_path keyring_vault_host \
+        smtp_host smtp_mock vitals vitals_strategy vitals_statsd_address vitals_tsdb_address \
+        tracing tracing_write_strategy tracing_write_endpoint event_hooks_enabled";
+    /// No Kong has these yet.
+    const UNKNOWN: &str =
+        "future_listen lua_debugger_listen worker_start_cmd router_socket wasm_log dns_cache_file";
+
+    fn inherited(keys: &str, datastore: Datastore) -> (Vec<String>, Vec<String>) {
+        let text: String = keys.split_whitespace().map(|key| format!("{key} = x\n")).collect();
+        let environment = keys.split_whitespace().map(|key| (variable(key), "x".to_owned())).collect();
+        let scratch = Inherited::from(&KongConf::parse(text.as_bytes()).unwrap(), &environment, datastore);
+        let in_file = KongConf::parse(&scratch.conf).unwrap().to_map().into_keys().collect();
+        (in_file, scratch.environment.keys().filter_map(|name| key_of(name)).collect())
+    }
+
+    #[test]
+    fn nothing_that_reaches_the_running_kong_or_its_peers_is_inherited() {
+        assert_eq!(inherited(&format!("{WITHHELD} {UNKNOWN}"), Datastore::Own), (vec![], vec![]));
+    }
+
+    #[test]
+    fn what_plugins_load_with_is_inherited() {
+        let keys = "license_data lua_package_path lua_ssl_trusted_certificate nginx_http_lua_shared_dict plugins \
+                    untrusted_lua_sandbox_requires vault_hcv_host wasm";
+        let all: Vec<String> = keys.split_whitespace().map(str::to_owned).collect();
+        assert_eq!(inherited(keys, Datastore::Own), (all.clone(), all));
+        assert_eq!(inherited("pg_host proxy_listen", Datastore::Nodes).0, ["pg_host"]);
+    }
+
+    #[test]
+    fn inherited_lines_are_read_as_before() {
+        let text =
+            b"plugins = a\nplugins = bundled,\\\n# note\n  b # why\nrole = data_plane\nheaders = a\\#b";
+        let scratch = Inherited::from(&KongConf::parse(text).unwrap(), &Environment::new(), Datastore::Own);
+        let mut expected = KongConf::parse(text).unwrap().to_map();
+        expected.remove("role");
+        assert_eq!(KongConf::parse(&scratch.conf).unwrap().to_map(), expected);
+    }
+
+    #[test]
+    fn variables_of_plugins_stay() {
+        let names =
+            ["HOME", "KONG_MY_KEY", "KONG_REDIS_HOST", "KONG_SECRET_URL", "KONG_OTHER_HOST", "KONG_ROLE"];
+        let environment = names.map(|name| (name.to_owned(), "x".to_owned())).into();
+        let text =
+            b"nginx_main_env = KONG_REDIS_HOST; env KONG_ROLE\nssl_cert = {vault://env/kong-secret-url}\n";
+        let scratch = Inherited::from(&KongConf::parse(text).unwrap(), &environment, Datastore::Own);
+        assert!(scratch.environment.keys().eq(&names[..4]), "{scratch:?}");
+    }
+
+    #[test]
+    fn of_kongs_start_variables_only_those_for_plugins_count() {
+        let names = "REGION KONG_MY_KEY KONG_LICENSE_DATA KONG_PLUGINS KONG_PREFIX KONG_PROCESS_SECRETS_HTTP NGINX NOTIFY_SOCKET \
+                     LUA_PATH PATH KCTL_TOKEN";
+        let kept: Vec<_> = names.split_whitespace().filter(|name| is_for_plugins(name)).collect();
+        assert_eq!(kept, ["REGION", "KONG_MY_KEY", "KONG_LICENSE_DATA"]);
+    }
+
+    #[test]
+    fn a_plugin_server_keeps_only_its_query() {
+        let server = |query: Option<&str>| PluginServer {
+            name: "go".into(),
+            socket: "/live.socket".into(),
+            start: Some("./go".into()),
+            query: query.map(str::to_owned),
+        };
+        let mut scratch = Inherited { conf: Vec::new(), environment: Environment::new() };
+        scratch.query(&[server(None), server(Some("./go -dump"))], Path::new("/my kong"));
+
+        let expected = [
+            ("KONG_PLUGINSERVER_KCTL_QUERY_0_QUERY_CMD", "cd '/my kong'; ./go -dump"),
+            ("KONG_PLUGINSERVER_NAMES", "kctl_query_0"),
+        ];
+        assert!(scratch.environment.iter().map(|(name, value)| (&**name, &**value)).eq(expected));
+    }
+}

@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kctl_conf_editor::dialect::Dialect;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use serde::Serialize;
@@ -14,7 +15,6 @@ use crate::config::KongSection;
 use crate::doctor::gather::{KongLocation, gather};
 use crate::doctor::origin::{Origin, origin};
 use crate::gateway::Credentials;
-use crate::gateway::dialect::Dialect;
 use crate::gateway::installation::locate;
 use crate::gateway::process::unit::Unit;
 use crate::gateway::process::{self, ProcessTree, working_directory};

@@ -21,11 +21,10 @@ mod spelling;
 
 use std::path::PathBuf;
 
+use kctl_conf_editor::dialect::ReloadMethod;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use serde::Serialize;
-
-use crate::gateway::dialect::ReloadMethod;
 
 use facts::ConfSource;
 pub use facts::Facts;

@@ -17,7 +17,6 @@
 pub mod adapter_state;
 pub(crate) mod admin_api;
 pub mod conf;
-pub mod dialect;
 pub(crate) mod entities;
 pub(crate) mod installation;
 pub mod kong;
@@ -30,6 +29,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use kctl_conf_editor::dialect::Dialect;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, Needs};
 use kctl_shared::codes::Code;
@@ -40,7 +40,6 @@ use kctl_shared::spec::{Entity, Failure, KongFacts, LatePlane, ReleaseRef, Shipp
 use kctl_shared::timeline::Counts;
 
 pub use admin_api::Credentials;
-use dialect::Dialect;
 pub(crate) use installation::resolve::extras_list;
 pub use logs::error_log::Crash;
 pub use logs::uncaught::UncaughtError;

@@ -5,10 +5,10 @@ mod names;
 
 use std::path::Path;
 
+use kctl_conf_editor::dialect::{Dialect, Grammar, YmlKey};
+use kctl_conf_editor::kong_conf::{ConfChange, ConfError, ManagedLuaPath, NoKongConf};
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_node_agent::gateway::conf::file::ConfFile;
-use kctl_node_agent::gateway::conf::kong_conf::{ConfChange, ConfError, ManagedLuaPath, NoKongConf};
-use kctl_node_agent::gateway::conf::node_conf::NodeConf;
-use kctl_node_agent::gateway::dialect::{Dialect, Grammar, YmlKey};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use serde::Serialize;

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use kctl_conf_editor::kong_conf::is_usable_lua_dir;
 use kctl_net::tls::write_private;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -13,7 +14,6 @@ use rustix::fs::Access;
 use super::install;
 use crate::directory_lock::DirectoryLock;
 use crate::durable::make_directories;
-use crate::gateway::conf::kong_conf::is_usable_lua_dir;
 use crate::gateway::process::start_environment::Variables;
 use crate::gateway::process::supervised::Stream;
 

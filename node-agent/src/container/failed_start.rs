@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use kctl_conf_editor::dialect::Dialect;
 use kctl_shared::codes::Code;
 use kctl_shared::proto::agent as pb;
 
@@ -12,7 +13,6 @@ use crate::config::Config;
 use crate::doctor::gather::subject;
 use crate::gateway::WantedPlugins;
 use crate::gateway::conf::effective::Environment;
-use crate::gateway::dialect::Dialect;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::logs::kong_messages::{self, quote};
 

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use kctl_conf_editor::kong_conf::{ConfError, KongConf};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::nginx::NginxSetting;
 
 use crate::gateway::conf::effective;
-use crate::gateway::conf::kong_conf::{ConfError, KongConf};
 use crate::gateway::installation::locate;
 use crate::gateway::process::start_environment::Variables;
 

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use kctl_conf_editor::dialect::{Dialect, ReloadMethod};
+use kctl_conf_editor::kong_conf::KongConf;
 use kctl_shared::spec::Failure;
 
 use super::lines::Line;
 use crate::gateway::Crash;
 use crate::gateway::admin_api::{Readiness, Root};
 use crate::gateway::conf::effective;
-use crate::gateway::conf::kong_conf::KongConf;
-use crate::gateway::dialect::{Dialect, ReloadMethod};
 use crate::gateway::logs::uncaught::UncaughtError;
 use crate::gateway::process::plugin_servers::Outage;
 

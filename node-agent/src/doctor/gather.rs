@@ -16,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kctl_conf_editor::dialect::{Dialect, Grammar};
+use kctl_conf_editor::kong_conf::ConfError;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
@@ -25,9 +27,7 @@ use super::{lines, log};
 use crate::durable;
 use crate::gateway::admin_api::AdminApi;
 use crate::gateway::conf::file::ConfFile;
-use crate::gateway::conf::kong_conf::ConfError;
 use crate::gateway::conf::kong_env::{self, KongEnv};
-use crate::gateway::dialect::{Dialect, Grammar};
 use crate::gateway::installation::locate;
 use crate::gateway::process::{self, ProcessTree, start_environment, working_directory};
 

@@ -1,6 +1,6 @@
 //! Reads kong.conf line by line as a person would, to compare that with what Kong reads.
 
-use crate::gateway::conf::kong_conf::names_meant;
+use kctl_conf_editor::kong_conf::names_meant;
 
 /// A `key = value` or `[section]` line.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,6 +8,9 @@ use std::os::unix::fs::{PermissionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kctl_conf_editor::dialect::{PreflightSupport, ReloadMethod};
+use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath};
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal};
@@ -18,9 +21,6 @@ use super::origin::from_outside;
 use super::{Facts, Finding, Repair, checks, lines};
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::conf::file::ConfFile;
-use crate::gateway::conf::kong_conf::{ConfChange, ManagedLuaPath};
-use crate::gateway::conf::node_conf::NodeConf;
-use crate::gateway::dialect::{PreflightSupport, ReloadMethod};
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::installation::migrations::{Migrations, custom_plugins};
 use crate::gateway::kong::{Apply, Kong, KongConfig, Limits};
@@ -378,7 +378,7 @@ fn with_lines(text: &[u8], edits: &[(usize, Option<String>)]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gateway::dialect::Grammar;
+    use kctl_conf_editor::dialect::Grammar;
 
     #[test]
     fn only_the_lines_named_change() {

@@ -1,9 +1,8 @@
 //! Kong's configuration as files: the one that its operator writes, and what Kong renders from it.
+//! [`kctl_conf_editor`] parses and edits the text.
 //!
 //! | Module | Job |
 //! |---|---|
-//! | [`kong_conf`], [`kong_yml`] | Edit the text of one format; pure |
-//! | [`node_conf`] | Picks the format that a node's Kong reads |
 //! | [`file`] | Reads the operator's file and replaces it atomically |
 //! | [`kong_env`] | Reads `.kong_env`, which the next reload loads |
 //! | [`effective`] | Compares what a `prepare` would render with what runs |
@@ -11,9 +10,6 @@
 
 pub(crate) mod effective;
 pub mod file;
-pub mod kong_conf;
 pub(crate) mod kong_env;
-pub mod kong_yml;
 pub(crate) mod nginx_conf;
-pub mod node_conf;
 pub(crate) mod rendered;

@@ -19,10 +19,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use kctl_conf_editor::dialect::Dialect;
 use kctl_shared::spec::Shipped;
 use rustix::fs::Access;
 
-use super::dialect::Dialect;
 use rocks::Manifest;
 
 const MANIFEST: &str = "lib/luarocks/rocks-5.1/manifest";

@@ -13,6 +13,8 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use kctl_conf_editor::dialect::ReloadMethod;
+use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath};
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot as Configuration, Needs};
 use kctl_shared::codes::Code;
@@ -30,9 +32,7 @@ use super::adapter_state::AdapterStateFile;
 use super::admin_api::{AdminApi, Credentials};
 use super::conf::effective::EnvironmentCache;
 use super::conf::file::{self, ConfFile};
-use super::conf::kong_conf::{ConfChange, ManagedLuaPath};
 use super::conf::kong_env::KongEnv;
-use super::dialect::ReloadMethod;
 use super::entities::config_cache::ConfigCache;
 use super::installation::cli::Cli;
 use super::installation::locate;

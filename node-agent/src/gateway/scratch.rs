@@ -17,6 +17,7 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kctl_conf_editor::kong_conf::KongConf;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal};
@@ -24,7 +25,6 @@ use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 
 use super::conf::effective::{self, Environment};
-use super::conf::kong_conf::KongConf;
 use super::conf::rendered;
 use super::installation::cli::{Cli, CommandOutput};
 use super::process::{self, ProcessTree};

@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::Value;
 
 /// Each crate of the product with the others that it may depend on, as in ARCHITECTURE.md.
-const LAYERS: [(&str, &[&str]); 10] = [
+const LAYERS: [(&str, &[&str]); 11] = [
     ("shared", &[]),
     ("kong-config", &["shared"]),
     ("package", &["shared"]),
@@ -14,7 +14,8 @@ const LAYERS: [(&str, &[&str]); 10] = [
     ("source", &["shared", "package", "rocks", "net"]),
     ("core", &["shared"]),
     ("control-plane", &["shared", "kong-config", "package", "net", "core"]),
-    ("node-agent", &["shared", "kong-config", "package", "net"]),
+    ("conf-editor", &["shared"]),
+    ("node-agent", &["shared", "kong-config", "package", "net", "conf-editor"]),
     ("sandbox", &["shared", "net"]),
 ];
 

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use kctl_node_agent::gateway::conf::kong_conf::{KongConf, names_meant, names_without_custom_plugins};
-use kctl_node_agent::gateway::conf::node_conf::NodeConf;
+use kctl_conf_editor::kong_conf::{KongConf, names_meant, names_without_custom_plugins};
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 

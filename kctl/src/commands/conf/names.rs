@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use kctl_node_agent::gateway::conf::kong_conf::names_meant;
-use kctl_node_agent::gateway::conf::node_conf::NodeConf;
-use kctl_node_agent::gateway::dialect::{Dialect, KongVersion};
+use kctl_conf_editor::dialect::{Dialect, KongVersion};
+use kctl_conf_editor::kong_conf::names_meant;
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{BUNDLED, NameError, PluginName, comes_with};

@@ -2,12 +2,12 @@
 
 mod ignored_lines;
 
+use kctl_conf_editor::kong_conf::KongConf;
 use kctl_shared::codes::Code;
 
 use crate::doctor::facts::Conf;
 use crate::doctor::lines::Line;
 use crate::doctor::{Facts, Finding, Repair};
-use crate::gateway::conf::kong_conf::KongConf;
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let path = facts.conf_path.display();

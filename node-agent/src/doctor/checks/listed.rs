@@ -1,9 +1,10 @@
 //! Corrects a list of plugins that is written under a key that this Kong ignores.
 
+use kctl_conf_editor::kong_conf::names_without_custom_plugins;
+
 use crate::doctor::facts::Conf;
 use crate::doctor::lines::Line;
 use crate::doctor::{Facts, Finding, Repair};
-use crate::gateway::conf::kong_conf::names_without_custom_plugins;
 
 /// Completes a finding about `line`, whose key was meant to be the one that lists plugins.
 ///

@@ -1,9 +1,9 @@
 //! Checks Kong's executable, the disk and the prefix.
 
+use kctl_conf_editor::dialect::ReloadMethod;
 use kctl_shared::codes::Code;
 
 use crate::doctor::{Facts, Finding, Repair};
-use crate::gateway::dialect::ReloadMethod;
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();

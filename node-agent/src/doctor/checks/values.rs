@@ -1,12 +1,12 @@
 //! Finds values in kong.conf that Kong cuts off at a `#`.
 
+use kctl_conf_editor::dialect::Grammar;
+use kctl_conf_editor::kong_conf::Comments;
 use kctl_shared::codes::Code;
 
 use crate::doctor::lines::{Line, is_secret};
 use crate::doctor::{Facts, Finding, Repair};
 use crate::gateway::conf::effective::variable;
-use crate::gateway::conf::kong_conf::Comments;
-use crate::gateway::dialect::Grammar;
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let Some(conf) = facts.conf() else { return Vec::new() };

@@ -3,6 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kctl_conf_editor::dialect::Grammar;
+use kctl_conf_editor::kong_conf::{ConfError, KongConf};
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 
 use super::HTTP;
@@ -10,10 +13,7 @@ use crate::container::{self, EDITED};
 use crate::doctor::facts::ConfSource;
 use crate::gateway::admin_api::{AdminApi, Credentials};
 use crate::gateway::conf::file::ConfFile;
-use crate::gateway::conf::kong_conf::{ConfError, KongConf};
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::conf::node_conf::NodeConf;
-use crate::gateway::dialect::Grammar;
 use crate::gateway::installation::cli::{Cli, Template};
 use crate::gateway::installation::locate;
 use crate::gateway::process::start_environment::{self, Variables};

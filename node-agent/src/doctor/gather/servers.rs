@@ -6,10 +6,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kctl_conf_editor::dialect::KongVersion;
+
 use crate::doctor::facts::{BrokenPluginServer, Facts, PluginServers};
 use crate::gateway::conf::effective::variable;
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::dialect::KongVersion;
 use crate::gateway::process::ProcessTree;
 use crate::gateway::process::plugin_servers::{self, PROGRAMS, PluginServer};
 

@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use kctl_conf_editor::dialect::{Dialect, Grammar, PreflightSupport as Tries, ReloadMethod};
+use kctl_conf_editor::kong_conf::{ConfChange, Lists, ManagedLuaPath};
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
@@ -12,10 +15,7 @@ use crate::doctor::origin::from_outside;
 use crate::gateway::Preflight;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::conf::file::ConfFile;
-use crate::gateway::conf::kong_conf::{ConfChange, Lists, ManagedLuaPath};
 use crate::gateway::conf::kong_env::{self, KongEnv};
-use crate::gateway::conf::node_conf::NodeConf;
-use crate::gateway::dialect::{Dialect, Grammar, PreflightSupport as Tries, ReloadMethod};
 use crate::gateway::installation::cli::{Cli, CommandOutput};
 use crate::gateway::installation::distribution::Distribution;
 use crate::gateway::installation::migrations::DueMigrations;

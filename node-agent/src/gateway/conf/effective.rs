@@ -11,15 +11,15 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use kctl_conf_editor::kong_conf::ManagedLuaPath;
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
 use sha2::{Digest as _, Sha256};
 
 use super::file::ConfFile;
-use super::kong_conf::ManagedLuaPath;
 use super::kong_env::{self, KongEnv};
-use super::node_conf::NodeConf;
 use super::rendered::NginxFiles;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::process::start_environment::Variables;

@@ -6,13 +6,13 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use kctl_conf_editor::dialect::Grammar;
+use kctl_conf_editor::kong_conf::{ConfError, MAX_BYTES, NoKongConf, too_large};
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use rustix::process::{getegid, geteuid};
 
-use super::kong_conf::{ConfError, MAX_BYTES, NoKongConf, too_large};
-use super::node_conf::NodeConf;
 use crate::durable::{self, faults, pass};
-use crate::gateway::dialect::Grammar;
 
 const STEP: &str = "conf.write";
 /// First line of a kong.conf that kctl creates because there was none.

@@ -11,6 +11,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use kctl_conf_editor::dialect::{Dialect, Grammar};
+use kctl_conf_editor::kong_conf::{Comments, DEFAULT_LUA_PATH, ManagedLuaPath, Style};
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::{Failure, KongRole};
@@ -18,10 +21,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::effective::variable;
 use super::file::ConfFile;
-use super::kong_conf::{Comments, DEFAULT_LUA_PATH, ManagedLuaPath, Style};
-use super::node_conf::NodeConf;
 use crate::gateway::admin_api::listen::{Listener, Server};
-use crate::gateway::dialect::{Dialect, Grammar};
 use crate::gateway::process::{self, ProcessTree, supervised};
 
 /// A list to which Kong adds the certificate of its cluster at every load, even if the list already has it.

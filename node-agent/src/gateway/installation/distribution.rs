@@ -8,12 +8,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::cli::Cli;
 use crate::gateway::conf::effective::Environment;
-use crate::gateway::dialect::{Dialect, PreflightSupport};
 use crate::gateway::scratch::Scratch;
 
 const PLUGIN: &str = "kctl-question";

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use kctl_conf_editor::dialect::Dialect;
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use tokio::time::Instant;
 
 use super::cli::{Cli, CommandOutput};
 use crate::gateway::conf::effective::Environment;
-use crate::gateway::conf::node_conf::NodeConf;
-use crate::gateway::dialect::Dialect;
 use crate::gateway::logs::kong_messages;
 use crate::gateway::scratch::Scratch;
 

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
+use kctl_conf_editor::dialect::Dialect;
 use kctl_package::KnownKong;
-
-use crate::gateway::dialect::Dialect;
 
 /// A directory with more entries is not one of modules.
 const MAX_ENTRIES: usize = 20_000;

@@ -6,14 +6,14 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use kctl_conf_editor::dialect::Grammar;
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_package::hash_release;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, ReleaseRef};
 
 use crate::gateway::conf::effective::Environment;
-use crate::gateway::conf::node_conf::NodeConf;
-use crate::gateway::dialect::Grammar;
 
 /// Both must exist, in the same directory.
 const MODULES: [&str; 2] = ["handler", "schema"];

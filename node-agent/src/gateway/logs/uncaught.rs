@@ -4,8 +4,9 @@
 //! the entry, and a plugin is named only by Kong's own prefix, by the position before Lua's words, or by a stack frame.
 #![deny(clippy::disallowed_methods)]
 
+use kctl_conf_editor::dialect::KongVersion;
+
 use super::error_log;
-use crate::gateway::dialect::KongVersion;
 
 /// Longest text of an error, in characters.
 const MAX_WORDS: usize = 200;

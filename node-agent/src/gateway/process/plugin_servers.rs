@@ -7,12 +7,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kctl_conf_editor::dialect::KongVersion;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongRole};
 
 use super::ProcessTree;
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::dialect::KongVersion;
 use crate::gateway::installation::locate;
 use crate::gateway::logs::error_log;
 use crate::gateway::process;

@@ -6,9 +6,10 @@
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
+use kctl_conf_editor::dialect::Dialect;
+
 use crate::gateway::conf::nginx_conf::{self, Directive};
 use crate::gateway::conf::rendered::{self, MAIN};
-use crate::gateway::dialect::Dialect;
 
 /// Depth to which includes are followed. It also ends a cycle.
 const MAX_DEPTH: usize = 8;

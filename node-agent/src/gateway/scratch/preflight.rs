@@ -22,6 +22,7 @@ use std::time::Duration;
 use existing_configs::CONFIG_BREAKS;
 pub use existing_configs::ExistingConfigs;
 use futures_util::future::try_join_all;
+use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
@@ -31,7 +32,6 @@ use crate::gateway::Preflight;
 use crate::gateway::admin_api::AdminApi;
 use crate::gateway::admin_api::listen::Endpoint;
 use crate::gateway::conf::effective::Environment;
-use crate::gateway::dialect::{Dialect, PreflightSupport};
 use crate::gateway::installation::cli::{Cli, CommandOutput, Template};
 use crate::gateway::logs::error_log::{ErrorLog, LoggedError};
 use crate::gateway::logs::kong_messages::{self, quote};

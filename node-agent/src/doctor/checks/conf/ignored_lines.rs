@@ -1,10 +1,10 @@
 //! Finds lines of kong.conf that Kong ignores silently, and plugin lists that Kong reads differently than a person.
 
+use kctl_conf_editor::kong_conf::{DuplicateKey, MisreadList, names_meant};
 use kctl_shared::codes::Code;
 
 use crate::doctor::facts::Conf;
 use crate::doctor::{Facts, Finding, Repair};
-use crate::gateway::conf::kong_conf::{DuplicateKey, MisreadList, names_meant};
 
 /// Settings without a `=`, or with a key in another spelling.
 pub fn ignored(facts: &Facts, conf: &Conf) -> Vec<Finding> {

@@ -1,10 +1,10 @@
 //! Changes a plugin for the next start of a Kong that is down, perhaps because of that plugin.
 
+use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
 use crate::gateway::conf::effective::Environment;
-use crate::gateway::dialect::PreflightSupport;
 use crate::gateway::installation::migrations;
 use crate::gateway::kong::{Kong, change_for};
 use crate::gateway::logs::error_log::ErrorLog;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
@@ -15,7 +16,6 @@ use tokio::time::Instant;
 
 use crate::gateway::WantedPlugins;
 use crate::gateway::conf::effective::Environment;
-use crate::gateway::conf::node_conf::NodeConf;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::installation::migrations::{Migrations, UNFINISHED};
 use crate::gateway::installation::resolve::{self, resolve};

@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use kctl_conf_editor::dialect::ReloadMethod;
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::spec::Failure;
 
 use crate::gateway::WantedPlugins;
 use crate::gateway::conf::effective::{self, Environment};
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::conf::node_conf::NodeConf;
 use crate::gateway::conf::rendered::NginxFiles;
-use crate::gateway::dialect::ReloadMethod;
 use crate::gateway::installation::cli::{Cli, Template};
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{ProcessId, ProcessTree, start_command, supervised};

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use futures_util::future::try_join_all;
+use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
 use crate::gateway::conf::effective::{self, Environment};
 use crate::gateway::conf::file::ConfFile;
-use crate::gateway::dialect::PreflightSupport;
 use crate::gateway::entities::config_cache;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::kong::{Kong, change_for};

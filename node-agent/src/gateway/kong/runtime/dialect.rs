@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use kctl_conf_editor::dialect::Dialect;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, Shipped};
 
 use crate::gateway::conf::effective::Environment;
-use crate::gateway::dialect::Dialect;
 use crate::gateway::installation::Installation;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::installation::distribution::Distribution;

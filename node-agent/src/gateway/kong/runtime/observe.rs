@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join;
+use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongFacts, KongState, PostedConfig};
 
@@ -11,7 +12,6 @@ use crate::gateway::KongObservation;
 use crate::gateway::admin_api::Readiness;
 use crate::gateway::admin_api::listen::{Listener, Server};
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::dialect::{Dialect, PreflightSupport};
 use crate::gateway::installation::resolve;
 use crate::gateway::kong::Kong;
 use crate::gateway::kong::changes::prove::took;

@@ -7,12 +7,12 @@ use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kctl_conf_editor::dialect::{KongVersion, PreflightSupport};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 use tokio::time::Instant;
 
-use crate::gateway::dialect::{KongVersion, PreflightSupport};
 use crate::gateway::installation::{self, resolve};
 use crate::gateway::kong::Kong;
 use crate::gateway::process::{self, ProcessId, ProcessTree, start_environment};

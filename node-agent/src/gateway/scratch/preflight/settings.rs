@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
+use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::Trial;
 use crate::gateway::conf::effective::Environment;
-use crate::gateway::conf::node_conf::NodeConf;
-use crate::gateway::dialect::{Dialect, PreflightSupport};
 use crate::gateway::installation::resolve;
 use crate::gateway::process::{plugin_servers, start_environment, supervised};
 use crate::gateway::scratch::inheritance::{self, Datastore, Inherited};

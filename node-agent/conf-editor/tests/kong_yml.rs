@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kctl_node_agent::gateway::conf::kong_conf::{ConfChange, ManagedLuaPath};
-use kctl_node_agent::gateway::conf::kong_yml::KongYml;
-use kctl_node_agent::gateway::dialect::YmlKey;
+use kctl_conf_editor::dialect::YmlKey;
+use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath};
+use kctl_conf_editor::kong_yml::KongYml;
 use kctl_shared::codes::Code;
 use proptest::prelude::*;
 

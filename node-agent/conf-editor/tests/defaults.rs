@@ -4,15 +4,15 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
-#[path = "../../tests/src/skip.rs"]
+#[path = "../../../tests/src/skip.rs"]
 mod skip;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kctl_node_agent::gateway::conf::kong_conf::{Comments, ConfChange, ManagedLuaPath};
-use kctl_node_agent::gateway::conf::node_conf::NodeConf;
-use kctl_node_agent::gateway::dialect::{Dialect, Grammar};
+use kctl_conf_editor::dialect::{Dialect, Grammar};
+use kctl_conf_editor::kong_conf::{Comments, ConfChange, ManagedLuaPath};
+use kctl_conf_editor::node_conf::NodeConf;
 
 fn version_of(path: &Path) -> Option<String> {
     let name = path.file_name()?.to_str()?.strip_prefix("kong-")?;

@@ -16,7 +16,7 @@ use kctl_shared::codes::Code;
 use serde_norway::{Mapping, Value};
 
 use super::kong_conf::{ConfChange, ConfError, MARK, MAX_BYTES, ManagedLuaPath, too_large};
-use crate::gateway::dialect::YmlKey;
+use crate::dialect::YmlKey;
 use lines::ListNotation;
 
 /// A kong.yml as Kong reads it.

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kctl_node_agent::gateway::conf::kong_conf::{ConfChange, KongConf, ManagedLuaPath, Style};
-use kctl_node_agent::gateway::dialect::{Dialect, Grammar};
+use kctl_conf_editor::dialect::{Dialect, Grammar};
+use kctl_conf_editor::kong_conf::{ConfChange, KongConf, ManagedLuaPath, Style};
 use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
 use proptest::prelude::*;

@@ -7,7 +7,7 @@ use kctl_shared::nginx::NginxSetting;
 
 use super::kong_conf::{ConfChange, ConfError, KongConf, ManagedLuaPath};
 use super::kong_yml::KongYml;
-use crate::gateway::dialect::Grammar;
+use crate::dialect::Grammar;
 
 #[derive(Clone, Debug)]
 pub enum NodeConf {

@@ -14,7 +14,7 @@ use kctl_shared::spec::Failure;
 
 pub use version::KongVersion;
 
-use super::conf::kong_conf::{Comments, Lists, Style};
+use super::kong_conf::{Comments, Lists, Style};
 
 /// The format of a node's configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

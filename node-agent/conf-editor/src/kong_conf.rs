@@ -50,7 +50,7 @@ pub struct ConfError {
 }
 
 impl ConfError {
-    pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
+    pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
 }
@@ -335,7 +335,7 @@ fn unmanaged(key: &str) -> ConfError {
     ConfError::new(Code::UNMANAGED_VALUE, message)
 }
 
-pub(crate) fn too_large() -> ConfError {
+pub fn too_large() -> ConfError {
     ConfError::new(
         Code::CONF_TOO_LARGE,
         format!("the file is larger than {MAX_BYTES} bytes, so it is no kong.conf; check the path"),

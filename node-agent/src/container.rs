@@ -46,7 +46,7 @@ use agent::AgentProcess;
 use directory::Directory;
 use failed_start::Stderr;
 use invocation::Invocation;
-pub(crate) use kong_settings::EDITED;
+pub use kong_settings::EDITED;
 use kong_settings::KongSettings;
 use settings::{Options, Settings};
 use signals::Signals;
@@ -177,7 +177,7 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
 }
 
 /// The Kong of the `run` in this container, and the copy of its standard error.
-pub(crate) fn running() -> Option<(KongConfig, PathBuf)> {
+pub fn running() -> Option<(KongConfig, PathBuf)> {
     let directory = Directory::in_use(&process::in_text(std::env::vars_os()).collect())?;
     let text = std::fs::read_to_string(directory.agent_config()).ok()?;
     let kong = Config::parse(&text, &directory.agent_config()).ok()?.kong().ok()?;

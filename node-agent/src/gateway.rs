@@ -15,14 +15,14 @@
 //! | [`adapter_state`] | What the adapter keeps over a restart of the agent |
 
 pub mod adapter_state;
-pub(crate) mod admin_api;
+pub mod admin_api;
 pub mod conf;
 pub(crate) mod entities;
-pub(crate) mod installation;
+pub mod installation;
 pub mod kong;
-pub(crate) mod logs;
-pub(crate) mod process;
-pub(crate) mod scratch;
+pub mod logs;
+pub mod process;
+pub mod scratch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -9,8 +9,8 @@
 //!
 //! Watches carry state (the newest wins), the channel carries specs. [`reconcile`], [`attempts`] and [`action`] are
 //! pure; [`gateway`] is the port to Kong, [`packages`] the one to plugin files. [`entities`] reads and writes Kong's
-//! plugin entities beside the loop. [`doctor`] finds what is wrong with a node, and [`boot_gate`] prepares one before Kong
-//! starts; both work without the loop. [`entry`] wires everything together.
+//! plugin entities beside the loop. [`boot_gate`] prepares a node before Kong starts, without the loop.
+//! [`entry`] wires everything together.
 
 pub mod action;
 pub mod agent;
@@ -20,8 +20,6 @@ pub mod certificates;
 pub mod config;
 pub mod container;
 mod directory_lock;
-pub mod discovery;
-pub mod doctor;
 pub mod durable;
 pub mod entities;
 pub mod entry;

@@ -1,5 +1,7 @@
 //! Composes the agent's report, only from what was observed or proven.
 
+mod conditions;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -11,7 +13,6 @@ use kctl_shared::spec::{
 };
 
 use crate::attempts::Attempts;
-use crate::doctor::conditions;
 use crate::ledger::DrainState;
 use crate::next_start;
 use crate::reconcile::{self, NodeObservation};

@@ -6,7 +6,7 @@ mod show;
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
-use kctl_node_agent::doctor::{Finding, Severity};
+use kctl_doctor::{Finding, Severity};
 use kctl_shared::codes::Code;
 
 use super::CommandContext;

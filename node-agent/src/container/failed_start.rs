@@ -10,11 +10,11 @@ use kctl_shared::proto::agent as pb;
 
 use crate::boot_gate::{Prepared, unregistered};
 use crate::config::Config;
-use crate::doctor::gather::subject;
 use crate::gateway::WantedPlugins;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::logs::kong_messages::{self, quote};
+use crate::gateway::logs::subject::subject;
 
 /// Kong's words for a missing plugin that its database uses, and for one in a declarative file.
 const MISSING: [&str; 2] = ["plugin is in use but not enabled", "not enabled; add it to the 'plugins'"];

@@ -16,9 +16,9 @@ use super::kong_settings::KongSettings;
 use super::signals::{self, Signals};
 use super::{output, supervisor};
 use crate::config::Config;
-use crate::doctor::gather::subject;
 use crate::gateway::WantedPlugins;
 use crate::gateway::kong::{Kong, Limits};
+use crate::gateway::logs::subject::subject;
 use crate::gateway::process::start_environment;
 use crate::gateway::process::supervised::Stream;
 

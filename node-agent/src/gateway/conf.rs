@@ -8,8 +8,8 @@
 //! | [`effective`] | Compares what a `prepare` would render with what runs |
 //! | [`nginx_conf`], [`rendered`] | Read nginx's files, and compare them likewise |
 
-pub(crate) mod effective;
+pub mod effective;
 pub mod file;
-pub(crate) mod kong_env;
+pub mod kong_env;
 pub(crate) mod nginx_conf;
 pub(crate) mod rendered;

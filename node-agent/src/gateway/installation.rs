@@ -3,12 +3,12 @@
 //! Kong's executable does not say where the rest is. Packages put it into the `bin` of the tree. Other installations
 //! start it through a script, which names the tree or the next executable.
 
-pub(crate) mod cli;
-pub(crate) mod distribution;
-pub(crate) mod locate;
-pub(crate) mod migrations;
+pub mod cli;
+pub mod distribution;
+pub mod locate;
+pub mod migrations;
 mod modules;
-pub(crate) mod resolve;
+pub mod resolve;
 mod rocks;
 
 use std::collections::BTreeSet;

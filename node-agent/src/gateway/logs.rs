@@ -1,7 +1,8 @@
 //! Reads what Kong writes: its access log, its error logs, and the messages of its commands.
 
 pub(crate) mod access_log;
-pub(crate) mod error_log;
-pub(crate) mod kong_messages;
+pub mod error_log;
+pub mod kong_messages;
 pub(crate) mod log_file;
-pub(crate) mod uncaught;
+pub mod subject;
+pub mod uncaught;

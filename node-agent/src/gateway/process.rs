@@ -3,12 +3,12 @@
 //! A pid file alone proves nothing: it outlives a killed master, and the number may belong to another process by then.
 //! `nginx: worker process` is the title of a worker that has finished `init_worker`; before that it has its master's.
 
-pub(crate) mod plugin_servers;
-pub(crate) mod start_command;
-pub(crate) mod start_environment;
+pub mod plugin_servers;
+pub mod start_command;
+pub mod start_environment;
 pub(crate) mod supervised;
-pub(crate) mod unit;
-pub(crate) mod working_directory;
+pub mod unit;
+pub mod working_directory;
 
 use std::ffi::OsString;
 use std::fs;

@@ -6,7 +6,7 @@
 mod inheritance;
 mod isolation;
 mod memory;
-pub(crate) mod preflight;
+pub mod preflight;
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

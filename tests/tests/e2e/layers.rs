@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::Value;
 
 /// Each crate of the product with the others that it may depend on, as in ARCHITECTURE.md.
-const LAYERS: [(&str, &[&str]); 11] = [
+const LAYERS: [(&str, &[&str]); 12] = [
     ("shared", &[]),
     ("kong-config", &["shared"]),
     ("package", &["shared"]),
@@ -16,6 +16,7 @@ const LAYERS: [(&str, &[&str]); 11] = [
     ("control-plane", &["shared", "kong-config", "package", "net", "core"]),
     ("conf-editor", &["shared"]),
     ("node-agent", &["shared", "kong-config", "package", "net", "conf-editor"]),
+    ("doctor", &["shared", "package", "conf-editor", "node-agent"]),
     ("sandbox", &["shared", "net"]),
 ];
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_node_agent::doctor::Finding;
+use kctl_doctor::Finding;
 use kctl_shared::attention::{self, AttentionItem};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;

@@ -4,9 +4,9 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kctl_node_agent::doctor::gather::{KongLocation, gather};
-use kctl_node_agent::doctor::repair::repair;
-use kctl_node_agent::doctor::{Facts, Finding, Repair, diagnose, passed};
+use kctl_doctor::gather::{KongLocation, gather};
+use kctl_doctor::repair::repair;
+use kctl_doctor::{Facts, Finding, Repair, diagnose, passed};
 use kctl_node_agent::gateway::Credentials;
 use kctl_shared::codes::Code;
 use serde::Serialize;

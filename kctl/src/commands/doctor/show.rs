@@ -1,6 +1,6 @@
 //! Formats findings for people.
 
-use kctl_node_agent::doctor::{Finding, Repair, Severity};
+use kctl_doctor::{Finding, Repair, Severity};
 
 /// Column of the code; a longer message moves it to the right.
 const COLUMN: usize = 72;

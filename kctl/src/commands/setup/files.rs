@@ -4,7 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use kctl_node_agent::discovery::Installation;
+use kctl_doctor::discovery::Installation;
 use kctl_shared::name::{GroupName, NodeId};
 use toml_edit::{Array, Value};
 

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kctl_doctor::discovery::{self, Installation};
 use kctl_net::endpoint::host_of;
 use kctl_net::tls::Material;
 use kctl_node_agent::boot_gate::{self, BootGateOptions, NextStep};
 use kctl_node_agent::certificates::Certificates;
 use kctl_node_agent::config::{Config, KongSection};
-use kctl_node_agent::discovery::{self, Installation};
 use kctl_node_agent::ledger::Ledger;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;

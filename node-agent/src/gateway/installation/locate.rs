@@ -9,7 +9,7 @@ use kctl_shared::fault::Fault;
 use crate::gateway::process;
 
 /// Kong's default.
-pub(crate) const PREFIX: &str = "/usr/local/kong";
+pub const PREFIX: &str = "/usr/local/kong";
 
 /// Prefix of the running Kong; Kong's default prefix while none runs.
 ///

@@ -191,7 +191,7 @@ fn readable(path: &Path, reader: &WorkerUser) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) fn permits(metadata: &fs::Metadata, needed: u32, (user, groups): &WorkerUser) -> bool {
+pub fn permits(metadata: &fs::Metadata, needed: u32, (user, groups): &WorkerUser) -> bool {
     let shift = if metadata.uid() == *user {
         6
     } else if groups.contains(&metadata.gid()) {

@@ -87,7 +87,7 @@ fn begins_entry(line: &str) -> bool {
 }
 
 /// The process that wrote an entry, from `… [notice] 4679#0: …`.
-pub(crate) fn writer(entry: &str) -> Option<i32> {
+pub fn writer(entry: &str) -> Option<i32> {
     entry.split_once("] ")?.1.split_once('#')?.0.parse().ok()
 }
 
@@ -100,7 +100,7 @@ pub struct Crash {
 }
 
 /// The crash that the master reports in an entry.
-pub(crate) fn crash(entry: &str) -> Option<Crash> {
+pub fn crash(entry: &str) -> Option<Crash> {
     let (pid, how) = entry.split_once(": ")?.1.strip_prefix("worker process ")?.split_once(" exited ")?;
     let how = how.lines().next().filter(|how| *how != "with code 0")?;
     Some(Crash { pid: pid.parse().ok()?, how: how.chars().take(60).collect() })
@@ -118,7 +118,7 @@ pub(crate) fn blames_upstream(entry: &str) -> bool {
 }
 
 /// The entries of a log, each with the lines that belong to it. Text before the first entry is skipped.
-pub(crate) fn entries(text: &str) -> impl Iterator<Item = &str> {
+pub fn entries(text: &str) -> impl Iterator<Item = &str> {
     let mut rest = text;
     std::iter::from_fn(move || {
         let mut begin = None;
@@ -137,7 +137,7 @@ pub(crate) fn entries(text: &str) -> impl Iterator<Item = &str> {
 
 /// The last `bytes` of a log, and the time since it was last written. Reads only regular files, because opening a pipe could
 /// block forever.
-pub(crate) fn tail(path: &Path, bytes: u64) -> (String, Duration) {
+pub fn tail(path: &Path, bytes: u64) -> (String, Duration) {
     let read = || {
         let metadata = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
         let mut file = File::open(path).ok()?;
@@ -154,7 +154,7 @@ pub(crate) fn tail(path: &Path, bytes: u64) -> (String, Duration) {
 
 /// The entries of the last minute, in a log that was last written `idle` ago. Ages count back from the last entry, because
 /// Kong's time zone may differ from that of this process.
-pub(crate) fn recent(text: &str, idle: Duration) -> impl Iterator<Item = &str> {
+pub fn recent(text: &str, idle: Duration) -> impl Iterator<Item = &str> {
     let time = |entry: &str| DateTime::strptime("%Y/%m/%d %H:%M:%S", entry.get(..19)?).ok();
     let last = entries(text).last().and_then(time);
     entries(text).filter(move |entry| {
@@ -163,7 +163,7 @@ pub(crate) fn recent(text: &str, idle: Duration) -> impl Iterator<Item = &str> {
     })
 }
 
-pub(crate) fn finding(entry: &str) -> Option<LoggedError> {
+pub fn finding(entry: &str) -> Option<LoggedError> {
     let says = |part: &str| entry.contains(part);
     if says("init_by_lua error: ") {
         Some(LoggedError::InitFailed(kong_messages::sentence(entry)))

@@ -1,0 +1,41 @@
+//! Corrects a list of plugins that is written under a key that this Kong ignores.
+
+use kctl_conf_editor::kong_conf::names_without_custom_plugins;
+
+use crate::facts::Conf;
+use crate::lines::Line;
+use crate::{Facts, Finding, Repair};
+
+/// Completes a finding about `line`, whose key was meant to be the one that lists plugins.
+///
+/// Plugins that Kong loads now stay enabled: `custom_plugins` only ever added to the bundled plugins, and with a
+/// misspelt `plugins` Kong loads the bundled ones.
+pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding) -> Finding {
+    let (key, path) = (facts.key(), facts.conf_path.display());
+    let present = conf.lines.iter().rfind(|l| l.section.is_none() && l.key == key);
+    let written = line.names();
+    // One of the two lists is switched off on purpose, so the user has to decide.
+    let off = conf.names.is_empty() || written.first().is_none_or(|name| name == "off");
+    if conf.unmanaged.is_some() || off {
+        return finding.fix(format!("delete line {} of {path}, or add its names to `{key}`", line.number));
+    }
+    let mut names = names_without_custom_plugins(Some(&conf.names.join(",")), &line.value);
+    if key != "plugins" {
+        // Kong always loads its bundled plugins.
+        names.retain(|name| name != "bundled");
+    }
+    let text = format!("{key} = {}", names.join(","));
+    let load = facts.load_command();
+    match present {
+        None => finding
+            .fix(format!("write `{text}` in line {} of {path}, then: {load}", line.number))
+            .repair(Repair::Lines(vec![(line.number, Some(text))])),
+        // The names in the ignored line may be obsolete, so ask first.
+        Some(present) => finding
+            .fix(format!(
+                "write `{text}` in line {} of {path} and delete line {}, then: {load}",
+                present.number, line.number
+            ))
+            .repair_if_allowed(Repair::Lines(vec![(line.number, None), (present.number, Some(text))])),
+    }
+}

@@ -1,0 +1,32 @@
+//! Checks plugin servers: programs that run plugins written in other languages than Lua.
+
+use kctl_shared::codes::Code;
+
+use crate::{Facts, Finding};
+
+pub fn check(facts: &Facts) -> Vec<Finding> {
+    let down = facts.servers.outages.iter().map(|outage| {
+        Finding::of(&outage.failure).about(&outage.server).fix(format!(
+            "run its start command by hand as the user of Kong's workers, to see why it ends; if it works: {}",
+            facts.reload_command()
+        ))
+    });
+    let broken = facts.servers.broken.iter();
+    broken
+        .map(|server| {
+            let (name, key, why) = (&server.name, &server.key, &server.why);
+            let message = format!("Kong cannot run the plugin server `{name}`: {why}");
+            Finding::warning(Code::PLUGIN_SERVER_MISSING, message)
+                .about(name)
+                .detail(format!(
+                    "`{key}` sets its command; without the server Kong does not know its plugins"
+                ))
+                .fix(format!(
+                    "install the server, or correct `{key}` in {}, then: {}",
+                    facts.conf_name(),
+                    facts.load_command()
+                ))
+        })
+        .chain(down)
+        .collect()
+}

@@ -1,0 +1,366 @@
+//! What was observed on a node: the input of [`super::diagnose`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use kctl_conf_editor::dialect::{Dialect, ReloadMethod};
+use kctl_conf_editor::kong_conf::KongConf;
+use kctl_node_agent::gateway::Crash;
+use kctl_node_agent::gateway::admin_api::{Readiness, Root};
+use kctl_node_agent::gateway::conf::effective;
+use kctl_node_agent::gateway::logs::uncaught::UncaughtError;
+use kctl_node_agent::gateway::process::plugin_servers::Outage;
+use kctl_shared::spec::Failure;
+
+use super::lines::Line;
+
+/// Where a person sets the node's plugins and its Lua path.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ConfSource {
+    #[default]
+    File,
+    Both,
+    /// `KONG_…` variables, as in a container.
+    Environment,
+}
+
+/// `None` in an `Option<Result<…>>`: not checked, because something before it failed.
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    pub conf_path: PathBuf,
+    pub conf_source: ConfSource,
+    pub prefix: PathBuf,
+    /// The folder that Kong runs in, or would be started in. Relative entries of its Lua path start there.
+    pub directory: PathBuf,
+    /// The dialect of this Kong, or of the newest known one if its version is unknown.
+    pub dialect: Dialect,
+    /// The answer of `kong version`.
+    pub version: Option<Result<String, Failure>>,
+    pub conf: Option<Result<Conf, Failure>>,
+    /// What `kong prepare` makes of the file in an empty environment.
+    pub rendered: Option<Result<RenderedKeys, Failure>>,
+    /// `.kong_env`: what the next reload loads.
+    pub armed: Option<Result<PreparedConf, Failure>>,
+    /// `KONG_…` variables of the processes and the unit that may have started Kong.
+    pub environment: BTreeMap<String, String>,
+    pub processes: Processes,
+    pub api: Api,
+    pub log: LogMessages,
+    /// By plugin.
+    pub thrown: BTreeMap<String, RecentLuaErrors>,
+    /// Workers that ended abnormally in the last minute.
+    pub crashes: Vec<Crash>,
+    /// The files of every plugin that is listed or in use, and neither bundled with Kong nor external.
+    pub plugins: BTreeMap<String, Files>,
+    pub servers: PluginServers,
+    /// Bundled plugins with another copy on the user's own Lua path.
+    pub shadowed: BTreeMap<String, PathBuf>,
+    /// Errors of a scratch Kong with the file's list, in order; each trial leaves out the plugins that failed before.
+    /// `None`: there was no trial.
+    pub refused: Option<Vec<LoadFailure>>,
+    /// Why there was no trial, or only a part of it.
+    pub untested: Option<Failure>,
+    pub database: Database,
+    /// Kong's error about the file with the declarative configuration.
+    pub declarative: Option<Failure>,
+    pub disk: Disk,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Conf {
+    /// The lines as a person reads them.
+    pub lines: Vec<Line>,
+    /// Names in `plugins` as Kong reads them.
+    pub names: Vec<String>,
+    /// Why the names cannot be read from the text.
+    pub unmanaged: Option<Failure>,
+    pub values: BTreeMap<String, String>,
+    /// The file itself; `None` for a kong.yml.
+    pub text: Option<KongConf>,
+    /// Plugins whose files are found only through a `lua_package_path` line that does not count, with its number.
+    pub lost: BTreeMap<String, usize>,
+    pub lua_path: String,
+    /// Whether the file is newer than `.kong_env`.
+    pub younger: bool,
+    /// Other configuration files that match the running settings where this one does not.
+    pub others: Vec<PathBuf>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct RenderedKeys {
+    /// Keys Kong knows.
+    pub known: BTreeSet<String>,
+    /// Keys whose running value differs from the one rendered from this file, without `plugins` and `lua_package_path`.
+    pub differing: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct PreparedConf {
+    pub names: Vec<String>,
+    pub lua_path: String,
+    pub owner: u32,
+    /// Whether Kong's master can read it.
+    pub readable: bool,
+    /// Entries that came from the `LUA_PATH` of the shell that rendered it.
+    pub leaked: Vec<String>,
+    pub database: String,
+    /// Kong's error when it renders this configuration again.
+    pub refused: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum State {
+    #[default]
+    Down,
+    Held,
+    Running,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Processes {
+    pub state: State,
+    pub master: i32,
+    pub user: u32,
+    pub serving: usize,
+    /// Whether the workers started before `.kong_env` was written.
+    pub older_than_armed: bool,
+    /// Pid and age in seconds of workers that finish old requests.
+    pub draining: Vec<(i32, u64)>,
+    /// Age in seconds of the youngest worker that takes connections.
+    pub youngest: u64,
+    /// A pid file without its master: the file, the pid, and the process that has this pid now.
+    pub stale_pid: Option<(PathBuf, i32, Option<String>)>,
+    /// Workers without a master.
+    pub orphans: Vec<i32>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Api {
+    /// `None`: there is no Admin API, or Kong does not run.
+    pub root: Option<Result<Root, Failure>>,
+    pub readiness: Option<Readiness>,
+    /// Why kctl and the Status API do not accept each other's certificates.
+    pub status_failure: Option<Failure>,
+    /// For each plugin, what its configurations are attached to.
+    pub uses: BTreeMap<String, Vec<String>>,
+}
+
+/// The uncaught Lua errors of one plugin in the last minute.
+#[derive(Clone, Debug)]
+pub struct RecentLuaErrors {
+    pub latest: UncaughtError,
+    pub count: usize,
+}
+
+/// Kong's messages in its error log since it last loaded a configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogMessages {
+    /// Why Kong rejected the last reload.
+    pub refused: Option<String>,
+    pub emergency: Option<String>,
+    pub worker_init: Option<String>,
+    pub stale: Option<String>,
+    pub runtime: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Files {
+    /// Where Lua finds the handler, in the order of the Lua path, one for each directory.
+    pub handlers: Vec<PathBuf>,
+    pub schemas: Vec<PathBuf>,
+    /// The entry of the Lua path that leads to the first handler, if it is relative.
+    pub relative: Option<String>,
+    pub dangling: Vec<PathBuf>,
+    /// Folders in places where a Lua file should be.
+    pub folders: Vec<PathBuf>,
+    /// Where its files are, when Lua does not find them.
+    pub elsewhere: Option<PathBuf>,
+    /// Its folder on the Lua path, when that lacks the handler, and the names in it.
+    pub incomplete: Option<(PathBuf, Vec<String>)>,
+    /// An installed plugin with a similar name.
+    pub alike: Option<SimilarName>,
+    /// Files and folders that the workers may not read or enter.
+    pub closed: Vec<PathBuf>,
+    /// The user that the workers run as.
+    pub reader: u32,
+    /// Set if the files do not match the digest in their path.
+    pub changed: Option<String>,
+    /// The sign that the plugin was written for Kong before 3.0.
+    pub old_style: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SimilarName {
+    pub name: String,
+    /// The same plugin in another spelling, such as the name of its rock. If false, it may be a different plugin.
+    pub same: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct PluginServers {
+    /// Whether the node has any.
+    pub are_used: bool,
+    pub broken: Vec<BrokenPluginServer>,
+    pub outages: Vec<Outage>,
+    /// The external plugins. Kong loads them although they have no Lua files.
+    pub plugins: BTreeSet<String>,
+}
+
+/// A setting whose command Kong cannot run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BrokenPluginServer {
+    pub name: String,
+    pub key: String,
+    /// Which file is the problem, and why.
+    pub why: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoadFailure {
+    pub plugin: Option<String>,
+    pub failure: Failure,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Database {
+    /// Whether Kong uses a database.
+    pub used: bool,
+    /// The result of `kong migrations list`, if it failed or migrations are left to run.
+    pub trouble: Option<Failure>,
+    /// Names of plugins in use, if they were read without the Admin API.
+    pub in_use: Option<BTreeSet<String>>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Disk {
+    pub full: Option<String>,
+    /// Kong's user cannot write the prefix.
+    pub closed: Option<String>,
+}
+
+impl Files {
+    /// Whether some of its files may be on this node, also under another name or outside the Lua path.
+    pub fn are_there(&self) -> bool {
+        let lists = [&self.handlers, &self.schemas, &self.dangling, &self.folders];
+        let near = self.elsewhere.is_some() || self.alike.is_some() || self.incomplete.is_some();
+        near || lists.iter().any(|list| !list.is_empty())
+    }
+}
+
+impl Facts {
+    pub fn conf(&self) -> Option<&Conf> {
+        self.conf.as_ref()?.as_ref().ok()
+    }
+
+    pub fn armed(&self) -> Option<&PreparedConf> {
+        self.armed.as_ref()?.as_ref().ok()
+    }
+
+    pub fn rendered(&self) -> Option<&RenderedKeys> {
+        self.rendered.as_ref()?.as_ref().ok()
+    }
+
+    pub fn root(&self) -> Option<&Root> {
+        self.api.root.as_ref()?.as_ref().ok()
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.processes.state == State::Running
+    }
+
+    /// Whether the running Kong has loaded the plugin.
+    pub fn is_loaded(&self, plugin: &str) -> bool {
+        self.root().is_some_and(|root| root.available.contains_key(plugin))
+    }
+
+    /// Plugins that any configuration uses; `None` if unknown.
+    pub fn in_use(&self) -> Option<&BTreeSet<String>> {
+        self.root().map(|root| &root.enabled).or(self.database.in_use.as_ref())
+    }
+
+    pub fn is_in_use(&self, plugin: &str) -> bool {
+        self.in_use().is_some_and(|names| names.contains(plugin))
+    }
+
+    /// The key that lists the plugins, for messages.
+    pub fn key(&self) -> &'static str {
+        self.dialect.key()
+    }
+
+    /// The plugin list that the running Kong reports, in the form of `plugins`.
+    pub fn told(&self) -> Option<Vec<String>> {
+        let mut names = self.root()?.configured_plugins.clone()?;
+        if self.key() == "custom_plugins" {
+            // Kong always loads its bundled plugins.
+            names.insert(0, "bundled".into());
+        }
+        Some(names)
+    }
+
+    /// Whether Kong's version is unknown or unsupported. Then no other fact about the node is reliable.
+    pub fn is_of_no_known_kind(&self) -> bool {
+        matches!(&self.version, Some(Err(failure)) if failure.code.as_str().starts_with("KONG_VERSION_"))
+    }
+
+    /// Where Kong's settings are, for messages.
+    pub fn conf_name(&self) -> String {
+        match self.conf_source {
+            ConfSource::File => self.conf_path.display().to_string(),
+            ConfSource::Both => format!("{} or Kong's environment", self.conf_path.display()),
+            ConfSource::Environment => "Kong's environment".into(),
+        }
+    }
+
+    /// Where one setting is, for messages.
+    pub fn setting(&self, key: &str) -> String {
+        let (line, variable) = (format!("`{key}` in {}", self.conf_path.display()), effective::variable(key));
+        match self.conf_source {
+            ConfSource::File => line,
+            ConfSource::Both => format!("{variable} if that is set, else {line}"),
+            ConfSource::Environment => variable,
+        }
+    }
+
+    /// The advice to give a setting this value, and to load it.
+    pub fn set(&self, key: &str, value: &str) -> String {
+        let how = match self.conf_source {
+            ConfSource::File => format!("write `{key} = {value}` in {}", self.conf_path.display()),
+            ConfSource::Both | ConfSource::Environment => {
+                format!("set {}='{value}'", effective::variable(key))
+            }
+        };
+        format!("{how}, then: {}", self.load_command())
+    }
+
+    /// ` -c CONF`, for commands that are shown; empty without a file.
+    pub fn conf_flag(&self) -> String {
+        match self.conf_source {
+            ConfSource::File | ConfSource::Both => format!(" -c {}", self.conf_path.display()),
+            ConfSource::Environment => String::new(),
+        }
+    }
+
+    /// `-c CONF -p PREFIX`, for commands that are shown.
+    pub fn flags(&self) -> String {
+        // Without a prepared configuration, the file itself sets the prefix.
+        let prefix = self.dialect.armed.map(|_| format!(" -p {}", self.prefix.display()));
+        (self.conf_flag() + &prefix.unwrap_or_default()).trim_start().to_owned()
+    }
+
+    pub fn load_command(&self) -> String {
+        match self.dialect.takes {
+            _ if self.processes.state == State::Down => format!("kong start {}", self.flags()),
+            _ if self.conf_source == ConfSource::Environment => "start Kong or its container again".into(),
+            ReloadMethod::Reload => format!("kong prepare {} && {}", self.flags(), self.reload_command()),
+            ReloadMethod::Restart => format!("kong restart {}", self.flags()),
+        }
+    }
+
+    /// Reloads without reading kong.conf.
+    pub fn reload_command(&self) -> String {
+        match self.dialect.armed {
+            Some(_) => format!("kong reload -p {}", self.prefix.display()),
+            None => format!("kong reload {}", self.flags()),
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! Searches for a plugin near the places where Lua looks for it: a folder too high or too low, beside kong.conf, or in
+//! the tree of another Lua or of a single user.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use crate::spelling::is_folder_of;
+
+/// Limits of the search: folders below each starting folder, and time for all.
+const MOST_FOLDERS: usize = 2000;
+const LONGEST: Duration = Duration::from_secs(2);
+/// How deep to search below each starting folder.
+const DEPTH: usize = 7;
+/// Top-level folders that are small enough to search.
+const SHARED: [&str; 2] = ["/opt", "/srv"];
+/// The largest schema that is read to find the plugin's name.
+const MOST_BYTES: u64 = 1 << 16;
+/// Where LuaRocks puts modules for a Lua that is not Kong's.
+const OTHER_LUAS: [&str; 2] = ["/usr/local/share/lua", "/usr/share/lua"];
+
+/// The `kong/plugins` of each entry of the Lua path.
+fn shelves(lua_path: &str, directory: &Path) -> impl Iterator<Item = PathBuf> {
+    let roots = lua_path.split(';').filter_map(|entry| entry.strip_suffix("?.lua"));
+    roots.map(|root| directory.join(root).join("kong/plugins"))
+}
+
+/// Names of all plugins on the Lua path.
+pub fn installed(lua_path: &str, directory: &Path) -> BTreeSet<String> {
+    let folders = shelves(lua_path, directory).flat_map(|shelf| below(&shelf));
+    let whole = folders.filter(|folder| folder.join("handler.lua").is_file());
+    whole.filter_map(|folder| Some(folder.file_name()?.to_str()?.to_owned())).collect()
+}
+
+/// The folder in which Lua looks for the handler of plugin `name`, and the names of the files in it.
+pub fn without_handler(name: &str, lua_path: &str, directory: &Path) -> Option<(PathBuf, Vec<String>)> {
+    let mut folders = shelves(lua_path, directory).map(|shelf| shelf.join(name));
+    let folder = folders.find(|folder| folder.is_dir())?;
+    let entries = fs::read_dir(&folder).into_iter().flatten().flatten();
+    let mut names: Vec<String> = entries.map(|e| e.file_name().to_string_lossy().into_owned()).collect();
+    names.sort();
+    Some((folder, names))
+}
+
+/// Where to start a search, nearest first: the folder of each entry of the Lua path, `conf` (the folder of kong.conf),
+/// and their parents.
+pub fn around(lua_path: &str, directory: &Path, conf: &Path) -> Vec<PathBuf> {
+    let entries = lua_path.split(';').filter(|entry| !entry.is_empty());
+    let roots = entries.map(|entry| entry.split(['?', '*']).next().unwrap_or(entry).trim());
+    // `./?.lua` is Kong's default. Like the folder of kong.conf, it says less about where the owner keeps plugins.
+    let (default, chosen): (Vec<_>, Vec<_>) = roots.partition(|root| matches!(*root, "" | "./"));
+    let chosen = chosen.iter().map(|root| (directory.join(root), 0));
+    let others = [conf].into_iter().chain(default.first().map(|_| directory));
+
+    let is_shared = |folder: &Path| SHARED.iter().any(|shared| folder == Path::new(shared));
+    let mut found: Vec<(PathBuf, usize)> = Vec::new();
+    for (root, offset) in chosen.chain(others.map(|root| (root.to_owned(), 1))) {
+        for (folder, distance) in root.ancestors().take(4).zip(offset..) {
+            let is_small = folder.components().count() > 2 || is_shared(folder);
+            if is_small && folder.is_dir() && found.iter().all(|(known, _)| known != folder) {
+                found.push((folder.components().collect(), distance));
+            }
+        }
+    }
+
+    found.sort_by_key(|(folder, distance)| (is_shared(folder), *distance));
+    found.into_iter().map(|(folder, _)| folder).collect()
+}
+
+/// Searches for the folder with the files of plugin `name`. It finishes each folder of `begin` before the next, which
+/// may contain other installations.
+pub fn find(name: &str, begin: &[PathBuf]) -> Option<PathBuf> {
+    let until = Instant::now() + LONGEST;
+    let mut seen = BTreeSet::new();
+    for start in begin {
+        let most = seen.len() + MOST_FOLDERS;
+        let mut open = VecDeque::from([(start.clone(), DEPTH)]);
+        while let Some((folder, depth)) = open.pop_front() {
+            if seen.len() >= most || Instant::now() > until {
+                break;
+            }
+            if !seen.insert(fs::canonicalize(&folder).unwrap_or_else(|_| folder.clone())) {
+                continue;
+            }
+            if is_plugin(&folder, name) {
+                return Some(folder);
+            }
+            if depth > 0 {
+                open.extend(below(&folder).into_iter().map(|folder| (folder, depth - 1)));
+            }
+        }
+    }
+
+    let of_trees = |tree: PathBuf| tree.join("kong/plugins").join(name);
+    other_trees().into_iter().map(of_trees).find(|folder| is_plugin(folder, name))
+}
+
+fn is_plugin(folder: &Path, name: &str) -> bool {
+    let has = |file: &str| folder.join(file).is_file();
+    let called = folder.file_name().and_then(|n| n.to_str()).unwrap_or_default();
+    (has("handler.lua") || has("handler/init.lua"))
+        && (is_folder_of(called, name) || says(&folder.join("schema.lua"), name))
+}
+
+/// Whether a schema names the plugin, whose folder may have any name.
+fn says(schema: &Path, name: &str) -> bool {
+    let small = fs::metadata(schema).is_ok_and(|m| m.len() <= MOST_BYTES);
+    let text = small.then(|| fs::read_to_string(schema).ok()).flatten().unwrap_or_default();
+    let flat: String = text.chars().filter(|c| !c.is_whitespace()).collect();
+    // The plugin's own name comes first in its schema.
+    flat.split_once("name=").is_some_and(|(_, rest)| {
+        let rest = rest.trim_start_matches(['"', '\'']);
+        rest.strip_prefix(name).is_some_and(|rest| rest.starts_with(['"', '\'']))
+    })
+}
+
+/// Subfolders that may contain plugins, without the releases that kctl manages.
+fn below(folder: &Path) -> Vec<PathBuf> {
+    if ["gen", "store", "staging"].iter().all(|own| folder.join(own).is_dir()) {
+        return Vec::new();
+    }
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let shown = entries.filter(|entry| !entry.file_name().to_string_lossy().starts_with('.'));
+    let mut found: Vec<PathBuf> = shown.map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
+    found.sort();
+    found
+}
+
+/// Trees that LuaRocks installs into for another Lua, or with `--local`.
+fn other_trees() -> Vec<PathBuf> {
+    let luas = OTHER_LUAS.iter().flat_map(|place| below(Path::new(place)));
+    let homes = below(Path::new("/home")).into_iter().chain(["/root".into()]);
+    luas.chain(homes.map(|home: PathBuf| home.join(".luarocks/share/lua/5.1"))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn place(root: &Path, folder: &str) -> PathBuf {
+        let folder = root.join(folder);
+        fs::create_dir_all(&folder).unwrap();
+        fs::write(folder.join("handler.lua"), "return {}").unwrap();
+        fs::write(folder.join("schema.lua"), "return { name = \"stamp\", fields = {} }").unwrap();
+        folder
+    }
+
+    #[test]
+    fn a_plugin_is_found_around_the_lua_path() {
+        for (entry, folder) in [
+            ("plugins/?.lua", "plugins/stamp"),
+            ("plugins/?.lua", "stamp"),
+            ("lua/?.lua", "kong/plugins/stamp"),
+            ("lua/?.lua", "lua/plugins/stamp"),
+            ("lua/?.lua", "lua/kong/plugins/stamp/stamp"),
+            ("lua/?.lua", "lua/kong/plugins/kong-plugin-stamp"),
+            ("lua/?.lua", "lua/kong/plugins/stamp/kong/plugins/stamp"),
+            ("lua/kong/plugins/?.lua", "lua/kong/plugins/stamp"),
+            ("lua/kong/plugins/stamp/?.lua", "lua/kong/plugins/stamp"),
+            ("nowhere/at/all/?.lua", "checkout"),
+            ("lua", "lua/stamp"),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let there = place(dir.path(), folder);
+            place(dir.path(), "kong-plugin-other");
+            fs::write(dir.path().join("kong-plugin-other/schema.lua"), "return { name = \"other\" }")
+                .unwrap();
+            let path = format!("{}/{entry};;", dir.path().display());
+            assert_eq!(
+                find("stamp", &around(&path, Path::new("/"), Path::new("/"))),
+                Some(there),
+                "{entry} {folder}"
+            );
+            assert_eq!(find("ghost", &around(&path, Path::new("/"), Path::new("/"))), None, "{entry}");
+        }
+    }
+
+    #[test]
+    fn the_copy_nearest_to_the_lua_path_is_found() {
+        for (near, far) in [
+            ("gateway/lua/kong/plugins/stamp/kong/plugins/stamp", "another/stamp"),
+            ("gateway/src/kong/plugins/stamp", "another/plugins/stamp"),
+            ("gateway/lua/plugins/stamp", "gateway/stamp"),
+            ("gateway/plugins/stamp", "etc/of/kong/stamp"),
+            ("etc/of/kong/custom/plugins/stamp", "another/stamp"),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let there = place(dir.path(), near);
+            place(dir.path(), far);
+
+            let path = format!("./?.lua;{}/gateway/lua/?.lua;;", dir.path().display());
+            let begin = around(&path, dir.path(), &dir.path().join("etc/of/kong"));
+            assert_eq!(find("stamp", &begin), Some(there), "{far}");
+        }
+    }
+
+    #[test]
+    fn releases_of_kctl_are_not_searched() {
+        let dir = tempfile::tempdir().unwrap();
+        for own in ["gen/1", "staging", "store/stamp/abc/kong/plugins/stamp"] {
+            place(&dir.path().join("kctl"), own);
+        }
+        fs::remove_dir_all(dir.path().join("kctl/gen/1")).unwrap();
+        assert_eq!(find("stamp", &around("", Path::new("/"), dir.path())), None);
+    }
+}

@@ -1,0 +1,205 @@
+//! Finds what is wrong with a Kong node and how to fix it, root causes first. Needs no control plane and no agent.
+//!
+//! ```text
+//! gather (shell: files, processes, APIs, scratch Kongs) ──▶ Facts ──▶ diagnose (pure) ──▶ findings ──▶ repair (shell)
+//! ```
+//!
+//! `checks/` has one file for each family of checks. [`causes`] links consequences to their cause. [`discovery`] uses
+//! the same facts to find the Kong of a machine that is being set up.
+
+pub mod causes;
+mod checks;
+pub mod discovery;
+pub mod facts;
+pub mod gather;
+mod lines;
+mod log;
+mod origin;
+mod passed;
+pub mod repair;
+mod spelling;
+
+use std::path::PathBuf;
+
+use kctl_conf_editor::dialect::ReloadMethod;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
+use serde::Serialize;
+
+use facts::ConfSource;
+pub use facts::Facts;
+pub use passed::passed;
+
+/// How bad a finding is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// Something does not work, or will not after the next restart.
+    Error,
+    /// Something works differently than configured, or is a leftover.
+    Warning,
+}
+
+/// One thing that is wrong.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Finding {
+    /// Stable; `kctl explain CODE` has the long form.
+    pub code: Code,
+    pub severity: Severity,
+    /// The node of a cluster that has the problem; `None` for the local node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// The plugin, key or file it is about.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
+    /// One sentence, lower case.
+    pub message: String,
+    /// More facts, one sentence each.
+    pub details: Vec<String>,
+    /// Kong's own words.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kong_says: Option<String>,
+    /// The exact command or edit.
+    pub fix: String,
+    /// `--fix` can repair it.
+    pub can_fix: bool,
+    /// `--fix` asks first, or needs `--yes`: the repair removes something, or may not be what the user meant.
+    pub asks: bool,
+    /// Code of the finding that this one follows from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub follows: Option<Code>,
+    #[serde(skip)]
+    pub repair: Option<Repair>,
+}
+
+/// What `--fix` does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Repair {
+    /// Names into and out of the `plugins` directive.
+    List {
+        add: Vec<String>,
+        remove: Vec<String>,
+    },
+    /// Replace lines of kong.conf, by number (from 1); `None` deletes the line.
+    Lines(Vec<(usize, Option<String>)>),
+    /// Load kong.conf without editing it: prepare, reload, prove.
+    Load,
+    /// Make files readable, and directories readable and traversable, for all users.
+    Readable(Vec<PathBuf>),
+    Owner {
+        path: PathBuf,
+        user: u32,
+        group: u32,
+    },
+    RemoveFile(PathBuf),
+    Continue(i32),
+    End(Vec<i32>),
+    /// Run `kong migrations up`; only with `--migrations`.
+    Migrate,
+}
+
+impl Repair {
+    fn needs_file(&self) -> bool {
+        self.loads() || *self == Self::Migrate
+    }
+
+    /// Whether the repair ends by loading kong.conf.
+    pub fn loads(&self) -> bool {
+        !matches!(self, Self::RemoveFile(_) | Self::Continue(_) | Self::End(_) | Self::Migrate)
+    }
+}
+
+impl Finding {
+    pub fn error(code: Code, message: impl Into<String>) -> Self {
+        Self {
+            code,
+            severity: Severity::Error,
+            node: None,
+            subject: None,
+            message: message.into(),
+            details: Vec::new(),
+            kong_says: None,
+            fix: String::new(),
+            can_fix: false,
+            asks: false,
+            follows: None,
+            repair: None,
+        }
+    }
+
+    pub fn warning(code: Code, message: impl Into<String>) -> Self {
+        Self { severity: Severity::Warning, ..Self::error(code, message) }
+    }
+
+    /// An error with the code and message of `failure`.
+    pub fn of(failure: &Failure) -> Self {
+        Self::error(failure.code.clone(), &failure.message)
+    }
+
+    #[must_use]
+    pub fn about(mut self, subject: impl Into<String>) -> Self {
+        self.subject = Some(subject.into());
+        self
+    }
+
+    #[must_use]
+    pub fn detail(mut self, sentence: impl Into<String>) -> Self {
+        self.details.push(sentence.into());
+        self
+    }
+
+    #[must_use]
+    pub fn says(mut self, words: impl Into<String>) -> Self {
+        self.kong_says = Some(words.into()).filter(|words: &String| !words.is_empty());
+        self
+    }
+
+    /// Shows Kong's words in the message of `failure` as a quotation, and a message without any as a detail.
+    #[must_use]
+    pub fn because(self, failure: &Failure) -> Self {
+        match failure.message.split_once(kctl_node_agent::gateway::logs::kong_messages::SAID) {
+            Some((_, words)) => self.says(words),
+            None => self.detail(&failure.message),
+        }
+    }
+
+    #[must_use]
+    pub fn fix(mut self, command: impl Into<String>) -> Self {
+        self.fix = command.into();
+        self
+    }
+
+    /// `--fix` does it without asking.
+    #[must_use]
+    pub fn repair(mut self, repair: Repair) -> Self {
+        (self.repair, self.can_fix, self.asks) = (Some(repair), true, false);
+        self
+    }
+
+    /// `--fix` does it after asking, or with `--yes`.
+    #[must_use]
+    pub fn repair_if_allowed(mut self, repair: Repair) -> Self {
+        (self.repair, self.can_fix, self.asks) = (Some(repair), true, true);
+        self
+    }
+}
+
+/// Finds everything that is wrong: root causes first, their consequences later.
+pub fn diagnose(facts: &Facts) -> Vec<Finding> {
+    let mut findings = causes::ordered(checks::all(facts));
+    if facts.conf_source != ConfSource::File {
+        // No edit of a file changes a variable.
+        for finding in findings.iter_mut().filter(|f| f.repair.as_ref().is_some_and(Repair::needs_file)) {
+            (finding.repair, finding.can_fix, finding.asks) = (None, false, false);
+        }
+    }
+    if facts.dialect.takes == ReloadMethod::Restart && facts.is_running() {
+        for finding in findings.iter_mut().filter(|f| f.repair.as_ref().is_some_and(Repair::loads)) {
+            finding.asks = true;
+            finding.details.push(
+                "this Kong applies the change only by a restart, which drops requests in progress".into(),
+            );
+        }
+    }
+    findings
+}

@@ -27,7 +27,7 @@ use kctl_shared::spec::{Failure, NodeSpec, NodeStatus};
 use crate::config::{Config, duration};
 use crate::gateway::kong::{Kong, Limits};
 use crate::gateway::process::start_environment;
-use crate::gateway::{Gateway as _, WantedPlugins};
+use crate::gateway::{Runtime as _, WantedPlugins};
 use crate::ledger::{Ledger, LedgerState};
 use crate::packages::{Links, Packages};
 use files::Files;

@@ -13,10 +13,8 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::{Agent, Balancer};
-use crate::boot_gate;
 use crate::certificates::Certificates;
 use crate::config::Config;
-use crate::container;
 use crate::directory_lock::DirectoryLock;
 use crate::entities::references::References;
 use crate::entities::{applier, configs};
@@ -27,6 +25,7 @@ use crate::ledger::Ledger;
 use crate::packages::Packages;
 use crate::session::members::Members;
 use crate::session::{Downloads, Identity, Session};
+use crate::{boot_gate, container};
 
 /// Capacity for specs between the stream and the loop. Only the newest matters.
 const SPECS: usize = 16;
@@ -70,7 +69,10 @@ pub fn main(mut args: Vec<OsString>) -> ExitCode {
         // A Kong that was never started has no prefix, so there is nothing to lock.
         let _ours = DirectoryLock::on(&[&kong.prefix])?;
         let gateway = Arc::new(kong::Kong::with_limits(kong, limits));
+        let (watched, stop) = (gateway.clone(), shutdown.clone());
+        let watching = tokio::spawn(async move { stop.run_until_cancelled(watched.watch_upgrades()).await });
         run(config.clone(), Ports { gateway: gateway.clone(), network: Arc::new(Tcp) }, shutdown).await?;
+        drop(watching.await);
 
         if config.ephemeral && goodbye::is_due(&*gateway).await {
             goodbye::say(&config, Ending::Stopped).await;
@@ -140,7 +142,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
     let worker = tokio::spawn(worker);
     let artifacts = Arc::new(Downloads { current: source, dialer });
     let agent = Agent {
-        gateway: gateway.clone(),
+        gateway,
         artifacts,
         packages,
         ledger,
@@ -154,15 +156,12 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         balancer: Balancer::new(config.hooks.clone()),
         monitor: Default::default(),
     };
-    let stop = shutdown.clone();
-    let watching = tokio::spawn(async move { stop.run_until_cancelled(gateway.watch()).await });
     tokio::select! {
         // An action in progress may be dropped: every durable step can be repeated.
         () = shutdown.cancelled() => {}
         () = agent.run(shutdown.clone()) => {}
     }
     shutdown.cancel();
-    drop(watching.await);
     drop(session.await);
     drop(worker.await);
     drop(comparing.await);

@@ -32,7 +32,6 @@ use async_trait::async_trait;
 use kctl_conf_editor::dialect::Dialect;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, Needs};
-use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
@@ -121,7 +120,7 @@ pub struct KongObservation {
     pub limits: Vec<Failure>,
 }
 
-/// How [`Gateway::enact`] ended when it did not succeed.
+/// How [`Changes::enact`] ended when it did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EnactError {
     /// The running Kong did not change (no HUP was sent) and the files are as before. Final for this grant.
@@ -129,7 +128,7 @@ pub enum EnactError {
     /// A HUP was sent but the result could not be proven. The former configuration was restored and proven. Final for
     /// this grant.
     RolledBack(Failure),
-    /// A HUP was sent but the result could not be proven, and the rollback has not succeeded yet. [`Gateway::roll_back`]
+    /// A HUP was sent but the result could not be proven, and the rollback has not succeeded yet. [`Changes::roll_back`]
     /// retries it.
     RollbackPending(Failure),
     /// Nothing was changed, because something else must change first (Kong down, database unreachable, an entity in the
@@ -196,13 +195,16 @@ pub type SecretFields = BTreeMap<PluginName, BTreeSet<String>>;
 /// Callback that receives the current step.
 pub type Progress<'a> = &'a (dyn Fn(StepWord) + Send + Sync);
 
+/// All jobs of a gateway. No method has a default, so a simulated Kong has to say what it does for each.
+pub trait Gateway: Runtime + Changes + Configurations + Traffic {}
+
+impl<T: Runtime + Changes + Configurations + Traffic> Gateway for T {}
+
+/// Observes the running Kong.
 #[async_trait]
-pub trait Gateway: Send + Sync {
+pub trait Runtime: Send + Sync {
     /// Reads the state of Kong. Cheap enough to call every few seconds. Never fails: errors are part of the answer.
     async fn observe(&self) -> KongObservation;
-
-    /// Runs the checks that are too slow for [`Self::observe`], which reports their results. Runs until it is dropped.
-    async fn watch(&self) {}
 
     /// Number of old workers that still run. Much cheaper than [`Self::observe`].
     fn old_workers(&self) -> u32;
@@ -211,7 +213,11 @@ pub trait Gateway: Send + Sync {
     /// on fresh connections shows the expected names, and the files that Lua resolves match the digests. Changes
     /// nothing.
     async fn proven(&self, wanted: &WantedPlugins) -> Result<(), Failure>;
+}
 
+/// Changes Kong's list of plugins.
+#[async_trait]
+pub trait Changes: Send + Sync {
     /// Test-loads the plugin list of `wanted` in a scratch prefix. The running Kong does not change.
     ///
     /// # Errors
@@ -228,20 +234,16 @@ pub trait Gateway: Send + Sync {
         &self,
         wanted: &WantedPlugins,
         how: Preflight,
-        _plugins: &SecretFields,
-    ) -> Result<(), Failure> {
-        self.preflight(wanted, how).await
-    }
+        plugins: &SecretFields,
+    ) -> Result<(), Failure>;
 
     /// Like [`Self::preflight`], for a change of `plugin` while Kong is down. Other plugins may be broken too.
     async fn preflight_start(
         &self,
         wanted: &WantedPlugins,
         how: Preflight,
-        _plugin: &PluginName,
-    ) -> Result<(), Failure> {
-        self.preflight(wanted, how).await
-    }
+        plugin: &PluginName,
+    ) -> Result<(), Failure>;
 
     /// While Kong is down: tests a change of `plugin`, and makes Kong's next start load `wanted`.
     ///
@@ -260,102 +262,38 @@ pub trait Gateway: Send + Sync {
     ) -> Result<(), EnactError>;
 
     /// Makes an [`Self::enact`] that waits for its proof roll back at once.
-    fn give_up_proof(&self) {}
+    fn give_up_proof(&self);
 
     /// Rolls back to `before` (see [`EnactError::RollbackPending`]): adds and removes names in the current file, then
     /// prepares, reloads and proves.
     async fn roll_back(&self, before: &WantedPlugins, progress: Progress<'_>) -> Result<(), Failure>;
 
+    /// Finishes the migrations that this node began. Call it once no node of the database runs a former release.
+    ///
+    /// # Errors
+    /// `MIGRATIONS_FAILED`, `MIGRATIONS_NOT_OURS`.
+    async fn finish_migrations(&self) -> Result<(), Failure>;
+}
+
+/// Reads and writes Kong's plugin entities one by one.
+#[async_trait]
+pub trait Entities: Send + Sync {
     /// All entities of `plugin`, every page, every workspace.
     async fn scan(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure>;
 
     /// Where [`Self::scan`] reads entities on a node without a database; `None` where it asks Kong.
-    fn declared_in(&self) -> Option<String> {
-        None
-    }
+    fn declared_in(&self) -> Option<String>;
 
     /// The name of a service, route, consumer or consumer group (`kind`, in the singular); `None` when it has none. For
     /// display only.
-    async fn name_of(&self, _workspace: &str, _kind: &str, _id: &str) -> Result<Option<String>, Failure> {
-        Ok(None)
-    }
-
-    /// All plugin entities with their bodies, and what is needed to compare them with configurations.
-    ///
-    /// # Errors
-    /// `CONFIG_UNSUPPORTED` on a node without a database, or as [`Self::scan`].
-    async fn configuration(&self, _needs: &Needs) -> Result<KongSnapshot, Failure> {
-        Err(Failure::new(Code::CONFIG_UNSUPPORTED, "this node cannot change plugin configurations"))
-    }
-
-    /// On a node without a database: edits its declarative file and loads it. `differs`: Kong lacks a part of the edit, so
-    /// the file is loaded even if it stays the same. Returns the entries that Kong rejects, by id.
-    async fn declare(&self, _edit: &Edit, _differs: bool) -> Result<BTreeMap<String, Failure>, Failure> {
-        Err(Failure::new(Code::CONFIG_UNSUPPORTED, "this node cannot change plugin configurations"))
-    }
-
-    /// Checks that [`Self::declare`] would change nothing but what the edit names.
-    ///
-    /// # Errors
-    /// `CONFIG_UNSUPPORTED`, `DECLARATIVE_CONFIG_INVALID`, `DECLARATIVE_CONFIG_DIFFERS`.
-    async fn can_declare(&self, _edit: &Edit) -> Result<(), Failure> {
-        Ok(())
-    }
-
-    /// Records what the data planes run, if this Kong is a control plane. Call it before writing entities.
-    async fn remember_planes(&self) -> Result<(), Failure> {
-        Ok(())
-    }
-
-    /// The data planes that do not run the present plugin entities yet.
-    async fn late_planes(&self) -> Result<Vec<LatePlane>, Failure> {
-        Ok(Vec::new())
-    }
-
-    /// A number that changes when any plugin entity changes. Reads them page by page and keeps none.
-    async fn configuration_digest(&self) -> Result<u64, Failure> {
-        Err(Failure::new(Code::CONFIG_UNSUPPORTED, "this node cannot change plugin configurations"))
-    }
-
-    /// What Kong's validator has against the body of a plugin entity: messages by the path of the field.
-    async fn validate(&self, _body: &serde_json::Value) -> Result<BTreeMap<String, String>, Failure> {
-        Ok(BTreeMap::new())
-    }
-
-    /// Asks Kong for the figures that its logs lack. The next [`Self::traffic`] has them, and the time that Kong took.
-    async fn read_gauges(&self, _pace: Pace) {}
-
-    /// What happened since the last call; `None` while Kong does not run. It asks Kong nothing.
-    fn traffic(&self) -> Option<TrafficSample> {
-        None
-    }
-
-    /// Sends the probe through Kong's proxy; the error says what was wrong. `None` on a node without a proxy, or before
-    /// its first posted configuration.
-    async fn probe(&self, _probe: &Probe) -> Option<Result<(), String>> {
-        None
-    }
+    async fn name_of(&self, workspace: &str, kind: &str, id: &str) -> Result<Option<String>, Failure>;
 
     /// Checks that a removal may go on after a scan that found `entities`. It may not while a declarative configuration
     /// has them. Returns the data planes that may still run a configuration with the plugin.
     ///
     /// # Errors
     /// `DECLARED_IN_FILE`, `DATA_PLANE_BEHIND`; both may be temporary, so retry.
-    async fn may_detach(
-        &self,
-        _plugin: &PluginName,
-        _entities: &[Entity],
-    ) -> Result<Vec<LatePlane>, Failure> {
-        Ok(Vec::new())
-    }
-
-    /// Finishes the migrations that this node began. Call it once no node of the database runs a former release.
-    ///
-    /// # Errors
-    /// `MIGRATIONS_FAILED`, `MIGRATIONS_NOT_OURS`.
-    async fn finish_migrations(&self) -> Result<(), Failure> {
-        Ok(())
-    }
+    async fn may_detach(&self, plugin: &PluginName, entities: &[Entity]) -> Result<Vec<LatePlane>, Failure>;
 
     /// Deletes one entity by id. A missing entity counts as success.
     async fn delete_entity(&self, id: &str) -> Result<(), Failure>;
@@ -365,4 +303,50 @@ pub trait Gateway: Send + Sync {
     /// # Errors
     /// `ENTITY_REFUSED` when Kong rejects the entity for good; other errors may be temporary.
     async fn put_entity(&self, entity: &Entity) -> Result<(), Failure>;
+
+    /// Records what the data planes run, if this Kong is a control plane. Call it before writing entities.
+    async fn remember_planes(&self) -> Result<(), Failure>;
+
+    /// The data planes that do not run the present plugin entities yet.
+    async fn late_planes(&self) -> Result<Vec<LatePlane>, Failure>;
+}
+
+/// Compares all of Kong's plugin entities with the configurations that kctl manages.
+#[async_trait]
+pub trait Configurations: Entities {
+    /// All plugin entities with their bodies, and what is needed to compare them with configurations.
+    ///
+    /// # Errors
+    /// `CONFIG_UNSUPPORTED` on a node without a database, or as [`Entities::scan`].
+    async fn configuration(&self, needs: &Needs) -> Result<KongSnapshot, Failure>;
+
+    /// A number that changes when any plugin entity changes. Reads them page by page and keeps none.
+    async fn configuration_digest(&self) -> Result<u64, Failure>;
+
+    /// What Kong's validator has against the body of a plugin entity: messages by the path of the field.
+    async fn validate(&self, body: &serde_json::Value) -> Result<BTreeMap<String, String>, Failure>;
+
+    /// Checks that [`Self::declare`] would change nothing but what the edit names.
+    ///
+    /// # Errors
+    /// `CONFIG_UNSUPPORTED`, `DECLARATIVE_CONFIG_INVALID`, `DECLARATIVE_CONFIG_DIFFERS`.
+    async fn can_declare(&self, edit: &Edit) -> Result<(), Failure>;
+
+    /// On a node without a database: edits its declarative file and loads it. `differs`: Kong lacks a part of the edit, so
+    /// the file is loaded even if it stays the same. Returns the entries that Kong rejects, by id.
+    async fn declare(&self, edit: &Edit, differs: bool) -> Result<BTreeMap<String, Failure>, Failure>;
+}
+
+/// Measures what Kong's clients get.
+#[async_trait]
+pub trait Traffic: Send + Sync {
+    /// Asks Kong for the figures that its logs lack. The next [`Self::traffic`] has them, and the time that Kong took.
+    async fn read_gauges(&self, pace: Pace);
+
+    /// What happened since the last call; `None` while Kong does not run. It asks Kong nothing.
+    fn traffic(&self) -> Option<TrafficSample>;
+
+    /// Sends the probe through Kong's proxy; the error says what was wrong. `None` on a node without a proxy, or before
+    /// its first posted configuration.
+    async fn probe(&self, probe: &Probe) -> Option<Result<(), String>>;
 }

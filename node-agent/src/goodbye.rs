@@ -11,7 +11,7 @@ use kctl_shared::spec::KongState;
 
 use crate::certificates::{self, Certificates};
 use crate::config::Config;
-use crate::gateway::Gateway;
+use crate::gateway::Runtime;
 use crate::leader::connect;
 use crate::ledger::Ledger;
 
@@ -30,7 +30,7 @@ pub enum Ending {
 }
 
 /// Whether the node ends with its agent. An agent that only restarts must not hide a Kong that still serves.
-pub async fn is_due(gateway: &dyn Gateway) -> bool {
+pub async fn is_due(gateway: &dyn Runtime) -> bool {
     let is_down = async {
         while gateway.observe().await.facts.state != KongState::Down {
             tokio::time::sleep(PAUSE).await;

@@ -21,7 +21,7 @@ use kctl_shared::traffic::TrafficReport;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::gateway::{Gateway, Pace};
+use crate::gateway::{Pace, Traffic};
 use crate::reconcile::NodeObservation;
 use recorder::Recorder;
 
@@ -48,7 +48,7 @@ fn pauses(pace: Pace) -> (Duration, Duration) {
 
 impl Monitor {
     /// Samples, and puts each report that is due into `status`. Runs until it is dropped.
-    pub async fn run(&self, gateway: &dyn Gateway, status: &watch::Sender<NodeStatus>) {
+    pub async fn run(&self, gateway: &dyn Traffic, status: &watch::Sender<NodeStatus>) {
         let pace = || self.recorder().pace(Timestamp::now());
         let sampling = async {
             loop {
@@ -69,7 +69,7 @@ impl Monitor {
     }
 
     /// Call it after each observation, before the status is published: a new proof is reported with its watch.
-    pub async fn turn(&self, gateway: &dyn Gateway, spec: Option<&NodeSpec>, observed: &NodeObservation) {
+    pub async fn turn(&self, gateway: &dyn Traffic, spec: Option<&NodeSpec>, observed: &NodeObservation) {
         let sample = self.recorder().needs_sample().then(|| gateway.traffic()).flatten();
         let begun = self.recorder().turn(spec, observed, sample, Timestamp::now());
         if !begun.is_empty() {
@@ -96,13 +96,13 @@ impl Monitor {
     }
 
     /// Returns whether the report changed.
-    fn sample(&self, gateway: &dyn Gateway) -> bool {
+    fn sample(&self, gateway: &dyn Traffic) -> bool {
         let (sample, mut recorder, now) = (gateway.traffic(), self.recorder(), Timestamp::now());
         sample.into_iter().for_each(|sample| recorder.record(sample, now));
         recorder.update_report(now)
     }
 
-    async fn probe(&self, gateway: &dyn Gateway, plugin: &PluginName, probes: &[Probe]) {
+    async fn probe(&self, gateway: &dyn Traffic, plugin: &PluginName, probes: &[Probe]) {
         self.recorder().uncounted_probes = probes.len() as u64;
         let answers = join_all(probes.iter().map(|probe| gateway.probe(probe))).await;
         let answers: Vec<_> = answers.into_iter().flatten().collect();

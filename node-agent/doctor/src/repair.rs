@@ -19,7 +19,7 @@ use kctl_node_agent::gateway::kong::{Apply, Kong, KongConfig, Limits};
 use kctl_node_agent::gateway::logs::subject::subject;
 use kctl_node_agent::gateway::process::ProcessTree;
 use kctl_node_agent::gateway::scratch::preflight::{self, Trial};
-use kctl_node_agent::gateway::{Gateway as _, Preflight, WantedPlugins};
+use kctl_node_agent::gateway::{Changes as _, Preflight, WantedPlugins};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal};

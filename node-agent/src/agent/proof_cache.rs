@@ -3,7 +3,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
-use crate::gateway::{Gateway, KongObservation, WantedPlugins};
+use crate::gateway::{KongObservation, Runtime, WantedPlugins};
 
 /// The last full check. For the same Kong process and proof, comparing the loaded plugins is enough.
 #[derive(Default)]
@@ -20,7 +20,7 @@ impl ProofCache {
     /// Checks that the proof still holds.
     pub(super) async fn check(
         &mut self,
-        gateway: &dyn Gateway,
+        gateway: &dyn Runtime,
         proven: &WantedPlugins,
         kong: &KongObservation,
     ) -> Result<(), Failure> {

@@ -17,7 +17,7 @@ use crate::agent::ArtifactSource;
 use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::directory_lock::DirectoryLock;
-use crate::gateway::Gateway as _;
+use crate::gateway::Runtime as _;
 use crate::gateway::kong::{Kong, Limits};
 use crate::leader::CurrentMember;
 use crate::ledger::Ledger;

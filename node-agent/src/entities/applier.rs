@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::REFUSED;
 use super::lease::{Lease, holds};
 use super::saved::SavedEntities;
-use crate::gateway::Gateway;
+use crate::gateway::Entities;
 use crate::gateway::entities::ingress;
 
 const SCAN_EVERY: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ const SCAN_SOON: Duration = Duration::from_millis(50);
 
 /// Runs until `shutdown`.
 pub async fn run(
-    gateway: Arc<dyn Gateway>,
+    gateway: Arc<dyn Entities>,
     bodies: Arc<dyn SavedEntities>,
     mut accepted: watch::Receiver<Option<NodeSpec>>,
     lease: Lease,
@@ -66,7 +66,7 @@ pub async fn run(
 }
 
 struct EntityWorker {
-    gateway: Arc<dyn Gateway>,
+    gateway: Arc<dyn Entities>,
     bodies: Arc<dyn SavedEntities>,
     lease: Lease,
     /// The entities that were saved last, with their digest, so that the next scan does not send them again.

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::entities::lease::Lease;
-use crate::gateway::Gateway;
+use crate::gateway::Configurations;
 use exchange::Exchange;
 pub use question::Questions;
 use round::ConfigWorker;
@@ -67,7 +67,7 @@ pub fn asks_first(writes: bool) -> bool {
 
 /// Runs until `shutdown`.
 pub async fn run(
-    gateway: Arc<dyn Gateway>,
+    gateway: Arc<dyn Configurations>,
     exchange: Arc<dyn Exchange>,
     mut accepted: watch::Receiver<Option<NodeSpec>>,
     lease: Lease,

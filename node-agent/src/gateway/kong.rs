@@ -1,27 +1,24 @@
-//! The [`Gateway`] for Kong: runs its command line and queries its HTTP APIs.
+//! The [`super::Gateway`] for Kong: runs its command line and queries its HTTP APIs.
+//!
+//! Each submodule implements the traits of one job.
 
 mod changes;
 mod entities;
 mod runtime;
 mod traffic;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use kctl_conf_editor::dialect::ReloadMethod;
 use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath};
-use kctl_kong_config::declarative::Edit;
-use kctl_kong_config::exchange::{KongSnapshot as Configuration, Needs};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
-use kctl_shared::probe::Probe;
-use kctl_shared::spec::{Entity, Failure, LatePlane};
+use kctl_shared::spec::Failure;
 use tokio::sync::{Mutex, Notify};
 
 use self::changes::migrate;
@@ -38,10 +35,7 @@ use super::installation::cli::Cli;
 use super::installation::locate;
 use super::process::{self, ProcessTree, supervised, working_directory};
 use super::scratch::preflight;
-use super::{
-    EnactError, Gateway, KongObservation, POSTED, Pace, Preflight, Progress, SecretFields, TrafficSample,
-    WantedPlugins, scratch,
-};
+use super::{Preflight, WantedPlugins, scratch};
 
 /// Where a node's Kong is. All paths are absolute.
 #[derive(Clone, Debug)]
@@ -296,162 +290,5 @@ fn change_for(wanted: &WantedPlugins) -> ConfChange {
         remove: names(&wanted.unlisted),
         generation: wanted.generation.clone(),
         nginx: Some(wanted.nginx()),
-    }
-}
-
-#[async_trait]
-impl Gateway for Kong {
-    fn old_workers(&self) -> u32 {
-        let count = ProcessTree::of(self.prefix()).map_or(0, |tree| tree.draining().count());
-        u32::try_from(count).unwrap_or(u32::MAX)
-    }
-
-    async fn observe(&self) -> KongObservation {
-        let seen = self.observed().await;
-        supervised::wait_if_stopping(self.prefix(), seen.trouble.is_some() || !seen.facts.ready).await;
-        seen
-    }
-
-    async fn watch(&self) {
-        self.watch_upgrades().await;
-    }
-
-    async fn proven(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
-        self.ask_version().await?;
-        self.unless_stopping(self.proven_now(wanted).await).await
-    }
-
-    async fn preflight(&self, wanted: &WantedPlugins, how: Preflight) -> Result<(), Failure> {
-        self.unless_stopping(self.tried(wanted, how, &[]).await).await
-    }
-
-    async fn preflight_upgrade(
-        &self,
-        wanted: &WantedPlugins,
-        how: Preflight,
-        plugins: &SecretFields,
-    ) -> Result<(), Failure> {
-        self.unless_stopping(self.tried_with_configs(wanted, how, plugins).await).await
-    }
-
-    async fn preflight_start(
-        &self,
-        wanted: &WantedPlugins,
-        how: Preflight,
-        plugin: &PluginName,
-    ) -> Result<(), Failure> {
-        self.tried_for_start(wanted, plugin, how).await.map(drop)
-    }
-
-    async fn arrange_start(&self, wanted: &WantedPlugins, plugin: &PluginName) -> Result<(), Failure> {
-        self.arrange_plugin(wanted, plugin).await
-    }
-
-    async fn enact(
-        &self,
-        wanted: &WantedPlugins,
-        before: &WantedPlugins,
-        progress: Progress<'_>,
-    ) -> Result<(), EnactError> {
-        let _one = self.changing.lock().await;
-        self.ask_version().await.map_err(EnactError::Refused)?;
-        self.unless_stopping(self.enact_now(wanted, before, progress).await).await
-    }
-
-    fn give_up_proof(&self) {
-        self.proof_given_up.notify_waiters();
-    }
-
-    async fn roll_back(&self, before: &WantedPlugins, progress: Progress<'_>) -> Result<(), Failure> {
-        let _one = self.changing.lock().await;
-        self.ask_version().await?;
-        self.roll_back_now(before, progress).await
-    }
-
-    async fn scan(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure> {
-        self.ask_version().await?;
-        match self.declared(&self.armed()?)? {
-            Some(declared) => Ok(declared.of(plugin.as_str())),
-            None => self.entities_api()?.entities(plugin).await,
-        }
-    }
-
-    async fn configuration(&self, needs: &Needs) -> Result<Configuration, Failure> {
-        self.ask_version().await?;
-        let declarative = self.armed()?.database() == "off";
-        Ok(Configuration { declarative, ..self.entities_api()?.configuration(needs).await? })
-    }
-
-    async fn declare(&self, edit: &Edit, differs: bool) -> Result<BTreeMap<String, Failure>, Failure> {
-        let _one = self.changing.lock().await;
-        self.declare_all(edit, differs).await
-    }
-
-    async fn can_declare(&self, edit: &Edit) -> Result<(), Failure> {
-        self.checked_edit(edit, true).await.map(drop)
-    }
-
-    async fn remember_planes(&self) -> Result<(), Failure> {
-        self.record_planes().await
-    }
-
-    async fn late_planes(&self) -> Result<Vec<LatePlane>, Failure> {
-        self.planes_behind().await
-    }
-
-    async fn configuration_digest(&self) -> Result<u64, Failure> {
-        let entities = self.entities_api()?.configuration_digest().await?;
-        if self.armed()?.database() != "off" {
-            return Ok(entities);
-        }
-        let mut hasher = DefaultHasher::new();
-        std::fs::read(self.declarative_file()?).unwrap_or_default().hash(&mut hasher);
-        Ok(entities.wrapping_add(hasher.finish()))
-    }
-
-    async fn validate(&self, body: &serde_json::Value) -> Result<BTreeMap<String, String>, Failure> {
-        self.entities_api()?.validate(body).await
-    }
-
-    fn declared_in(&self) -> Option<String> {
-        let armed = self.armed().ok().filter(|armed| armed.database() == "off")?;
-        let declared = self.declared(&armed).ok().flatten();
-        Some(declared.map_or_else(|| POSTED.to_owned(), |declared| declared.place))
-    }
-
-    async fn may_detach(&self, plugin: &PluginName, entities: &[Entity]) -> Result<Vec<LatePlane>, Failure> {
-        self.check_detach(plugin, entities).await
-    }
-
-    async fn name_of(&self, workspace: &str, kind: &str, id: &str) -> Result<Option<String>, Failure> {
-        self.entities_api()?.name_of(workspace, kind, id).await
-    }
-
-    async fn finish_migrations(&self) -> Result<(), Failure> {
-        // The request does not hold for what a change in progress brings. The leader repeats it.
-        let Ok(_one) = self.changing.try_lock() else { return Ok(()) };
-        self.finish_now().await
-    }
-
-    async fn delete_entity(&self, id: &str) -> Result<(), Failure> {
-        self.ask_version().await?;
-        self.entities_api()?.delete(id).await
-    }
-
-    async fn read_gauges(&self, pace: Pace) {
-        self.read_gauges_now(pace).await;
-    }
-
-    fn traffic(&self) -> Option<TrafficSample> {
-        self.sampled()
-    }
-
-    async fn probe(&self, probe: &Probe) -> Option<Result<(), String>> {
-        Some(self.unless_stopping(self.probed(probe).await?).await)
-    }
-
-    async fn put_entity(&self, entity: &Entity) -> Result<(), Failure> {
-        self.ask_version().await?;
-        self.entities_api()?.put(entity).await
     }
 }

@@ -8,10 +8,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use kctl_node_agent::gateway::Preflight;
-use kctl_node_agent::gateway::kong::Apply;
-use kctl_node_agent::gateway::kong::{Kong, KongConfig, Limits};
-use kctl_node_agent::gateway::{EnactError, Gateway as _, WantedPlugins};
+use kctl_node_agent::gateway::kong::{Apply, Kong, KongConfig, Limits};
+use kctl_node_agent::gateway::{Changes as _, EnactError, Preflight, WantedPlugins};
 use kctl_package::hash_tree;
 use kctl_sandbox::dev::ports;
 use kctl_shared::name::PluginName;

@@ -1,16 +1,21 @@
 //! The gateway port to a node's simulated Kong. It follows the steps of the real gateway (edit, prepare, reload,
 //! verify, roll back) with pauses, in which the agent's host can crash and Kong can stop.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kctl_node_agent::gateway::Preflight;
-use kctl_node_agent::gateway::{EnactError, Gateway, KongObservation, Progress, WantedPlugins};
+use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::exchange::{KongSnapshot, Needs};
+use kctl_node_agent::gateway::{
+    Changes, Configurations, EnactError, Entities, KongObservation, Pace, Preflight, Progress, Runtime,
+    SecretFields, Traffic, TrafficSample, WantedPlugins,
+};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Entity, Failure, StepWord};
+use kctl_shared::probe::Probe;
+use kctl_shared::spec::{Entity, Failure, LatePlane, StepWord};
 use rand::RngExt as _;
 
 use crate::node::{Conf, Node};
@@ -27,6 +32,10 @@ pub struct Kong {
 
 fn down() -> Failure {
     Failure::new(Code::KONG_DOWN, "no master process lives")
+}
+
+fn no_configurations() -> Failure {
+    Failure::new(Code::CONFIG_UNSUPPORTED, "this node cannot change plugin configurations")
 }
 
 fn settle(node: &mut Node) {
@@ -112,7 +121,7 @@ impl Kong {
 }
 
 #[async_trait]
-impl Gateway for Kong {
+impl Runtime for Kong {
     async fn observe(&self) -> KongObservation {
         let in_use = lock(&self.world).in_use();
         self.with(|node| node.observe(&in_use))
@@ -126,11 +135,33 @@ impl Gateway for Kong {
         let proves = self.with(|node| node.proves(wanted));
         proves.then_some(()).ok_or_else(|| Failure::new(Code::NOT_PROVEN, "something else runs"))
     }
+}
 
+#[async_trait]
+impl Changes for Kong {
     async fn preflight(&self, wanted: &WantedPlugins, _: Preflight) -> Result<(), Failure> {
         self.pause(20..150).await;
         let loads = self.with(|node| node.tries(wanted));
         loads.then_some(()).ok_or_else(|| Failure::new(Code::PREFLIGHT_FAILED, "files are missing"))
+    }
+
+    /// Entities have no schema here, so an upgrade breaks none.
+    async fn preflight_upgrade(
+        &self,
+        wanted: &WantedPlugins,
+        how: Preflight,
+        _: &SecretFields,
+    ) -> Result<(), Failure> {
+        self.preflight(wanted, how).await
+    }
+
+    async fn preflight_start(
+        &self,
+        wanted: &WantedPlugins,
+        how: Preflight,
+        _: &PluginName,
+    ) -> Result<(), Failure> {
+        self.preflight(wanted, how).await
     }
 
     async fn arrange_start(&self, wanted: &WantedPlugins, _: &PluginName) -> Result<(), Failure> {
@@ -180,6 +211,9 @@ impl Gateway for Kong {
         }
     }
 
+    /// A proof ends by itself after a moment.
+    fn give_up_proof(&self) {}
+
     async fn roll_back(&self, before: &WantedPlugins, _: Progress<'_>) -> Result<(), Failure> {
         let back = self.rollback_target(before);
         if !self.proves(&back) {
@@ -201,12 +235,33 @@ impl Gateway for Kong {
         })
     }
 
+    /// No simulated plugin has tables.
+    async fn finish_migrations(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+}
+
+/// All nodes share one database, and none has data planes.
+#[async_trait]
+impl Entities for Kong {
     async fn scan(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure> {
         self.pause(5..40).await;
         self.reachable()?;
         let world = lock(&self.world);
         let of = world.entities.values().filter(|(of, _)| of == plugin);
         Ok(of.map(|(_, entity)| entity.clone()).collect())
+    }
+
+    fn declared_in(&self) -> Option<String> {
+        None
+    }
+
+    async fn name_of(&self, _: &str, _: &str, _: &str) -> Result<Option<String>, Failure> {
+        Ok(None)
+    }
+
+    async fn may_detach(&self, _: &PluginName, _: &[Entity]) -> Result<Vec<LatePlane>, Failure> {
+        Ok(Vec::new())
     }
 
     async fn delete_entity(&self, id: &str) -> Result<(), Failure> {
@@ -234,6 +289,52 @@ impl Gateway for Kong {
         world.say(format!("{} re-creates {} of {plugin}", self.node, entity.id));
         world.entities.insert(entity.id.clone(), (plugin, entity.clone()));
         Ok(())
+    }
+
+    async fn remember_planes(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    async fn late_planes(&self) -> Result<Vec<LatePlane>, Failure> {
+        Ok(Vec::new())
+    }
+}
+
+/// The scenarios apply no plugin configurations.
+#[async_trait]
+impl Configurations for Kong {
+    async fn configuration(&self, _: &Needs) -> Result<KongSnapshot, Failure> {
+        Err(no_configurations())
+    }
+
+    async fn configuration_digest(&self) -> Result<u64, Failure> {
+        Err(no_configurations())
+    }
+
+    async fn validate(&self, _: &serde_json::Value) -> Result<BTreeMap<String, String>, Failure> {
+        Err(no_configurations())
+    }
+
+    async fn can_declare(&self, _: &Edit) -> Result<(), Failure> {
+        Err(no_configurations())
+    }
+
+    async fn declare(&self, _: &Edit, _: bool) -> Result<BTreeMap<String, Failure>, Failure> {
+        Err(no_configurations())
+    }
+}
+
+/// It has no proxy and no logs.
+#[async_trait]
+impl Traffic for Kong {
+    async fn read_gauges(&self, _: Pace) {}
+
+    fn traffic(&self) -> Option<TrafficSample> {
+        None
+    }
+
+    async fn probe(&self, _: &Probe) -> Option<Result<(), String>> {
+        None
     }
 }
 

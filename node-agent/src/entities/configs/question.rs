@@ -17,7 +17,7 @@ use kctl_shared::spec::Failure;
 use tokio::sync::Semaphore;
 
 use super::exchange::Exchange;
-use crate::gateway::Gateway;
+use crate::gateway::Configurations;
 
 /// Time limit for a comparison. The control plane waits a little longer.
 const LIMIT: Duration = Duration::from_secs(55);
@@ -27,7 +27,7 @@ const VALIDATED_AT_ONCE: usize = 8;
 /// Clones share the limits.
 #[derive(Clone)]
 pub struct Questions {
-    gateway: Arc<dyn Gateway>,
+    gateway: Arc<dyn Configurations>,
     exchange: Arc<dyn Exchange>,
     /// Each question reads all plugin entities, so only one is answered at a time.
     turn: Arc<Semaphore>,
@@ -40,7 +40,7 @@ impl fmt::Debug for Questions {
 }
 
 impl Questions {
-    pub fn new(gateway: Arc<dyn Gateway>, exchange: Arc<dyn Exchange>) -> Self {
+    pub fn new(gateway: Arc<dyn Configurations>, exchange: Arc<dyn Exchange>) -> Self {
         Self { gateway, exchange, turn: Arc::new(Semaphore::new(1)) }
     }
 

@@ -23,7 +23,7 @@ use super::FinishedTask;
 use super::exchange::Exchange;
 use crate::entities::REFUSED;
 use crate::entities::lease::{Lease, holds};
-use crate::gateway::Gateway;
+use crate::gateway::Configurations;
 
 /// Differences that a report describes.
 const DESCRIBED: usize = 20;
@@ -35,7 +35,7 @@ const TRY_REFUSED_EVERY: Duration = Duration::from_secs(60);
 const COMPLETE_EVERY: Duration = Duration::from_secs(600);
 
 pub(super) struct ConfigWorker {
-    gateway: Arc<dyn Gateway>,
+    gateway: Arc<dyn Configurations>,
     exchange: Arc<dyn Exchange>,
     lease: Lease,
     fetched: Option<(ConfigTask, ConfigSet)>,
@@ -70,7 +70,7 @@ struct LastInSync {
 }
 
 impl ConfigWorker {
-    pub fn new(gateway: Arc<dyn Gateway>, exchange: Arc<dyn Exchange>, lease: Lease) -> Self {
+    pub fn new(gateway: Arc<dyn Configurations>, exchange: Arc<dyn Exchange>, lease: Lease) -> Self {
         Self { gateway, exchange, lease, fetched: None, settled: None, done: None, refused_at: None }
     }
 

@@ -1,6 +1,32 @@
 //! Observes the node's Kong without changing it.
 
 pub(super) mod dialect;
-pub(super) mod observe;
+mod observe;
 pub(super) mod servers;
 pub(super) mod upgrade;
+
+use async_trait::async_trait;
+use kctl_shared::spec::Failure;
+
+use super::Kong;
+use crate::gateway::process::{ProcessTree, supervised};
+use crate::gateway::{KongObservation, Runtime, WantedPlugins};
+
+#[async_trait]
+impl Runtime for Kong {
+    async fn observe(&self) -> KongObservation {
+        let seen = self.observed().await;
+        supervised::wait_if_stopping(self.prefix(), seen.trouble.is_some() || !seen.facts.ready).await;
+        seen
+    }
+
+    fn old_workers(&self) -> u32 {
+        let count = ProcessTree::of(self.prefix()).map_or(0, |tree| tree.draining().count());
+        u32::try_from(count).unwrap_or(u32::MAX)
+    }
+
+    async fn proven(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
+        self.ask_version().await?;
+        self.unless_stopping(self.proven_now(wanted).await).await
+    }
+}

@@ -8,14 +8,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, MutexGuard, PoisonError};
 
+use async_trait::async_trait;
 use kctl_shared::name::PluginName;
+use kctl_shared::probe::Probe;
 use kctl_shared::spec::KongRole;
 use kctl_shared::timeline::Counts;
 use memchr::memmem::Finder;
 use tokio::time::Instant;
 
 use super::Kong;
-use crate::gateway::TrafficSample;
 use crate::gateway::admin_api::USER_AGENT;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::{self, resolve};
@@ -25,6 +26,7 @@ use crate::gateway::logs::log_file::{LogFile, id};
 use crate::gateway::logs::uncaught::{self, Module};
 use crate::gateway::process::supervised::{self, Stream};
 use crate::gateway::process::{self, ProcessId, ProcessTree};
+use crate::gateway::{Pace, Traffic, TrafficSample};
 
 /// Bytes of a log that are in memory at once. An agent that starts reads as many of the past.
 const CHUNK: u64 = 256 << 10;
@@ -61,26 +63,13 @@ struct AccessLog {
     is_shared: bool,
 }
 
-impl Kong {
-    pub(super) fn sampler(&self) -> MutexGuard<'_, Sampler> {
-        self.sampler.lock().unwrap_or_else(PoisonError::into_inner)
+#[async_trait]
+impl Traffic for Kong {
+    async fn read_gauges(&self, pace: Pace) {
+        self.read_gauges_now(pace).await;
     }
 
-    /// As [`Self::armed`], for what runs many times a second: parses the file only after it changed.
-    pub(super) fn armed_for_samples(&self) -> Option<Arc<KongEnv>> {
-        let dialect = self.dialect();
-        let file = dialect.armed.map_or_else(|| self.config.conf.clone(), |name| self.prefix().join(name));
-        let stamp = installation::stamp([file]);
-
-        let known = &mut self.sampler().armed;
-        known.take_if(|(read, armed)| *read != stamp || armed.dialect != dialect);
-        if known.is_none() {
-            *known = Some((stamp, Arc::new(self.armed().ok()?)));
-        }
-        known.as_ref().map(|(_, armed)| armed.clone())
-    }
-
-    pub(super) fn sampled(&self) -> Option<TrafficSample> {
+    fn traffic(&self) -> Option<TrafficSample> {
         let (armed, tree) =
             (self.armed_for_samples()?, ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?);
         let sampler = &mut *self.sampler();
@@ -115,6 +104,30 @@ impl Kong {
         sample.crashes.iter().for_each(|_| readings.worker_died());
         readings.add_to(&mut sample);
         Some(sample)
+    }
+
+    async fn probe(&self, probe: &Probe) -> Option<Result<(), String>> {
+        Some(self.unless_stopping(self.probed(probe).await?).await)
+    }
+}
+
+impl Kong {
+    pub(super) fn sampler(&self) -> MutexGuard<'_, Sampler> {
+        self.sampler.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// As [`Self::armed`], for what runs many times a second: parses the file only after it changed.
+    pub(super) fn armed_for_samples(&self) -> Option<Arc<KongEnv>> {
+        let dialect = self.dialect();
+        let file = dialect.armed.map_or_else(|| self.config.conf.clone(), |name| self.prefix().join(name));
+        let stamp = installation::stamp([file]);
+
+        let known = &mut self.sampler().armed;
+        known.take_if(|(read, armed)| *read != stamp || armed.dialect != dialect);
+        if known.is_none() {
+            *known = Some((stamp, Arc::new(self.armed().ok()?)));
+        }
+        known.as_ref().map(|(_, armed)| armed.clone())
     }
 
     /// Opens the logs of a new set of workers. Logs that stay the same keep their position.

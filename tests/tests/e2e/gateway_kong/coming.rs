@@ -1,6 +1,6 @@
 //! Plugins that load: install, upgrade, verification and removal.
 
-use kctl_node_agent::gateway::Gateway as _;
+use kctl_node_agent::gateway::{Changes as _, Runtime as _};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{KongState, StepWord};
 use kctl_tests::process::kill;

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use kctl_node_agent::gateway::kong::{Kong, KongConfig};
-use kctl_node_agent::gateway::{Credentials, Gateway as _, Preflight, WantedPlugins};
+use kctl_node_agent::gateway::{
+    Changes as _, Credentials, Entities as _, Preflight, Runtime as _, WantedPlugins,
+};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use serde_json::json;

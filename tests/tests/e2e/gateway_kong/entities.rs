@@ -1,6 +1,6 @@
 //! Plugins that have entities, and a Kong or a database that is down.
 
-use kctl_node_agent::gateway::Gateway as _;
+use kctl_node_agent::gateway::{Changes as _, Entities as _, Runtime as _};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{KongState, StepWord};
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! Agents and edits that are interrupted at any point.
 
-use kctl_node_agent::gateway::{Gateway as _, WantedPlugins};
+use kctl_node_agent::gateway::{Runtime as _, WantedPlugins};
 use kctl_shared::codes::Code;
 
 use crate::node::{Node, enact, rolled_back, without};

@@ -2,8 +2,7 @@
 
 use std::fs;
 
-use kctl_node_agent::gateway::Gateway as _;
-use kctl_node_agent::gateway::Preflight;
+use kctl_node_agent::gateway::{Changes as _, Preflight, Runtime as _};
 
 use crate::node::{Node, SCHEMA, enact, handler, without};
 

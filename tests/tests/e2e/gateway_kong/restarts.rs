@@ -4,8 +4,7 @@
 use std::fs;
 use std::time::Duration;
 
-use kctl_node_agent::gateway::Preflight;
-use kctl_node_agent::gateway::{EnactError, Gateway as _};
+use kctl_node_agent::gateway::{Changes as _, EnactError, Preflight, Runtime as _};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::KongState;
 use kctl_tests::wait::deadline;

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use kctl_node_agent::gateway::kong::{Kong, KongConfig, Limits};
-use kctl_node_agent::gateway::{Gateway as _, Preflight, WantedPlugins};
+use kctl_node_agent::gateway::{Changes as _, Preflight, Runtime as _, WantedPlugins};
 use kctl_sandbox::dev::ports;
 use kctl_shared::codes::Code;
 use kctl_tests::{skip, until};

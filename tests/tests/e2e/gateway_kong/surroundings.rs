@@ -1,8 +1,7 @@
 //! Nodes with unusual environments, files and users.
 
-use kctl_node_agent::gateway::Gateway as _;
-use kctl_node_agent::gateway::Preflight;
 use kctl_node_agent::gateway::kong::Limits;
+use kctl_node_agent::gateway::{Changes as _, Preflight, Runtime as _};
 use kctl_shared::codes::Code;
 use kctl_tests::skip;
 

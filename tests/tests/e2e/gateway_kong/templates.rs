@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 
 use kctl_node_agent::gateway::kong::{Apply, Kong, KongConfig};
-use kctl_node_agent::gateway::{Gateway as _, Preflight, WantedPlugins};
+use kctl_node_agent::gateway::{Changes as _, Preflight, WantedPlugins};
 use kctl_sandbox::dev::ports;
 use kctl_shared::codes::Code;
 use kctl_tests::cluster::{KctlOutput, kctl_binary};

@@ -2,8 +2,7 @@
 
 use std::fs;
 
-use kctl_node_agent::gateway::Gateway as _;
-use kctl_node_agent::gateway::WantedPlugins;
+use kctl_node_agent::gateway::{Changes as _, Runtime as _, WantedPlugins};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::KongState;
 

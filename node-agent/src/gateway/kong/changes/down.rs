@@ -17,7 +17,7 @@ impl Kong {
     ///
     /// An upgrade of Kong may break several plugins at once, and their fixes arrive one by one. So if the present list
     /// fails too, it is enough that the plugin loads beside Kong's own.
-    pub(crate) async fn tried_for_start(
+    pub(super) async fn tried_for_start(
         &self,
         wanted: &WantedPlugins,
         plugin: &PluginName,
@@ -53,7 +53,7 @@ impl Kong {
     }
 
     /// Tests and migrates `plugin`, then writes kong.conf.
-    pub(crate) async fn arrange_plugin(
+    pub(super) async fn arrange_plugin(
         &self,
         wanted: &WantedPlugins,
         plugin: &PluginName,

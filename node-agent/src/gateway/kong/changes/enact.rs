@@ -29,7 +29,7 @@ use crate::gateway::{EnactError, Progress, WantedPlugins};
 const EDIT_TRIES: usize = 3;
 
 impl Kong {
-    pub(crate) async fn enact_now(
+    pub(super) async fn enact_now(
         &self,
         wanted: &WantedPlugins,
         before: &WantedPlugins,
@@ -122,7 +122,7 @@ impl Kong {
         }
     }
 
-    pub(crate) async fn roll_back_now(
+    pub(super) async fn roll_back_now(
         &self,
         before: &WantedPlugins,
         progress: Progress<'_>,

@@ -17,7 +17,7 @@ impl Kong {
     /// Loads the current kong.conf: prepare, reload, prove.
     ///
     /// # Errors
-    /// As [`crate::gateway::Gateway::enact`]. After an error, the prefix stays prepared from the file, whatever runs.
+    /// As [`crate::gateway::Changes::enact`]. After an error, the prefix stays prepared from the file, whatever runs.
     pub async fn load(&self, environment: &Environment) -> Result<(), Failure> {
         let _one = self.changing.lock().await;
         self.ask_version().await?;

@@ -82,7 +82,7 @@ impl Kong {
     }
 
     /// Finishes the migrations of the proven releases: deletes what only earlier releases needed.
-    pub(crate) async fn finish_now(&self) -> Result<(), Failure> {
+    pub(super) async fn finish_now(&self) -> Result<(), Failure> {
         let memory = self.record.memory();
         let rests = self.migrating.lock().hindrance.as_ref().is_some_and(|(at, _)| at.elapsed() < RETRY);
         let is_due = memory.migrating && memory.pending.is_none() && !rests;

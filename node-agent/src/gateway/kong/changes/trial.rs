@@ -52,7 +52,7 @@ impl Kong {
     }
 
     /// Loads the list of `wanted` in a scratch Kong, which also validates the `stored` entities if it is started.
-    pub(crate) async fn tried(
+    pub(super) async fn tried(
         &self,
         wanted: &WantedPlugins,
         how: Preflight,
@@ -109,7 +109,7 @@ impl Kong {
     /// that kong.conf does not have. Those came from Kong's start environment, like `own`.
     ///
     /// # Errors
-    /// As [`crate::gateway::Gateway::preflight`].
+    /// As [`crate::gateway::Changes::preflight`].
     pub async fn test_load(&self, wanted: &WantedPlugins, own: &Environment) -> Result<(), Failure> {
         let dialect = self.ask_version().await?;
         let conf = self.conf()?;

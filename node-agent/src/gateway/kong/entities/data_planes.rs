@@ -35,7 +35,7 @@ impl Kong {
     }
 
     /// Records on disk what the data planes run, so that a restarted agent still knows it.
-    pub(crate) async fn record_planes(&self) -> Result<(), Failure> {
+    pub(super) async fn record_planes(&self) -> Result<(), Failure> {
         let _one = self.following.recording.lock().await;
         let (planes, known) = (self.data_planes().await?, self.followers());
         if planes.iter().all(|plane| known.is_unmoved(plane)) {
@@ -48,7 +48,7 @@ impl Kong {
             .map_err(|e| Failure::new(Code::STATE_NOT_WRITTEN, format!("{}: {e}", path.display())))
     }
 
-    pub(crate) async fn planes_behind(&self) -> Result<Vec<LatePlane>, Failure> {
+    pub(super) async fn planes_behind(&self) -> Result<Vec<LatePlane>, Failure> {
         let planes = self.data_planes().await?;
         if planes.is_empty() {
             return Ok(Vec::new());

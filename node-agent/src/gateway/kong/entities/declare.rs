@@ -1,4 +1,4 @@
-//! Writes kctl's plugin configurations into the declarative configuration of a node without a database.
+//! Reads plugin configurations for a comparison, and writes kctl's into the declarative file of a node without a database.
 //!
 //! Applies, undos, healing and removals all pass [`Kong::checked_edit`].
 //!
@@ -6,15 +6,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
+use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::exchange::{KongSnapshot, Needs};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongRole};
 
 use super::posted;
+use crate::gateway::Configurations;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::entities::declarative_file::DeclarativeFile;
 use crate::gateway::entities::declarative_plugins::{INVALID, invalid};
@@ -54,7 +58,7 @@ impl Kong {
     }
 
     /// The file that Kong loads at its next start.
-    pub(crate) fn declarative_file(&self) -> Result<PathBuf, Failure> {
+    fn declarative_file(&self) -> Result<PathBuf, Failure> {
         self.declared_file(&self.armed()?).ok_or_else(|| {
             let message = "this node has no declarative_config file, so Kong would lose the configurations at its next start";
             Failure::new(Code::CONFIG_UNSUPPORTED, message)
@@ -63,7 +67,7 @@ impl Kong {
 
     /// The file and its new text, once it is proven that only what `edit` names changes, in the file and in Kong. `None`:
     /// the text stays the same, and Kong does not differ from it.
-    pub(crate) async fn checked_edit(
+    async fn checked_edit(
         &self,
         edit: &Edit,
         differs: bool,
@@ -80,13 +84,36 @@ impl Kong {
         let text = edited.map_err(|why| invalid(file.place(), why))?;
         Ok(Some((file, text)))
     }
+}
 
-    /// Changes the running Kong and the file. Returns the entries that Kong rejects, by id; then nothing was changed.
-    pub(crate) async fn declare_all(
-        &self,
-        edit: &Edit,
-        differs: bool,
-    ) -> Result<BTreeMap<String, Failure>, Failure> {
+#[async_trait]
+impl Configurations for Kong {
+    async fn configuration(&self, needs: &Needs) -> Result<KongSnapshot, Failure> {
+        self.ask_version().await?;
+        let declarative = self.armed()?.database() == "off";
+        Ok(KongSnapshot { declarative, ..self.entities_api()?.configuration(needs).await? })
+    }
+
+    async fn configuration_digest(&self) -> Result<u64, Failure> {
+        let entities = self.entities_api()?.configuration_digest().await?;
+        if self.armed()?.database() != "off" {
+            return Ok(entities);
+        }
+        let mut hasher = DefaultHasher::new();
+        std::fs::read(self.declarative_file()?).unwrap_or_default().hash(&mut hasher);
+        Ok(entities.wrapping_add(hasher.finish()))
+    }
+
+    async fn validate(&self, body: &serde_json::Value) -> Result<BTreeMap<String, String>, Failure> {
+        self.entities_api()?.validate(body).await
+    }
+
+    async fn can_declare(&self, edit: &Edit) -> Result<(), Failure> {
+        self.checked_edit(edit, true).await.map(drop)
+    }
+
+    async fn declare(&self, edit: &Edit, differs: bool) -> Result<BTreeMap<String, Failure>, Failure> {
+        let _one = self.changing.lock().await;
         let Some((file, text)) = self.checked_edit(edit, differs).await? else { return Ok(BTreeMap::new()) };
         let staged = (text != file.text).then(|| file.stage(&text)).transpose()?;
 

@@ -70,7 +70,7 @@ impl Kong {
         Ok(text.or_else(|| armed.get(DECLARED_STRING).map(str::to_owned)))
     }
 
-    pub(crate) async fn check_detach(
+    pub(super) async fn check_detach(
         &self,
         plugin: &PluginName,
         found: &[Entity],

@@ -36,7 +36,7 @@ fn limits(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
 }
 
 impl Kong {
-    pub(crate) async fn observed(&self) -> KongObservation {
+    pub(super) async fn observed(&self) -> KongObservation {
         let mut seen = KongObservation::default();
         match self.ask_version().await {
             Ok(dialect) => (seen.limits, seen.dialect) = (limits(&dialect, self.restarts()), dialect),

@@ -121,7 +121,7 @@ impl Readings {
 }
 
 impl Kong {
-    pub(crate) async fn read_gauges_now(&self, pace: Pace) {
+    pub(super) async fn read_gauges_now(&self, pace: Pace) {
         let is_due = |last: &Readings| {
             pace != Pace::Idle
                 || !last.are_logged

@@ -9,7 +9,7 @@ use crate::gateway::kong::Kong;
 
 impl Kong {
     /// `None` if the node has no HTTP proxy, or no routes yet.
-    pub(crate) async fn probed(&self, probe: &Probe) -> Option<Result<(), String>> {
+    pub(super) async fn probed(&self, probe: &Probe) -> Option<Result<(), String>> {
         let armed = self.armed().ok()?;
         if self.is_posted(&armed) && self.awaits_config(self.readiness(&armed).await.as_ref()) {
             return None;

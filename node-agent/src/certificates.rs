@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use crate::config::{Config, TlsFiles};
 use crate::leader::TIMEOUTS;
-use crate::session::members::Members;
+use crate::members::Members;
 
 /// In the state directory.
 const FILE: &str = "certificates";

@@ -22,22 +22,13 @@ use crate::gateway::{Gateway, KongObservation, kong};
 use crate::goodbye::{self, Ending};
 use crate::leader::{CurrentMember, LeaderClient};
 use crate::ledger::Ledger;
+use crate::members::Members;
 use crate::packages::Packages;
-use crate::session::members::Members;
 use crate::session::{Downloads, Identity, Session};
-use crate::{boot_gate, container};
+use crate::{DAEMON, boot_gate, container};
 
 /// Capacity for specs between the stream and the loop. Only the newest matters.
 const SPECS: usize = 16;
-
-/// Name and command line of the daemon.
-pub const DAEMON: Daemon = Daemon {
-    name: "kctl-node-agent",
-    about: "The agent beside one Kong",
-    config_env: "KCTL_AGENT_CONFIG",
-    log: "info,h2=warn,tower=warn,hyper=warn",
-    threads: 0,
-};
 
 /// A command beside the daemon: its name, its command line, and the function that runs it.
 type Verb = (&'static str, fn(Daemon) -> Command, fn(Daemon, Vec<OsString>) -> ExitCode);

@@ -24,6 +24,7 @@ use crate::config::Config;
 use crate::durable;
 use crate::gateway::WantedPlugins;
 use crate::next_start::NextStart;
+use crate::reconcile::DrainState;
 
 /// How many numbers for generation directories are reserved with one write.
 const GENERATIONS: u64 = 12;
@@ -61,16 +62,6 @@ pub struct LedgerState {
     /// them too, as they would have at the start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_over: bool,
-}
-
-/// Whether the node is in its load balancer, according to the hooks that succeeded.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DrainState {
-    #[default]
-    In,
-    /// A hook failed, or was interrupted.
-    Unsure,
-    Out,
 }
 
 impl LedgerState {

@@ -28,6 +28,7 @@ pub mod goodbye;
 pub mod hooks;
 pub mod leader;
 pub mod ledger;
+pub mod members;
 pub mod next_start;
 pub mod packages;
 pub mod reconcile;
@@ -38,4 +39,15 @@ pub mod status;
 mod test_spec;
 pub mod traffic;
 
-pub use entry::{DAEMON, main};
+use kctl_net::daemon::Daemon;
+
+pub use entry::main;
+
+/// Name and command line of the daemon.
+pub const DAEMON: Daemon = Daemon {
+    name: "kctl-node-agent",
+    about: "The agent beside one Kong",
+    config_env: "KCTL_AGENT_CONFIG",
+    log: "info,h2=warn,tower=warn,hyper=warn",
+    threads: 0,
+};

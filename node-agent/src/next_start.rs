@@ -6,15 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, Grant, KongState, NodeSpec, PluginSpec};
+use kctl_shared::spec::{Grant, NodeSpec, PluginSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::attempts::Attempts;
 use crate::gateway::WantedPlugins;
-use crate::reconcile::{NodeObservation, undone};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NextStart {
@@ -64,6 +62,10 @@ impl NextStart {
         self.awaited.clear();
     }
 
+    pub fn last_arranged(&self, plugin: &PluginName) -> Option<Digest> {
+        self.arranged.get(plugin).copied()
+    }
+
     pub fn awaits(&self, plugin: &PluginName) -> bool {
         self.awaited.contains(plugin)
     }
@@ -71,29 +73,4 @@ impl NextStart {
     pub fn is_awaited(&self) -> bool {
         !self.awaited.is_empty()
     }
-}
-
-/// Why the agent can do no more for an arranged plugin, if so. `failed`: it gave up on the present grant.
-pub fn waiting(
-    plugin: &PluginName,
-    spec: &PluginSpec,
-    observed: &NodeObservation,
-    failed: bool,
-) -> Option<Failure> {
-    let (release, enabled) = (observed.proven.listed.get(plugin)?, spec.enabled.as_ref()?);
-    let (next, version) = (&observed.next_start, &release.version);
-    if !release.is(enabled) {
-        let is_kept = failed && next.arranged.get(plugin) == Some(&release.digest);
-        let message = || format!("the node keeps {version}, because {} does not load there", enabled.version);
-        return is_kept.then(|| Failure::new(Code::FIX_KEPT, message()));
-    }
-
-    let is_down = observed.kong.facts.state == KongState::Down;
-    let is_in_place = is_down && next.awaits(plugin) && !undone(observed).any(|name| name == plugin);
-    is_in_place.then(|| {
-        Failure::new(
-            Code::AWAITS_START,
-            format!("Kong is not running; {version} is in place for its next start"),
-        )
-    })
 }

@@ -22,12 +22,11 @@ use kctl_shared::spec::{
     Failure, FoundPlugin, Grant, KongState, NodeSpec, Placement, PluginSpec, ReleaseRef,
 };
 use kctl_shared::time::Timestamp;
+use serde::{Deserialize, Serialize};
 
 use crate::action::Action;
 use crate::attempts::Attempts;
-use crate::gateway::Preflight;
-use crate::gateway::{KongObservation, WantedPlugins};
-use crate::ledger::DrainState;
+use crate::gateway::{KongObservation, Preflight, WantedPlugins};
 use crate::next_start::NextStart;
 use companions::Choice;
 pub use companions::Conflicts;
@@ -76,6 +75,16 @@ impl NodeObservation {
     fn has_stored(&self, plugin: &PluginName, release: &ReleaseRef) -> bool {
         self.stored.get(plugin).is_some_and(|stored| stored.contains(&release.placement()))
     }
+}
+
+/// Whether the node is in its load balancer, according to the hooks that succeeded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DrainState {
+    #[default]
+    In,
+    /// A hook failed, or was interrupted.
+    Unsure,
+    Out,
 }
 
 /// Settings from the node's own configuration that control how the agent works.

@@ -1,7 +1,6 @@
 //! The stream to the control plane: finds the leader, sends it the node's status, and passes its specs to the agent.
 
 mod downloads;
-pub mod members;
 mod search;
 
 use std::sync::Arc;
@@ -32,10 +31,10 @@ use crate::entities::configs;
 use crate::entities::references::References;
 use crate::leader::{CurrentMember, TIMEOUTS};
 use crate::ledger::LedgerState;
+use crate::members::Members;
 use crate::packages::Packages;
 pub(crate) use downloads::DownloadBuffer;
 pub use downloads::Downloads;
-use members::Members;
 use search::MemberSearch;
 
 /// How many missing acknowledgements make the agent try another member.

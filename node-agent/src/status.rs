@@ -13,9 +13,7 @@ use kctl_shared::spec::{
 };
 
 use crate::attempts::Attempts;
-use crate::ledger::DrainState;
-use crate::next_start;
-use crate::reconcile::{self, NodeObservation};
+use crate::reconcile::{self, DrainState, NodeObservation};
 
 /// The report for `spec`; `doing` is the step in progress and its plugins.
 pub fn compose(
@@ -189,7 +187,7 @@ fn plugin_status(
             KongState::Running | KongState::Unknown => {}
         }
     }
-    let waiting = next_start::waiting(plugin, wanted, observed, failure.is_some()).or(waiting);
+    let waiting = waiting_for_start(plugin, wanted, observed, failure.is_some()).or(waiting);
 
     let word = match (&failure, stage) {
         (Some(_), _) => StepWord::Failed,
@@ -205,9 +203,9 @@ fn plugin_status(
         grant: wanted.grant,
         stage,
         // A plugin that Kong runs without a proof must not count as removed either.
-        loaded: proven
-            .cloned()
-            .or_else(|| (running && seen && wanted.enabled.is_none()).then(|| unknown(wanted)).flatten()),
+        loaded: proven.cloned().or_else(|| {
+            (running && seen && wanted.enabled.is_none()).then(|| wanted.staged.first().cloned()).flatten()
+        }),
         staged,
         preflighted: wanted
             .preflight
@@ -221,8 +219,30 @@ fn plugin_status(
     }
 }
 
-fn unknown(wanted: &PluginSpec) -> Option<ReleaseRef> {
-    wanted.staged.iter().next().cloned()
+/// Why the agent can do no more for an arranged plugin, if so. `failed`: it gave up on the present grant.
+fn waiting_for_start(
+    plugin: &PluginName,
+    spec: &PluginSpec,
+    observed: &NodeObservation,
+    failed: bool,
+) -> Option<Failure> {
+    let (release, enabled) = (observed.proven.listed.get(plugin)?, spec.enabled.as_ref()?);
+    let (next, version) = (&observed.next_start, &release.version);
+    if !release.is(enabled) {
+        let is_kept = failed && next.last_arranged(plugin) == Some(release.digest);
+        let message = || format!("the node keeps {version}, because {} does not load there", enabled.version);
+        return is_kept.then(|| Failure::new(Code::FIX_KEPT, message()));
+    }
+
+    let is_down = observed.kong.facts.state == KongState::Down;
+    let is_in_place =
+        is_down && next.awaits(plugin) && !reconcile::undone(observed).any(|name| name == plugin);
+    is_in_place.then(|| {
+        Failure::new(
+            Code::AWAITS_START,
+            format!("Kong is not running; {version} is in place for its next start"),
+        )
+    })
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use kctl_shared::spec::{Failure, Grant};
 
 use super::Agent;
 use crate::hooks::{Hook, Hooks};
-use crate::ledger::DrainState;
+use crate::reconcile::DrainState;
 
 /// Pause before a failed hook runs again.
 const REST: Duration = Duration::from_secs(5);

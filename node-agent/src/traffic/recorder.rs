@@ -14,8 +14,7 @@ use super::activity::Activity;
 use super::tally::Tally;
 use super::workers::{Releases, Workers};
 use crate::gateway::{Pace, TrafficSample, UncaughtError};
-use crate::ledger::DrainState;
-use crate::reconcile::NodeObservation;
+use crate::reconcile::{DrainState, NodeObservation};
 
 /// After so many milliseconds without a request, an error or a crash, the timeline has no news.
 const QUIET_MS: u64 = 15_000;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kctl_node_agent::action::Action;
 use kctl_node_agent::gateway::WantedPlugins;
-use kctl_node_agent::ledger::{DrainState, LedgerState};
-use kctl_node_agent::reconcile::{AgentPolicy, NodeObservation, reconcile};
+use kctl_node_agent::ledger::LedgerState;
+use kctl_node_agent::reconcile::{AgentPolicy, DrainState, NodeObservation, reconcile};
 use kctl_node_agent::status;
 use kctl_shared::codes::Code;
 use kctl_shared::name::{NodeId, PluginName};

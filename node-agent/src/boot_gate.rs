@@ -271,7 +271,8 @@ fn is_released(record: &LedgerState) -> bool {
     record.spec.as_ref().is_some_and(|spec| spec.released)
 }
 
-fn fault(failure: Failure) -> Fault {
+/// The failure, with a hint to look its code up.
+pub(crate) fn fault(failure: Failure) -> Fault {
     let hint = format!("kctl explain {}", failure.code);
     Fault::new(failure.code, failure.message).hint(hint)
 }

@@ -6,11 +6,12 @@ mod names;
 use std::path::Path;
 
 use kctl_conf_editor::dialect::{Dialect, Grammar, YmlKey};
-use kctl_conf_editor::kong_conf::{ConfChange, ConfError, ManagedLuaPath, NoKongConf};
+use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath, NoKongConf};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_node_agent::gateway::conf::file::ConfFile;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::spec::Failure;
 use serde::Serialize;
 
 use crate::cli::{ConfCommand, ConfEditArgs, ConfFileArgs};
@@ -71,7 +72,7 @@ fn get(printer: &Printer, args: &ConfFileArgs) -> Outcome {
 fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
     let (args, dry_run) = (&edit.file, edit.dry_run);
     let grammar = grammar(args)?;
-    let failed = |e: ConfError| fault(e, &args.conf);
+    let failed = |e: Failure| fault(e, &args.conf);
     let verb = if change.remove.is_empty() { "add" } else { "remove" };
     let file = read(args, grammar, &format!("{verb} {}", edit.names.join(" ")))?;
     ignored_lines::refuse(args, &file.conf, key(grammar))?;
@@ -166,7 +167,7 @@ fn flags(args: &ConfFileArgs) -> String {
     format!("--conf {}{version}", args.conf.display())
 }
 
-fn fault(error: ConfError, conf: &Path) -> CliError {
+fn fault(error: Failure, conf: &Path) -> CliError {
     let file = error.code.as_str().starts_with("CONF_")
         && !matches!(error.code, Code::CONF_EDIT_UNSAFE | Code::CONF_YAML_UNSAFE);
     let conf = conf.display();

@@ -42,25 +42,6 @@ pub const DEFAULT_LUA_PATH: &str = "./?.lua;./?/init.lua;";
 /// and removing the last name could not restore the original file.
 pub(super) const MARK: &str = "# added by kctl";
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{code}: {message}")]
-pub struct ConfError {
-    pub code: Code,
-    pub message: String,
-}
-
-impl ConfError {
-    pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
-    }
-}
-
-impl From<ConfError> for Failure {
-    fn from(error: ConfError) -> Self {
-        Self::new(error.code, error.message)
-    }
-}
-
 /// A change of the file. Names in neither set stay.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfChange {
@@ -85,13 +66,13 @@ impl KongConf {
     ///
     /// # Errors
     /// As [`Self::parse_as`].
-    pub fn parse(text: &[u8]) -> Result<Self, ConfError> {
+    pub fn parse(text: &[u8]) -> Result<Self, Failure> {
         Self::parse_as(text, Style::default())
     }
 
     /// # Errors
     /// `CONF_TOO_LARGE`; `CONF_UNPARSABLE` when Kong cannot read the file either.
-    pub fn parse_as(text: &[u8], style: Style) -> Result<Self, ConfError> {
+    pub fn parse_as(text: &[u8], style: Style) -> Result<Self, Failure> {
         if text.len() > MAX_BYTES {
             return Err(too_large());
         }
@@ -125,7 +106,7 @@ impl KongConf {
     ///
     /// # Errors
     /// `UNMANAGED_VALUE` when the text does not say what the list is (a vault reference, a number).
-    pub fn plugins(&self) -> Result<Vec<String>, ConfError> {
+    pub fn plugins(&self) -> Result<Vec<String>, Failure> {
         directive::names(self)
     }
 
@@ -172,7 +153,7 @@ impl KongConf {
     ///
     /// # Errors
     /// `UNMANAGED_VALUE` if Kong would not read `value` from that line.
-    pub fn with_value(&self, key: &str, value: &str) -> Result<Self, ConfError> {
+    pub fn with_value(&self, key: &str, value: &str) -> Result<Self, Failure> {
         let at = self.parsed.insert_before.unwrap_or(self.text.len());
         let before: &[u8] = if at == 0 || self.text[at - 1] == b'\n' { b"" } else { b"\n" };
         let line = [before, key.as_bytes(), b" = ", &grammar::escape(value.as_bytes()), b"\n"].concat();
@@ -185,7 +166,7 @@ impl KongConf {
     /// # Errors
     /// `NGINX_CONFLICT`, `UNMANAGED_VALUE`, `PLUGINS_OFF`, `PLUGINS_EMPTY`, `PLUGINS_QUOTED`, `PLUGINS_MALFORMED`,
     /// `PLUGINS_WOULD_BE_EMPTY`, `LUA_DIR_UNUSABLE`, `CONF_EDIT_UNSAFE`. In each case, the owner must edit the file.
-    pub fn edit(&self, change: &ConfChange, ours: &ManagedLuaPath) -> Result<Vec<u8>, ConfError> {
+    pub fn edit(&self, change: &ConfChange, ours: &ManagedLuaPath) -> Result<Vec<u8>, Failure> {
         let expected = directive::expected(self, change)?;
         let listed = directive::edit(self, change)?;
         let mut edited = listed.again(lua_path::edit(&listed, change.generation.as_deref(), ours)?)?;
@@ -216,7 +197,7 @@ impl KongConf {
             || !path_kept
             || edited.generation(ours) != change.generation
         {
-            return Err(ConfError::new(
+            return Err(Failure::new(
                 Code::CONF_EDIT_UNSAFE,
                 format!(
                     "the `{}` or `lua_package_path` line is written in a way that cannot be changed safely; write it on one line, \
@@ -229,7 +210,7 @@ impl KongConf {
     }
 
     /// Reads another text in the same style.
-    fn again(&self, text: Vec<u8>) -> Result<Self, ConfError> {
+    fn again(&self, text: Vec<u8>) -> Result<Self, Failure> {
         Self::parse_as(&text, self.style)
     }
 
@@ -327,16 +308,16 @@ fn has_reference(value: &[u8]) -> bool {
     value.windows(9).any(|w| w == b"{vault://")
 }
 
-fn unmanaged(key: &str) -> ConfError {
+fn unmanaged(key: &str) -> Failure {
     let message = format!(
         "kctl cannot edit `{key}`, because its value is not plain text (a vault reference, a number, a `#` that this Kong misreads, \
          or a section of that name); change it by hand"
     );
-    ConfError::new(Code::UNMANAGED_VALUE, message)
+    Failure::new(Code::UNMANAGED_VALUE, message)
 }
 
-pub fn too_large() -> ConfError {
-    ConfError::new(
+pub fn too_large() -> Failure {
+    Failure::new(
         Code::CONF_TOO_LARGE,
         format!("the file is larger than {MAX_BYTES} bytes, so it is no kong.conf; check the path"),
     )

@@ -13,9 +13,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
 use serde_norway::{Mapping, Value};
 
-use super::kong_conf::{ConfChange, ConfError, MARK, MAX_BYTES, ManagedLuaPath, too_large};
+use super::kong_conf::{ConfChange, MARK, MAX_BYTES, ManagedLuaPath, too_large};
 use crate::dialect::YmlKey;
 use lines::ListNotation;
 
@@ -30,16 +31,16 @@ pub struct KongYml {
 impl KongYml {
     /// # Errors
     /// `CONF_TOO_LARGE`, `CONF_UNPARSABLE`; `CONF_YAML_UNSAFE` for notations that cannot be edited line by line.
-    pub fn parse(text: &[u8], key: YmlKey) -> Result<Self, ConfError> {
+    pub fn parse(text: &[u8], key: YmlKey) -> Result<Self, Failure> {
         if text.len() > MAX_BYTES {
             return Err(too_large());
         }
         let text = std::str::from_utf8(text).map_err(|_| {
-            ConfError::new(Code::CONF_UNPARSABLE, "the file is not UTF-8 text, which YAML requires")
+            Failure::new(Code::CONF_UNPARSABLE, "the file is not UTF-8 text, which YAML requires")
         })?;
         lines::check(text)?;
         let value: Value = serde_norway::from_str(text).map_err(|error| {
-            ConfError::new(Code::CONF_UNPARSABLE, format!("the file is not valid YAML: {error}"))
+            Failure::new(Code::CONF_UNPARSABLE, format!("the file is not valid YAML: {error}"))
         })?;
         let values = match value {
             Value::Mapping(values) => values,
@@ -63,7 +64,7 @@ impl KongYml {
     ///
     /// # Errors
     /// `UNMANAGED_VALUE` when the value is no list of names.
-    pub fn plugins(&self) -> Result<Vec<String>, ConfError> {
+    pub fn plugins(&self) -> Result<Vec<String>, Failure> {
         let mut names = match self.key {
             YmlKey::CustomPlugins => vec!["bundled".to_owned()],
             YmlKey::PluginsAvailable => Vec::new(),
@@ -73,12 +74,12 @@ impl KongYml {
     }
 
     /// Names in the list itself.
-    fn listed(&self) -> Result<Vec<String>, ConfError> {
+    fn listed(&self) -> Result<Vec<String>, Failure> {
         let key = self.key.as_str();
         let unmanaged = || {
             let message =
                 format!("the value of `{key}` must be a list of names; write one `- name` per line");
-            ConfError::new(Code::UNMANAGED_VALUE, message)
+            Failure::new(Code::UNMANAGED_VALUE, message)
         };
         match self.values.get(key) {
             None | Some(Value::Null) => Ok(Vec::new()),
@@ -108,7 +109,7 @@ impl KongYml {
     ///
     /// # Errors
     /// `UNMANAGED_VALUE`, `CONF_YAML_UNSAFE`, `LUA_DIR_UNUSABLE`, `LUA_PATH_NOT_FOUND`.
-    pub fn edit(&self, change: &ConfChange, ours: &ManagedLuaPath) -> Result<Vec<u8>, ConfError> {
+    pub fn edit(&self, change: &ConfChange, ours: &ManagedLuaPath) -> Result<Vec<u8>, Failure> {
         let listed = self.again(self.with_names(change)?)?;
         let edited = listed.again(nginx::edit(&listed.text, change.generation.as_deref(), ours)?)?;
         let expected: BTreeSet<String> = {
@@ -136,7 +137,7 @@ impl KongYml {
         Ok(edited.text.into_bytes())
     }
 
-    fn with_names(&self, change: &ConfChange) -> Result<String, ConfError> {
+    fn with_names(&self, change: &ConfChange) -> Result<String, Failure> {
         if change.add.is_empty() && change.remove.is_empty() {
             return Ok(self.text.clone());
         }
@@ -160,13 +161,13 @@ impl KongYml {
         Ok(items::edit(&self.text, self.key.as_str(), &place, &add, &change.remove))
     }
 
-    fn again(&self, text: impl Into<String>) -> Result<Self, ConfError> {
+    fn again(&self, text: impl Into<String>) -> Result<Self, Failure> {
         Self::parse(text.into().as_bytes(), self.key)
             .map_err(|_| unsafe_yaml("the file could not be read after the edit"))
     }
 }
 
-fn unsafe_yaml(why: &str) -> ConfError {
+fn unsafe_yaml(why: &str) -> Failure {
     let message = format!("{why}; edit the file by hand, or write the list with one `- name` per line");
-    ConfError::new(Code::CONF_YAML_UNSAFE, message)
+    Failure::new(Code::CONF_YAML_UNSAFE, message)
 }

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use kctl_shared::nginx::NginxSetting;
+use kctl_shared::spec::Failure;
 
-use super::kong_conf::{ConfChange, ConfError, KongConf, ManagedLuaPath};
+use super::kong_conf::{ConfChange, KongConf, ManagedLuaPath};
 use super::kong_yml::KongYml;
 use crate::dialect::Grammar;
 
@@ -18,7 +19,7 @@ pub enum NodeConf {
 impl NodeConf {
     /// # Errors
     /// `CONF_TOO_LARGE`, `CONF_UNPARSABLE`, `CONF_YAML_UNSAFE`.
-    pub fn parse(text: &[u8], grammar: Grammar) -> Result<Self, ConfError> {
+    pub fn parse(text: &[u8], grammar: Grammar) -> Result<Self, Failure> {
         Ok(match grammar {
             Grammar::Conf(style) => Self::Conf(KongConf::parse_as(text, style)?),
             Grammar::Yml(key) => Self::Yml(KongYml::parse(text, key)?),
@@ -53,7 +54,7 @@ impl NodeConf {
     ///
     /// # Errors
     /// `UNMANAGED_VALUE`.
-    pub fn plugins(&self) -> Result<Vec<String>, ConfError> {
+    pub fn plugins(&self) -> Result<Vec<String>, Failure> {
         match self {
             Self::Conf(conf) => conf.plugins(),
             Self::Yml(yml) => yml.plugins(),
@@ -104,7 +105,7 @@ impl NodeConf {
     ///
     /// # Errors
     /// As [`KongConf::edit`] and [`KongYml::edit`].
-    pub fn edit(&self, change: &ConfChange, ours: &ManagedLuaPath) -> Result<Vec<u8>, ConfError> {
+    pub fn edit(&self, change: &ConfChange, ours: &ManagedLuaPath) -> Result<Vec<u8>, Failure> {
         match self {
             Self::Conf(conf) => conf.edit(change, ours),
             // Callers check the version before they ask for nginx settings.

@@ -16,7 +16,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::{Dialect, Grammar};
-use kctl_conf_editor::kong_conf::ConfError;
 use kctl_node_agent::durable;
 use kctl_node_agent::gateway::admin_api::AdminApi;
 use kctl_node_agent::gateway::conf::file::ConfFile;
@@ -64,7 +63,7 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
     facts.environment = start_environment::of(tree.as_ref());
     facts.conf = Some(match &settings {
         Ok(settings) => Ok(conf(settings, env.as_ref().ok(), place, dialect.grammar)),
-        Err(error) => Err(error.clone().into()),
+        Err(error) => Err(error.clone()),
     });
     facts.armed = Some(env.as_ref().map(|env| armed(env, &facts)).map_err(Clone::clone));
     facts.disk = disk(&facts.prefix, &facts.processes, tree.is_some());
@@ -116,12 +115,12 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
 }
 
 /// The configuration that the next reload loads.
-pub(super) fn armed_env(file: Result<&ConfFile, &ConfError>, facts: &Facts) -> Result<KongEnv, Failure> {
+pub(super) fn armed_env(file: Result<&ConfFile, &Failure>, facts: &Facts) -> Result<KongEnv, Failure> {
     match (facts.dialect.armed, file) {
         (Some(_), _) => KongEnv::read(&facts.prefix, &facts.dialect),
         // nginx reads the node's own file.
         (None, Ok(file)) => KongEnv::of(file, &facts.prefix, facts.dialect.clone()),
-        (None, Err(error)) => Err(error.clone().into()),
+        (None, Err(error)) => Err(error.clone()),
     }
 }
 
@@ -143,7 +142,7 @@ fn conf(settings: &Settings, env: Option<&KongEnv>, place: &KongLocation, gramma
     };
     Conf {
         lines,
-        unmanaged: names.as_ref().err().map(|e| e.clone().into()),
+        unmanaged: names.as_ref().err().cloned(),
         names: names.unwrap_or_default(),
         lua_path,
         text: file.conf.as_conf().cloned(),

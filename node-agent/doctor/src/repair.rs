@@ -177,7 +177,7 @@ impl<'a> Repairer<'a> {
         if change.add.is_empty() && change.remove.is_empty() {
             return Ok(text);
         }
-        Ok(edited.edit(&change, &self.ours)?)
+        edited.edit(&change, &self.ours)
     }
 
     /// Corrects mistakes that only appear after a correction, such as quotation marks after a misspelt key. The file
@@ -191,7 +191,7 @@ impl<'a> Repairer<'a> {
                 lines: lines::scan(&text),
                 values: read.to_map(),
                 text: read.as_conf().cloned(),
-                unmanaged: names.as_ref().err().map(|e| e.clone().into()),
+                unmanaged: names.as_ref().err().cloned(),
                 names: names.unwrap_or_default(),
                 ..conf.clone()
             };
@@ -286,8 +286,7 @@ impl<'a> Repairer<'a> {
         }
 
         let back = ConfFile::read(&self.place.conf, self.facts.dialect.grammar)
-            .map_err(Failure::from)
-            .and_then(|now| now.replace_keeping(&self.file.text, &backups).map_err(Failure::from));
+            .and_then(|now| now.replace_keeping(&self.file.text, &backups));
         let back = match back {
             // After a failed restart no Kong runs.
             Ok(()) if self.facts.dialect.takes == ReloadMethod::Restart => {

@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kctl_conf_editor::kong_conf::{ConfError, KongConf};
+use kctl_conf_editor::kong_conf::KongConf;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::nginx::NginxSetting;
 
+use crate::boot_gate::fault;
 use crate::gateway::conf::effective;
 use crate::gateway::installation::locate;
 use crate::gateway::process::start_environment::Variables;
@@ -118,11 +119,6 @@ fn read(path: &Path) -> Result<Vec<u8>, Fault> {
         Fault::new(code, format!("cannot read {}: {error}", path.display()))
             .hint("mount the file so that the container's user can read it")
     })
-}
-
-fn fault(error: ConfError) -> Fault {
-    let hint = format!("kctl explain {}", error.code);
-    Fault::new(error.code, error.message).hint(hint)
 }
 
 #[cfg(test)]

@@ -186,7 +186,7 @@ impl Kong {
         let (path, grammar) = (&self.config.conf, self.dialect().grammar);
         // Only a file at a default path may be missing. Any other path was configured and would be wrong.
         let read = if locate::is_usual(path) { ConfFile::read_or_begin } else { ConfFile::read };
-        Ok(read(path, grammar)?)
+        read(path, grammar)
     }
 
     /// The configuration that the next HUP loads. If a killed `prepare` left none, the copy of the former one.
@@ -259,7 +259,7 @@ impl Kong {
             );
             return Err(Failure::new(Code::NGINX_UNSUPPORTED, message));
         }
-        Ok(conf.conf.edit(change, &self.ours)?)
+        conf.conf.edit(change, &self.ours)
     }
 
     /// nginx settings that kctl manages: wanted now, proven before, or in one of kctl's lines.

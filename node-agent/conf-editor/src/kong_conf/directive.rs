@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
 
 use super::grammar::{self, Entry};
 use super::style::{CUSTOM, Lists, PLUGINS};
-use super::{ConfChange, ConfError, KongConf, unmanaged};
+use super::{ConfChange, KongConf, unmanaged};
 
 /// A name with its place in the joined line.
 struct Token {
@@ -46,7 +47,7 @@ fn effective(key: &str, tokens: &[Token]) -> Vec<String> {
     }
 }
 
-fn names_in(conf: &KongConf, key: &str) -> Result<Vec<String>, ConfError> {
+fn names_in(conf: &KongConf, key: &str) -> Result<Vec<String>, Failure> {
     if !conf.is_managed(key) {
         return Err(unmanaged(key));
     }
@@ -57,7 +58,7 @@ fn names_in(conf: &KongConf, key: &str) -> Result<Vec<String>, ConfError> {
     })
 }
 
-pub(super) fn names(conf: &KongConf) -> Result<Vec<String>, ConfError> {
+pub(super) fn names(conf: &KongConf) -> Result<Vec<String>, Failure> {
     let mut names: Vec<String> = match conf.style.lists {
         Lists::Custom => vec!["bundled".into()],
         Lists::Plugins | Lists::PluginsAndCustom => Vec::new(),
@@ -69,7 +70,7 @@ pub(super) fn names(conf: &KongConf) -> Result<Vec<String>, ConfError> {
 }
 
 /// The names that must be listed after the edit.
-pub(super) fn expected(conf: &KongConf, change: &ConfChange) -> Result<BTreeSet<String>, ConfError> {
+pub(super) fn expected(conf: &KongConf, change: &ConfChange) -> Result<BTreeSet<String>, Failure> {
     if change.add.is_empty() && change.remove.is_empty() {
         return Ok(names(conf).unwrap_or_default().into_iter().collect());
     }
@@ -80,7 +81,7 @@ pub(super) fn expected(conf: &KongConf, change: &ConfChange) -> Result<BTreeSet<
 }
 
 /// Removes names from every key that lists plugins, and adds names to the one that is not deprecated.
-pub(super) fn edit(conf: &KongConf, change: &ConfChange) -> Result<KongConf, ConfError> {
+pub(super) fn edit(conf: &KongConf, change: &ConfChange) -> Result<KongConf, Failure> {
     let listed: BTreeSet<String> = names(conf).unwrap_or_default().into_iter().collect();
     let add: BTreeSet<&str> =
         change.add.iter().map(String::as_str).filter(|name| !listed.contains(*name)).collect();
@@ -103,7 +104,7 @@ fn edit_key(
     key: &'static str,
     add: &BTreeSet<&str>,
     remove: &BTreeSet<String>,
-) -> Result<Vec<u8>, ConfError> {
+) -> Result<Vec<u8>, Failure> {
     let added = add.iter().copied().collect::<Vec<_>>().join(",");
     let Some(entry) = conf.entry(key) else {
         let bundled = key == PLUGINS && !remove.contains("bundled");
@@ -164,16 +165,16 @@ fn edit_key(
 }
 
 /// Returns an error when the edit would change the meaning of the line beyond the requested names.
-fn refuse(key: &str, tokens: &[Token], kept: &[usize], adding: bool) -> Result<(), ConfError> {
+fn refuse(key: &str, tokens: &[Token], kept: &[usize], adding: bool) -> Result<(), Failure> {
     let first_kept = kept.first().map(|i| tokens[*i].name.as_str());
     if key == PLUGINS {
         if effective(key, tokens).is_empty() && adding {
             return Err(match tokens.first() {
-                Some(token) if token.name == "off" => ConfError::new(
+                Some(token) if token.name == "off" => Failure::new(
                     Code::PLUGINS_OFF,
                     "`plugins` begins with `off`, so Kong loads no plugins; remove `off` first if you want to add some",
                 ),
-                _ => ConfError::new(
+                _ => Failure::new(
                     Code::PLUGINS_EMPTY,
                     "`plugins` is empty; write `bundled`, or delete the line, before you add plugins to it",
                 ),
@@ -181,7 +182,7 @@ fn refuse(key: &str, tokens: &[Token], kept: &[usize], adding: bool) -> Result<(
         }
         if first_kept == Some("off") && tokens[0].name != "off" {
             let message = "without the name before it, `off` would switch all plugins off; remove `off` from `plugins` first";
-            return Err(ConfError::new(Code::PLUGINS_OFF, message));
+            return Err(Failure::new(Code::PLUGINS_OFF, message));
         }
         if kept.is_empty() && !adding {
             return Err(would_be_empty());
@@ -190,7 +191,7 @@ fn refuse(key: &str, tokens: &[Token], kept: &[usize], adding: bool) -> Result<(
     Ok(())
 }
 
-fn would_be_empty() -> ConfError {
+fn would_be_empty() -> Failure {
     let message = "`plugins` would be empty, and Kong would load its bundled plugins; write the plugins that it should load, or `off`";
-    ConfError::new(Code::PLUGINS_WOULD_BE_EMPTY, message)
+    Failure::new(Code::PLUGINS_WOULD_BE_EMPTY, message)
 }

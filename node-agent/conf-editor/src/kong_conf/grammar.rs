@@ -9,8 +9,9 @@
 use std::ops::Range;
 
 use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
 
-use super::{Comments, ConfError};
+use super::Comments;
 
 /// Lua's `%s`: Rust's ASCII whitespace and the vertical tab.
 pub(super) fn is_space(byte: u8) -> bool {
@@ -130,7 +131,7 @@ pub(super) struct ParsedConf {
     pub insert_before: Option<usize>,
 }
 
-pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, ConfError> {
+pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, Failure> {
     let (lines, dangling) = lines(text);
     let mut parsed = ParsedConf { entries: Vec::new(), sections: Vec::new(), insert_before: None };
     for line in lines {
@@ -140,7 +141,7 @@ pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, ConfE
                 let number = text[..line.span.start].iter().filter(|b| **b == b'\n').count() + 1;
                 let message =
                     format!("line {number} begins with `[` but names no section; Kong cannot read the file");
-                ConfError::new(Code::CONF_UNPARSABLE, message)
+                Failure::new(Code::CONF_UNPARSABLE, message)
             })?;
             parsed.insert_before.get_or_insert(line.span.start);
             parsed.sections.push(name);

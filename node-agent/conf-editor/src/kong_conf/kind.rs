@@ -4,8 +4,7 @@
 use std::path::Path;
 
 use kctl_shared::codes::Code;
-
-use super::ConfError;
+use kctl_shared::spec::Failure;
 
 /// What a file is instead of a kong.conf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,14 +20,14 @@ impl NoKongConf {
         utf16(text).map(Self::Utf16).or_else(|| is_nginx(text).then_some(Self::Nginx))
     }
 
-    pub fn error(self, path: &Path) -> ConfError {
+    pub fn error(self, path: &Path) -> Failure {
         let path = path.display();
         match self {
-            Self::Utf16(_) => ConfError::new(
+            Self::Utf16(_) => Failure::new(
                 Code::CONF_UTF16,
                 format!("{path} is UTF-16 text, and Kong reads no settings from it; save it as UTF-8"),
             ),
-            Self::Nginx => ConfError::new(
+            Self::Nginx => Failure::new(
                 Code::CONF_IS_NGINX,
                 format!(
                     "{path} is an nginx configuration, which Kong writes itself; name the kong.conf that Kong is started with"

@@ -1,10 +1,11 @@
 //! Finds lists of plugins that Kong does not read as they were meant.
 
 use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
 
 use super::names::{is_quote, misread, names_meant};
 use super::style::PLUGINS;
-use super::{ConfError, KongConf, grammar};
+use super::{KongConf, grammar};
 
 /// A list in which Kong reads wrong names, with the names that were meant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,8 +110,8 @@ impl MisreadList {
         }
     }
 
-    pub fn error(&self) -> ConfError {
-        ConfError::new(self.code(), format!("{}; write `{}`", self.why(), self.line()))
+    pub fn error(&self) -> Failure {
+        Failure::new(self.code(), format!("{}; write `{}`", self.why(), self.line()))
     }
 }
 

@@ -4,8 +4,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
 
-use super::{ConfError, KongConf, grammar, is_usable_lua_dir, unmanaged};
+use super::{KongConf, grammar, is_usable_lua_dir, unmanaged};
 
 const KEY: &str = "lua_package_path";
 
@@ -51,13 +52,13 @@ impl ManagedLuaPath {
     ///
     /// # Errors
     /// `LUA_DIR_UNUSABLE`.
-    pub fn entries(&self, generation: &Path) -> Result<String, ConfError> {
+    pub fn entries(&self, generation: &Path) -> Result<String, Failure> {
         if generation.parent() != Some(&self.root) || !is_usable_lua_dir(generation) {
             let message = format!(
                 "{} cannot be used in `lua_package_path`; choose a Lua directory whose path has only letters, digits, `-`, `_`, `.` and `/`",
                 generation.display()
             );
-            return Err(ConfError::new(Code::LUA_DIR_UNUSABLE, message));
+            return Err(Failure::new(Code::LUA_DIR_UNUSABLE, message));
         }
         Ok(TEMPLATES.iter().map(|template| format!("{}{template};", generation.display())).collect())
     }
@@ -67,7 +68,7 @@ pub(super) fn edit(
     conf: &KongConf,
     generation: Option<&Path>,
     ours: &ManagedLuaPath,
-) -> Result<Vec<u8>, ConfError> {
+) -> Result<Vec<u8>, Failure> {
     let new = generation.map(|directory| ours.entries(directory)).transpose()?.unwrap_or_default();
     let new = grammar::escape(new.as_bytes());
 

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
 use kctl_shared::nginx::{NginxSetting, contradiction, settings_of};
+use kctl_shared::spec::Failure;
 
 use super::grammar::{self, Entry};
-use super::{ConfError, KongConf, has_reference, unmanaged};
+use super::{KongConf, has_reference, unmanaged};
 
 /// Keys with a line of ours.
 pub(super) fn own_keys(conf: &KongConf) -> BTreeSet<String> {
@@ -58,16 +59,16 @@ pub(super) fn settings(conf: &KongConf) -> BTreeSet<NginxSetting> {
 ///
 /// # Errors
 /// `NGINX_CONFLICT`, `UNMANAGED_VALUE`.
-pub(super) fn edit(conf: &KongConf, wanted: &BTreeSet<NginxSetting>) -> Result<KongConf, ConfError> {
+pub(super) fn edit(conf: &KongConf, wanted: &BTreeSet<NginxSetting>) -> Result<KongConf, Failure> {
     let theirs = users_settings(conf);
     let clash = wanted.iter().find_map(|s| Some((s, theirs.iter().find(|t| t.contradicts(s))?)));
     if let Some((ours, users)) = clash {
         let message = format!("a plugin needs `{ours}`, but this node's kong.conf has `{users}`");
-        return Err(ConfError::new(Code::NGINX_CONFLICT, message));
+        return Err(Failure::new(Code::NGINX_CONFLICT, message));
     }
     if let Some((one, other)) = contradiction(wanted.iter()) {
         let message = format!("two plugins of this node contradict each other: `{one}` and `{other}`");
-        return Err(ConfError::new(Code::NGINX_CONFLICT, message));
+        return Err(Failure::new(Code::NGINX_CONFLICT, message));
     }
     let mut lines: BTreeMap<String, Vec<&NginxSetting>> =
         own_keys(conf).into_iter().map(|key| (key, Vec::new())).collect();
@@ -82,7 +83,7 @@ pub(super) fn edit(conf: &KongConf, wanted: &BTreeSet<NginxSetting>) -> Result<K
 }
 
 /// The file with one line of ours for `key` that adds `more`, or with none if `more` is empty.
-fn line(conf: &KongConf, key: &str, more: &[&NginxSetting]) -> Result<KongConf, ConfError> {
+fn line(conf: &KongConf, key: &str, more: &[&NginxSetting]) -> Result<KongConf, Failure> {
     let users_line = users(conf, key);
     if !more.is_empty()
         && users_line.is_some_and(|e| {

@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
-use super::{ConfError, MARK, unsafe_yaml};
+use kctl_shared::spec::Failure;
+
+use super::{MARK, unsafe_yaml};
 
 /// A name in the list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +104,7 @@ fn without_comment(line: &str) -> &str {
 ///
 /// # Errors
 /// `CONF_YAML_UNSAFE`.
-pub fn check(text: &str) -> Result<(), ConfError> {
+pub fn check(text: &str) -> Result<(), Failure> {
     if text.starts_with('\u{feff}') {
         return Err(unsafe_yaml("the file begins with a byte order mark"));
     }
@@ -145,7 +147,7 @@ pub fn check(text: &str) -> Result<(), ConfError> {
 ///
 /// # Errors
 /// `CONF_YAML_UNSAFE` for a list in another form than those of [`ListNotation`].
-pub fn find(text: &str, key: &str) -> Result<ListNotation, ConfError> {
+pub fn find(text: &str, key: &str) -> Result<ListNotation, Failure> {
     let lines = lines(text);
     let is_key = |line: &&Line<'_>| {
         line.structure
@@ -173,7 +175,7 @@ pub fn find(text: &str, key: &str) -> Result<ListNotation, ConfError> {
     block(&lines, index)
 }
 
-fn block(lines: &[Line<'_>], key: usize) -> Result<ListNotation, ConfError> {
+fn block(lines: &[Line<'_>], key: usize) -> Result<ListNotation, Failure> {
     let key_line = lines[key].at.clone();
     let marked = lines[key].text.trim_end().ends_with(MARK);
     let mut items: Vec<Item> = Vec::new();
@@ -210,7 +212,7 @@ fn block(lines: &[Line<'_>], key: usize) -> Result<ListNotation, ConfError> {
     })
 }
 
-fn flow(text: &str, open: usize) -> Result<ListNotation, ConfError> {
+fn flow(text: &str, open: usize) -> Result<ListNotation, Failure> {
     let line_end = text[open..].find('\n').map_or(text.len(), |i| open + i);
     let bare = without_comment(&text[open..line_end]).trim_end();
     let not_one_line = || unsafe_yaml("a list in brackets spans several lines");

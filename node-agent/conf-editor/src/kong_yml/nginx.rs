@@ -4,8 +4,9 @@ use std::ops::Range;
 use std::path::Path;
 
 use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
 
-use super::{ConfError, ManagedLuaPath};
+use super::ManagedLuaPath;
 
 const DIRECTIVE: &str = "lua_package_path";
 
@@ -53,7 +54,7 @@ pub fn without_lua_path(nginx: &str) -> String {
 ///
 /// # Errors
 /// `LUA_PATH_NOT_FOUND`, `LUA_DIR_UNUSABLE`.
-pub fn edit(text: &str, generation: Option<&Path>, ours: &ManagedLuaPath) -> Result<String, ConfError> {
+pub fn edit(text: &str, generation: Option<&Path>, ours: &ManagedLuaPath) -> Result<String, Failure> {
     let places = values(text);
     let [place] = places.as_slice() else {
         if generation.is_none()
@@ -65,7 +66,7 @@ pub fn edit(text: &str, generation: Option<&Path>, ours: &ManagedLuaPath) -> Res
             "the file's `nginx` block has {} lines `{DIRECTIVE} '…';`; write exactly one, with the value `;;` if you need no other path",
             places.len()
         );
-        return Err(ConfError::new(Code::LUA_PATH_NOT_FOUND, message));
+        return Err(Failure::new(Code::LUA_PATH_NOT_FOUND, message));
     };
     let old = &text[place.clone()];
     if ours.generation_in(old).as_deref() == generation {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::Grammar;
-use kctl_conf_editor::kong_conf::{ConfError, KongConf};
+use kctl_conf_editor::kong_conf::KongConf;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_node_agent::container::{self, EDITED};
 use kctl_node_agent::gateway::admin_api::{AdminApi, Credentials};
@@ -15,6 +15,7 @@ use kctl_node_agent::gateway::installation::locate;
 use kctl_node_agent::gateway::process::start_environment::{self, Variables};
 use kctl_node_agent::gateway::process::{ProcessTree, start_command};
 use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
 
 use super::HTTP;
 use crate::facts::ConfSource;
@@ -72,7 +73,7 @@ impl KongLocation {
     /// The file, with the variables that override it as further lines.
     ///
     /// Beside a running Kong that has a file, the variables of this process may not be Kong's. Its prefix shows those.
-    pub(super) fn settings(&self, grammar: Grammar, is_running: bool) -> Result<Settings, ConfError> {
+    pub(super) fn settings(&self, grammar: Grammar, is_running: bool) -> Result<Settings, Failure> {
         let Surroundings { variables, may_lack_conf, stderr_copy } = &self.surroundings;
         let is_copy = stderr_copy.is_some();
         let mut file = match ConfFile::read_named(&self.conf, grammar) {

@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use kctl_conf_editor::dialect::Grammar;
-use kctl_conf_editor::kong_conf::{ConfError, MAX_BYTES, NoKongConf, too_large};
+use kctl_conf_editor::kong_conf::{MAX_BYTES, NoKongConf, too_large};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
+use kctl_shared::spec::Failure;
 use rustix::process::{getegid, geteuid};
 
 use crate::durable::{self, faults, pass};
@@ -39,14 +40,14 @@ impl ConfFile {
     /// # Errors
     /// `CONF_MISSING`, `CONF_NOT_A_FILE`, `CONF_UNREADABLE`, `CONF_TOO_LARGE`, `CONF_EMPTY`, `CONF_UNPARSABLE`,
     /// `CONF_YAML_UNSAFE`.
-    pub fn read(path: &Path, grammar: Grammar) -> Result<Self, ConfError> {
+    pub fn read(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
         let shown = path.display();
         let target = fs::canonicalize(path).map_err(|e| trouble(path, &e))?;
         let metadata = fs::metadata(&target).map_err(|e| trouble(path, &e))?;
         if !metadata.is_file() {
             let what = if metadata.is_dir() { "a directory" } else { "not a regular file" };
             let message = format!("{shown} is {what}; name the kong.conf that this node was started with");
-            return Err(ConfError::new(Code::CONF_NOT_A_FILE, message));
+            return Err(Failure::new(Code::CONF_NOT_A_FILE, message));
         }
         if metadata.len() > MAX_BYTES as u64 {
             return Err(too_large());
@@ -58,7 +59,7 @@ impl ConfFile {
             let message = format!(
                 "{shown} is empty, as after an interrupted write; restore it (a comment is enough for a node without settings)"
             );
-            return Err(ConfError::new(Code::CONF_EMPTY, message));
+            return Err(Failure::new(Code::CONF_EMPTY, message));
         }
         Ok(Self {
             conf: NodeConf::parse(&text, grammar)?,
@@ -75,7 +76,7 @@ impl ConfFile {
     ///
     /// # Errors
     /// Also `CONF_UTF16` and `CONF_IS_NGINX`.
-    pub fn read_named(path: &Path, grammar: Grammar) -> Result<Self, ConfError> {
+    pub fn read_named(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
         let file = Self::read(path, grammar)?;
         file.is_other().map_or(Ok(file), |kind| Err(kind.error(path)))
     }
@@ -90,7 +91,7 @@ impl ConfFile {
     ///
     /// # Errors
     /// As [`Self::read`], except `CONF_MISSING`.
-    pub fn read_or_begin(path: &Path, grammar: Grammar) -> Result<Self, ConfError> {
+    pub fn read_or_begin(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
         match Self::read(path, grammar) {
             Err(error) if error.code == Code::CONF_MISSING => Ok(Self {
                 conf: NodeConf::parse(NEW, grammar)?,
@@ -128,7 +129,7 @@ impl ConfFile {
     ///
     /// # Errors
     /// As [`Self::replace`].
-    pub fn replace_keeping(&self, text: &[u8], backups: &Path) -> Result<(), ConfError> {
+    pub fn replace_keeping(&self, text: &[u8], backups: &Path) -> Result<(), Failure> {
         let copy = self.backup(backups).map_err(|e| self.not_written(&e))?;
         let kept = copy.map_or(Ok(()), |copy| durable::replace("conf.backup", &copy, &self.text));
         kept.map_err(|e| self.not_written(&e))?;
@@ -140,13 +141,13 @@ impl ConfFile {
     /// # Errors
     /// `CONF_CHANGED` when another program wrote it meanwhile; `CONF_READ_ONLY`, `CONF_NOT_REPLACEABLE`, `CONF_OWNER`,
     /// `DISK_FULL`, `CONF_NOT_WRITTEN`. The file is untouched after each.
-    pub fn replace(&self, text: &[u8]) -> Result<(), ConfError> {
+    pub fn replace(&self, text: &[u8]) -> Result<(), Failure> {
         if self.mode & 0o222 == 0 {
             let message = format!(
                 "{} is read-only; make it writable for its owner, so that kctl can manage its plugins",
                 self.target.display()
             );
-            return Err(ConfError::new(Code::CONF_READ_ONLY, message));
+            return Err(Failure::new(Code::CONF_READ_ONLY, message));
         }
 
         let directory = self.target.parent().unwrap_or(Path::new("/"));
@@ -176,7 +177,7 @@ impl ConfFile {
         done
     }
 
-    fn write_beside(&self, temporary: &Path, text: &[u8]) -> Result<(), ConfError> {
+    fn write_beside(&self, temporary: &Path, text: &[u8]) -> Result<(), Failure> {
         // The owner or mode of a file that an earlier run left behind may be wrong.
         let _ = fs::remove_file(temporary);
         pass(STEP, "before").map_err(|e| self.not_written(&e))?;
@@ -195,7 +196,7 @@ impl ConfFile {
                     "{} belongs to another user, and the agent may not write files for that user",
                     self.target.display()
                 );
-                ConfError::new(Code::CONF_OWNER, message)
+                Failure::new(Code::CONF_OWNER, message)
             })?;
         }
         file.set_permissions(fs::Permissions::from_mode(self.mode)).map_err(|e| self.not_written(&e))?;
@@ -206,7 +207,7 @@ impl ConfFile {
         pass(STEP, "synced").map_err(|e| self.not_written(&e))
     }
 
-    fn unchanged(&self) -> Result<(), ConfError> {
+    fn unchanged(&self) -> Result<(), Failure> {
         let same = match fs::read(&self.target) {
             Ok(now) => !self.is_new && now == self.text,
             Err(error) => self.is_new && error.kind() == io::ErrorKind::NotFound,
@@ -215,10 +216,10 @@ impl ConfFile {
             return Ok(());
         }
         let message = format!("another program changed {} at the same moment", self.target.display());
-        Err(ConfError::new(Code::CONF_CHANGED, message))
+        Err(Failure::new(Code::CONF_CHANGED, message))
     }
 
-    pub fn not_written(&self, error: &io::Error) -> ConfError {
+    pub fn not_written(&self, error: &io::Error) -> Failure {
         let path = self.target.display();
         let (code, hint) = match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -233,7 +234,7 @@ impl ConfFile {
             ),
             _ => (Code::CONF_NOT_WRITTEN, "check its file system"),
         };
-        ConfError::new(code, format!("{path} could not be written ({error}); {hint}"))
+        Failure::new(code, format!("{path} could not be written ({error}); {hint}"))
     }
 }
 
@@ -249,14 +250,14 @@ pub fn sweep(path: &Path) {
     }
 }
 
-fn trouble(path: &Path, error: &io::Error) -> ConfError {
+fn trouble(path: &Path, error: &io::Error) -> Failure {
     let shown = path.display();
     match error.kind() {
-        io::ErrorKind::NotFound => ConfError::new(
+        io::ErrorKind::NotFound => Failure::new(
             Code::CONF_MISSING,
             format!("{shown} does not exist; name the kong.conf that this node was started with"),
         ),
-        _ => ConfError::new(
+        _ => Failure::new(
             Code::CONF_UNREADABLE,
             format!("{shown} cannot be read ({error}); give the agent read access"),
         ),

@@ -129,7 +129,7 @@ impl KongEnv {
 
     /// Names in `plugins`, as the next HUP reads them.
     pub fn plugins(&self) -> Result<Vec<String>, Failure> {
-        Ok(self.conf.plugins()?)
+        self.conf.plugins()
     }
 
     pub fn generation(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {

@@ -304,7 +304,7 @@ impl Kong {
             match conf.replace(&edited) {
                 Ok(()) => return Ok(()),
                 Err(error) if error.code == Code::CONF_CHANGED && attempt < EDIT_TRIES => {}
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             }
         }
         Ok(())
@@ -316,7 +316,7 @@ impl Kong {
 
     /// Names that a file lists.
     fn names(&self, text: &[u8]) -> Result<Vec<String>, Failure> {
-        Ok(NodeConf::parse(text, self.dialect().grammar)?.plugins()?)
+        NodeConf::parse(text, self.dialect().grammar)?.plugins()
     }
 
     pub(super) async fn prepare(&self, cli: &Cli, environment: &Environment) -> Result<(), Failure> {

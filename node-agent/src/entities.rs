@@ -12,8 +12,3 @@ pub mod configs;
 pub mod lease;
 pub mod references;
 pub mod saved;
-
-use kctl_shared::codes::Code;
-
-/// Kong rejected the entity; a retry would not help.
-const REFUSED: Code = Code::ENTITY_REFUSED;

@@ -36,7 +36,7 @@ const LAYERS: &[&[Code]] = &[
     &[Code::LUA_PATH_MISWRITTEN, Code::PLUGIN_SERVER_MISSING],
     &[Code::NGINX_DIRECTIVE_INVALID, Code::CONF_REFUSED],
     &[Code::KONG_ENV_OWNER],
-    &[Code::DATABASE_UNREACHABLE, Code::DATABASE_NEEDS_BOOTSTRAP],
+    DATABASE,
     &[Code::ORPHAN_WORKERS],
     &[Code::FILES_UNREADABLE, Code::LINK_DANGLING, Code::FILES_CHANGED, Code::FILES_SHADOWED],
     &[Code::OLD_STYLE_PLUGIN],
@@ -74,7 +74,8 @@ const LAYERS: &[&[Code]] = &[
     &[Code::LUA_PATH_RELATIVE],
 ];
 
-const CONF: &[Code] = &[
+pub const DATABASE: &[Code] = &[Code::DATABASE_UNREACHABLE, Code::DATABASE_NEEDS_BOOTSTRAP];
+pub const CONF: &[Code] = &[
     Code::CONF_SECTION,
     Code::CONF_KEY_UNKNOWN,
     Code::PLUGINS_QUOTED,

@@ -10,6 +10,7 @@ use kctl_node_agent::gateway::admin_api::{Readiness, Root};
 use kctl_node_agent::gateway::conf::effective;
 use kctl_node_agent::gateway::logs::uncaught::UncaughtError;
 use kctl_node_agent::gateway::process::plugin_servers::Outage;
+use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::lines::Line;
@@ -299,7 +300,8 @@ impl Facts {
 
     /// Whether Kong's version is unknown or unsupported. Then no other fact about the node is reliable.
     pub fn is_of_no_known_kind(&self) -> bool {
-        matches!(&self.version, Some(Err(failure)) if failure.code.as_str().starts_with("KONG_VERSION_"))
+        let Some(Err(failure)) = &self.version else { return false };
+        matches!(failure.code, Code::KONG_VERSION_UNKNOWN | Code::KONG_VERSION_UNSUPPORTED)
     }
 
     /// Where Kong's settings are, for messages.

@@ -15,7 +15,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::REFUSED;
 use super::lease::{Lease, holds};
 use super::saved::SavedEntities;
 use crate::gateway::Entities;
@@ -154,7 +153,7 @@ impl EntityWorker {
                 Ok(()) => {
                     tracing::info!(plugin = %task.plugin, %id, "plugin configuration re-created");
                 }
-                Err(why) if why.code == REFUSED => {
+                Err(why) if why.code == Code::ENTITY_REFUSED => {
                     refused.insert(id, why);
                 }
                 Err(passing) => return Err(passing),

@@ -47,6 +47,14 @@ const PAGE_SIZE: usize = 1000;
 const TRIES: usize = 3;
 /// Kinds of entities that a plugin entity can be attached to, in display order.
 pub const SCOPES: [&str; 4] = ["service", "route", "consumer", "consumer_group"];
+/// The ways in which a request fails because of Kong.
+pub const FAILURES: [Code; 5] = [
+    Code::ADMIN_API_UNREACHABLE,
+    Code::ADMIN_API_UNTRUSTED,
+    Code::ADMIN_API_REFUSED,
+    Code::ADMIN_API_BROKEN,
+    Code::ADMIN_API_BAD_ANSWER,
+];
 /// The workspace that every Kong with workspaces has.
 const DEFAULT_WORKSPACE: &str = "default";
 /// The default of Kong Enterprise's setting `rbac_auth_header`.

@@ -31,7 +31,7 @@ fn refused(facts: &Facts) -> Vec<Finding> {
         } else {
             failure.code.clone()
         };
-        if !code.as_str().starts_with("KONG_") {
+        if !matches!(code, Code::KONG_NOT_FOUND | Code::KONG_NOT_RUNNABLE | Code::KONG_HANGS) {
             found.push(
                 Finding::error(code, format!("Kong rejects {}", facts.conf_name()))
                     .because(failure)

@@ -22,6 +22,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::KongLocation;
+use crate::causes::DATABASE;
 use crate::facts::{Facts, LoadFailure, RenderedKeys, State};
 use crate::origin::from_outside;
 
@@ -280,7 +281,7 @@ impl Trials<'_> {
         }
 
         let asked = facts.root().is_some()
-            || facts.database.trouble.as_ref().is_some_and(|f| f.code.as_str().starts_with("DATABASE_"));
+            || facts.database.trouble.as_ref().is_some_and(|f| DATABASE.contains(&f.code));
         if !asked {
             facts.database.in_use = self.in_use(facts, environment).await;
         }

@@ -21,7 +21,6 @@ use tokio::time::Instant;
 
 use super::FinishedTask;
 use super::exchange::Exchange;
-use crate::entities::REFUSED;
 use crate::entities::lease::{Lease, holds};
 use crate::gateway::Configurations;
 
@@ -246,7 +245,7 @@ impl ConfigWorker {
             };
             match self.gateway.put_entity(&entity(body.clone())).await {
                 Ok(()) => tracing::info!(id = %write.id, "plugin configuration written"),
-                Err(why) if why.code == REFUSED => {
+                Err(why) if why.code == Code::ENTITY_REFUSED => {
                     let why = rejected(secrets, &subject, &body.to_value(), &why);
                     tracing::warn!(id = %write.id, %why, "Kong rejects a plugin configuration");
                     return Ok(Some((write.id, why)));

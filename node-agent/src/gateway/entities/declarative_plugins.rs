@@ -10,9 +10,6 @@ use kctl_kong_config::scope::ScopeKind;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Entity, Failure};
 
-pub const INVALID: Code = Code::DECLARATIVE_CONFIG_INVALID;
-pub const DIFFERS: Code = Code::DECLARATIVE_CONFIG_DIFFERS;
-
 /// Largest declarative configuration that the agent reads, in bytes.
 const MAX_BYTES: u64 = 256 << 20;
 
@@ -53,7 +50,7 @@ impl DeclarativePlugins {
 }
 
 pub fn invalid(place: impl Display, why: impl Display) -> Failure {
-    Failure::new(INVALID, format!("{place}: {why}"))
+    Failure::new(Code::DECLARATIVE_CONFIG_INVALID, format!("{place}: {why}"))
 }
 
 pub fn read_text(path: &Path) -> Result<String, Failure> {

@@ -18,9 +18,6 @@ use crate::gateway::conf::effective::Environment;
 use crate::gateway::logs::kong_messages;
 use crate::gateway::scratch::Scratch;
 
-/// Migrations that are not in the plan have to run first.
-pub const NOT_OURS: Code = Code::MIGRATIONS_NOT_OURS;
-pub const UNFINISHED: Code = Code::MIGRATIONS_UNFINISHED;
 /// Time between two checks of migrations that another node runs.
 const POLL: Duration = Duration::from_millis(200);
 
@@ -103,7 +100,7 @@ impl Migrations<'_> {
                     "Kong cannot run {new} before {pending} is finished; kctl finishes that once every node of the group runs a \
                      release that has it, so complete that rollout first"
                 );
-                return Err(Failure::new(UNFINISHED, message));
+                return Err(Failure::new(Code::MIGRATIONS_UNFINISHED, message));
             }
 
             unfinished()?;
@@ -168,7 +165,7 @@ fn not_ours(names: &str, verb: &str) -> Failure {
         "the database waits for migrations that kctl does not run, because they belong to Kong or to another plugin: {names}; \
          when all nodes are ready for them: kong migrations {verb}"
     );
-    Failure::new(NOT_OURS, message)
+    Failure::new(Code::MIGRATIONS_NOT_OURS, message)
 }
 
 fn failed(ended: &CommandOutput) -> Failure {

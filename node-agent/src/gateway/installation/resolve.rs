@@ -21,6 +21,10 @@ const MODULES: [&str; 2] = ["handler", "schema"];
 /// Default entries that LuaJIT appends to `lua_package_path`. LuaRocks installs modules there by default.
 pub const BUILTIN: &str = "/usr/local/share/lua/5.1/?.lua;/usr/local/share/lua/5.1/?/init.lua";
 
+/// The errors of [`check`].
+pub const FAILURES: [Code; 4] =
+    [Code::FILES_MISSING, Code::FILES_SHADOWED, Code::FILES_CHANGED, Code::FILES_UNREADABLE];
+
 /// Overrides the line in kong.conf.
 const LUA_PATH: &str = "KONG_LUA_PACKAGE_PATH";
 
@@ -67,7 +71,7 @@ pub fn spelled_out(
 /// Proves that Lua finds `plugin` in `generation`, that its files are `release`, and that `reader` can read them all.
 ///
 /// # Errors
-/// `FILES_MISSING`, `FILES_SHADOWED`, `FILES_CHANGED`, `FILES_UNREADABLE`.
+/// One of [`FAILURES`].
 pub fn check(
     lua_path: &str,
     running_in: &Path,

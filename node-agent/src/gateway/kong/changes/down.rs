@@ -1,11 +1,11 @@
 //! Changes a plugin for the next start of a Kong that is down, perhaps because of that plugin.
 
 use kctl_conf_editor::dialect::PreflightSupport;
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
 use crate::gateway::conf::effective::Environment;
-use crate::gateway::installation::migrations;
 use crate::gateway::kong::{Kong, change_for};
 use crate::gateway::logs::error_log::ErrorLog;
 use crate::gateway::process::start_environment;
@@ -65,7 +65,7 @@ impl Kong {
             let edited = self.edit(&self.conf()?, &change_for(wanted))?;
             let obstacle = match self.migrate_up(&[plugin], &edited, &cli, &environment).await {
                 // The owner has to migrate before Kong starts, and Kong's command may need this release for that.
-                Err(failure) if failure.code == migrations::NOT_OURS => Some(failure),
+                Err(failure) if failure.code == Code::MIGRATIONS_NOT_OURS => Some(failure),
                 migrated => migrated.map(|()| other)?,
             };
             *self.obstacle.lock() = obstacle;

@@ -7,11 +7,11 @@ use kctl_shared::spec::Failure;
 
 use super::reload::ReloadFailure;
 use crate::durable::ensure_room;
-use crate::gateway::WantedPlugins;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::kong::entities::fileless::IfBroken;
 use crate::gateway::kong::{Kong, change_for};
 use crate::gateway::process::ProcessTree;
+use crate::gateway::{WantedPlugins, admin_api};
 
 impl Kong {
     /// Loads the current kong.conf: prepare, reload, prove.
@@ -29,7 +29,7 @@ impl Kong {
         self.posted_allows(&armed, &names, IfBroken::Reload).await?;
         match self.nothing_in_the_way(&armed, &tree, &names).await {
             // The reload may be what repairs an Admin API that does not answer.
-            Err(failure) if !failure.code.as_str().starts_with("ADMIN_API_") => return Err(failure),
+            Err(failure) if !admin_api::FAILURES.contains(&failure.code) => return Err(failure),
             Err(_) | Ok(()) => {}
         }
         let cli = self.cli(Some(&armed), Some(&tree))?;

@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kctl_conf_editor::node_conf::NodeConf;
+use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
@@ -17,7 +18,7 @@ use tokio::time::Instant;
 use crate::gateway::WantedPlugins;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::installation::cli::Cli;
-use crate::gateway::installation::migrations::{Migrations, UNFINISHED};
+use crate::gateway::installation::migrations::Migrations;
 use crate::gateway::installation::resolve::{self, resolve};
 use crate::gateway::kong::Kong;
 
@@ -117,7 +118,7 @@ impl Kong {
             |why| why.message,
         );
         let message = format!("migrations of plugins are not finished; {why}");
-        self.record.memory().migrating.then(|| Failure::new(UNFINISHED, message))
+        self.record.memory().migrating.then(|| Failure::new(Code::MIGRATIONS_UNFINISHED, message))
     }
 
     /// `None` if the node has no database, or none of `plugins` has tables.

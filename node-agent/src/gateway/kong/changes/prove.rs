@@ -249,7 +249,7 @@ impl Kong {
             let broken = why.code == Code::ADMIN_API_BROKEN && new_workers;
             broken_since = broken.then(|| broken_since.unwrap_or_else(Instant::now));
             let last = matches!(why.code, Code::KONG_DOWN | Code::KONG_RESTARTED | Code::IN_USE_NOT_ENABLED)
-                || why.code.as_str().starts_with("FILES_");
+                || resolve::FAILURES.contains(&why.code);
             if last
                 || broken_since.is_some_and(|since| since.elapsed() > BROKEN_AFTER)
                 || Instant::now() > deadline

@@ -21,7 +21,7 @@ use super::posted;
 use crate::gateway::Configurations;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::entities::declarative_file::DeclarativeFile;
-use crate::gateway::entities::declarative_plugins::{INVALID, invalid};
+use crate::gateway::entities::declarative_plugins::invalid;
 use crate::gateway::kong::Kong;
 
 /// The names of the plugins in the declarative file, or why it could not be read.
@@ -119,8 +119,13 @@ impl Configurations for Kong {
 
         // Kong comes first, so that the file never has a text that Kong cannot start with.
         let loaded = self.entities_api()?.load_declarative(&text).await;
-        let refused = loaded
-            .map_err(|why| if why.code == INVALID { invalid(file.place(), why.message) } else { why })?;
+        let refused = loaded.map_err(|why| {
+            if why.code == Code::DECLARATIVE_CONFIG_INVALID {
+                invalid(file.place(), why.message)
+            } else {
+                why
+            }
+        })?;
         let is_ours = |id: &String| edit.put.iter().any(|entry| entry.id.as_ref() == Some(id));
         if let Some(id) = refused.keys().find(|id| !is_ours(id)) {
             let why = format!(

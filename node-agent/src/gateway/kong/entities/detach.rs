@@ -22,7 +22,6 @@ use crate::gateway::kong::Kong;
 const CONTINUOUS: Duration = Duration::from_secs(30);
 
 const DECLARED_STRING: &str = "declarative_config_string";
-const BEHIND: Code = Code::DATA_PLANE_BEHIND;
 
 #[derive(Debug, Default)]
 pub(crate) struct DetachWatches {
@@ -120,7 +119,7 @@ impl Kong {
                 "waiting up to {} s until the data planes have the configuration {what}",
                 push.as_secs()
             );
-            Err(Failure::new(BEHIND, message))
+            Err(Failure::new(Code::DATA_PLANE_BEHIND, message))
         };
 
         // While entities exist, record what the data planes run. That identifies the late ones after the deletion.

@@ -6,13 +6,14 @@
 use std::collections::BTreeSet;
 
 use kctl_kong_config::declarative::{self, Difference, DifferenceKind, Edit, Entities};
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 use md5::{Digest as _, Md5};
 
 use crate::gateway::admin_api::AdminApi;
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::entities::declarative_plugins::{DIFFERS, invalid};
+use crate::gateway::entities::declarative_plugins::invalid;
 use crate::gateway::kong::Kong;
 
 /// Differences that a message names.
@@ -89,5 +90,5 @@ fn refuse_any(place: &str, differences: &[Difference]) -> Result<(), Failure> {
          add to it what was posted to /config, or load it yourself with `kong reload`",
         named.join("; ")
     );
-    Err(Failure::new(DIFFERS, message))
+    Err(Failure::new(Code::DECLARATIVE_CONFIG_DIFFERS, message))
 }

@@ -7,6 +7,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use tokio::sync::watch;
+use tonic::Status;
 use tonic::transport::Channel;
 
 pub(crate) const TIMEOUTS: Timeouts =
@@ -44,4 +45,9 @@ impl LeaderClient {
 
 pub(crate) async fn connect(dialer: &Dialer, url: &str) -> Result<AgentServiceClient<Channel>, Fault> {
     Ok(AgentServiceClient::new(dialer.connect(url, TIMEOUTS).await?).max_decoding_message_size(MAX_MESSAGE))
+}
+
+/// The error of a call, without the leader that it may point to.
+pub(crate) fn fault(status: Status) -> Fault {
+    Fault::from_status(&status).0
 }

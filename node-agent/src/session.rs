@@ -94,7 +94,7 @@ impl Identity {
     }
 }
 
-#[derive(Debug)]
+#[expect(missing_debug_implementations, reason = "gateways have none")]
 pub struct Session {
     pub identity: Identity,
     pub members: Members,

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::agent::ArtifactSource;
 use crate::certificates::{self, Certificates};
 use crate::config::Config;
+use crate::leader;
 use crate::leader::connect;
 use crate::ledger::Ledger;
 use crate::packages::Packages;
@@ -91,7 +92,7 @@ pub(crate) async fn report(config: &Config, report: &pb::FailedStartRequest) -> 
     let tell = |BootSource { url, dialer, request }| async move {
         let report = pb::FailedStartRequest { boot: Some(request), ..report.clone() };
         let answer = connect(&dialer, &url).await?.report_failed_start(report).await;
-        answer.map(drop).map_err(|status| Fault::from_status(&status).0)
+        answer.map(drop).map_err(leader::fault)
     };
     let mut answers: FuturesUnordered<_> = sources(config, &identity)?.into_iter().map(tell).collect();
 
@@ -131,7 +132,7 @@ impl BootSource {
     async fn ask(&self) -> Result<(NodeSpec, bool), Fault> {
         let asked = async {
             let answer = connect(&self.dialer, &self.url).await?.boot_spec(self.request.clone()).await;
-            let answer = answer.map_err(|status| Fault::from_status(&status).0)?.into_inner();
+            let answer = answer.map_err(leader::fault)?.into_inner();
             Ok((answer.spec.unwrap_or_default().try_into()?, answer.current))
         };
         let late = |_| Err(Fault::new(Code::UNREACHABLE, format!("{} did not answer in time", self.url)));
@@ -142,13 +143,12 @@ impl BootSource {
 #[async_trait]
 impl ArtifactSource for BootSource {
     async fn fetch(&self, digest: &Digest) -> Result<Bytes, Fault> {
-        let fault = |status: tonic::Status| Fault::from_status(&status).0;
         let request = pb::BootRequest { digest: digest.to_string(), ..self.request.clone() };
         let mut client = connect(&self.dialer, &self.url).await?;
-        let mut chunks = client.boot_artifact(request).await.map_err(fault)?.into_inner();
+        let mut chunks = client.boot_artifact(request).await.map_err(leader::fault)?.into_inner();
 
         let mut arrived = DownloadBuffer::new();
-        while let Some(chunk) = chunks.message().await.map_err(fault)? {
+        while let Some(chunk) = chunks.message().await.map_err(leader::fault)? {
             arrived.take(&chunk.data)?;
         }
         Ok(arrived.bytes.into())

@@ -75,12 +75,8 @@ struct EntityWorker {
 }
 
 impl EntityWorker {
-    fn check(&self) -> Result<(), Failure> {
-        holds(&self.lease)
-    }
-
     async fn round(&mut self, task: &EntityTask, report: &mut EntityReport) -> Result<(), Failure> {
-        self.check()?;
+        holds(&self.lease)?;
         let found = self.gateway.scan(&task.plugin).await?;
         if !task.attach.is_empty() {
             let refused = self.attach(task, &found).await?;
@@ -102,7 +98,7 @@ impl EntityWorker {
         let unknown: Vec<_> = unknown(task, &found).cloned().collect();
         let saved = if unknown.is_empty() { None } else { Some(self.save(task, unknown).await?) };
         for entity in found.iter().filter(|entity| is_due(task, entity)) {
-            self.check()?;
+            holds(&self.lease)?;
             self.gateway.delete_entity(&entity.id).await?;
             tracing::info!(plugin = %task.plugin, id = %entity.id, "plugin configuration deleted");
         }
@@ -140,7 +136,7 @@ impl EntityWorker {
         }
 
         for id in missing {
-            self.check()?;
+            holds(&self.lease)?;
             let Some(entity) = bodies.and_then(|b| b.get(&id)) else {
                 let why = Failure::new(
                     Code::ENTITY_NOT_SAVED,

@@ -19,7 +19,6 @@ use kctl_shared::configs::{ConfigReport, ConfigTask, is_about_file};
 use kctl_shared::mutant::Mutant;
 use kctl_shared::spec::{Failure, NodeSpec};
 use tokio::sync::watch;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::entities::lease::Lease;
@@ -77,7 +76,7 @@ pub async fn run(
     let mut worker = ConfigWorker::new(gateway, exchange, lease);
     loop {
         let spec = accepted.borrow_and_update().clone();
-        let task = spec.as_ref().and_then(|s| s.configs.clone());
+        let task = spec.as_ref().and_then(|s| s.configs.as_ref());
         let mut pause = WATCH_EVERY;
 
         match spec.as_ref().and_then(|s| Some((s.configs.as_ref()?, &s.secrets))) {
@@ -111,16 +110,12 @@ pub async fn run(
         }
 
         // Both waits can be dropped and started again.
-        let resumes = Instant::now() + pause;
-        loop {
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                changed = accepted.changed() => {
-                    if changed.is_err() { return }
-                    if accepted.borrow().as_ref().and_then(|s| s.configs.as_ref()) != task.as_ref() { break }
-                }
-                () = tokio::time::sleep_until(resumes), if task.is_some() => break,
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            other = accepted.wait_for(|now| now.as_ref().and_then(|s| s.configs.as_ref()) != task) => {
+                if other.is_err() { return }
             }
+            () = tokio::time::sleep(pause), if task.is_some() => {}
         }
     }
 }

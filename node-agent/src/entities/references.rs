@@ -2,7 +2,6 @@
 //! and changes nothing.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,15 +28,10 @@ const AT_ONCE: usize = 1;
 
 /// Answers questions about references; clones share the limits.
 #[derive(Clone)]
+#[expect(missing_debug_implementations, reason = "gateways have none")]
 pub struct References {
     gateway: Arc<dyn Gateway>,
     turns: Arc<Semaphore>,
-}
-
-impl fmt::Debug for References {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("References")
-    }
 }
 
 impl References {

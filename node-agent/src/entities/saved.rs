@@ -5,12 +5,12 @@ use bytes::Bytes;
 use kctl_shared::codec::pieces;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
-use kctl_shared::fault::Fault;
 use kctl_shared::proto::agent::save_entities_message::Part;
 use kctl_shared::proto::agent::{EntityWork, SaveEntitiesHeader, SaveEntitiesMessage};
 use kctl_shared::saved_entities::{check_size, decode, encode};
 use kctl_shared::spec::{Entity, EntityTask, Failure};
 
+use crate::leader;
 use crate::leader::LeaderClient;
 
 #[async_trait]
@@ -31,38 +31,29 @@ impl LeaderClient {
             grant: Some(task.grant.into()),
         }
     }
+}
 
-    async fn upload(&self, task: &EntityTask, entities: &[Entity]) -> Result<Digest, Fault> {
+#[async_trait]
+impl SavedEntities for LeaderClient {
+    async fn save(&self, task: &EntityTask, entities: &[Entity]) -> Result<Digest, Failure> {
         let bytes: Bytes = encode(entities)?;
         let header = SaveEntitiesHeader { work: Some(self.work(task)), size: bytes.len() as u64 };
         let chunks = pieces(&bytes).map(|chunk| Part::Chunk(chunk.to_vec()));
         let parts: Vec<_> = std::iter::once(Part::Header(header)).chain(chunks).collect();
         let messages = parts.into_iter().map(|part| SaveEntitiesMessage { part: Some(part) });
         let sent = self.client().await?.save_entities(tokio_stream::iter(messages)).await;
-        let digest = sent.map_err(|status| Fault::from_status(&status).0)?.into_inner().digest;
-        digest.parse().map_err(|e| Fault::new(Code::BAD_MESSAGE, format!("digest: {e}")))
-    }
-
-    async fn download(&self, task: &EntityTask) -> Result<Vec<Entity>, Fault> {
-        let fault = |status: tonic::Status| Fault::from_status(&status).0;
-        let mut client = self.client().await?;
-        let mut stream = client.fetch_entities(self.work(task)).await.map_err(fault)?.into_inner();
-        let mut bytes = Vec::new();
-        while let Some(chunk) = stream.message().await.map_err(fault)? {
-            check_size(bytes.len() + chunk.data.len())?;
-            bytes.extend_from_slice(&chunk.data);
-        }
-        decode(&bytes)
-    }
-}
-
-#[async_trait]
-impl SavedEntities for LeaderClient {
-    async fn save(&self, task: &EntityTask, entities: &[Entity]) -> Result<Digest, Failure> {
-        self.upload(task, entities).await.map_err(|f| Failure::new(f.code, f.message))
+        let digest = sent.map_err(leader::fault)?.into_inner().digest;
+        digest.parse().map_err(|e| Failure::new(Code::BAD_MESSAGE, format!("digest: {e}")))
     }
 
     async fn fetch(&self, task: &EntityTask) -> Result<Vec<Entity>, Failure> {
-        self.download(task).await.map_err(|f| Failure::new(f.code, f.message))
+        let mut client = self.client().await?;
+        let mut stream = client.fetch_entities(self.work(task)).await.map_err(leader::fault)?.into_inner();
+        let mut bytes = Vec::new();
+        while let Some(chunk) = stream.message().await.map_err(leader::fault)? {
+            check_size(bytes.len() + chunk.data.len())?;
+            bytes.extend_from_slice(&chunk.data);
+        }
+        Ok(decode(&bytes)?)
     }
 }

@@ -12,6 +12,7 @@ use kctl_shared::spec::Failure;
 use serde::de::DeserializeOwned;
 use tonic::Streaming;
 
+use crate::leader;
 use crate::leader::LeaderClient;
 
 #[async_trait]
@@ -42,35 +43,17 @@ impl LeaderClient {
 
     async fn open_configs(&self, work: ConfigWork) -> Result<Streaming<EntityChunk>, Fault> {
         let stream = self.client().await?.fetch_configs(work).await;
-        Ok(stream.map_err(|status| Fault::from_status(&status).0)?.into_inner())
+        Ok(stream.map_err(leader::fault)?.into_inner())
     }
 
     async fn fetch_configs<T: DeserializeOwned>(&self, work: ConfigWork) -> Result<T, Fault> {
-        let fault = |status: tonic::Status| Fault::from_status(&status).0;
         let mut stream = self.open_configs(work).await?;
         let mut bytes = Vec::new();
-        while let Some(chunk) = stream.message().await.map_err(fault)? {
+        while let Some(chunk) = stream.message().await.map_err(leader::fault)? {
             bytes.extend_from_slice(&chunk.data);
         }
         serde_json::from_slice(&bytes)
             .map_err(|e| Fault::new(Code::BAD_MESSAGE, format!("configurations: {e}")))
-    }
-
-    async fn send_answer(&self, question: u64, answer: Result<Answer, Failure>) -> Result<(), Fault> {
-        let (failure, bytes) = match answer {
-            Ok(answer) => {
-                let bytes = serde_json::to_vec(&answer);
-                (None, bytes.map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?)
-            }
-            Err(why) => (Some((&why).into()), Vec::new()),
-        };
-        let header = ConfigAnswerHeader { node: self.node.to_string(), question, failure };
-        let bytes = bytes.into();
-        let chunks = pieces(&bytes).map(|chunk| Part::Chunk(chunk.to_vec()));
-        let parts: Vec<_> = std::iter::once(Part::Header(header)).chain(chunks).collect();
-        let messages = parts.into_iter().map(|part| ConfigAnswerMessage { part: Some(part) });
-        let sent = self.client().await?.answer_configs(tokio_stream::iter(messages)).await;
-        sent.map(drop).map_err(|status| Fault::from_status(&status).0)
     }
 }
 
@@ -90,6 +73,19 @@ impl Exchange for LeaderClient {
     }
 
     async fn answer(&self, question: u64, answer: Result<Answer, Failure>) -> Result<(), Failure> {
-        Ok(self.send_answer(question, answer).await?)
+        let (failure, bytes) = match answer {
+            Ok(answer) => {
+                let bytes = serde_json::to_vec(&answer);
+                (None, bytes.map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?)
+            }
+            Err(why) => (Some((&why).into()), Vec::new()),
+        };
+        let header = ConfigAnswerHeader { node: self.node.to_string(), question, failure };
+        let bytes = bytes.into();
+        let chunks = pieces(&bytes).map(|chunk| Part::Chunk(chunk.to_vec()));
+        let parts: Vec<_> = std::iter::once(Part::Header(header)).chain(chunks).collect();
+        let messages = parts.into_iter().map(|part| ConfigAnswerMessage { part: Some(part) });
+        let sent = self.client().await?.answer_configs(tokio_stream::iter(messages)).await;
+        Ok(sent.map(drop).map_err(leader::fault)?)
     }
 }

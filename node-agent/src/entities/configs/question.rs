@@ -1,7 +1,6 @@
 //! Answers the control plane's questions about plugin configurations. Needs no lease and changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,17 +25,12 @@ const VALIDATED_AT_ONCE: usize = 8;
 
 /// Clones share the limits.
 #[derive(Clone)]
+#[expect(missing_debug_implementations, reason = "gateways have none")]
 pub struct Questions {
     gateway: Arc<dyn Configurations>,
     exchange: Arc<dyn Exchange>,
     /// Each question reads all plugin entities, so only one is answered at a time.
     turn: Arc<Semaphore>,
-}
-
-impl fmt::Debug for Questions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Questions")
-    }
 }
 
 impl Questions {

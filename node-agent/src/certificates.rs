@@ -1,7 +1,7 @@
 //! The certificate of this node: the control plane issues the first one for a token, and renews it.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_net::endpoint::is_encrypted;
@@ -13,6 +13,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
 use kctl_shared::proto::v1::RenewRequest;
 use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::config::{Config, TlsFiles};
@@ -50,10 +51,6 @@ enum Source {
     /// The operator provides and renews them.
     Operator(TlsFiles),
     Fixed,
-}
-
-fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn read(TlsFiles { ca_file, cert_file, key_file }: &TlsFiles) -> Result<Material, Fault> {
@@ -98,7 +95,7 @@ impl Certificates {
         let joining = |token| JoinCredentials { token, nonce: nonce.to_owned(), network };
         let is_plain = !own.keys.can_serve() && !config.control_plane.iter().any(|url| is_encrypted(url));
         match (own.check(config, nonce), token(config)) {
-            (Ok(()), token) => *lock(&own.spare) = token.ok().flatten().map(joining),
+            (Ok(()), token) => *own.spare.lock() = token.ok().flatten().map(joining),
             (Err(fault), token) => match token? {
                 Some(token) => {
                     tracing::info!(why = fault.message, "using the join token");
@@ -131,7 +128,7 @@ impl Certificates {
     /// Replaces a certificate that the cluster rejects, if the agent has a join token. Tries once for each start, so that a token
     /// for many nodes is not used up by one.
     pub async fn rejoin(&self) {
-        let Some(joining) = lock(&self.spare).take() else { return };
+        let Some(joining) = self.spare.lock().take() else { return };
         let late = |_| Err(Fault::new(Code::UNREACHABLE, "no member that the token names answers"));
         if let Err(fault) = tokio::time::timeout(TRIAL, self.join(joining)).await.unwrap_or_else(late) {
             tracing::error!(%fault, hint = fault.hint, "cannot join again with the token");
@@ -233,7 +230,7 @@ impl Certificates {
         }
 
         let changes_authority = self.keys.issuer() != Some(fingerprint(trusted)?);
-        let is_old = self.keys.are_old() && lock(&self.renewed).is_none_or(|at| at.elapsed() > RENEW_EVERY);
+        let is_old = self.keys.are_old() && self.renewed.lock().is_none_or(|at| at.elapsed() > RENEW_EVERY);
         if changes_authority || is_old {
             self.request(dialer, member).await?;
         }
@@ -259,7 +256,7 @@ impl Certificates {
         let answer = asked.map_err(|status| Fault::from_status(&status).0)?.into_inner();
         // The members of a cluster that was encrypted later still have addresses with http://.
         self.adopt(Material { chain: answer.chain, key, trusted: answer.trusted, always: true, ..former })?;
-        *lock(&self.renewed) = Some(Instant::now());
+        *self.renewed.lock() = Some(Instant::now());
         tracing::info!("renewed this node's certificate");
         Ok(())
     }

@@ -4,9 +4,9 @@
 //! next start.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use kctl_net::network::Dialer;
+use parking_lot::Mutex;
 
 use crate::durable;
 
@@ -35,7 +35,7 @@ impl Members {
     }
 
     pub fn all(&self) -> Vec<String> {
-        let learned = self.learned.lock().unwrap_or_else(PoisonError::into_inner);
+        let learned = self.learned.lock();
         // Learned members first. Keep the configured ones, in case the learned list is wrong.
         let others = self.configured.iter().filter(|url| !learned.contains(url));
         learned.iter().chain(others).cloned().collect()
@@ -49,7 +49,7 @@ impl Members {
     /// Stores the members that the control plane named.
     pub fn learn(&self, urls: Vec<String>) {
         let dialled = urls.iter().all(|url| self.dialer.check(url).is_ok());
-        let mut learned = self.learned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut learned = self.learned.lock();
         // Ignore a list that equals the configuration.
         let known = learned.is_empty()
             && urls.len() == self.configured.len()

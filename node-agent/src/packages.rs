@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use kctl_package::hash_release;
 use kctl_shared::codes::Code;
@@ -36,6 +36,7 @@ use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
 use kctl_shared::runtime::spawn_blocking;
 use kctl_shared::spec::{Failure, Placement};
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use crate::gateway::WantedPlugins;
@@ -122,11 +123,11 @@ impl Packages {
     }
 
     pub fn notices(&self) -> Vec<Failure> {
-        self.notices.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.notices.lock().values().cloned().collect()
     }
 
     fn note(&self, plugin: &PluginName, notice: Option<Failure>) {
-        let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notices = self.notices.lock();
         match notice {
             Some(notice) => notices.insert(plugin.clone(), notice),
             None => notices.remove(plugin),

@@ -9,7 +9,6 @@ mod tally;
 mod workers;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
@@ -18,6 +17,7 @@ use kctl_shared::probe::Probe;
 use kctl_shared::spec::{NodeSpec, NodeStatus, ReleaseRef};
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::TrafficReport;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -49,7 +49,7 @@ fn pauses(pace: Pace) -> (Duration, Duration) {
 impl Monitor {
     /// Samples, and puts each report that is due into `status`. Runs until it is dropped.
     pub async fn run(&self, gateway: &dyn Traffic, status: &watch::Sender<NodeStatus>) {
-        let pace = || self.recorder().pace(Timestamp::now());
+        let pace = || self.recorder.lock().pace(Timestamp::now());
         let sampling = async {
             loop {
                 let _elapsed = timeout(pauses(pace()).0, self.changed.notified()).await;
@@ -70,40 +70,36 @@ impl Monitor {
 
     /// Call it after each observation, before the status is published: a new proof is reported with its watch.
     pub async fn turn(&self, gateway: &dyn Traffic, spec: Option<&NodeSpec>, observed: &NodeObservation) {
-        let sample = self.recorder().needs_sample().then(|| gateway.traffic()).flatten();
-        let begun = self.recorder().turn(spec, observed, sample, Timestamp::now());
+        let sample = self.recorder.lock().needs_sample().then(|| gateway.traffic()).flatten();
+        let begun = self.recorder.lock().turn(spec, observed, sample, Timestamp::now());
         if !begun.is_empty() {
             self.changed.notify_waiters();
         }
         for (plugin, probes) in begun.into_iter().filter(|(_, probes)| !probes.is_empty()) {
             self.probe(gateway, plugin, probes).await;
         }
-        self.recorder().update_report(Timestamp::now());
+        self.recorder.lock().update_report(Timestamp::now());
     }
 
     /// Kong is about to load these releases.
     pub fn reloading(&self, releases: &BTreeMap<PluginName, ReleaseRef>, spec: Option<&NodeSpec>) {
-        self.recorder().reloading(releases, spec, Timestamp::now());
+        self.recorder.lock().reloading(releases, spec, Timestamp::now());
         self.changed.notify_waiters();
     }
 
     pub fn report(&self) -> Option<TrafficReport> {
-        self.recorder().report().cloned()
-    }
-
-    fn recorder(&self) -> MutexGuard<'_, Recorder> {
-        self.recorder.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recorder.lock().report().cloned()
     }
 
     /// Returns whether the report changed.
     fn sample(&self, gateway: &dyn Traffic) -> bool {
-        let (sample, mut recorder, now) = (gateway.traffic(), self.recorder(), Timestamp::now());
+        let (sample, mut recorder, now) = (gateway.traffic(), self.recorder.lock(), Timestamp::now());
         sample.into_iter().for_each(|sample| recorder.record(sample, now));
         recorder.update_report(now)
     }
 
     async fn probe(&self, gateway: &dyn Traffic, plugin: &PluginName, probes: &[Probe]) {
-        self.recorder().uncounted_probes = probes.len() as u64;
+        self.recorder.lock().uncounted_probes = probes.len() as u64;
         let answers = join_all(probes.iter().map(|probe| gateway.probe(probe))).await;
         let answers: Vec<_> = answers.into_iter().flatten().collect();
 
@@ -112,10 +108,10 @@ impl Monitor {
         while !answers.is_empty() {
             sleep(pauses(Pace::Changed).0).await;
             self.sample(gateway);
-            if self.recorder().uncounted_probes == 0 || has_failed || Instant::now() >= deadline {
+            if self.recorder.lock().uncounted_probes == 0 || has_failed || Instant::now() >= deadline {
                 break;
             }
         }
-        self.recorder().probed(plugin, answers);
+        self.recorder.lock().probed(plugin, answers);
     }
 }

@@ -39,8 +39,9 @@ mod present {
     use std::fs::{self, File};
     use std::io::{self, Write as _};
     use std::path::{Path, PathBuf};
-    use std::sync::{LazyLock, Mutex, PoisonError};
+    use std::sync::LazyLock;
 
+    use parking_lot::Mutex;
     use rustix::process::{Signal, getpid, kill_process};
 
     #[derive(Clone, Copy, PartialEq)]
@@ -101,7 +102,7 @@ mod present {
             let file = File::options().append(true).create(true).open(trace);
             let _told = file.and_then(|mut f| writeln!(f, "{step}.{point}"));
         }
-        let mut plan = PLAN.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut plan = PLAN.lock();
         let met = plan.as_ref().is_some_and(|p| p.point.strip_prefix(step) == Some(&format!(".{point}")));
         let Some(met) = met.then(|| plan.take()).flatten() else { return Ok(()) };
         match met.kind {
@@ -133,7 +134,7 @@ mod present {
     }
 
     fn note(change: impl FnOnce(&mut Vec<Undo>)) {
-        let mut plan = PLAN.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut plan = PLAN.lock();
         if let Some(plan) = plan.as_mut().filter(|p| p.kind == Kind::Power) {
             change(&mut plan.unsynced);
         }

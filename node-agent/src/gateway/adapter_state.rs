@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::WantedPlugins;
@@ -201,7 +201,7 @@ impl AdapterStateFile {
     }
 
     pub fn memory(&self) -> AdapterState {
-        self.lock().clone()
+        self.memory.lock().clone()
     }
 
     /// Generations that running workers may still read from. If the memory is not about this master, old workers may
@@ -211,7 +211,7 @@ impl AdapterStateFile {
         tree: &ProcessTree,
         everything: impl Iterator<Item = PathBuf>,
     ) -> BTreeSet<PathBuf> {
-        let memory = self.lock();
+        let memory = self.memory.lock();
         if memory.boot == process::boot_id() && memory.master == Some(tree.master) {
             return memory.generations_of(tree);
         }
@@ -320,15 +320,11 @@ impl AdapterStateFile {
         beside: &[Replacement<'_>],
         change: impl FnOnce(&mut AdapterState),
     ) -> Result<(), Failure> {
-        let mut memory = self.lock();
+        let mut memory = self.memory.lock();
         change(&mut memory);
         let bytes = serde_json::to_vec(&*memory).unwrap_or_default();
         let own = Replacement { step, path: &self.path, bytes: &bytes };
         replace_all(&[&[own], beside].concat()).map_err(|error| not_written(&self.path, &error))
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, AdapterState> {
-        self.memory.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 

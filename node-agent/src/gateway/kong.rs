@@ -10,7 +10,6 @@ mod traffic;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::ReloadMethod;
@@ -19,7 +18,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
-use tokio::sync::{Mutex, Notify};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use self::changes::migrate;
 use self::entities::{declare, detach, fileless};
@@ -91,16 +91,6 @@ impl Default for Limits {
     }
 }
 
-/// A result of a change that later observations report.
-#[derive(Debug, Default)]
-struct Notice(std::sync::Mutex<Option<Failure>>);
-
-impl Notice {
-    fn lock(&self) -> MutexGuard<'_, Option<Failure>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 #[derive(Debug)]
 pub struct Kong {
     config: KongConfig,
@@ -108,28 +98,28 @@ pub struct Kong {
     ours: ManagedLuaPath,
     inferred: EnvironmentCache,
     record: AdapterStateFile,
-    known: dialect::DialectCache,
+    known: Mutex<Option<dialect::Answer>>,
     following: detach::DetachWatches,
-    readable: declare::PluginNamesCache,
+    readable: Mutex<declare::KnownNames>,
     posted: fileless::PostedCache,
     cached: ConfigCache,
     directory: working_directory::WorkingDirCache,
-    sampler: std::sync::Mutex<traffic::Sampler>,
-    gauges: gauges::Gauges,
+    sampler: Mutex<traffic::Sampler>,
+    gauges: Mutex<gauges::Readings>,
     proof_given_up: Notify,
-    migrating: migrate::MigrationCache,
+    migrating: Mutex<migrate::MigrationFacts>,
     /// What still keeps Kong from starting after the last fix.
-    obstacle: Notice,
+    obstacle: Mutex<Option<Failure>>,
     /// What the last preflight could not check.
-    unchecked: Notice,
+    unchecked: Mutex<Option<Failure>>,
     server_outages: servers::OutageCache,
-    upgrade: upgrade::UpgradeWatch,
+    upgrade: Mutex<upgrade::UpgradeWatch>,
     /// The last change was the first on this node, and Kong's start command was not visible.
     start_unseen: AtomicBool,
     /// Reloads and restarts since the agent started.
     reloads: AtomicU64,
     /// One change at a time.
-    changing: Mutex<()>,
+    changing: tokio::sync::Mutex<()>,
 }
 
 impl Kong {
@@ -153,23 +143,23 @@ impl Kong {
             ours,
             inferred: EnvironmentCache::default(),
             record,
-            known: dialect::DialectCache::default(),
+            known: Mutex::default(),
             following: detach::DetachWatches::default(),
-            readable: declare::PluginNamesCache::default(),
+            readable: Mutex::default(),
             posted: fileless::PostedCache::default(),
             cached: ConfigCache::default(),
             directory: working_directory::WorkingDirCache::default(),
-            sampler: std::sync::Mutex::default(),
-            gauges: gauges::Gauges::default(),
+            sampler: Mutex::default(),
+            gauges: Mutex::default(),
             proof_given_up: Notify::new(),
-            migrating: migrate::MigrationCache::default(),
-            obstacle: Notice::default(),
-            unchecked: Notice::default(),
+            migrating: Mutex::default(),
+            obstacle: Mutex::default(),
+            unchecked: Mutex::default(),
             server_outages: servers::OutageCache::default(),
-            upgrade: upgrade::UpgradeWatch::default(),
+            upgrade: Mutex::default(),
             start_unseen: AtomicBool::default(),
             reloads: AtomicU64::new(0),
-            changing: Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
         }
     }
 

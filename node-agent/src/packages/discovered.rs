@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 
 use kctl_package::{Package, hash_tree};
 use kctl_shared::codes::Code;
@@ -44,7 +43,7 @@ impl Packages {
         names.sort();
         names.dedup();
 
-        let mut known = self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.found.lock();
         known.retain(|plugin, _| names.contains(plugin));
 
         let one = |plugin: PluginName| {

@@ -6,7 +6,6 @@ use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::PoisonError;
 
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Placement;
@@ -20,7 +19,7 @@ impl Packages {
     /// Placements whose files no longer match the release.
     pub fn damaged(&self) -> BTreeMap<PluginName, BTreeSet<Placement>> {
         let stored = self.stored();
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         seen.retain(|(plugin, placement), _| stored.get(plugin).is_some_and(|s| s.contains(placement)));
         let mut damaged: BTreeMap<PluginName, BTreeSet<Placement>> = BTreeMap::new();
         for (plugin, placement) in stored.iter().flat_map(|(p, s)| s.iter().map(move |d| (p, d))) {

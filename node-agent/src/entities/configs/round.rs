@@ -1,7 +1,7 @@
 //! One round: compares the stored configurations with Kong's, and writes the differences.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
@@ -16,6 +16,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::configs::{ConfigReport, ConfigTask, HealReport, SecretFields};
 use kctl_shared::spec::{Entity, Failure, LatePlane};
 use kctl_shared::time::Timestamp;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -273,7 +274,7 @@ impl<'a> WriteWindow<'a> {
     }
 
     fn goes_on(&self) -> Result<(), Failure> {
-        let mut until = self.until.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut until = self.until.lock();
         if until.is_none_or(|until| until <= Instant::now()) {
             return Err(Failure::new(
                 Code::LEASE_LOST,

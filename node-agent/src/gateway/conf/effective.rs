@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use kctl_conf_editor::kong_conf::ManagedLuaPath;
@@ -16,6 +15,7 @@ use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
 use super::file::ConfFile;
@@ -60,28 +60,24 @@ struct InferredEnvironment {
 impl EnvironmentCache {
     /// Keys whose value in kong.conf is not the running one.
     pub fn overridden(&self) -> BTreeSet<String> {
-        self.lock().overridden.clone()
+        self.known.lock().overridden.clone()
     }
 
     /// Compares the inferred settings with the visible variables of Kong's start environment.
     pub fn compare(&self, started: &Variables) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         let seen = known.keys.iter().any(|key| started.contains_key(&variable(key)));
         known.hidden = !seen && known.keys.iter().any(|key| !SET_BY_START.contains(&key.as_str()));
     }
 
     /// Whether Kong is started with variables that the agent cannot see. KONG_PLUGINS may be one of them.
     pub fn is_hidden(&self) -> bool {
-        self.lock().hidden
+        self.known.lock().hidden
     }
 
     /// nginx's files as the last [`Self::settle`] rendered them.
     pub fn rendered(&self) -> NginxFiles {
-        self.lock().rendered.clone()
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, InferredEnvironment> {
-        self.known.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.known.lock().rendered.clone()
     }
 
     /// The environment in which rendering `text` gives the settings that run now.
@@ -108,7 +104,7 @@ impl EnvironmentCache {
         }
 
         let remembered = {
-            let mut known = self.lock();
+            let mut known = self.known.lock();
             if known.master != master {
                 *known = InferredEnvironment { master, ..InferredEnvironment::default() };
             }
@@ -139,7 +135,7 @@ impl EnvironmentCache {
         }
 
         let environment = armed.as_environment(&keys);
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         known.overridden = keys
             .iter()
             .filter(|k| conf.get(k).is_some_and(|v| Some(v.as_str()) != armed.get(k)))
@@ -304,7 +300,7 @@ mod tests {
     fn a_timeout_that_kong_start_sets_is_no_hidden_variable() {
         let inferred = EnvironmentCache::default();
         for (key, is_hidden) in [("pg_timeout", false), ("pg_host", true)] {
-            inferred.lock().keys.insert(key.into());
+            inferred.known.lock().keys.insert(key.into());
             inferred.compare(&Variables::default());
             assert_eq!(inferred.is_hidden(), is_hidden, "{key}");
         }

@@ -8,9 +8,9 @@ mod lua_value;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use kctl_shared::spec::{Entity, KongRole};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::gateway::admin_api::{self, SCOPES};
@@ -36,7 +36,7 @@ impl ConfigCache {
         let Some(path) = file(prefix, armed) else { return BTreeSet::new() };
         let version = Snapshot::open(&path).map(|snapshot| snapshot.version);
 
-        let mut known = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.names.lock();
         if known.as_ref().map(|(version, _)| *version) != version {
             let name = |row: &Value| row["name"].as_str().map(str::to_owned);
             *known = rows(&path).map(|(version, rows)| (version, rows.values().filter_map(name).collect()));

@@ -6,7 +6,7 @@ mod probe;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use kctl_shared::name::PluginName;
@@ -72,7 +72,7 @@ impl Traffic for Kong {
     fn traffic(&self) -> Option<TrafficSample> {
         let (armed, tree) =
             (self.armed_for_samples()?, ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?);
-        let sampler = &mut *self.sampler();
+        let sampler = &mut *self.sampler.lock();
         let is_backlog = sampler.tree.is_none();
         let mut sample = TrafficSample { is_backlog, restarts: self.restarts(), ..TrafficSample::default() };
         self.follow_workers(sampler, &armed, &tree);
@@ -112,17 +112,13 @@ impl Traffic for Kong {
 }
 
 impl Kong {
-    pub(super) fn sampler(&self) -> MutexGuard<'_, Sampler> {
-        self.sampler.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// As [`Self::armed`], for what runs many times a second: parses the file only after it changed.
     pub(super) fn armed_for_samples(&self) -> Option<Arc<KongEnv>> {
         let dialect = self.dialect();
         let file = dialect.armed.map_or_else(|| self.config.conf.clone(), |name| self.prefix().join(name));
         let stamp = installation::stamp([file]);
 
-        let known = &mut self.sampler().armed;
+        let known = &mut self.sampler.lock().armed;
         known.take_if(|(read, armed)| *read != stamp || armed.dialect != dialect);
         if known.is_none() {
             *known = Some((stamp, Arc::new(self.armed().ok()?)));

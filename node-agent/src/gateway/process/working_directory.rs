@@ -1,7 +1,8 @@
 //! The working directory of Kong's master. Relative entries of `lua_package_path` start there.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::unit::Unit;
 use crate::gateway::process;
@@ -23,7 +24,7 @@ pub struct WorkingDirCache(Mutex<Option<PathBuf>>);
 
 impl WorkingDirCache {
     pub fn of(&self, prefix: &Path) -> PathBuf {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         if let Some(running) = process::master_directory(prefix) {
             *last = Some(running);
         }

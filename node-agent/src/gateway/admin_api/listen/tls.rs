@@ -8,10 +8,11 @@ use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::pem::PemObject as _;
@@ -137,7 +138,7 @@ impl ServerCertVerifier for Pins {
         let is_named = chains.any(|chain| public_key(&chain[0]).is_ok_and(|key| key.raw == shown));
 
         let pin = (self.address, shown.to_vec());
-        let mut accepted = ACCEPTED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut accepted = ACCEPTED.lock();
         if !is_named && !accepted.contains(&pin) {
             return Err(NOT_PINNED);
         }

@@ -24,7 +24,7 @@ fn is_recent(moment: Option<Instant>) -> bool {
 
 impl Kong {
     pub(super) fn has_crashes(&self) -> bool {
-        is_recent(self.sampler().crashed_at)
+        is_recent(self.sampler.lock().crashed_at)
     }
 
     pub(crate) fn is_in_distress(&self) -> bool {

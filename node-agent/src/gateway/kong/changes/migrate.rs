@@ -5,7 +5,6 @@
 //! them (I5).
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kctl_conf_editor::node_conf::NodeConf;
@@ -29,19 +28,10 @@ const RETRY: Duration = Duration::from_secs(15);
 
 /// What earlier attempts found out about the database.
 #[derive(Debug, Default)]
-pub(crate) struct MigrationCache(Mutex<MigrationFacts>);
-
-#[derive(Debug, Default)]
-struct MigrationFacts {
+pub(crate) struct MigrationFacts {
     /// The fully migrated release that each plugin had before its last change. A rollback to it does not ask the database.
     former: BTreeMap<PluginName, Digest>,
     hindrance: Option<(Instant, Failure)>,
-}
-
-impl MigrationCache {
-    fn lock(&self) -> MutexGuard<'_, MigrationFacts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Kong {

@@ -87,7 +87,7 @@ impl Kong {
         let renderer =
             effective::Renderer { cli, prefix: self.prefix(), limit: self.limits.command, ours: &ours };
         let inferred = self.inferred.settle(&renderer, text, armed, master).await;
-        let inferred = inferred.map_err(|failure| self.upgrade.explain(failure))?;
+        let inferred = inferred.map_err(|failure| self.upgrade.lock().explain(failure))?;
         // Migrations read `KONG_DATABASE` from the result.
         Ok(supervised::environment().into_iter().chain(inferred).collect())
     }

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
 use async_trait::async_trait;
@@ -28,8 +27,7 @@ use crate::gateway::kong::Kong;
 type Names = Result<BTreeSet<String>, Failure>;
 
 /// [`Names`], with the file's age and size when it was read.
-#[derive(Debug, Default)]
-pub(crate) struct PluginNamesCache(Mutex<Option<(SystemTime, u64, Names)>>);
+pub(crate) type KnownNames = Option<(SystemTime, u64, Names)>;
 
 impl Kong {
     /// The declarative file that the agent's next reload loads; `None` if the node has a database or no such file.
@@ -46,7 +44,7 @@ impl Kong {
     pub(crate) fn declared_plugins(&self, armed: &KongEnv) -> Option<Names> {
         let found = fs::metadata(self.declared_file(armed)?).ok();
         let stamp = found.and_then(|found| Some((found.modified().ok()?, found.len())));
-        let mut known = self.readable.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.readable.lock();
         if let (Some((at, size, names)), Some(stamp)) = (&*known, stamp)
             && (*at, *size) == stamp
         {

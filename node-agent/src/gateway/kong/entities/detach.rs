@@ -2,12 +2,12 @@
 //! and data planes that have not loaded the deletions yet.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Entity, Failure, KongRole, LatePlane};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -41,7 +41,7 @@ impl DetachWatches {
     /// Changes the record of a plugin. Starts with an empty record if the last scan was too long ago.
     fn with<R>(&self, plugin: &PluginName, change: impl FnOnce(&mut Watch) -> R) -> R {
         let now = Instant::now();
-        let mut all = self.watches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.watches.lock();
         all.retain(|_, watch| now - watch.looked < CONTINUOUS);
         let new = Watch { clear_since: None, looked: now };
         let watch = all.entry(plugin.clone()).or_insert(new);

@@ -1,6 +1,6 @@
 //! Finds out which Kong the node has, and again after its files or the master changed.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use kctl_conf_editor::dialect::Dialect;
@@ -19,7 +19,7 @@ type Stamp = (u64, Option<ProcessId>);
 
 /// The answer of `kong version`, with the stamp for which it is valid.
 #[derive(Debug)]
-struct Answer {
+pub(crate) struct Answer {
     installation: Installation,
     /// `None` after a later `kong version` failed.
     stamp: Option<Stamp>,
@@ -28,15 +28,6 @@ struct Answer {
     distribution: Option<(u64, Distribution)>,
     /// With the stamp of the manifests that it was read from.
     shipped: Option<(u64, Arc<Shipped>)>,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct DialectCache(Mutex<Option<Answer>>);
-
-impl DialectCache {
-    fn lock(&self) -> MutexGuard<'_, Option<Answer>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Kong {

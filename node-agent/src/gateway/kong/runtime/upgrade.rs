@@ -4,7 +4,6 @@
 //! notice the difference. The test takes seconds, so a task of its own runs it.
 
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::{KongVersion, PreflightSupport};
@@ -37,7 +36,7 @@ struct Upgrade {
 }
 
 #[derive(Debug, Default)]
-struct State {
+pub(crate) struct UpgradeWatch {
     /// The oldest serving worker, or the master before its first worker, and the version that it runs.
     worker: Option<(ProcessId, Option<KongVersion>)>,
     upgrade: Option<Upgrade>,
@@ -45,18 +44,10 @@ struct State {
     verdict: Option<Result<(), Failure>>,
 }
 
-#[derive(Debug, Default)]
-pub(crate) struct UpgradeWatch(Mutex<State>);
-
 impl UpgradeWatch {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Names the cause if settings differ because another Kong renders them. The usual advice, a reload, would be wrong.
     pub(crate) fn explain(&self, failure: Failure) -> Failure {
-        let Some(upgrade) = self.lock().upgrade.filter(|_| failure.code == Code::EFFECTIVE_CONFIG_DIFFERS)
-        else {
+        let Some(upgrade) = self.upgrade.filter(|_| failure.code == Code::EFFECTIVE_CONFIG_DIFFERS) else {
             return failure;
         };
         let message = format!(

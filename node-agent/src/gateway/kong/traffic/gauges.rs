@@ -1,6 +1,5 @@
 //! Asks Kong's APIs for what its logs lack: the requests in flight and, without an access log, the requests that it has answered.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kctl_shared::timeline::Counts;
@@ -29,10 +28,7 @@ const NOTABLE_WAIT: Duration = Duration::from_millis(250);
 const STALL: Duration = Duration::from_millis(750);
 
 #[derive(Debug, Default)]
-pub(crate) struct Gauges(Mutex<Readings>);
-
-#[derive(Debug, Default)]
-pub(super) struct Readings {
+pub(crate) struct Readings {
     /// The access log has the requests and their status.
     pub are_logged: bool,
     /// The latest moment at which Kong had kept a reading waiting for long.
@@ -54,12 +50,6 @@ pub(super) struct Readings {
     total: Option<u64>,
     /// When `/metrics` was last asked, how long it took, and its counters.
     metrics: Option<(Instant, Duration, Option<Counts>)>,
-}
-
-impl Gauges {
-    pub fn lock(&self) -> MutexGuard<'_, Readings> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Readings {

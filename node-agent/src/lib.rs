@@ -31,6 +31,7 @@ pub mod ledger;
 pub mod members;
 pub mod next_start;
 pub mod packages;
+mod process_group;
 pub mod reconcile;
 mod repairs;
 pub mod session;

@@ -13,14 +13,14 @@ use rustix::process::{Signal, WaitOptions};
 use super::directory::Directory;
 use super::failed_start::Stderr;
 use super::kong_settings::KongSettings;
-use super::signals::{self, Signals};
+use super::signals::Signals;
 use super::{output, supervisor};
 use crate::config::Config;
-use crate::gateway::WantedPlugins;
 use crate::gateway::kong::{Kong, Limits};
 use crate::gateway::logs::subject::subject;
 use crate::gateway::process::start_environment;
 use crate::gateway::process::supervised::Stream;
+use crate::gateway::{WantedPlugins, process};
 
 const TICK: Duration = Duration::from_millis(500);
 /// A message about a plugin that comes this long after the first one is from another attempt.
@@ -39,7 +39,7 @@ pub async fn run(command: Command, directory: &Directory, mut signals: Signals) 
         // Both arms are cancel-safe.
         tokio::select! {
             signal = signals.next() => if signal != Signal::CHILD {
-                signals::send(job.as_raw_pid(), signal);
+                process::signal(job.as_raw_pid(), signal);
             },
             () = tokio::time::sleep(TICK) => {}
         }
@@ -54,7 +54,7 @@ pub async fn run(command: Command, directory: &Directory, mut signals: Signals) 
             tracing::warn!(
                 "ending the command, because it retries a Kong that lacks a plugin or cannot load one"
             );
-            supervisor::descendants().for_each(|pid| signals::send(pid, Signal::TERM));
+            supervisor::descendants().for_each(|pid| process::signal(pid, Signal::TERM));
         }
     };
 

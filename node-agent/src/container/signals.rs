@@ -41,10 +41,3 @@ impl Signals {
 pub fn is_stop(signal: Signal) -> bool {
     STOPS.contains(&signal)
 }
-
-/// Sends a signal to a process, which may have ended already.
-pub fn send(pid: i32, signal: Signal) {
-    if let Some(pid) = rustix::process::Pid::from_raw(pid) {
-        let _ended = rustix::process::kill_process(pid, signal);
-    }
-}

@@ -104,7 +104,7 @@ impl Supervisor {
         self.leave(if code == 0 { Ending::Stopped } else { Ending::Crashed });
 
         // Workers of a killed master, and commands of the agent. Only the end of process 1 would end them too.
-        descendants().for_each(|pid| signals::send(pid, Signal::KILL));
+        descendants().for_each(|pid| process::signal(pid, Signal::KILL));
         if let Some(goodbye) = self.goodbye.take() {
             drop(goodbye.await);
         }
@@ -128,12 +128,12 @@ impl Supervisor {
         match self.kong() {
             Some(tree) => {
                 self.phase = Phase::Started(Instant::now());
-                signals::send(tree.master.pid, signal);
+                process::signal(tree.master.pid, signal);
             }
             // No request needs draining, and an entrypoint in bash ignores SIGQUIT.
             None if is_stop => {
                 self.phase = Phase::Cancelled(signal);
-                descendants().for_each(|pid| signals::send(pid, Signal::TERM));
+                descendants().for_each(|pid| process::signal(pid, Signal::TERM));
             }
             // The signal would end the entrypoint.
             None => {}
@@ -156,7 +156,7 @@ impl Supervisor {
     fn watch(&mut self) {
         let Some(tree) = self.kong() else { return self.watch_without_master() };
         if let Phase::Cancelled(signal) = self.phase {
-            signals::send(tree.master.pid, signal);
+            process::signal(tree.master.pid, signal);
         }
         self.phase = Phase::Started(Instant::now());
 

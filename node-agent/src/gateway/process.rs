@@ -19,6 +19,7 @@ use std::time::{Duration, SystemTime};
 
 use procfs::net::TcpState;
 use procfs::process::{FDTarget, Process};
+use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};
 
 const MASTER: &str = "nginx: master process";
@@ -84,8 +85,8 @@ impl ProcessTree {
 
     /// Sends SIGHUP to the master; returns whether it was delivered.
     pub fn hang_up(&self) -> bool {
-        let master = rustix::process::Pid::from_raw(self.master.pid);
-        master.is_some_and(|pid| rustix::process::kill_process(pid, rustix::process::Signal::HUP).is_ok())
+        let master = Pid::from_raw(self.master.pid);
+        master.is_some_and(|pid| rustix::process::kill_process(pid, Signal::HUP).is_ok())
     }
 
     /// Whether the master shuts down gracefully: no worker takes connections, and it has closed its listeners. A
@@ -103,12 +104,17 @@ impl ProcessTree {
     }
 }
 
+/// Sends a signal to a process, which may have ended already.
+pub fn signal(pid: i32, signal: Signal) {
+    if let Some(pid) = Pid::from_raw(pid) {
+        let _ended = rustix::process::kill_process(pid, signal);
+    }
+}
+
 /// Kills a worker that runs Lua without a pause. nginx would wait for it for ever.
 pub fn kill_hung(worker: ProcessId) {
     tracing::warn!(worker.pid, "killing an old worker that hangs");
-    if let Some(pid) = rustix::process::Pid::from_raw(worker.pid) {
-        let _ended = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
-    }
+    signal(worker.pid, Signal::KILL);
 }
 
 /// Bytes that a process has in memory, without files and shared memory.
@@ -129,6 +135,10 @@ fn listens(pid: i32) -> bool {
         || own.iter().any(|own| matches!(own, FDTarget::Socket(inode) if listening.contains(inode)))
 }
 
+fn all() -> impl Iterator<Item = Process> {
+    procfs::process::all_processes().into_iter().flatten().filter_map(Result::ok)
+}
+
 fn title(process: &Process) -> String {
     process.cmdline().unwrap_or_default().join(" ")
 }
@@ -137,10 +147,7 @@ fn title(process: &Process) -> String {
 pub fn pid_file(prefix: &Path) -> Option<(PathBuf, i32)> {
     // Before 0.9 it lies in the directory itself.
     let files = ["pids/nginx.pid", "nginx.pid"].map(|name| prefix.join(name));
-    let (path, text) = files
-        .into_iter()
-        .find_map(|path| Some((fs::read_to_string(&path).ok()?, path)))
-        .map(|(text, path)| (path, text))?;
+    let (text, path) = files.into_iter().find_map(|path| Some((fs::read_to_string(&path).ok()?, path)))?;
     Some((path, text.trim().parse().ok()?))
 }
 
@@ -152,10 +159,7 @@ fn by_pid_file(prefix: &Path) -> Option<Process> {
 
 /// Finds a master whose pid file was lost. If it counted as down, its files could be deleted.
 fn by_title(prefix: &Path) -> Option<Process> {
-    procfs::process::all_processes()
-        .ok()?
-        .filter_map(Result::ok)
-        .find(|process| is_master_of(process, prefix))
+    all().find(|process| is_master_of(process, prefix))
 }
 
 /// Working directory of the running master of `prefix`.
@@ -165,8 +169,7 @@ pub fn master_directory(prefix: &Path) -> Option<PathBuf> {
 
 /// Prefixes of all Kongs that run on this machine: of nginx masters whose prefix `kong prepare` has rendered.
 pub fn prefixes() -> Vec<PathBuf> {
-    let all = procfs::process::all_processes().into_iter().flatten().filter_map(Result::ok);
-    let named = all.filter_map(|process| Some((prefix_in(&title(&process))?, process)));
+    let named = all().filter_map(|process| Some((prefix_in(&title(&process))?, process)));
     let mut found: Vec<PathBuf> = named
         .filter(|(prefix, process)| prefix.join(".kong_env").exists() && is_master_of(process, prefix))
         .map(|(prefix, _)| prefix)
@@ -206,8 +209,7 @@ fn children(master: &Process) -> Vec<Process> {
         return pids.into_iter().filter_map(|pid| Process::new(i32::try_from(pid).ok()?).ok()).collect();
     }
     // Some kernels are built without that file.
-    let all = procfs::process::all_processes().into_iter().flatten().filter_map(Result::ok);
-    all.filter(|p| p.stat().is_ok_and(|stat| stat.ppid == master.pid())).collect()
+    all().filter(|p| p.stat().is_ok_and(|stat| stat.ppid == master.pid())).collect()
 }
 
 /// All processes below `pid`, deepest last.
@@ -265,8 +267,7 @@ pub fn orphans(prefix: &Path) -> Vec<i32> {
                     && !Process::new(stat.ppid).is_ok_and(|parent| title(&parent).starts_with(MASTER))
             })
     };
-    let all = procfs::process::all_processes().into_iter().flatten().filter_map(Result::ok);
-    all.filter(left_alone).filter(of_prefix).map(|process| process.pid()).collect()
+    all().filter(left_alone).filter(of_prefix).map(|process| process.pid()).collect()
 }
 
 /// Environment of a process's parent, if the parent still runs and the agent may read it.

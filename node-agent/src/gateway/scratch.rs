@@ -20,14 +20,14 @@ use std::time::Duration;
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
-use rustix::process::{Pid, Signal};
+use rustix::process::Signal;
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 
 use super::conf::effective::{self, Environment};
 use super::conf::rendered;
 use super::installation::cli::{Cli, CommandOutput};
-use super::process::{self, ProcessTree};
+use super::process::{self, ProcessTree, signal};
 
 /// Time that a Kong gets to shut down.
 const STOP_GRACE: Duration = Duration::from_secs(3);
@@ -212,13 +212,6 @@ fn kill_all(prefix: &Path) {
         let children = process::descendants(tree.master.pid);
         signal(tree.master.pid, Signal::KILL);
         children.into_iter().for_each(|pid| signal(pid, Signal::KILL));
-    }
-}
-
-fn signal(pid: i32, signal: Signal) {
-    if let Some(pid) = Pid::from_raw(pid) {
-        // The process may already have ended.
-        let _ = rustix::process::kill_process(pid, signal);
     }
 }
 

@@ -5,17 +5,16 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use kctl_package::{Package, rock};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
-use rustix::process::{Pid, Signal};
 use tokio::process::Command;
 
 use super::disk::{failed, write_all_new, write_new};
 use super::slot::TREE_LUA;
+use crate::process_group::ProcessGroup;
 
 /// Time limit of one command. A rock of two thousand files takes a few seconds.
 const LIMIT: Duration = Duration::from_secs(120);
@@ -233,25 +232,19 @@ impl Luarocks {
             .env("PATH", std::env::var_os("PATH").unwrap_or_else(|| PATH.into()))
             .env("HOME", work)
             .env("LUAROCKS_CONFIG", &config)
-            .current_dir(dir)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .process_group(0)
-            .kill_on_drop(true);
+            .current_dir(dir);
 
         let not_run = |e: std::io::Error| {
             Failure::new(Code::LUAROCKS_FAILED, format!("cannot run {} ({e})", bin.display()))
         };
-        let child = command.spawn().map_err(not_run)?;
-        let group = RocksProcessGuard(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
+        let (child, group) = ProcessGroup::spawn(&mut command).map_err(not_run)?;
         let what = args.first().unwrap_or(&"");
         let Ok(ended) = tokio::time::timeout(LIMIT, child.wait_with_output()).await else {
             let message = format!("`luarocks {what}` did not finish within {LIMIT:?} and was killed");
             return Err(Failure::new(Code::LUAROCKS_HANGS, message));
         };
         let ended = ended.map_err(not_run)?;
-        group.ended();
+        group.keep();
 
         if ended.status.success() {
             return Ok(String::from_utf8_lossy(&ended.stdout).into_owned());
@@ -260,24 +253,6 @@ impl Luarocks {
         let words = words.into_iter().find(|w| !w.is_empty()).unwrap_or_else(|| "no output".into());
         let words: String = words.chars().take(MAX_WORDS).collect();
         Err(Failure::new(Code::LUAROCKS_FAILED, format!("`luarocks {what}` failed: {words}")))
-    }
-}
-
-/// Kills LuaRocks and its child processes when dropped before it has finished.
-struct RocksProcessGuard(Option<Pid>);
-
-impl RocksProcessGuard {
-    fn ended(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for RocksProcessGuard {
-    fn drop(&mut self) {
-        if let Some(group) = self.0 {
-            // This fails if the group has no process left, which is fine.
-            let _ = rustix::process::kill_process_group(group, Signal::KILL);
-        }
     }
 }
 

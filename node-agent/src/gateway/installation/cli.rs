@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::fs::Access;
-use rustix::process::{Pid, Resource, Rlimit, Signal};
+use rustix::process::{Resource, Rlimit};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 
@@ -20,6 +19,7 @@ use crate::gateway::conf::effective::Environment;
 use crate::gateway::logs::kong_messages;
 use crate::gateway::process::start_command::TEMPLATE;
 use crate::gateway::process::supervised;
+use crate::process_group::ProcessGroup;
 
 /// Bytes that are kept of each output stream; the rest is read and dropped.
 const MAX_OUTPUT: usize = 256 << 10;
@@ -83,24 +83,6 @@ impl CommandOutput {
     }
 }
 
-/// Kills the command's whole process group when the command is abandoned.
-struct KongProcessGuard(Option<Pid>);
-
-impl KongProcessGuard {
-    fn end(&mut self) {
-        if let Some(group) = self.0.take() {
-            // An error means that the group is already empty.
-            let _ = rustix::process::kill_process_group(group, Signal::KILL);
-        }
-    }
-}
-
-impl Drop for KongProcessGuard {
-    fn drop(&mut self) {
-        self.end();
-    }
-}
-
 impl Cli {
     /// For commands that touch no prefix.
     pub fn plain(bin: &Path) -> Self {
@@ -159,12 +141,7 @@ impl Cli {
             .env("HOME", std::env::var_os("HOME").unwrap_or_else(|| "/".into()))
             .envs(&self.variables)
             .envs(environment)
-            .current_dir(if self.may_enter(directory) { directory } else { Path::new("/") })
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .process_group(0)
-            .kill_on_drop(true);
+            .current_dir(if self.may_enter(directory) { directory } else { Path::new("/") });
 
         if let Some(path) =
             self.template_path().filter(|_| args.first().is_some_and(|verb| RENDERING.contains(verb)))
@@ -175,17 +152,15 @@ impl Cli {
             command.uid(user).gid(group);
         }
 
-        let child = command.spawn().map_err(|error| self.not_started(&error))?;
-        let mut group = KongProcessGuard(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
+        let (child, group) = ProcessGroup::spawn(&mut command).map_err(|error| self.not_started(&error))?;
         match tokio::time::timeout(limit, wait(child)).await {
             Ok(Ok(ended)) => {
                 // Its daemon, if it started one, is in a session of its own.
-                group.0 = None;
+                group.keep();
                 Ok(ended)
             }
             Ok(Err(error)) => Err(self.not_started(&error)),
             Err(_) => {
-                group.end();
                 let message = format!(
                     "`kong {}` did not end within {limit:?} and was stopped",
                     args.first().unwrap_or(&"")

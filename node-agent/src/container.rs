@@ -128,7 +128,8 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
         prepared = boot_gate::gate(&config, &gate) => announce(prepared, &gate).map(Ok),
     };
     if is_node && !matches!(passed, Ok(Ok(_))) {
-        leave_early(&config).await;
+        // Take back the registration that the boot gate may have made.
+        goodbye::say(&config, Ending::Stopped).await;
     }
     let prepared = match passed? {
         Ok(prepared) => prepared,
@@ -170,7 +171,7 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
             Ok(exit.code)
         }
         Err(fault) => {
-            leave_early(&config).await;
+            goodbye::say(&config, Ending::Stopped).await;
             Err(fault)
         }
     }
@@ -238,11 +239,6 @@ fn not_started(command: &Command, error: &std::io::Error) -> Fault {
     };
     Fault::new(code, format!("cannot run {}: {error}", command.get_program().display()))
         .hint("name the image's entrypoint: kctl node-agent run -- /docker-entrypoint.sh kong docker-start")
-}
-
-/// Takes back the registration that the boot gate may have made.
-async fn leave_early(config: &Config) {
-    goodbye::say(config, Ending::Stopped).await;
 }
 
 /// The exit code that a shell gives a process that a signal ended.

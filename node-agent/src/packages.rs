@@ -84,20 +84,14 @@ impl Packages {
         make().map_err(|e| {
             Fault::new(Code::LUA_DIR, format!("{}: {e}", root.display())).hint("check the agent's lua_dir")
         })?;
-        Ok(Self {
-            root: root.to_owned(),
-            luarocks: Luarocks::new(luarocks),
-            notices: Arc::default(),
-            seen: Arc::default(),
-            found: Arc::default(),
-        })
+        Ok(Self { luarocks: Luarocks { bin: luarocks }, ..Self::beside(root) })
     }
 
     /// Opens the directories read-only, while another process may work on them.
     pub fn beside(root: &Path) -> Self {
         Self {
             root: root.to_owned(),
-            luarocks: Luarocks::new(None),
+            luarocks: Luarocks::default(),
             notices: Arc::default(),
             seen: Arc::default(),
             found: Arc::default(),

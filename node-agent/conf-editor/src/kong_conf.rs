@@ -101,15 +101,6 @@ impl KongConf {
         entries.map(|e| (e.key.clone(), String::from_utf8_lossy(&e.value).into_owned())).collect()
     }
 
-    /// Names of the plugins as Kong reads them, in order. `bundled` is among them if the file lists it, or if Kong
-    /// always adds the plugins that come with it. Empty when the list is empty or switched `off`.
-    ///
-    /// # Errors
-    /// `UNMANAGED_VALUE` when the text does not say what the list is (a vault reference, a number).
-    pub fn plugins(&self) -> Result<Vec<String>, Failure> {
-        directive::names(self)
-    }
-
     /// Our generation directory at the head of `lua_package_path`, if any of ours is in it.
     pub fn generation(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {
         ours.generation_in(&self.get("lua_package_path").unwrap_or_default())
@@ -118,21 +109,6 @@ impl KongConf {
     /// `lua_package_path` without our entries; Kong's default when the file has none.
     pub fn users_lua_path(&self, ours: &ManagedLuaPath) -> String {
         ours.without(&self.get("lua_package_path").unwrap_or_else(|| self.style.lua_path.into()))
-    }
-
-    /// The nginx settings of all lines, the user's and kctl's.
-    pub fn nginx(&self) -> BTreeSet<NginxSetting> {
-        nginx::settings(self)
-    }
-
-    /// The nginx settings of the user's lines.
-    pub fn users_nginx(&self) -> BTreeSet<NginxSetting> {
-        nginx::users_settings(self)
-    }
-
-    /// Keys that kctl's own lines for nginx set.
-    pub fn own_nginx_keys(&self) -> BTreeSet<String> {
-        nginx::own_keys(self)
     }
 
     /// The line in effect for `key`, joined into one line and with another value. Its comment stays.
@@ -186,7 +162,7 @@ impl KongConf {
             });
             (map, conf.parsed.sections.clone())
         };
-        let got: BTreeSet<String> = directive::names(&edited).unwrap_or_default().into_iter().collect();
+        let got: BTreeSet<String> = edited.plugins().unwrap_or_default().into_iter().collect();
         let path_kept = edited.users_lua_path(ours) == self.users_lua_path(ours);
         let given = change.nginx.as_ref().is_none_or(|wanted| {
             wanted.is_subset(&edited.nginx()) && edited.users_nginx() == self.users_nginx()

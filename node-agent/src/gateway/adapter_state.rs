@@ -205,18 +205,15 @@ impl AdapterStateFile {
     }
 
     /// Generations that running workers may still read from. If the memory is not about this master, old workers may
-    /// read from any of `everything`.
-    pub fn old_generations(
-        &self,
-        tree: &ProcessTree,
-        everything: impl Iterator<Item = PathBuf>,
-    ) -> BTreeSet<PathBuf> {
+    /// read from any in the directory `all`.
+    pub fn old_generations(&self, tree: &ProcessTree, all: &Path) -> BTreeSet<PathBuf> {
         let memory = self.memory.lock();
         if memory.boot == process::boot_id() && memory.master == Some(tree.master) {
             return memory.generations_of(tree);
         }
         // A master that the agent never reloaded has one generation of workers, with what was armed at its start.
-        if tree.draining().next().is_some() { everything.collect() } else { BTreeSet::new() }
+        let entries = tree.draining().next().and_then(|_| fs::read_dir(all).ok());
+        entries.into_iter().flatten().flatten().map(|entry| entry.path()).collect()
     }
 
     /// Records an edit before it is made. Also copies what the edit and the `prepare` after it overwrite: the former

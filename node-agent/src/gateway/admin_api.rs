@@ -23,6 +23,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Entity, Failure};
 use page::Page;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::Value;
@@ -147,7 +148,12 @@ impl AdminApi {
     pub async fn entities(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure> {
         let mut found = Vec::new();
         for workspace in self.workspaces().await? {
-            self.entities_of(&workspace, plugin, &mut found).await?;
+            self.each_row(&format!("{}/plugins", prefix(&workspace)), |id, row| {
+                if row["name"] == plugin.as_str() {
+                    found.push(entity(id, row, &workspace));
+                }
+            })
+            .await?;
         }
         found.sort();
         Ok(found)
@@ -171,21 +177,6 @@ impl AdminApi {
             .await?;
         }
         Ok(uses)
-    }
-
-    async fn entities_of(
-        &self,
-        workspace: &str,
-        plugin: &PluginName,
-        found: &mut Vec<Entity>,
-    ) -> Result<(), Failure> {
-        let path = format!("{}/plugins", prefix(workspace));
-        self.each_row(&path, |id, row| {
-            if row.get("name").and_then(Value::as_str) == Some(plugin.as_str()) {
-                found.push(entity(id, row, workspace));
-            }
-        })
-        .await
     }
 
     /// Calls `take` with every row of a collection and its id, page by page.
@@ -453,16 +444,8 @@ pub(super) fn entity(id: &str, row: &Value, workspace: &str) -> Entity {
 }
 
 fn encoded(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
-                encoded.push(char::from(byte))
-            }
-            _ => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 #[cfg(test)]

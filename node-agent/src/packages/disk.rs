@@ -33,11 +33,7 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.as_file().set_permissions(Permissions::from_mode(0o644))?;
     durable::sync(file.as_file());
     file.persist(path).map_err(|e| e.error)?;
-    sync_dir(parent)
-}
-
-pub(super) fn sync_dir(path: &Path) -> io::Result<()> {
-    durable::sync_directory(path)
+    durable::sync_directory(parent)
 }
 
 /// Writes and syncs new files of mode 0644, and creates the directories above them.
@@ -75,7 +71,7 @@ pub(super) fn sync_all(path: &Path) -> io::Result<()> {
             durable::sync(&File::open(entry.path())?);
         }
     }
-    sync_dir(path)
+    durable::sync_directory(path)
 }
 
 /// Deletes `from` and its parents, as long as they are empty and below `top`.

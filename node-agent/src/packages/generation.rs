@@ -225,14 +225,10 @@ impl Packages {
             && planned.iter().all(fits)
     }
 
-    fn generations(&self) -> Vec<PathBuf> {
-        let entries = fs::read_dir(self.root.join("gen")).into_iter().flatten().flatten();
-        entries.map(|e| e.path()).collect()
-    }
-
     /// Generation directories that are not in `used`.
     pub fn idle_generations(&self, used: &BTreeSet<PathBuf>) -> Vec<PathBuf> {
-        self.generations().into_iter().filter(|g| !used.contains(g)).collect()
+        let entries = fs::read_dir(self.root.join("gen")).into_iter().flatten().flatten();
+        entries.map(|entry| entry.path()).filter(|g| !used.contains(g)).collect()
     }
 
     /// # Errors

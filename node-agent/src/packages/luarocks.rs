@@ -28,7 +28,7 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 #[derive(Clone, Debug, Default)]
 pub(super) struct Luarocks {
     /// The configured executable; `None` searches for it.
-    bin: Option<PathBuf>,
+    pub bin: Option<PathBuf>,
 }
 
 /// A rock, with the name and version that a tree uses.
@@ -104,10 +104,6 @@ fn tells_too_much(manifest: &str, tree: &Path, name: &str) -> bool {
 }
 
 impl Luarocks {
-    pub fn new(bin: Option<PathBuf>) -> Self {
-        Self { bin }
-    }
-
     /// # Errors
     /// `LUAROCKS_NOT_FOUND`.
     pub fn find(&self) -> Result<PathBuf, Failure> {

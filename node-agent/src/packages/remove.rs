@@ -10,9 +10,8 @@ use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, Placement};
 
-use super::Packages;
-use super::disk::{failed, sync_dir};
-use super::luarocks;
+use super::disk::failed;
+use super::{Packages, luarocks};
 use crate::durable;
 
 impl Packages {
@@ -105,7 +104,7 @@ impl Packages {
     /// Makes the removal of a slot durable.
     fn forget(&self, target: &Path) {
         let Some(parent) = target.parent() else { return };
-        if let Err(error) = sync_dir(parent) {
+        if let Err(error) = durable::sync_directory(parent) {
             tracing::debug!(%error, "could not sync the parent of a deleted slot");
         }
         // This succeeds only if no other release of the plugin is left.

@@ -11,11 +11,10 @@ use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, ReleaseRef};
 
-use super::disk::{failed, make_dirs, sync_all, sync_dir, sync_dirs, write_all_new};
-use super::luarocks;
+use super::disk::{failed, make_dirs, sync_all, sync_dirs, write_all_new};
 use super::slot::{Note, TREE_LUA};
 use super::tree::RockTree;
-use super::{Packages, blocking, path_method};
+use super::{Packages, blocking, luarocks, path_method};
 use crate::durable;
 use crate::gateway::WantedPlugins;
 
@@ -118,7 +117,7 @@ impl Packages {
                     sync_dirs(&root, Some(above))?
                 } else {
                     sync_all(&root)?;
-                    sync_dir(above)?;
+                    durable::sync_directory(above)?;
                 }
                 durable::rename("store.release", &root, &to)
             };

@@ -58,23 +58,30 @@ fn names_in(conf: &KongConf, key: &str) -> Result<Vec<String>, Failure> {
     })
 }
 
-pub(super) fn names(conf: &KongConf) -> Result<Vec<String>, Failure> {
-    let mut names: Vec<String> = match conf.style.lists {
-        Lists::Custom => vec!["bundled".into()],
-        Lists::Plugins | Lists::PluginsAndCustom => Vec::new(),
-    };
-    for key in conf.style.lists.keys() {
-        names.extend(names_in(conf, key)?);
+impl KongConf {
+    /// Names of the plugins as Kong reads them, in order. `bundled` is among them if the file lists it, or if Kong
+    /// always adds the plugins that come with it. Empty when the list is empty or switched `off`.
+    ///
+    /// # Errors
+    /// `UNMANAGED_VALUE` when the text does not say what the list is (a vault reference, a number).
+    pub fn plugins(&self) -> Result<Vec<String>, Failure> {
+        let mut names: Vec<String> = match self.style.lists {
+            Lists::Custom => vec!["bundled".into()],
+            Lists::Plugins | Lists::PluginsAndCustom => Vec::new(),
+        };
+        for key in self.style.lists.keys() {
+            names.extend(names_in(self, key)?);
+        }
+        Ok(names)
     }
-    Ok(names)
 }
 
 /// The names that must be listed after the edit.
 pub(super) fn expected(conf: &KongConf, change: &ConfChange) -> Result<BTreeSet<String>, Failure> {
     if change.add.is_empty() && change.remove.is_empty() {
-        return Ok(names(conf).unwrap_or_default().into_iter().collect());
+        return Ok(conf.plugins().unwrap_or_default().into_iter().collect());
     }
-    let mut set: BTreeSet<String> = names(conf)?.into_iter().collect();
+    let mut set: BTreeSet<String> = conf.plugins()?.into_iter().collect();
     set.retain(|name| !change.remove.contains(name));
     set.extend(change.add.iter().cloned());
     Ok(set)
@@ -82,7 +89,7 @@ pub(super) fn expected(conf: &KongConf, change: &ConfChange) -> Result<BTreeSet<
 
 /// Removes names from every key that lists plugins, and adds names to the one that is not deprecated.
 pub(super) fn edit(conf: &KongConf, change: &ConfChange) -> Result<KongConf, Failure> {
-    let listed: BTreeSet<String> = names(conf).unwrap_or_default().into_iter().collect();
+    let listed: BTreeSet<String> = conf.plugins().unwrap_or_default().into_iter().collect();
     let add: BTreeSet<&str> =
         change.add.iter().map(String::as_str).filter(|name| !listed.contains(*name)).collect();
     // A name in quotation marks also counts as listed when it is added or removed.

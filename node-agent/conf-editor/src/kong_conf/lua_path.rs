@@ -24,11 +24,6 @@ impl ManagedLuaPath {
         Self { root: lua_dir.join("gen") }
     }
 
-    /// All generations there are.
-    pub fn generations(&self) -> impl Iterator<Item = PathBuf> {
-        std::fs::read_dir(&self.root).into_iter().flatten().flatten().map(|entry| entry.path())
-    }
-
     /// The generation directory, when `entry` is one of ours.
     fn generation_of(&self, entry: &str) -> Option<PathBuf> {
         let entry = entry.trim();

@@ -12,10 +12,28 @@ use kctl_shared::spec::Failure;
 use super::grammar::{self, Entry};
 use super::{KongConf, has_reference, unmanaged};
 
-/// Keys with a line of ours.
-pub(super) fn own_keys(conf: &KongConf) -> BTreeSet<String> {
-    let ours = conf.parsed.entries.iter().filter(|e| is_own(conf, e));
-    ours.map(|e| e.key.clone()).collect()
+impl KongConf {
+    /// The settings of all lines. If the user has edited their line, the line of ours below it still repeats the old value
+    /// and hides the edit. Then only the user's line counts here, so that ours is written again.
+    pub fn nginx(&self) -> BTreeSet<NginxSetting> {
+        let counts = |key: &str| {
+            let last = self.entry(key)?;
+            let users = users(self, key).filter(|_| is_own(self, last));
+            Some(users.filter(|users| !text(last).starts_with(&format!("{};", text(users)))).unwrap_or(last))
+        };
+        keys(self).into_iter().filter_map(counts).flat_map(of).collect()
+    }
+
+    /// The nginx settings of the user's lines.
+    pub fn users_nginx(&self) -> BTreeSet<NginxSetting> {
+        keys(self).into_iter().filter_map(|key| users(self, key)).flat_map(of).collect()
+    }
+
+    /// Keys that kctl's own lines for nginx set.
+    pub fn own_nginx_keys(&self) -> BTreeSet<String> {
+        let ours = self.parsed.entries.iter().filter(|e| is_own(self, e));
+        ours.map(|e| e.key.clone()).collect()
+    }
 }
 
 pub(super) fn is_own(conf: &KongConf, entry: &Entry) -> bool {
@@ -39,28 +57,12 @@ fn keys(conf: &KongConf) -> BTreeSet<&str> {
     conf.parsed.entries.iter().map(|e| e.key.as_str()).collect()
 }
 
-/// The settings of the user's own lines.
-pub(super) fn users_settings(conf: &KongConf) -> BTreeSet<NginxSetting> {
-    keys(conf).into_iter().filter_map(|key| users(conf, key)).flat_map(of).collect()
-}
-
-/// The settings of all lines. If the user has edited their line, the line of ours below it still repeats the old value
-/// and hides the edit. Then only the user's line counts here, so that ours is written again.
-pub(super) fn settings(conf: &KongConf) -> BTreeSet<NginxSetting> {
-    let counts = |key: &str| {
-        let last = conf.entry(key)?;
-        let users = users(conf, key).filter(|_| is_own(conf, last));
-        Some(users.filter(|users| !text(last).starts_with(&format!("{};", text(users)))).unwrap_or(last))
-    };
-    keys(conf).into_iter().filter_map(counts).flat_map(of).collect()
-}
-
 /// The file with lines of ours that set exactly `wanted`, except for settings that the user's lines already have.
 ///
 /// # Errors
 /// `NGINX_CONFLICT`, `UNMANAGED_VALUE`.
 pub(super) fn edit(conf: &KongConf, wanted: &BTreeSet<NginxSetting>) -> Result<KongConf, Failure> {
-    let theirs = users_settings(conf);
+    let theirs = conf.users_nginx();
     let clash = wanted.iter().find_map(|s| Some((s, theirs.iter().find(|t| t.contradicts(s))?)));
     if let Some((ours, users)) = clash {
         let message = format!("a plugin needs `{ours}`, but this node's kong.conf has `{users}`");
@@ -71,7 +73,7 @@ pub(super) fn edit(conf: &KongConf, wanted: &BTreeSet<NginxSetting>) -> Result<K
         return Err(Failure::new(Code::NGINX_CONFLICT, message));
     }
     let mut lines: BTreeMap<String, Vec<&NginxSetting>> =
-        own_keys(conf).into_iter().map(|key| (key, Vec::new())).collect();
+        conf.own_nginx_keys().into_iter().map(|key| (key, Vec::new())).collect();
     for setting in wanted.iter().filter(|s| !theirs.contains(s)) {
         lines.entry(setting.key.clone()).or_default().push(setting);
     }

@@ -120,11 +120,7 @@ impl AdminApi {
     /// `None`: the plugin is not enabled.
     pub async fn schema(&self, base: &str, plugin: &str) -> Result<Option<Schema>, Failure> {
         let path = format!("{base}/schemas/plugins/{}", encoded(plugin));
-        let (status, body) = self.ask(Method::GET, &path).await?;
-        if status == StatusCode::NOT_FOUND {
-            return Ok(None);
-        }
-        let value = answer(&path, status, &body)?;
+        let Some(value) = self.row(&path).await? else { return Ok(None) };
         Schema::parse(&value).map(Some).map_err(|e| bad(&format!("{path}: {e}")))
     }
 

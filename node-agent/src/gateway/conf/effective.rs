@@ -245,7 +245,7 @@ pub fn check_directives(
         return Err(Failure::new(Code::ENV_OVERRIDES_CONF, message));
     }
 
-    if armed.users_lua_path(path) != conf.conf.users_lua_path(path) {
+    if armed.conf.users_lua_path(path) != conf.conf.users_lua_path(path) {
         let (code, why) = if younger {
             (
                 Code::EFFECTIVE_CONFIG_DIFFERS,
@@ -276,7 +276,7 @@ pub fn check_directives(
 pub fn check_nginx(conf: &ConfFile, armed: &KongEnv, ours: &BTreeSet<NginxSetting>) -> Result<(), Failure> {
     let keys: BTreeSet<&str> = ours.iter().filter(|s| s.is_repeatable()).map(|s| s.key.as_str()).collect();
     let explained = &conf.conf.users_nginx() | ours;
-    let running = armed.nginx();
+    let running = armed.conf.nginx();
     let foreign = running.iter().find(|s| keys.contains(s.key.as_str()) && !explained.contains(*s));
     let Some(setting) = foreign else { return Ok(()) };
     let key = &setting.key;

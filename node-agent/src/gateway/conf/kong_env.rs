@@ -12,10 +12,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use kctl_conf_editor::dialect::{Dialect, Grammar};
-use kctl_conf_editor::kong_conf::{Comments, DEFAULT_LUA_PATH, ManagedLuaPath, Style};
+use kctl_conf_editor::kong_conf::{Comments, DEFAULT_LUA_PATH, Style};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
-use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::{Failure, KongRole};
 use sha2::{Digest as _, Sha256};
 
@@ -32,7 +31,8 @@ const OURS: [&str; 3] = ["plugins", "custom_plugins", "lua_package_path"];
 #[derive(Clone, Debug)]
 pub struct KongEnv {
     values: BTreeMap<String, String>,
-    conf: NodeConf,
+    /// The file, as the editor reads it.
+    pub conf: NodeConf,
     /// The dialect of the Kong that rendered it.
     pub dialect: Dialect,
     pub modified: SystemTime,
@@ -130,19 +130,6 @@ impl KongEnv {
     /// Names in `plugins`, as the next HUP reads them.
     pub fn plugins(&self) -> Result<Vec<String>, Failure> {
         self.conf.plugins()
-    }
-
-    pub fn generation(&self, ours: &ManagedLuaPath) -> Option<PathBuf> {
-        self.conf.generation(ours)
-    }
-
-    /// The settings that Kong passed to nginx.
-    pub fn nginx(&self) -> BTreeSet<NginxSetting> {
-        self.conf.nginx()
-    }
-
-    pub fn users_lua_path(&self, ours: &ManagedLuaPath) -> String {
-        self.conf.users_lua_path(ours)
     }
 
     pub fn lua_path(&self) -> &str {

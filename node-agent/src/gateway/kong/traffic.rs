@@ -175,7 +175,7 @@ impl Kong {
             });
 
         sampler.modules =
-            armed.generation(&self.ours).map(|generation| modules(&generation)).unwrap_or_default();
+            armed.conf.generation(&self.ours).map(|generation| modules(&generation)).unwrap_or_default();
     }
 }
 

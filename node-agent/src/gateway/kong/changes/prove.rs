@@ -87,7 +87,7 @@ impl Kong {
         }
 
         let armed = self.armed()?;
-        if let Some(setting) = nginx.difference(&armed.nginx()).next() {
+        if let Some(setting) = nginx.difference(&armed.conf.nginx()).next() {
             return Err(Failure::new(
                 Code::NOT_ARMED,
                 format!("the prepared configuration lacks `{setting}`"),
@@ -96,7 +96,7 @@ impl Kong {
         self.says(
             wanted,
             &armed.plugins()?,
-            armed.generation(&self.ours),
+            armed.conf.generation(&self.ours),
             Code::NOT_ARMED,
             "the prepared configuration",
         )?;

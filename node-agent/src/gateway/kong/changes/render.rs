@@ -105,7 +105,7 @@ impl Kong {
         let mut keys = &self.conf()?.conf.own_nginx_keys() | &conf.own_nginx_keys();
         let proven = self.record.memory().proof.map(|proof| proof.wanted.nginx()).unwrap_or_default();
         keys.extend(proven.into_iter().chain(wanted.nginx()).map(|setting| setting.key));
-        let (users, running) = (conf.users_nginx(), armed.nginx());
+        let (users, running) = (conf.users_nginx(), armed.conf.nginx());
         let explained = |key: &str| running.iter().all(|s| s.key != key || users.contains(s));
         let needed = wanted.listed.values().flat_map(|release| &release.nginx);
         keys.extend(needed.filter(|s| users.contains(s) && explained(&s.key)).map(|s| s.key.clone()));

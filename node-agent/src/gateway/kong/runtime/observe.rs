@@ -83,7 +83,7 @@ impl Kong {
                 .pending
                 .map(|edit| edit.added.into_iter().chain(edit.removed).collect())
                 .unwrap_or_default();
-            seen.old_generations = self.record.old_generations(tree, self.ours.generations());
+            seen.old_generations = self.record.old_generations(tree, &self.config.lua_dir.join("gen"));
         }
 
         let mut hides_version = false;
@@ -158,10 +158,10 @@ impl Kong {
 
     async fn observe_armed(&self, armed: &KongEnv, seen: &mut KongObservation) {
         seen.armed_plugins = armed.plugins().ok();
-        seen.armed_generation = armed.generation(&self.ours);
-        seen.armed_nginx = armed.nginx();
+        seen.armed_generation = armed.conf.generation(&self.ours);
+        seen.armed_nginx = armed.conf.nginx();
         seen.has_plugin_servers = !plugin_servers::of(armed).is_empty();
-        seen.lua_path = Some(resolve::absolute(&armed.users_lua_path(&self.ours), &self.running_in()));
+        seen.lua_path = Some(resolve::absolute(&armed.conf.users_lua_path(&self.ours), &self.running_in()));
 
         let listener = armed.listener(Server::Admin);
         let facts = &mut seen.facts;

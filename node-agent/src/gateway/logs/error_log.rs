@@ -1,8 +1,6 @@
 //! Reads Kong's error log from a given position, to find the errors of a reload or of a new worker.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -135,21 +133,11 @@ pub fn entries(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The last `bytes` of a log, and the time since it was last written. Reads only regular files, because opening a pipe could
-/// block forever.
+/// The whole lines in the last `bytes` of a log, and the time since it was last written.
 pub fn tail(path: &Path, bytes: u64) -> (String, Duration) {
-    let read = || {
-        let metadata = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
-        let mut file = File::open(path).ok()?;
-        file.seek(SeekFrom::Start(metadata.len().saturating_sub(bytes))).ok()?;
-        let mut text = Vec::new();
-        file.take(bytes).read_to_end(&mut text).ok()?;
-        Some((
-            String::from_utf8_lossy(&text).into_owned(),
-            metadata.modified().ok()?.elapsed().unwrap_or_default(),
-        ))
-    };
-    read().unwrap_or_default()
+    let text = LogFile::near_end(path, bytes).read(bytes);
+    let idle = path.metadata().ok().and_then(|metadata| metadata.modified().ok()?.elapsed().ok());
+    (String::from_utf8_lossy(&text).into_owned(), idle.unwrap_or_default())
 }
 
 /// The entries of the last minute, in a log that was last written `idle` ago. Ages count back from the last entry, because

@@ -25,7 +25,7 @@ fn bad(what: &str, why: impl std::fmt::Display) -> Fault {
 }
 
 fn name(s: &str) -> Result<PluginName, Fault> {
-    PluginName::parse(s).map_err(|e| bad("plugin name", e))
+    PluginName::parse(s).map_err(|e| bad("plugin name", e.message))
 }
 
 impl From<Grant> for pb::Grant {
@@ -181,7 +181,7 @@ impl TryFrom<pb::NodeSpec> for NodeSpec {
                 scan_only: t.scan_only,
             }),
         };
-        let node = NodeId::parse(&s.node).map_err(|e| bad("node id", e))?;
+        let node = NodeId::parse(&s.node).map_err(|e| bad("node id", e.message))?;
         let (epoch, supersedes) = (s.epoch, s.supersedes);
         let hold = s.hold.map(|h| HoldSpec { drain: h.drain });
         let configs = s.configs.map(config_task).transpose()?;

@@ -14,6 +14,10 @@ use crate::codes::{Class, Code};
 const CODE: &str = "kctl-code";
 const HINT: &str = "kctl-hint";
 const LEADER: &str = "kctl-leader";
+/// Most bytes of an error's message and hint on the wire. They may quote a request, and travel in headers. Above 16 KiB a client
+/// or a forwarding member drops those, and reports a broken connection.
+const MAX_ERROR: usize = 12_000;
+const MAX_HINT: usize = 3_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
@@ -39,8 +43,9 @@ impl Fault {
     /// Converts the error to a gRPC status. `leader` is the URL of the leader's gRPC endpoint, when this member cannot
     /// answer itself.
     pub fn to_status(&self, leader: Option<&str>) -> Status {
-        let mut status = Status::new(self.code.class().into(), self.message.clone());
-        for (key, value) in [(CODE, self.code.as_str()), (HINT, &self.hint), (LEADER, leader.unwrap_or(""))] {
+        let mut status = Status::new(self.code.class().into(), shorten(&self.message, MAX_ERROR));
+        let hint = shorten(&self.hint, MAX_HINT);
+        for (key, value) in [(CODE, self.code.as_str()), (HINT, &hint), (LEADER, leader.unwrap_or(""))] {
             // Metadata must be visible ASCII. Other values are dropped rather than turned into another error.
             if let (false, Ok(value)) = (value.is_empty(), MetadataValue::try_from(value)) {
                 status.metadata_mut().insert(key, value);
@@ -64,6 +69,22 @@ impl Fault {
         });
         let fault = Self { code, message: status.message().into(), hint: text(HINT).unwrap_or_default() };
         (fault, text(LEADER))
+    }
+}
+
+/// Cuts a text whose percent-encoded form may be longer than `limit`.
+fn shorten(text: &str, limit: usize) -> String {
+    let mut encoded = 0;
+    let excess = text.char_indices().find(|(_, c)| {
+        encoded += if c.is_ascii_alphanumeric() { 1 } else { 3 * c.len_utf8() };
+        encoded > limit
+    });
+    excess.map_or_else(|| text.to_owned(), |(at, _)| format!("{}...", &text[..at]))
+}
+
+impl From<Fault> for Status {
+    fn from(fault: Fault) -> Self {
+        fault.to_status(None)
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::codes::Code;
+use crate::fault::Fault;
 
 /// Plugins that come with open-source Kong, each with the first version that has it. This is for work without a node: an agent
 /// asks its own Kong.
@@ -72,20 +73,12 @@ pub fn comes_with(name: &str, version: (u16, u16)) -> bool {
     BUNDLED.iter().any(|(bundled, since)| *bundled == name && *since <= version)
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{message}")]
-pub struct NameError {
-    /// `NAME_INVALID`, `NAME_RESERVED` or `PLUGIN_BUNDLED`.
-    pub code: Code,
-    pub message: String,
-}
-
 /// Quoted and cut, so that a hostile name cannot break a terminal or a log line.
 fn shown(s: &str) -> String {
     format!("{:?}", s.chars().take(80).collect::<String>())
 }
 
-fn check(s: &str, what: &str, max: usize, extra: &[u8]) -> Result<(), NameError> {
+fn check(s: &str, what: &str, max: usize, extra: &[u8]) -> Result<(), Fault> {
     let fits = !s.is_empty()
         && s.len() <= max
         && s.as_bytes()[0].is_ascii_alphanumeric()
@@ -93,13 +86,13 @@ fn check(s: &str, what: &str, max: usize, extra: &[u8]) -> Result<(), NameError>
     if fits {
         return Ok(());
     }
-    Err(NameError {
-        code: Code::NAME_INVALID,
-        message: format!(
+    Err(Fault::new(
+        Code::NAME_INVALID,
+        format!(
             "{} is not a {what}: 1 to {max} ASCII letters, digits, `-` and `_`, beginning with a letter or digit",
             shown(s)
         ),
-    })
+    ))
 }
 
 macro_rules! name_type {
@@ -142,8 +135,8 @@ macro_rules! name_type {
         }
 
         impl FromStr for $name {
-            type Err = NameError;
-            fn from_str(s: &str) -> Result<Self, NameError> {
+            type Err = Fault;
+            fn from_str(s: &str) -> Result<Self, Fault> {
                 Self::parse(s)
             }
         }
@@ -156,7 +149,7 @@ macro_rules! name_type {
 
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
-                Self::parse(&String::deserialize(d)?).map_err(serde::de::Error::custom)
+                Self::parse(&String::deserialize(d)?).map_err(|fault| serde::de::Error::custom(fault.message))
             }
         }
     };
@@ -180,15 +173,15 @@ impl PluginName {
     /// `NAME_INVALID`; `NAME_RESERVED` for `bundled` and `off`, which mean something else in Kong's `plugins`;
     /// `PLUGIN_BUNDLED` for a plugin that comes with every Kong since 2.8. Names of plugins that came later can be used
     /// on older nodes.
-    pub fn parse(s: &str) -> Result<Self, NameError> {
+    pub fn parse(s: &str) -> Result<Self, Fault> {
         check(s, "plugin name", 64, b"")?;
         if matches!(s, "bundled" | "off") {
             let message = format!("{} is a keyword of Kong's `plugins` directive", shown(s));
-            return Err(NameError { code: Code::NAME_RESERVED, message });
+            return Err(Fault::new(Code::NAME_RESERVED, message));
         }
         if comes_with(s, OLDEST) {
             let message = format!("{s} is a plugin that comes with Kong");
-            return Err(NameError { code: Code::PLUGIN_BUNDLED, message });
+            return Err(Fault::new(Code::PLUGIN_BUNDLED, message));
         }
         Ok(Self(s.into()))
     }
@@ -197,7 +190,7 @@ impl PluginName {
 impl NodeId {
     /// # Errors
     /// `NAME_INVALID`.
-    pub fn parse(s: &str) -> Result<Self, NameError> {
+    pub fn parse(s: &str) -> Result<Self, Fault> {
         check(s, "node id", 128, b".")?;
         Ok(Self(s.into()))
     }
@@ -206,7 +199,7 @@ impl NodeId {
 impl GroupName {
     /// # Errors
     /// `NAME_INVALID`.
-    pub fn parse(s: &str) -> Result<Self, NameError> {
+    pub fn parse(s: &str) -> Result<Self, Fault> {
         check(s, "group name", 128, b".")?;
         Ok(Self(s.into()))
     }

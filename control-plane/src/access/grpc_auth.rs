@@ -73,11 +73,21 @@ where
             return self.forward(leader, request, caller, permit).await;
         }
         if permit.is_none() {
-            return caller.scope(self.service.call(request)).await;
+            return self.serve(request, caller).await;
         }
-        let answer = caller.clone().scope(self.service.call(request)).await?;
+        let answer = self.serve(request, caller.clone()).await?;
         let authorizer = self.authorizer;
         Ok(supervised(answer, async move { authorizer.revoked(&caller).await }, permit))
+    }
+
+    /// Runs the handler for its caller. If it answers `NOT_LEADER`, adds where the leader is.
+    async fn serve(&mut self, request: Request<Body>, caller: Caller) -> Result<Response<Body>, Infallible> {
+        let answer = caller.scope(self.service.call(request)).await?;
+        let fault = Status::from_header_map(answer.headers()).map(|status| Fault::from_status(&status).0);
+        Ok(match fault.filter(|fault| fault.code == Code::NOT_LEADER) {
+            Some(fault) => fault.to_status(self.forwarder.publisher.leader_url().as_deref()).into_http(),
+            None => answer,
+        })
     }
 
     /// Without a connection to the leader, this member answers: it names the leader, or serves an artifact itself.
@@ -90,7 +100,7 @@ where
     ) -> Result<Response<Body>, Infallible> {
         let answer = match self.forwarder.connect(&leader).await {
             Some(channel) => forward::pass(channel, request).await,
-            None => caller.clone().scope(self.service.call(request)).await?,
+            None => self.serve(request, caller.clone()).await?,
         };
 
         let Self { authorizer, forwarder, .. } = self;

@@ -1,6 +1,7 @@
 //! Reading requests: strings become names, targets and policies, or a fault that says what was wrong.
 
 use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::proto::v1;
@@ -13,16 +14,20 @@ const DEFAULT_GROUP: &str = "default";
 const MAX_REASON: usize = 1_000;
 
 pub(crate) fn plugin(name: &str) -> Result<PluginName, Fault> {
-    PluginName::parse(name).map_err(|e| Fault::new(e.code, e.message).hint("kctl plugin list"))
+    PluginName::parse(name).map_err(|fault| fault.hint("kctl plugin list"))
 }
 
 pub(crate) fn group(name: &str) -> Result<GroupName, Fault> {
     let name = if name.is_empty() { DEFAULT_GROUP } else { name };
-    GroupName::parse(name).map_err(|e| Fault::new(e.code, e.message).hint("kctl node list"))
+    GroupName::parse(name).map_err(|fault| fault.hint("kctl node list"))
 }
 
 pub(crate) fn node(id: &str) -> Result<NodeId, Fault> {
-    NodeId::parse(id).map_err(|e| Fault::new(e.code, e.message).hint("kctl node list"))
+    NodeId::parse(id).map_err(|fault| fault.hint("kctl node list"))
+}
+
+pub(crate) fn digest(text: &str) -> Result<Digest, Fault> {
+    text.parse().map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))
 }
 
 pub(crate) fn target(target: Option<v1::Target>) -> Result<Target, Fault> {

@@ -29,7 +29,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Api;
 use super::entities::Chunks;
-use crate::access::{Caller, FORWARDED};
+use crate::access::{Caller, FORWARDED, caller};
 use crate::desired::node_spec;
 use crate::rollout::detach::LEASE_MS;
 use crate::rollout::fleet::Fleet;
@@ -71,7 +71,7 @@ impl AgentService for AgentApi {
         &self,
         r: Request<pb::EntityWork>,
     ) -> Result<Response<Self::FetchEntitiesStream>, Status> {
-        self.0.give_entities(r.into_inner()).await
+        Ok(Response::new(self.0.give_entities(r.into_inner()).await?))
     }
 
     type FetchConfigsStream = Chunks;
@@ -80,7 +80,7 @@ impl AgentService for AgentApi {
         &self,
         r: Request<pb::ConfigWork>,
     ) -> Result<Response<Self::FetchConfigsStream>, Status> {
-        self.0.give_configs(r.into_inner()).await
+        Ok(Response::new(self.0.give_configs(r.into_inner()).await?))
     }
 
     async fn answer_configs(
@@ -91,24 +91,24 @@ impl AgentService for AgentApi {
     }
 
     async fn goodbye(&self, r: Request<pb::GoodbyeRequest>) -> Result<Response<pb::GoodbyeResponse>, Status> {
-        self.0.goodbye(r.into_inner()).await
+        Ok(Response::new(self.0.goodbye(r.into_inner()).await?))
     }
 
     async fn boot_spec(&self, r: Request<pb::BootRequest>) -> Result<Response<pb::BootSpecResponse>, Status> {
-        self.0.boot_spec(r.get_ref()).await
+        Ok(Response::new(self.0.boot_spec(r.get_ref()).await?))
     }
 
     type BootArtifactStream = Chunks;
 
     async fn boot_artifact(&self, r: Request<pb::BootRequest>) -> Result<Response<Chunks>, Status> {
-        self.0.boot_artifact(r.get_ref()).await
+        Ok(Response::new(self.0.boot_artifact(r.get_ref()).await?))
     }
 
     async fn report_failed_start(
         &self,
         r: Request<pb::FailedStartRequest>,
     ) -> Result<Response<pb::FailedStartResponse>, Status> {
-        self.0.report_failed_start(r.into_inner()).await
+        Ok(Response::new(self.0.report_failed_start(r.into_inner()).await?))
     }
 
     async fn session(
@@ -118,7 +118,7 @@ impl AgentService for AgentApi {
         let (out, stream) = mpsc::channel(QUEUE);
         let session = AgentStream {
             api: self.0.clone(),
-            caller: self.0.caller()?,
+            caller: caller()?,
             out,
             is_forwarded: r.metadata().contains_key(FORWARDED),
         };

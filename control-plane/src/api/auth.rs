@@ -15,7 +15,7 @@ use kctl_shared::time::Timestamp;
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
-use crate::access::{Caller, Privilege};
+use crate::access::{Caller, Privilege, caller};
 use crate::state::access::{AccessChange, Role, TokenPurpose, TokenRecord as Record, not_secured};
 use crate::state::{ClusterState, Command};
 
@@ -29,8 +29,8 @@ const MAX_USES: u32 = 10_000;
 const MAX_NAME: usize = 100;
 
 impl Api {
-    async fn change_access(&self, change: AccessChange, reason: &str) -> Result<(), Status> {
-        let reason = request::reason(reason).map_err(|f| self.fail(&f))?;
+    async fn change_access(&self, change: AccessChange, reason: &str) -> Result<(), Fault> {
+        let reason = request::reason(reason)?;
         self.propose(Command::ChangeAccess { change: Box::new(change), reason }).await.map(drop)
     }
 
@@ -42,7 +42,7 @@ impl Api {
         ttl_ms: u64,
         replaces: Option<String>,
         reason: &str,
-    ) -> Result<v1::NewToken, Status> {
+    ) -> Result<v1::NewToken, Fault> {
         let members = match purpose {
             TokenPurpose::Requests { .. } => Vec::new(),
             TokenPurpose::Nodes { .. } | TokenPurpose::Members { .. } => {
@@ -54,8 +54,7 @@ impl Api {
                 this.into_iter().chain(others).map(|(_, member)| member.address.encrypted().grpc).collect()
             }
         };
-        let pin = self.publisher.consensus.with_state(|s| s.access.issuer().map(fingerprint).transpose());
-        let pin = pin.map_err(|f| self.fail(&f))?;
+        let pin = self.publisher.consensus.with_state(|s| s.access.issuer().map(fingerprint).transpose())?;
         let token = Token::new(rand::random(), pin, members);
         let record = Record::new(token.hash(), purpose, name, Timestamp::now(), ttl_ms);
         let expires_at = Some(record.expires_at.to_proto());
@@ -68,27 +67,20 @@ impl Api {
     }
 
     /// The authority that issues certificates.
-    fn authority(&self) -> Result<Authority, Status> {
-        let authority = self.identity.authority().map_err(|f| self.fail(&f))?;
-        authority.ok_or_else(|| {
+    fn authority(&self) -> Result<Authority, Fault> {
+        self.identity.authority()?.ok_or_else(|| {
             if !self.publisher.consensus.with_state(|s| s.access.is_secured()) {
-                return self.fail(&not_secured());
+                return not_secured();
             }
             let message = "this cluster issues no certificates: its operator provides them";
-            self.fail(&Fault::new(Code::NO_AUTHORITY, message).hint("set cert_file and key_file in [tls]"))
+            Fault::new(Code::NO_AUTHORITY, message).hint("set cert_file and key_file in [tls]")
         })
     }
 
-    fn issue(
-        &self,
-        holder: &Holder,
-        request: &[u8],
-        hosts: &[String],
-    ) -> Result<Response<v1::Certificate>, Status> {
-        let chain = self.authority()?.issue(holder, request, hosts, LIFETIME);
-        let chain = chain.map_err(|f| self.fail(&f))?;
+    fn issue(&self, holder: &Holder, request: &[u8], hosts: &[String]) -> Result<v1::Certificate, Fault> {
+        let chain = self.authority()?.issue(holder, request, hosts, LIFETIME)?;
         let trusted = self.publisher.consensus.with_state(|s| s.access.trusted());
-        Ok(Response::new(v1::Certificate { chain, trusted }))
+        Ok(v1::Certificate { chain, trusted })
     }
 }
 
@@ -147,7 +139,7 @@ fn view(id: &str, token: &Record, now: Timestamp) -> v1::TokenView {
 impl AuthService for Api {
     async fn login(&self, _: Request<v1::LoginRequest>) -> Result<Response<v1::NewToken>, Status> {
         self.as_leader().await?;
-        let Privilege::Person { token: (id, _), .. } = self.caller()?.right else {
+        let Privilege::Person { token: (id, _), .. } = caller()?.right else {
             return Ok(Response::new(v1::NewToken::default()));
         };
         let purpose =
@@ -156,19 +148,19 @@ impl AuthService for Api {
             return Ok(Response::new(v1::NewToken::default()));
         };
         let purpose = TokenPurpose::Requests { role, group, once: false };
-        self.mint(purpose, "administrator".into(), LOGIN_MS, Some(id), "").await.map(Response::new)
+        Ok(Response::new(self.mint(purpose, "administrator".into(), LOGIN_MS, Some(id), "").await?))
     }
 
     async fn logout(&self, _: Request<v1::LogoutRequest>) -> Result<Response<v1::LogoutResponse>, Status> {
         self.as_leader().await?;
-        if let Privilege::Person { token: (id, _), .. } = self.caller()?.right {
+        if let Privilege::Person { token: (id, _), .. } = caller()?.right {
             self.change_access(AccessChange::RevokeToken { id }, "").await?;
         }
         Ok(Response::new(v1::LogoutResponse {}))
     }
 
     async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> Result<Response<v1::CallerView>, Status> {
-        let Caller { name, right } = self.caller()?;
+        let Caller { name, right } = caller()?;
         let view = match right {
             Privilege::All | Privilege::Open => {
                 v1::CallerView { name: "anonymous".into(), role: "admin".into(), ..v1::CallerView::default() }
@@ -195,19 +187,18 @@ impl AuthService for Api {
         &self,
         r: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::NewToken>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
-        let purpose = purpose(&r).map_err(|f| self.fail(&f))?;
-        let name = name_of(&r.name).map_err(|f| self.fail(&f))?;
+        let r = self.on_leader(r).await?;
+        let purpose = purpose(&r)?;
+        let name = name_of(&r.name)?;
         let name = if name.is_empty() { purpose.to_string() } else { name };
         let ttl = if r.ttl_ms == 0 { TTL_MS.0 } else { r.ttl_ms };
         if ttl > TTL_MS.1 {
             let days = Duration::from_millis(TTL_MS.1).as_secs() / 86_400;
             let fault =
                 Fault::new(Code::TOKEN_TTL_INVALID, format!("a token counts for at most {days} days"));
-            return Err(self.fail(&fault.hint("choose a shorter --ttl")));
+            return Err(fault.hint("choose a shorter --ttl").into());
         }
-        self.mint(purpose, name, ttl, None, &r.reason).await.map(Response::new)
+        Ok(Response::new(self.mint(purpose, name, ttl, None, &r.reason).await?))
     }
 
     async fn list_tokens(
@@ -227,8 +218,7 @@ impl AuthService for Api {
         &self,
         r: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::TokenView>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
+        let r = self.on_leader(r).await?;
         self.change_access(AccessChange::RevokeToken { id: r.id.clone() }, &r.reason).await?;
         let now = Timestamp::now();
         let shown = |s: &ClusterState| s.access.tokens.get(&r.id).map(|token| view(&r.id, token, now));
@@ -236,15 +226,12 @@ impl AuthService for Api {
     }
 
     async fn certify(&self, r: Request<v1::CertifyRequest>) -> Result<Response<v1::Certificate>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
-        let token: Token = r.token.parse().map_err(|f| self.fail(&f))?;
-        let subject: Subject = r.subject.parse().map_err(|f| self.fail(&f))?;
+        let r = self.on_leader(r).await?;
+        let token: Token = r.token.parse()?;
+        let subject: Subject = r.subject.parse()?;
         // Callers without a token must not cause signatures or log entries.
         let (id, hash) = (token.id(), token.hash());
-        let found =
-            self.publisher.consensus.with_state(|s| s.access.find(&id, &hash, Timestamp::now()).map(drop));
-        found.map_err(|f| self.fail(&f))?;
+        self.publisher.consensus.with_state(|s| s.access.find(&id, &hash, Timestamp::now()).map(drop))?;
         let holder = match subject {
             Subject::Node(node) => Holder::agent(node, &r.nonce),
             member @ Subject::Member(_) => member.into(),
@@ -254,7 +241,7 @@ impl AuthService for Api {
         let key = Digest::of(format!("{} {} {}", Digest::of(&r.request), r.subject, r.nonce).as_bytes());
         let change = match (holder.subject, nonce::group(&r.nonce)) {
             (Subject::Node(node), Some(group)) => {
-                let group = request::group(group).map_err(|f| self.fail(&f))?;
+                let group = request::group(group)?;
                 AccessChange::RedeemEphemeral { id, hash, node, group, key }
             }
             _ => {
@@ -262,46 +249,39 @@ impl AuthService for Api {
             }
         };
         self.change_access(change, "").await?;
-        Ok(certificate)
+        Ok(Response::new(certificate))
     }
 
     async fn renew(&self, r: Request<v1::RenewRequest>) -> Result<Response<v1::Certificate>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
-        let caller = self.caller()?;
+        let r = self.on_leader(r).await?;
+        let caller = caller()?;
         let node = match caller.node() {
             Some(node) => node.clone(),
             // While encryption is being turned on, agents have no certificates yet.
-            None if caller.right == Privilege::All => {
-                NodeId::parse(&r.node).map_err(|e| self.fail(&Fault::new(e.code, e.message)))?
-            }
+            None if caller.right == Privilege::All => NodeId::parse(&r.node)?,
             None => {
-                return Err(self.fail(&Fault::new(Code::NOT_ALLOWED, "only nodes get new certificates here")));
+                return Err(Fault::new(Code::NOT_ALLOWED, "only nodes get new certificates here").into());
             }
         };
         let registered = |s: &ClusterState| Some(Holder::agent(node.clone(), &s.nodes.get(&node)?.nonce));
         let holder = self.publisher.consensus.with_state(registered).ok_or_else(|| {
-            self.fail(
-                &Fault::new(Code::NODE_NOT_FOUND, format!("node {node} is not registered"))
-                    .hint("kctl node list"),
-            )
+            Fault::new(Code::NODE_NOT_FOUND, format!("node {node} is not registered")).hint("kctl node list")
         })?;
-        self.issue(&holder, &r.request, &[])
+        Ok(Response::new(self.issue(&holder, &r.request, &[])?))
     }
 
     async fn rotate_authority(
         &self,
         r: Request<v1::RotateAuthorityRequest>,
     ) -> Result<Response<v1::AuthorityView>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
+        let r = self.on_leader(r).await?;
         let before = self.authority()?;
         if r.retire {
-            self.changed_over(r.force).await.map_err(|f| self.fail(&f))?;
+            self.changed_over(r.force).await?;
             self.change_access(AccessChange::RetireAuthorities, &r.reason).await?;
         } else {
-            let new = self.successor(&before, &r).await.map_err(|f| self.fail(&f))?;
-            let authority = self.identity.seal(new).await.map_err(|f| self.fail(&f))?;
+            let new = self.successor(&before, &r).await?;
+            let authority = self.identity.seal(new).await?;
             self.change_access(AccessChange::AddAuthority { authority }, &r.reason).await?;
         }
         let trusted = self.publisher.consensus.with_state(|s| s.access.trusted());
@@ -309,27 +289,25 @@ impl AuthService for Api {
     }
 
     async fn encrypt(&self, r: Request<v1::EncryptRequest>) -> Result<Response<v1::EncryptResponse>, Status> {
-        self.as_leader().await?;
-        let v1::EncryptRequest { reason, force } = r.into_inner();
+        let v1::EncryptRequest { reason, force } = self.on_leader(r).await?;
         let (is_secured, is_required) =
             self.publisher.consensus.with_state(|s| (s.access.is_secured(), s.access.required));
         let mut token = String::new();
         if !is_secured {
-            self.levels.require(Level::TWO).await.map_err(|f| self.fail(&f))?;
-            self.agents_can_encrypt().map_err(|f| self.fail(&f))?;
-            let authority = Authority::new(None).map_err(|f| self.fail(&f))?;
-            let pin = fingerprint(&authority.certificate).map_err(|f| self.fail(&f))?;
+            self.levels.require(Level::TWO).await?;
+            self.agents_can_encrypt()?;
+            let authority = Authority::new(None)?;
+            let pin = fingerprint(&authority.certificate)?;
             let first = Token::new(rand::random(), Some(pin), Vec::new());
             let purpose = TokenPurpose::Requests { role: Role::Admin, group: None, once: false };
             let now = Timestamp::now();
             let record = Record::new(first.hash(), purpose, "administrator".into(), now, LOGIN_MS);
-            let authority = Some(self.identity.seal(authority).await.map_err(|f| self.fail(&f))?);
+            let authority = Some(self.identity.seal(authority).await?);
             let change = AccessChange::Secure { authority, id: first.id(), token: record, required: false };
             self.change_access(change, &reason).await?;
             token = first.to_string();
         }
-        let plain =
-            if is_required { Vec::new() } else { self.behind(force).await.map_err(|f| self.fail(&f))? };
+        let plain = if is_required { Vec::new() } else { self.behind(force).await? };
         if is_secured && !is_required && plain.is_empty() {
             self.change_access(AccessChange::Require, &reason).await?;
         }

@@ -5,7 +5,6 @@ use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 use sha2::{Digest as _, Sha256};
-use tonic::{Response, Status};
 
 use super::{Api, request};
 use crate::admission::{self, Decision};
@@ -54,45 +53,35 @@ impl Api {
     pub(super) async fn begin_installs(
         &self,
         r: v1::InstallBatchRequest,
-    ) -> Result<Response<v1::BatchAccepted>, Status> {
+    ) -> Result<v1::BatchAccepted, Fault> {
         self.as_leader().await?;
-        let batch = batch_id(&r.request_id, r.installs.len()).map_err(|f| self.fail(&f))?;
+        let batch = batch_id(&r.request_id, r.installs.len())?;
         let of_batch = |i: v1::InstallRequest| v1::InstallRequest {
             request_id: part(&batch, &i.group, &i.plugin),
             dry_run: r.dry_run,
             ..i
         };
         let parts: Vec<_> = r.installs.into_iter().map(of_batch).collect();
-        let decided = self.publisher.view(|s| each(&parts, |i| &i.plugin, |i| admission::install(s, i)));
-        self.begin(batch, decided.map_err(|f| self.fail(&f))?, r.dry_run).await
+        let decided = self.publisher.view(|s| each(&parts, |i| &i.plugin, |i| admission::install(s, i)))?;
+        self.begin(batch, decided, r.dry_run).await
     }
 
-    pub(super) async fn begin_removals(
-        &self,
-        r: v1::RemoveBatchRequest,
-    ) -> Result<Response<v1::BatchAccepted>, Status> {
+    pub(super) async fn begin_removals(&self, r: v1::RemoveBatchRequest) -> Result<v1::BatchAccepted, Fault> {
         self.as_leader().await?;
-        let batch = batch_id(&r.request_id, r.removals.len()).map_err(|f| self.fail(&f))?;
+        let batch = batch_id(&r.request_id, r.removals.len())?;
         let of_batch = |i: v1::RemoveRequest| v1::RemoveRequest {
             request_id: part(&batch, &i.group, &i.plugin),
             dry_run: r.dry_run,
             ..i
         };
         let parts: Vec<_> = r.removals.into_iter().map(of_batch).collect();
-        let decided = self.publisher.view(|s| each(&parts, |i| &i.plugin, |i| admission::remove(s, i)));
-        let decided = decided.map_err(|f| self.fail(&f))?;
+        let decided = self.publisher.view(|s| each(&parts, |i| &i.plugin, |i| admission::remove(s, i)))?;
         let mut previews = Vec::new();
         for decision in &decided {
-            if let Decision::Start(operation) = decision {
-                self.can_detach(operation).map_err(|f| self.fail(&f))?;
-            }
-            previews.push(match decision {
-                Decision::Start(operation) if r.dry_run => Some(self.preview(operation).await),
-                _ => None,
-            });
+            previews.push(self.check_removal(decision, r.dry_run).await?);
         }
         let mut accepted = self.begin(batch, decided, r.dry_run).await?;
-        for (part, preview) in accepted.get_mut().operations.iter_mut().zip(previews) {
+        for (part, preview) in accepted.operations.iter_mut().zip(previews) {
             part.preview = preview;
         }
         Ok(accepted)
@@ -103,7 +92,7 @@ impl Api {
         batch: String,
         decided: Vec<Decision>,
         dry_run: bool,
-    ) -> Result<Response<v1::BatchAccepted>, Status> {
+    ) -> Result<v1::BatchAccepted, Fault> {
         let (mut parts, mut operations, mut known) = (Vec::new(), Vec::new(), false);
         for decision in decided {
             parts.push(match decision {
@@ -122,15 +111,12 @@ impl Api {
         }
 
         if known && !operations.is_empty() {
-            return Err(self.fail(&reused(&batch)));
+            return Err(reused(&batch));
         }
 
         let planned = operations.clone();
-        let command = Command::StartBatch { operations };
-        if dry_run && !planned.is_empty() {
-            self.dry_run(vec![command], |_| ()).await?;
-        } else if !planned.is_empty() {
-            self.propose(command).await?;
+        if !planned.is_empty() {
+            self.propose_or_try(vec![Command::StartBatch { operations }], dry_run).await?;
         }
 
         let view = |(id, note): (Option<OperationId>, String)| -> Result<v1::OperationAccepted, Fault> {
@@ -152,6 +138,6 @@ impl Api {
         };
 
         let views: Result<Vec<_>, Fault> = parts.into_iter().map(view).collect();
-        Ok(Response::new(v1::BatchAccepted { batch, operations: views.map_err(|f| self.fail(&f))? }))
+        Ok(v1::BatchAccepted { batch, operations: views? })
     }
 }

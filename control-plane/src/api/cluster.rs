@@ -41,7 +41,7 @@ impl ClusterService for Api {
         _: Request<v1::StatusRequest>,
     ) -> Result<Response<Self::WatchStatusStream>, Status> {
         if !self.publisher.leads() {
-            return Err(self.not_leader());
+            return Err(self.not_leader().into());
         }
         let (consensus, shutdown) = (self.publisher.consensus.clone(), self.shutdown.clone());
         // Ends with the leadership, so that followers and clients look for the new leader.
@@ -77,7 +77,7 @@ impl ClusterService for Api {
 
     async fn join(&self, r: Request<v1::JoinRequest>) -> Result<Response<v1::MemberChange>, Status> {
         self.as_leader().await?;
-        self.let_in(r.into_inner()).await.map(Response::new)
+        Ok(Response::new(self.let_in(r.into_inner()).await?))
     }
 
     async fn remove_member(
@@ -85,7 +85,7 @@ impl ClusterService for Api {
         r: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::MemberChange>, Status> {
         self.as_leader().await?;
-        self.take_out(r.into_inner()).await.map(Response::new)
+        Ok(Response::new(self.take_out(r.into_inner()).await?))
     }
 
     async fn transfer_leader(
@@ -93,12 +93,11 @@ impl ClusterService for Api {
         r: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
         self.as_leader().await?;
-        self.hand_over(r.into_inner().id).await.map(Response::new)
+        Ok(Response::new(self.hand_over(r.into_inner().id).await?))
     }
 
     async fn audit(&self, r: Request<v1::AuditRequest>) -> Result<Response<v1::AuditResponse>, Status> {
-        self.as_leader().await?;
-        let asked = r.into_inner();
+        let asked = self.on_leader(r).await?;
         Ok(Response::new(self.publisher.view(|s| s.audit(&asked))))
     }
 

@@ -28,8 +28,8 @@ use tokio::sync::oneshot;
 use tonic::{Response, Status, Streaming};
 
 use super::Api;
-use super::entities::Chunks;
-use crate::access::{may_use, speaks_for};
+use super::entities::{Chunks, chunks};
+use crate::access::{caller, may_use, speaks_for};
 use crate::inventory::AgentRequest;
 
 /// A little longer than an agent takes at most.
@@ -175,9 +175,9 @@ impl Api {
     }
 
     /// The configurations that a task or a question of the asking node is about.
-    pub(super) async fn give_configs(&self, work: pb::ConfigWork) -> Result<Response<Chunks>, Status> {
+    pub(super) async fn give_configs(&self, work: pb::ConfigWork) -> Result<Chunks, Fault> {
         self.as_leader().await?;
-        speaks_for(&self.caller()?, &work.node).map_err(|f| self.fail(&f))?;
+        speaks_for(&caller()?, &work.node)?;
         let bytes = match work.grant {
             None => self.comparisons.question(work.question, &work.node),
             Some(grant) => {
@@ -193,33 +193,29 @@ impl Api {
                 match task {
                     None => None,
                     Some(_) if work.confirm => Some(Bytes::new()),
-                    Some((group, set)) => {
-                        let opened = self.vault.open(&about(&group), &set).await;
-                        Some(opened.map_err(|f| self.fail(&f))?.into())
-                    }
+                    Some((group, set)) => Some(self.vault.open(&about(&group), &set).await?.into()),
                 }
             }
         };
 
         let Some(bytes) = bytes else {
             let message = format!("node {} has no current work on plugin configurations", work.node);
-            return Err(self.fail(&Fault::new(Code::STALE_GRANT, message)));
+            return Err(Fault::new(Code::STALE_GRANT, message));
         };
 
-        let chunks: Vec<_> = pieces(&bytes).map(|data| Ok(pb::EntityChunk { data: data.to_vec() })).collect();
-        Ok(Response::new(tokio_stream::iter(chunks).boxed()))
+        Ok(chunks(pieces(&bytes).collect::<Vec<_>>()))
     }
 
     pub(super) async fn take_answer(
         &self,
         mut stream: Streaming<pb::ConfigAnswerMessage>,
     ) -> Result<Response<pb::ConfigAnswered>, Status> {
-        let bad = |message: &str| self.fail(&Fault::new(Code::BAD_MESSAGE, message));
+        let bad = |message: &str| Status::from(Fault::new(Code::BAD_MESSAGE, message));
         let header = match stream.message().await?.and_then(|m| m.part) {
             Some(Part::Header(header)) => header,
             _ => return Err(bad("the message stream does not start with a header")),
         };
-        speaks_for(&self.caller()?, &header.node).map_err(|f| self.fail(&f))?;
+        speaks_for(&caller()?, &header.node)?;
         let mut bytes = Vec::new();
         while let Some(message) = stream.message().await? {
             let Some(Part::Chunk(chunk)) = message.part else {

@@ -18,6 +18,7 @@ use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
 
 use super::comparisons::about;
+use super::maintenance::unknown_group;
 use super::{Api, request};
 use crate::access::{may_use, require};
 use crate::admission;
@@ -146,33 +147,28 @@ impl Api {
     }
 
     /// Tries again if another request comes first, unless the user insists on the state of Kong.
-    async fn apply_configs(&self, update: ConfigUpdate) -> Result<v1::ConfigsAccepted, Status> {
+    async fn apply_configs(&self, update: ConfigUpdate) -> Result<v1::ConfigsAccepted, Fault> {
         for _ in 1..TRIES {
             match self.try_apply(update.clone()).await {
-                Err(status)
-                    if update.fingerprint.is_empty()
-                        && Fault::from_status(&status).0.code == Code::CONFIG_CHANGED => {}
+                Err(fault) if update.fingerprint.is_empty() && fault.code == Code::CONFIG_CHANGED => {}
                 answer => return answer,
             }
         }
         self.try_apply(update).await
     }
 
-    async fn try_apply(&self, update: ConfigUpdate) -> Result<v1::ConfigsAccepted, Status> {
-        let fail = |fault: Fault| self.fail(&fault);
-
+    async fn try_apply(&self, update: ConfigUpdate) -> Result<v1::ConfigsAccepted, Fault> {
         // Recognize a retry first: its own revision may have changed Kong, which would make its plan look out of date.
         if let Some(known) = self.known_revision(&update.group, &update.key) {
             return Ok(v1::ConfigsAccepted { comparison: None, revision: known });
         }
         if !update.dry_run {
-            self.publisher.view(|s| admission::configs::can_write(s, &update.group)).map_err(fail)?;
+            self.publisher.view(|s| admission::configs::can_write(s, &update.group))?;
         }
 
-        let considered =
-            self.consider(update.group.clone(), update.request.clone(), None).await.map_err(fail)?;
+        let considered = self.consider(update.group.clone(), update.request.clone(), None).await?;
         if update.base.is_some_and(|base| base != considered.base) {
-            return Err(fail(Fault::new(Code::CONFIG_CHANGED, "a newer revision has come")));
+            return Err(Fault::new(Code::CONFIG_CHANGED, "a newer revision has come"));
         }
         let mut comparison = considered.view();
         if update.undo_to.is_some() {
@@ -190,9 +186,9 @@ impl Api {
             .contains(&update.fingerprint.as_str())
         {
             let message = "Kong or its configurations changed since the plan was made";
-            return Err(fail(
-                Fault::new(Code::CONFIG_PLAN_OUTDATED, message).hint("make a new plan: kctl config diff"),
-            ));
+            return Err(
+                Fault::new(Code::CONFIG_PLAN_OUTDATED, message).hint("make a new plan: kctl config diff")
+            );
         }
 
         let set = &considered.answer.set;
@@ -202,14 +198,14 @@ impl Api {
         }
 
         let changed = comparison.changes.iter().map(|change| change.plugin.as_str());
-        self.publisher.view(|s| admission::configs::not_busy(s, &update.group, changed)).map_err(fail)?;
+        self.publisher.view(|s| admission::configs::not_busy(s, &update.group, changed))?;
 
         // Store the set before proposing the revision, which only refers to it.
-        let bytes = serde_json::to_vec(set).map_err(|e| fail(Fault::new(Code::INTERNAL, e.to_string())))?;
+        let bytes = serde_json::to_vec(set).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
         let can_watch = self.publisher.consensus.with_state(|s| s.feature_level >= Level::FOUR);
         let revision = ConfigRevision {
             number: considered.base + 1,
-            set: self.vault.keep(&about(&update.group), &bytes).await.map_err(fail)?,
+            set: self.vault.keep(&about(&update.group), &bytes).await?,
             count: u32::try_from(set.entries.len()).unwrap_or(u32::MAX),
             plugins: set.entries.iter().map(|e| e.name.clone()).collect(),
             summary: match update.undo_to {
@@ -280,11 +276,9 @@ impl ConfigService for Api {
         &self,
         r: Request<v1::ConfigsRequest>,
     ) -> Result<Response<v1::ConfigComparison>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
-        let read = || Ok((read(&r)?, own_group(&r.group)?));
-        let (request, group) = read().map_err(|f| self.fail(&f))?;
-        let considered = self.consider(group, request, None).await.map_err(|f| self.fail(&f))?;
+        let r = self.on_leader(r).await?;
+        let (request, group) = (read(&r)?, own_group(&r.group)?);
+        let considered = self.consider(group, request, None).await?;
         Ok(Response::new(considered.view()))
     }
 
@@ -292,35 +286,30 @@ impl ConfigService for Api {
         &self,
         r: Request<v1::ApplyConfigsRequest>,
     ) -> Result<Response<v1::ConfigsAccepted>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
+        let r = self.on_leader(r).await?;
         let body = request::body_hash(&r);
         let configs = r.configs.unwrap_or_default();
-        let update = || -> Result<ConfigUpdate, Fault> {
-            Ok(ConfigUpdate {
-                request: read(&configs)?,
-                key: RequestKey { id: request::request_id(&r.request_id)?, body },
-                reason: request::reason(&r.reason)?,
-                undo_to: None,
-                group: own_group(&configs.group)?,
-                dry_run: r.dry_run,
-                fingerprint: r.fingerprint.clone(),
-                base: None,
-                check: if r.no_traffic_check { TrafficCheck::Off } else { TrafficCheck::Enforce },
-            })
+        let update = ConfigUpdate {
+            request: read(&configs)?,
+            key: RequestKey { id: request::request_id(&r.request_id)?, body },
+            reason: request::reason(&r.reason)?,
+            undo_to: None,
+            group: own_group(&configs.group)?,
+            dry_run: r.dry_run,
+            fingerprint: r.fingerprint.clone(),
+            base: None,
+            check: if r.no_traffic_check { TrafficCheck::Off } else { TrafficCheck::Enforce },
         };
-        let update = update().map_err(|f| self.fail(&f))?;
-        self.apply_configs(update).await.map(Response::new)
+        Ok(Response::new(self.apply_configs(update).await?))
     }
 
     async fn list(
         &self,
         r: Request<v1::ListConfigsRequest>,
     ) -> Result<Response<v1::ListConfigsResponse>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
+        let r = self.on_leader(r).await?;
         if r.with_secrets {
-            require(Role::Operator, "showing secret values").map_err(|f| self.fail(&f))?;
+            require(Role::Operator, "showing secret values")?;
         }
         let text = |text: String| (!text.is_empty()).then_some(text);
         let request = r.request.map(|scope| Scope {
@@ -330,9 +319,8 @@ impl ConfigService for Api {
             consumer_group: text(scope.consumer_group),
         });
         let listing = Some(Listing { with_secrets: r.with_secrets, request });
-        let group = own_group(&r.group).map_err(|f| self.fail(&f))?;
-        let considered = self.consider(group, exchange::Request::default(), listing).await;
-        let considered = considered.map_err(|f| self.fail(&f))?;
+        let group = own_group(&r.group)?;
+        let considered = self.consider(group, exchange::Request::default(), listing).await?;
         let suspended = self.suspended(&considered.group, &considered.stored);
         let changed = &considered.stored.changed;
         let configs = considered.answer.listed.into_iter().map(|listed| view(listed, &suspended, changed));
@@ -345,13 +333,9 @@ impl ConfigService for Api {
         r: Request<v1::ConfigHistoryRequest>,
     ) -> Result<Response<v1::ConfigHistoryResponse>, Status> {
         self.as_leader().await?;
-        let group = own_group(&r.into_inner().group).map_err(|f| self.fail(&f))?;
+        let group = own_group(&r.into_inner().group)?;
         let history = self.publisher.view(|s| {
-            let Some(record) = s.state.groups.get(&group) else {
-                let message = format!("there is no group {group}");
-                return Err(Fault::new(Code::GROUP_NOT_FOUND, message).hint("kctl group list"));
-            };
-            let configs = &record.configs;
+            let configs = &s.state.groups.get(&group).ok_or_else(|| unknown_group(&group))?.configs;
             let mut revisions: Vec<_> = configs.revisions.iter().map(revision).collect();
             if let Some(newest) = revisions.last_mut() {
                 let why = waiting(s.state, s.fleet, s.now, &group, configs);
@@ -360,23 +344,22 @@ impl ConfigService for Api {
             }
             let settled = configs.newest().is_some_and(|r| r.applied.is_some());
             let found = report(s.state, s.fleet, configs).filter(|_| settled);
-            Ok(v1::ConfigHistoryResponse {
+            Ok::<_, Fault>(v1::ConfigHistoryResponse {
                 revisions,
                 drift: found.map(|r| r.first.clone()).unwrap_or_default(),
                 drifted: found.map_or(0, |r| r.differing.saturating_sub(r.refused.len() as u32)),
             })
         });
-        history.map(Response::new).map_err(|f| self.fail(&f))
+        Ok(Response::new(history?))
     }
 
     async fn undo(
         &self,
         r: Request<v1::UndoConfigsRequest>,
     ) -> Result<Response<v1::ConfigsAccepted>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
-        let update = self.change_for_undo(&r).await.map_err(|f| self.fail(&f))?;
-        self.apply_configs(update).await.map(Response::new)
+        let r = self.on_leader(r).await?;
+        let update = self.change_for_undo(&r).await?;
+        Ok(Response::new(self.apply_configs(update).await?))
     }
 }
 

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use kctl_shared::codec::pieces;
 use kctl_shared::codes::Code;
-use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::agent::save_entities_message::Part;
@@ -24,6 +23,10 @@ use crate::access::{caller, speaks_for};
 use crate::state::operation::{EntityWork, Operation};
 
 pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<pb::EntityChunk, Status>> + Send>>;
+
+pub(super) fn chunks(pieces: impl IntoIterator<Item = Bytes, IntoIter: Send + 'static>) -> Chunks {
+    tokio_stream::iter(pieces).map(|data| Ok(pb::EntityChunk { data: data.to_vec() })).boxed()
+}
 
 /// Identifies the subject of saved entities, so that those of one plugin cannot pass for those of another.
 fn about(operation: &Operation) -> String {
@@ -57,14 +60,14 @@ impl Api {
         mut stream: Streaming<pb::SaveEntitiesMessage>,
     ) -> Result<Response<pb::SaveEntitiesResponse>, Status> {
         self.as_leader().await?;
-        let bad = |message: &str| self.fail(&Fault::new(Code::BAD_MESSAGE, message));
+        let bad = |message: &str| Status::from(Fault::new(Code::BAD_MESSAGE, message));
         let header = match stream.message().await?.and_then(|m| m.part) {
             Some(Part::Header(header)) => header,
             _ => return Err(bad("the message stream does not start with a header")),
         };
         let size = usize::try_from(header.size).unwrap_or(usize::MAX);
-        check_size(size).map_err(|f| self.fail(&f))?;
-        let operation = self.task(header.work, EntityWork::Detach).map_err(|f| self.fail(&f))?;
+        check_size(size)?;
+        let operation = self.task(header.work, EntityWork::Detach)?;
         let mut bytes = Vec::new();
         while let Some(message) = stream.message().await? {
             let Some(Part::Chunk(chunk)) = message.part else {
@@ -78,24 +81,22 @@ impl Api {
         if bytes.len() != size {
             return Err(bad("there are fewer bytes than the header says"));
         }
-        decode(&bytes).map_err(|f| self.fail(&f))?;
-        let digest = self.vault.keep(&about(&operation), &bytes).await.map_err(|f| self.fail(&f))?;
+        decode(&bytes)?;
+        let digest = self.vault.keep(&about(&operation), &bytes).await?;
         Ok(Response::new(pb::SaveEntitiesResponse { digest: digest.to_string() }))
     }
 
-    pub(super) async fn give_entities(&self, work: pb::EntityWork) -> Result<Response<Chunks>, Status> {
+    pub(super) async fn give_entities(&self, work: pb::EntityWork) -> Result<Chunks, Fault> {
         self.as_leader().await?;
-        let operation = self.task(Some(work), EntityWork::Attach).map_err(|f| self.fail(&f))?;
-        let bytes = self.saved(&operation).await.map_err(|f| self.fail(&f))?;
-        let chunks: Vec<_> = pieces(&bytes).map(|data| Ok(pb::EntityChunk { data: data.to_vec() })).collect();
-        Ok(Response::new(tokio_stream::iter(chunks).boxed()))
+        let operation = self.task(Some(work), EntityWork::Attach)?;
+        let bytes = self.saved(&operation).await?;
+        Ok(chunks(pieces(&bytes).collect::<Vec<_>>()))
     }
 
     /// All entities that the operation recorded, each in its last saved version.
     async fn saved(&self, operation: &Operation) -> Result<Bytes, Fault> {
         let mut by_id = std::collections::BTreeMap::new();
         for digest in &operation.saved {
-            let digest: &Digest = digest;
             let plain = self.vault.open(&about(operation), digest).await?;
             let recorded = decode(&plain)?.into_iter().filter(|e| operation.entities.contains_key(&e.id));
             by_id.extend(recorded.map(|e| (e.id.clone(), e)));

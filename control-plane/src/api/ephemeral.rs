@@ -1,20 +1,18 @@
 //! Serves ephemeral nodes: their arrival, their goodbye, the start of a Kong that does not wait for a majority, and its failure.
 
-use futures_util::StreamExt as _;
 use kctl_net::tls::Token;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NameError, NodeId, PluginName};
+use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::nonce;
 use kctl_shared::proto::agent as pb;
 use kctl_shared::spec::{Failure, NodeSpec};
 use kctl_shared::time::Timestamp;
 use kctl_shared::version::kong_numbers;
-use tonic::{Response, Status};
 
 use super::Api;
-use super::entities::Chunks;
+use super::entities::{Chunks, chunks};
 use crate::access::{Privilege, caller, learn_token, speaks_for};
 use crate::desired::boot_spec;
 use crate::rollout::failed_starts::FailedStart;
@@ -24,10 +22,6 @@ use crate::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
 use crate::state::{ClusterState, Command};
 
 const MAX_CHARS: usize = 1100;
-
-pub(super) fn invalid(error: NameError) -> Fault {
-    Fault::new(error.code, error.message)
-}
 
 /// A reported text on one line, and of a length that a status can show.
 fn text(reported: &str) -> String {
@@ -70,13 +64,10 @@ fn may_boot(state: &ClusterState, node: &NodeId, agent: &EphemeralAgent, token: 
 }
 
 impl Api {
-    pub(super) async fn goodbye(
-        &self,
-        r: pb::GoodbyeRequest,
-    ) -> Result<Response<pb::GoodbyeResponse>, Status> {
+    pub(super) async fn goodbye(&self, r: pb::GoodbyeRequest) -> Result<pb::GoodbyeResponse, Fault> {
         self.as_leader().await?;
-        speaks_for(&self.caller()?, &r.node).map_err(|f| self.fail(&f))?;
-        let node = NodeId::parse(&r.node).map_err(|e| self.fail(&invalid(e)))?;
+        speaks_for(&caller()?, &r.node)?;
+        let node = NodeId::parse(&r.node)?;
 
         let start = AgentStart { nonce: r.install_nonce, boot: r.boot_counter };
         let cause = if r.crashed { Departure::Crashed } else { Departure::Stopped };
@@ -85,44 +76,36 @@ impl Api {
 
         tracing::info!(%node, ?cause, "an ephemeral node said goodbye");
         self.publisher.inventory.end_lease(&node);
-        Ok(Response::new(pb::GoodbyeResponse {}))
+        Ok(pb::GoodbyeResponse {})
     }
 
-    pub(super) async fn boot_spec(
-        &self,
-        r: &pb::BootRequest,
-    ) -> Result<Response<pb::BootSpecResponse>, Status> {
-        let (spec, current) = self.spec_to_boot(r).await.map_err(|f| self.fail(&f))?;
-        Ok(Response::new(pb::BootSpecResponse { spec: Some((&spec).into()), current }))
+    pub(super) async fn boot_spec(&self, r: &pb::BootRequest) -> Result<pb::BootSpecResponse, Fault> {
+        let (spec, current) = self.spec_to_boot(r).await?;
+        Ok(pb::BootSpecResponse { spec: Some((&spec).into()), current })
     }
 
-    pub(super) async fn boot_artifact(&self, r: &pb::BootRequest) -> Result<Response<Chunks>, Status> {
-        let (spec, _) = self.spec_to_boot(r).await.map_err(|f| self.fail(&f))?;
+    pub(super) async fn boot_artifact(&self, r: &pb::BootRequest) -> Result<Chunks, Fault> {
+        let (spec, _) = self.spec_to_boot(r).await?;
         let mut releases = spec.plugins.values().flat_map(|plugin| &plugin.staged).map(|r| r.digest);
         let digest: Digest = releases.find(|digest| digest.to_string() == r.digest).ok_or_else(|| {
-            self.fail(&Fault::new(
-                Code::ARTIFACT_NOT_FOUND,
-                format!("node {} does not need this release", spec.node),
-            ))
+            Fault::new(Code::ARTIFACT_NOT_FOUND, format!("node {} does not need this release", spec.node))
         })?;
 
-        let loan = self.artifacts.lend(&digest).await.map_err(|f| self.fail(&f))?;
-        let chunks = loan.pieces().map(|data| Ok(pb::EntityChunk { data: data.to_vec() }));
-        Ok(Response::new(tokio_stream::iter(chunks).boxed()))
+        Ok(chunks(self.artifacts.lend(&digest).await?.pieces()))
     }
 
     pub(super) async fn report_failed_start(
         &self,
         r: pb::FailedStartRequest,
-    ) -> Result<Response<pb::FailedStartResponse>, Status> {
+    ) -> Result<pb::FailedStartResponse, Fault> {
         self.as_leader().await?;
         let boot = r.boot.unwrap_or_default();
         // Whoever may start with the group's plugins may report that they do not load.
-        let (spec, _) = self.spec_to_boot(&boot).await.map_err(|f| self.fail(&f))?;
+        let (spec, _) = self.spec_to_boot(&boot).await?;
 
         let pb::Failure { code, message } = r.failure.unwrap_or_default();
         let start = FailedStart {
-            group: GroupName::parse(&boot.group).map_err(|e| self.fail(&invalid(e)))?,
+            group: GroupName::parse(&boot.group)?,
             kong_version: text(kong_numbers(&r.kong_version)),
             plugin: text(&r.plugin),
             release: r.digest.parse().ok(),
@@ -130,7 +113,7 @@ impl Api {
         };
         tracing::warn!(node = %spec.node, plugin = start.plugin, failure = %start.failure, "a Kong did not start");
         self.publisher.inventory.report_failed_start(spec.node, start, Timestamp::now());
-        Ok(Response::new(pb::FailedStartResponse {}))
+        Ok(pb::FailedStartResponse {})
     }
 
     /// Whether this member follows a leader and has applied the log that it started with.
@@ -142,8 +125,8 @@ impl Api {
 
     /// The node's spec, and whether this member [is current](Self::is_current).
     async fn spec_to_boot(&self, r: &pb::BootRequest) -> Result<(NodeSpec, bool), Fault> {
-        let node = NodeId::parse(&r.node).map_err(invalid)?;
-        let group = GroupName::parse(&r.group).map_err(invalid)?;
+        let node = NodeId::parse(&r.node)?;
+        let group = GroupName::parse(&r.group)?;
         let start = AgentStart { nonce: r.install_nonce.clone(), boot: 0 };
         let agent = agent(group, start, &r.ephemeral.clone().unwrap_or_default())?;
 

@@ -1,6 +1,6 @@
 //! Pause, resume, promote, retry, excuse and abort: expands the request on the leader's state and proposes it.
 
-use kctl_shared::codes::Code;
+use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
@@ -11,6 +11,7 @@ use super::{Api, request};
 use crate::rollout::runbook;
 use crate::state::operation::{Intervention, Operation, RequestKey};
 use crate::state::{ClusterState, Command, batch};
+use crate::views::ViewSources;
 
 /// Attempts when the operation moves between the expansion of a request and its proposal.
 const TRIES: usize = 5;
@@ -75,9 +76,9 @@ impl Api {
             .consensus
             .with_state(|state| batch::members(state, &asked.id).map(|o| o.id.to_string()).collect());
         if batch.is_empty() {
-            return self.intervene_in_one(asked, &intervention).await;
+            return Ok(Response::new(self.intervene_in_one(asked, &intervention).await?));
         }
-        let request = request::request_id(&asked.request_id).map_err(|f| self.fail(&f))?;
+        let request = request::request_id(&asked.request_id)?;
         let mut answers = Vec::new();
         for id in batch {
             let request_id = part(&request, "", &id);
@@ -85,45 +86,49 @@ impl Api {
                 .intervene_in_one(v1::StepInRequest { request_id, id, ..asked.clone() }, &intervention)
                 .await;
             // A retry at the next leader continues with the remaining operations.
-            if answer.as_ref().is_err_and(|status| status.code() == tonic::Code::Unavailable) {
-                return answer;
+            if answer
+                .as_ref()
+                .is_err_and(|fault| matches!(fault.code.class(), Class::Unavailable | Class::Temporary))
+            {
+                return Ok(Response::new(answer?));
             }
             answers.push(answer);
         }
         let first = answers.iter().position(Result::is_ok).unwrap_or_default();
-        answers.swap_remove(first)
+        Ok(Response::new(answers.swap_remove(first)?))
     }
 
     async fn intervene_in_one(
         &self,
         asked: v1::StepInRequest,
         intervention: &InterventionRequest,
-    ) -> Result<Response<v1::OperationView>, Status> {
-        let reason = request::reason(&asked.reason).map_err(|f| self.fail(&f))?;
-        let id = request::request_id(&asked.request_id).map_err(|f| self.fail(&f))?;
+    ) -> Result<v1::OperationView, Fault> {
+        let reason = request::reason(&asked.reason)?;
+        let id = request::request_id(&asked.request_id)?;
         let target = OperationId::new(&asked.id);
+        let view = |s: ViewSources<'_>| s.state.operation(&target).map(|o| s.operation(o));
         for left in (0..TRIES).rev() {
             let command = self.publisher.consensus.with_state(|state| {
                 let operation = state.operation(&target)?;
                 let what = intervention.expand(state, operation, &reason)?;
                 let body = intervention.body(&asked);
                 let request = RequestKey { id: id.clone(), body };
-                Ok(Command::Intervene { operation: target.clone(), request, reason: reason.clone(), what })
-            });
-            let command = command.map_err(|f: Fault| self.fail(&f))?;
+                Ok::<_, Fault>(Command::Intervene {
+                    operation: target.clone(),
+                    request,
+                    reason: reason.clone(),
+                    what,
+                })
+            })?;
             if asked.dry_run {
-                let view = self
-                    .dry_run(vec![command], |s| s.state.operation(&target).map(|o| s.operation(o)))
-                    .await?;
-                return view.map(Response::new).map_err(|f| self.fail(&f));
+                return self.dry_run(vec![command], view).await?;
             }
             match self.propose(command).await {
                 Ok(_) => break,
-                Err(status) if left > 0 && Fault::from_status(&status).0.code == Code::SUPERSEDED => {}
-                Err(status) => return Err(status),
+                Err(fault) if left > 0 && fault.code == Code::SUPERSEDED => {}
+                Err(fault) => return Err(fault),
             }
         }
-        let view = self.publisher.view(|s| s.state.operation(&target).map(|o| s.operation(o)));
-        view.map(Response::new).map_err(|f| self.fail(&f))
+        self.publisher.view(view)
     }
 }

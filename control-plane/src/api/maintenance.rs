@@ -2,7 +2,7 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::NodeId;
+use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::proto::agent as pb;
 use kctl_shared::proto::v1::{self, group_service_server::GroupService};
 use kctl_shared::signature;
@@ -75,53 +75,39 @@ impl Api {
         change: NodeChange,
         reason: &str,
         dry_run: bool,
-    ) -> Result<Response<v1::NodesResponse>, Status> {
-        let reason = request::reason(reason).map_err(|f| self.fail(&f))?;
+    ) -> Result<v1::NodesResponse, Fault> {
+        let reason = request::reason(reason)?;
         let names = nodes.iter().map(ToString::to_string).collect();
         let command = |node| Command::ChangeNode { node, change: change.clone(), reason: reason.clone() };
-        if dry_run {
-            self.dry_run(nodes.into_iter().map(command).collect(), |_| ()).await?;
-        } else {
-            for node in nodes {
-                self.propose(command(node)).await?;
-            }
-        }
-        Ok(Response::new(v1::NodesResponse { nodes: names }))
+        self.propose_or_try(nodes.into_iter().map(command).collect(), dry_run).await?;
+        Ok(v1::NodesResponse { nodes: names })
     }
 
-    pub(super) async fn hold_nodes(
-        &self,
-        r: v1::HoldNodesRequest,
-    ) -> Result<Response<v1::NodesResponse>, Status> {
+    pub(super) async fn hold_nodes(&self, r: v1::HoldNodesRequest) -> Result<v1::NodesResponse, Fault> {
         let change = match r.what.as_str() {
             "hold" => NodeChange::Hold { drain: false },
             "drain" => NodeChange::Hold { drain: true },
             "unhold" => NodeChange::Unhold,
-            other => return Err(self.fail(&unknown_hold(other))),
+            other => return Err(unknown_hold(other)),
         };
-        let nodes = self.known(&r.nodes).map_err(|f| self.fail(&f))?;
+        let nodes = self.known(&r.nodes)?;
         self.change_nodes(nodes, change, &r.reason, r.dry_run).await
     }
 
-    pub(super) async fn reconcile_nodes(
-        &self,
-        r: v1::ReconcileRequest,
-    ) -> Result<Response<v1::NodesResponse>, Status> {
-        let nodes = self.known(&r.nodes).map_err(|f| self.fail(&f))?;
+    pub(super) async fn reconcile_nodes(&self, r: v1::ReconcileRequest) -> Result<v1::NodesResponse, Fault> {
+        let nodes = self.known(&r.nodes)?;
         self.change_nodes(nodes, NodeChange::Reconcile, &r.reason, r.dry_run).await
     }
 
     pub(super) async fn decommission_node(
         &self,
         r: v1::DecommissionRequest,
-    ) -> Result<Response<v1::NodesResponse>, Status> {
-        let nodes = self.known(std::slice::from_ref(&r.node)).map_err(|f| self.fail(&f))?;
+    ) -> Result<v1::NodesResponse, Fault> {
+        let nodes = self.known(std::slice::from_ref(&r.node))?;
         if r.attested && nodes.iter().any(|n| self.publisher.inventory.is_connected(n)) {
             let message = format!("the agent of node {} is connected, so the node still exists", r.node);
-            return Err(self.fail(
-                &Fault::new(Code::NODE_IS_LIVE, message)
-                    .hint(format!("leave out --attest: kctl node decommission {}", r.node)),
-            ));
+            return Err(Fault::new(Code::NODE_IS_LIVE, message)
+                .hint(format!("leave out --attest: kctl node decommission {}", r.node)));
         }
         let change = match (r.attested, r.keep_plugins, r.cancel) {
             (attested, false, false) => NodeChange::Decommission { attested },
@@ -130,7 +116,7 @@ impl Api {
             _ => {
                 let fault =
                     Fault::new(Code::INVALID_REQUEST, "attested, keep_plugins and cancel exclude each other");
-                return Err(self.fail(&fault.hint("kctl node decommission --help")));
+                return Err(fault.hint("kctl node decommission --help"));
             }
         };
         self.change_nodes(nodes, change, &r.reason, r.dry_run).await
@@ -197,6 +183,10 @@ impl Api {
     }
 }
 
+pub(super) fn unknown_group(group: &GroupName) -> Fault {
+    Fault::new(Code::GROUP_NOT_FOUND, format!("there is no group {group}")).hint("kctl group list")
+}
+
 fn unknown_hold(what: &str) -> Fault {
     Fault::new(Code::INVALID_REQUEST, format!("{what:?} is not one of hold, drain and unhold"))
         .hint("kctl node --help")
@@ -213,26 +203,20 @@ impl GroupService for Api {
     }
 
     async fn set(&self, r: Request<v1::SetGroupRequest>) -> Result<Response<v1::GroupView>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
-        let read = || Ok((request::group(&r.group)?, request::reason(&r.reason)?, Self::group_changes(&r)?));
-        let (group, reason, changes) = read().map_err(|f| self.fail(&f))?;
-        let missing = || {
-            let fault = Fault::new(Code::GROUP_NOT_FOUND, format!("there is no group {group}"));
-            self.fail(&fault.hint("kctl group list"))
-        };
+        let r = self.on_leader(r).await?;
+        let (group, reason) = (request::group(&r.group)?, request::reason(&r.reason)?);
+        let changes = Self::group_changes(&r)?;
+        let missing = || unknown_group(&group);
         let view = || self.publisher.view(|s| s.group(&group)).ok_or_else(missing);
         view()?;
-        self.check_secret_fields(&group, &r.secret_fields).await.map_err(|f| self.fail(&f))?;
+        self.check_secret_fields(&group, &r.secret_fields).await?;
         if r.own_config == Some(true) {
-            self.publisher
-                .view(|s| crate::admission::configs::not_posted(s, &group))
-                .map_err(|f| self.fail(&f))?;
+            self.publisher.view(|s| crate::admission::configs::not_posted(s, &group))?;
         }
         let command = |change| Command::ChangeGroup { group: group.clone(), change, reason: reason.clone() };
         if r.dry_run {
             let view = self.dry_run(changes.into_iter().map(command).collect(), |s| s.group(&group)).await?;
-            return view.map(Response::new).ok_or_else(missing);
+            return Ok(Response::new(view.ok_or_else(missing)?));
         }
         for change in changes {
             self.propose(command(change)).await?;

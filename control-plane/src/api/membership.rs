@@ -12,7 +12,6 @@ use kctl_shared::proto::v1::{
     IdentifyRequest, IdentifyResponse, JoinRequest, MemberChange, MemberView, RemoveMemberRequest,
     TransferLeaderResponse,
 };
-use tonic::Status;
 
 use super::{Api, request};
 use crate::membership::{MembershipView, keeps_quorum, levels, successor};
@@ -71,14 +70,14 @@ impl Api {
         Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade it, then start it again"))
     }
 
-    pub(super) async fn let_in(&self, r: JoinRequest) -> Result<MemberChange, Status> {
-        let reason = request::reason(&r.reason).map_err(|f| self.fail(&f))?;
-        let who = self.identify(&r.address).await.map_err(|f| self.fail(&f))?;
+    pub(super) async fn let_in(&self, r: JoinRequest) -> Result<MemberChange, Fault> {
+        let reason = request::reason(&r.reason)?;
+        let who = self.identify(&r.address).await?;
         let member = who.member.unwrap_or_default();
-        self.check_level(&member, &r.address).await.map_err(|f| self.fail(&f))?;
+        self.check_level(&member, &r.address).await?;
         // Older members do not say which keys they have.
         if Level::reported(member.feature_level).is_some() {
-            self.vault.check_joiner(member.id, &who.sealing_keys).map_err(|f| self.fail(&f))?;
+            self.vault.check_joiner(member.id, &who.sealing_keys)?;
         }
 
         let address =
@@ -86,53 +85,36 @@ impl Api {
         if self.identity.keys.can_serve() && !is_encrypted(&address.grpc) {
             let message =
                 format!("member {} has http:// addresses, but this cluster is encrypted", member.id);
-            return Err(self.fail(
-                &Fault::new(Code::NOT_ENCRYPTED, message)
-                    .hint("start it with https:// addresses and the token of: kctl cluster token create"),
-            ));
+            return Err(Fault::new(Code::NOT_ENCRYPTED, message)
+                .hint("start it with https:// addresses and the token of: kctl cluster token create"));
         }
         for url in [&address.raft, &address.grpc, &address.http] {
-            self.publisher.dialer.check(url).map_err(|f| self.fail(&f))?;
+            self.publisher.dialer.check(url)?;
         }
         let id = member.id;
         let known = self.publisher.consensus.with_state(|s| s.members.get(&id).cloned());
         let here = known.is_some_and(|m| m.is_wanted() && m.address == address);
         if !who.waiting && !here {
             let message = format!("member {id} at {} belongs to a cluster already", r.address);
-            return Err(self.fail(
-                &Fault::new(Code::MEMBER_NOT_WAITING, message)
-                    .hint("start it with a new id, an empty data_dir and `join` in its configuration"),
-            ));
+            return Err(Fault::new(Code::MEMBER_NOT_WAITING, message)
+                .hint("start it with a new id, an empty data_dir and `join` in its configuration"));
         }
-        self.decide(Command::AdmitMember { id, address, reason }, id, !here, r.dry_run).await
+        self.propose_or_try(vec![Command::AdmitMember { id, address, reason }], r.dry_run).await?;
+        Ok(MemberChange { id, changed: !here && !r.dry_run })
     }
 
-    pub(super) async fn take_out(&self, r: RemoveMemberRequest) -> Result<MemberChange, Status> {
-        let reason = request::reason(&r.reason).map_err(|f| self.fail(&f))?;
+    pub(super) async fn take_out(&self, r: RemoveMemberRequest) -> Result<MemberChange, Fault> {
+        let reason = request::reason(&r.reason)?;
         let known = self.publisher.consensus.with_state(|s| s.members.get(&r.id).cloned());
         let wanted = known.is_some_and(|m| m.is_wanted());
         if wanted {
-            self.with_members(|view| keeps_quorum(view, r.id)).map_err(|f| self.fail(&f))?;
+            self.with_members(|view| keeps_quorum(view, r.id))?;
         }
-        self.decide(Command::DismissMember { id: r.id, reason }, r.id, wanted, r.dry_run).await
+        self.propose_or_try(vec![Command::DismissMember { id: r.id, reason }], r.dry_run).await?;
+        Ok(MemberChange { id: r.id, changed: wanted && !r.dry_run })
     }
 
-    async fn decide(
-        &self,
-        command: Command,
-        id: u64,
-        changes: bool,
-        dry_run: bool,
-    ) -> Result<MemberChange, Status> {
-        if dry_run {
-            self.dry_run(vec![command], |_| ()).await?;
-        } else {
-            self.propose(command).await?;
-        }
-        Ok(MemberChange { id, changed: changes && !dry_run })
-    }
-
-    pub(super) async fn hand_over(&self, to: Option<u64>) -> Result<TransferLeaderResponse, Status> {
+    pub(super) async fn hand_over(&self, to: Option<u64>) -> Result<TransferLeaderResponse, Fault> {
         let consensus = &self.publisher.consensus;
         let to = self.with_members(|view| match to {
             None => successor(view).ok_or_else(|| {
@@ -148,19 +130,16 @@ impl Api {
                 }
                 Some(_) => Ok(id),
             },
-        });
-        let to = to.map_err(|f| self.fail(&f))?;
+        })?;
         let mut leadership = consensus.watch_leadership();
         if to != consensus.id() {
-            consensus.hand_over(to).await.map_err(|f| self.fail(&f))?;
+            consensus.hand_over(to).await?;
         }
         let taken = tokio::time::timeout(TRANSFER, leadership.wait_for(|l| l.leader == Some(to))).await;
         match taken {
             Ok(Ok(now)) => Ok(TransferLeaderResponse { leader: to, term: now.term }),
-            _ => Err(self.fail(
-                &Fault::new(Code::TRANSFER_FAILED, format!("member {to} did not take over in time"))
-                    .hint("kctl cluster status"),
-            )),
+            _ => Err(Fault::new(Code::TRANSFER_FAILED, format!("member {to} did not take over in time"))
+                .hint("kctl cluster status")),
         }
     }
 }

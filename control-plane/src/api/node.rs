@@ -11,7 +11,7 @@ use kctl_shared::proto::v1::{self, node_service_server::NodeService};
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
-use crate::access::speaks_for;
+use crate::access::{caller, speaks_for};
 use crate::inventory::AgentRequest;
 use crate::rollout::fleet::{RejectReason, RejectedAgent};
 use crate::state::maintenance::unknown;
@@ -135,8 +135,7 @@ impl NodeService for Api {
         &self,
         r: Request<v1::ListNodesRequest>,
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
-        self.as_leader().await?;
-        let group = r.into_inner().group;
+        let group = self.on_leader(r).await?.group;
         let ids = self.publisher.view(|s| s.node_ids());
         let nodes = ids
             .iter()
@@ -146,25 +145,23 @@ impl NodeService for Api {
     }
 
     async fn get(&self, r: Request<v1::GetNodeRequest>) -> Result<Response<v1::NodeView>, Status> {
-        self.as_leader().await?;
-        let v1::GetNodeRequest { id, with_modules } = r.into_inner();
-        let id = request::node(&id).map_err(|f| self.fail(&f))?;
-        speaks_for(&self.caller()?, id.as_str()).map_err(|f| self.fail(&f))?;
+        let v1::GetNodeRequest { id, with_modules } = self.on_leader(r).await?;
+        let id = request::node(&id)?;
+        speaks_for(&caller()?, id.as_str())?;
         if !self.publisher.consensus.with_state(|s| s.nodes.contains_key(&id)) {
-            return Err(self.fail(&unknown(&id)));
+            return Err(unknown(&id).into());
         }
 
         Ok(Response::new(self.publisher.view(|s| s.node_in_detail(&id, with_modules))))
     }
 
     async fn approve(&self, r: Request<v1::ApproveRequest>) -> Result<Response<v1::ApproveResponse>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
-        let reason = request::reason(&r.reason).map_err(|f| self.fail(&f))?;
-        let asking = self.asking(&r).map_err(|f| self.fail(&f))?;
+        let r = self.on_leader(r).await?;
+        let reason = request::reason(&r.reason)?;
+        let asking = self.asking(&r)?;
         let nodes = asking.iter().map(|(node, _)| node.to_string()).collect();
         for (node, asks) in asking {
-            let command = self.admission(node.clone(), asks, reason.clone()).map_err(|f| self.fail(&f))?;
+            let command = self.admission(node.clone(), asks, reason.clone())?;
             if r.dry_run {
                 self.dry_run(vec![command], |_| ()).await?;
             } else {
@@ -177,7 +174,7 @@ impl NodeService for Api {
 
     async fn hold(&self, r: Request<v1::HoldNodesRequest>) -> Result<Response<v1::NodesResponse>, Status> {
         self.as_leader().await?;
-        self.hold_nodes(r.into_inner()).await
+        Ok(Response::new(self.hold_nodes(r.into_inner()).await?))
     }
 
     async fn reconcile(
@@ -185,7 +182,7 @@ impl NodeService for Api {
         r: Request<v1::ReconcileRequest>,
     ) -> Result<Response<v1::NodesResponse>, Status> {
         self.as_leader().await?;
-        self.reconcile_nodes(r.into_inner()).await
+        Ok(Response::new(self.reconcile_nodes(r.into_inner()).await?))
     }
 
     async fn decommission(
@@ -193,13 +190,11 @@ impl NodeService for Api {
         r: Request<v1::DecommissionRequest>,
     ) -> Result<Response<v1::NodesResponse>, Status> {
         self.as_leader().await?;
-        self.decommission_node(r.into_inner()).await
+        Ok(Response::new(self.decommission_node(r.into_inner()).await?))
     }
 
     async fn collect(&self, r: Request<v1::CollectRequest>) -> Result<Response<v1::CollectResponse>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
-        let collected = self.collected(&r.node, &r.plugin).await;
-        collected.map(Response::new).map_err(|f| self.fail(&f))
+        let r = self.on_leader(r).await?;
+        Ok(Response::new(self.collected(&r.node, &r.plugin).await?))
     }
 }

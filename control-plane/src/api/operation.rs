@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::Stream;
+use kctl_shared::fault::Fault;
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1::{self, operation_service_server::OperationService};
 use tonic::{Request, Response, Status};
@@ -16,11 +17,9 @@ const MERGE: Duration = Duration::from_millis(50);
 const DEFAULT_LIMIT: u32 = 50;
 
 impl Api {
-    fn operation_view(&self, id: &str) -> Result<(v1::OperationView, bool), Status> {
-        let view = self.publisher.view(|s| {
-            s.state.operation(&OperationId::new(id)).map(|o| (s.operation(o), o.phase.has_ended()))
-        });
-        view.map_err(|f| self.fail(&f))
+    fn operation_view(&self, id: &str) -> Result<(v1::OperationView, bool), Fault> {
+        self.publisher
+            .view(|s| s.state.operation(&OperationId::new(id)).map(|o| (s.operation(o), o.phase.has_ended())))
     }
 }
 
@@ -35,8 +34,7 @@ impl OperationService for Api {
         &self,
         r: Request<v1::ListOperationsRequest>,
     ) -> Result<Response<v1::ListOperationsResponse>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
+        let r = self.on_leader(r).await?;
         let limit = if r.limit == 0 { DEFAULT_LIMIT } else { r.limit };
         let operations = self.publisher.view(|s| {
             let mut all: Vec<_> = s.state.operations.values().collect();
@@ -82,8 +80,7 @@ impl OperationService for Api {
         &self,
         r: Request<v1::GetOperationRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        self.as_leader().await?;
-        let id = r.into_inner().id;
+        let id = self.on_leader(r).await?.id;
         let (first, mut ended) = self.operation_view(&id)?;
 
         let api = self.clone();
@@ -104,7 +101,7 @@ impl OperationService for Api {
                     _ = report.changed() => false,
                 };
                 if lost {
-                    Err(api.not_leader())?;
+                    Err(api.not_leader().to_status(api.publisher.leader_url().as_deref()))?;
                 }
 
                 // Wait, then mark the watches, then read: a burst of changes yields one view, and no later change is

@@ -13,15 +13,11 @@ use crate::state::operation::Operation;
 use crate::views::ViewSources;
 
 impl Api {
-    async fn act(
-        &self,
-        decision: Decision,
-        dry_run: bool,
-    ) -> Result<Response<v1::OperationAccepted>, Status> {
+    async fn act(&self, decision: Decision, dry_run: bool) -> Result<v1::OperationAccepted, Fault> {
         let mut note = String::new();
         let (id, started) = match decision {
             Decision::Satisfied => {
-                return Ok(Response::new(v1::OperationAccepted::default()));
+                return Ok(v1::OperationAccepted::default());
             }
             Decision::Known(id) => (id, true),
             Decision::Start(operation) if dry_run => {
@@ -38,12 +34,12 @@ impl Api {
 
                 let mut view = self.publisher.view(|s| s.operation(&operation));
                 view.id.clear();
-                return Ok(Response::new(v1::OperationAccepted {
+                return Ok(v1::OperationAccepted {
                     operation: Some(view),
                     warnings: self.publisher.view(|s| s.warnings(&operation)),
                     note: self.note(&operation).await,
                     ..v1::OperationAccepted::default()
-                }));
+                });
             }
             Decision::Start(operation) => {
                 note = self.note(&operation).await;
@@ -57,15 +53,20 @@ impl Api {
             }
         };
 
-        let view = self.publisher.view(|s| s.state.operation(&id).map(|o| (s.operation(o), s.warnings(o))));
-        let (view, warnings) = view.map_err(|f| self.fail(&f))?;
-        Ok(Response::new(v1::OperationAccepted {
-            operation: Some(view),
-            started,
-            preview: None,
-            note,
-            warnings,
-        }))
+        let (view, warnings) =
+            self.publisher.view(|s| s.state.operation(&id).map(|o| (s.operation(o), s.warnings(o))))?;
+        Ok(v1::OperationAccepted { operation: Some(view), started, preview: None, note, warnings })
+    }
+
+    /// Rejects a removal that could not detach the plugin. Returns the preview of a dry run.
+    pub(super) async fn check_removal(
+        &self,
+        decision: &Decision,
+        dry_run: bool,
+    ) -> Result<Option<v1::RemovePreview>, Fault> {
+        let Decision::Start(operation) = decision else { return Ok(None) };
+        self.can_detach(operation)?;
+        Ok(if dry_run { Some(self.preview(operation).await) } else { None })
     }
 
     /// What the user has to do after the operation has succeeded.
@@ -90,36 +91,34 @@ impl PluginService for Api {
         &self,
         r: Request<v1::InstallRequest>,
     ) -> Result<Response<v1::OperationAccepted>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
-        let decision = self.publisher.view(|s| admission::install(s, &r)).map_err(|f| self.fail(&f))?;
-        self.act(decision, r.dry_run).await
+        let r = self.on_leader(r).await?;
+        let decision = self.publisher.view(|s| admission::install(s, &r))?;
+        Ok(Response::new(self.act(decision, r.dry_run).await?))
     }
 
     async fn install_batch(
         &self,
         r: Request<v1::InstallBatchRequest>,
     ) -> Result<Response<v1::BatchAccepted>, Status> {
-        self.begin_installs(r.into_inner()).await
+        Ok(Response::new(self.begin_installs(r.into_inner()).await?))
     }
 
     async fn remove_batch(
         &self,
         r: Request<v1::RemoveBatchRequest>,
     ) -> Result<Response<v1::BatchAccepted>, Status> {
-        self.begin_removals(r.into_inner()).await
+        Ok(Response::new(self.begin_removals(r.into_inner()).await?))
     }
 
     async fn undo(&self, r: Request<v1::UndoRequest>) -> Result<Response<v1::OperationAccepted>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
-        let decision = self.publisher.view(|s| admission::undo(s, &r)).map_err(|f| self.fail(&f))?;
-        self.act(decision, r.dry_run).await
+        let r = self.on_leader(r).await?;
+        let decision = self.publisher.view(|s| admission::undo(s, &r))?;
+        Ok(Response::new(self.act(decision, r.dry_run).await?))
     }
 
     async fn history(&self, r: Request<v1::HistoryRequest>) -> Result<Response<v1::HistoryResponse>, Status> {
         self.as_leader().await?;
-        self.history_of(&r.into_inner()).map(Response::new).map_err(|f| self.fail(&f))
+        Ok(Response::new(self.history_of(&r.into_inner())?))
     }
 
     async fn releases(
@@ -127,52 +126,40 @@ impl PluginService for Api {
         r: Request<v1::ReleasesRequest>,
     ) -> Result<Response<v1::ReleasesResponse>, Status> {
         self.as_leader().await?;
-        let plugin = request::plugin(&r.into_inner().name).map_err(|f| self.fail(&f))?;
+        let plugin = request::plugin(&r.into_inner().name)?;
         Ok(Response::new(v1::ReleasesResponse { releases: self.publisher.view(|s| s.releases(&plugin)) }))
     }
 
     async fn pin(&self, r: Request<v1::PinRequest>) -> Result<Response<v1::PluginView>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
-        let command = self.publisher.view(|s| admission::pin(s.state, &r)).map_err(|f| self.fail(&f))?;
+        let r = self.on_leader(r).await?;
+        let command = self.publisher.view(|s| admission::pin(s.state, &r))?;
         let view = if r.dry_run {
             self.dry_run(vec![command], |s| plugin_view(s, &r.group, &r.name)).await?
         } else {
             self.propose(command).await?;
             self.publisher.view(|s| plugin_view(s, &r.group, &r.name))
         };
-        view.map(Response::new).map_err(|f| self.fail(&f))
+        Ok(Response::new(view?))
     }
 
     async fn remove(&self, r: Request<v1::RemoveRequest>) -> Result<Response<v1::OperationAccepted>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
-        let decision = self.publisher.view(|s| admission::remove(s, &r)).map_err(|f| self.fail(&f))?;
-        if let Decision::Start(operation) = &decision {
-            self.can_detach(operation).map_err(|f| self.fail(&f))?;
-        }
-        let preview = match &decision {
-            Decision::Start(operation) if r.dry_run => Some(self.preview(operation).await),
-            _ => None,
-        };
-        let mut accepted = self.act(decision, r.dry_run).await?;
-        accepted.get_mut().preview = preview;
-        Ok(accepted)
+        let r = self.on_leader(r).await?;
+        let decision = self.publisher.view(|s| admission::remove(s, &r))?;
+        let preview = self.check_removal(&decision, r.dry_run).await?;
+        Ok(Response::new(v1::OperationAccepted { preview, ..self.act(decision, r.dry_run).await? }))
     }
 
     async fn preview_remove(
         &self,
         r: Request<v1::RemoveRequest>,
     ) -> Result<Response<v1::RemovePreview>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
+        let r = self.on_leader(r).await?;
         let operation = self.publisher.view(|s| match admission::remove(s, &r)? {
             Decision::Start(operation) => Ok(*operation),
             Decision::Known(id) => s.state.operation(&id).cloned(),
             Decision::Satisfied => Err(Fault::new(Code::INTERNAL, "a removal cannot be satisfied")),
-        });
-        let operation = operation.map_err(|f: Fault| self.fail(&f))?;
-        self.can_detach(&operation).map_err(|f| self.fail(&f))?;
+        })?;
+        self.can_detach(&operation)?;
         Ok(Response::new(self.preview(&operation).await))
     }
 
@@ -180,18 +167,15 @@ impl PluginService for Api {
         &self,
         r: Request<v1::ListPluginsRequest>,
     ) -> Result<Response<v1::ListPluginsResponse>, Status> {
-        self.as_leader().await?;
-        let group = r.into_inner().group;
+        let group = self.on_leader(r).await?.group;
         let mut plugins = self.publisher.view(|s| s.plugins());
         plugins.retain(|p| group.is_empty() || p.group == group);
         Ok(Response::new(v1::ListPluginsResponse { plugins }))
     }
 
     async fn get(&self, r: Request<v1::GetPluginRequest>) -> Result<Response<v1::PluginView>, Status> {
-        self.as_leader().await?;
-        let r = r.into_inner();
-        let view = self.publisher.view(|s| plugin_view(s, &r.group, &r.name));
-        view.map(Response::new).map_err(|f| self.fail(&f))
+        let r = self.on_leader(r).await?;
+        Ok(Response::new(self.publisher.view(|s| plugin_view(s, &r.group, &r.name))?))
     }
 }
 

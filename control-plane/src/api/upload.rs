@@ -7,7 +7,7 @@ use futures_util::{Stream, StreamExt as _};
 use kctl_package::limits::MAX_ARTIFACT;
 use kctl_package::{MAX_VERSION, Package, is_version};
 use kctl_shared::codes::Code;
-use kctl_shared::digest::{Digest, FileEntry};
+use kctl_shared::digest::FileEntry;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{self, artifact_service_server::ArtifactService, upload_message::Part};
@@ -33,7 +33,7 @@ impl Api {
     ) -> Result<(Bytes, v1::UploadHeader), Status> {
         let limit = MAX_ARTIFACT;
         let bad = |message: &str| {
-            self.fail(&Fault::new(Code::BAD_UPLOAD, message).hint("upload it again with kctl"))
+            Status::from(Fault::new(Code::BAD_UPLOAD, message).hint("upload it again with kctl"))
         };
         let header = match stream.message().await?.and_then(|m| m.part) {
             Some(Part::Header(header)) => header,
@@ -44,7 +44,7 @@ impl Api {
                 Code::ARCHIVE_TOO_LARGE,
                 format!("the artifact has {} bytes, the limit is {limit}", header.size),
             );
-            return Err(self.fail(&fault.hint("remove files that the plugin does not need at run time")));
+            return Err(fault.hint("remove files that the plugin does not need at run time").into());
         }
         let mut bytes = Vec::new();
         while let Some(message) = stream.message().await? {
@@ -63,7 +63,7 @@ impl Api {
     }
 
     /// Stores the artifact on a majority of members, and then adds its release to the catalogue.
-    async fn register(&self, mut release: Release, artifact: Bytes) -> Result<v1::UploadResponse, Status> {
+    async fn register(&self, mut release: Release, artifact: Bytes) -> Result<v1::UploadResponse, Fault> {
         // Older members cannot store the origins, and the install does not need them.
         let level = self.publisher.consensus.with_state(|s| s.level());
         if level < Level::THREE {
@@ -73,16 +73,16 @@ impl Api {
             release.libraries.clear();
         }
         let digest = release.digest;
-        if let Some(node) = self.caller()?.node().cloned()
+        if let Some(node) = caller()?.node().cloned()
             && !self.publisher.inventory.collects(&node, &digest)
         {
             let message = format!("node {node} was not asked to upload {digest}");
-            return Err(self.fail(&Fault::new(Code::NOT_ALLOWED, message).hint("kctl node adopt")));
+            return Err(Fault::new(Code::NOT_ALLOWED, message).hint("kctl node adopt"));
         }
 
         let known = self.publisher.consensus.with_state(|s| s.releases.contains_key(&digest));
-        self.artifacts.put(&digest, artifact).await.map_err(|f| self.fail(&f))?;
-        let copies = self.artifacts.replicate(&digest).await.map_err(|f| self.fail(&f))?;
+        self.artifacts.put(&digest, artifact).await?;
+        let copies = self.artifacts.replicate(&digest).await?;
         self.propose(Command::RegisterRelease { release }).await?;
         Ok(v1::UploadResponse { digest: digest.to_string(), copies: copies as u32, stored: !known })
     }
@@ -90,8 +90,7 @@ impl Api {
 
 pub(super) fn validate(bytes: &[u8], header: &v1::UploadHeader) -> Result<Release, Fault> {
     let plugin = request::plugin(&header.plugin)?;
-    let digest: Digest =
-        header.digest.parse().map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))?;
+    let digest = request::digest(&header.digest)?;
     if !is_version(&header.version) {
         return Err(Fault::new(Code::VERSION_INVALID, format!("{:?} is not a version", header.version))
             .hint(format!("1 to {MAX_VERSION} letters, digits, `.`, `_`, `+`, `-`")));
@@ -150,13 +149,13 @@ impl ArtifactService for Api {
     ) -> Result<Response<v1::UploadResponse>, Status> {
         self.as_leader().await?;
         let (bytes, header) = self.receive(r.into_inner()).await?;
-        let release = validate(&bytes, &header).map_err(|f| self.fail(&f))?;
-        self.register(release, bytes).await.map(Response::new)
+        let release = validate(&bytes, &header)?;
+        Ok(Response::new(self.register(release, bytes).await?))
     }
 
     async fn import(&self, r: Request<v1::ImportRequest>) -> Result<Response<v1::ImportResponse>, Status> {
         self.as_leader().await?;
-        let Packed { release, artifact, warnings } = pack(r.into_inner()).await.map_err(|f| self.fail(&f))?;
+        let Packed { release, artifact, warnings } = pack(r.into_inner()).await?;
 
         let (plugin, version) = (release.plugin.to_string(), release.version.clone());
         let v1::UploadResponse { digest, copies, stored } = self.register(release, artifact).await?;
@@ -169,14 +168,9 @@ impl ArtifactService for Api {
         &self,
         r: Request<v1::DownloadRequest>,
     ) -> Result<Response<Self::DownloadStream>, Status> {
-        let digest: Digest = r
-            .into_inner()
-            .digest
-            .parse()
-            .map_err(|e| self.fail(&Fault::new(Code::INVALID_DIGEST, format!("{e}"))))?;
-        let allowed = self.publisher.consensus.with_state(|s| may_read_artifact(&caller()?, s, &digest));
-        allowed.map_err(|f| self.fail(&f))?;
-        let loan = self.artifacts.lend(&digest).await.map_err(|f| self.fail(&f))?;
+        let digest = request::digest(&r.into_inner().digest)?;
+        self.publisher.consensus.with_state(|s| may_read_artifact(&caller()?, s, &digest))?;
+        let loan = self.artifacts.lend(&digest).await?;
         let chunks = loan.pieces().map(|data| Ok(v1::Chunk { data: data.to_vec() }));
         Ok(Response::new(tokio_stream::iter(chunks).boxed()))
     }

@@ -18,6 +18,7 @@ use kctl_shared::proto::raft::{self as pb, peer_service_server::PeerService};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::store::{self, FileStore};
+use crate::admission::request;
 use crate::raft::{Consensus, PEER_TIMEOUTS};
 use crate::state::members::MemberState;
 
@@ -108,10 +109,6 @@ impl PeerRpc {
     }
 }
 
-fn parse(digest: &str) -> Result<Digest, Status> {
-    digest.parse().map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")).to_status(None))
-}
-
 #[tonic::async_trait]
 impl PeerService for PeerRpc {
     async fn store_artifact(
@@ -125,11 +122,11 @@ impl PeerService for PeerRpc {
             if bytes.len() + part.data.len() > limit() {
                 return Err(Status::resource_exhausted("the artifact is too large"));
             }
-            digest = Some(parse(&part.digest)?);
+            digest = Some(request::digest(&part.digest)?);
             bytes.extend_from_slice(&part.data);
         }
         let digest = digest.ok_or_else(|| Status::invalid_argument("the upload is empty"))?;
-        store::put(self.store.clone(), digest, bytes.into()).await.map_err(|f| f.to_status(None))?;
+        store::put(self.store.clone(), digest, bytes.into()).await?;
         Ok(Response::new(pb::StoreArtifactResponse { present: true }))
     }
 
@@ -139,8 +136,8 @@ impl PeerService for PeerRpc {
         &self,
         r: Request<pb::FetchArtifactRequest>,
     ) -> Result<Response<Self::FetchArtifactStream>, Status> {
-        let digest = parse(&r.into_inner().digest)?;
-        let bytes = store::get(self.store.clone(), digest).await.map_err(|f| f.to_status(None))?;
+        let digest = request::digest(&r.into_inner().digest)?;
+        let bytes = store::get(self.store.clone(), digest).await?;
         let chunks: Vec<_> =
             pieces(&bytes).map(|data| Ok(pb::ArtifactChunk { data: data.to_vec() })).collect();
         Ok(Response::new(Box::pin(tokio_stream::iter(chunks))))
@@ -150,7 +147,7 @@ impl PeerService for PeerRpc {
         &self,
         r: Request<pb::FetchArtifactRequest>,
     ) -> Result<Response<pb::StoreArtifactResponse>, Status> {
-        let digest = parse(&r.into_inner().digest)?;
+        let digest = request::digest(&r.into_inner().digest)?;
         Ok(Response::new(pb::StoreArtifactResponse { present: self.store.has(&digest) }))
     }
 

@@ -43,7 +43,7 @@ impl RaftRpc {
         self.same_cluster(envelope)?;
         self.same_store(envelope)?;
         if let Some(sender) = &envelope.sender {
-            self.roster.check_sender(sender).map_err(|fault| fault.to_status(None))?;
+            self.roster.check_sender(sender)?;
         }
 
         let active = self.ended.run_until_cancelled(self.roster.active()).await;
@@ -68,7 +68,7 @@ impl RaftRpc {
     fn exchange_rosters(&self, envelope: &pb::Envelope) -> Result<Response<pb::Envelope>, Status> {
         self.same_cluster(envelope)?;
         self.same_store(envelope)?;
-        self.roster.learn(open(envelope)?).map_err(|fault| fault.to_status(None))?;
+        self.roster.learn(open(envelope)?)?;
         seal(ROSTER, &self.roster.known())
     }
 
@@ -99,7 +99,7 @@ fn open<T: DeserializeOwned>(envelope: &pb::Envelope) -> Result<T, Status> {
 /// Decodes entries, unless they have a feature level that this build does not support.
 pub(super) fn open_entries(envelope: &pb::Envelope) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
     let request: AppendEntriesRequest<TypeConfig> = open(envelope)?;
-    request.entries.iter().try_for_each(check_level).map_err(|fault| fault.to_status(None))?;
+    request.entries.iter().try_for_each(check_level)?;
     Ok(request)
 }
 
@@ -131,7 +131,7 @@ impl RaftService for RaftRpc {
             "vote" => seal(&r.kind, &self.raft.vote(open(&r)?).await.map_err(failed)?),
             "pre-vote" => seal(&r.kind, &self.raft.pre_vote(open(&r)?).await.map_err(failed)?),
             "transfer" => seal(&r.kind, &self.raft.handle_transfer_leader(open(&r)?).await.map_err(failed)?),
-            READ_INDEX => seal(&r.kind, &self.reads.pass().await.map_err(|fault| fault.to_status(None))?),
+            READ_INDEX => seal(&r.kind, &self.reads.pass().await?),
             other => {
                 Err(Status::unimplemented(format!("this member does not know messages of kind {other}")))
             }
@@ -157,7 +157,7 @@ impl RaftService for RaftRpc {
             }
             body.extend_from_slice(&piece.payload);
         }
-        ClusterState::check_level(&body).map_err(|fault| fault.to_status(None))?;
+        ClusterState::check_level(&body)?;
         let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: body }).await;
         seal("snapshot", &installed.map_err(failed)?)
     }

@@ -54,8 +54,7 @@ impl Source {
     /// Those of an invalid name.
     pub fn load_options(&self) -> Result<LoadOptions, Fault> {
         let Options { choice, load, .. } = &self.options;
-        let name = choice.name.as_deref().map(PluginName::parse).transpose();
-        let name = name.map_err(|e| Fault::new(e.code, e.message))?;
+        let name = choice.name.as_deref().map(PluginName::parse).transpose()?;
         Ok(LoadOptions { name, version: choice.as_version.clone(), ..load.clone() })
     }
 

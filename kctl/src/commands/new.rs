@@ -51,7 +51,7 @@ struct NewPluginOutput {
 }
 
 pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
-    let name = PluginName::parse(&args.name).map_err(|e| Fault::new(e.code, e.message))?;
+    let name = PluginName::parse(&args.name)?;
     KongTarget::default().allows(&name).map_err(|e| e.hint("give the plugin another name"))?;
     let root = args.directory.clone().unwrap_or_else(|| name.as_str().into());
     if root.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {

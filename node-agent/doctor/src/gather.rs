@@ -298,7 +298,7 @@ async fn uses(
 }
 
 fn unbundled(name: &str) -> Result<PluginName, Failure> {
-    PluginName::parse(name).map_err(|e| Failure::new(e.code, e.message))
+    Ok(PluginName::parse(name)?)
 }
 
 /// The names of plugins that are not bundled with Kong.

@@ -56,11 +56,11 @@ impl Settings {
 
         keys.insert("ephemeral".into(), true.into());
         if let Some(node) = get("KCTL_NODE") {
-            node.parse::<NodeId>().map_err(|why| invalid(format!("KCTL_NODE: {why}")))?;
+            node.parse::<NodeId>().map_err(|why| invalid(format!("KCTL_NODE: {}", why.message)))?;
             keys.insert("node".into(), node.into());
         }
         if let Some(group) = get("KCTL_GROUP") {
-            group.parse::<GroupName>().map_err(|why| invalid(format!("KCTL_GROUP: {why}")))?;
+            group.parse::<GroupName>().map_err(|why| invalid(format!("KCTL_GROUP: {}", why.message)))?;
             keys.insert("group".into(), group.into());
         }
         if let Some(after) = get("KCTL_FORGET_AFTER") {

@@ -79,7 +79,7 @@ impl References {
     }
 
     async fn scan(&self, plugin: &str) -> Result<Vec<Entity>, Failure> {
-        let plugin = PluginName::parse(plugin).map_err(|e| Failure::new(e.code, e.message))?;
+        let plugin = PluginName::parse(plugin)?;
         let _turn = self.turns.acquire().await;
         self.gateway.scan(&plugin).await
     }

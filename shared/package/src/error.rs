@@ -82,6 +82,6 @@ pub fn plugin_name(name: &str) -> Result<PluginName, Fault> {
             Code::NAME_RESERVED => "rename the plugin's directory",
             _ => "name it with --name, or rename the plugin's directory",
         };
-        Fault::new(e.code, e.message).hint(hint)
+        e.hint(hint)
     })
 }

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use super::AgentStream;
 use crate::access::speaks_for;
-use crate::api::ephemeral::{self, invalid};
+use crate::api::ephemeral;
 use crate::api::maintenance::rejection;
 use crate::api::references::ReferenceQueries;
 use crate::inventory::{AgentRequest, SessionHandle};
@@ -48,8 +48,8 @@ impl From<Fault> for SessionError {
 
 impl AgentStream {
     pub(super) async fn welcome(&self, hello: pb::Hello) -> Result<ConnectedAgent, SessionError> {
-        let node = NodeId::parse(&hello.node).map_err(invalid)?;
-        let group = GroupName::parse(&hello.group).map_err(invalid)?;
+        let node = NodeId::parse(&hello.node)?;
+        let group = GroupName::parse(&hello.group)?;
         speaks_for(&self.caller, &hello.node)?;
         let shown = self.caller.certificate();
         if let Some(shown) = shown {
@@ -171,7 +171,7 @@ impl AgentStream {
     /// The session has checked its caller in [`Self::welcome`].
     async fn commit(&self, command: Command) -> Result<(), SessionError> {
         let committed = self.api.propose_as_control_plane(command).await;
-        committed.map(drop).map_err(|status| match Fault::from_status(&status).0 {
+        committed.map(drop).map_err(|fault| match fault {
             Fault { code: Code::NOT_LEADER | Code::NO_QUORUM, .. } => SessionError::NotLeader,
             fault => SessionError::Fault(fault),
         })

@@ -75,8 +75,8 @@ impl Api {
         let outcome =
             WatchOutcome { harm: Some(harm.clone()), undo_failure: Some(why), ..WatchOutcome::default() };
         let command = Command::ConcludeWatch { group: group.clone(), revision, outcome };
-        if let Err(status) = self.propose_as_control_plane(command).await {
-            tracing::warn!(%group, revision, %status, "cannot record that an undo failed");
+        if let Err(fault) = self.propose_as_control_plane(command).await {
+            tracing::warn!(%group, revision, %fault, "cannot record that an undo failed");
         }
     }
 
@@ -95,6 +95,6 @@ impl Api {
         };
         let update = self.change_for_undo(&request).await?;
         let update = ConfigUpdate { base: Some(revision), check: TrafficCheck::Off, ..update };
-        self.try_apply(update).await.map_err(|status| Fault::from_status(&status).0)
+        self.try_apply(update).await
     }
 }

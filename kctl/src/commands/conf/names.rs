@@ -7,7 +7,7 @@ use kctl_conf_editor::kong_conf::names_meant;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::{BUNDLED, NameError, PluginName, comes_with};
+use kctl_shared::name::{BUNDLED, PluginName, comes_with};
 
 use super::flags;
 use crate::cli::{ConfEditArgs, ConfFileArgs};
@@ -15,7 +15,7 @@ use crate::fail::Outcome;
 
 /// The valid names of `args`. `verb` is the subcommand, for the hint.
 pub fn checked(verb: &str, args: &ConfEditArgs) -> Outcome<BTreeSet<String>> {
-    let names: Result<BTreeSet<String>, NameError> =
+    let names: Result<BTreeSet<String>, Fault> =
         args.names.iter().map(|name| check(name).map(|()| name.clone())).collect();
     Ok(names.map_err(|error| {
         let meant = names_meant(&args.names.join(" "));
@@ -24,11 +24,11 @@ pub fn checked(verb: &str, args: &ConfEditArgs) -> Outcome<BTreeSet<String>> {
             true => format!("kctl conf {verb} {} {}", meant.join(" "), flags(&args.file)),
             false => format!("kctl explain {}", error.code),
         };
-        Fault::new(error.code, error.message).hint(hint)
+        error.hint(hint)
     })?)
 }
 
-fn check(name: &str) -> Result<(), NameError> {
+fn check(name: &str) -> Result<(), Fault> {
     let plain = |name: &str| match PluginName::parse(name) {
         Err(error) if error.code != Code::PLUGIN_BUNDLED => Err(error),
         _ => Ok(()),

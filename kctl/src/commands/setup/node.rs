@@ -13,7 +13,7 @@ use kctl_node_agent::config::{Config, KongSection};
 use kctl_node_agent::ledger::Ledger;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NameError, NodeId};
+use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::proto::v1::{GetNodeRequest, NodeView};
 use serde::Serialize;
 use toml_edit::{DocumentMut, value};
@@ -99,7 +99,7 @@ fn conflict(message: String, config: &Config) -> Fault {
 
 impl Wanted {
     fn of(args: &NodeInitArgs) -> Outcome<Self> {
-        let invalid = |e: NameError| Fault::new(e.code, e.message).hint("correct --name or --group");
+        let invalid = |fault: Fault| fault.hint("correct --name or --group");
         let absolute = |path: &Option<PathBuf>| path.as_ref().map(std::path::absolute).transpose();
         Ok(Self {
             name: args.name.as_deref().map(NodeId::parse).transpose().map_err(invalid)?,

@@ -12,21 +12,13 @@ use kctl_shared::audit::CLIENT;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::proto::v1::StatusRequest;
-use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
-use kctl_shared::proto::v1::auth_service_client::AuthServiceClient;
-use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
-use kctl_shared::proto::v1::config_service_client::ConfigServiceClient;
-use kctl_shared::proto::v1::group_service_client::GroupServiceClient;
-use kctl_shared::proto::v1::node_service_client::NodeServiceClient;
-use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
-use kctl_shared::proto::v1::plugin_service_client::PluginServiceClient;
+use kctl_shared::proto::v1::{self, StatusRequest, StatusView};
 use tokio::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
 
 use crate::context::Context;
 
@@ -63,24 +55,33 @@ impl Interceptor for CallerHeaders {
     }
 }
 
+/// The client of one gRPC service.
+pub trait Api {
+    /// A client that accepts answers as large as members may send them.
+    fn over(connection: Connection) -> Self;
+}
+
 macro_rules! services {
-    ($($name:ident: $client:ident,)+) => { $(
-        /// A client that accepts answers as large as members may send them.
-        pub fn $name(connection: Connection) -> $client<Connection> {
-            $client::new(connection).max_decoding_message_size(MAX_MESSAGE)
+    ($($name:ident: $module:ident::$client:ident,)+) => { $(
+        pub type $name = v1::$module::$client<Connection>;
+
+        impl Api for $name {
+            fn over(connection: Connection) -> Self {
+                Self::new(connection).max_decoding_message_size(MAX_MESSAGE)
+            }
         }
     )+ };
 }
 
 services! {
-    artifacts: ArtifactServiceClient,
-    auth: AuthServiceClient,
-    cluster: ClusterServiceClient,
-    configs: ConfigServiceClient,
-    groups: GroupServiceClient,
-    nodes: NodeServiceClient,
-    operations: OperationServiceClient,
-    plugins: PluginServiceClient,
+    ArtifactApi: artifact_service_client::ArtifactServiceClient,
+    AuthApi: auth_service_client::AuthServiceClient,
+    ClusterApi: cluster_service_client::ClusterServiceClient,
+    ConfigApi: config_service_client::ConfigServiceClient,
+    GroupApi: group_service_client::GroupServiceClient,
+    NodeApi: node_service_client::NodeServiceClient,
+    OperationApi: operation_service_client::OperationServiceClient,
+    PluginApi: plugin_service_client::PluginServiceClient,
 }
 
 #[derive(Clone, Debug)]
@@ -155,8 +156,7 @@ impl Client {
     /// # Errors
     /// `FEATURE_LEVEL`, and those of the call.
     pub async fn require_level(&self, needed: Level, what: &str) -> Result<(), Fault> {
-        let call = |channel| async move { Ok(cluster(channel).status(StatusRequest {}).await?.into_inner()) };
-        let view = self.call(call).await?.cluster.unwrap_or_default();
+        let view = self.status().await?.cluster.unwrap_or_default();
         if view.feature_level >= needed.0 {
             return Ok(());
         }
@@ -174,6 +174,22 @@ impl Client {
             format!("{what} needs feature level {needed} on all members, but {why}"),
         )
         .hint("finish the upgrade; kctl status shows each version"))
+    }
+
+    /// The status as the leader sees it.
+    pub async fn status(&self) -> Result<StatusView, Fault> {
+        self.unary(ClusterApi::status, StatusRequest {}).await
+    }
+
+    /// Sends one request to the leader, as [`Self::call`] does. `method` is e.g. `NodeApi::get`.
+    pub async fn unary<A: Api, R: Clone, T>(
+        &self,
+        method: impl AsyncFn(&mut A, R) -> Result<Response<T>, Status>,
+        request: R,
+    ) -> Result<T, Fault> {
+        let (method, request) = (&method, &request);
+        let call = |connection| async move { method(&mut A::over(connection), request.clone()).await };
+        Ok(self.call(call).await?.into_inner())
     }
 
     /// Makes a call to the leader. The call must be safe to repeat: a read, or a write with a request id.

@@ -11,7 +11,7 @@ use kctl_shared::proto::v1::{
 use tonic::Status;
 
 use crate::cli::Global;
-use crate::client::{self, Client, Connection};
+use crate::client::{Api as _, Client, Connection, GroupApi, NodeApi, OperationApi, PluginApi};
 use crate::context;
 
 /// How long a key press may wait for a cluster that accepts no connection or does not answer.
@@ -25,21 +25,21 @@ pub fn contexts() -> ArgValueCandidates {
 
 pub fn plugins() -> ArgValueCandidates {
     live(async |connection| {
-        let list = client::plugins(connection).list(ListPluginsRequest::default()).await?;
+        let list = PluginApi::over(connection).list(ListPluginsRequest::default()).await?;
         Ok(sorted(list.into_inner().plugins.into_iter().map(|plugin| plugin.name)))
     })
 }
 
 pub fn nodes() -> ArgValueCandidates {
     live(async |connection| {
-        let list = client::nodes(connection).list(ListNodesRequest::default()).await?;
+        let list = NodeApi::over(connection).list(ListNodesRequest::default()).await?;
         Ok(sorted(list.into_inner().nodes.into_iter().map(|node| node.id)))
     })
 }
 
 pub fn groups() -> ArgValueCandidates {
     live(async |connection| {
-        let list = client::groups(connection).list(ListGroupsRequest::default()).await?;
+        let list = GroupApi::over(connection).list(ListGroupsRequest::default()).await?;
         Ok(sorted(list.into_inner().groups.into_iter().map(|group| group.name)))
     })
 }
@@ -59,7 +59,7 @@ pub fn operations(which: Operations) -> ArgValueCandidates {
     live(move |connection| async move {
         let running = which == Operations::Running;
         let request = ListOperationsRequest { limit: OPERATIONS, running, batch: String::new() };
-        let list = client::operations(connection).list(request).await?.into_inner().operations;
+        let list = OperationApi::over(connection).list(request).await?.into_inner().operations;
 
         let plugins = list.iter().flat_map(|o| o.plugins.clone()).filter(|_| which != Operations::RecentIds);
         let ids = list.iter().map(|o| {

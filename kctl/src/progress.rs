@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use self::lines::Lines;
 pub use self::waits::Waits;
 use crate::cli::ProgressStyle;
-use crate::client::{self, Client};
+use crate::client::{Client, OperationApi};
 use crate::fail::{CliError, Outcome};
 use crate::output::render;
 
@@ -114,12 +114,7 @@ async fn watch(
     until: fn(&OperationView) -> bool,
 ) -> Result<OperationView, Fault> {
     loop {
-        let request = || GetOperationRequest { id: id.to_owned() };
-        let mut stream = client
-            .call(
-                |channel| async move { Ok(client::operations(channel).watch(request()).await?.into_inner()) },
-            )
-            .await?;
+        let mut stream = client.unary(OperationApi::watch, GetOperationRequest { id: id.to_owned() }).await?;
         // After a broken stream, watch again at the next leader.
         let mut last = None;
         loop {

@@ -3,23 +3,18 @@
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{CollectRequest, GetNodeRequest, InstallRequest, OperationView, Target};
+use kctl_shared::proto::v1::{CollectRequest, InstallRequest, OperationView, Target};
 
 use super::CommandContext;
-use super::change::{ask, finish, request_id, took};
+use super::change::{finish, request_id, took};
+use super::read::get_node;
 use crate::cli::AdoptArgs;
-use crate::client;
+use crate::client::{NodeApi, PluginApi};
 use crate::fail::Outcome;
 
 pub async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
     let id = args.node.clone();
-    let node = ctx
-        .client
-        .call(|channel| {
-            let request = GetNodeRequest { id: id.clone(), with_modules: false };
-            async move { Ok(client::nodes(channel).get(request).await?.into_inner()) }
-        })
-        .await?;
+    let node = get_node(ctx, &id).await?;
     let mut plugins = args.plugins.clone();
     if plugins.is_empty() {
         plugins.extend(node.found.iter().filter(|f| !f.digest.is_empty()).map(|f| f.name.clone()));
@@ -40,13 +35,7 @@ pub async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
 
 async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcome {
     let request = CollectRequest { node: args.node.clone(), plugin: plugin.clone() };
-    let collected = ctx
-        .client
-        .call(|channel| {
-            let request = request.clone();
-            async move { Ok(client::nodes(channel).collect(request).await?.into_inner()) }
-        })
-        .await?;
+    let collected = ctx.client.unary(NodeApi::collect, request).await?;
 
     let (count, version) = (plural::count(collected.nodes.len(), "node"), collected.version.clone());
     eprintln!("✔ found      {plugin} {version} on {count}   {}", collected.digest);
@@ -70,7 +59,7 @@ async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcom
         ..InstallRequest::default()
     };
 
-    let accepted = ask(ctx, request).await?;
+    let accepted = ctx.client.unary(PluginApi::install, request).await?;
     finish(
         ctx,
         accepted,

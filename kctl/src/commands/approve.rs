@@ -6,7 +6,7 @@ use kctl_shared::proto::v1::ApproveRequest;
 
 use super::CommandContext;
 use crate::cli::ApproveArgs;
-use crate::client;
+use crate::client::NodeApi;
 use crate::fail::{CliError, Outcome};
 
 pub async fn run(ctx: &CommandContext, args: ApproveArgs) -> Outcome {
@@ -21,13 +21,7 @@ pub async fn run(ctx: &CommandContext, args: ApproveArgs) -> Outcome {
         reason: args.reason,
         dry_run: args.dry_run,
     };
-    let done = ctx
-        .client
-        .call(|channel| {
-            let request = request.clone();
-            async move { Ok(client::nodes(channel).approve(request).await?.into_inner()) }
-        })
-        .await?;
+    let done = ctx.client.unary(NodeApi::approve, request).await?;
     let says = if args.dry_run { "would be accepted by this cluster" } else { "is accepted by this cluster" };
     ctx.printer.one(&done, "nodes", || match done.nodes.as_slice() {
         [] => "✔ no node waits for approval\n".into(),

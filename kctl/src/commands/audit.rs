@@ -6,12 +6,12 @@ use kctl_shared::audit::{Record, verify};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{AuditRecord, AuditRequest, AuditResponse};
+use kctl_shared::proto::v1::{AuditRecord, AuditRequest};
 use serde::Serialize;
 
 use super::CommandContext;
 use crate::cli::{AuditArgs, AuditCommand};
-use crate::client;
+use crate::client::ClusterApi;
 use crate::fail::Outcome;
 use crate::output::{Printer, Table, time};
 
@@ -28,21 +28,13 @@ struct VerifyOutput {
 
 pub async fn run(ctx: &CommandContext, args: AuditArgs) -> Outcome {
     if let Some(AuditCommand::Verify { .. }) = args.command {
-        let answer = ask(ctx, AuditRequest::default()).await?;
+        let answer = ctx.client.unary(ClusterApi::audit, AuditRequest::default()).await?;
         return prove(&ctx.printer, answer.records, Some((answer.count, answer.head)));
     }
     let since_ms = args.since.map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX));
     let asked = AuditRequest { plugin: args.plugin, operation: args.operation, since_ms };
-    let records = ask(ctx, asked).await?.records;
+    let records = ctx.client.unary(ClusterApi::audit, asked).await?.records;
     ctx.printer.many(&records, |r| format!("record/{}", r.seq), |wide| table(&records, wide))
-}
-
-async fn ask(ctx: &CommandContext, request: AuditRequest) -> Outcome<AuditResponse> {
-    let answer = ctx.client.call(|channel| {
-        let request = request.clone();
-        async move { Ok(client::cluster(channel).audit(request).await?.into_inner()) }
-    });
-    Ok(answer.await?)
 }
 
 /// Verifies records from a file; needs no control plane.

@@ -8,15 +8,16 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{
-    CallerView, ClusterRequest, CreateTokenRequest, EncryptRequest, ListTokensRequest, LoginRequest,
-    LogoutRequest, NewToken, RevokeTokenRequest, RotateAuthorityRequest, TokenView, WhoAmIRequest,
+    CallerView, CreateTokenRequest, EncryptRequest, ListTokensRequest, LoginRequest, LogoutRequest, NewToken,
+    RevokeTokenRequest, RotateAuthorityRequest, TokenView, WhoAmIRequest,
 };
 use serde_json::json;
 
 use super::CommandContext;
+use super::read::get_cluster;
 use super::setup::join_command;
 use crate::cli::{AuthCommand, CaCommand, Global, JoinTokenArgs, LoginArgs, RotateArgs, TokenCommand};
-use crate::client::{self, Client};
+use crate::client::{AuthApi, Client};
 use crate::context::{self, Context};
 use crate::fail::{CliError, Outcome};
 use crate::output::{Table, time};
@@ -46,9 +47,7 @@ fn describe(caller: &CallerView) -> String {
 }
 
 pub async fn who_am_i(client: &Client) -> Result<CallerView, Fault> {
-    let call =
-        |channel| async move { Ok(client::auth(channel).who_am_i(WhoAmIRequest {}).await?.into_inner()) };
-    client.call(call).await
+    client.unary(AuthApi::who_am_i, WhoAmIRequest {}).await
 }
 
 fn given(token: Option<String>) -> Outcome<String> {
@@ -92,8 +91,7 @@ pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
     let mut context = Context { endpoints, insecure: global.insecure, ca, token: Some(token) };
 
     let client = Client::new(context.clone())?;
-    let call = |channel| async move { Ok(client::auth(channel).login(LoginRequest {}).await?.into_inner()) };
-    let new: NewToken = client.call(call).await?;
+    let new: NewToken = client.unary(AuthApi::login, LoginRequest {}).await?;
     if !new.token.is_empty() {
         context.token = Some(new.token);
         // The given token is used up, so a failure below must not lose this one.
@@ -105,9 +103,7 @@ pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
     if !caller.trusted.is_empty() {
         context.ca = Some(caller.trusted.clone());
     }
-    let call =
-        |channel| async move { Ok(client::cluster(channel).cluster(ClusterRequest {}).await?.into_inner()) };
-    let others = client.call(call).await?.members.into_iter().map(|member| member.address);
+    let others = get_cluster(&client).await?.members.into_iter().map(|member| member.address);
     let others: Vec<String> =
         others.filter(|url| !url.is_empty() && !context.endpoints.contains(url)).collect();
     context.endpoints.extend(others);
@@ -118,9 +114,7 @@ pub async fn login(global: &Global, args: LoginArgs) -> Outcome {
 }
 
 async fn logout(global: &Global, ctx: &CommandContext) -> Outcome {
-    let call =
-        |channel| async move { Ok(client::auth(channel).logout(LogoutRequest {}).await?.into_inner()) };
-    let revoked = ctx.client.call(call).await;
+    let revoked = ctx.client.unary(AuthApi::logout, LogoutRequest {}).await;
     let name = context::name(global)?;
     context::edit(|document| {
         drop(context::table(document, &name).as_table_like_mut().and_then(|table| table.remove("token")));
@@ -132,11 +126,7 @@ async fn logout(global: &Global, ctx: &CommandContext) -> Outcome {
 
 pub async fn create(client: &Client, request: CreateTokenRequest) -> Result<NewToken, Fault> {
     // A retry after a lost answer leaves a token over. Its secret is lost with the answer, and it expires.
-    let call = |channel| {
-        let request = request.clone();
-        async move { Ok(client::auth(channel).create_token(request).await?.into_inner()) }
-    };
-    client.call(call).await
+    client.unary(AuthApi::create_token, request).await
 }
 
 fn milliseconds(duration: std::time::Duration) -> u64 {
@@ -158,21 +148,15 @@ async fn token(ctx: &CommandContext, command: TokenCommand) -> Outcome {
             ctx.printer.one(&new, &format!("token/{}", new.id), || format!("{}\n", new.token))
         }
         TokenCommand::List => {
-            let call = |channel| async move {
-                Ok(client::auth(channel).list_tokens(ListTokensRequest {}).await?.into_inner())
-            };
-            let tokens = ctx.client.call(call).await?.tokens;
+            let tokens = ctx.client.unary(AuthApi::list_tokens, ListTokensRequest {}).await?.tokens;
             ctx.printer.many(&tokens, |token| format!("token/{}", token.id), |_| table(&tokens))
         }
         TokenCommand::Revoke { id, why } => {
-            let call = |channel| {
-                let request = RevokeTokenRequest {
-                    id: id.strip_prefix("token/").unwrap_or(&id).to_owned(),
-                    reason: why.reason.clone(),
-                };
-                async move { Ok(client::auth(channel).revoke_token(request).await?.into_inner()) }
+            let request = RevokeTokenRequest {
+                id: id.strip_prefix("token/").unwrap_or(&id).to_owned(),
+                reason: why.reason.clone(),
             };
-            let token = ctx.client.call(call).await?;
+            let token = ctx.client.unary(AuthApi::revoke_token, request).await?;
             ctx.printer.one(&token, &format!("token/{}", token.id), || format!("✔ revoked {}\n", token.id))
         }
     }
@@ -228,11 +212,7 @@ pub async fn ca(ctx: &CommandContext, command: CaCommand) -> Outcome {
     }
 
     let request = RotateAuthorityRequest { retire, force, reason: why.reason, certificate, key };
-    let call = |channel| {
-        let request = request.clone();
-        async move { Ok(client::auth(channel).rotate_authority(request).await?.into_inner()) }
-    };
-    let authorities = ctx.client.call(call).await?;
+    let authorities = ctx.client.unary(AuthApi::rotate_authority, request).await?;
     ctx.printer.one(&authorities, "ca", || {
         if retire {
             "✔ only certificates of the newest authority are accepted\n".into()
@@ -257,11 +237,8 @@ pub async fn encrypt(
     let mut told = Vec::new();
 
     loop {
-        let call = |channel| {
-            let request = EncryptRequest { reason: reason.clone(), force };
-            async move { Ok(client::auth(channel).encrypt(request).await?.into_inner()) }
-        };
-        let answer = ctx.client.call(call).await?;
+        let request = EncryptRequest { reason: reason.clone(), force };
+        let answer = ctx.client.unary(AuthApi::encrypt, request).await?;
 
         if !answer.token.is_empty() {
             let encrypted = |url: &String| url.replacen("http://", "https://", 1);

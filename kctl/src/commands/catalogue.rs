@@ -9,7 +9,7 @@ use kctl_shared::proto::v1::{PluginView, ReleaseView, ReleasesRequest};
 use super::CommandContext;
 use super::read::{all_plugins, get_plugin};
 use crate::cli::ClusterReleaseArgs;
-use crate::client;
+use crate::client::PluginApi;
 use crate::fail::Outcome;
 
 /// Splits `NAME[@VERSION]`.
@@ -24,11 +24,8 @@ pub fn split(reference: &str) -> Result<(&str, Option<&str>), Fault> {
 
 /// All releases of a plugin, oldest first.
 async fn releases(ctx: &CommandContext, name: &str) -> Result<Vec<ReleaseView>, Fault> {
-    let answer = ctx.client.call(|channel| {
-        let request = ReleasesRequest { name: name.to_owned() };
-        async move { Ok(client::plugins(channel).releases(request).await?.into_inner()) }
-    });
-    Ok(answer.await?.releases)
+    let request = ReleasesRequest { name: name.to_owned() };
+    Ok(ctx.client.unary(PluginApi::releases, request).await?.releases)
 }
 
 /// The release with this version. An older leader does not know the method; the upload then reports a conflict.

@@ -10,14 +10,12 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{
-    InstallRequest, OperationAccepted, OperationView, Probe, RolloutPolicy, Target,
-};
+use kctl_shared::proto::v1::{OperationAccepted, OperationView, Probe, RolloutPolicy, Target};
 
 use super::CommandContext;
 use super::read::all_nodes;
 use crate::cli::{FlowArgs, RolloutArgs, TargetArgs};
-use crate::client;
+use crate::client::PluginApi;
 use crate::fail::{CliError, Outcome};
 use crate::progress;
 
@@ -96,15 +94,6 @@ pub fn parse_request_id(given: Option<&str>) -> Outcome<String> {
             )),
         },
     }
-}
-
-/// Sends the request to the leader.
-pub async fn ask(ctx: &CommandContext, request: InstallRequest) -> Result<OperationAccepted, Fault> {
-    let sent = ctx.client.call(|channel| {
-        let request = request.clone();
-        async move { Ok(client::plugins(channel).install(request).await?.into_inner()) }
-    });
-    sent.await
 }
 
 /// Ends a command: prints the plan of a dry run, the id with `--detach`, or follows the operation to its end.

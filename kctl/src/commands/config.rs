@@ -18,7 +18,7 @@ use kctl_source::Request;
 use super::change::parse_request_id;
 use super::{CommandContext, consent, install};
 use crate::cli::{ApplyArgs, ConfigCommand, DiffArgs, FilesArgs, FlowArgs, Format, InstallArgs, WatchArgs};
-use crate::client;
+use crate::client::ConfigApi;
 use crate::fail::{CliError, Outcome};
 use files::Files;
 use inline_json::InlineJson;
@@ -178,11 +178,7 @@ fn agree(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
 }
 
 async fn compare(ctx: &CommandContext, request: &ConfigsRequest) -> Result<ConfigComparison, Fault> {
-    let answer = ctx.client.call(|channel| {
-        let request = request.clone();
-        async move { Ok(client::configs(channel).compare(request).await?.into_inner()) }
-    });
-    answer.await
+    ctx.client.unary(ConfigApi::compare, request.clone()).await
 }
 
 /// Shows the differences, asks for confirmation, applies exactly these differences, and waits until the nodes serve them.
@@ -218,6 +214,7 @@ async fn change(
         agree(&report, flow)?;
     }
 
+    let group = request.group.clone();
     let apply = ApplyConfigsRequest {
         configs: Some(request),
         request_id,
@@ -226,12 +223,7 @@ async fn change(
         fingerprint,
         no_traffic_check: watch.no_traffic_check,
     };
-    let accepted = ctx.client.call(|channel| {
-        let apply = apply.clone();
-        async move { Ok(client::configs(channel).apply(apply).await?.into_inner()) }
-    });
-    let accepted = accepted.await?;
+    let accepted = ctx.client.unary(ConfigApi::apply, apply).await?;
 
-    let group = apply.configs.map(|c| c.group).unwrap_or_default();
     follow::until_applied(ctx, &group, accepted.revision, report, flow).await
 }

@@ -8,10 +8,11 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{InstallRequest, NodeView, OperationView, PluginView, StepInRequest, Target};
 
 use super::CommandContext;
-use super::change::{ask, finish, is_loaded, request_id};
-use super::operation::{describe, get, send_abort};
+use super::change::{finish, is_loaded, request_id};
+use super::operation::{describe, get};
 use super::read::{all_nodes as all_nodes_of, get_plugin};
 use crate::cli::{EnableArgs, FlowArgs};
+use crate::client::{OperationApi, PluginApi};
 use crate::fail::Outcome;
 use crate::progress;
 
@@ -35,7 +36,7 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
         reason: flow.reason.clone(),
         dry_run: flow.dry_run,
     };
-    let view = send_abort(ctx, request).await?;
+    let view = ctx.client.unary(OperationApi::abort, request).await?;
 
     if flow.dry_run {
         return ctx.printer.one(&view, &shown, || describe(&ctx.printer, &view));
@@ -93,7 +94,7 @@ async fn extend(
         ..InstallRequest::default()
     };
 
-    let accepted = ask(ctx, request).await?;
+    let accepted = ctx.client.unary(PluginApi::install, request).await?;
     let (shown, note) = (format!("{} {}", plugin.name, plugin.version), accepted.note.clone());
     finish(ctx, accepted, flow, &format!("plugin/{}", plugin.name), |view| is_loaded(&shown, view, &note))
         .await

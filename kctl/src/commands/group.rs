@@ -4,7 +4,7 @@ use kctl_shared::proto::v1::{GroupView, ListGroupsRequest, SetGroupRequest};
 
 use super::CommandContext;
 use crate::cli::{GroupArgs, GroupCommand};
-use crate::client;
+use crate::client::GroupApi;
 use crate::fail::Outcome;
 use crate::output::{Table, time};
 
@@ -44,19 +44,12 @@ pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
 }
 
 async fn list(ctx: &CommandContext) -> Outcome {
-    let answer = ctx.client.call(|channel| async move {
-        Ok(client::groups(channel).list(ListGroupsRequest::default()).await?.into_inner())
-    });
-    let answer = answer.await?;
+    let answer = ctx.client.unary(GroupApi::list, ListGroupsRequest::default()).await?;
     ctx.printer.many(&answer.groups, |g| format!("group/{}", g.name), |_| table(&answer.groups))
 }
 
 async fn set(ctx: &CommandContext, request: SetGroupRequest) -> Outcome {
-    let view = ctx.client.call(|channel| {
-        let request = request.clone();
-        async move { Ok(client::groups(channel).set(request).await?.into_inner()) }
-    });
-    let view = view.await?;
+    let view = ctx.client.unary(GroupApi::set, request.clone()).await?;
     ctx.printer.one(&view, &format!("group/{}", view.name), || {
         let mut out = ctx.printer.table(&table(std::slice::from_ref(&view)));
         if request.dry_run {

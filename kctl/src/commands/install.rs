@@ -21,12 +21,12 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::{BatchAccepted, InstallBatchRequest, InstallRequest, OperationAccepted};
 use kctl_source::Request;
 
-use super::change::{ask, finish, group_name, is_loaded};
+use super::change::{finish, group_name, is_loaded};
 use super::read::group_plugins;
 use super::source::{Destination, NewLock};
 use super::{CommandContext, batch};
 use crate::cli::{FlowArgs, InstallArgs};
-use crate::client;
+use crate::client::{Api as _, ArtifactApi, PluginApi};
 use crate::fail::{CliError, Outcome};
 use check::{CheckedPlugin, check};
 pub use instances::keep_priority;
@@ -87,7 +87,7 @@ async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), F
         let messages = messages(package, &Bytes::from(package.to_artifact()), signature);
         let stored = ctx.client.call(|channel| {
             let messages = tokio_stream::iter(messages.clone());
-            async move { Ok(client::artifacts(channel).upload(messages).await?.into_inner()) }
+            async move { Ok(ArtifactApi::over(channel).upload(messages).await?.into_inner()) }
         });
         eprintln!("✔ uploaded   {}", plural::count(stored.await?.copies, "copy"));
     }
@@ -108,7 +108,7 @@ async fn start(
         ..options.request.clone()
     };
     if let [plugin] = plugins {
-        return Ok(Accepted::One(Box::new(ask(ctx, request(plugin)).await?)));
+        return Ok(Accepted::One(Box::new(ctx.client.unary(PluginApi::install, request(plugin)).await?)));
     }
 
     let batch = InstallBatchRequest {
@@ -116,11 +116,7 @@ async fn start(
         installs: plugins.iter().map(request).collect(),
         dry_run: options.flow.dry_run,
     };
-    let accepted = ctx.client.call(|channel| {
-        let batch = batch.clone();
-        async move { Ok(client::plugins(channel).install_batch(batch).await?.into_inner()) }
-    });
-    Ok(Accepted::Batch(accepted.await?))
+    Ok(Accepted::Batch(ctx.client.unary(PluginApi::install_batch, batch).await?))
 }
 
 async fn follow(

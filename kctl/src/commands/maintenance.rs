@@ -6,13 +6,12 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::node_state::NodeState;
-use kctl_shared::proto::v1::{
-    DecommissionRequest, GetNodeRequest, HoldNodesRequest, NodeView, NodesResponse, ReconcileRequest,
-};
+use kctl_shared::proto::v1::{DecommissionRequest, HoldNodesRequest, NodesResponse, ReconcileRequest};
 
+use super::read::get_node;
 use super::{CommandContext, consent};
 use crate::cli::{DecommissionArgs, NodesArgs};
-use crate::client;
+use crate::client::NodeApi;
 use crate::fail::{CliError, Outcome};
 use crate::progress::Waits;
 
@@ -46,18 +45,10 @@ pub async fn drain(ctx: &CommandContext, args: NodesArgs) -> Outcome {
     ctx.printer.one(&done, "nodes", || lines)
 }
 
-async fn get(ctx: &CommandContext, node: &str) -> Result<NodeView, Fault> {
-    let seen = ctx.client.call(|channel| {
-        let request = GetNodeRequest { id: node.to_owned(), with_modules: false };
-        async move { Ok(client::nodes(channel).get(request).await?.into_inner()) }
-    });
-    seen.await
-}
-
 async fn drained(ctx: &CommandContext, node: &str) -> Outcome<String> {
     let begun = Instant::now();
     loop {
-        let view = get(ctx, node).await?;
+        let view = get_node(ctx, node).await?;
         let told = |code: Code| view.conditions.iter().find(|c| c.code == code);
         if let Some(failed) = told(Code::DRAIN_FAILED) {
             return Ok(format!("▲ {node} is held, but still in its load balancer: {}\n", failed.message));
@@ -85,20 +76,13 @@ async fn held(ctx: &CommandContext, args: NodesArgs, what: &str) -> Result<Nodes
         reason: args.why.reason,
         dry_run: args.why.dry_run,
     };
-    let done = ctx.client.call(|channel| {
-        let request = request.clone();
-        async move { Ok(client::nodes(channel).hold(request).await?.into_inner()) }
-    });
-    done.await
+    ctx.client.unary(NodeApi::hold, request).await
 }
 
 pub async fn reconcile(ctx: &CommandContext, args: NodesArgs) -> Outcome {
     let request = ReconcileRequest { nodes: args.nodes, reason: args.why.reason, dry_run: args.why.dry_run };
-    let done = ctx.client.call(|channel| {
-        let request = request.clone();
-        async move { Ok(client::nodes(channel).reconcile(request).await?.into_inner()) }
-    });
-    told(ctx, &done.await?, request.dry_run, "asked to retry what failed; kctl node get shows the result")
+    let done = ctx.client.unary(NodeApi::reconcile, request).await?;
+    told(ctx, &done, args.why.dry_run, "asked to retry what failed; kctl node get shows the result")
 }
 
 pub async fn decommission(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
@@ -127,11 +111,7 @@ pub async fn decommission(ctx: &CommandContext, args: DecommissionArgs) -> Outco
         keep_plugins: args.keep_plugins,
         cancel: args.cancel,
     };
-    let done = ctx.client.call(|channel| {
-        let request = request.clone();
-        async move { Ok(client::nodes(channel).decommission(request).await?.into_inner()) }
-    });
-    let done = done.await?;
+    let done = ctx.client.unary(NodeApi::decommission, request).await?;
 
     let says = match args {
         DecommissionArgs { attest: true, .. } => "decommissioned; its agent is rejected from now on",
@@ -158,7 +138,7 @@ async fn gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
     let begun = Instant::now();
     let mut said = Waits::without_bars(args.timeout);
     loop {
-        let view = match get(ctx, &args.node).await {
+        let view = match get_node(ctx, &args.node).await {
             Ok(view) => view,
             Err(fault) if fault.code == Code::NODE_NOT_FOUND => return Ok(()),
             Err(fault) => return Err(fault.into()),

@@ -10,12 +10,11 @@ use kctl_shared::proto::v1::{GetOperationRequest, ListOperationsRequest, Operati
 
 use super::CommandContext;
 use crate::cli::{OperationCommand, ProgressStyle};
-use crate::client;
+use crate::client::OperationApi;
 use crate::fail::Outcome;
 use crate::output::time;
 use crate::progress;
 pub use describe::describe;
-pub use intervention::send_abort;
 use lookup::Purpose;
 
 pub async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome {
@@ -63,19 +62,12 @@ fn target(command: &mut OperationCommand) -> Option<(&mut String, Purpose)> {
 }
 
 pub async fn get(ctx: &CommandContext, id: &str) -> Outcome<OperationView> {
-    let view = ctx.client.call(|channel| {
-        let request = GetOperationRequest { id: id.to_owned() };
-        async move { Ok(client::operations(channel).get(request).await?.into_inner()) }
-    });
-    Ok(view.await?)
+    let request = GetOperationRequest { id: id.to_owned() };
+    Ok(ctx.client.unary(OperationApi::get, request).await?)
 }
 
 pub async fn listed(ctx: &CommandContext, request: ListOperationsRequest) -> Outcome<Vec<OperationView>> {
-    let answer = ctx.client.call(|channel| {
-        let request = request.clone();
-        async move { Ok(client::operations(channel).list(request).await?.into_inner()) }
-    });
-    Ok(answer.await?.operations)
+    Ok(ctx.client.unary(OperationApi::list, request).await?.operations)
 }
 
 async fn list(ctx: &CommandContext, limit: u32, running: bool) -> Outcome {

@@ -14,16 +14,13 @@ use kctl_shared::spec::Shipped;
 use kctl_shared::version::kong_numbers;
 
 use super::CommandContext;
-use crate::client::{self, Client};
+use crate::client::{Client, ClusterApi, NodeApi, PluginApi};
 use crate::fail::Outcome;
 use crate::output::{Table, natural, symbol};
 
 /// The installed plugins of all groups.
 pub async fn all_plugins(client: &Client) -> Result<Vec<PluginView>, Fault> {
-    let list = client.call(|channel| async move {
-        Ok(client::plugins(channel).list(ListPluginsRequest::default()).await?.into_inner())
-    });
-    Ok(list.await?.plugins)
+    Ok(client.unary(PluginApi::list, ListPluginsRequest::default()).await?.plugins)
 }
 
 pub async fn group_plugins(ctx: &CommandContext, group: &str) -> Result<Vec<PluginView>, Fault> {
@@ -44,11 +41,8 @@ async fn nodes_for_table(ctx: &CommandContext) -> Result<Vec<NodeView>, Fault> {
 /// # Errors
 /// `PLUGIN_NOT_INSTALLED`, and those of the call.
 pub async fn get_plugin(ctx: &CommandContext, name: &str, group: &str) -> Outcome<PluginView> {
-    let view = ctx.client.call(|channel| {
-        let request = GetPluginRequest { name: name.to_owned(), group: group.to_owned() };
-        async move { Ok(client::plugins(channel).get(request).await?.into_inner()) }
-    });
-    Ok(view.await?)
+    let request = GetPluginRequest { name: name.to_owned(), group: group.to_owned() };
+    Ok(ctx.client.unary(PluginApi::get, request).await?)
 }
 
 pub async fn plugin(ctx: &CommandContext, name: String, group: String) -> Outcome {
@@ -96,10 +90,7 @@ pub fn plugin_table(plugins: &[PluginView], nodes: &[NodeView], wide: bool) -> T
 }
 
 pub async fn all_nodes(ctx: &CommandContext) -> Result<Vec<NodeView>, Fault> {
-    let list = ctx.client.call(|channel| async move {
-        Ok(client::nodes(channel).list(ListNodesRequest::default()).await?.into_inner())
-    });
-    Ok(list.await?.nodes)
+    Ok(ctx.client.unary(NodeApi::list, ListNodesRequest::default()).await?.nodes)
 }
 
 pub async fn group_nodes(ctx: &CommandContext, group: &str) -> Result<Vec<NodeView>, Fault> {
@@ -123,7 +114,8 @@ pub async fn group_kongs(ctx: &CommandContext, group: &str) -> Result<Vec<KnownK
     let mut kongs = Vec::new();
     for NodeView { id, kong_version, .. } in nodes {
         // A node may have left since the list.
-        let node = ask_for_node(ctx, GetNodeRequest { id, with_modules: true }).await.unwrap_or_default();
+        let request = GetNodeRequest { id, with_modules: true };
+        let node = ctx.client.unary(NodeApi::get, request).await.unwrap_or_default();
         let shipped = Shipped { rocks: node.kong_rocks, modules: node.kong_modules.into_iter().collect() };
         kongs.extend(KnownKong::new(&kong_version, shipped.into()));
     }
@@ -131,15 +123,7 @@ pub async fn group_kongs(ctx: &CommandContext, group: &str) -> Result<Vec<KnownK
 }
 
 pub async fn get_node(ctx: &CommandContext, id: &str) -> Result<NodeView, Fault> {
-    ask_for_node(ctx, GetNodeRequest { id: id.to_owned(), with_modules: false }).await
-}
-
-async fn ask_for_node(ctx: &CommandContext, request: GetNodeRequest) -> Result<NodeView, Fault> {
-    let view = ctx.client.call(|channel| {
-        let request = request.clone();
-        async move { Ok(client::nodes(channel).get(request).await?.into_inner()) }
-    });
-    view.await
+    ctx.client.unary(NodeApi::get, GetNodeRequest { id: id.to_owned(), with_modules: false }).await
 }
 
 pub async fn node(ctx: &CommandContext, id: String) -> Outcome {
@@ -204,10 +188,7 @@ pub fn node_table<'a>(nodes: impl IntoIterator<Item = &'a NodeView>) -> Table {
 }
 
 pub async fn get_cluster(client: &Client) -> Result<ClusterView, Fault> {
-    let view = client.call(|channel| async move {
-        Ok(client::cluster(channel).cluster(ClusterRequest {}).await?.into_inner())
-    });
-    view.await
+    client.unary(ClusterApi::cluster, ClusterRequest {}).await
 }
 
 pub async fn cluster(ctx: &CommandContext) -> Outcome {

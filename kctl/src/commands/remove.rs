@@ -9,7 +9,7 @@ use kctl_shared::proto::v1::{OperationView, RemoveBatchRequest, RemovePreview, R
 use super::change::{finish, policy, request_id, target, took, warn};
 use super::{CommandContext, batch, consent};
 use crate::cli::{RemovalArgs, RemoveStep, TargetArgs};
-use crate::client;
+use crate::client::PluginApi;
 use crate::fail::Outcome;
 
 pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> Outcome {
@@ -48,21 +48,14 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
 
     let [request] = &requests[..] else {
         let batch = RemoveBatchRequest { request_id: id, removals: requests, dry_run: args.flow.dry_run };
-        let accepted = ctx.client.call(|channel| {
-            let batch = batch.clone();
-            async move { Ok(client::plugins(channel).remove_batch(batch).await?.into_inner()) }
-        });
-        return batch::finish(ctx, accepted.await?, &args.flow, &args.names, |name, view, note| {
+        let accepted = ctx.client.unary(PluginApi::remove_batch, batch).await?;
+        return batch::finish(ctx, accepted, &args.flow, &args.names, |name, view, note| {
             removed(name, &args.target, view, note)
         })
         .await;
     };
 
-    let accepted = ctx.client.call(|channel| {
-        let request = request.clone();
-        async move { Ok(client::plugins(channel).remove(request).await?.into_inner()) }
-    });
-    let accepted = accepted.await?;
+    let accepted = ctx.client.unary(PluginApi::remove, request.clone()).await?;
 
     if let Some(preview) = accepted.preview.as_ref().filter(|_| args.flow.dry_run) {
         warn(&accepted);
@@ -104,11 +97,8 @@ fn show(ctx: &CommandContext, preview: &RemovePreview, operation: Option<&Operat
 /// Shows what the removals would do, and asks the user to type the names of the plugins.
 async fn ask(ctx: &CommandContext, requests: &[RemoveRequest]) -> Outcome {
     for request in requests {
-        let preview = ctx.client.call(|channel| {
-            let request = request.clone();
-            async move { Ok(client::plugins(channel).preview_remove(request).await?.into_inner()) }
-        });
-        write!(io::stderr(), "{}", preview::plan(&preview.await?))?;
+        let preview = ctx.client.unary(PluginApi::preview_remove, request.clone()).await?;
+        write!(io::stderr(), "{}", preview::plan(&preview))?;
         if request.step != RemoveStep::Purge.as_str() {
             writeln!(
                 io::stderr(),

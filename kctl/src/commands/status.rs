@@ -6,26 +6,15 @@ use kctl_shared::attention;
 use kctl_shared::proto::v1::{StatusRequest, StatusView};
 
 use super::CommandContext;
-use crate::client;
+use crate::client::ClusterApi;
 use crate::fail::{CliError, Outcome};
 
 pub async fn run(ctx: &CommandContext, watch: bool) -> Outcome {
     if !watch {
-        let view = ctx
-            .client
-            .call(|channel| async move {
-                Ok(client::cluster(channel).status(StatusRequest {}).await?.into_inner())
-            })
-            .await?;
-        return print(ctx, &view);
+        return print(ctx, &ctx.client.status().await?);
     }
     loop {
-        let mut stream = ctx
-            .client
-            .call(|channel| async move {
-                Ok(client::cluster(channel).watch_status(StatusRequest {}).await?.into_inner())
-            })
-            .await?;
+        let mut stream = ctx.client.unary(ClusterApi::watch_status, StatusRequest {}).await?;
         loop {
             // tonic keeps a partly read message when the other arm wins.
             tokio::select! {

@@ -5,16 +5,13 @@ use kctl_shared::proto::v1::{HistoryRequest, PinRequest, RevisionView, UndoReque
 use super::CommandContext;
 use super::change::{checked, finish, policy, request_id, target, took};
 use crate::cli::{HistoryArgs, PinArgs, UndoArgs};
-use crate::client;
+use crate::client::PluginApi;
 use crate::fail::Outcome;
 use crate::output::{Table, time};
 
 pub async fn history(ctx: &CommandContext, args: HistoryArgs) -> Outcome {
-    let answer = ctx.client.call(|channel| {
-        let request = HistoryRequest { name: args.name.clone(), group: args.group.clone() };
-        async move { Ok(client::plugins(channel).history(request).await?.into_inner()) }
-    });
-    let revisions = answer.await?.revisions;
+    let request = HistoryRequest { name: args.name.clone(), group: args.group.clone() };
+    let revisions = ctx.client.unary(PluginApi::history, request).await?.revisions;
     ctx.printer.many(&revisions, |r| r.revision.to_string(), |wide| table(&revisions, wide))
 }
 
@@ -55,11 +52,7 @@ pub async fn undo(ctx: &CommandContext, args: UndoArgs) -> Outcome {
         dry_run: args.flow.dry_run,
     };
 
-    let accepted = ctx.client.call(|channel| {
-        let request = request.clone();
-        async move { Ok(client::plugins(channel).undo(request).await?.into_inner()) }
-    });
-    let accepted = accepted.await?;
+    let accepted = ctx.client.unary(PluginApi::undo, request).await?;
 
     let note = if accepted.note.is_empty() { String::new() } else { format!(" {}", accepted.note) };
     finish(ctx, accepted, &args.flow, &format!("plugin/{}", args.name), |view| match view {
@@ -89,11 +82,7 @@ pub async fn pin(ctx: &CommandContext, args: PinArgs, version: Option<String>, u
         unpin,
         dry_run: args.dry_run,
     };
-    let view = ctx.client.call(|channel| {
-        let request = request.clone();
-        async move { Ok(client::plugins(channel).pin(request).await?.into_inner()) }
-    });
-    let view = view.await?;
+    let view = ctx.client.unary(PluginApi::pin, request).await?;
     ctx.printer.one(&view, &format!("plugin/{}", view.name), || {
         let would = if args.dry_run { "would be" } else { "is" };
         if view.pinned.is_empty() {

@@ -4,7 +4,7 @@ use kctl_shared::proto::v1::VersionRequest;
 use serde::Serialize;
 
 use crate::cli::Global;
-use crate::client::{self, Client};
+use crate::client::{Client, ClusterApi};
 use crate::context;
 use crate::fail::Outcome;
 use crate::output::Printer;
@@ -20,9 +20,7 @@ pub async fn run(global: &Global, printer: &Printer) -> Outcome {
     let server = match context::resolve(global) {
         Ok(context) => {
             let client = Client::new(context)?;
-            let asked = client.call(|channel| async move {
-                Ok(client::cluster(channel).version(VersionRequest {}).await?.into_inner())
-            });
+            let asked = client.unary(ClusterApi::version, VersionRequest {});
             // The version of the control plane is not worth a long wait.
             tokio::time::timeout(std::time::Duration::from_secs(2), asked)
                 .await

@@ -13,7 +13,7 @@ use kctl_shared::proto::v1::BackupRequest;
 use serde::Serialize;
 
 use crate::cli::RestoreArgs;
-use crate::client;
+use crate::client::ClusterApi;
 use crate::commands::CommandContext;
 use crate::fail::Outcome;
 use crate::output::Printer;
@@ -39,12 +39,7 @@ pub async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Outcome {
             .into());
     }
     let mut part = file::beside(path, 0o600).map_err(|e| not_written(path, e))?;
-    let mut stream =
-        ctx.client
-            .call(|channel| async move {
-                Ok(client::cluster(channel).backup(BackupRequest {}).await?.into_inner())
-            })
-            .await?;
+    let mut stream = ctx.client.unary(ClusterApi::backup, BackupRequest {}).await?;
     while let Some(chunk) = stream.message().await.map_err(|s| Fault::from_status(&s).0)? {
         part.write_all(&chunk.data).map_err(|e| not_written(path, e))?;
     }

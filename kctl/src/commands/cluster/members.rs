@@ -5,13 +5,12 @@ use std::time::Duration;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{
-    ClusterView, JoinRequest, MemberChange, MemberView, RemoveMemberRequest, StatusRequest,
-    TransferLeaderRequest,
+    ClusterView, JoinRequest, MemberChange, MemberView, RemoveMemberRequest, TransferLeaderRequest,
 };
 use tokio::time::Instant;
 
 use crate::cli::MemberArgs;
-use crate::client;
+use crate::client::ClusterApi;
 use crate::commands::{CommandContext, consent, read};
 use crate::fail::{CliError, Outcome};
 use crate::progress::Waits;
@@ -20,13 +19,7 @@ const LOOK: Duration = Duration::from_millis(250);
 
 /// The cluster as the leader sees it; only the leader knows how far the other members are.
 async fn cluster(ctx: &CommandContext) -> Outcome<ClusterView> {
-    let status =
-        ctx.client
-            .call(|channel| async move {
-                Ok(client::cluster(channel).status(StatusRequest {}).await?.into_inner())
-            })
-            .await?;
-    Ok(status.cluster.unwrap_or_default())
+    Ok(ctx.client.status().await?.cluster.unwrap_or_default())
 }
 
 pub async fn list(ctx: &CommandContext) -> Outcome {
@@ -36,13 +29,7 @@ pub async fn list(ctx: &CommandContext) -> Outcome {
 
 pub async fn join(ctx: &CommandContext, address: String, args: MemberArgs) -> Outcome {
     let request = JoinRequest { address, reason: args.reason.clone(), dry_run: args.dry_run };
-    let change = ctx
-        .client
-        .call(|channel| {
-            let request = request.clone();
-            async move { Ok(client::cluster(channel).join(request).await?.into_inner()) }
-        })
-        .await?;
+    let change = ctx.client.unary(ClusterApi::join, request).await?;
     let votes = |m: Option<&MemberView>| m.is_some_and(|m| m.role == "voter");
     let waits = |m: Option<&MemberView>| match m {
         Some(MemberView { artifacts_missing: Some(n @ 1..), .. }) => {
@@ -61,13 +48,7 @@ pub async fn remove(ctx: &CommandContext, id: u64, args: MemberArgs, yes: bool) 
         consent::typed("the member's id", &id.to_string())?;
     }
     let request = RemoveMemberRequest { id, reason: args.reason.clone(), dry_run: args.dry_run };
-    let change = ctx
-        .client
-        .call(|channel| {
-            let request = request.clone();
-            async move { Ok(client::cluster(channel).remove_member(request).await?.into_inner()) }
-        })
-        .await?;
+    let change = ctx.client.unary(ClusterApi::remove_member, request).await?;
     let waits = |_: Option<&MemberView>| "it is being removed".into();
     settle(ctx, &change, &args, |m| m.is_none(), waits, "is removed; its process exits by itself").await
 }
@@ -118,13 +99,8 @@ async fn settle(
 }
 
 pub async fn transfer(ctx: &CommandContext, id: Option<u64>) -> Outcome {
-    let now = ctx
-        .client
-        .call(|channel| async move {
-            let request = TransferLeaderRequest { id };
-            Ok(client::cluster(channel).transfer_leader(request).await?.into_inner())
-        })
-        .await?;
+    let request = TransferLeaderRequest { id };
+    let now = ctx.client.unary(ClusterApi::transfer_leader, request).await?;
     ctx.printer.one(&now, &format!("member/{}", now.leader), || {
         format!("✔ member {} leads (term {})\n", now.leader, now.term)
     })

@@ -13,7 +13,7 @@ use super::environment::EnvValues;
 use super::inline_json::InlineJson;
 use super::report::DiffOutput;
 use crate::cli::{ConfigUndoArgs, FlowArgs, ProgressStyle};
-use crate::client;
+use crate::client::ConfigApi;
 use crate::commands::CommandContext;
 use crate::commands::change::parse_request_id;
 use crate::fail::{CliError, Outcome};
@@ -23,11 +23,8 @@ use crate::progress::Waits;
 const POLL: Duration = Duration::from_millis(300);
 
 async fn revisions(ctx: &CommandContext, group: &str) -> Result<ConfigHistoryResponse, Fault> {
-    let answer = ctx.client.call(|channel| {
-        let request = ConfigHistoryRequest { group: group.to_owned() };
-        async move { Ok(client::configs(channel).history(request).await?.into_inner()) }
-    });
-    answer.await
+    let request = ConfigHistoryRequest { group: group.to_owned() };
+    ctx.client.unary(ConfigApi::history, request).await
 }
 
 /// Waits until Kong has the revision and its watch is over, and prints the result. Revision 0: nothing had to be changed.
@@ -178,11 +175,7 @@ pub async fn undo(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
     };
-    let accepted = ctx.client.call(|channel| {
-        let request = request.clone();
-        async move { Ok(client::configs(channel).undo(request).await?.into_inner()) }
-    });
-    let accepted = accepted.await?;
+    let accepted = ctx.client.unary(ConfigApi::undo, request).await?;
     let report = DiffOutput::new(accepted.comparison.unwrap_or_default(), None);
-    until_applied(ctx, &request.group, accepted.revision, report, &args.flow).await
+    until_applied(ctx, &args.group.group, accepted.revision, report, &args.flow).await
 }

@@ -7,7 +7,7 @@ use kctl_shared::proto::v1::{ConfigScope, ConfigView, ListConfigsRequest, Plugin
 
 use super::inline_json::InlineJson;
 use crate::cli::{ConfigExportArgs, ConfigGetArgs, ConfigListArgs, ScopeArgs};
-use crate::client;
+use crate::client::ConfigApi;
 use crate::commands::CommandContext;
 use crate::fail::{CliError, Outcome};
 use crate::output::{Table, symbol};
@@ -19,11 +19,8 @@ pub async fn configs(
     with_secrets: bool,
     request: Option<ConfigScope>,
 ) -> Result<Vec<ConfigView>, Fault> {
-    let answer = ctx.client.call(|channel| {
-        let request = ListConfigsRequest { group: group.to_owned(), with_secrets, request: request.clone() };
-        async move { Ok(client::configs(channel).list(request).await?.into_inner()) }
-    });
-    Ok(answer.await?.configs)
+    let request = ListConfigsRequest { group: group.to_owned(), with_secrets, request };
+    Ok(ctx.client.unary(ConfigApi::list, request).await?.configs)
 }
 
 fn name(view: &ConfigView) -> String {

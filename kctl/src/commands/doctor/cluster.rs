@@ -7,12 +7,12 @@ use kctl_shared::attention::{self, AttentionItem};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{ClusterRequest, NodeView, StatusRequest, StatusView};
+use kctl_shared::proto::v1::{NodeView, StatusView};
 use serde::Serialize;
 
 use super::{CommandContext, show, status, verdict};
 use crate::cli::DoctorArgs;
-use crate::client;
+use crate::commands::read;
 use crate::fail::{CliError, Outcome};
 
 #[derive(Serialize)]
@@ -25,7 +25,7 @@ struct Report {
 }
 
 pub async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
-    let (findings, passed) = match overview(ctx).await {
+    let (findings, passed) = match ctx.client.status().await {
         Ok(view) => {
             if let Some(node) = args.node.iter().find(|name| view.nodes.iter().all(|n| n.id != **name)) {
                 return Err(Fault::new(Code::NODE_NOT_FOUND, format!("there is no node {node}"))
@@ -61,25 +61,12 @@ pub async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
     verdict(&report.findings)
 }
 
-async fn overview(ctx: &CommandContext) -> Result<StatusView, Fault> {
-    ctx.client
-        .call(|channel| async move {
-            Ok(client::cluster(channel).status(StatusRequest {}).await?.into_inner())
-        })
-        .await
-}
-
 /// Findings without a leader. Every member reports the membership, even without a quorum.
 async fn leaderless(ctx: &CommandContext, fault: &Fault) -> Vec<Finding> {
     let first = Finding::error(fault.code.clone(), &fault.message)
         .detail("no change can be made; agents and Kong keep running unchanged")
         .fix("start members until a majority runs: systemctl start kctl-control-plane");
-    let asked =
-        ctx.client
-            .call(|channel| async move {
-                Ok(client::cluster(channel).cluster(ClusterRequest {}).await?.into_inner())
-            })
-            .await;
+    let asked = read::get_cluster(&ctx.client).await;
     std::iter::once(first).chain(asked.iter().flat_map(attention::members).map(finding)).collect()
 }
 

@@ -1,21 +1,15 @@
 //! `pause | resume | promote | retry | excuse | abort`: sends the request to the leader, then follows the operation or
 //! prints the next command.
 
-use std::future::Future;
-
-use kctl_shared::proto::v1::operation_service_client::OperationServiceClient;
 use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
-use tonic::{Response, Status};
 
 use super::{batches, describe};
 use crate::cli::{FollowArgs, InterventionArgs};
-use crate::client::{self, Connection};
+use crate::client::OperationApi;
 use crate::commands::CommandContext;
 use crate::commands::change::parse_request_id;
 use crate::fail::Outcome;
 use crate::progress;
-
-type Client = OperationServiceClient<Connection>;
 
 fn request(args: &InterventionArgs) -> Outcome<StepInRequest> {
     Ok(StepInRequest {
@@ -26,26 +20,14 @@ fn request(args: &InterventionArgs) -> Outcome<StepInRequest> {
     })
 }
 
-async fn ask<R, F>(ctx: &CommandContext, request: R, call: impl Fn(Client, R) -> F) -> Outcome<OperationView>
-where
-    R: Clone,
-    F: Future<Output = Result<Response<OperationView>, Status>>,
-{
-    let sent = ctx.client.call(|channel| {
-        let answer = call(client::operations(channel), request.clone());
-        async move { Ok(answer.await?.into_inner()) }
-    });
-    Ok(sent.await?)
-}
-
 pub async fn pause(ctx: &CommandContext, args: InterventionArgs) -> Outcome {
-    let view = ask(ctx, request(&args)?, |mut c, r| async move { c.pause(r).await }).await?;
+    let view = ctx.client.unary(OperationApi::pause, request(&args)?).await?;
     told(ctx, &view, &args, &format!("paused; continue: kctl operation resume {}", args.id))
 }
 
 pub async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: String) -> Outcome {
     let message = ExcuseRequest { step_in: Some(request(&args)?), node: node.clone() };
-    let view = ask(ctx, message, |mut c, r| async move { c.excuse(r).await }).await?;
+    let view = ctx.client.unary(OperationApi::excuse, message).await?;
     let next = if view.phase == "Paused" {
         format!("; continue: kctl operation resume {}", args.id)
     } else {
@@ -55,29 +37,25 @@ pub async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: String) 
 }
 
 pub async fn resume(ctx: &CommandContext, args: FollowArgs) -> Outcome {
-    let view = ask(ctx, request(&args.step_in)?, |mut c, r| async move { c.resume(r).await }).await?;
+    let view = ctx.client.unary(OperationApi::resume, request(&args.step_in)?).await?;
     follow(ctx, view, &args, "continues").await
 }
 
 pub async fn promote(ctx: &CommandContext, args: FollowArgs) -> Outcome {
-    let view = ask(ctx, request(&args.step_in)?, |mut c, r| async move { c.promote(r).await }).await?;
+    let view = ctx.client.unary(OperationApi::promote, request(&args.step_in)?).await?;
     follow(ctx, view, &args, "promoted").await
 }
 
 pub async fn retry(ctx: &CommandContext, args: FollowArgs, failed_only: bool) -> Outcome {
     let message = RetryRequest { step_in: Some(request(&args.step_in)?), failed_only };
-    let view = ask(ctx, message, |mut c, r| async move { c.retry(r).await }).await?;
+    let view = ctx.client.unary(OperationApi::retry, message).await?;
     follow(ctx, view, &args, "is retried").await
 }
 
 /// Aborts an operation. Succeeds when everything is as it was before the operation.
 pub async fn abort(ctx: &CommandContext, args: FollowArgs) -> Outcome {
-    let view = send_abort(ctx, request(&args.step_in)?).await?;
+    let view = ctx.client.unary(OperationApi::abort, request(&args.step_in)?).await?;
     follow(ctx, view, &args, "called off").await
-}
-
-pub async fn send_abort(ctx: &CommandContext, request: StepInRequest) -> Outcome<OperationView> {
-    ask(ctx, request, |mut c, r| async move { c.abort(r).await }).await
 }
 
 /// The user named a batch, and `view` is the first of its operations.

@@ -5,7 +5,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::VersionRequest;
 
-use crate::client::{self, Client};
+use crate::client::{Client, ClusterApi};
 use crate::commands::auth::who_am_i;
 use crate::context::Context;
 
@@ -46,8 +46,8 @@ impl JoinToken {
         // The authority may have been replaced between the token and the certificate. Then the members still prove the
         // one that the machine trusts.
         let (endpoints, ca) = (self.token.members.clone(), Some(own.trusted.clone()));
-        let call = |channel| async move { client::cluster(channel).version(VersionRequest {}).await };
-        match Client::new(Context { endpoints, ca, ..Context::default() })?.call(call).await {
+        let client = Client::new(Context { endpoints, ca, ..Context::default() })?;
+        match client.unary(ClusterApi::version, VersionRequest {}).await {
             Ok(_) => Ok(true),
             Err(fault) if fault.code == Code::CERTIFICATE_FOREIGN => Ok(false),
             Err(fault) => Err(self.explain(fault)),

@@ -13,7 +13,7 @@ use kctl_net::tls::{self, Keys, Material};
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::proto::v1::{ClusterView, IdentifyRequest, StatusRequest};
+use kctl_shared::proto::v1::{ClusterView, IdentifyRequest};
 use serde::Serialize;
 
 use super::address::{Host, port_of};
@@ -25,7 +25,7 @@ use super::machine::{self, not_written};
 use super::plan::{self, Account, MemberFacts};
 use super::service::POLL;
 use crate::cli::{Global, MemberInitArgs};
-use crate::client::{self, Client};
+use crate::client::{self, Client, ClusterApi};
 use crate::context;
 use crate::fail::Outcome;
 use crate::output::Printer;
@@ -229,8 +229,8 @@ impl Member<'_> {
         if machine::has_systemd() && machine::property(unit, "SubState")? == "running" {
             return Ok(true);
         }
-        let call = |channel| async move { client::cluster(channel).identify(IdentifyRequest {}).await };
-        match self.client()?.call(call).await.map(|answer| answer.into_inner().member) {
+        let identified = self.client()?.unary(ClusterApi::identify, IdentifyRequest {}).await;
+        match identified.map(|answer| answer.member) {
             Ok(Some(member)) if member.id == self.config.id => Ok(true),
             _ => Err(in_use.hint("stop the process that has the port, then run this command again")),
         }
@@ -238,8 +238,7 @@ impl Member<'_> {
 
     /// The cluster as its leader sees it.
     async fn cluster(&self) -> Result<ClusterView, Fault> {
-        let call = |channel| async move { client::cluster(channel).status(StatusRequest {}).await };
-        Ok(self.client()?.call(call).await?.into_inner().cluster.unwrap_or_default())
+        Ok(self.client()?.status().await?.cluster.unwrap_or_default())
     }
 }
 

@@ -25,7 +25,7 @@ use super::machine;
 use super::plan::{self, AgentConfig, NodeFacts};
 use super::service::POLL;
 use crate::cli::NodeInitArgs;
-use crate::client::{self, Client};
+use crate::client::{Client, NodeApi};
 use crate::fail::Outcome;
 use crate::output::Printer;
 
@@ -234,11 +234,8 @@ impl Node {
         let known = self.config.control_plane.iter().chain(&self.token.token.members).chain(&own.members);
         let members = known.map(|url| url.replacen("http://", "https://", 1)).collect();
 
-        let call = |channel| {
-            let request = GetNodeRequest { id: self.config.node.to_string(), with_modules: false };
-            async move { Ok(client::nodes(channel).get(request).await?.into_inner()) }
-        };
-        Client::of_machine(members, own)?.call(call).await
+        let request = GetNodeRequest { id: self.config.node.to_string(), with_modules: false };
+        Client::of_machine(members, own)?.unary(NodeApi::get, request).await
     }
 
     fn explain(&self, fault: Fault) -> Fault {

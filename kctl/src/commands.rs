@@ -174,7 +174,7 @@ async fn dispatch(cli: Cli) -> Outcome {
             PluginCommand::Pin { pin, version } => undo::pin(&ctx()?, pin, version, false).await,
             PluginCommand::Unpin(args) => undo::pin(&ctx()?, args, None, true).await,
             PluginCommand::List => read::plugins(&ctx()?).await,
-            PluginCommand::Get { name, group } => read::plugin(&ctx()?, name, group).await,
+            PluginCommand::Get(args) => read::plugin(&ctx()?, args.name, args.group).await,
         },
     }
 }

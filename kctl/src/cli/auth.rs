@@ -45,7 +45,7 @@ pub enum TokenCommand {
         /// Id of the token, as `token list` shows it.
         id: String,
         #[command(flatten)]
-        why: ReasonArgs,
+        reason: ReasonArgs,
     },
 }
 
@@ -70,7 +70,7 @@ pub struct TtlArgs {
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1h")]
     pub ttl: Duration,
     #[command(flatten)]
-    pub why: ReasonArgs,
+    pub reason: ReasonArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -117,7 +117,7 @@ pub struct RotateArgs {
     #[arg(long, requires = "forced")]
     pub force: bool,
     #[command(flatten)]
-    pub why: ReasonArgs,
+    pub reason: ReasonArgs,
 }
 
 #[derive(Debug, Subcommand)]

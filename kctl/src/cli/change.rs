@@ -19,13 +19,24 @@ pub enum ProgressStyle {
 pub struct ReasonArgs {
     /// Reason, recorded in the audit log.
     #[arg(
+        id = "reason",
         short = 'm',
         long = "message",
         value_name = "REASON",
         default_value = "",
         hide_default_value = true
     )]
-    pub reason: String,
+    pub text: String,
+}
+
+/// Arguments of changes that take effect at once.
+#[derive(Clone, Debug, Args)]
+pub struct ImmediateArgs {
+    #[command(flatten)]
+    pub reason: ReasonArgs,
+    /// Validate the request and show its effect; change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -142,16 +153,6 @@ pub enum OnFailureArg {
     Continue,
 }
 
-impl OnFailureArg {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Rollback => "rollback",
-            Self::Pause => "pause",
-            Self::Continue => "continue",
-        }
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum PreflightArg {
     /// The nodes of the first wave.
@@ -160,16 +161,6 @@ pub enum PreflightArg {
     Boot,
     /// Only nodes where `kong config parse` fails.
     Parse,
-}
-
-impl PreflightArg {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Canary => "canary",
-            Self::Boot => "boot",
-            Self::Parse => "parse",
-        }
-    }
 }
 
 #[derive(Clone, Debug, Args)]
@@ -202,6 +193,14 @@ pub struct FlowArgs {
     /// Format of the progress on standard error.
     #[arg(long, value_enum, value_name = "STYLE", default_value = "auto", help_heading = "Output")]
     pub progress: ProgressStyle,
+}
+
+/// The word for a value, which is the same on the command line and in requests; empty for `None`.
+pub fn word(value: Option<impl ValueEnum>) -> String {
+    value
+        .and_then(|value| value.to_possible_value())
+        .map(|value| value.get_name().to_owned())
+        .unwrap_or_default()
 }
 
 /// `30s`, `5m`, `1h30m`, `250ms`.

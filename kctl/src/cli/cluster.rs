@@ -45,7 +45,7 @@ pub enum ClusterCommand {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        why: ReasonArgs,
+        reason: ReasonArgs,
         /// Stop waiting after this time.
         #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "5m")]
         timeout: Duration,
@@ -87,15 +87,8 @@ pub enum ClusterCommand {
 
 #[derive(Clone, Debug, Args)]
 pub struct MemberArgs {
-    /// Reason, recorded in the audit log.
-    #[arg(
-        short = 'm',
-        long = "message",
-        value_name = "REASON",
-        default_value = "",
-        hide_default_value = true
-    )]
-    pub reason: String,
+    #[command(flatten)]
+    pub reason: ReasonArgs,
     /// Validate the request; change nothing.
     #[arg(long)]
     pub dry_run: bool,

@@ -5,7 +5,7 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use kctl_shared::proto::v1::SecretFields;
 use kctl_shared::signature;
 
-use super::node::ImmediateArgs;
+use super::change::ImmediateArgs;
 use crate::complete;
 
 #[derive(Debug, Subcommand)]
@@ -35,15 +35,6 @@ pub enum ConfigDrift {
     Report,
     /// Restore the configurations.
     Heal,
-}
-
-impl ConfigDrift {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Report => "report",
-            Self::Heal => "heal",
-        }
-    }
 }
 
 fn secret_fields(text: &str) -> Result<SecretFields, String> {

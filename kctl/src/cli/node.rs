@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::auth::JoinTokenCommand;
-use super::change::FlowArgs;
+use super::change::{FlowArgs, ImmediateArgs, ReasonArgs};
 use super::init::NodeInitArgs;
 use crate::complete;
 
@@ -62,23 +62,6 @@ pub struct NodesArgs {
     pub why: ImmediateArgs,
 }
 
-/// Arguments of changes that take effect at once.
-#[derive(Clone, Debug, Args)]
-pub struct ImmediateArgs {
-    /// Reason, recorded in the audit log.
-    #[arg(
-        short = 'm',
-        long = "message",
-        value_name = "REASON",
-        default_value = "",
-        hide_default_value = true
-    )]
-    pub reason: String,
-    /// Validate the request and show its effect; change nothing.
-    #[arg(long)]
-    pub dry_run: bool,
-}
-
 #[derive(Clone, Debug, Args)]
 pub struct DecommissionArgs {
     /// Name of the node.
@@ -116,15 +99,8 @@ pub struct ApproveArgs {
     /// All rejected nodes.
     #[arg(long)]
     pub all_nodes: bool,
-    /// Reason, recorded in the audit log.
-    #[arg(
-        short = 'm',
-        long = "message",
-        value_name = "REASON",
-        default_value = "",
-        hide_default_value = true
-    )]
-    pub reason: String,
+    #[command(flatten)]
+    pub reason: ReasonArgs,
     /// Show which nodes would be accepted; change nothing.
     #[arg(long)]
     pub dry_run: bool,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::change::{ProgressStyle, duration};
+use super::change::{ImmediateArgs, ProgressStyle, duration};
 use crate::complete;
 
 #[derive(Debug, Subcommand)]
@@ -78,18 +78,8 @@ pub struct InterventionArgs {
     /// Id of an operation or a batch, a unique prefix of it, or the name of a plugin with a running operation.
     #[arg(add = complete::operations(complete::Operations::Running))]
     pub id: String,
-    /// Reason, recorded in the audit log.
-    #[arg(
-        short = 'm',
-        long = "message",
-        value_name = "REASON",
-        default_value = "",
-        hide_default_value = true
-    )]
-    pub reason: String,
-    /// Validate the request and show its effect; change nothing.
-    #[arg(long)]
-    pub dry_run: bool,
+    #[command(flatten)]
+    pub why: ImmediateArgs,
     /// UUID of the request. A retry with the same UUID changes nothing twice.
     #[arg(long, value_name = "UUID")]
     pub request_id: Option<String>,

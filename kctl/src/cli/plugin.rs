@@ -10,7 +10,7 @@ use super::change::{FlowArgs, RolloutArgs, TargetArgs};
 use super::installed::{InstalledArgs, source_unless_installed};
 use super::release::{PluginDiffArgs, PromoteArgs, PullArgs};
 use super::rocks::{BundleArgs, OutdatedArgs, PushArgs, RocksArgs, SearchArgs, VersionsArgs};
-use super::undo::{HistoryArgs, PinArgs, UndoArgs};
+use super::undo::{GroupPluginArgs, PinArgs, UndoArgs};
 use crate::complete;
 use crate::lint::{KongTarget, Policy, policy};
 
@@ -79,7 +79,7 @@ pub enum PluginCommand {
     /// List installed plugins.
     List,
     /// List the revisions of a plugin, including removed plugins.
-    History(HistoryArgs),
+    History(GroupPluginArgs),
     /// Restore an earlier revision of one plugin or several.
     ///
     /// After a removal, kctl also restores the plugin's configurations with their old ids.
@@ -97,14 +97,7 @@ pub enum PluginCommand {
     /// Allow version changes of a pinned plugin again.
     Unpin(PinArgs),
     /// Show one plugin.
-    Get {
-        /// Name of the plugin.
-        #[arg(add = complete::plugins())]
-        name: String,
-        /// Group of the plugin. Default: the group named default.
-        #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
-        group: String,
-    },
+    Get(GroupPluginArgs),
 }
 
 #[derive(Clone, Debug, Args)]
@@ -328,16 +321,6 @@ pub enum RemoveStep {
     Disable,
     /// Files deleted.
     Purge,
-}
-
-impl RemoveStep {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Detach => "detach",
-            Self::Disable => "disable",
-            Self::Purge => "purge",
-        }
-    }
 }
 
 #[derive(Clone, Debug, Args)]

@@ -6,7 +6,7 @@ use super::change::{FlowArgs, RolloutArgs, TargetArgs};
 use crate::complete;
 
 #[derive(Clone, Debug, Args)]
-pub struct HistoryArgs {
+pub struct GroupPluginArgs {
     /// Name of the plugin.
     #[arg(add = complete::plugins())]
     pub name: String,
@@ -33,12 +33,8 @@ pub struct UndoArgs {
 
 #[derive(Clone, Debug, Args)]
 pub struct PinArgs {
-    /// Name of the plugin.
-    #[arg(add = complete::plugins())]
-    pub name: String,
-    /// Group of the plugin. Default: the group named default.
-    #[arg(long, default_value = "", hide_default_value = true, add = complete::groups())]
-    pub group: String,
+    #[command(flatten)]
+    pub plugin: GroupPluginArgs,
     /// Show what would change; change nothing.
     #[arg(long)]
     pub dry_run: bool,

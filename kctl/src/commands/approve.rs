@@ -18,7 +18,7 @@ pub async fn run(ctx: &CommandContext, args: ApproveArgs) -> Outcome {
     let request = ApproveRequest {
         nodes: args.nodes,
         all_nodes: args.all_nodes,
-        reason: args.reason,
+        reason: args.reason.text,
         dry_run: args.dry_run,
     };
     let done = ctx.client.unary(NodeApi::approve, request).await?;

@@ -142,7 +142,7 @@ async fn token(ctx: &CommandContext, command: TokenCommand) -> Outcome {
                 ttl_ms: milliseconds(args.life.ttl),
                 uses: 0,
                 name: args.name,
-                reason: args.life.why.reason,
+                reason: args.life.reason.text,
             };
             let new = create(&ctx.client, request).await?;
             ctx.printer.one(&new, &format!("token/{}", new.id), || format!("{}\n", new.token))
@@ -151,10 +151,10 @@ async fn token(ctx: &CommandContext, command: TokenCommand) -> Outcome {
             let tokens = ctx.client.unary(AuthApi::list_tokens, ListTokensRequest {}).await?.tokens;
             ctx.printer.many(&tokens, |token| format!("token/{}", token.id), |_| table(&tokens))
         }
-        TokenCommand::Revoke { id, why } => {
+        TokenCommand::Revoke { id, reason } => {
             let request = RevokeTokenRequest {
                 id: id.strip_prefix("token/").unwrap_or(&id).to_owned(),
-                reason: why.reason.clone(),
+                reason: reason.text,
             };
             let token = ctx.client.unary(AuthApi::revoke_token, request).await?;
             ctx.printer.one(&token, &format!("token/{}", token.id), || format!("✔ revoked {}\n", token.id))
@@ -192,14 +192,14 @@ pub async fn join_token(ctx: &CommandContext, role: &str, args: JoinTokenArgs) -
         ttl_ms: milliseconds(args.life.ttl),
         uses: args.uses,
         name: String::new(),
-        reason: args.life.why.reason,
+        reason: args.life.reason.text,
     };
     let new = create(&ctx.client, request).await?;
     ctx.printer.one(&new, &format!("token/{}", new.id), || join_command(role, &args.group, &new.token) + "\n")
 }
 
 pub async fn ca(ctx: &CommandContext, command: CaCommand) -> Outcome {
-    let RotateArgs { retire, ca_file, ca_key_file, force, why } = match command {
+    let RotateArgs { retire, ca_file, ca_key_file, force, reason } = match command {
         CaCommand::Show => return ctx.printer.text(&who_am_i(&ctx.client).await?.trusted),
         CaCommand::Rotate(args) => args,
     };
@@ -211,7 +211,7 @@ pub async fn ca(ctx: &CommandContext, command: CaCommand) -> Outcome {
         ctx.client.require_level(Level::THREE, "--ca-file").await?;
     }
 
-    let request = RotateAuthorityRequest { retire, force, reason: why.reason, certificate, key };
+    let request = RotateAuthorityRequest { retire, force, reason: reason.text, certificate, key };
     let authorities = ctx.client.unary(AuthApi::rotate_authority, request).await?;
     ctx.printer.one(&authorities, "ca", || {
         if retire {

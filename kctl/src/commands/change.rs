@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use clap::ValueEnum;
 use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -14,7 +13,7 @@ use kctl_shared::proto::v1::{OperationAccepted, OperationView, Probe, RolloutPol
 
 use super::CommandContext;
 use super::read::all_nodes;
-use crate::cli::{FlowArgs, RolloutArgs, TargetArgs};
+use crate::cli::{FlowArgs, RolloutArgs, TargetArgs, word};
 use crate::client::PluginApi;
 use crate::fail::{CliError, Outcome};
 use crate::progress;
@@ -57,23 +56,18 @@ pub async fn policy(ctx: &CommandContext, args: &RolloutArgs) -> Result<RolloutP
     };
     Ok(RolloutPolicy {
         no_traffic_check: args.watch.no_traffic_check,
-        accept: args
-            .accept
-            .iter()
-            .filter_map(ValueEnum::to_possible_value)
-            .map(|value| value.get_name().to_owned())
-            .collect(),
+        accept: args.accept.iter().map(|effect| word(Some(*effect))).collect(),
         probes: args.probe.iter().map(probe).collect(),
         canary: args.canary.clone().unwrap_or_default(),
         waves: args.waves.clone(),
         max_parallel: args.max_parallel.clone().unwrap_or_default(),
         max_failures: args.max_failures,
-        preflight: args.preflight.map(|p| p.as_str().to_owned()).unwrap_or_default(),
+        preflight: word(args.preflight),
         node_deadline_ms: ms(args.node_deadline),
         bake_ms: ms(args.bake),
         progress_deadline_ms: ms(args.progress_deadline),
         pause_after: args.pause_after.clone(),
-        on_failure: args.on_failure.map(|o| o.as_str().to_owned()).unwrap_or_default(),
+        on_failure: word(args.on_failure),
     })
 }
 

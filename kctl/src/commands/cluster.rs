@@ -28,8 +28,8 @@ pub async fn run(
             auth::join_token(&ctx()?, "member", args).await
         }
         ClusterCommand::Ca(command) => auth::ca(&ctx()?, command).await,
-        ClusterCommand::Encrypt { force, why, timeout } => {
-            auth::encrypt(global, &ctx()?, why.reason, force, timeout).await
+        ClusterCommand::Encrypt { force, reason, timeout } => {
+            auth::encrypt(global, &ctx()?, reason.text, force, timeout).await
         }
         ClusterCommand::TransferLeader { id } => members::transfer(&ctx()?, id).await,
         ClusterCommand::Backup { file, force } => backup::write(&ctx()?, &file, force).await,

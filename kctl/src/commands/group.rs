@@ -3,7 +3,7 @@
 use kctl_shared::proto::v1::{GroupView, ListGroupsRequest, SetGroupRequest};
 
 use super::CommandContext;
-use crate::cli::{GroupArgs, GroupCommand};
+use crate::cli::{GroupArgs, GroupCommand, word};
 use crate::client::GroupApi;
 use crate::fail::Outcome;
 use crate::output::{Table, time};
@@ -12,7 +12,7 @@ pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
     let hold = |args: GroupArgs, hold: &str| SetGroupRequest {
         group: args.group,
         hold: hold.into(),
-        reason: args.why.reason,
+        reason: args.why.reason.text,
         dry_run: args.why.dry_run,
         ..SetGroupRequest::default()
     };
@@ -30,11 +30,11 @@ pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
                 shares_database: (args.shared_database || args.no_shared_database)
                     .then_some(args.shared_database),
                 own_config: (args.own_config || args.no_own_config).then_some(args.own_config),
-                config_drift: args.config_drift.map(|drift| drift.as_str().to_owned()).unwrap_or_default(),
+                config_drift: word(args.config_drift),
                 secret_fields: args.secret_fields,
                 signers: args.signed_by,
                 no_signers: args.no_signed_by,
-                reason: args.why.reason,
+                reason: args.why.reason.text,
                 dry_run: args.why.dry_run,
                 ..SetGroupRequest::default()
             };

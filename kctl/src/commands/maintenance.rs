@@ -73,14 +73,15 @@ async fn held(ctx: &CommandContext, args: NodesArgs, what: &str) -> Result<Nodes
     let request = HoldNodesRequest {
         nodes: args.nodes,
         what: what.into(),
-        reason: args.why.reason,
+        reason: args.why.reason.text,
         dry_run: args.why.dry_run,
     };
     ctx.client.unary(NodeApi::hold, request).await
 }
 
 pub async fn reconcile(ctx: &CommandContext, args: NodesArgs) -> Outcome {
-    let request = ReconcileRequest { nodes: args.nodes, reason: args.why.reason, dry_run: args.why.dry_run };
+    let request =
+        ReconcileRequest { nodes: args.nodes, reason: args.why.reason.text, dry_run: args.why.dry_run };
     let done = ctx.client.unary(NodeApi::reconcile, request).await?;
     told(ctx, &done, args.why.dry_run, "asked to retry what failed; kctl node get shows the result")
 }
@@ -106,7 +107,7 @@ pub async fn decommission(ctx: &CommandContext, args: DecommissionArgs) -> Outco
     let request = DecommissionRequest {
         node: args.node.clone(),
         attested: args.attest,
-        reason: args.why.reason.clone(),
+        reason: args.why.reason.text.clone(),
         dry_run,
         keep_plugins: args.keep_plugins,
         cancel: args.cancel,

@@ -8,13 +8,13 @@ use kctl_shared::proto::v1::{OperationView, RemoveBatchRequest, RemovePreview, R
 
 use super::change::{finish, policy, request_id, target, took, warn};
 use super::{CommandContext, batch, consent};
-use crate::cli::{RemovalArgs, RemoveStep, TargetArgs};
+use crate::cli::{RemovalArgs, RemoveStep, TargetArgs, word};
 use crate::client::PluginApi;
 use crate::fail::Outcome;
 
 pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> Outcome {
-    let word = if matches!(step, RemoveStep::Disable) { "disable" } else { "remove" };
-    let example = format!("kctl plugin {word} {} --all-nodes", args.names.join(" "));
+    let verb = if matches!(step, RemoveStep::Disable) { "disable" } else { "remove" };
+    let example = format!("kctl plugin {verb} {} --all-nodes", args.names.join(" "));
     let (target, group) = target(&args.target, &example)?;
 
     // Fail before any request if the confirmation cannot be asked for.
@@ -37,13 +37,13 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
         policy: Some(policy.clone()),
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
-        step: step.as_str().into(),
+        step: word(Some(step)),
         configs_gone: args.configs_gone,
     };
     let requests: Vec<RemoveRequest> = args.names.iter().map(request).collect();
 
     if asks {
-        ask(ctx, &requests).await?;
+        ask(ctx, &requests, step).await?;
     }
 
     let [request] = &requests[..] else {
@@ -95,11 +95,11 @@ fn show(ctx: &CommandContext, preview: &RemovePreview, operation: Option<&Operat
 }
 
 /// Shows what the removals would do, and asks the user to type the names of the plugins.
-async fn ask(ctx: &CommandContext, requests: &[RemoveRequest]) -> Outcome {
+async fn ask(ctx: &CommandContext, requests: &[RemoveRequest], step: RemoveStep) -> Outcome {
     for request in requests {
         let preview = ctx.client.unary(PluginApi::preview_remove, request.clone()).await?;
         write!(io::stderr(), "{}", preview::plan(&preview))?;
-        if request.step != RemoveStep::Purge.as_str() {
+        if step != RemoveStep::Purge {
             writeln!(
                 io::stderr(),
                 "It pauses after {}; from there you can continue or undo it.",

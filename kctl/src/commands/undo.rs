@@ -4,13 +4,13 @@ use kctl_shared::proto::v1::{HistoryRequest, PinRequest, RevisionView, UndoReque
 
 use super::CommandContext;
 use super::change::{checked, finish, policy, request_id, target, took};
-use crate::cli::{HistoryArgs, PinArgs, UndoArgs};
+use crate::cli::{GroupPluginArgs, PinArgs, UndoArgs};
 use crate::client::PluginApi;
 use crate::fail::Outcome;
 use crate::output::{Table, time};
 
-pub async fn history(ctx: &CommandContext, args: HistoryArgs) -> Outcome {
-    let request = HistoryRequest { name: args.name.clone(), group: args.group.clone() };
+pub async fn history(ctx: &CommandContext, args: GroupPluginArgs) -> Outcome {
+    let request = HistoryRequest { name: args.name, group: args.group };
     let revisions = ctx.client.unary(PluginApi::history, request).await?.revisions;
     ctx.printer.many(&revisions, |r| r.revision.to_string(), |wide| table(&revisions, wide))
 }
@@ -76,8 +76,8 @@ pub async fn undo(ctx: &CommandContext, args: UndoArgs) -> Outcome {
 
 pub async fn pin(ctx: &CommandContext, args: PinArgs, version: Option<String>, unpin: bool) -> Outcome {
     let request = PinRequest {
-        name: args.name.clone(),
-        group: args.group.clone(),
+        name: args.plugin.name,
+        group: args.plugin.group,
         version: version.unwrap_or_default(),
         unpin,
         dry_run: args.dry_run,

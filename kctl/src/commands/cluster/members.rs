@@ -28,7 +28,7 @@ pub async fn list(ctx: &CommandContext) -> Outcome {
 }
 
 pub async fn join(ctx: &CommandContext, address: String, args: MemberArgs) -> Outcome {
-    let request = JoinRequest { address, reason: args.reason.clone(), dry_run: args.dry_run };
+    let request = JoinRequest { address, reason: args.reason.text.clone(), dry_run: args.dry_run };
     let change = ctx.client.unary(ClusterApi::join, request).await?;
     let votes = |m: Option<&MemberView>| m.is_some_and(|m| m.role == "voter");
     let waits = |m: Option<&MemberView>| match m {
@@ -47,7 +47,7 @@ pub async fn remove(ctx: &CommandContext, id: u64, args: MemberArgs, yes: bool) 
         eprintln!("Member {id} will be removed from the control plane. Its id cannot be used again.");
         consent::typed("the member's id", &id.to_string())?;
     }
-    let request = RemoveMemberRequest { id, reason: args.reason.clone(), dry_run: args.dry_run };
+    let request = RemoveMemberRequest { id, reason: args.reason.text.clone(), dry_run: args.dry_run };
     let change = ctx.client.unary(ClusterApi::remove_member, request).await?;
     let waits = |_: Option<&MemberView>| "it is being removed".into();
     settle(ctx, &change, &args, |m| m.is_none(), waits, "is removed; its process exits by itself").await

@@ -7,7 +7,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::method::Method;
 use kctl_shared::proto::v1::{InstallRequest, RolloutPolicy, Target};
 
-use crate::cli::{FlowArgs, InstallArgs, InstallMethod, LintPolicyArgs, MethodArgs};
+use crate::cli::{FlowArgs, InstallArgs, InstallMethod, LintPolicyArgs, MethodArgs, word};
 use crate::commands::CommandContext;
 use crate::commands::change::{policy, request_id, target};
 use crate::fail::{CliError, Outcome};
@@ -34,7 +34,9 @@ impl InstallOptions {
                 "write the setting into kctl.toml beside handler.lua on the nodes, see kctl explain DECLARATION_INVALID",
             ));
         }
-        if method == "path" && (args.source.instance.is_some() || args.source.priority.is_some()) {
+        if method == Some(InstallMethod::Path)
+            && (args.source.instance.is_some() || args.source.priority.is_some())
+        {
             return Err(CliError::usage(
                 Code::METHOD_INVALID,
                 "--as and --priority change the plugin's files, but --method path uses the files that are on the nodes",
@@ -47,7 +49,7 @@ impl InstallOptions {
             target: Some(target),
             allow_downgrade: args.allow_downgrade,
             force_config: args.force_config,
-            method,
+            method: word(method),
             place,
             make: args.method.make,
             allow_shadow: args.source.allow_shadow,
@@ -107,22 +109,17 @@ pub(super) fn for_one_plugin(args: &InstallArgs) -> Option<&'static str> {
     about_one.into_iter().find_map(|(given, option)| given.then_some(option))
 }
 
-/// Name and place of the requested method.
-pub(super) fn method(args: &MethodArgs) -> Outcome<(String, String)> {
-    let name = args.method.map(|m| match m {
-        InstallMethod::Store => "store",
-        InstallMethod::Luarocks => "luarocks",
-        InstallMethod::Path => "path",
-    });
+/// The requested method, if any, and its place.
+pub(super) fn method(args: &MethodArgs) -> Outcome<(Option<InstallMethod>, String)> {
     // --tree, --make and --path imply their method.
     let implied = match (&args.tree, &args.path, args.make) {
-        (Some(_), _, _) | (_, _, true) => Some("luarocks"),
-        (_, Some(_), _) => Some("path"),
+        (Some(_), _, _) | (_, _, true) => Some(InstallMethod::Luarocks),
+        (_, Some(_), _) => Some(InstallMethod::Path),
         _ => None,
     };
-    if let (Some(name), Some(implied)) = (name, implied)
-        && name != implied
-    {
+    let method = args.method.or(implied);
+    let name = word(method);
+    if implied.is_some() && method != implied {
         return Err(CliError::usage(
             Code::METHOD_INVALID,
             format!(
@@ -131,10 +128,7 @@ pub(super) fn method(args: &MethodArgs) -> Outcome<(String, String)> {
             "see kctl plugin install --help",
         ));
     }
-    let name = name.or(implied).unwrap_or_default();
     let place = args.tree.as_ref().or(args.path.as_ref()).cloned().unwrap_or_default();
-    match Method::parse(name, &place, args.make) {
-        Ok(_) => Ok((name.to_owned(), place)),
-        Err(fault) => Err(CliError::usage(fault.code, fault.message, fault.hint)),
-    }
+    Method::parse(&name, &place, args.make).map_err(CliError::Usage)?;
+    Ok((method, place))
 }

@@ -10,7 +10,7 @@ use kctl_shared::proto::v1::{InstallRequest, ListOperationsRequest, PluginView};
 use super::check::{check_for_group, print_contents};
 use super::options::method;
 use super::{InstallOptions, follow, start, upload};
-use crate::cli::PromoteArgs;
+use crate::cli::{PromoteArgs, word};
 use crate::commands::change::{group_name, policy, target};
 use crate::commands::read::{get_plugin, group_kongs, group_nodes, group_plugins};
 use crate::commands::{CommandContext, catalogue, operation, release, sign};
@@ -89,7 +89,7 @@ async fn options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<InstallOpt
         reason: if reason.is_empty() { format!("promoted from {from}") } else { reason.clone() },
         allow_downgrade: args.allow_downgrade,
         force_config: args.force_config,
-        method,
+        method: word(method),
         place,
         make: args.method.make,
         adopt: args.replace,

@@ -15,8 +15,8 @@ fn request(args: &InterventionArgs) -> Outcome<StepInRequest> {
     Ok(StepInRequest {
         request_id: parse_request_id(args.request_id.as_deref())?,
         id: args.id.clone(),
-        reason: args.reason.clone(),
-        dry_run: args.dry_run,
+        reason: args.why.reason.text.clone(),
+        dry_run: args.why.dry_run,
     })
 }
 
@@ -66,12 +66,12 @@ fn is_of_batch(view: &OperationView, args: &InterventionArgs) -> bool {
 fn told(ctx: &CommandContext, view: &OperationView, args: &InterventionArgs, what: &str) -> Outcome {
     ctx.printer.one(view, &view.id, || {
         let named = if is_of_batch(view, args) { "batch" } else { "operation" };
-        if args.dry_run { describe(&ctx.printer, view) } else { format!("{named} {} {what}\n", args.id) }
+        if args.why.dry_run { describe(&ctx.printer, view) } else { format!("{named} {} {what}\n", args.id) }
     })
 }
 
 async fn follow(ctx: &CommandContext, view: OperationView, args: &FollowArgs, what: &str) -> Outcome {
-    if args.detach || args.step_in.dry_run {
+    if args.detach || args.step_in.why.dry_run {
         return told(ctx, &view, &args.step_in, what);
     }
     let views = if is_of_batch(&view, &args.step_in) {

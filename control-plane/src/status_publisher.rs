@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kctl_net::network::{Dialer, MAX_MESSAGE};
 use kctl_net::tls::Keys;
+use kctl_shared::member_state::{MemberRole, MemberState};
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_shared::proto::v1::{ClusterView, MemberView, StatusRequest, StatusView};
 use kctl_shared::time::Timestamp;
@@ -81,19 +82,19 @@ impl StatusPublisher {
         let coming: Vec<_> = coming.map(|(id, m)| joining(*id, &m.address)).collect();
         let members = actual.into_iter().map(|(id, m)| {
             let state = match (Some(id) == leadership.leader, m.reachable) {
-                (true, _) => "leader",
-                (false, Some(false)) if id != me => "unreachable",
-                (false, _) if id == me && leadership.leader.is_none() => "candidate",
-                (false, None) if id != me => "unknown",
-                _ => "follower",
+                (true, _) => MemberState::Leader,
+                (false, Some(false)) if id != me => MemberState::Unreachable,
+                (false, _) if id == me && leadership.leader.is_none() => MemberState::Candidate,
+                (false, None) if id != me => MemberState::Unknown,
+                _ => MemberState::Follower,
             };
             MemberView {
                 id,
                 address: m.address.grpc,
                 role: match decided.get(&id) {
-                    Some(known) if !known.is_wanted() => "leaving",
-                    _ if m.voter => "voter",
-                    _ => "learner",
+                    Some(known) if !known.is_wanted() => MemberRole::Leaving,
+                    _ if m.voter => MemberRole::Voter,
+                    _ => MemberRole::Learner,
                 }
                 .into(),
                 state: state.into(),
@@ -190,8 +191,8 @@ fn joining(id: u64, address: &MemberAddress) -> MemberView {
     MemberView {
         id,
         address: address.grpc.clone(),
-        role: "joining".into(),
-        state: "unknown".into(),
+        role: MemberRole::Joining.into(),
+        state: MemberState::Unknown.into(),
         http: address.http.clone(),
         raft: address.raft.clone(),
         ..MemberView::default()

@@ -43,7 +43,9 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Parser as _;
+use kctl_shared::certificate::JoinRole;
 use kctl_shared::codes::Code;
+use kctl_shared::node_state::HoldChange;
 
 use crate::cli::{Cli, Command, Format, JoinTokenCommand, NodeCommand, PluginCommand, RemoveStep};
 use crate::client::Client;
@@ -113,16 +115,16 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Context(command) => contexts::run(&printer, command),
         Command::Node(NodeCommand::Init(args)) => setup::node::run(&printer, args).await,
         Command::Node(NodeCommand::Token(JoinTokenCommand::Create(args))) => {
-            auth::join_token(&ctx()?, "node", args).await
+            auth::join_token(&ctx()?, JoinRole::Node, args).await
         }
         Command::Node(NodeCommand::Adopt(args)) => adopt::run(&ctx()?, args).await,
         Command::Node(NodeCommand::Approve(args)) => approve::run(&ctx()?, args).await,
         Command::Node(NodeCommand::Hold(args)) => {
-            maintenance::hold(&ctx()?, args, "hold", "held: kctl changes nothing on it").await
+            maintenance::hold(&ctx()?, args, HoldChange::Hold, "held: kctl changes nothing on it").await
         }
         Command::Node(NodeCommand::Drain(args)) => maintenance::drain(&ctx()?, args).await,
         Command::Node(NodeCommand::Unhold(args)) => {
-            maintenance::hold(&ctx()?, args, "unhold", "released: kctl may change it again").await
+            maintenance::hold(&ctx()?, args, HoldChange::Unhold, "released: kctl may change it again").await
         }
         Command::Node(NodeCommand::Reconcile(args)) => maintenance::reconcile(&ctx()?, args).await,
         Command::Node(NodeCommand::Decommission(args)) => maintenance::decommission(&ctx()?, args).await,

@@ -25,7 +25,7 @@ mod upgrade;
 pub use child::VERB;
 pub use inspect::{Attributes, Fields, Inspection, inspect};
 pub use isolated::main;
-pub use report::{LintReport, judge};
+pub use report::{LintReport, Verdict, judge};
 pub use rockspec::SandboxEvaluator;
 pub use rules::{Policy, level, policy};
 pub use show::{human, sarif};

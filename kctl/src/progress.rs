@@ -13,7 +13,10 @@ use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::evidence::{self, COLUMNS};
 use kctl_shared::fault::Fault;
+use kctl_shared::operation::{NodeResult, Phase, StepKind, StepPhase};
+use kctl_shared::operation_log::title;
 use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView, WaitingOn};
+use kctl_shared::spec::StepWord;
 use tokio::time::Instant;
 
 use self::lines::Lines;
@@ -28,18 +31,14 @@ const BAR: u64 = 18;
 /// How often a wait is checked for having lasted, while the operation does not change.
 const TICK: Duration = Duration::from_millis(500);
 
-pub fn has_ended(view: &OperationView) -> bool {
-    matches!(view.phase.as_str(), "Succeeded" | "Failed" | "Aborted" | "Compensated")
-}
-
 /// The operation is paused after the step that `--step` named.
 pub fn has_stopped(view: &OperationView) -> bool {
-    view.phase == "Paused" && view.waiting_on.iter().any(|w| w.reason == Code::STEP_DONE)
+    view.phase == Phase::Paused && view.waiting_on.iter().any(|w| w.reason == Code::STEP_DONE)
 }
 
 /// The operation has ended, or is paused after the requested step.
 pub fn is_done(view: &OperationView) -> bool {
-    has_ended(view) || has_stopped(view)
+    view.has_ended() || has_stopped(view)
 }
 
 /// Follows the operation until `until` returns true, across changes of the leader.
@@ -161,7 +160,9 @@ impl ProgressMode {
     fn update(&mut self, view: &OperationView, label: &str) {
         match self {
             Self::Bars { all, bars, waiting } => {
-                for (index, step) in view.steps.iter().enumerate().filter(|(_, s)| s.phase != "Pending") {
+                for (index, step) in
+                    view.steps.iter().enumerate().filter(|(_, s)| s.phase != StepPhase::Pending)
+                {
                     let bar = bars.entry(index).or_insert_with(|| {
                         let style = BarStyle::with_template("{prefix:12} {bar:18} {pos}/{len}  {msg}");
                         let bar = ProgressBar::new(BAR)
@@ -201,19 +202,16 @@ impl ProgressMode {
     }
 }
 
-fn title(step: &StepView) -> String {
-    if step.wave > 0 { format!("{} wave {}", step.name, step.wave) } else { step.name.clone() }
-}
-
 fn done(step: &StepView) -> usize {
-    step.nodes.iter().filter(|n| n.status == "verified").count()
+    step.nodes_with(NodeResult::Verified).count()
 }
 
 fn detail(step: &StepView) -> String {
     if !step.summary.is_empty() {
         return step.summary.clone();
     }
-    let busy = step.nodes.iter().filter(|n| !matches!(n.status.as_str(), "verified" | "pending"));
+    let busy =
+        step.nodes.iter().filter(|n| n.status != NodeResult::Verified && n.status != StepWord::Pending);
     let words: Vec<_> = busy.take(4).map(|n| format!("{} {}", n.node, n.status)).collect();
     words.join(", ")
 }
@@ -249,7 +247,7 @@ pub fn verdicts(views: &[OperationView]) -> Outcome {
 
 /// Fails if the operation did, after printing the details to standard error.
 pub fn verdict(view: &OperationView) -> Outcome {
-    if (view.phase == "Succeeded" && !view.partial) || has_stopped(view) {
+    if (view.phase == Phase::Succeeded && !view.partial) || has_stopped(view) {
         return Ok(());
     }
 
@@ -258,7 +256,7 @@ pub fn verdict(view: &OperationView) -> Outcome {
     }
 
     // The last step of a node counts.
-    let nodes = view.steps.iter().filter(|step| step.name != "unstage").flat_map(|step| &step.nodes);
+    let nodes = view.steps.iter().filter(|step| step.name != StepKind::Unstage).flat_map(|step| &step.nodes);
     let mut deferred: BTreeMap<_, _> = nodes.map(|n| (&n.node, n)).collect();
     deferred.retain(|_, n| n.code == Code::AWAITS_START);
     for (node, step) in &deferred {
@@ -269,7 +267,7 @@ pub fn verdict(view: &OperationView) -> Outcome {
     }
 
     for step in &view.steps {
-        for node in step.nodes.iter().filter(|n| n.status == "failed") {
+        for node in step.nodes_with(NodeResult::Failed) {
             eprintln!("✖ {}: {} failed", title(step), node.node);
             eprintln!("    {}", node.message);
             eprintln!("    {}", node.code);
@@ -292,7 +290,7 @@ pub fn verdict(view: &OperationView) -> Outcome {
         eprintln!("    {said}{}", refused.message);
     }
 
-    let restored = view.steps.iter().filter(|s| s.name == "restore");
+    let restored = view.steps_of(StepKind::Restore);
     let restored: usize = restored.map(|s| s.nodes.len() + s.forgotten as usize).sum();
     if view.partial && !view.refused.is_empty() {
         eprintln!("▲ partial: everything was restored except the configuration named above.");
@@ -302,15 +300,15 @@ pub fn verdict(view: &OperationView) -> Outcome {
         eprintln!(
             "▲ partial: the excused nodes catch up when they can; until then they differ from the others."
         );
-    } else if view.phase == "Compensated" {
-        let attached = view.steps.iter().find(|s| s.name == "attach").map(|s| s.summary.as_str());
+    } else if view.phase == Phase::Compensated {
+        let attached = view.steps_of(StepKind::Attach).next().map(|s| s.summary.as_str());
         let nodes =
             if restored == 0 { "no node had dropped the plugin" } else { "all nodes have the plugin again" };
         eprintln!("↺ aborted: {nodes}; {}.", attached.unwrap_or("no configuration was deleted"));
     }
 
-    let unstaged = view.steps.iter().filter(|s| s.name == "unstage").flat_map(|s| &s.nodes);
-    let late: Vec<_> = unstaged.filter(|n| n.status == "excused").map(|n| &n.node).collect();
+    let unstaged = view.steps_of(StepKind::Unstage).flat_map(|s| &s.nodes);
+    let late: Vec<_> = unstaged.filter(|n| n.status == NodeResult::Excused).map(|n| &n.node).collect();
     if !late.is_empty() {
         eprintln!("  staged files may remain on {}; the agent deletes them as soon as it can", names(&late));
     }

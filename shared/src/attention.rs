@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codes::Code;
 use crate::proto::v1::{AttentionView, FoundPluginView, NodeView, StatusView};
+use crate::word_enum;
 
 pub use find::{found, members};
 pub use remedy::group_flag;
@@ -27,6 +28,20 @@ pub struct AttentionItem {
     pub message: String,
     pub details: Vec<String>,
     pub remedy: Remedy,
+}
+
+word_enum! {
+    enum Severity {
+        Error = "error",
+        Warning = "warning",
+    }
+}
+
+impl AttentionView {
+    /// See [`AttentionItem::grave`].
+    pub fn is_grave(&self) -> bool {
+        self.severity == Severity::Error
+    }
 }
 
 /// How to fix a problem.
@@ -73,7 +88,7 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
     // The list is already sorted by severity. Within that, problems of more nodes come first.
     groups.sort_by_key(|(trouble, nodes)| (!trouble.grave, std::cmp::Reverse(nodes.len())));
     let view = |(trouble, nodes): (&AttentionItem, Vec<&str>)| AttentionView {
-        severity: if trouble.grave { "error" } else { "warning" }.into(),
+        severity: if trouble.grave { Severity::Error } else { Severity::Warning }.into(),
         code: trouble.code.to_string(),
         subject: trouble.subject.clone().unwrap_or_default(),
         message: trouble.message.clone(),

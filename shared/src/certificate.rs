@@ -11,6 +11,7 @@ use crate::fault::Fault;
 use crate::name::NodeId;
 use crate::proto::v1::Condition;
 use crate::time::Timestamp;
+use crate::word_enum;
 
 /// The text form is the common name in the certificate: `member/1` or `node/kong-1`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -74,6 +75,14 @@ impl FromStr for Subject {
 
 /// In place of the number of machines that may join with a token: any number of nodes.
 pub const UNLIMITED_USES: u32 = u32::MAX;
+
+word_enum! {
+    /// The role of a token with which machines join.
+    pub enum JoinRole {
+        Node = "node",
+        Member = "member",
+    }
+}
 
 pub const DAY_MS: u64 = 86_400_000;
 

@@ -8,6 +8,7 @@ use crate::codes::Code;
 use crate::digest::Digest;
 use crate::spec::{Failure, Grant, LatePlane};
 use crate::time::Timestamp;
+use crate::word_enum;
 
 /// Work on the configurations that kctl manages in a group, done by one node under the lease: compare them with Kong's,
 /// write the differences if `write` is set, and keep comparing.
@@ -67,6 +68,20 @@ pub struct HealReport {
     pub at: Timestamp,
     /// A sentence about each configuration, without any value.
     pub what: Vec<String>,
+}
+
+word_enum! {
+    /// How a configuration in Kong compares with the one that kctl stored.
+    pub enum ConfigState {
+        /// kctl does not manage it.
+        Foreign = "",
+        InSync = "in sync",
+        Suspended = "suspended",
+        Waiting = "waiting",
+        Drift = "drift",
+        Missing = "missing",
+        Invalid = "invalid",
+    }
 }
 
 /// Whether an error code says that a node's declarative file cannot take a change until a person sees to it.

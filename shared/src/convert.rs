@@ -15,7 +15,7 @@ use crate::proto::agent as pb;
 use crate::spec::{
     Entity, EntityReport, EntityTask, Failure, FoundPlugin, Grant, HoldSpec, KongFacts, KongRole, KongState,
     LatePlane, LostPlane, NodeSpec, NodeStatus, PluginSpec, PluginStatus, PostedConfig, ReleaseRef,
-    SignaturePolicy, StepWord,
+    SignaturePolicy, Stage, StepWord,
 };
 use crate::time::Timestamp;
 
@@ -223,7 +223,7 @@ impl From<&NodeStatus> for pb::NodeStatus {
             spec_hash: s.spec_hash.clone(),
             kong: Some(pb::KongFacts {
                 version: k.version.clone(),
-                state: k.state.as_str().into(),
+                state: k.state.into(),
                 ready: k.ready,
                 has_admin_api: k.has_admin_api,
                 database: k.database.clone(),
@@ -348,11 +348,11 @@ fn plugin_status(plugin: &PluginName, p: &PluginStatus) -> pb::PluginStatus {
     pb::PluginStatus {
         plugin: plugin.to_string(),
         grant: Some(p.grant.into()),
-        stage: p.stage.as_str().into(),
+        stage: p.stage.into(),
         loaded: p.loaded.as_ref().map(Into::into),
         staged: p.staged.iter().map(Into::into).collect(),
         preflighted: p.preflighted.as_ref().map(Into::into),
-        word: p.word.as_str().into(),
+        word: p.word.into(),
         failure: p.failure.as_ref().map(Into::into),
         waiting: p.waiting.as_ref().map(Into::into),
         old_workers: p.old_workers,
@@ -368,11 +368,11 @@ impl TryFrom<pb::NodeStatus> for NodeStatus {
         for p in s.plugins {
             let status = PluginStatus {
                 grant: grant(p.grant),
-                stage: p.stage.parse().map_err(|()| bad("stage", &p.stage))?,
+                stage: Stage::parse(&p.stage).ok_or_else(|| bad("stage", &p.stage))?,
                 loaded: p.loaded.map(release).transpose()?,
                 staged: releases(p.staged)?,
                 preflighted: p.preflighted.map(release).transpose()?,
-                word: StepWord::parse(&p.word),
+                word: StepWord::parse(&p.word).unwrap_or_default(),
                 failure: p.failure.map(failure),
                 waiting: p.waiting.map(failure),
                 old_workers: p.old_workers,
@@ -384,7 +384,7 @@ impl TryFrom<pb::NodeStatus> for NodeStatus {
             spec_hash: s.spec_hash,
             kong: KongFacts {
                 version: k.version,
-                state: KongState::parse(&k.state),
+                state: KongState::parse(&k.state).unwrap_or_default(),
                 ready: k.ready,
                 has_admin_api: k.has_admin_api,
                 database: k.database,

@@ -1,6 +1,7 @@
 //! What clients got during an operation, and what a failed one left behind, as the terminal and the dashboard say it.
 
 use crate::codes::Code;
+use crate::operation::{NodeResult, OperationKind, Phase, StepKind};
 use crate::proto::v1::{OperationView, TrafficView};
 
 /// The titles of [`Side::figures`].
@@ -61,12 +62,14 @@ pub fn duration(ms: u64) -> String {
 
 /// The first line about an install or upgrade that has rolled back: what runs now, and what clients got meanwhile.
 pub fn rolled_back(operation: &OperationView) -> Option<String> {
-    if operation.kind == "remove" || !matches!(operation.phase.as_str(), "Failed" | "Aborted") {
+    if operation.kind == OperationKind::Remove
+        || !matches!(Phase::parse(&operation.phase), Some(Phase::Failed | Phase::Aborted))
+    {
         return None;
     }
-    let restores = || operation.steps.iter().filter(|step| step.name == "restore");
+    let restores = || operation.steps_of(StepKind::Restore);
     let is_restored = operation.error.as_ref().is_none_or(|error| error.code != Code::RESTORED)
-        && restores().flat_map(|step| &step.nodes).all(|node| node.status == "verified");
+        && restores().flat_map(|step| &step.nodes).all(|node| node.status == NodeResult::Verified);
 
     let plugin = operation.plugins.join(" ");
     let runs = match operation.previous_version.as_str() {

@@ -6,11 +6,12 @@
 //! - [`proto`], [`codec`]: the generated messages. The `kctl.v1` views double as the JSON that users see.
 //! - [`convert`], [`saved_entities`]: the agent protocol, from domain to protobuf and back.
 //! - [`fault`], [`codes`]: errors, and the catalogue of their stable codes.
-//! - [`attention`], [`node_state`], [`reach`], [`word`]: problems of a cluster with their fixes, and how a state is shown.
+//! - [`operation`], [`node_state`], [`member_state`]: the states that views name.
+//! - [`attention`], [`reach`], [`word`]: problems of a cluster with their fixes, and how a state is shown.
 //! - [`preview`], [`operation_log`], [`evidence`]: what a removal would do, what an operation did and what clients got, for the
 //!   terminal and the dashboard.
 //! - [`plural`]: nouns and verbs that agree with a number.
-//! - [`open_enum`]: enums that keep the unknown words of newer peers.
+//! - [`open_enum`]: enums that keep the unknown words of newer peers. [`word_enum!`] defines those that need not.
 //! - [`audit`]: records of changes, chained by hashes.
 //! - [`certificate`]: whom a certificate identifies, and until when.
 //! - [`level`]: what each build of kctl understands.
@@ -28,6 +29,7 @@ pub mod digest;
 pub mod evidence;
 pub mod fault;
 pub mod level;
+pub mod member_state;
 pub mod method;
 pub mod mutant;
 pub mod name;
@@ -35,6 +37,7 @@ pub mod nginx;
 pub mod node_state;
 pub mod nonce;
 pub mod open_enum;
+pub mod operation;
 pub mod operation_id;
 pub mod operation_log;
 pub mod plural;
@@ -51,3 +54,4 @@ pub mod timeline;
 pub mod traffic;
 pub mod version;
 pub mod word;
+mod word_enum;

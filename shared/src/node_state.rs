@@ -1,6 +1,7 @@
-//! The one word that sums up a node in views.
+//! The one word that sums up a node in views, and the requests that change it.
 
 use crate::open_enum::open_enum;
+use crate::word_enum;
 
 open_enum! {
     /// A hold or a decommission shows only while the node's agent is live.
@@ -21,5 +22,14 @@ open_enum! {
         Refused = "Refused",
         /// Its agent's state was restored from an older copy.
         Quarantined = "Quarantined",
+    }
+}
+
+word_enum! {
+    /// A group cannot be drained.
+    pub enum HoldChange {
+        Hold = "hold",
+        Drain = "drain",
+        Unhold = "unhold",
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::node_state::NodeState;
 use crate::proto::v1::{NodePluginView, NodeView, PluginView};
+use crate::spec::{KongState, Stage, StepWord};
 
 /// Whether a node serves requests with the plugins that it last proved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,10 +15,10 @@ enum Serving {
 
 impl Serving {
     fn of(node: &NodeView) -> Self {
-        match node.kong_state.as_str() {
+        match KongState::parse(&node.kong_state) {
             _ if node.last_seen.is_some() || node.state == NodeState::Unknown => Self::Unknown,
-            "running" => Self::Yes,
-            "down" | "stopped" => Self::Down,
+            Some(KongState::Running) => Self::Yes,
+            Some(KongState::Down | KongState::Stopped) => Self::Down,
             _ => Self::Unknown,
         }
     }
@@ -25,10 +26,10 @@ impl Serving {
 
 /// The state of a plugin on a node. No plugin is healthy in a Kong that does not run.
 pub fn state_on<'a>(node: &NodeView, plugin: &'a NodePluginView) -> &'a str {
-    match (plugin.state.as_str(), Serving::of(node)) {
-        ("healthy", Serving::Down) => "down",
-        ("healthy", Serving::Unknown) => "unknown",
-        (state, _) => state,
+    match Serving::of(node) {
+        Serving::Down if plugin.state == StepWord::Healthy => "down",
+        Serving::Unknown if plugin.state == StepWord::Healthy => "unknown",
+        _ => &plugin.state,
     }
 }
 
@@ -58,7 +59,7 @@ impl<'a> Reach<'a> {
         let is_meant =
             |digest: &String| *digest == plugin.digest || plugin.upgrade.iter().any(|r| r.digest == *digest);
         let is_counted =
-            |p: &NodePluginView| p.name == plugin.name && p.stage == "Enabled" && is_meant(&p.digest);
+            |p: &NodePluginView| p.name == plugin.name && p.stage == Stage::Enabled && is_meant(&p.digest);
         for node in doubtful.iter().filter(|node| node.group == plugin.group && is_target(&node.id)) {
             reach.running = reach.running.saturating_sub(node.plugins.iter().any(is_counted).into());
             match Serving::of(node) {

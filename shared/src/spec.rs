@@ -25,6 +25,7 @@ use crate::nginx::NginxSetting;
 use crate::operation_id::OperationId;
 use crate::probe::Probe;
 use crate::traffic::TrafficReport;
+use crate::word_enum;
 pub use kong_role::KongRole;
 pub use shipped::{KongRocks, Shipped};
 pub use step_word::StepWord;
@@ -98,32 +99,17 @@ impl ReleaseRef {
     }
 }
 
-/// How far a plugin is on a node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Stage {
-    /// Neither files of ours nor an entry in `plugins`.
-    #[default]
-    Absent,
-    /// Files in place, not listed or not proven loaded.
-    Installed,
-    /// Listed in `plugins` and proven loaded by the running workers.
-    Enabled,
-}
-
-impl Stage {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Absent => "Absent",
-            Self::Installed => "Installed",
-            Self::Enabled => "Enabled",
-        }
-    }
-}
-
-impl std::str::FromStr for Stage {
-    type Err = ();
-    fn from_str(s: &str) -> Result<Self, ()> {
-        [Self::Absent, Self::Installed, Self::Enabled].into_iter().find(|v| v.as_str() == s).ok_or(())
+word_enum! {
+    /// How far a plugin is on a node.
+    #[derive(Default, PartialOrd, Ord, Serialize, Deserialize)]
+    pub enum Stage {
+        /// Neither files of ours nor an entry in `plugins`.
+        #[default]
+        Absent = "Absent",
+        /// Files in place, not listed or not proven loaded.
+        Installed = "Installed",
+        /// Listed in `plugins` and proven loaded by the running workers.
+        Enabled = "Enabled",
     }
 }
 
@@ -312,29 +298,16 @@ pub struct FoundPlugin {
     pub external: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum KongState {
-    Running,
-    /// No master process lives.
-    Down,
-    /// The master lives but does not run (SIGSTOP, traced).
-    Stopped,
-    #[default]
-    Unknown,
-}
-
-impl KongState {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Running => "running",
-            Self::Down => "down",
-            Self::Stopped => "stopped",
-            Self::Unknown => "unknown",
-        }
-    }
-
-    pub fn parse(s: &str) -> Self {
-        [Self::Running, Self::Down, Self::Stopped].into_iter().find(|v| v.as_str() == s).unwrap_or_default()
+word_enum! {
+    #[derive(Default, Serialize, Deserialize)]
+    pub enum KongState {
+        Running = "running",
+        /// No master process lives.
+        Down = "down",
+        /// The master lives but does not run (SIGSTOP, traced).
+        Stopped = "stopped",
+        #[default]
+        Unknown = "unknown",
     }
 }
 

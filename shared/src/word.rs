@@ -1,31 +1,20 @@
 //! Shows states as symbol and word, the same in the terminal and in the dashboard. Colour adds no information.
 
 use crate::node_state::NodeState;
+use crate::word_enum;
 
-/// How good or bad a state is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tone {
-    Good,
-    /// Work is in progress.
-    Busy,
-    /// At rest, but not enabled yet.
-    Calm,
-    /// Absent, not started or unknown.
-    Idle,
-    Warn,
-    Bad,
-}
-
-impl Tone {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Good => "good",
-            Self::Busy => "busy",
-            Self::Calm => "calm",
-            Self::Idle => "idle",
-            Self::Warn => "warn",
-            Self::Bad => "bad",
-        }
+word_enum! {
+    /// How good or bad a state is.
+    pub enum Tone {
+        Good = "good",
+        /// Work is in progress.
+        Busy = "busy",
+        /// At rest, but not enabled yet.
+        Calm = "calm",
+        /// Absent, not started or unknown.
+        Idle = "idle",
+        Warn = "warn",
+        Bad = "bad",
     }
 }
 

@@ -20,6 +20,7 @@ use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::level::Level;
 use kctl_shared::name::{NodeId, PluginName};
 use kctl_shared::node_state::NodeState;
+use kctl_shared::operation::NodeResult;
 use kctl_shared::proto::v1;
 use kctl_shared::spec::{Failure, FoundPlugin, PluginStatus, Stage, StepWord};
 use kctl_shared::time::Timestamp;
@@ -120,9 +121,7 @@ impl ViewSources<'_> {
             version: release.map(|r| r.version.clone()).unwrap_or_default(),
             digest: digest.map(|d| d.to_string()).unwrap_or_default(),
             group: group.to_string(),
-            stage: if total > 0 && loaded == total { Stage::Enabled } else { Stage::Installed }
-                .as_str()
-                .into(),
+            stage: if total > 0 && loaded == total { Stage::Enabled } else { Stage::Installed }.into(),
             nodes_enabled: enabled,
             nodes_total: total,
             upgrade,
@@ -184,7 +183,7 @@ impl ViewSources<'_> {
         }
 
         view.kong_version = report.kong_version().into();
-        view.kong_state = status.kong.state.as_str().into();
+        view.kong_state = status.kong.state.into();
         view.ready = status.kong.ready;
         view.has_admin_api = status.kong.has_admin_api;
         view.observed_generation = status.observed_generation;
@@ -254,10 +253,10 @@ impl ViewSources<'_> {
         let (old_traffic, new_traffic) = self.traffic(operation).unzip();
         v1::OperationView {
             id: operation.id.to_string(),
-            kind: operation.kind.as_str().into(),
+            kind: operation.kind.into(),
             plugins: vec![operation.plugin.to_string()],
             group: operation.group.to_string(),
-            phase: operation.phase.as_str().into(),
+            phase: operation.phase.into(),
             created_at: Some(operation.created_at.to_proto()),
             finished_at: operation.finished_at.map(Timestamp::to_proto),
             error: operation.error.as_ref().map(error),
@@ -292,9 +291,9 @@ impl ViewSources<'_> {
         nodes: impl Iterator<Item = (&'n NodeId, &'n Arc<NodeStep>)>,
     ) -> v1::StepView {
         v1::StepView {
-            name: step.kind.as_str().into(),
+            name: step.kind.into(),
             wave: step.wave,
-            phase: step.phase.as_str().into(),
+            phase: step.phase.into(),
             started_at: step.started_at.map(Timestamp::to_proto),
             finished_at: step.finished_at.map(Timestamp::to_proto),
             nodes: nodes.map(|(id, n)| self.node_step(operation, step, id, n)).collect(),
@@ -318,23 +317,23 @@ impl ViewSources<'_> {
         };
 
         view.status = match (&node.verdict, node.grant) {
-            (Some(Verdict::Verified), _) => "verified".into(),
+            (Some(Verdict::Verified), _) => NodeResult::Verified.into(),
             (Some(Verdict::Failed(f)), _) => {
                 view.code = f.code.to_string();
                 view.message = f.message.clone();
-                StepWord::Failed.as_str().into()
+                NodeResult::Failed.into()
             }
             (Some(Verdict::Excused), _) => {
                 if step.kind.reloads() && !operation.interventions.excused.contains_key(id) {
                     (view.code, view.message) = interventions::deferred(operation, step.kind);
                 }
-                StepWord::Excused.as_str().into()
+                NodeResult::Excused.into()
             }
             (None, Some(grant)) if step.phase == StepPhase::Running => {
                 match self.fleet.liveness(id, self.now) {
                     Liveness::Live => {}
                     _ => {
-                        view.status = StepWord::Unreachable.as_str().into();
+                        view.status = StepWord::Unreachable.into();
                         return view;
                     }
                 }
@@ -343,9 +342,9 @@ impl ViewSources<'_> {
                     view.code = f.code.to_string();
                     view.message = f.message.clone();
                 }
-                word(step.kind, answer).as_str().into()
+                word(step.kind, answer).into()
             }
-            _ => StepWord::Pending.as_str().into(),
+            _ => StepWord::Pending.into(),
         };
         view
     }
@@ -388,8 +387,8 @@ fn node_plugin(name: &PluginName, status: &PluginStatus, liveness: Liveness) -> 
         name: name.to_string(),
         version: release.map(|r| r.version.clone()).unwrap_or_default(),
         digest: release.map(|r| r.digest.to_string()).unwrap_or_default(),
-        stage: status.stage.as_str().into(),
-        state: state.as_str().into(),
+        stage: status.stage.into(),
+        state: state.into(),
         code: trouble.map(|t| t.code.to_string()).unwrap_or_default(),
         message: trouble.map(|t| t.message.clone()).unwrap_or_default(),
         method: release.map(|r| r.method.name().to_owned()).unwrap_or_default(),

@@ -59,7 +59,12 @@ pub(super) fn policy(
         return Err(invalid(message, "see kctl plugin install --help"));
     }
 
-    let preflight = Preflight::parse(&policy.preflight).ok_or_else(|| {
+    let preflight = if policy.preflight.is_empty() {
+        Some(Preflight::default())
+    } else {
+        Preflight::parse(&policy.preflight)
+    };
+    let preflight = preflight.ok_or_else(|| {
         let message = format!("{:?} is no way to try a plugin", policy.preflight);
         invalid(message, "--preflight canary, boot or parse")
     })?;
@@ -98,30 +103,33 @@ fn probes(kind: OperationKind, asked: &[v1::Probe]) -> Result<Vec<Probe>, Fault>
 }
 
 fn on_failure(kind: OperationKind, text: &str) -> Result<OnFailure, Fault> {
+    let removes = kind == OperationKind::Remove;
+    if text.is_empty() {
+        return Ok(if removes { OnFailure::Pause } else { OnFailure::Rollback });
+    }
     let wanted = OnFailure::parse(text).ok_or_else(|| {
         invalid(
             format!("{text:?} is nothing to do about failures"),
             "--on-failure rollback, pause or continue",
         )
     })?;
-    match (kind, text) {
-        (OperationKind::Remove, "" | "pause") => Ok(OnFailure::Pause),
-        (OperationKind::Remove, _) => Err(invalid(
+    if removes && wanted != OnFailure::Pause {
+        return Err(invalid(
             format!("a removal cannot {text} when a node fails: it goes on trying, or pauses"),
             "leave --on-failure out",
-        )),
-        _ => Ok(wanted),
+        ));
     }
+    Ok(wanted)
 }
 
 /// The step of a removal to stop after; its last one is the whole removal.
 pub(super) fn stop_after(step: &str) -> Result<Option<StepKind>, Fault> {
-    match step {
-        "" | "purge" => Ok(None),
-        "detach" => Ok(Some(StepKind::Detach)),
-        "disable" => Ok(Some(StepKind::Disable)),
-        other => Err(invalid(
-            format!("{other:?} is no step of a removal"),
+    match StepKind::parse(step) {
+        None if step.is_empty() => Ok(None),
+        Some(StepKind::Purge) => Ok(None),
+        stop @ Some(StepKind::Detach | StepKind::Disable) => Ok(stop),
+        _ => Err(invalid(
+            format!("{step:?} is no step of a removal"),
             "--step detach, disable or purge; without it all three",
         )),
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kctl_net::tls::{Authority, LIFETIME, Token, fingerprint};
-use kctl_shared::certificate::{Holder, Subject, UNLIMITED_USES};
+use kctl_shared::certificate::{Holder, JoinRole, Subject, UNLIMITED_USES};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -94,7 +94,7 @@ fn name_of(text: &str) -> Result<String, Fault> {
 
 fn purpose(r: &v1::CreateTokenRequest) -> Result<TokenPurpose, Fault> {
     let uses = r.uses.max(1);
-    if uses > MAX_USES && (r.role.as_str(), uses) != ("node", UNLIMITED_USES) {
+    if uses > MAX_USES && !(r.role == JoinRole::Node && uses == UNLIMITED_USES) {
         return Err(Fault::new(
             Code::TOKEN_USES_INVALID,
             format!("at most {MAX_USES} machines can join with one token"),
@@ -102,10 +102,12 @@ fn purpose(r: &v1::CreateTokenRequest) -> Result<TokenPurpose, Fault> {
         .hint("choose a lower --uses; for nodes also: --uses unlimited"));
     }
     let group = if r.group.is_empty() { None } else { Some(request::group(&r.group)?) };
-    Ok(match r.role.as_str() {
-        "node" => TokenPurpose::Nodes { group: group.map_or_else(|| request::group(""), Ok)?, uses },
-        "member" => TokenPurpose::Members { uses },
-        role => TokenPurpose::Requests { role: role.parse()?, group, once: false },
+    Ok(match JoinRole::parse(&r.role) {
+        Some(JoinRole::Node) => {
+            TokenPurpose::Nodes { group: group.map_or_else(|| request::group(""), Ok)?, uses }
+        }
+        Some(JoinRole::Member) => TokenPurpose::Members { uses },
+        None => TokenPurpose::Requests { role: r.role.parse()?, group, once: false },
     })
 }
 
@@ -113,8 +115,8 @@ fn view(id: &str, token: &Record, now: Timestamp) -> v1::TokenView {
     let used = token.used();
     let (role, group, uses) = match &token.purpose {
         TokenPurpose::Requests { role, group, .. } => (role.as_str(), group.as_ref(), 0),
-        TokenPurpose::Nodes { group, uses } => ("node", Some(group), *uses),
-        TokenPurpose::Members { uses } => ("member", None, *uses),
+        TokenPurpose::Nodes { group, uses } => (JoinRole::Node.as_str(), Some(group), *uses),
+        TokenPurpose::Members { uses } => (JoinRole::Member.as_str(), None, *uses),
     };
     let state = match token {
         token if token.revoked => "revoked",
@@ -162,13 +164,15 @@ impl AuthService for Api {
     async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> Result<Response<v1::CallerView>, Status> {
         let Caller { name, right } = caller()?;
         let view = match right {
-            Privilege::All | Privilege::Open => {
-                v1::CallerView { name: "anonymous".into(), role: "admin".into(), ..v1::CallerView::default() }
-            }
+            Privilege::All | Privilege::Open => v1::CallerView {
+                name: "anonymous".into(),
+                role: Role::Admin.into(),
+                ..v1::CallerView::default()
+            },
             Privilege::Machine(_) => v1::CallerView { name, ..v1::CallerView::default() },
             Privilege::Person { role, group, token: (id, _) } => v1::CallerView {
                 name,
-                role: role.as_str().into(),
+                role: role.into(),
                 group: group.map(|g| g.to_string()).unwrap_or_default(),
                 expires_at: self
                     .publisher

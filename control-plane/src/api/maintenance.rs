@@ -3,6 +3,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::agent as pb;
 use kctl_shared::proto::v1::{self, group_service_server::GroupService};
 use kctl_shared::signature;
@@ -84,11 +85,11 @@ impl Api {
     }
 
     pub(super) async fn hold_nodes(&self, r: v1::HoldNodesRequest) -> Result<v1::NodesResponse, Fault> {
-        let change = match r.what.as_str() {
-            "hold" => NodeChange::Hold { drain: false },
-            "drain" => NodeChange::Hold { drain: true },
-            "unhold" => NodeChange::Unhold,
-            other => return Err(unknown_hold(other)),
+        let change = match HoldChange::parse(&r.what) {
+            Some(HoldChange::Hold) => NodeChange::Hold { drain: false },
+            Some(HoldChange::Drain) => NodeChange::Hold { drain: true },
+            Some(HoldChange::Unhold) => NodeChange::Unhold,
+            None => return Err(unknown_hold(&r.what)),
         };
         let nodes = self.known(&r.nodes)?;
         self.change_nodes(nodes, change, &r.reason, r.dry_run).await
@@ -124,11 +125,11 @@ impl Api {
 
     /// The changes that a request contains.
     fn group_changes(r: &v1::SetGroupRequest) -> Result<Vec<GroupChange>, Fault> {
-        let mut changes = match r.hold.as_str() {
-            "" => Vec::new(),
-            "hold" => vec![GroupChange::Hold],
-            "unhold" => vec![GroupChange::Unhold],
-            other => return Err(unknown_hold(other)),
+        let mut changes = match HoldChange::parse(&r.hold) {
+            None if r.hold.is_empty() => Vec::new(),
+            Some(HoldChange::Hold) => vec![GroupChange::Hold],
+            Some(HoldChange::Unhold) => vec![GroupChange::Unhold],
+            _ => return Err(unknown_hold(&r.hold)),
         };
 
         if r.no_windows && !r.windows.is_empty() {

@@ -42,7 +42,7 @@ use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
 use kctl_shared::fault::Fault;
 
-use self::action::{Action, GroupAction, NodeAction, OperationAction, PluginAction};
+use self::action::{Action, HoldAction, OperationAction, PluginAction};
 use self::code::CodeLink;
 use self::fix::Fix;
 pub(super) use self::visit::Visit;
@@ -74,7 +74,7 @@ pub(super) fn routes() -> Router<Arc<HandlerState>> {
         .route("/problems", get(show::<attention::Problems>))
         .route("/nodes", get(show::<nodes::Nodes>))
         .route("/nodes/{id}", get(show::<node::Node>))
-        .route("/nodes/{id}/{verb}", button::<NodeAction>())
+        .route("/nodes/{id}/{verb}", button::<HoldAction>())
         .route("/plugins", get(show::<catalogue::Plugins>))
         .route("/plugins/{name}", get(show::<plugin::Plugin>))
         .route("/plugins/{name}/diff", get(diff::show))
@@ -83,7 +83,7 @@ pub(super) fn routes() -> Router<Arc<HandlerState>> {
         .route("/operations/{id}", get(show::<timeline::Operation>))
         .route("/operations/{id}/{verb}", button::<OperationAction>())
         .route("/groups", get(show::<groups::Groups>))
-        .route("/groups/{name}/{verb}", button::<GroupAction>())
+        .route("/groups/{name}/{verb}", button::<HoldAction>())
         .route("/audit", get(show::<audit::Audit>))
         .route("/codes/{name}", get(code::show))
         .route("/members", get(show::<quorum::Members>))

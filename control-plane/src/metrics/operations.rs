@@ -9,7 +9,6 @@ use prometheus_client::registry::Registry;
 use crate::milestones::{Milestone, rollback_began};
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
 
-const KINDS: [OperationKind; 3] = [OperationKind::Install, OperationKind::Upgrade, OperationKind::Remove];
 const OUTCOMES: [Phase; 4] = [Phase::Succeeded, Phase::Failed, Phase::Aborted, Phase::Compensated];
 const RELOADING_STEPS: [StepKind; 3] = [StepKind::Enable, StepKind::Disable, StepKind::Restore];
 /// Upper bounds in seconds. An operation may bake for hours, or wait for a person overnight.
@@ -39,7 +38,7 @@ impl Default for OperationCounters {
             node_steps: Family::new_with_constructor(|| Histogram::new(NODE_BUCKETS)),
         };
 
-        for kind in KINDS.map(|kind| ("kind", kind.as_str())) {
+        for kind in OperationKind::ALL.iter().map(|kind| ("kind", kind.as_str())) {
             for outcome in OUTCOMES.map(|phase| ("outcome", phase.as_str())) {
                 counters.ended.get_or_create_owned(&[kind, outcome]);
                 counters.durations.get_or_create_owned(&[kind, outcome]);

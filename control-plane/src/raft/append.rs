@@ -15,10 +15,9 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
+use super::network::MessageKind;
 use super::service::{RaftRpc, open_entries, seal};
 use super::types::{TypeConfig, decode, encode};
-
-pub(super) const KIND: &str = "append";
 
 /// The result of one request.
 pub(super) type AppendResult = StreamAppendResult<TypeConfig>;
@@ -79,7 +78,7 @@ pub(super) fn answers(rpc: RaftRpc, incoming: Streaming<pb::Envelope>) -> Respon
 
     let answers = raft.stream_append(requests).map(|appended| {
         let appended = appended.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
-        seal(KIND, &appended).map(Response::into_inner)
+        seal(MessageKind::Append, &appended).map(Response::into_inner)
     });
 
     let last = stream::once(async move { refused.lock().unwrap_or_else(PoisonError::into_inner).take() });

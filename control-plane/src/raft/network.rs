@@ -10,6 +10,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::raft as pb;
 use kctl_shared::proto::raft::raft_service_client::RaftServiceClient;
+use kctl_shared::word_enum;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, stream_append_sequential};
@@ -38,12 +39,26 @@ pub(crate) const PEER_TIMEOUTS: Timeouts =
 
 /// Pause before the next attempt to open a stream to a peer.
 const REST: Duration = Duration::from_millis(100);
-/// The kind of message with which members exchange their rosters.
-pub(super) const ROSTER: &str = "roster";
-/// The kind of message that asks the leader how far a member must apply the log to have all acknowledged writes.
-pub(super) const READ_INDEX: &str = "read-index";
-/// Time limit for these two.
+/// Time limit for an exchange of rosters, and for a read index.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+
+word_enum! {
+    /// What an envelope contains.
+    pub(super) enum MessageKind {
+        Append = "append",
+        Vote = "vote",
+        PreVote = "pre-vote",
+        Transfer = "transfer",
+        /// A snapshot is sent as a head and its pieces. This is the answer.
+        Snapshot = "snapshot",
+        Head = "head",
+        Piece = "piece",
+        /// Members exchange their rosters.
+        Roster = "roster",
+        /// Asks the leader how far a member must apply the log to have all acknowledged writes.
+        ReadIndex = "read-index",
+    }
+}
 
 #[derive(Clone)]
 pub(super) struct Network {
@@ -89,7 +104,7 @@ impl Peer {
         self.client.clone().map_err(unreachable)
     }
 
-    fn envelope(&self, kind: &str, payload: Vec<u8>) -> pb::Envelope {
+    fn envelope(&self, kind: MessageKind, payload: Vec<u8>) -> pb::Envelope {
         pb::Envelope {
             kind: kind.into(),
             version: FORMAT.into(),
@@ -102,18 +117,18 @@ impl Peer {
 
     /// Sends a roster and returns the peer's. `None`: the peer runs an older build, which has none.
     pub(super) async fn exchange_rosters(&self, stores: &StoreIds) -> Result<Option<StoreIds>, Fault> {
-        self.ask(ROSTER, stores).await
+        self.ask(MessageKind::Roster, stores).await
     }
 
     /// An older leader cannot tell. Its followers answer from what they have, as its own build does.
     pub(super) async fn read_index(&self) -> ReadIndex {
-        Ok(self.ask(READ_INDEX, &()).await?.unwrap_or(0))
+        Ok(self.ask(MessageKind::ReadIndex, &()).await?.unwrap_or(0))
     }
 
     /// `None`: the peer runs an older build, which does not know this kind of message.
     async fn ask<A: DeserializeOwned>(
         &self,
-        kind: &str,
+        kind: MessageKind,
         question: &impl Serialize,
     ) -> Result<Option<A>, Fault> {
         let unreadable = |e: std::io::Error| Fault::new(Code::BAD_MESSAGE, format!("{kind}: {e}"));
@@ -123,7 +138,8 @@ impl Peer {
             Ok(Ok(answer)) => decode(&answer.into_inner().payload).map(Some).map_err(unreadable),
             // An older member answers `Unimplemented` and quotes the kind of message. Other gRPC servers do not quote it.
             Ok(Err(status))
-                if status.code() == tonic::Code::Unimplemented && status.message().contains(kind) =>
+                if status.code() == tonic::Code::Unimplemented
+                    && status.message().contains(kind.as_str()) =>
             {
                 Ok(None)
             }
@@ -134,7 +150,7 @@ impl Peer {
 
     async fn call<Q: Serialize, A: DeserializeOwned>(
         &mut self,
-        kind: &str,
+        kind: MessageKind,
         request: &Q,
         ttl: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
@@ -157,7 +173,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call("append", &rpc, option.hard_ttl()).await
+        self.call(MessageKind::Append, &rpc, option.hard_ttl()).await
     }
 
     fn stream_append<'s, S>(
@@ -172,7 +188,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             if self.calls_only {
                 return stream_append_sequential(self, input, option).await;
             }
-            let (client, blank) = (self.client()?, self.envelope(append::KIND, Vec::new()));
+            let (client, blank) = (self.client()?, self.envelope(MessageKind::Append, Vec::new()));
             match append::stream(client, blank, input, option.hard_ttl()).await {
                 Err(status) if status.code() == tonic::Code::Unimplemented => {
                     self.calls_only = true;
@@ -194,7 +210,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call("vote", &rpc, option.hard_ttl()).await
+        self.call(MessageKind::Vote, &rpc, option.hard_ttl()).await
     }
 
     async fn pre_vote(
@@ -202,7 +218,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call("pre-vote", &rpc, option.hard_ttl()).await
+        self.call(MessageKind::PreVote, &rpc, option.hard_ttl()).await
     }
 
     async fn transfer_leader(
@@ -210,7 +226,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call("transfer", &rpc, option.hard_ttl()).await
+        self.call(MessageKind::Transfer, &rpc, option.hard_ttl()).await
     }
 
     async fn full_snapshot(
@@ -224,8 +240,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let lost = |e: String| StreamingError::from(Unreachable::new(&AnyError::error(e)));
         let mut client = self.client.clone().map_err(|fault| lost(fault.to_string()))?;
         let head = encode(&(vote, snapshot.meta)).map_err(network)?;
-        let mut pieces = vec![self.envelope("head", head)];
-        pieces.extend(snapshot.snapshot.chunks(PIECE).map(|c| self.envelope("piece", c.to_vec())));
+        let mut pieces = vec![self.envelope(MessageKind::Head, head)];
+        pieces.extend(snapshot.snapshot.chunks(PIECE).map(|c| self.envelope(MessageKind::Piece, c.to_vec())));
         let sent = tokio::time::timeout(option.hard_ttl(), client.snapshot(tokio_stream::iter(pieces)));
         // Dropping the call cancels the stream at the peer, which discards an incomplete snapshot.
         tokio::select! {

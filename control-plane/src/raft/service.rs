@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::append::{self, ResponseStream};
 use super::machine::{EpochReader, StateMachine};
-use super::network::{READ_INDEX, ROSTER};
+use super::network::MessageKind;
 use super::read::ReadBarrier;
 use super::roster::Roster;
 use super::types::{FORMAT, Snapshot, SnapshotMeta, TypeConfig, Vote, check_level, decode, encode};
@@ -69,7 +69,7 @@ impl RaftRpc {
         self.same_cluster(envelope)?;
         self.same_store(envelope)?;
         self.roster.learn(open(envelope)?)?;
-        seal(ROSTER, &self.roster.known())
+        seal(MessageKind::Roster, &self.roster.known())
     }
 
     /// Rejects messages from another cluster. A cluster that was restored from a backup may have the same addresses as
@@ -103,7 +103,7 @@ pub(super) fn open_entries(envelope: &pb::Envelope) -> Result<AppendEntriesReque
     Ok(request)
 }
 
-pub(super) fn seal<T: Serialize>(kind: &str, answer: &T) -> Result<Response<pb::Envelope>, Status> {
+pub(super) fn seal<T: Serialize>(kind: MessageKind, answer: &T) -> Result<Response<pb::Envelope>, Status> {
     let payload = encode(answer).map_err(|e| Status::internal(e.to_string()))?;
     Ok(Response::new(pb::Envelope {
         kind: kind.into(),
@@ -121,20 +121,24 @@ fn failed(error: impl std::fmt::Display) -> Status {
 impl RaftService for RaftRpc {
     async fn call(&self, r: Request<pb::Envelope>) -> Result<Response<pb::Envelope>, Status> {
         let r = r.into_inner();
-        if r.kind == ROSTER {
+        if r.kind == MessageKind::Roster {
             return self.exchange_rosters(&r);
         }
 
         self.admit(&r).await?;
-        match r.kind.as_str() {
-            "append" => seal(&r.kind, &self.raft.append_entries(open_entries(&r)?).await.map_err(failed)?),
-            "vote" => seal(&r.kind, &self.raft.vote(open(&r)?).await.map_err(failed)?),
-            "pre-vote" => seal(&r.kind, &self.raft.pre_vote(open(&r)?).await.map_err(failed)?),
-            "transfer" => seal(&r.kind, &self.raft.handle_transfer_leader(open(&r)?).await.map_err(failed)?),
-            READ_INDEX => seal(&r.kind, &self.reads.pass().await?),
-            other => {
-                Err(Status::unimplemented(format!("this member does not know messages of kind {other}")))
+        match MessageKind::parse(&r.kind) {
+            Some(kind @ MessageKind::Append) => {
+                seal(kind, &self.raft.append_entries(open_entries(&r)?).await.map_err(failed)?)
             }
+            Some(kind @ MessageKind::Vote) => seal(kind, &self.raft.vote(open(&r)?).await.map_err(failed)?),
+            Some(kind @ MessageKind::PreVote) => {
+                seal(kind, &self.raft.pre_vote(open(&r)?).await.map_err(failed)?)
+            }
+            Some(kind @ MessageKind::Transfer) => {
+                seal(kind, &self.raft.handle_transfer_leader(open(&r)?).await.map_err(failed)?)
+            }
+            Some(kind @ MessageKind::ReadIndex) => seal(kind, &self.reads.pass().await?),
+            _ => Err(Status::unimplemented(format!("this member does not know messages of kind {}", r.kind))),
         }
     }
 
@@ -159,6 +163,6 @@ impl RaftService for RaftRpc {
         }
         ClusterState::check_level(&body)?;
         let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: body }).await;
-        seal("snapshot", &installed.map_err(failed)?)
+        seal(MessageKind::Snapshot, &installed.map_err(failed)?)
     }
 }

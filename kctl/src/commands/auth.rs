@@ -4,6 +4,7 @@ use std::io::{IsTerminal as _, Read as _};
 use std::path::PathBuf;
 
 use kctl_net::tls::Authority;
+use kctl_shared::certificate::JoinRole;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
@@ -184,8 +185,8 @@ fn table(tokens: &[TokenView]) -> Table {
     std::iter::once(head).chain(tokens.iter().map(row)).collect()
 }
 
-/// Prints the command that lets machines join. `role`: "node" or "member".
-pub async fn join_token(ctx: &CommandContext, role: &str, args: JoinTokenArgs) -> Outcome {
+/// Prints the command that lets machines join.
+pub async fn join_token(ctx: &CommandContext, role: JoinRole, args: JoinTokenArgs) -> Outcome {
     let request = CreateTokenRequest {
         role: role.into(),
         group: args.group.clone(),

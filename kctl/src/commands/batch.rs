@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kctl_shared::operation::Phase;
 use kctl_shared::preview;
 use kctl_shared::proto::v1::{BatchAccepted, OperationAccepted, OperationView};
 use serde_json::json;
@@ -54,7 +55,7 @@ pub async fn finish(
     let satisfied = plugins.iter().zip(&views).filter(|(_, view)| view.is_none());
     let name: Vec<String> = plugins.iter().map(|p| format!("plugin/{p}")).collect();
     ctx.printer.one(&json!({"batch": accepted.batch, "operations": ended}), &name.join("\n"), || {
-        let well = |v: &&OperationView| v.phase == "Succeeded" || progress::has_stopped(v);
+        let well = |v: &&OperationView| v.phase == Phase::Succeeded || progress::has_stopped(v);
         let lines = ended.iter().filter(well).map(|v| {
             if progress::has_stopped(v) {
                 super::change::stopped(v)

@@ -8,6 +8,7 @@ use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
+use kctl_shared::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{OperationAccepted, OperationView, Probe, RolloutPolicy, Target};
 
@@ -115,7 +116,7 @@ pub async fn finish(
     if progress::has_stopped(&view) {
         return ctx.printer.one(&view, name, || stopped(&view));
     }
-    if view.phase != "Succeeded" && ctx.printer.is_table() {
+    if view.phase != Phase::Succeeded && ctx.printer.is_table() {
         return progress::verdict(&view);
     }
     warn_of_next_start(ctx, std::slice::from_ref(&view)).await;
@@ -134,9 +135,9 @@ pub async fn warn_of_next_start(ctx: &CommandContext, ended: &[OperationView]) {
         Code::NODE_ALREADY_BROKEN,
         Code::MIGRATIONS_NOT_OURS,
     ];
-    let steps = ended.iter().filter(|view| view.phase == "Succeeded").flat_map(|view| &view.steps);
+    let steps = ended.iter().filter(|view| view.phase == Phase::Succeeded).flat_map(|view| &view.steps);
     let changed: BTreeSet<_> =
-        steps.filter(|s| s.name == "enable").flat_map(|s| &s.nodes).map(|n| &n.node).collect();
+        steps.filter(|s| s.name == StepKind::Enable).flat_map(|s| &s.nodes).map(|n| &n.node).collect();
     if changed.is_empty() {
         return;
     }
@@ -171,7 +172,7 @@ pub fn is_loaded(plugin: &str, view: Option<&OperationView>, note: &str) -> Stri
     let mark = if view.partial { "▲" } else { "✔" };
     let next = match note {
         _ if view.partial => String::new(),
-        "" if view.kind == "upgrade" => String::new(),
+        "" if view.kind == OperationKind::Upgrade => String::new(),
         "" => " Safe to attach to routes.".into(),
         note => format!(" {note}"),
     };
@@ -188,12 +189,12 @@ pub fn is_loaded(plugin: &str, view: Option<&OperationView>, note: &str) -> Stri
 
 /// Number of nodes that load the plugin, and of all nodes. A retried wave counts once.
 fn reached(view: &OperationView) -> (usize, usize) {
-    let entries = || view.steps.iter().filter(|s| s.name == "enable").flat_map(|s| &s.nodes);
+    let entries = || view.steps_of(StepKind::Enable).flat_map(|s| &s.nodes);
     let named = view.steps.iter().flat_map(|s| &s.nodes).map(|n| &n.node);
     let all: BTreeSet<_> = named.filter(|node| !view.departed.contains(node)).collect();
-    let verified = entries().filter(|n| n.status == "verified").map(|n| &n.node);
+    let verified = entries().filter(|n| n.status == NodeResult::Verified).map(|n| &n.node);
     let loaded: BTreeSet<_> = verified.filter(|node| all.contains(node)).collect();
-    let done = view.steps.iter().filter(|s| s.name == "enable" && s.phase == "Done");
+    let done = view.steps_of(StepKind::Enable).filter(|s| s.phase == StepPhase::Done);
     let forgotten: usize = done.map(|s| s.forgotten as usize).sum();
     (loaded.len() + forgotten, all.len() + forgotten)
 }

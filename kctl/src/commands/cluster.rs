@@ -3,6 +3,8 @@
 mod backup;
 mod members;
 
+use kctl_shared::certificate::JoinRole;
+
 use crate::cli::{ClusterCommand, Global, JoinTokenCommand};
 use crate::fail::Outcome;
 use crate::output::Printer;
@@ -25,7 +27,7 @@ pub async fn run(
         ClusterCommand::Join { address, change } => members::join(&ctx()?, address, change).await,
         ClusterCommand::Remove { id, change, yes } => members::remove(&ctx()?, id, change, yes).await,
         ClusterCommand::Token(JoinTokenCommand::Create(args)) => {
-            auth::join_token(&ctx()?, "member", args).await
+            auth::join_token(&ctx()?, JoinRole::Member, args).await
         }
         ClusterCommand::Ca(command) => auth::ca(&ctx()?, command).await,
         ClusterCommand::Encrypt { force, reason, timeout } => {

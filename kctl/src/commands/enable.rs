@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::operation::{OperationKind, Phase};
 use kctl_shared::proto::v1::{InstallRequest, NodeView, OperationView, PluginView, StepInRequest, Target};
 
 use super::CommandContext;
@@ -45,9 +46,9 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
         return ctx.printer.one(&view, &view.id, || format!("{}\n", view.id));
     }
 
-    let view =
-        progress::follow(&ctx.client, &view.id, flow.progress, flow.timeout, progress::has_ended).await?;
-    if view.refused.is_empty() && ["Aborted", "Compensated"].contains(&view.phase.as_str()) {
+    let view = progress::follow(&ctx.client, &view.id, flow.progress, flow.timeout, OperationView::has_ended)
+        .await?;
+    if view.refused.is_empty() && (view.phase == Phase::Aborted || view.phase == Phase::Compensated) {
         let line =
             || format!("✔ {name} {} is enabled again on every node that had disabled it.\n", view.version);
         return ctx.printer.one(&view, &shown, line);
@@ -103,7 +104,7 @@ async fn extend(
 /// Returns `view` if it is a removal that stopped at a step from which `enable` can undo it.
 fn disabled(view: OperationView) -> Outcome<OperationView> {
     let (id, plugins) = (&view.id, view.plugins.join(" "));
-    if view.kind != "remove" || !progress::has_stopped(&view) {
+    if view.kind != OperationKind::Remove || !progress::has_stopped(&view) {
         let message = format!("{} {id} is changing {plugins}, which is not disabled", view.kind);
         return Err(Fault::new(Code::PLUGIN_BUSY, message)
             .hint(format!("kctl operation status {id} -w"))

@@ -1,5 +1,6 @@
 //! `kctl group …`: maintenance windows and holds.
 
+use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::{GroupView, ListGroupsRequest, SetGroupRequest};
 
 use super::CommandContext;
@@ -9,7 +10,7 @@ use crate::fail::Outcome;
 use crate::output::{Table, time};
 
 pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
-    let hold = |args: GroupArgs, hold: &str| SetGroupRequest {
+    let hold = |args: GroupArgs, hold: HoldChange| SetGroupRequest {
         group: args.group,
         hold: hold.into(),
         reason: args.why.reason.text,
@@ -19,8 +20,8 @@ pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
 
     match command {
         GroupCommand::List => list(ctx).await,
-        GroupCommand::Hold(args) => set(ctx, hold(args, "hold")).await,
-        GroupCommand::Unhold(args) => set(ctx, hold(args, "unhold")).await,
+        GroupCommand::Hold(args) => set(ctx, hold(args, HoldChange::Hold)).await,
+        GroupCommand::Unhold(args) => set(ctx, hold(args, HoldChange::Unhold)).await,
         GroupCommand::Set(args) => {
             let request = SetGroupRequest {
                 group: args.group,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::node_state::NodeState;
+use kctl_shared::node_state::{HoldChange, NodeState};
 use kctl_shared::proto::v1::{DecommissionRequest, HoldNodesRequest, NodesResponse, ReconcileRequest};
 
 use super::read::get_node;
@@ -27,7 +27,7 @@ fn told(ctx: &CommandContext, done: &NodesResponse, dry_run: bool, says: &str) -
     ctx.printer.one(done, "nodes", || done.nodes.iter().map(|n| format!("✔ {n} {would}{says}\n")).collect())
 }
 
-pub async fn hold(ctx: &CommandContext, args: NodesArgs, what: &str, says: &str) -> Outcome {
+pub async fn hold(ctx: &CommandContext, args: NodesArgs, what: HoldChange, says: &str) -> Outcome {
     let dry_run = args.why.dry_run;
     told(ctx, &held(ctx, args, what).await?, dry_run, says)
 }
@@ -35,9 +35,9 @@ pub async fn hold(ctx: &CommandContext, args: NodesArgs, what: &str, says: &str)
 /// Holds nodes and prints the results of their agents' drain commands.
 pub async fn drain(ctx: &CommandContext, args: NodesArgs) -> Outcome {
     if args.why.dry_run {
-        return hold(ctx, args, "drain", "held, and drained by its agent's command").await;
+        return hold(ctx, args, HoldChange::Drain, "held, and drained by its agent's command").await;
     }
-    let done = held(ctx, args, "drain").await?;
+    let done = held(ctx, args, HoldChange::Drain).await?;
     let mut lines = String::new();
     for node in &done.nodes {
         lines.push_str(&drained(ctx, node).await?);
@@ -69,7 +69,7 @@ async fn drained(ctx: &CommandContext, node: &str) -> Outcome<String> {
     }
 }
 
-async fn held(ctx: &CommandContext, args: NodesArgs, what: &str) -> Result<NodesResponse, Fault> {
+async fn held(ctx: &CommandContext, args: NodesArgs, what: HoldChange) -> Result<NodesResponse, Fault> {
     let request = HoldNodesRequest {
         nodes: args.nodes,
         what: what.into(),

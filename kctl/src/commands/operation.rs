@@ -30,7 +30,7 @@ pub async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome
         OperationCommand::Status { id, watch: true, timeout } => {
             let views = batches::find(ctx, &id).await?;
             let style = ProgressStyle::Auto;
-            let views = batches::follow(ctx, &views, style, timeout, progress::has_ended).await?;
+            let views = batches::follow(ctx, &views, style, timeout, OperationView::has_ended).await?;
             batches::show(ctx, &id, &views)?;
             progress::verdicts(&views)
         }

@@ -18,6 +18,7 @@ pub mod node;
 mod plan;
 mod service;
 
+use kctl_shared::certificate::JoinRole;
 use serde::Serialize;
 
 use crate::fail::Outcome;
@@ -25,9 +26,10 @@ use crate::output::Printer;
 use plan::Plan;
 
 /// The command with which a machine joins. The token is its last word, and scripts rely on that.
-pub fn join_command(role: &str, group: &str, token: &str) -> String {
-    let noun = if role == "node" { "node" } else { "cluster" };
-    let group = if role == "node" && !group.is_empty() { format!(" --group {group}") } else { String::new() };
+pub fn join_command(role: JoinRole, group: &str, token: &str) -> String {
+    let noun = if role == JoinRole::Node { "node" } else { "cluster" };
+    let group =
+        if role == JoinRole::Node && !group.is_empty() { format!(" --group {group}") } else { String::new() };
     format!("kctl {noun} init{group} --join-token {token}")
 }
 

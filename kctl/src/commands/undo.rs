@@ -1,5 +1,6 @@
 //! `kctl plugin history | undo | pin | unpin`: lists a plugin's revisions, returns to one, and pins its version.
 
+use kctl_shared::operation::StepKind;
 use kctl_shared::proto::v1::{HistoryRequest, PinRequest, RevisionView, UndoRequest};
 
 use super::CommandContext;
@@ -57,7 +58,7 @@ pub async fn undo(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     let note = if accepted.note.is_empty() { String::new() } else { format!(" {}", accepted.note) };
     finish(ctx, accepted, &args.flow, &format!("plugin/{}", args.name), |view| match view {
         Some(view) => {
-            let attached = view.steps.iter().find(|s| s.name == "attach").map(|s| format!("; {}", s.summary));
+            let attached = view.steps_of(StepKind::Attach).next().map(|s| format!("; {}", s.summary));
             let mark = if view.partial || !view.refused.is_empty() { "▲" } else { "✔" };
             format!(
                 "{mark} {} is {} again (operation {}{}){}.{note}{}\n",

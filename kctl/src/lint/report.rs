@@ -3,7 +3,7 @@
 use kctl_package::{Clash, KnownKong, LoadedPackage};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::plural;
+use kctl_shared::{plural, word_enum};
 use serde::Serialize;
 
 use super::child;
@@ -47,13 +47,25 @@ pub struct LintReport {
     /// The version of Kong that the plugin was checked for.
     pub kong: String,
     pub priority: Option<f64>,
-    /// `loads`, `loads with needs`, `uncertain` or `refused`; `unchecked` for an installed plugin without its files.
-    pub verdict: &'static str,
+    pub verdict: Verdict,
     /// Modules that Kong does not include and that a node needs before Kong can load the plugin there.
     pub needs: Vec<String>,
     pub errors: usize,
     pub warnings: usize,
     pub findings: Vec<Finding>,
+}
+
+word_enum! {
+    #[derive(Serialize)]
+    #[serde(into = "String")]
+    pub enum Verdict {
+        Loads = "loads",
+        LoadsWithNeeds = "loads with needs",
+        Uncertain = "uncertain",
+        Refused = "refused",
+        /// An installed plugin without its files.
+        Unchecked = "unchecked",
+    }
 }
 
 impl LintReport {
@@ -70,7 +82,7 @@ impl LintReport {
             digest,
             kong: kong.to_string(),
             priority: None,
-            verdict: "loads",
+            verdict: Verdict::Loads,
             needs: Vec::new(),
             errors: 0,
             warnings: 0,
@@ -86,10 +98,10 @@ impl LintReport {
         let (errors, warnings) = (count(Severity::Error), count(Severity::Warning));
         let doubt = findings.iter().any(|f| matches!(f.rule, Code::LOAD_UNCERTAIN | Code::LOAD_NEEDS_NODE));
         let verdict = match (errors, self.needs.is_empty(), doubt) {
-            (1.., ..) => "refused",
-            (0, _, true) => "uncertain",
-            (0, false, _) => "loads with needs",
-            (0, true, _) => "loads",
+            (1.., ..) => Verdict::Refused,
+            (0, _, true) => Verdict::Uncertain,
+            (0, false, _) => Verdict::LoadsWithNeeds,
+            (0, true, _) => Verdict::Loads,
         };
         Self { verdict, errors, warnings, findings, ..self }
     }

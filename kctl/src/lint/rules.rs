@@ -1,24 +1,17 @@
 //! The rules of the linter: stable codes with their severities. Their texts are with those of `kctl explain`.
 
 use kctl_shared::codes::Code;
+use kctl_shared::word_enum;
 use serde::Serialize;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Severity {
-    Note,
-    Warning,
-    /// Kong certainly refuses the plugin, or would not survive it.
-    Error,
-}
-
-impl Severity {
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Note => "note",
-            Self::Warning => "warning",
-            Self::Error => "error",
-        }
+word_enum! {
+    #[derive(PartialOrd, Ord, Serialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Severity {
+        Note = "note",
+        Warning = "warning",
+        /// Kong certainly refuses the plugin, or would not survive it.
+        Error = "error",
     }
 }
 
@@ -106,7 +99,7 @@ pub fn find(code: &Code) -> Option<&'static Rule> {
 
 /// `error`, `warning` or `note`, unless `--policy` says otherwise; `None` for codes that are no rule.
 pub fn level(code: &Code) -> Option<&'static str> {
-    find(code).map(|rule| rule.severity.word())
+    find(code).map(|rule| rule.severity.as_str())
 }
 
 /// `RULE=error|warning|note|off`, as `--policy` takes it.
@@ -124,12 +117,10 @@ pub fn policy(text: &str) -> Result<Policy, String> {
         return Err(format!("{text:?} is not RULE=error|warning|note|off"));
     };
     let rule = find(&Code::parse(code)).ok_or_else(|| format!("there is no rule {code}"))?;
-    let severity = match level {
-        "error" => Some(Error),
-        "warning" => Some(Warning),
-        "note" => Some(Note),
-        "off" => None,
-        _ => return Err(format!("{level:?} is not error, warning, note or off")),
+    let severity = match Severity::parse(level) {
+        known @ Some(_) => known,
+        None if level == "off" => None,
+        None => return Err(format!("{level:?} is not error, warning, note or off")),
     };
     if rule.severity == Error && severity != Some(Error) {
         return Err(format!(

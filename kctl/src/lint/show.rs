@@ -3,7 +3,7 @@
 use kctl_shared::plural;
 use serde_json::{Value, json};
 
-use super::report::{Finding, LintReport};
+use super::report::{Finding, LintReport, Verdict};
 use super::rules::{self, Severity};
 
 /// Lists the findings, each with what to do. Notes are only counted, unless `notes` is set.
@@ -11,8 +11,8 @@ pub fn human(reports: &[LintReport], notes: bool) -> String {
     let mut out = String::new();
     for report in reports {
         let mark = match report.verdict {
-            "refused" => '✖',
-            "uncertain" | "unchecked" => '?',
+            Verdict::Refused => '✖',
+            Verdict::Uncertain | Verdict::Unchecked => '?',
             _ => '✔',
         };
         let name = match (report.plugin.as_str(), report.version.as_str()) {
@@ -23,7 +23,7 @@ pub fn human(reports: &[LintReport], notes: bool) -> String {
         let (errors, warnings) =
             (plural::count(report.errors, "error"), plural::count(report.warnings, "warning"));
         out.push_str(&format!("{mark} lint {name}   {errors}, {warnings}   (Kong {})\n", report.kong));
-        if report.verdict == "loads with needs" {
+        if report.verdict == Verdict::LoadsWithNeeds {
             out.push_str(&format!("  loads only on nodes that have {}\n", report.needs.join(", ")));
         }
         let told = report.findings.iter().filter(|f| notes || f.severity > Severity::Note);
@@ -45,7 +45,7 @@ fn one(finding: &Finding) -> String {
     // Lua's own message may begin with the same place.
     let message = finding.message.strip_prefix(&place).unwrap_or(&finding.message).replace('\n', "\n    ");
     let help = if finding.help.is_empty() { String::new() } else { format!("   {}", finding.help) };
-    format!("  {} {place}{message}\n    {}{help}\n", finding.severity.word(), finding.rule)
+    format!("  {} {place}{message}\n    {}{help}\n", finding.severity.as_str(), finding.rule)
 }
 
 /// One run over all plugins.
@@ -58,7 +58,7 @@ pub fn sarif(reports: &[LintReport]) -> Value {
             "shortDescription": { "text": entry.means },
             "fullDescription": { "text": entry.why },
             "help": { "text": entry.todo },
-            "defaultConfiguration": { "level": r.severity.word() },
+            "defaultConfiguration": { "level": r.severity.as_str() },
         })
     });
     json!({
@@ -84,7 +84,7 @@ fn result(finding: &Finding, plugin: &str) -> Value {
     };
     let mut result = json!({
         "ruleId": finding.rule,
-        "level": finding.severity.word(),
+        "level": finding.severity.as_str(),
         "message": { "text": text },
         "properties": { "plugin": plugin },
     });

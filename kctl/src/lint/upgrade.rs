@@ -10,7 +10,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::FileEntry;
 use kctl_shared::name::PluginName;
 
-use super::report::{Finding, LintReport, judge};
+use super::report::{Finding, LintReport, Verdict, judge};
 use super::rules::{Policy, Severity};
 use super::target::KongTarget;
 
@@ -59,7 +59,7 @@ impl UpgradeCheck<'_> {
         let warning = Finding::of_plugin(Code::PLUGIN_NOT_OURS, Severity::Warning, why, help);
         let findings = self.bundled(plugin).into_iter().chain([warning]).collect();
         let report = LintReport::new(plugin.as_str(), version, String::new(), self.target, findings);
-        LintReport { verdict: if report.errors > 0 { report.verdict } else { "unchecked" }, ..report }
+        LintReport { verdict: if report.errors > 0 { report.verdict } else { Verdict::Unchecked }, ..report }
     }
 
     /// Sets the severity of a finding by whether the running version has it too. A policy for its rule wins.

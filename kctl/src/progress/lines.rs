@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kctl_shared::codes::Code;
+use kctl_shared::operation::{Phase, StepPhase};
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
@@ -47,7 +48,10 @@ impl Lines {
 
         // A person decides on a pause by what clients get.
         let has_traffic = view.new_traffic.as_ref().is_some_and(|traffic| traffic.requests > 0);
-        if view.phase == "Paused" && has_traffic && self.waits.is_due(&place, &Code::PAUSED, "its evidence") {
+        if view.phase == Phase::Paused
+            && has_traffic
+            && self.waits.is_due(&place, &Code::PAUSED, "its evidence")
+        {
             lines.extend(evidence(view).lines().map(|line| format!("  {line}")));
         }
         lines
@@ -56,9 +60,9 @@ impl Lines {
 
 fn result(step: &StepView) -> String {
     let nodes = format!("{}/{}", done(step), plural::count(step.nodes.len(), "node"));
-    match step.phase.as_str() {
-        "Done" if step.summary.is_empty() => "done".to_owned(),
-        "Done" => step.summary.clone(),
+    match StepPhase::parse(&step.phase) {
+        Some(StepPhase::Done) if step.summary.is_empty() => "done".to_owned(),
+        Some(StepPhase::Done) => step.summary.clone(),
         _ if step.nodes.is_empty() => "not completed".to_owned(),
         _ => format!("not completed: {nodes}"),
     }

@@ -13,6 +13,7 @@ mod resolve;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kctl_shared::word_enum;
 use serde::{Deserialize, Serialize};
 
 pub use diff::FieldChange;
@@ -87,12 +88,14 @@ pub struct Change {
     pub body: Option<PackedJson>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Action {
-    Delete,
-    Create,
-    Update,
+word_enum! {
+    #[derive(PartialOrd, Ord, Hash, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Action {
+        Delete = "delete",
+        Create = "create",
+        Update = "update",
+    }
 }
 
 /// Compares. The order of the entries does not matter.

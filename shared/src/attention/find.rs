@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::remedy::{self, RemedyFinder, group_flag};
 use super::{AttentionItem, Remedy, UNDO};
 use crate::codes::Code;
+use crate::member_state::MemberState;
 use crate::node_state::NodeState;
 use crate::plural;
 use crate::proto::v1::{
@@ -51,7 +52,7 @@ pub fn members(cluster: &ClusterView) -> Vec<AttentionItem> {
         let remedy = "wait a few seconds; then start the members that are down";
         found.push(AttentionItem::new(true, Code::NO_LEADER, message, remedy));
     }
-    for member in cluster.members.iter().filter(|m| m.state == "unreachable") {
+    for member in cluster.members.iter().filter(|m| m.state == MemberState::Unreachable) {
         let message = format!("member {} ({}) does not answer", member.id, member.address);
         let remedy = "on its machine: systemctl start kctl-control-plane";
         found.push(AttentionItem::new(false, Code::MEMBER_UNREACHABLE, message, remedy).about(member.id));

@@ -23,8 +23,8 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
-use kctl_shared::plural;
 use kctl_shared::time::Timestamp;
+use kctl_shared::{plural, word_enum};
 use serde::{Deserialize, Serialize};
 
 pub use change::AccessChange;
@@ -69,32 +69,16 @@ pub struct SealedAuthority {
     pub since: Timestamp,
 }
 
-/// What a person or script may do. Each role may do what the ones before it may.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Role {
-    /// Read everything except secrets.
-    Viewer,
-    /// Change plugins, their configurations, and nodes.
-    Operator,
-    /// Also change members, tokens and who may sign plugins, and read backups.
-    Admin,
-}
-
-impl Role {
-    pub const ALL: [Self; 3] = [Self::Viewer, Self::Operator, Self::Admin];
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Viewer => "viewer",
-            Self::Operator => "operator",
-            Self::Admin => "admin",
-        }
-    }
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
+word_enum! {
+    /// What a person or script may do. Each role may do what the ones before it may.
+    #[derive(PartialOrd, Ord, Serialize, Deserialize)]
+    pub enum Role {
+        /// Read everything except secrets.
+        Viewer = "viewer",
+        /// Change plugins, their configurations, and nodes.
+        Operator = "operator",
+        /// Also change members, tokens and who may sign plugins, and read backups.
+        Admin = "admin",
     }
 }
 
@@ -102,7 +86,7 @@ impl FromStr for Role {
     type Err = Fault;
 
     fn from_str(text: &str) -> Result<Self, Fault> {
-        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or_else(|| {
+        Self::parse(text).ok_or_else(|| {
             Fault::new(Code::ROLE_UNKNOWN, format!("there is no role {text:?}"))
                 .hint("use viewer, operator or admin")
         })

@@ -273,7 +273,7 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             plain("cluster.sealing-key", Subject::default(), sealing.key.clone())
         }
         Command::FinishOperation { operation, phase } => {
-            plain("operation.finish", on(operation), phase.as_str().into())
+            plain("operation.finish", on(operation), phase.to_string())
         }
         Command::Relapse { operation, step, failures } => {
             plain("operation.relapse", on(operation), format!("step {step}: {}", list(failures.keys())))

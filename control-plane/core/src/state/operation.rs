@@ -22,6 +22,7 @@ use super::model::Target;
 pub use intervention::{
     Excuse, Intervention, InterventionNote, Interventions, MAX_NOTES, OperationPause, PauseCause, RequestKey,
 };
+pub use kctl_shared::operation::{OperationKind, Phase, StepKind, StepPhase};
 pub use policy::{Accepted, OnFailure, Policy, Preflight, TrafficCheck};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,55 +93,6 @@ pub struct Operation {
     /// Set once the operation has met an ephemeral node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub churn: Option<Churn>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OperationKind {
-    Install,
-    Upgrade,
-    Remove,
-}
-
-impl OperationKind {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Install => "install",
-            Self::Upgrade => "upgrade",
-            Self::Remove => "remove",
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Phase {
-    Pending,
-    Progressing,
-    Paused,
-    RollingBack,
-    Succeeded,
-    Failed,
-    Aborted,
-    /// A removal that was aborted after it had begun; what it had taken away is restored.
-    Compensated,
-}
-
-impl Phase {
-    pub fn has_ended(self) -> bool {
-        matches!(self, Self::Succeeded | Self::Failed | Self::Aborted | Self::Compensated)
-    }
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Pending => "Pending",
-            Self::Progressing => "Progressing",
-            Self::Paused => "Paused",
-            Self::RollingBack => "RollingBack",
-            Self::Succeeded => "Succeeded",
-            Self::Failed => "Failed",
-            Self::Aborted => "Aborted",
-            Self::Compensated => "Compensated",
-        }
-    }
 }
 
 /// The node that reads and deletes plugin entities for the operation, under a lease.
@@ -232,84 +184,6 @@ pub enum EntityWork {
     Watch,
     /// Re-create the recorded entities.
     Attach,
-}
-
-/// What must be proven on each node to end a step; for `Detach` and `Attach`, in the group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum StepKind {
-    /// The release's files are on disk, re-hashed.
-    Stage,
-    /// The node's plugin list with the release in it loads in a scratch Kong.
-    Preflight,
-    /// The plugin is listed and proven to be loaded.
-    Enable,
-    /// Two complete scans in sequence found no entity of the plugin.
-    Detach,
-    /// The plugin is not listed, and proven to be gone from every running worker.
-    Disable,
-    /// No files left.
-    Purge,
-    /// Undo of `Enable` and `Disable`: the node runs what it ran before the operation.
-    Restore,
-    /// Undo of `Stage`: the node has only the files that it had before.
-    Unstage,
-    /// Undo of `Detach`: two complete scans in sequence found all recorded entities again.
-    Attach,
-}
-
-impl StepKind {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Stage => "stage",
-            Self::Preflight => "preflight",
-            Self::Enable => "enable",
-            Self::Detach => "detach",
-            Self::Disable => "disable",
-            Self::Purge => "purge",
-            Self::Restore => "restore",
-            Self::Unstage => "unstage",
-            Self::Attach => "attach",
-        }
-    }
-
-    /// Whether the step reloads Kong, so that only a few nodes may act at the same time.
-    pub fn reloads(self) -> bool {
-        matches!(self, Self::Enable | Self::Disable | Self::Restore)
-    }
-
-    /// Whether the nodes of the step are split into waves.
-    pub fn in_waves(self) -> bool {
-        matches!(self, Self::Enable | Self::Disable)
-    }
-
-    /// Whether the step must succeed on every node, however long it takes. Holds for rollbacks and removals.
-    pub fn waits_for_ever(self) -> bool {
-        matches!(
-            self,
-            Self::Detach | Self::Disable | Self::Purge | Self::Restore | Self::Unstage | Self::Attach
-        )
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum StepPhase {
-    Pending,
-    Running,
-    Done,
-    Failed,
-    Skipped,
-}
-
-impl StepPhase {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Pending => "Pending",
-            Self::Running => "Running",
-            Self::Done => "Done",
-            Self::Failed => "Failed",
-            Self::Skipped => "Skipped",
-        }
-    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,7 +5,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::plural;
 use kctl_shared::proto::v1;
-use kctl_shared::spec::NodeStatus;
+use kctl_shared::spec::{NodeStatus, StepWord};
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::LuaError;
 
@@ -166,7 +166,9 @@ fn mark(view: &mut v1::NodeView, error: &LuaError) {
     let message = format!("{}: {}", plural::count(error.count, "uncaught error"), error.message());
     view.conditions
         .push(v1::Condition { code: THROWS.into(), message: format!("{} had {message}", error.plugin) });
-    if let Some(plugin) = view.plugins.iter_mut().find(|p| p.name == error.plugin && p.state == "healthy") {
+    if let Some(plugin) =
+        view.plugins.iter_mut().find(|p| p.name == error.plugin && p.state == StepWord::Healthy)
+    {
         (plugin.state, plugin.code, plugin.message) = ("throwing".into(), THROWS.into(), message);
     }
 }

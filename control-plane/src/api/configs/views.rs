@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use kctl_kong_config::compare::{Action, Change, Comparison};
 use kctl_kong_config::exchange::{ListedConfig, State};
 use kctl_kong_config::problem::EntryProblem;
+use kctl_shared::configs::ConfigState;
 use kctl_shared::proto::v1;
 
 use crate::plugin_config;
@@ -21,30 +22,25 @@ pub(super) fn view(
     let ListedConfig { entry, state, effective } = listed;
     let managed = state != State::Foreign;
     let waits = entry.id.as_ref().is_some_and(|id| changed.contains(id));
-    let word = match state {
-        State::Foreign => "",
-        _ if suspended.contains(&entry.name) => "suspended",
-        State::InSync => "in sync",
-        State::Drift | State::Missing if waits => "waiting",
-        State::Drift => "drift",
-        State::Missing => "missing",
-        State::Invalid => "invalid",
+    let shown = match state {
+        State::Foreign => ConfigState::Foreign,
+        _ if suspended.contains(&entry.name) => ConfigState::Suspended,
+        State::InSync => ConfigState::InSync,
+        State::Drift | State::Missing if waits => ConfigState::Waiting,
+        State::Drift => ConfigState::Drift,
+        State::Missing => ConfigState::Missing,
+        State::Invalid => ConfigState::Invalid,
     };
-    v1::ConfigView { config: Some(plugin_config::message(&entry)), managed, state: word.into(), effective }
+    v1::ConfigView { config: Some(plugin_config::message(&entry)), managed, state: shown.into(), effective }
 }
 
 pub(super) fn change(c: &Change) -> v1::ConfigChange {
-    let action = match c.action {
-        Action::Create => "create",
-        Action::Update => "update",
-        Action::Delete => "delete",
-    };
     let fields = c.fields.iter().map(|field| {
         let masked = field.masked();
         v1::ConfigFieldChange { path: masked.path, old: masked.old.to_string(), new: masked.new.to_string() }
     });
     v1::ConfigChange {
-        action: action.into(),
+        action: c.action.into(),
         id: c.id.clone(),
         plugin: c.plugin.clone(),
         scope: c.names.describe(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1::{NodeView, StatusView};
+use kctl_shared::spec::Stage;
 use kctl_shared::time::Timestamp;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
@@ -144,7 +145,7 @@ impl Scrape {
 
         // A counter that begins at 0 lets `increase` see its first errors.
         let running = placed()
-            .filter(|(_, p)| p.stage == "Enabled")
+            .filter(|(_, p)| p.stage == Stage::Enabled)
             .map(|(node, p)| ([node, &*p.name, &*p.version], 0));
         let errors = nodes
             .iter()
@@ -164,11 +165,12 @@ impl Scrape {
 /// Like a plugin's view, this leaves out nodes that are leaving, and ephemeral nodes that are lost.
 fn other_releases(view: &StatusView) -> impl Iterator<Item = [&str; 3]> {
     let installed: BTreeMap<_, _> = view.plugins.iter().map(|p| ((&p.group, &p.name), &p.digest)).collect();
-    let stays = |n: &&NodeView| n.leaving.is_none() && !(n.ephemeral && n.state == NodeState::Lost.as_str());
+    let stays = |n: &&NodeView| n.leaving.is_none() && !(n.ephemeral && n.state == NodeState::Lost);
 
     let placed = view.nodes.iter().filter(stays).flat_map(|n| n.plugins.iter().map(move |p| (&n.group, p)));
     let others = placed.filter(move |(group, p)| {
-        p.stage == "Enabled" && installed.get(&(*group, &p.name)).is_some_and(|digest| **digest != p.digest)
+        p.stage == Stage::Enabled
+            && installed.get(&(*group, &p.name)).is_some_and(|digest| **digest != p.digest)
     });
     others.map(|(group, p)| [group.as_str(), &*p.name, &*p.version])
 }

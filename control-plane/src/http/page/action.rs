@@ -17,7 +17,7 @@ use kctl_shared::operation_log;
 use kctl_shared::proto::v1::{OperationView, StepView};
 use serde::Deserialize;
 
-pub(super) use self::hold::{GroupAction, NodeAction};
+pub(super) use self::hold::HoldAction;
 pub(super) use self::operation::OperationAction;
 pub(super) use self::plugin::PluginAction;
 use super::badge::StateBadge;

@@ -98,11 +98,7 @@ fn shortened(fix: &str) -> &str {
 }
 
 pub(super) fn mood(item: &AttentionView) -> (Tone, &'static str) {
-    if is_grave(item) { (Tone::Bad, "✖") } else { (Tone::Warn, "▲") }
-}
-
-pub(super) fn is_grave(item: &AttentionView) -> bool {
-    item.severity == "error"
+    if item.is_grave() { (Tone::Bad, "✖") } else { (Tone::Warn, "▲") }
 }
 
 /// The problems to show where there is room for `limit`. Every code gets a place before one gets a second.

@@ -1,6 +1,7 @@
 //! The uncaught errors of a release around its rollout, and those of the former release before it.
 
 use askama::Template;
+use kctl_shared::operation::OperationKind;
 use kctl_shared::proto::v1::OperationView;
 use kctl_shared::time::Timestamp;
 
@@ -52,8 +53,11 @@ impl<'a> Chart<'a> {
         let plugin = operation.plugins.first().map_or("", String::as_str);
         let history = visit.shared.state.counters.error_history();
         let mut recorded = history.of(&operation.group, plugin, &operation.version, start..to);
-        let former =
-            if operation.kind == "remove" { &operation.version } else { &operation.previous_version };
+        let former = if operation.kind == OperationKind::Remove {
+            &operation.version
+        } else {
+            &operation.previous_version
+        };
         recorded.slots.extend(history.of(&operation.group, plugin, former, from..start).slots);
         // A release that was rolled back has thrown later only in another attempt.
         recorded.slots.retain(|(at, _)| *at < end || operation.error.is_none());

@@ -4,6 +4,7 @@
 
 use askama::Template;
 use kctl_shared::attention::group_flag;
+use kctl_shared::configs::ConfigState;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{
@@ -69,7 +70,7 @@ impl ConfigsSource {
         let is_own =
             |view: &&ConfigView| view.config.as_ref().is_some_and(|config| config.plugin == visit.name);
         let mut own: Vec<_> = list.iter().flat_map(|list| &list.configs).filter(is_own).collect();
-        own.sort_by_key(|view| matches!(view.state.as_str(), "" | "in sync"));
+        own.sort_by_key(|view| view.state == ConfigState::Foreign || view.state == ConfigState::InSync);
         let rows = own.iter().take(LISTED).map(|view| Row::new(view)).collect();
 
         let names_it = |line: &&String| line.split([' ', ':', ',']).any(|word| word == visit.name);

@@ -7,6 +7,7 @@ use kctl_shared::attention::would_restart;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodePluginView, NodeView, StatusView};
 use kctl_shared::reach::{Reach, state_on};
+use kctl_shared::spec::KongState;
 use kctl_shared::word::mark;
 
 use super::attention::mood;
@@ -100,12 +101,12 @@ impl<'a> Row<'a> {
 
 /// The state of a node's Kong. What a silent agent last reported may no longer be true.
 pub(super) fn kong_state(node: &NodeView) -> StateBadge<'_> {
-    StateBadge::new(match (node.kong_state.as_str(), node.ready) {
-        ("running", _) if !would_restart(node) => "would not restart",
-        ("running", true) if node.last_seen.is_some() => "unknown",
-        ("running", true) => "ready",
-        ("running", false) => "not ready",
-        ("", _) => "unknown",
-        (other, _) => other,
+    StateBadge::new(match KongState::parse(&node.kong_state) {
+        Some(KongState::Running) if !would_restart(node) => "would not restart",
+        Some(KongState::Running) if !node.ready => "not ready",
+        Some(KongState::Running) if node.last_seen.is_some() => "unknown",
+        Some(KongState::Running) => "ready",
+        _ if node.kong_state.is_empty() => "unknown",
+        _ => &node.kong_state,
     })
 }

@@ -6,6 +6,7 @@ use alphanumeric_sort::compare_str;
 use askama::Template;
 use kctl_shared::codes::Code;
 use kctl_shared::evidence::rolled_back;
+use kctl_shared::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
 use kctl_shared::operation_log;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
@@ -55,10 +56,10 @@ struct Wait<'a> {
 impl<'a> OperationCard<'a> {
     pub fn new(operation: &'a OperationView, visit: &Visit) -> Self {
         // Once nodes are being changed, their number is the progress. The quick steps before would fill the bar.
-        let is_enabling = current(operation).is_some_and(|step| step.name == "enable");
-        let is_counted = |step: &&StepView| match step.phase.as_str() {
-            "Skipped" => false,
-            phase => !is_enabling || (step.name == "enable" && phase != "Failed"),
+        let is_enabling = current(operation).is_some_and(|step| step.name == StepKind::Enable);
+        let is_counted = |step: &&StepView| {
+            step.phase != StepPhase::Skipped
+                && (!is_enabling || (step.name == StepKind::Enable && step.phase != StepPhase::Failed))
         };
         let counted = || operation.steps.iter().filter(is_counted);
         let counts = badge::count(counted().flat_map(|step| &step.nodes).map(|node| node.status.as_str()));
@@ -96,7 +97,7 @@ impl<'a> OperationCard<'a> {
 
 /// An operation that left nodes out gets no ✔.
 pub(super) fn phase(operation: &OperationView) -> StateBadge<'_> {
-    if operation.phase == "Succeeded" && (operation.partial || !operation.refused.is_empty()) {
+    if operation.succeeded_in_part() {
         return StateBadge { tone: Tone::Warn, symbol: "▲", text: "Succeeded in part" };
     }
     StateBadge::new(&operation.phase)
@@ -104,14 +105,14 @@ pub(super) fn phase(operation: &OperationView) -> StateBadge<'_> {
 
 /// The step that runs, or that waits to begin.
 pub(super) fn current(operation: &OperationView) -> Option<&StepView> {
-    let is_open = |step: &&StepView| matches!(step.phase.as_str(), "Running" | "Pending");
+    let is_open = |step: &&StepView| step.phase == StepPhase::Running || step.phase == StepPhase::Pending;
     operation.steps.iter().find(is_open).filter(|_| operation.finished_at.is_none())
 }
 
 /// Includes nodes whose details were dropped.
 pub(super) fn verified(step: &StepView) -> usize {
-    let forgotten = if step.phase == "Done" { step.forgotten as usize } else { 0 };
-    step.nodes.iter().filter(|node| node.status == "verified").count() + forgotten
+    let forgotten = if step.phase == StepPhase::Done { step.forgotten as usize } else { 0 };
+    step.nodes_with(NodeResult::Verified).count() + forgotten
 }
 
 fn waits(operation: &OperationView) -> Vec<Wait<'_>> {
@@ -133,16 +134,16 @@ fn waits(operation: &OperationView) -> Vec<Wait<'_>> {
 fn buttons(operation: &OperationView, visit: &Visit) -> Buttons {
     let waits_for =
         |codes: &[Code]| operation.waiting_on.iter().any(|on| codes.contains(&Code::parse(&on.reason)));
-    let has_failed =
-        current(operation).is_some_and(|step| step.nodes.iter().any(|node| node.status == "failed"));
-    let verbs: &[&str] = match operation.phase.as_str() {
-        "Paused" if waits_for(&[Code::CANARY_PAUSED, Code::WAVE_PAUSED]) => &["promote", "abort"],
-        "Paused" if has_failed && waits_for(&[Code::FAILURE_PAUSED]) => &["retry", "abort"],
-        "Paused" if has_failed => &["resume", "retry", "abort"],
-        "Paused" => &["resume", "abort"],
-        "Progressing" if waits_for(&[Code::BAKING]) => &["promote", "pause", "abort"],
-        "Pending" | "Progressing" => &["pause", "abort"],
-        "Succeeded" => return Buttons(undo(operation, visit).into_iter().collect()),
+    let has_failed = current(operation)
+        .is_some_and(|step| step.nodes.iter().any(|node| node.status == NodeResult::Failed));
+    let verbs: &[&str] = match Phase::parse(&operation.phase) {
+        Some(Phase::Paused) if waits_for(&[Code::CANARY_PAUSED, Code::WAVE_PAUSED]) => &["promote", "abort"],
+        Some(Phase::Paused) if has_failed && waits_for(&[Code::FAILURE_PAUSED]) => &["retry", "abort"],
+        Some(Phase::Paused) if has_failed => &["resume", "retry", "abort"],
+        Some(Phase::Paused) => &["resume", "abort"],
+        Some(Phase::Progressing) if waits_for(&[Code::BAKING]) => &["promote", "pause", "abort"],
+        Some(Phase::Pending | Phase::Progressing) => &["pause", "abort"],
+        Some(Phase::Succeeded) => return Buttons(undo(operation, visit).into_iter().collect()),
         _ => &[],
     };
     Buttons(verbs.iter().map(|verb| (*verb, format!("{}/{verb}", link::operation(&operation.id)))).collect())
@@ -153,8 +154,8 @@ fn undo(operation: &OperationView, visit: &Visit) -> Option<(&'static str, Strin
     let plugin = operation.plugins.first()?;
     let history = (visit.shared.state.history)(Some(&operation.group), plugin);
     let (_, earlier) = history.split_last().filter(|(newest, _)| newest.operation == operation.id)?;
-    let was_absent =
-        operation.kind != "remove" && earlier.last().is_none_or(|former| former.what == "remove");
+    let was_absent = operation.kind != OperationKind::Remove
+        && earlier.last().is_none_or(|former| former.what == OperationKind::Remove);
     let verb = if was_absent { "remove" } else { "undo" };
     Some((verb, link::of_plugin(plugin, &operation.group, verb, &[])))
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use askama::Template;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::operation::OperationKind;
 use kctl_shared::proto::v1::{
     AttentionView, OperationView, PluginView, ReleaseView, ReleasesRequest, ReleasesResponse, RevisionView,
 };
@@ -120,7 +121,7 @@ impl Page for Plugin {
         let history = subject.history.iter().enumerate().rev().map(|(place, revision)| {
             let is_present =
                 subject.installed.is_some_and(|p| p.digest == revision.digest && p.method == revision.method);
-            let is_restorable = may_change && revision.what != "remove" && !is_present;
+            let is_restorable = may_change && revision.what != OperationKind::Remove && !is_present;
             let to = revision.revision.to_string();
             Revision {
                 revision,
@@ -151,8 +152,13 @@ impl Page for Plugin {
 }
 
 fn buttons(name: &str, subject: &Subject<'_>) -> Buttons {
-    let can_undo =
-        subject.history.iter().rev().take(2).enumerate().any(|(age, r)| (r.what == "remove") == (age == 0));
+    let can_undo = subject
+        .history
+        .iter()
+        .rev()
+        .take(2)
+        .enumerate()
+        .any(|(age, r)| (r.what == OperationKind::Remove) == (age == 0));
     let verbs = [can_undo.then_some("undo"), subject.installed.map(|_| "remove")];
     Buttons(
         verbs

@@ -2,6 +2,7 @@
 
 use askama::Template;
 use kctl_shared::fault::Fault;
+use kctl_shared::member_state::{MemberRole, MemberState};
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{ClusterView, MemberView};
 
@@ -31,10 +32,13 @@ struct Row<'a> {
 impl<'a> Quorum<'a> {
     pub fn new(cluster: Option<&'a ClusterView>, answering: u64) -> Self {
         let members = cluster.map_or(&[][..], |c| &c.members);
-        let voters = members.iter().filter(|m| m.role != "learner");
+        let voters = members.iter().filter(|m| m.role != MemberRole::Learner);
         let needed = voters.clone().count() / 2 + 1;
-        let missing: Vec<_> =
-            voters.clone().filter(|m| m.state == "unreachable").map(|m| m.id.to_string()).collect();
+        let missing: Vec<_> = voters
+            .clone()
+            .filter(|m| m.state == MemberState::Unreachable)
+            .map(|m| m.id.to_string())
+            .collect();
 
         let (verdict, explanation) = match cluster.and_then(|c| c.leader) {
             None => (

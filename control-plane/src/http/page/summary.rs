@@ -6,12 +6,14 @@ use std::collections::BTreeSet;
 
 use kctl_shared::attention::would_restart;
 use kctl_shared::codes::Code;
+use kctl_shared::member_state::MemberState;
 use kctl_shared::node_state::NodeState;
+use kctl_shared::operation::Phase;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{AttentionView, OperationView, StatusView};
 use kctl_shared::reach::Reach;
 
-use super::attention::{first_nodes, is_grave, mood};
+use super::attention::{first_nodes, mood};
 use super::badge::{self, Tone};
 use super::clip;
 use super::fix::before_commands;
@@ -37,7 +39,7 @@ pub(super) struct Tile {
 impl Summary {
     pub fn new(view: &StatusView) -> Self {
         let mut tiles = vec![members(view), nodes(view), plugins(view), operations(view)];
-        if view.attention.iter().any(is_grave) {
+        if view.attention.iter().any(AttentionView::is_grave) {
             tiles.iter_mut().filter(|t| t.tone == Tone::Good).for_each(|t| t.tone = Tone::Idle);
         }
         let first = view.attention.first();
@@ -107,7 +109,7 @@ const IDLE: (Tone, &str) = (Tone::Idle, "–");
 
 fn members(view: &StatusView) -> Tile {
     let members = view.cluster.as_ref().map_or(&[][..], |c| &c.members);
-    let reachable = members.iter().filter(|m| m.state != "unreachable").count();
+    let reachable = members.iter().filter(|m| m.state != MemberState::Unreachable).count();
     let value = format!("{reachable}/{}", members.len());
     let (note, mood) = match view.cluster.as_ref().and_then(|c| c.leader) {
         None => ("no leader".into(), BAD),
@@ -124,10 +126,10 @@ fn nodes(view: &StatusView) -> Tile {
     let live = count(&NodeState::Live);
     let value = format!("{live}/{}", view.nodes.len());
     let broken = view.nodes.iter().filter(|n| !would_restart(n)).count();
-    let grave = view.attention.iter().filter(|item| is_grave(item));
+    let grave = view.attention.iter().filter(|item| item.is_grave());
     let troubled = grave.flat_map(|item| &item.nodes).collect::<BTreeSet<_>>().len();
     let states =
-        badge::count(view.nodes.iter().map(|n| n.state.as_str()).filter(|s| *s != NodeState::Live.as_str()));
+        badge::count(view.nodes.iter().filter(|n| n.state != NodeState::Live).map(|n| n.state.as_str()));
     let in_words = |state: &str| match NodeState::parse(state) {
         NodeState::Unknown => "not connected yet".into(),
         _ => state.to_lowercase(),
@@ -172,7 +174,7 @@ fn operations(view: &StatusView) -> Tile {
     let count = running(view).count();
     let (note, mood) = match running(view).next() {
         None => ("none running".into(), IDLE),
-        Some(first) if running(view).any(|o| matches!(o.phase.as_str(), "RollingBack" | "Paused")) => {
+        Some(first) if running(view).any(|o| o.phase == Phase::RollingBack || o.phase == Phase::Paused) => {
             (what(first), WARN)
         }
         Some(first) => (what(first), BUSY),

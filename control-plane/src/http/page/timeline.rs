@@ -7,6 +7,7 @@ use alphanumeric_sort::compare_str;
 use askama::Template;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
 use kctl_shared::operation_log::{self, Line};
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{NodeStepView, OperationView, StepView};
@@ -30,10 +31,10 @@ const NODES: usize = 20;
 /// Lines of the log on one page.
 const PAGE: usize = 100;
 /// The steps of a removal, and what each does.
-const REMOVAL: [(&str, &str); 3] = [
-    ("detach", "Delete its configurations in Kong, once for the group. They are kept for undo."),
-    ("disable", "Drop it from the plugins setting and reload, node by node."),
-    ("purge", "Delete its files from each node. From here on, the removal cannot be aborted."),
+const REMOVAL: [(StepKind, &str); 3] = [
+    (StepKind::Detach, "Delete its configurations in Kong, once for the group. They are kept for undo."),
+    (StepKind::Disable, "Drop it from the plugins setting and reload, node by node."),
+    (StepKind::Purge, "Delete its files from each node. From here on, the removal cannot be aborted."),
 ];
 
 #[derive(Default)]
@@ -64,11 +65,11 @@ impl Page for Operation {
         log.reverse();
         let (log, paging) = Paging::cut(log, PAGE, visit);
 
-        let removal = REMOVAL.iter().filter(|_| operation.kind == "remove");
+        let removal = REMOVAL.iter().filter(|_| operation.kind == OperationKind::Remove);
         let page = OperationPage {
             operation,
             card: OperationCard::new(operation, visit),
-            removal: removal.map(|(name, does)| (*name, *does, phase_of(operation, name))).collect(),
+            removal: removal.map(|(kind, does)| (kind.as_str(), *does, phase_of(operation, *kind))).collect(),
             node,
             timeline: Timeline::new(operation, node, visit.viewer.may_change(&operation.group)),
             log,
@@ -91,14 +92,13 @@ fn diff(operation: &OperationView, visit: &Visit) -> Option<String> {
 }
 
 /// The phase of all waves of a step together.
-fn phase_of<'a>(operation: &'a OperationView, name: &str) -> StateBadge<'a> {
-    let waves = operation.steps.iter().filter(|step| step.name == name);
-    let phases: Vec<&str> = waves.map(|step| step.phase.as_str()).collect();
-    StateBadge::new(match phases.last().copied() {
-        None => "Skipped",
-        Some("Pending") if phases.iter().any(|phase| *phase != "Pending") => "Running",
-        Some("Skipped") if phases.iter().any(|phase| *phase != "Skipped") => "Aborted",
-        Some(last) => last,
+fn phase_of(operation: &OperationView, kind: StepKind) -> StateBadge<'_> {
+    let is_mixed = |last: &StepView| operation.steps_of(kind).any(|wave| wave.phase != last.phase);
+    StateBadge::new(match operation.steps_of(kind).last() {
+        None => StepPhase::Skipped.as_str(),
+        Some(last) if last.phase == StepPhase::Pending && is_mixed(last) => StepPhase::Running.as_str(),
+        Some(last) if last.phase == StepPhase::Skipped && is_mixed(last) => Phase::Aborted.as_str(),
+        Some(last) => &last.phase,
     })
 }
 
@@ -142,8 +142,8 @@ impl<'a> Timeline<'a> {
         let is_current =
             |step: &StepView| current(operation).is_some_and(|current| std::ptr::eq(current, step));
         let excuse = |step: &StepView, node: &NodeStepView| {
-            let holds_it_up =
-                node.status == "failed" || (node.finished_at.is_none() && stuck.contains(&node.node));
+            let holds_it_up = node.status == NodeResult::Failed
+                || (node.finished_at.is_none() && stuck.contains(&node.node));
             let address = format!("{}/excuse", link::operation(&operation.id));
             (may_change && holds_it_up && is_current(step))
                 .then(|| link::with(&address, &[("node", &node.node)]))
@@ -183,18 +183,18 @@ impl<'a> Step<'a> {
             }
         };
         let nodes: Vec<_> = nodes.into_iter().map(listed).collect();
-        let phase = match step.phase.as_str() {
-            "Done" if step.nodes.iter().any(|node| node.status != "verified") => {
+        let phase = match StepPhase::parse(&step.phase) {
+            Some(StepPhase::Done) if step.nodes.iter().any(|node| node.status != NodeResult::Verified) => {
                 StateBadge { tone: Tone::Warn, symbol: "▲", text: "Done in part" }
             }
-            phase => StateBadge::new(phase),
+            _ => StateBadge::new(&step.phase),
         };
         Self {
             step,
             phase,
             bar: Bar::span(axis, phase.tone, millis(&step.started_at), millis(&step.finished_at)),
             others: badge::count(others.into_iter().map(|(_, node)| node.status.as_str())),
-            open: step.phase == "Running"
+            open: step.phase == StepPhase::Running
                 || nodes.iter().any(|n| n.word.tone == Tone::Bad || n.excuse.is_some() || !only.is_empty()),
             nodes,
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kctl_shared::codes::Code;
+use kctl_shared::member_state::MemberRole;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{
     ClusterView, JoinRequest, MemberChange, MemberView, RemoveMemberRequest, TransferLeaderRequest,
@@ -30,12 +31,12 @@ pub async fn list(ctx: &CommandContext) -> Outcome {
 pub async fn join(ctx: &CommandContext, address: String, args: MemberArgs) -> Outcome {
     let request = JoinRequest { address, reason: args.reason.text.clone(), dry_run: args.dry_run };
     let change = ctx.client.unary(ClusterApi::join, request).await?;
-    let votes = |m: Option<&MemberView>| m.is_some_and(|m| m.role == "voter");
+    let votes = |m: Option<&MemberView>| m.is_some_and(|m| m.role == MemberRole::Voter);
     let waits = |m: Option<&MemberView>| match m {
         Some(MemberView { artifacts_missing: Some(n @ 1..), .. }) => {
             format!("it still needs {}", plural::count(n, "artifact"))
         }
-        Some(m) if m.role == "learner" => "it is receiving the log".into(),
+        Some(m) if m.role == MemberRole::Learner => "it is receiving the log".into(),
         _ => "it is being added".into(),
     };
     settle(ctx, &change, &args, votes, waits, "is a voter").await

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kctl_kong_config::compare::Action;
 use kctl_kong_config::deck;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
@@ -154,8 +155,9 @@ impl DiffOutput {
         } else if self.changes.is_empty() {
             text += "no differences";
         } else {
-            let count = |action: &str| self.changes.iter().filter(|c| c.action == action).count();
-            let counts = ["create", "update", "delete"].map(|action| (count(action), action));
+            let count = |action: Action| self.changes.iter().filter(|c| c.action == action).count();
+            let counts =
+                [Action::Create, Action::Update, Action::Delete].map(|action| (count(action), action));
             let counts: Vec<_> =
                 counts.iter().filter(|(n, _)| *n > 0).map(|(n, action)| format!("{n} to {action}")).collect();
             text += &counts.join(", ");
@@ -188,9 +190,9 @@ impl ProblemOutput {
 }
 
 fn change_text(change: &ConfigChange) -> String {
-    let sign = match change.action.as_str() {
-        "create" => '+',
-        "delete" => '-',
+    let sign = match Action::parse(&change.action) {
+        Some(Action::Create) => '+',
+        Some(Action::Delete) => '-',
         _ => '~',
     };
     let mut text = format!("{sign} {}, {}\n", change.plugin, change.scope);

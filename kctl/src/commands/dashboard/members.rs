@@ -11,6 +11,7 @@ use hyper_util::rt::TokioIo;
 use kctl_net::network::Io;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::member_state::MemberState;
 use kctl_shared::proto::v1::MemberView;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
@@ -172,7 +173,9 @@ fn urls(endpoints: &[String], members: &[MemberView]) -> Vec<String> {
     });
 
     let mut members: Vec<_> = members.iter().filter(|member| !member.http.is_empty()).collect();
-    members.sort_by_key(|member| (member.state != "leader", member.state == "unreachable"));
+    members.sort_by_key(|member| {
+        (member.state != MemberState::Leader, member.state == MemberState::Unreachable)
+    });
     forwarded.chain(members.into_iter().map(|member| member.http.clone())).collect()
 }
 

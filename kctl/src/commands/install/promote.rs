@@ -4,6 +4,7 @@ use kctl_package::{Package, shadows};
 use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::operation::Phase;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{InstallRequest, ListOperationsRequest, PluginView};
 
@@ -128,7 +129,7 @@ async fn doubts(ctx: &CommandContext, source: &PluginView) -> Outcome<Vec<String
         .await?
         .into_iter()
         .find(|o| o.group == *group && o.plugins.contains(name));
-    if let Some(failed) = newest.filter(|o| o.phase != "Succeeded" && o.digest != source.digest) {
+    if let Some(failed) = newest.filter(|o| o.phase != Phase::Succeeded && o.digest != source.digest) {
         doubts.push(format!(
             "the rollout of {name} {} in {group} ended as {} (operation {}); this promotes {version}, which {group} still has",
             failed.version, failed.phase, failed.id

@@ -16,7 +16,7 @@ use crate::cli::{Format, LintArgs};
 use crate::commands::read::{all_nodes, all_plugins};
 use crate::commands::{CommandContext, release};
 use crate::fail::{CliError, Outcome};
-use crate::lint::{self, KongTarget, LintReport, UpgradeCheck};
+use crate::lint::{self, KongTarget, LintReport, UpgradeCheck, Verdict};
 
 #[derive(Serialize)]
 struct InstalledReport<'a> {
@@ -85,8 +85,7 @@ pub async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
 impl Release<'_> {
     /// The oldest version of Kong besides `target` that runs this release.
     fn running(&self, target: KongTarget) -> Option<KongTarget> {
-        let running =
-            self.nodes.iter().filter(|node| KongState::parse(&node.kong_state) == KongState::Running);
+        let running = self.nodes.iter().filter(|node| node.kong_state == KongState::Running);
         let versions = running.filter_map(|node| KongTarget::parse(&node.kong_version).ok());
         versions.filter(|version| *version != target).min_by_key(|version| version.number())
     }
@@ -103,7 +102,7 @@ async fn releases<'a>(
         found.insert((&plugin.name, &plugin.digest), (&plugin.version, Vec::new()));
     }
     for node in nodes {
-        for plugin in node.plugins.iter().filter(|plugin| plugin.stage == Stage::Enabled.as_str()) {
+        for plugin in node.plugins.iter().filter(|plugin| plugin.stage == Stage::Enabled) {
             found.entry((&plugin.name, &plugin.digest)).or_insert((&plugin.version, Vec::new())).1.push(node);
         }
     }
@@ -167,13 +166,16 @@ fn human(reports: &[InstalledReport<'_>], with_groups: bool, notes: bool) -> Str
 
 /// The last line. It has a ✔ only if nothing is broken or left open.
 fn summary(reports: &[LintReport], target: KongTarget, all_nodes_report: bool) -> String {
-    let with = |verdicts: &[&str]| {
+    let with = |verdicts: &[Verdict]| {
         let matching = reports.iter().filter(|report| verdicts.contains(&report.verdict));
         let plugins: BTreeSet<&str> = matching.map(|report| report.plugin.as_str()).collect();
         (!plugins.is_empty()).then(|| plugins.into_iter().collect::<Vec<_>>().join(", "))
     };
 
-    match (with(&["refused"]), with(&["uncertain", "unchecked", "loads with needs"])) {
+    match (
+        with(&[Verdict::Refused]),
+        with(&[Verdict::Uncertain, Verdict::Unchecked, Verdict::LoadsWithNeeds]),
+    ) {
         (Some(broken), None) => format!("✖ fix before the upgrade to Kong {target}: {broken}"),
         (Some(broken), Some(open)) => {
             format!("✖ fix before the upgrade to Kong {target}: {broken}; kctl cannot tell for {open}")

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use kctl_shared::attention::names;
 use kctl_shared::evidence::rolled_back;
+use kctl_shared::operation::NodeResult;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
 use crate::output::{Printer, counts, natural, render, symbol, time};
@@ -43,11 +44,7 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
 
 /// The symbol of its phase. An operation that left nodes out gets no ✔.
 pub(super) fn mark(view: &OperationView) -> &'static str {
-    if view.phase == "Succeeded" && (view.partial || !view.refused.is_empty()) {
-        "▲"
-    } else {
-        symbol(&view.phase)
-    }
+    if view.succeeded_in_part() { "▲" } else { symbol(&view.phase) }
 }
 
 fn head(view: &OperationView) -> String {
@@ -78,7 +75,7 @@ fn nodes(step: &StepView, limit: usize) -> String {
         parts.extend(nodes.iter().map(|node| format!("{} {}", node.node, node.status)));
     } else {
         let failed: Vec<_> =
-            nodes.iter().filter(|node| node.status == "failed").map(|node| &node.node).collect();
+            nodes.iter().filter(|node| node.status == NodeResult::Failed).map(|node| &node.node).collect();
         let failed = if failed.is_empty() { String::new() } else { format!("; failed: {}", names(&failed)) };
         parts.push(counts(nodes.iter().map(|node| node.status.as_str())) + &failed);
     }

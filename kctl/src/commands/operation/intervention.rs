@@ -1,7 +1,9 @@
 //! `pause | resume | promote | retry | excuse | abort`: sends the request to the leader, then follows the operation or
 //! prints the next command.
 
+use kctl_shared::operation::Phase;
 use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
+use kctl_shared::word_enum;
 
 use super::{batches, describe};
 use crate::cli::{FollowArgs, InterventionArgs};
@@ -10,6 +12,16 @@ use crate::commands::CommandContext;
 use crate::commands::change::parse_request_id;
 use crate::fail::Outcome;
 use crate::progress;
+
+word_enum! {
+    /// What an intervention that kctl follows does to the operation.
+    enum Effect {
+        Continues = "continues",
+        Promoted = "promoted",
+        Retried = "is retried",
+        CalledOff = "called off",
+    }
+}
 
 fn request(args: &InterventionArgs) -> Outcome<StepInRequest> {
     Ok(StepInRequest {
@@ -28,7 +40,7 @@ pub async fn pause(ctx: &CommandContext, args: InterventionArgs) -> Outcome {
 pub async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: String) -> Outcome {
     let message = ExcuseRequest { step_in: Some(request(&args)?), node: node.clone() };
     let view = ctx.client.unary(OperationApi::excuse, message).await?;
-    let next = if view.phase == "Paused" {
+    let next = if view.phase == Phase::Paused {
         format!("; continue: kctl operation resume {}", args.id)
     } else {
         String::new()
@@ -38,24 +50,24 @@ pub async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: String) 
 
 pub async fn resume(ctx: &CommandContext, args: FollowArgs) -> Outcome {
     let view = ctx.client.unary(OperationApi::resume, request(&args.step_in)?).await?;
-    follow(ctx, view, &args, "continues").await
+    follow(ctx, view, &args, Effect::Continues).await
 }
 
 pub async fn promote(ctx: &CommandContext, args: FollowArgs) -> Outcome {
     let view = ctx.client.unary(OperationApi::promote, request(&args.step_in)?).await?;
-    follow(ctx, view, &args, "promoted").await
+    follow(ctx, view, &args, Effect::Promoted).await
 }
 
 pub async fn retry(ctx: &CommandContext, args: FollowArgs, failed_only: bool) -> Outcome {
     let message = RetryRequest { step_in: Some(request(&args.step_in)?), failed_only };
     let view = ctx.client.unary(OperationApi::retry, message).await?;
-    follow(ctx, view, &args, "is retried").await
+    follow(ctx, view, &args, Effect::Retried).await
 }
 
 /// Aborts an operation. Succeeds when everything is as it was before the operation.
 pub async fn abort(ctx: &CommandContext, args: FollowArgs) -> Outcome {
     let view = ctx.client.unary(OperationApi::abort, request(&args.step_in)?).await?;
-    follow(ctx, view, &args, "called off").await
+    follow(ctx, view, &args, Effect::CalledOff).await
 }
 
 /// The user named a batch, and `view` is the first of its operations.
@@ -70,9 +82,9 @@ fn told(ctx: &CommandContext, view: &OperationView, args: &InterventionArgs, wha
     })
 }
 
-async fn follow(ctx: &CommandContext, view: OperationView, args: &FollowArgs, what: &str) -> Outcome {
+async fn follow(ctx: &CommandContext, view: OperationView, args: &FollowArgs, effect: Effect) -> Outcome {
     if args.detach || args.step_in.why.dry_run {
-        return told(ctx, &view, &args.step_in, what);
+        return told(ctx, &view, &args.step_in, effect.as_str());
     }
     let views = if is_of_batch(&view, &args.step_in) {
         batches::of_batch(ctx, &view.batch).await?
@@ -81,7 +93,7 @@ async fn follow(ctx: &CommandContext, view: OperationView, args: &FollowArgs, wh
     };
     let views = batches::follow(ctx, &views, args.progress, args.timeout, progress::is_done).await?;
     batches::show(ctx, &args.step_in.id, &views)?;
-    if what == "called off" && views.iter().all(|view| view.phase == "Aborted") {
+    if effect == Effect::CalledOff && views.iter().all(|view| view.phase == Phase::Aborted) {
         return Ok(());
     }
     progress::verdicts(&views)

@@ -43,7 +43,7 @@ pub async fn resolve(ctx: &CommandContext, given: &str, purpose: Purpose) -> Out
 /// `all` has the newest operation first. A name comes before a prefix, because a plugin may be called `cafe`.
 fn among_all(all: &[OperationView], given: &str, purpose: Purpose) -> Result<String, Fault> {
     if let Some(newest) = all.iter().find(|view| is_of(view, given)) {
-        if purpose == Purpose::Change && crate::progress::has_ended(newest) {
+        if purpose == Purpose::Change && newest.has_ended() {
             let message =
                 format!("{given} has no running operation; its newest has ended as {}", newest.phase);
             return Err(Fault::new(Code::OPERATION_ENDED, message)

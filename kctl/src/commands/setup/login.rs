@@ -3,7 +3,9 @@
 use std::fs::{self, File};
 use std::path::Path;
 
+use kctl_control_plane::state::access::Role;
 use kctl_net::tls::{Material, Token};
+use kctl_shared::certificate::JoinRole;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::CreateTokenRequest;
@@ -28,7 +30,9 @@ pub async fn administrator(url: &str, own: &Material) -> Outcome<Option<Client>>
     for known in stored.filter(|known| known.token.is_some() && known.endpoints.iter().any(|e| e == url)) {
         let client =
             Client::new(Context { endpoints: vec![url.into()], ca: Some(own.trusted.clone()), ..known })?;
-        if auth::who_am_i(&client).await.is_ok_and(|caller| caller.role == "admin" && caller.group.is_empty())
+        if auth::who_am_i(&client)
+            .await
+            .is_ok_and(|caller| caller.role == Role::Admin && caller.group.is_empty())
         {
             return Ok(Some(client));
         }
@@ -68,7 +72,7 @@ pub struct Invitations {
 
 impl Invitations {
     pub async fn create(client: &Client) -> Result<Self, Fault> {
-        let command = async |role: &str, uses| {
+        let command = async |role: JoinRole, uses| {
             let request = CreateTokenRequest {
                 role: role.into(),
                 ttl_ms: HOUR_MS,
@@ -78,8 +82,8 @@ impl Invitations {
             auth::create(client, request).await.map(|new| join_command(role, "", &new.token))
         };
         Ok(Self {
-            member_command: command("member", MEMBERS).await?,
-            node_command: command("node", NODES).await?,
+            member_command: command(JoinRole::Member, MEMBERS).await?,
+            node_command: command(JoinRole::Node, NODES).await?,
         })
     }
 

@@ -13,6 +13,7 @@ use kctl_net::tls::{self, Keys, Material};
 use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::member_state::MemberRole;
 use kctl_shared::proto::v1::{ClusterView, IdentifyRequest};
 use serde::Serialize;
 
@@ -257,8 +258,9 @@ impl Role for Member<'_> {
     }
 
     async fn ready(&self) -> Result<(), Fault> {
-        let votes =
-            |view: ClusterView| view.members.iter().any(|m| m.id == self.config.id && m.role == "voter");
+        let votes = |view: ClusterView| {
+            view.members.iter().any(|m| m.id == self.config.id && m.role == MemberRole::Voter)
+        };
         loop {
             match self.cluster().await {
                 Ok(view) => {

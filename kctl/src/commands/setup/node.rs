@@ -14,6 +14,7 @@ use kctl_node_agent::ledger::Ledger;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::node_state::NodeState;
 use kctl_shared::proto::v1::{GetNodeRequest, NodeView};
 use serde::Serialize;
 use toml_edit::{DocumentMut, value};
@@ -283,7 +284,10 @@ impl Role for Node {
         // The node also counts as live for a while after `join`, but only the daemon reports a generation.
         let is_live = |view: &NodeView| {
             view.observed_generation > 0
-                && matches!(view.state.as_str(), "Live" | "Held" | "Draining" | "Leaving")
+                && matches!(
+                    NodeState::parse(&view.state),
+                    NodeState::Live | NodeState::Held | NodeState::Draining | NodeState::Leaving
+                )
         };
         loop {
             match self.view().await {

@@ -60,7 +60,7 @@ fn problems(list: &[AttentionView], limit: usize) -> String {
 }
 
 fn problem(item: &AttentionView, limit: usize) -> String {
-    let mark = if item.severity == "error" { "✖" } else { "▲" };
+    let mark = if item.is_grave() { "✖" } else { "▲" };
     let nodes = natural(&item.nodes, |node| node);
     let on = if nodes.is_empty() { String::new() } else { format!("{}: ", names(&nodes)) };
 
@@ -100,7 +100,7 @@ fn exceptions<'a>(mut nodes: Vec<&'a NodeView>, problems: &[AttentionView]) -> V
     }
     let mut ranks = BTreeMap::new();
     for problem in problems {
-        let rank = (problem.severity != "error", affected[problem.code.as_str()]);
+        let rank = (!problem.is_grave(), affected[problem.code.as_str()]);
         for node in &problem.nodes {
             let best = ranks.entry(node.as_str()).or_insert(rank);
             *best = rank.min(*best);

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use kctl_shared::name::NodeId;
 use kctl_shared::probe::Probe;
 use kctl_shared::time::Timestamp;
+use kctl_shared::word_enum;
 use serde::{Deserialize, Serialize};
 
 use super::{Operation, PauseCause, Phase, Step, StepKind, StepPhase, Verdict};
@@ -59,100 +60,55 @@ impl Policy {
     }
 }
 
-/// An intended effect of a release, which fails no node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Accepted {
-    /// More answers with 4xx.
-    Rejections,
-    Slower,
-}
-
-impl Accepted {
-    pub fn parse(text: &str) -> Option<Self> {
-        [Self::Rejections, Self::Slower].into_iter().find(|rise| rise.as_str() == text)
-    }
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Rejections => "4xx",
-            Self::Slower => "slower",
-        }
+word_enum! {
+    /// An intended effect of a release, which fails no node.
+    #[derive(PartialOrd, Ord, Serialize, Deserialize)]
+    pub enum Accepted {
+        /// More answers with 4xx.
+        Rejections = "4xx",
+        Slower = "slower",
     }
 }
 
-/// What the harm of a change on real traffic leads to; ordered by strictness.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum TrafficCheck {
-    /// Also for operations that an older version started.
-    #[default]
-    Off,
-    /// The result names it, but nothing is taken back.
-    Report,
-    /// The change waits for traffic, and is taken back if it does harm.
-    Enforce,
-}
-
-impl TrafficCheck {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Off => "off",
-            Self::Report => "report",
-            Self::Enforce => "enforce",
-        }
+word_enum! {
+    /// What the harm of a change on real traffic leads to; ordered by strictness.
+    #[derive(Default, PartialOrd, Ord, Serialize, Deserialize)]
+    pub enum TrafficCheck {
+        /// Also for operations that an older version started.
+        #[default]
+        Off = "off",
+        /// The result names it, but nothing is taken back.
+        Report = "report",
+        /// The change waits for traffic, and is taken back if it does harm.
+        Enforce = "enforce",
     }
 }
 
-/// What happens when more nodes fail than the policy allows.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OnFailure {
-    #[default]
-    Rollback,
-    /// Wait for a person: retry, excuse or abort.
-    Pause,
-    /// Continue without the failed nodes, as long as one node is left.
-    Continue,
-}
-
-impl OnFailure {
-    pub fn parse(text: &str) -> Option<Self> {
-        match text {
-            "" | "rollback" => Some(Self::Rollback),
-            "pause" => Some(Self::Pause),
-            "continue" => Some(Self::Continue),
-            _ => None,
-        }
-    }
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Rollback => "rollback",
-            Self::Pause => "pause",
-            Self::Continue => "continue",
-        }
+word_enum! {
+    /// What happens when more nodes fail than the policy allows.
+    #[derive(Default, Serialize, Deserialize)]
+    pub enum OnFailure {
+        #[default]
+        Rollback = "rollback",
+        /// Wait for a person: retry, excuse or abort.
+        Pause = "pause",
+        /// Continue without the failed nodes, as long as one node is left.
+        Continue = "continue",
     }
 }
 
-/// On which nodes the preflight starts a scratch Kong with the release. On the others it only loads the plugin list. If
-/// that fails, a scratch Kong is started anyway, because loading alone can be wrong in both directions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Preflight {
-    /// On the nodes of the first wave.
-    #[default]
-    Canary,
-    /// Everywhere.
-    Boot,
-    /// Nowhere.
-    Parse,
-}
-
-impl Preflight {
-    pub fn parse(text: &str) -> Option<Self> {
-        match text {
-            "" | "canary" => Some(Self::Canary),
-            "boot" => Some(Self::Boot),
-            "parse" => Some(Self::Parse),
-            _ => None,
-        }
+word_enum! {
+    /// On which nodes the preflight starts a scratch Kong with the release. On the others it only loads the plugin list. If
+    /// that fails, a scratch Kong is started anyway, because loading alone can be wrong in both directions.
+    #[derive(Default, Serialize, Deserialize)]
+    pub enum Preflight {
+        /// On the nodes of the first wave.
+        #[default]
+        Canary = "canary",
+        /// Everywhere.
+        Boot = "boot",
+        /// Nowhere.
+        Parse = "parse",
     }
 }
 

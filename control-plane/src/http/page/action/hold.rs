@@ -1,89 +1,55 @@
 //! `/nodes/{id}/{verb}` and `/groups/{name}/{verb}`: the same as `kctl node` and `kctl group` with `hold` and `unhold`.
 
 use kctl_shared::fault::Fault;
+use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::{HoldNodesRequest, SetGroupRequest};
 
 use super::{Action, Preview, no_such_verb};
 use crate::http::page::visit::answer;
 use crate::http::page::{Visit, link};
 
-#[derive(Clone, Copy, Debug)]
-enum Verb {
-    Hold,
-    Unhold,
-}
-
-impl Verb {
-    fn of(visit: &Visit) -> Result<Self, Fault> {
-        match visit.verb.as_str() {
-            "hold" => Ok(Self::Hold),
-            "unhold" => Ok(Self::Unhold),
-            _ => Err(no_such_verb(visit)),
-        }
-    }
-
-    /// `noun` is the command of kctl.
-    fn preview(self, visit: &Visit, noun: &str, back: String) -> Preview {
-        let (verb, name) = (&visit.verb, &visit.name);
-        let text = match self {
-            Self::Hold => format!(
-                "kctl begins no change on {noun} {name} until you unhold it. Kong keeps serving requests."
-            ),
-            Self::Unhold => {
-                format!("kctl may change {noun} {name} again. Operations that wait for it continue at once.")
-            }
-        };
-        let command = format!("kctl {noun} {verb} {name}");
-        Preview { title: format!("{verb} {noun} {name}"), text, command, back, ..Preview::default() }
-    }
-}
-
 #[derive(Debug)]
-pub(in crate::http::page) struct NodeAction(Verb);
+pub(in crate::http::page) struct HoldAction {
+    change: HoldChange,
+    is_of_group: bool,
+}
 
-impl NodeAction {
-    async fn send(visit: &Visit, reason: String, dry_run: bool) -> Result<String, Fault> {
-        let asked =
-            HoldNodesRequest { nodes: vec![visit.name.clone()], what: visit.verb.clone(), reason, dry_run };
+impl HoldAction {
+    /// Returns the address of the page that shows the hold.
+    async fn send(&self, visit: &Visit, reason: String, dry_run: bool) -> Result<String, Fault> {
+        let (name, change) = (visit.name.clone(), self.change.into());
+        if self.is_of_group {
+            let asked =
+                SetGroupRequest { group: name, hold: change, reason, dry_run, ..SetGroupRequest::default() };
+            return answer(visit.groups().set(asked).await).map(|_| "/groups".into());
+        }
+        let asked = HoldNodesRequest { nodes: vec![name], what: change, reason, dry_run };
         answer(visit.nodes().hold(asked).await).map(|_| link::node(&visit.name))
     }
 }
 
-impl Action for NodeAction {
+impl Action for HoldAction {
     fn of(visit: &Visit) -> Result<Self, Fault> {
-        Verb::of(visit).map(Self)
+        let change = HoldChange::parse(&visit.verb).filter(|change| *change != HoldChange::Drain);
+        let is_of_group = visit.uri.path().starts_with("/groups/");
+        Ok(Self { change: change.ok_or_else(|| no_such_verb(visit))?, is_of_group })
     }
 
     async fn preview(&self, visit: &Visit) -> Result<Preview, Fault> {
-        Ok(self.0.preview(visit, "node", Self::send(visit, String::new(), true).await?))
+        let back = self.send(visit, String::new(), true).await?;
+        let (noun, verb, name) = (if self.is_of_group { "group" } else { "node" }, self.change, &visit.name);
+        let text = if self.change == HoldChange::Unhold {
+            format!("kctl may change {noun} {name} again. Operations that wait for it continue at once.")
+        } else {
+            format!(
+                "kctl begins no change on {noun} {name} until you unhold it. Kong keeps serving requests."
+            )
+        };
+        let command = format!("kctl {noun} {verb} {name}");
+        Ok(Preview { title: format!("{verb} {noun} {name}"), text, command, back, ..Preview::default() })
     }
 
     async fn perform(&self, visit: &Visit, reason: String) -> Result<String, Fault> {
-        Self::send(visit, reason, false).await
-    }
-}
-
-#[derive(Debug)]
-pub(in crate::http::page) struct GroupAction(Verb);
-
-impl GroupAction {
-    async fn send(visit: &Visit, reason: String, dry_run: bool) -> Result<String, Fault> {
-        let (group, hold) = (visit.name.clone(), visit.verb.clone());
-        let asked = SetGroupRequest { group, hold, reason, dry_run, ..SetGroupRequest::default() };
-        answer(visit.groups().set(asked).await).map(|_| "/groups".into())
-    }
-}
-
-impl Action for GroupAction {
-    fn of(visit: &Visit) -> Result<Self, Fault> {
-        Verb::of(visit).map(Self)
-    }
-
-    async fn preview(&self, visit: &Visit) -> Result<Preview, Fault> {
-        Ok(self.0.preview(visit, "group", Self::send(visit, String::new(), true).await?))
-    }
-
-    async fn perform(&self, visit: &Visit, reason: String) -> Result<String, Fault> {
-        Self::send(visit, reason, false).await
+        self.send(visit, reason, false).await
     }
 }

@@ -2,20 +2,22 @@
 
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
+use kctl_shared::word_enum;
 
 use super::{Action, Preview, no_such_verb, request_id};
 use crate::http::page::summary::what;
 use crate::http::page::visit::answer;
 use crate::http::page::{Visit, link};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::http::page) enum OperationAction {
-    Pause,
-    Resume,
-    Promote,
-    Retry,
-    Excuse,
-    Abort,
+word_enum! {
+    pub(in crate::http::page) enum OperationAction {
+        Pause = "pause",
+        Resume = "resume",
+        Promote = "promote",
+        Retry = "retry",
+        Excuse = "excuse",
+        Abort = "abort",
+    }
 }
 
 impl OperationAction {
@@ -56,15 +58,7 @@ fn subject(visit: &Visit) -> &str {
 
 impl Action for OperationAction {
     fn of(visit: &Visit) -> Result<Self, Fault> {
-        Ok(match visit.verb.as_str() {
-            "pause" => Self::Pause,
-            "resume" => Self::Resume,
-            "promote" => Self::Promote,
-            "retry" => Self::Retry,
-            "excuse" => Self::Excuse,
-            "abort" => Self::Abort,
-            _ => return Err(no_such_verb(visit)),
-        })
+        Self::parse(&visit.verb).ok_or_else(|| no_such_verb(visit))
     }
 
     async fn preview(&self, visit: &Visit) -> Result<Preview, Fault> {

@@ -3,6 +3,7 @@
 use kctl_shared::attention::{group_flag, names};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::operation::{OperationKind, StepKind};
 use kctl_shared::plural;
 use kctl_shared::preview;
 use kctl_shared::proto::v1::{
@@ -98,7 +99,7 @@ impl Action for PluginAction {
 
         let subject = Subject::of(visit)?;
         let nodes = subject.installed.map(|plugin| plugin.target_nodes.clone()).unwrap_or_default();
-        let removal = subject.history.last().filter(|newest| newest.what == "remove").cloned();
+        let removal = subject.history.last().filter(|newest| newest.what == OperationKind::Remove).cloned();
         Ok(Self { verb, group: subject.group, nodes, removal })
     }
 
@@ -124,7 +125,7 @@ impl Action for PluginAction {
                     Some(removal) if removal.revision == plan.undo_to => "as before its removal".into(),
                     _ => format!("revision {}", plan.undo_to),
                 };
-                let restores = plan.steps.iter().any(|step| step.name == "attach");
+                let restores = plan.steps_of(StepKind::Attach).next().is_some();
                 let more = if restores {
                     " The configurations that its removal deleted are created again."
                 } else {

@@ -1,0 +1,122 @@
+//! The kinds and phases of operations and their steps, as the state stores them and as views name them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::proto::v1::{NodeStepView, OperationView, StepView};
+use crate::word_enum;
+
+word_enum! {
+    #[derive(Serialize, Deserialize)]
+    pub enum OperationKind {
+        Install = "install",
+        Upgrade = "upgrade",
+        Remove = "remove",
+    }
+}
+
+word_enum! {
+    #[derive(Serialize, Deserialize)]
+    pub enum Phase {
+        Pending = "Pending",
+        Progressing = "Progressing",
+        Paused = "Paused",
+        RollingBack = "RollingBack",
+        Succeeded = "Succeeded",
+        Failed = "Failed",
+        Aborted = "Aborted",
+        /// A removal that was aborted after it had begun; what it had taken away is restored.
+        Compensated = "Compensated",
+    }
+}
+
+impl Phase {
+    pub fn has_ended(self) -> bool {
+        matches!(self, Self::Succeeded | Self::Failed | Self::Aborted | Self::Compensated)
+    }
+}
+
+word_enum! {
+    /// What must be proven on each node to end a step; for `Detach` and `Attach`, in the group.
+    #[derive(Serialize, Deserialize)]
+    pub enum StepKind {
+        /// The release's files are on disk, re-hashed.
+        Stage = "stage",
+        /// The node's plugin list with the release in it loads in a scratch Kong.
+        Preflight = "preflight",
+        /// The plugin is listed and proven to be loaded.
+        Enable = "enable",
+        /// Two complete scans in sequence found no entity of the plugin.
+        Detach = "detach",
+        /// The plugin is not listed, and proven to be gone from every running worker.
+        Disable = "disable",
+        /// No files left.
+        Purge = "purge",
+        /// Undo of `Enable` and `Disable`: the node runs what it ran before the operation.
+        Restore = "restore",
+        /// Undo of `Stage`: the node has only the files that it had before.
+        Unstage = "unstage",
+        /// Undo of `Detach`: two complete scans in sequence found all recorded entities again.
+        Attach = "attach",
+    }
+}
+
+impl StepKind {
+    /// Whether the step reloads Kong, so that only a few nodes may act at the same time.
+    pub fn reloads(self) -> bool {
+        matches!(self, Self::Enable | Self::Disable | Self::Restore)
+    }
+
+    /// Whether the nodes of the step are split into waves.
+    pub fn in_waves(self) -> bool {
+        matches!(self, Self::Enable | Self::Disable)
+    }
+
+    /// Whether the step must succeed on every node, however long it takes. Holds for rollbacks and removals.
+    pub fn waits_for_ever(self) -> bool {
+        matches!(
+            self,
+            Self::Detach | Self::Disable | Self::Purge | Self::Restore | Self::Unstage | Self::Attach
+        )
+    }
+}
+
+word_enum! {
+    #[derive(Serialize, Deserialize)]
+    pub enum StepPhase {
+        Pending = "Pending",
+        Running = "Running",
+        Done = "Done",
+        Failed = "Failed",
+        Skipped = "Skipped",
+    }
+}
+
+word_enum! {
+    /// The status of a node once its step is over. Until then, it is a [`crate::spec::StepWord`].
+    pub enum NodeResult {
+        Verified = "verified",
+        Failed = "failed",
+        Excused = "excused",
+    }
+}
+
+impl OperationView {
+    pub fn has_ended(&self) -> bool {
+        Phase::parse(&self.phase).is_some_and(Phase::has_ended)
+    }
+
+    /// Whether it succeeded, but without some nodes or configurations.
+    pub fn succeeded_in_part(&self) -> bool {
+        self.phase == Phase::Succeeded && (self.partial || !self.refused.is_empty())
+    }
+
+    pub fn steps_of(&self, kind: StepKind) -> impl Iterator<Item = &StepView> {
+        self.steps.iter().filter(move |step| step.name == kind)
+    }
+}
+
+impl StepView {
+    pub fn nodes_with(&self, result: NodeResult) -> impl Iterator<Item = &NodeStepView> {
+        self.nodes.iter().filter(move |node| node.status == result)
+    }
+}

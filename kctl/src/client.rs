@@ -9,7 +9,7 @@ use kctl_net::endpoint::is_encrypted;
 use kctl_net::network::{Dialer, Io, MAX_MESSAGE, Tcp, Timeouts, dialer};
 use kctl_net::tls::{Bearer, Keys, Material};
 use kctl_shared::audit::CLIENT;
-use kctl_shared::codes::Code;
+use kctl_shared::codes::{Code, Topic};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::v1::{self, StatusRequest, StatusView};
@@ -265,7 +265,7 @@ impl LeaderSearch<'_> {
             Code::NOT_LEADER | Code::NO_QUORUM | Code::UNREACHABLE | Code::SHUTTING_DOWN
         );
         // One member may have a wrong clock or lag behind, so each of them gets a try.
-        let is_local = fault.code.as_str().starts_with("CERTIFICATE_") || fault.code == Code::TOKEN_UNKNOWN;
+        let is_local = fault.code.is_about(Topic::Certificate) || fault.code == Code::TOKEN_UNKNOWN;
         self.rejections += usize::from(is_local);
         let again = again || is_local && self.rejections < self.client.context.endpoints.len();
         // If the only endpoint refuses connections, a few tries are enough.

@@ -19,6 +19,15 @@ const CLASSES: [(&str, &str); 9] = [
     ("internal", "Internal"),
 ];
 
+/// The word in the catalogue for each variant of `Topic`.
+const TOPICS: [(&str, &str); 5] = [
+    ("certificate", "Some(Topic::Certificate)"),
+    ("conf-file", "Some(Topic::ConfFile)"),
+    ("configs", "Some(Topic::Configs)"),
+    ("rockspec", "Some(Topic::Rockspec)"),
+    ("token", "Some(Topic::Token)"),
+];
+
 pub fn generate() -> Result<String, String> {
     let (mut variants, mut entries, mut seen) = (String::new(), String::new(), BTreeSet::new());
     for family in FAMILIES {
@@ -30,7 +39,7 @@ pub fn generate() -> Result<String, String> {
             if line.starts_with('#') || line.trim().is_empty() {
                 continue;
             }
-            let [code, class, means, why, todo] =
+            let [code, class, topic, means, why, todo] =
                 parse(line).map_err(|why| format!("{path}:{number}: {why}"))?;
             if !seen.insert(code.to_owned()) {
                 return Err(format!("{path}:{number}: {code} is in the catalogue twice"));
@@ -38,8 +47,8 @@ pub fn generate() -> Result<String, String> {
 
             variants += &format!("#[doc = {means:?}] {code} = {code:?},\n");
             entries += &format!(
-                "Entry {{ code: Code::{code}, class: Class::{class}, family: {family:?}, means: {means:?}, why: {why:?}, \
-                 todo: {todo:?} }},\n"
+                "Entry {{ code: Code::{code}, class: Class::{class}, topic: {topic}, family: {family:?}, means: {means:?}, \
+                 why: {why:?}, todo: {todo:?} }},\n"
             );
         }
     }
@@ -54,8 +63,8 @@ pub fn generate() -> Result<String, String> {
     ))
 }
 
-/// The fields of a line, with the class as the name of its variant.
-fn parse(line: &str) -> Result<[&str; 5], String> {
+/// The fields of a line, with the class and the topic as Rust.
+fn parse(line: &str) -> Result<[&str; 6], String> {
     let fields: Vec<&str> = line.split(" | ").map(str::trim).collect();
     let [code, class, means, why, todo] = fields[..] else {
         return Err("expected CODE | class | what it means | why it happens | what to do".into());
@@ -67,10 +76,16 @@ fn parse(line: &str) -> Result<[&str; 5], String> {
     if let Some(text) = [means, why, todo].iter().find(|text| !text.ends_with('.')) {
         return Err(format!("no full stop ends: {text}"));
     }
-    match CLASSES.iter().find(|(word, _)| *word == class) {
-        Some((_, variant)) => Ok([code, variant, means, why, todo]),
-        None => {
-            Err(format!("unknown class {class}; use one of: {}", CLASSES.map(|(word, _)| word).join(", ")))
-        }
-    }
+    let (class, topic) = match class.split_once(", ") {
+        Some((class, topic)) => (class, variant(&TOPICS, "topic", topic)?),
+        None => (class, "None"),
+    };
+    Ok([code, variant(&CLASSES, "class", class)?, topic, means, why, todo])
+}
+
+fn variant(known: &[(&str, &'static str)], what: &str, word: &str) -> Result<&'static str, String> {
+    known.iter().find(|(known, _)| *known == word).map(|(_, variant)| *variant).ok_or_else(|| {
+        let words: Vec<&str> = known.iter().map(|(word, _)| *word).collect();
+        format!("unknown {what} {word}; use one of: {}", words.join(", "))
+    })
 }

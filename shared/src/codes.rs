@@ -37,12 +37,26 @@ pub enum Class {
     Internal,
 }
 
+/// What a code is about, for callers that treat several codes alike.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Topic {
+    Certificate,
+    /// The file kong.conf as it is, not an edit of it.
+    ConfFile,
+    /// Configurations. On a node, such a problem breaks nothing, and the remedy of its code applies.
+    Configs,
+    Rockspec,
+    Token,
+}
+
 /// One line of the catalogue.
 #[derive(Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Entry {
     pub code: Code,
     #[serde(skip)]
     pub class: Class,
+    #[serde(skip)]
+    pub topic: Option<Topic>,
     /// Where it comes from: `kong`, `agent`, `package`, `lint`, `cluster`, `config` or `cli`.
     pub family: &'static str,
     pub means: &'static str,
@@ -60,6 +74,10 @@ impl Code {
 
     pub fn class(&self) -> Class {
         self.entry().map_or(Class::General, |entry| entry.class)
+    }
+
+    pub fn is_about(&self, topic: Topic) -> bool {
+        self.entry().is_some_and(|entry| entry.topic == Some(topic))
     }
 
     /// What to do about it; empty for a code of another version.

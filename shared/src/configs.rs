@@ -86,7 +86,7 @@ word_enum! {
 
 /// Whether an error code says that a node's declarative file cannot take a change until a person sees to it.
 pub fn is_about_file(code: &Code) -> bool {
-    code.as_str().starts_with("DECLARATIVE_CONFIG_")
+    matches!(code, Code::DECLARATIVE_CONFIG_DIFFERS | Code::DECLARATIVE_CONFIG_INVALID)
 }
 
 impl ConfigReport {

@@ -9,7 +9,7 @@ use kctl_conf_editor::dialect::{Dialect, Grammar, YmlKey};
 use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath, NoKongConf};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_node_agent::gateway::conf::file::ConfFile;
-use kctl_shared::codes::Code;
+use kctl_shared::codes::{Code, Topic};
 use kctl_shared::fault::Fault;
 use kctl_shared::spec::Failure;
 use serde::Serialize;
@@ -168,10 +168,8 @@ fn flags(args: &ConfFileArgs) -> String {
 }
 
 fn fault(error: Failure, conf: &Path) -> CliError {
-    let file = error.code.as_str().starts_with("CONF_")
-        && !matches!(error.code, Code::CONF_EDIT_UNSAFE | Code::CONF_YAML_UNSAFE);
     let conf = conf.display();
-    let hint = if file {
+    let hint = if error.code.is_about(Topic::ConfFile) {
         format!("ls -l {conf}")
     } else {
         format!("nothing was changed; kctl conf get --conf {conf}")

@@ -3,7 +3,7 @@
 pub mod installed;
 
 use kctl_package::{LoadOptions, LoadedPackage, OtherRelease, Package, clashes, plugin_name};
-use kctl_shared::codes::Code;
+use kctl_shared::codes::{Code, Topic};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_source::Source;
@@ -64,7 +64,7 @@ fn reports(
                     let named = PluginName::parse(name).ok().or_else(|| options.name.clone());
                     let bare = LoadOptions { name: named, ignore_rockspec: true, ..options.clone() };
                     match pack(source, &bare) {
-                        Ok(loaded) if is_about_rockspec(&e.code) => {
+                        Ok(loaded) if e.code.is_about(Topic::Rockspec) => {
                             Ok((LintReport::unpacked(&e, lint::judge(&loaded, &kong.into(), policy)?), None))
                         }
                         _ => Ok((LintReport::refused(&e, name, kong), None)),
@@ -85,17 +85,4 @@ fn reports(
         Err(e) if e.code == Code::SOURCE_UNREADABLE => Err(e.into()),
         loaded => Ok(vec![report(loaded, choice.name.as_deref().unwrap_or_default())?]),
     }
-}
-
-/// Whether packing has failed because of the rockspec.
-fn is_about_rockspec(code: &Code) -> bool {
-    matches!(
-        code,
-        Code::ROCKSPEC_BUILD_TYPE
-            | Code::ROCKSPEC_ENDLESS
-            | Code::ROCKSPEC_HOOKS
-            | Code::ROCKSPEC_INVALID
-            | Code::ROCKSPEC_MODULE_MISSING
-            | Code::ROCKSPEC_NAME_MISMATCH
-    )
 }

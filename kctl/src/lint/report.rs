@@ -55,6 +55,10 @@ pub struct LintReport {
     pub findings: Vec<Finding>,
 }
 
+/// The rules for findings that arise while a module loads.
+const LOAD_RULES: [Code; 5] =
+    [Code::LOAD_CRASHED, Code::LOAD_ENDLESS, Code::LOAD_ERROR, Code::LOAD_NEEDS_NODE, Code::LOAD_UNCERTAIN];
+
 word_enum! {
     #[derive(Serialize)]
     #[serde(into = "String")]
@@ -223,7 +227,7 @@ pub fn judge(loaded: &LoadedPackage, kong: &KnownKong, policies: &[Policy]) -> s
     let file = format!("{}.lua", loading.replace('.', "/"));
     let file = if loading.is_empty() { String::new() } else { origin(loaded, &file) };
     // An error without a file belongs to the module that was being loaded.
-    let dying = |r: &&mut RawFinding| r.file.is_empty() && r.rule.as_str().starts_with("LOAD_");
+    let dying = |r: &&mut RawFinding| r.file.is_empty() && LOAD_RULES.contains(&r.rule);
     raws.iter_mut().filter(dying).for_each(|r| r.file.clone_from(&file));
     if let Some(death) = told.death {
         let rule = if death.contains("come to an end") { Code::LOAD_ENDLESS } else { Code::LOAD_CRASHED };

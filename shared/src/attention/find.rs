@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::remedy::{self, RemedyFinder, group_flag};
 use super::{AttentionItem, Remedy, UNDO};
-use crate::codes::Code;
+use crate::codes::{Code, Topic};
 use crate::member_state::MemberState;
 use crate::node_state::NodeState;
 use crate::plural;
@@ -272,8 +272,10 @@ fn is_mild(code: &Code) -> bool {
             | Code::MEMORY_GROWS
             | Code::RENEWAL_FAILED
             | Code::SEALING_KEY_PENDING
-    ) || code.as_str().starts_with("CONFIG_")
-        || code.as_str().ends_with("_EXPIRING")
+            | Code::AUTHORITY_EXPIRING
+            | Code::CERTIFICATE_EXPIRING
+            | Code::TOKEN_EXPIRING
+    ) || code.is_about(Topic::Configs)
 }
 
 fn condition_of(code: Code, message: &str, remedy: Remedy) -> AttentionItem {

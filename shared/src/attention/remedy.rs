@@ -1,7 +1,7 @@
 //! The command that fixes a problem, as exact as the overview allows.
 
 use super::Remedy;
-use crate::codes::Code;
+use crate::codes::{Code, Topic};
 use crate::node_state::NodeState;
 use crate::proto::v1::{FailedStartView, NodeView, PluginView, StatusView};
 
@@ -108,7 +108,7 @@ impl<'a> RemedyFinder<'a> {
                 node.group
             )
             .into(),
-            code if code.as_str().starts_with("CONFIG_") => code.todo().into(),
+            code if code.is_about(Topic::Configs) => code.todo().into(),
             Code::START_ENVIRONMENT_HIDDEN | Code::MIGRATIONS_UNFINISHED | Code::NO_PREFLIGHT | Code::LEFT_OVER
             | Code::AWAITS_START | Code::MIGRATIONS_NOT_OURS | Code::NGINX_CONF_DIFFERS
             | Code::REFERENCED_AFTER_REMOVAL => code.todo().into(),

@@ -4,7 +4,8 @@
 
 use askama::Template;
 use kctl_shared::attention::group_flag;
-use kctl_shared::configs::ConfigState;
+use kctl_shared::codes::{Code, Topic};
+use kctl_shared::configs::{ConfigState, is_about_file};
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{
@@ -53,11 +54,9 @@ struct Row {
 impl ConfigsSource {
     pub async fn read(&mut self, visit: &Visit, group: &str, is_changing: bool) -> Configs {
         let of_group = visit.view.groups.iter().find(|g| g.name == group);
-        let key = (
-            of_group.cloned(),
-            is_changing,
-            visit.view.attention.iter().filter(|a| a.code.contains("CONFIG")).count(),
-        );
+        let codes = visit.view.attention.iter().map(|item| Code::parse(&item.code));
+        let problems = codes.filter(|code| code.is_about(Topic::Configs) || is_about_file(code)).count();
+        let key = (of_group.cloned(), is_changing, problems);
         let (mut lister, mut historian) = (visit.configs(), visit.configs());
         let (list, history) = tokio::join!(
             self.list.get(

@@ -1,7 +1,7 @@
 //! Checks a join token without using it up.
 
 use kctl_net::tls::{Material, Token, fingerprint};
-use kctl_shared::codes::Code;
+use kctl_shared::codes::{Code, Topic};
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::VersionRequest;
 
@@ -60,7 +60,7 @@ impl JoinToken {
             Code::UNREACHABLE => {
                 fault.hint("check the network and that the member runs, then run this command again")
             }
-            _ if fault.code.as_str().starts_with("TOKEN_") => {
+            _ if fault.code.is_about(Topic::Token) => {
                 fault.hint(format!("where you are logged in, get a new line: {}", self.create))
             }
             _ => fault,

@@ -6,7 +6,7 @@ use std::path::Path;
 use kctl_control_plane::state::access::Role;
 use kctl_net::tls::{Material, Token};
 use kctl_shared::certificate::JoinRole;
-use kctl_shared::codes::Code;
+use kctl_shared::codes::{Code, Topic};
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::CreateTokenRequest;
 use serde::Serialize;
@@ -50,7 +50,7 @@ pub async fn log_in(global: &Global, url: &str, data_dir: &Path) -> Outcome {
             let args = LoginArgs { url: Some(url.into()), token: Some(token.to_string()), ca_file: None };
             match auth::login(global, args).await {
                 // The leader writes the file before it commits the token, and deletes a used one only later.
-                Err(CliError::Fault(fault)) if fault.code.as_str().starts_with("TOKEN_") => {}
+                Err(CliError::Fault(fault)) if fault.code.is_about(Topic::Token) => {}
                 done => return done,
             }
         }

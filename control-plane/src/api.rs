@@ -18,6 +18,7 @@ mod membership;
 mod node;
 mod operation;
 mod plugin;
+mod reads;
 mod references;
 mod related_groups;
 mod tables;

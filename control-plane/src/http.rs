@@ -19,7 +19,6 @@ mod session;
 mod viewer;
 
 use std::fmt;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use axum::extract::{DefaultBodyLimit, State};
@@ -58,19 +57,30 @@ pub struct Gauges {
     pub applied_index: u64,
 }
 
-/// Looks an operation up by its id.
-pub type FindOperation = dyn Fn(&str) -> Option<OperationView> + Send + Sync;
+/// What a member knows besides the view.
+#[tonic::async_trait]
+pub trait MemberReads: Send + Sync {
+    fn readiness(&self) -> Readiness;
 
-/// Reads an artifact for a caller. Without one, it fails.
-pub type FindArtifact = dyn Fn(Digest, Option<Caller>) -> Pin<Box<dyn Future<Output = Result<CachedArtifact, Fault>> + Send>>
-    + Send
-    + Sync;
+    fn gauges(&self) -> Gauges;
 
-/// Lists at most so many operations. The filter applies before the limit.
-pub type FindOperations = dyn Fn(usize, Option<&str>) -> Vec<OperationView> + Send + Sync;
+    /// At most `limit` ended operations of a group (`None`: all groups), newest first.
+    fn ended(&self, limit: usize, group: Option<&str>) -> Vec<OperationView>;
 
-/// Looks up the revisions of a plugin.
-pub type FindHistory = dyn Fn(Option<&str>, &str) -> Vec<RevisionView> + Send + Sync;
+    /// The newest operations, running or ended, of a node (`None`: all). Their steps name no other node.
+    fn outlines(&self, limit: usize, node: Option<&str>) -> Vec<OperationView>;
+
+    /// An operation, running or ended.
+    fn operation(&self, id: &str) -> Option<OperationView>;
+
+    /// The revisions of a plugin in a group (`None`: all groups), oldest first.
+    fn history(&self, group: Option<&str>, plugin: &str) -> Vec<RevisionView>;
+
+    fn audit(&self, asked: &AuditRequest) -> AuditResponse;
+
+    /// Reads the artifact of a release for a caller. Without one, it fails.
+    async fn artifact(&self, digest: Digest, caller: Option<Caller>) -> Result<CachedArtifact, Fault>;
+}
 
 /// Everything the router needs.
 #[derive(Clone)]
@@ -81,21 +91,8 @@ pub struct HttpState {
     /// Id of the member that answers.
     pub member: u64,
     pub version: &'static str,
-    pub ready: Arc<dyn Fn() -> Readiness + Send + Sync>,
-    pub gauges: Arc<dyn Fn() -> Gauges + Send + Sync>,
+    pub reads: Arc<dyn MemberReads>,
     pub counters: Counters,
-    /// Returns the ended operations of a group (`None`: all groups), newest first, up to the given number.
-    pub ended: Arc<FindOperations>,
-    /// Finds an operation by id, running or ended.
-    pub operation: Arc<FindOperation>,
-    /// Returns the revisions of a plugin by group (`None`: all groups) and name, oldest first.
-    pub history: Arc<FindHistory>,
-    /// Returns audit records.
-    pub audit: Arc<dyn Fn(&AuditRequest) -> AuditResponse + Send + Sync>,
-    /// Artifacts of releases.
-    pub artifact: Arc<FindArtifact>,
-    /// Returns the newest operations, running or ended, of a node (`None`: all). Their steps name no other node.
-    pub outlines: Arc<FindOperations>,
     /// Absent: requests need no credentials.
     pub authorizer: Option<Authorizer>,
     /// Seals the cookies of the dashboard. Absent: there are no sessions.
@@ -158,7 +155,7 @@ async fn alive() -> Response {
 }
 
 async fn ready(State(shared): Context) -> Response {
-    match (shared.state.ready)() {
+    match shared.state.reads.readiness() {
         Ok(()) => Json(serde_json::json!({ "status": "ready" })).into_response(),
         Err(fault) => refuse(StatusCode::SERVICE_UNAVAILABLE, &fault),
     }

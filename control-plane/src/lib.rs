@@ -24,7 +24,6 @@ pub mod config;
 mod data_dir;
 pub mod entry;
 pub mod http;
-pub mod http_state;
 pub mod inventory;
 pub mod membership;
 pub mod metrics;

@@ -20,11 +20,13 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use crate::access::identity::{self, MemberIdentity};
-use crate::access::{Acceptor, AuthorizedService, Authorizer, Forwarder, MAX_ANONYMOUS_MESSAGE};
+use crate::access::{
+    Acceptor, AuthorizedService, Authorizer, CertificateNames, Forwarder, MAX_ANONYMOUS_MESSAGE,
+};
 use crate::api::{AgentApi, Api, max_import_message};
 use crate::artifacts::{Artifacts, MemberKeys};
 use crate::config::Config;
-use crate::http;
+use crate::http::{self, HttpState};
 use crate::inventory::Inventory;
 use crate::membership::levels::Levels;
 use crate::metrics::Counters;
@@ -33,7 +35,7 @@ use crate::raft::{Consensus, ConsensusConfig, Leadership};
 use crate::status_publisher::StatusPublisher;
 use crate::vault::{self, Vault};
 use crate::webhook::Webhook;
-use crate::{data_dir, http_state, membership, orchestrator};
+use crate::{data_dir, membership, orchestrator};
 
 /// Interval and timeout of HTTP/2 pings, which detect a peer that vanished.
 const KEEPALIVE: Duration = Duration::from_secs(5);
@@ -204,7 +206,19 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         .prepare();
     tasks.spawn(serve(server().add_routes(public.clone()), acceptor(grpc, Alpn::Grpc), shutdown.clone()));
 
-    let router = http::router(http_state::http_state(&api, &config, authorizer, public, counters));
+    let own_names = CertificateNames::of(&config).into_iter().flat_map(|names| names.configured);
+    let router = http::router(HttpState {
+        views: api.views.clone(),
+        grpc: public,
+        member: config.id,
+        version: env!("CARGO_PKG_VERSION"),
+        reads: Arc::new(api),
+        counters,
+        authorizer: Some(authorizer),
+        vault: Some(vault),
+        allowed_hosts: http::hosts_for(config.listen.http, own_names),
+        shutdown: shutdown.clone(),
+    });
     let serving = http::serve(router, acceptor(web, Alpn::Http), shutdown.clone());
     tasks.spawn(async move {
         serving.await;

@@ -12,6 +12,7 @@ mod releases;
 mod traffic;
 mod warnings;
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use kctl_shared::attention;
@@ -231,6 +232,13 @@ impl ViewSources<'_> {
             let failure = status.and_then(|status| status.plugins.get(&found.plugin)?.failure.as_ref());
             !is_installed || failure.is_some_and(|failure| failure.code == Code::PLUGIN_NOT_OURS)
         })
+    }
+
+    /// All operations, running or ended, newest first.
+    pub fn newest_operations(&self) -> impl Iterator<Item = &Operation> {
+        let mut all: Vec<_> = self.state.operations.values().collect();
+        all.sort_by_key(|o| Reverse((o.created_at, &o.id)));
+        all.into_iter()
     }
 
     pub fn operation(&self, operation: &Operation) -> v1::OperationView {

@@ -37,12 +37,9 @@ impl OperationService for Api {
         let r = self.on_leader(r).await?;
         let limit = if r.limit == 0 { DEFAULT_LIMIT } else { r.limit };
         let operations = self.publisher.view(|s| {
-            let mut all: Vec<_> = s.state.operations.values().collect();
-            all.retain(|o| !r.running || !o.phase.has_ended());
-            all.retain(|o| r.batch.is_empty() || o.batch.as_ref() == Some(&r.batch));
-            all.sort_by(|a, b| b.created_at.cmp(&a.created_at).then_with(|| b.id.cmp(&a.id)));
-            all.truncate(limit as usize);
-            all.into_iter().map(|o| s.operation(o)).collect()
+            let wanted = s.newest_operations().filter(|o| !r.running || !o.phase.has_ended());
+            let wanted = wanted.filter(|o| r.batch.is_empty() || o.batch.as_ref() == Some(&r.batch));
+            wanted.take(limit as usize).map(|o| s.operation(o)).collect()
         });
         Ok(Response::new(v1::ListOperationsResponse { operations }))
     }

@@ -17,7 +17,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::import::{Packed, pack};
 use super::{Api, request};
-use crate::access::{caller, may_read_artifact};
+use crate::access::caller;
+use crate::http::MemberReads as _;
 use crate::state::command::Command;
 use crate::state::model::{Release, RockOrigin};
 
@@ -169,8 +170,7 @@ impl ArtifactService for Api {
         r: Request<v1::DownloadRequest>,
     ) -> Result<Response<Self::DownloadStream>, Status> {
         let digest = request::digest(&r.into_inner().digest)?;
-        self.publisher.consensus.with_state(|s| may_read_artifact(&caller()?, s, &digest))?;
-        let loan = self.artifacts.lend(&digest).await?;
+        let loan = self.artifact(digest, Some(caller()?)).await?;
         let chunks = loan.pieces().map(|data| Ok(v1::Chunk { data: data.to_vec() }));
         Ok(Response::new(tokio_stream::iter(chunks).boxed()))
     }

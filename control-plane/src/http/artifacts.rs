@@ -21,7 +21,7 @@ pub(super) async fn serve(
         let fault = Fault::new(Code::INVALID_DIGEST, format!("{digest:?} is not a digest"));
         return refuse(StatusCode::BAD_REQUEST, &fault.hint("kctl plugin list"));
     };
-    match (shared.state.artifact)(digest, caller.map(|caller| caller.0)).await {
+    match shared.state.reads.artifact(digest, caller.map(|caller| caller.0)).await {
         Ok(loan) => {
             let length = loan.bytes.len();
             let pieces = futures_util::stream::iter(loan.pieces().map(Ok::<_, std::convert::Infallible>));

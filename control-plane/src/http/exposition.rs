@@ -36,7 +36,7 @@ pub(super) async fn show(
     shared.state.counters.register(&mut registry);
     registry.register_collector(Box::new(Scrape {
         view: shared.state.views.borrow().clone(),
-        member: (shared.state.gauges)(),
+        member: shared.state.reads.gauges(),
         version: shared.state.version,
         event_streams: (events::MAX_STREAMS - shared.streams.available_permits()) as u64,
         now: Timestamp::now(),

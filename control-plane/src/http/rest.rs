@@ -124,7 +124,7 @@ async fn history(
     Path(name): Path<String>,
     Query(within): Query<GroupQuery>,
 ) -> Response {
-    let revisions = (shared.state.history)(within.group.as_deref(), &name);
+    let revisions = shared.state.reads.history(within.group.as_deref(), &name);
     if revisions.is_empty() {
         return missing(Code::PLUGIN_NOT_INSTALLED, format!("{name} has no history"), "kctl plugin list");
     }
@@ -135,7 +135,7 @@ async fn operations(State(shared): Context, Query(within): Query<GroupQuery>) ->
     let view = shared.state.views.borrow().clone();
     let mut operations = view.operations.clone();
     // The view and the state are read at different moments: an operation that just ended may be in both.
-    let ended = (shared.state.ended)(LISTED, within.group.as_deref());
+    let ended = shared.state.reads.ended(LISTED, within.group.as_deref());
     operations.retain(|running| within.covers(&running.group) && ended.iter().all(|o| o.id != running.id));
     operations.extend(ended);
     Json(ListOperationsResponse { operations }).into_response()
@@ -144,7 +144,7 @@ async fn operations(State(shared): Context, Query(within): Query<GroupQuery>) ->
 /// Audit records that this member has. `?plugin=` and `?operation=` filter them, `?since_ms=` limits their age.
 async fn audit(State(shared): Context, Query(asked): Query<AuditQuery>) -> Response {
     let AuditQuery { plugin, operation, since_ms } = asked;
-    Json((shared.state.audit)(&AuditRequest { plugin, operation, since_ms })).into_response()
+    Json(shared.state.reads.audit(&AuditRequest { plugin, operation, since_ms })).into_response()
 }
 
 async fn operation(State(shared): Context, Path(id): Path<String>) -> Response {

@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
-use kctl_control_plane::http::{self, Gauges, HttpState, Readiness};
+use kctl_control_plane::access::Caller;
+use kctl_control_plane::artifacts::CachedArtifact;
+use kctl_control_plane::http::{self, Gauges, HttpState, MemberReads, Readiness};
 use kctl_shared::attention;
 use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{
-    ClusterView, Condition, ErrorView, MemberView, NodePluginView, NodeStepView, NodeView, OperationView,
-    PluginView, RevisionView, StatusView, StepView, WaitingOn,
+    AuditRequest, AuditResponse, ClusterView, Condition, ErrorView, MemberView, NodePluginView, NodeStepView,
+    NodeView, OperationView, PluginView, RevisionView, StatusView, StepView, WaitingOn,
 };
 use kctl_shared::time::Timestamp;
 use tokio::net::TcpListener;
@@ -37,30 +40,8 @@ impl Server {
             grpc: tonic::service::Routes::default(),
             member: 2,
             version: "0.1.0",
-            ready: Arc::new(move || readiness.clone()),
-            gauges: Arc::new(|| Gauges { term: 7, leads: true, applied_index: 41 }),
+            reads: Arc::new(Reads(readiness)),
             counters: Default::default(),
-            ended: Arc::new(|limit, group| {
-                Some(ended())
-                    .into_iter()
-                    .filter(|o| group.is_none_or(|group| o.group == group))
-                    .take(limit)
-                    .collect()
-            }),
-            history: Arc::new(|group, name| {
-                let revision = RevisionView { revision: 1, plugin: name.into(), ..RevisionView::default() };
-                (group.is_none_or(|g| g == "default") && name == "rate-guard")
-                    .then_some(revision)
-                    .into_iter()
-                    .collect()
-            }),
-            operation: Arc::new(|id| Some(ended()).filter(|o| o.id == id)),
-            artifact: Arc::new(|digest, _| {
-                let lost = Fault::new(Code::ARTIFACT_NOT_FOUND, format!("{digest} is not here"));
-                Box::pin(async { Err(lost) })
-            }),
-            audit: Arc::new(|_| Default::default()),
-            outlines: Arc::new(|limit, _| vec![ended()].into_iter().take(limit).collect()),
             authorizer: None,
             vault: None,
             allowed_hosts: http::hosts_for(address, []),
@@ -83,6 +64,48 @@ impl Server {
 
     pub async fn json(&self, path: &str) -> serde_json::Value {
         serde_json::from_str(&self.text(path).await).unwrap()
+    }
+}
+
+/// A member with one ended operation and one revision.
+struct Reads(Readiness);
+
+#[tonic::async_trait]
+impl MemberReads for Reads {
+    fn readiness(&self) -> Readiness {
+        self.0.clone()
+    }
+
+    fn gauges(&self) -> Gauges {
+        Gauges { term: 7, leads: true, applied_index: 41 }
+    }
+
+    fn ended(&self, limit: usize, group: Option<&str>) -> Vec<OperationView> {
+        Some(ended()).into_iter().filter(|o| group.is_none_or(|group| o.group == group)).take(limit).collect()
+    }
+
+    fn outlines(&self, limit: usize, _: Option<&str>) -> Vec<OperationView> {
+        self.ended(limit, None)
+    }
+
+    fn operation(&self, id: &str) -> Option<OperationView> {
+        Some(ended()).filter(|o| o.id == id)
+    }
+
+    fn history(&self, group: Option<&str>, name: &str) -> Vec<RevisionView> {
+        let revision = RevisionView { revision: 1, plugin: name.into(), ..RevisionView::default() };
+        (group.is_none_or(|g| g == "default") && name == "rate-guard")
+            .then_some(revision)
+            .into_iter()
+            .collect()
+    }
+
+    fn audit(&self, _: &AuditRequest) -> AuditResponse {
+        AuditResponse::default()
+    }
+
+    async fn artifact(&self, digest: Digest, _: Option<Caller>) -> Result<CachedArtifact, Fault> {
+        Err(Fault::new(Code::ARTIFACT_NOT_FOUND, format!("{digest} is not here")))
     }
 }
 

@@ -37,7 +37,7 @@ impl Page for Audit {
         let Parameters { who, group, plugin, node, operation, .. } = &visit.query;
         let [who, group, plugin, node, operation] =
             [who, group, plugin, node, operation].map(|text| text.trim());
-        let log = (visit.shared.state.audit)(&AuditRequest::default());
+        let log = visit.shared.state.reads.audit(&AuditRequest::default());
         let dropped = log.count.saturating_sub(log.records.len() as u64);
 
         // A search for an author finds machines too, unless it says otherwise.

@@ -83,7 +83,7 @@ async fn render(visit: &Visit) -> Result<Content, Fault> {
 
 async fn artifact(visit: &Visit, digest: &str) -> Result<Bytes, Fault> {
     let digest: Digest = digest.parse().map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))?;
-    Ok((visit.shared.state.artifact)(digest, visit.caller.clone()).await?.bytes)
+    Ok(visit.shared.state.reads.artifact(digest, visit.caller.clone()).await?.bytes)
 }
 
 fn unpack(artifact: &[u8]) -> Result<Package, Fault> {

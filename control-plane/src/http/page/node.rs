@@ -83,7 +83,7 @@ impl Page for Node {
 /// What operations and people did to the node, newest first.
 fn events(visit: &Visit, node: &str) -> Vec<Event> {
     let mut events = Vec::new();
-    let records = (visit.shared.state.audit)(&AuditRequest::default()).records;
+    let records = visit.shared.state.reads.audit(&AuditRequest::default()).records;
     for record in records.into_iter().filter(|record| record.node == node && record.operation.is_empty()) {
         events.push(Event {
             at: record.created_at,
@@ -96,7 +96,7 @@ fn events(visit: &Visit, node: &str) -> Vec<Event> {
     }
 
     let limit = DETAILED_OPERATIONS + visit.view.operations.len();
-    for operation in (visit.shared.state.outlines)(limit, Some(node)) {
+    for operation in visit.shared.state.reads.outlines(limit, Some(node)) {
         let lines = operation_log::of(std::slice::from_ref(&operation));
         events.extend(lines.into_iter().filter(|line| line.node == node).map(|line| Event {
             at: line.at,

@@ -152,7 +152,7 @@ fn buttons(operation: &OperationView, visit: &Visit) -> Buttons {
 /// The button that takes back an operation, while it is the plugin's last change.
 fn undo(operation: &OperationView, visit: &Visit) -> Option<(&'static str, String)> {
     let plugin = operation.plugins.first()?;
-    let history = (visit.shared.state.history)(Some(&operation.group), plugin);
+    let history = visit.shared.state.reads.history(Some(&operation.group), plugin);
     let (_, earlier) = history.split_last().filter(|(newest, _)| newest.operation == operation.id)?;
     let was_absent = operation.kind != OperationKind::Remove
         && earlier.last().is_none_or(|former| former.what == OperationKind::Remove);

@@ -79,8 +79,8 @@ impl<'a> Subject<'a> {
     /// Without `?group=`, the first group that has the plugin.
     pub fn of(visit: &'a Visit) -> Result<Self, Fault> {
         let (name, asked) = (&visit.name, &visit.query.group);
-        let mut history = (visit.shared.state.history)(None, name);
-        let mut operations = (visit.shared.state.outlines)(usize::MAX, None);
+        let mut history = visit.shared.state.reads.history(None, name);
+        let mut operations = visit.shared.state.reads.outlines(usize::MAX, None);
         operations.retain(|o| o.plugins.contains(name));
         let installed = || visit.view.plugins.iter().filter(|p| p.name == *name);
 

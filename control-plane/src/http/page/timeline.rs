@@ -85,7 +85,7 @@ impl Page for Operation {
 /// A release whose rollout failed leaves the catalogue, so it has no differences to show.
 fn diff(operation: &OperationView, visit: &Visit) -> Option<String> {
     let plugin = operation.plugins.first()?;
-    let history = (visit.shared.state.history)(Some(&operation.group), plugin);
+    let history = visit.shared.state.reads.history(Some(&operation.group), plugin);
     let place = history.iter().position(|revision| revision.operation == operation.id);
     let before = history[..place.or(operation.finished_at.is_none().then_some(history.len()))?].last()?;
     link::diff(plugin, &operation.group, &before.digest, &operation.digest)

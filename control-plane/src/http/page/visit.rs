@@ -112,7 +112,8 @@ impl Visit {
 
     /// The newest operations that have ended, without their nodes.
     pub(super) fn ended(&self, limit: usize) -> Vec<OperationView> {
-        let mut ended = (self.shared.state.outlines)(limit.saturating_add(self.view.operations.len()), None);
+        let mut ended =
+            self.shared.state.reads.outlines(limit.saturating_add(self.view.operations.len()), None);
         // The view and the state are read at different moments, so an operation may have ended in only one of them.
         ended.retain(|o| o.finished_at.is_some() && self.running().all(|running| running.id != o.id));
         ended.truncate(limit);

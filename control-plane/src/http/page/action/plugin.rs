@@ -72,7 +72,7 @@ impl PluginAction {
         let size = |operation: &OperationView| {
             operation.steps.iter().map(|s| s.nodes.len() + s.forgotten as usize).max()
         };
-        let removal = (visit.shared.state.operation)(&self.removal.as_ref()?.operation)?;
+        let removal = visit.shared.state.reads.operation(&self.removal.as_ref()?.operation)?;
         let (before, now) = (size(&removal)?, size(plan)?);
         let command = format!("kctl plugin undo {} --node NODE{}", visit.name, group_flag(&self.group));
         let nodes = plural::count(now, "node");

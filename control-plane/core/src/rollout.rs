@@ -3,6 +3,7 @@
 //! [`plan`] is pure. Its inputs are the replicated state, the agents' reports and the time. It keeps nothing between
 //! two calls, so a new leader needs only these three.
 
+mod applier;
 mod attach;
 pub mod barrier;
 mod batch;

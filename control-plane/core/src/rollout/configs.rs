@@ -8,6 +8,7 @@ use kctl_shared::configs::{ConfigReport, HealReport};
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::time::Timestamp;
 
+use super::applier::{self, Choice};
 use super::data_planes::{self, WaitUntil};
 use super::fleet::{Fleet, Liveness};
 use super::traffic::revision::{self, Progress};
@@ -57,9 +58,13 @@ fn next(
     let able = |node: &NodeId| state.stays(node) && fleet.configures(node, now);
     // An ephemeral node may be back, with a new lease, just when it is taken for silent.
     let is_silent = |node: &NodeId| state.nodes.get(node).and_then(Node::silent_since).is_some();
-    let is_unheard = |node: &NodeId| fleet.liveness(node, now) != Liveness::Live || is_silent(node);
-    match &configs.applier {
-        Some((node, _)) if able(node) => {
+    // The former applier may write until its lease has expired. One that reports that its Kong is down cannot write.
+    let is_heard = |node: &NodeId| fleet.liveness(node, now) == Liveness::Live && !is_silent(node);
+    let current = configs.applier.as_ref().map(|(node, _)| (node, is_heard(node)));
+    let candidates = state.staying_in(group).filter(|(_, node)| node.hold.is_none());
+
+    match applier::choose(fleet, now, current, candidates, able) {
+        Choice::Keep => {
             configs.newest().filter(|r| r.applied.is_none())?;
             let reports = workers(state, group, configs).map(|node| report_of(state, fleet, configs, node));
             let except = suspended(state, state.groups.get(group)?);
@@ -73,13 +78,9 @@ fn next(
             let answer = reports.first()?.grant;
             Some(Command::ConcludeConfigs { group: group.clone(), answer, refused, except })
         }
-        // The former applier may write until its lease has expired. One that reports that its Kong is down cannot write.
-        Some((node, _)) if is_unheard(node) && now < fleet.busy_until(node) => None,
-        former => {
-            let mut nodes =
-                state.staying_in(group).filter(|(_, n)| n.facts.has_admin_api && n.hold.is_none());
-            let (node, _) = nodes.find(|(node, _)| able(node))?;
-            let replaces = former.as_ref().map(|(_, grant)| *grant);
+        Choice::AwaitLease(_) => None,
+        Choice::Among(able) => {
+            let (node, replaces) = (*able.first()?, configs.applier.as_ref().map(|(_, grant)| *grant));
             Some(Command::AssignConfigApplier { group: group.clone(), node: node.clone(), replaces })
         }
     }

@@ -1,8 +1,8 @@
 //! Handles Kong's plugin entities during a removal: which node works on them, which ones may be deleted, when none is
 //! left, and what happens if one is created again.
 //!
-//! One node, the *applier*, changes entities under a lease. Another takes over only after the lease and a margin have
-//! passed. Removals that run together choose different appliers where they can.
+//! One node, the *applier*, changes entities under a lease. Removals that run together choose different appliers
+//! where they can.
 //!
 //! Detaching ends at barrier B1, after two complete scans that find nothing. `--step` holds the operation *before* that
 //! barrier, because a barrier that was passed days ago proves nothing.
@@ -15,6 +15,7 @@ use kctl_shared::plural;
 use kctl_shared::spec::{EntityReport, KongFacts, KongRole, Stage};
 use kctl_shared::time::Timestamp;
 
+use super::applier::{self, Choice};
 use super::data_planes::{self, LaggingPlane, WaitUntil};
 use super::fleet::{AgentReport, Liveness};
 use super::{PlanningRound, WaitingOn, limits, runbook, traffic};
@@ -260,29 +261,21 @@ fn is_able(round: &PlanningRound<'_>, node: &NodeId) -> bool {
 fn keep_applier(round: &mut PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) -> Option<Command> {
     let operation = round.operation;
 
-    // Keep the current applier while it can work.
-    // Replace an unreachable one only after its lease has expired, so that two nodes never write at once.
-    if let Some(applier) = &operation.applier {
-        if is_able(round, &applier.node) {
+    // A reachable applier that lacks the plugin has re-created nothing, so its lease does not matter. Before the
+    // step ends, `attach` waits until it knows that it was replaced.
+    let current = operation.applier.as_ref().map(|applier| (&applier.node, is_at_hand(round, &applier.node)));
+    let candidates = round.state.nodes_of(&operation.group);
+    let able = match applier::choose(round.fleet, round.now, current, candidates, |node| is_able(round, node))
+    {
+        Choice::Keep => return None,
+        Choice::AwaitLease(node) => {
+            let message = format!("{node} may still work on plugin configurations until its lease expires");
+            round.waiting.push(waiting_on(round, node, lost_because(round, node), message));
             return None;
         }
-        // A reachable applier that lacks the plugin has re-created nothing, so its lease does not matter. Before the
-        // step ends, `attach` waits until it knows that it was replaced.
-        let lives = is_at_hand(round, &applier.node);
-        if !lives && round.now < round.fleet.busy_until(&applier.node) {
-            let message =
-                format!("{} may still work on plugin configurations until its lease expires", applier.node);
-            round.waiting.push(waiting_on(round, &applier.node, lost_because(round, &applier.node), message));
-            return None;
-        }
-        let mut others = round.state.nodes_of(&operation.group).filter(|(_, n)| n.facts.has_admin_api);
-        if lives && !others.any(|(id, _)| is_able(round, id)) {
-            return None;
-        }
-    }
-
-    let candidates = round.state.nodes_of(&operation.group).filter(|(_, n)| n.facts.has_admin_api);
-    let able: Vec<_> = candidates.map(|(id, _)| id).filter(|id| is_able(round, id)).collect();
+        Choice::Among(able) if able.is_empty() && matches!(current, Some((_, true))) => return None,
+        Choice::Among(able) => able,
+    };
     if let Some(closed) = limits::closed(round, StepKind::Detach).filter(|_| operation.is_untouched()) {
         round.waiting.push(closed);
         return None;

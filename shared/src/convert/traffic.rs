@@ -1,6 +1,7 @@
 //! Probes and reports of traffic.
 
-use super::{bad, grant, name};
+use super::bad;
+use super::wire::{Entry, Wire, entry, message};
 use crate::fault::Fault;
 use crate::name::PluginName;
 use crate::probe::Probe;
@@ -17,161 +18,91 @@ impl TryFrom<&v1::Probe> for Probe {
     }
 }
 
-pub(super) fn write_task((plugin, probes): (&PluginName, &Vec<Probe>)) -> pb::WatchTask {
-    let probe = |p: &Probe| pb::Probe {
-        method: p.method.clone(),
-        path: p.path.clone(),
-        headers: p.headers.iter().cloned().map(|(name, value)| pb::Header { name, value }).collect(),
-        status: p.status.map(Into::into),
-    };
-    pb::WatchTask { plugin: plugin.to_string(), probes: probes.iter().map(probe).collect() }
-}
+impl Wire<pb::Probe> for Probe {
+    fn write(&self) -> pb::Probe {
+        pb::Probe {
+            method: self.method.clone(),
+            path: self.path.clone(),
+            headers: self.headers.iter().cloned().map(|(name, value)| pb::Header { name, value }).collect(),
+            status: self.status.map(Into::into),
+        }
+    }
 
-pub(super) fn read_task(task: pb::WatchTask) -> Result<(PluginName, Vec<Probe>), Fault> {
-    let probe = |p: pb::Probe| {
-        let probe = Probe::parse(&format!("{} /", p.method), "", &[], p.status.unwrap_or_default())?;
+    fn read(p: pb::Probe) -> Result<Self, Fault> {
+        let probe = Self::parse(&format!("{} /", p.method), "", &[], p.status.unwrap_or_default())?;
         if !p.path.starts_with('/') {
             return Err(bad("probe", "its path does not begin with /"));
         }
-        Ok(Probe {
+        Ok(Self {
             path: p.path,
             headers: p.headers.into_iter().map(|h| (h.name, h.value)).collect(),
             ..probe
         })
-    };
-    Ok((name(&task.plugin)?, task.probes.into_iter().map(probe).collect::<Result<_, _>>()?))
-}
-
-impl From<&TrafficReport> for pb::TrafficReport {
-    fn from(r: &TrafficReport) -> Self {
-        let watch = |(plugin, w): (&PluginName, &Watch)| pb::Watch {
-            plugin: plugin.to_string(),
-            grant: Some(w.grant.into()),
-            configured: w.configured,
-            watched_ms: w.watched_ms,
-            requests: w.requests,
-            errors: w.errors.iter().map(write_error).collect(),
-            probes_passed: w.probes_passed,
-            probe_failure: w.probe_failure.clone(),
-        };
-        Self {
-            busy: r.busy,
-            interrupts: r.interrupts,
-            unreadable: r.unreadable.clone(),
-            errors: r.errors.iter().map(write_error).collect(),
-            watches: r.watches.iter().map(watch).collect(),
-            until_ms: r.timeline.until.0,
-            slices: r.timeline.slices.iter().map(write_slice).collect(),
-            logged: r.logged.iter().map(write_error).collect(),
-            last_crash: r.last_crash.clone(),
-            config_delay_ms: r.config_delay_ms,
-        }
     }
 }
 
-impl TryFrom<pb::TrafficReport> for TrafficReport {
-    type Error = Fault;
+entry!(WatchTask { plugin: PluginName, probes: Vec<Probe> });
 
-    fn try_from(r: pb::TrafficReport) -> Result<Self, Fault> {
-        let watch = |w: pb::Watch| {
-            let watch = Watch {
-                grant: grant(w.grant),
-                configured: w.configured,
-                watched_ms: w.watched_ms,
-                requests: w.requests,
-                errors: read_errors(w.errors)?,
-                probes_passed: w.probes_passed,
-                probe_failure: w.probe_failure,
-            };
-            Ok((name(&w.plugin)?, watch))
-        };
-        Ok(Self {
-            busy: r.busy,
-            interrupts: r.interrupts,
-            unreadable: r.unreadable,
-            errors: read_errors(r.errors)?,
-            watches: r.watches.into_iter().map(watch).collect::<Result<_, Fault>>()?,
-            timeline: Timeline {
-                until: Timestamp(r.until_ms),
-                slices: r.slices[r.slices.len().saturating_sub(MAX_SLICES)..]
-                    .iter()
-                    .map(read_slice)
-                    .collect(),
-            },
-            logged: read_errors(r.logged)?,
-            last_crash: r.last_crash,
-            config_delay_ms: r.config_delay_ms,
-        })
+message! {
+    TrafficReport { busy, interrupts, unreadable, errors, watches, logged, last_crash, config_delay_ms }
+    write(r) { until_ms: r.timeline.until.0, slices: r.timeline.slices.write() }
+    read(m) {
+        timeline: Timeline {
+            until: Timestamp(m.until_ms),
+            slices: Wire::read(m.slices[m.slices.len().saturating_sub(MAX_SLICES)..].to_vec())?,
+        },
     }
 }
 
-fn write_slice(s: &Slice) -> pb::Slice {
-    let c = s.counts;
-    pb::Slice {
-        ms: c.ms,
-        requests: c.requests,
-        successes: c.successes,
-        client_errors: c.client_errors,
-        server_errors: c.server_errors,
-        upstream_errors: c.upstream_errors,
-        lua_errors: c.lua_errors,
-        crashes: c.crashes,
-        readings: c.readings,
-        in_flight: c.in_flight,
-        waited_ms: c.waited_ms,
-        least_in_flight: s.least_in_flight,
-        memory: s.memory,
-        is_reload: s.is_reload,
-        has_old_workers: s.has_old_workers,
+message! {
+    Watch { grant, configured, watched_ms, requests, errors, probes_passed, probe_failure }
+    write(w) { plugin: String::new() }
+    read(m) {}
+}
+
+entry!(Watch { plugin: PluginName, .. });
+
+message! {
+    Slice { least_in_flight, memory, is_reload, has_old_workers }
+    write(s) {
+        ms: s.counts.ms,
+        requests: s.counts.requests,
+        successes: s.counts.successes,
+        client_errors: s.counts.client_errors,
+        server_errors: s.counts.server_errors,
+        upstream_errors: s.counts.upstream_errors,
+        lua_errors: s.counts.lua_errors,
+        crashes: s.counts.crashes,
+        readings: s.counts.readings,
+        in_flight: s.counts.in_flight,
+        waited_ms: s.counts.waited_ms,
+    }
+    read(m) {
+        counts: Counts {
+            ms: m.ms,
+            requests: m.requests,
+            successes: m.successes,
+            client_errors: m.client_errors,
+            server_errors: m.server_errors,
+            upstream_errors: m.upstream_errors,
+            lua_errors: m.lua_errors,
+            crashes: m.crashes,
+            readings: m.readings,
+            in_flight: m.in_flight,
+            waited_ms: m.waited_ms,
+        },
     }
 }
 
-fn read_slice(s: &pb::Slice) -> Slice {
-    let counts = Counts {
-        ms: s.ms,
-        requests: s.requests,
-        successes: s.successes,
-        client_errors: s.client_errors,
-        server_errors: s.server_errors,
-        upstream_errors: s.upstream_errors,
-        lua_errors: s.lua_errors,
-        crashes: s.crashes,
-        readings: s.readings,
-        in_flight: s.in_flight,
-        waited_ms: s.waited_ms,
-    };
-    let pb::Slice { least_in_flight, memory, is_reload, has_old_workers, .. } = *s;
-    Slice { counts, least_in_flight, memory, is_reload, has_old_workers }
-}
-
-fn write_error(e: &LuaError) -> pb::LuaError {
-    pb::LuaError {
-        plugin: e.plugin.clone(),
-        release: e.release.map(|digest| digest.to_string()),
-        file: e.file.clone(),
-        line: e.line,
-        words: e.words.clone(),
-        pattern: e.pattern.clone(),
-        count: e.count,
+message! {
+    LuaError { plugin, release, file, line, words, pattern, count }
+    write(e) {
         first_ms: e.ongoing.map(|(first, _)| first.0),
         latest_ms: e.ongoing.map(|(_, latest)| latest.0),
         earlier_ms: e.earlier.map(|at| at.0),
     }
-}
-
-fn read_errors(errors: Vec<pb::LuaError>) -> Result<Vec<LuaError>, Fault> {
-    let one = |e: pb::LuaError| {
-        Ok(LuaError {
-            plugin: e.plugin,
-            release: e.release.map(|digest| digest.parse()).transpose().map_err(|e| bad("digest", e))?,
-            file: e.file,
-            line: e.line,
-            words: e.words,
-            pattern: e.pattern,
-            count: e.count,
-            ongoing: e.first_ms.map(Timestamp).zip(e.latest_ms.map(Timestamp)),
-            earlier: e.earlier_ms.map(Timestamp),
-        })
-    };
-    errors.into_iter().map(one).collect()
+    read(m) {
+        ongoing: m.first_ms.map(Timestamp).zip(m.latest_ms.map(Timestamp)),
+        earlier: m.earlier_ms.map(Timestamp),
+    }
 }

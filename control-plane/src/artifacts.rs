@@ -243,7 +243,7 @@ impl Artifacts {
     }
 
     /// Fetches missing artifacts and deletes unneeded sealed entities until `shutdown`.
-    pub async fn run(&self, shutdown: CancellationToken) {
+    pub async fn run(self, shutdown: CancellationToken) {
         let begun = Instant::now();
         loop {
             let wanted = self.consensus.with_state(|s| s.artifacts());

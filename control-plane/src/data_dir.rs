@@ -10,7 +10,6 @@ use kctl_net::tls::write_private;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use tokio_util::sync::CancellationToken;
 
 use crate::raft::Consensus;
 
@@ -42,27 +41,18 @@ pub fn prepare(dir: &Path) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Marks the directory with each level that the cluster reaches. Runs until `shutdown`.
+/// Marks the directory with each level that the cluster reaches.
 ///
 /// # Errors
 /// `STORE_UNREADABLE`.
-pub async fn keep_marked(
-    dir: &Path,
-    consensus: &Consensus,
-    shutdown: &CancellationToken,
-) -> Result<(), Fault> {
+pub async fn keep_marked(dir: &Path, consensus: &Consensus) -> Result<(), Fault> {
     let mut applied = consensus.watch_applied();
     let level = || consensus.with_state(|s| s.feature_level);
     let mut mark = marked(dir);
-    loop {
-        let risen = async { applied.wait_for(|_| level() > mark).await.is_ok() };
-        if shutdown.run_until_cancelled(risen).await != Some(true) {
-            break;
-        }
+    while applied.wait_for(|_| level() > mark).await.is_ok() {
         mark = level();
         write_private(&dir.join(MARK), format!("{mark}\n").as_bytes())
             .map_err(|error| failed(dir, &error))?;
     }
-    shutdown.cancelled().await;
-    Ok(())
+    std::future::pending().await
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use kctl_shared::time::Timestamp;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::inventory::Inventory;
 use crate::raft::Consensus;
@@ -25,32 +24,19 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(20);
 /// Other operations wait this long too, so it stays short.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// Runs until `shutdown`; idle while this member does not lead.
-pub async fn run(
-    consensus: Consensus,
-    inventory: Arc<Inventory>,
-    report: watch::Sender<Arc<WaitingReport>>,
-    shutdown: CancellationToken,
-) {
+/// Runs until it is dropped; idle while this member does not lead.
+pub async fn run(consensus: Consensus, inventory: Arc<Inventory>, report: watch::Sender<Arc<WaitingReport>>) {
     let mut leadership = consensus.watch_leadership();
-    loop {
-        // Cancel-safe: both arms only wait for a value or a token.
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            led = leadership.wait_for(|l| l.is_leader) => if led.is_err() { return },
-        }
+    while leadership.wait_for(|l| l.is_leader).await.is_ok() {
         // Apply everything that earlier leaders acknowledged before deciding anything.
         if consensus.linearizable().await.is_err() {
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(Duration::from_millis(100)) => continue,
-            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            continue;
         }
         inventory.reset(Timestamp::now());
         tracing::info!(member = consensus.id(), term = consensus.term(), "this member is the leader");
         let plan = || consensus.with_state(|s| inventory.with(|f| rollout::plan(s, f, Timestamp::now())));
         tokio::select! {
-            () = shutdown.cancelled() => return,
             () = lead(&consensus, &inventory, &report, plan) => {}
             () = consensus.deposed() => tracing::info!("this member is no longer the leader"),
         }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, stream};
 use kctl_net::network::{Listener, MAX_MESSAGE, Network, dialer};
 use kctl_net::tls::{Alpn, Keys};
@@ -29,13 +30,14 @@ use crate::config::Config;
 use crate::http::{self, HttpState};
 use crate::inventory::Inventory;
 use crate::membership::levels::Levels;
+use crate::membership::{controller, departure, join};
 use crate::metrics::Counters;
 use crate::ports::Ports;
 use crate::raft::{Consensus, ConsensusConfig, Leadership};
 use crate::status_publisher::StatusPublisher;
 use crate::vault::{self, Vault};
 use crate::webhook::Webhook;
-use crate::{data_dir, membership, orchestrator};
+use crate::{data_dir, orchestrator};
 
 /// Interval and timeout of HTTP/2 pings, which detect a peer that vanished.
 const KEEPALIVE: Duration = Duration::from_secs(5);
@@ -110,64 +112,43 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         shutdown: shutdown.clone(),
     };
 
+    // These tasks finish their work before they stop.
     let mut tasks = JoinSet::new();
-    let token = shutdown.clone();
-    tasks.spawn(async move {
-        identity.keep(token).await;
-        Ok(())
-    });
+    tasks.spawn(identity.keep(shutdown.clone()).map(Ok));
+    tasks.spawn(artifacts.clone().run(shutdown.clone()).map(Ok));
     let (sealer, token) = (vault.clone(), shutdown.clone());
     tasks.spawn(async move { sealer.keep_stored(&token).await });
-    let (dir, marked, token) = (config.data_dir.clone(), consensus.clone(), shutdown.clone());
-    tasks.spawn(async move { data_dir::keep_marked(&dir, &marked, &token).await });
-    let (keeper, store, sealer, token) =
-        (consensus.clone(), artifacts.clone(), vault.clone(), shutdown.clone());
-    tasks.spawn(async move {
-        membership::controller::run(keeper, store, sealer, holdings, token).await;
-        Ok(())
-    });
-    tasks.spawn(membership::departure::watch(consensus.clone(), artifacts.clone(), shutdown.clone()));
-    let (member, token) = (consensus.clone(), shutdown.clone());
-    tasks.spawn(async move { token.run_until_cancelled(member.rejected()).await.map_or(Ok(()), Err) });
-    if let Some(join) = config.join.clone() {
-        let me = config.address()?.grpc;
-        let waiting = membership::join::run(consensus.clone(), me, join, dialer, shutdown.clone());
-        tasks.spawn(waiting);
-    }
-    let token = shutdown.clone();
-    tasks.spawn(async move {
-        orchestrator::run(consensus, inventory, report, token).await;
-        Ok(())
-    });
-    let (token, follower) = (shutdown.clone(), publisher.clone());
-    tasks.spawn(async move {
-        follower.run(views, token).await;
-        Ok(())
-    });
-    let (token, store) = (shutdown.clone(), artifacts.clone());
-    tasks.spawn(async move {
-        store.run(token).await;
-        Ok(())
-    });
-
-    let undoing = api.clone().undo_harmful_revisions();
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(undoing).map(|_| Ok(())));
-    let counters = Counters::of(&publisher.consensus);
-    let counting = counters.clone().run(publisher.consensus.clone(), api.views.clone());
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(counting).map(|_| Ok(())));
+    let counters = Counters::of(&consensus);
     if let Some(webhook) = webhook {
         let reporting =
             webhook.run(publisher.clone(), api.views.clone(), counters.webhook.clone(), shutdown.clone());
         tasks.spawn(reporting.map(Ok));
     }
 
+    // These can be dropped at any point.
+    let mut spawn = |task: BoxFuture<'static, Result<(), Fault>>| {
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(task).map(|ended| ended.unwrap_or(Ok(()))));
+    };
+    let (dir, marked, member) = (config.data_dir.clone(), consensus.clone(), consensus.clone());
+    spawn(async move { data_dir::keep_marked(&dir, &marked).await }.boxed());
+    spawn(async move { Err(member.rejected().await) }.boxed());
+    spawn(controller::run(consensus.clone(), artifacts.clone(), vault.clone(), holdings).map(Ok).boxed());
+    spawn(departure::watch(consensus.clone(), artifacts.clone()).boxed());
+    if let Some(members) = config.join.clone() {
+        spawn(join::run(consensus.clone(), config.address()?.grpc, members, dialer).boxed());
+    }
+    spawn(orchestrator::run(consensus.clone(), inventory, report).map(Ok).boxed());
+    spawn(publisher.clone().run(views).map(Ok).boxed());
+    spawn(api.clone().undo_harmful_revisions().map(Ok).boxed());
+    spawn(counters.clone().run(consensus.clone(), api.views.clone()).map(Ok).boxed());
+    let (health, health_service) = tonic_health::server::health_reporter();
+    spawn(report_health(health, consensus.watch_leadership()).boxed());
+
     let forwarder = Forwarder { publisher: publisher.clone(), shutdown: shutdown.clone() };
     let guarded = AuthLayer(Arc::new(authorizer.clone()), Arc::new(forwarder));
     let peers =
         server().add_service(guarded.of(raft_service)).add_service(guarded.of(artifacts.peer_service()));
     tasks.spawn(serve(peers, acceptor(raft, Alpn::Grpc), shutdown.clone()));
-    let (health, health_service) = tonic_health::server::health_reporter();
-    tasks.spawn(report_health(health, publisher.consensus.watch_leadership(), shutdown.clone()));
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
@@ -219,11 +200,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         allowed_hosts: http::hosts_for(config.listen.http, own_names),
         shutdown: shutdown.clone(),
     });
-    let serving = http::serve(router, acceptor(web, Alpn::Http), shutdown.clone());
-    tasks.spawn(async move {
-        serving.await;
-        Ok(())
-    });
+    tasks.spawn(http::serve(router, acceptor(web, Alpn::Http), shutdown.clone()).map(Ok));
     tracing::info!(member = config.id, grpc = %config.listen.grpc, http = %config.listen.http, started = %Timestamp::now(), "member is up");
 
     let outcome = tokio::select! {
@@ -251,7 +228,6 @@ fn server() -> tonic::transport::Server {
 async fn report_health(
     health: HealthReporter,
     mut leadership: watch::Receiver<Leadership>,
-    shutdown: CancellationToken,
 ) -> Result<(), Fault> {
     loop {
         let status = match leadership.borrow_and_update().leader {
@@ -259,9 +235,8 @@ async fn report_health(
             None => ServingStatus::NotServing,
         };
         health.set_service_status("", status).await;
-        tokio::select! {
-            () = shutdown.cancelled() => return Ok(()),
-            Ok(()) = leadership.changed() => {}
+        if leadership.changed().await.is_err() {
+            return std::future::pending().await;
         }
     }
 }

@@ -13,7 +13,6 @@ use kctl_shared::proto::v1::{ClusterView, MemberView, StatusRequest, StatusView}
 use kctl_shared::time::Timestamp;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::access::expiry;
 use crate::inventory::Inventory;
@@ -129,14 +128,13 @@ impl StatusPublisher {
         self.consensus.members().get(&leader).map(|m| m.address.grpc.clone())
     }
 
-    /// Keeps `views` up to date until `shutdown`.
-    pub async fn run(self, views: watch::Sender<Arc<StatusView>>, shutdown: CancellationToken) {
+    /// Keeps `views` up to date.
+    pub async fn run(self, views: watch::Sender<Arc<StatusView>>) {
         loop {
             let mut leadership = self.consensus.watch_leadership();
             let led = leadership.borrow_and_update().is_leader;
             // Cancel-safe: a view that was not published is made again.
             tokio::select! {
-                () = shutdown.cancelled() => return,
                 changed = leadership.changed() => if changed.is_err() { return },
                 () = async { if led { self.make(&views).await } else { self.follow(&views).await } } => {}
             }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use super::{Holdings, MembershipChange, MembershipView, levels, next};
 use crate::artifacts::Artifacts;
@@ -20,23 +19,17 @@ const IDLE: Duration = Duration::from_secs(3);
 /// What each reachable member has stored; empty on a member that does not lead.
 pub type HoldingsByMember = BTreeMap<u64, Holdings>;
 
-/// Runs until `shutdown`; idle while this member does not lead.
+/// Runs until it is dropped; idle while this member does not lead.
 pub async fn run(
     consensus: Consensus,
     artifacts: Artifacts,
     vault: Vault,
     known: watch::Sender<HoldingsByMember>,
-    shutdown: CancellationToken,
 ) {
     let mut leadership = consensus.watch_leadership();
-    loop {
+    while leadership.wait_for(|l| l.is_leader).await.is_ok() {
         // Cancel-safe: the effect of a dropped arm shows in the configuration, which is read again.
         tokio::select! {
-            () = shutdown.cancelled() => return,
-            led = leadership.wait_for(|l| l.is_leader) => if led.is_err() { return },
-        }
-        tokio::select! {
-            () = shutdown.cancelled() => return,
             () = consensus.deposed() => {}
             () = keep(&consensus, &artifacts, &vault, &known) => {}
         }

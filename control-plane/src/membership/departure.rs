@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kctl_shared::fault::Fault;
-use tokio_util::sync::CancellationToken;
 
 use crate::artifacts::Artifacts;
 use crate::raft::Consensus;
@@ -17,15 +16,11 @@ use crate::state::members::MemberState;
 /// Longer than an election takes. Asking is cheap.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// Runs until `shutdown`.
+/// Runs until it is dropped.
 ///
 /// # Errors
 /// `MEMBER_REMOVED`.
-pub async fn watch(
-    consensus: Consensus,
-    artifacts: Artifacts,
-    shutdown: CancellationToken,
-) -> Result<(), Fault> {
+pub async fn watch(consensus: Consensus, artifacts: Artifacts) -> Result<(), Fault> {
     let mut leadership = consensus.watch_leadership();
     let mut applied = consensus.watch_applied();
     loop {
@@ -37,7 +32,6 @@ pub async fn watch(
         }
         let leads = leadership.borrow_and_update().is_leader;
         tokio::select! {
-            () = shutdown.cancelled() => return Ok(()),
             changed = leadership.changed() => if changed.is_err() { return Ok(()) },
             changed = applied.changed() => if changed.is_err() { return Ok(()) },
             () = tokio::time::sleep(SILENCE), if !leads => {

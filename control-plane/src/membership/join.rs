@@ -7,7 +7,6 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::JoinRequest;
 use kctl_shared::proto::v1::cluster_service_client::ClusterServiceClient;
-use tokio_util::sync::CancellationToken;
 
 use crate::raft::{Consensus, PEER_TIMEOUTS};
 
@@ -16,7 +15,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const FINAL: &[Code] =
     &[Code::MEMBER_ID_REUSED, Code::MEMBER_ADDRESS_IN_USE, Code::FEATURE_LEVEL, Code::SEALING_KEY_WRONG];
 
-/// Runs until this member belongs to a cluster, or until `shutdown`. `me` is its own gRPC URL, `members` are those of
+/// Asks until this member belongs to a cluster, and then idles. `me` is its own gRPC URL, `members` are those of
 /// the members to ask. Without any, it waits until a person runs `kctl cluster join`.
 ///
 /// # Errors
@@ -26,7 +25,6 @@ pub async fn run(
     me: String,
     members: Vec<String>,
     dialer: Dialer,
-    shutdown: CancellationToken,
 ) -> Result<(), Fault> {
     let mut turn = 0;
     let mut hint = None;
@@ -43,24 +41,15 @@ pub async fn run(
                 fault
             })
         };
-        // The request is idempotent.
-        tokio::select! {
-            () = shutdown.cancelled() => return Ok(()),
-            asked = asked => match asked {
-                Ok(()) => tracing::info!(%url, "the cluster accepted this member"),
-                Err(fault) if FINAL.contains(&fault.code) => {
-                    return Err(fault);
-                }
-                Err(fault) => tracing::info!(%url, %fault, "the cluster has not accepted this member yet; retrying"),
-            },
+        match asked.await {
+            Ok(()) => tracing::info!(%url, "the cluster accepted this member"),
+            Err(fault) if FINAL.contains(&fault.code) => return Err(fault),
+            Err(fault) => {
+                tracing::info!(%url, %fault, "the cluster has not accepted this member yet; retrying")
+            }
         }
-
-        tokio::select! {
-            () = shutdown.cancelled() => return Ok(()),
-            () = tokio::time::sleep(PAUSE) => {}
-        }
+        tokio::time::sleep(PAUSE).await;
     }
 
-    shutdown.cancelled().await;
-    Ok(())
+    std::future::pending().await
 }

@@ -15,6 +15,7 @@ pub mod maintenance;
 pub mod members;
 pub mod model;
 pub mod operation;
+pub mod rejections;
 pub mod sealing;
 pub mod window;
 

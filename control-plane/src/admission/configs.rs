@@ -10,6 +10,7 @@ use kctl_shared::spec::{KongState, Stage};
 
 use crate::state::configs::is_suspended;
 use crate::state::model::Node;
+use crate::state::rejections::unknown_group;
 use crate::views::ViewSources;
 
 const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in a KongPlugin or KongClusterPlugin: kubectl explain kongplugin";
@@ -20,10 +21,7 @@ const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in 
 /// # Errors
 /// `CONFIG_PLUGIN_NOT_EVERYWHERE`, `GROUP_NOT_FOUND`.
 pub(crate) fn check(s: ViewSources<'_>, group: &GroupName, plugins: &BTreeSet<String>) -> Result<(), Fault> {
-    let Some(record) = s.state.groups.get(group) else {
-        let message = format!("there is no group {group}");
-        return Err(Fault::new(Code::GROUP_NOT_FOUND, message).hint("kctl group list"));
-    };
+    let record = s.state.groups.get(group).ok_or_else(|| unknown_group(group))?;
     for (plugin, installed) in record.plugins.iter().filter(|(name, _)| plugins.contains(name.as_str())) {
         let lacks = |(id, node): &(&NodeId, &Node)| {
             let status = s.fleet.status(id).and_then(|status| status.plugins.get(plugin));

@@ -26,7 +26,7 @@ pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Deci
         return Ok(known);
     }
 
-    let digest: Digest = r.digest.parse().map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))?;
+    let digest = request::digest(&r.digest)?;
     let version = version_of(state, &requested, &digest, r)?;
     requested.busy(state)?;
     let new = if r.dry_run { r.signature.as_str() } else { "" };

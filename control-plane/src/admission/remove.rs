@@ -7,6 +7,7 @@ use kctl_shared::proto::v1;
 use super::{Decision, operation_request, policy, request};
 use crate::rollout::runbook;
 use crate::state::operation::OperationKind;
+use crate::state::rejections::not_installed;
 use crate::views::ViewSources;
 
 pub(crate) fn remove(s: ViewSources<'_>, r: &v1::RemoveRequest) -> Result<Decision, Fault> {
@@ -16,10 +17,7 @@ pub(crate) fn remove(s: ViewSources<'_>, r: &v1::RemoveRequest) -> Result<Decisi
         return Ok(known);
     }
     requested.busy(state)?;
-    let missing = || {
-        let message = format!("{} is not installed in group {}", requested.plugin, requested.group);
-        Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list")
-    };
+    let missing = || not_installed(&requested.plugin, &requested.group);
     let present = state.plugin(&requested.group, &requested.plugin).ok_or_else(missing)?;
     let installed = present.installed().ok_or_else(missing)?;
     let asked = request::resolve(state, &requested.group, &requested.target)?;

@@ -18,7 +18,6 @@ use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status};
 
 use super::comparisons::about;
-use super::maintenance::unknown_group;
 use super::{Api, request};
 use crate::access::{may_use, require};
 use crate::admission;
@@ -28,6 +27,7 @@ use crate::state::access::Role;
 use crate::state::command::{Command, Event};
 use crate::state::configs::{ConfigRevision, RevisionWatch, is_outdated, is_suspended};
 use crate::state::operation::{RequestKey, TrafficCheck};
+use crate::state::rejections::unknown_group;
 use views::{change, problem, revision, summary, view};
 
 /// What a request changes, read and compared.

@@ -2,7 +2,7 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::name::NodeId;
 use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::agent as pb;
 use kctl_shared::proto::v1::{self, group_service_server::GroupService};
@@ -15,6 +15,7 @@ use crate::rollout::fleet::{RejectReason, RejectedAgent, stranger};
 use crate::state::Command;
 use crate::state::access::Role;
 use crate::state::maintenance::{GroupChange, NodeChange, unknown};
+use crate::state::rejections::unknown_group;
 use crate::state::window::Window;
 
 /// The answer to an agent that needs a person's approval.
@@ -182,10 +183,6 @@ impl Api {
         }
         Ok(changes)
     }
-}
-
-pub(super) fn unknown_group(group: &GroupName) -> Fault {
-    Fault::new(Code::GROUP_NOT_FOUND, format!("there is no group {group}")).hint("kctl group list")
 }
 
 fn unknown_hold(what: &str) -> Fault {

@@ -10,6 +10,7 @@ use crate::admission::{self, Decision};
 use crate::state::command::{Command, Event};
 use crate::state::is_signed;
 use crate::state::operation::Operation;
+use crate::state::rejections::not_installed;
 use crate::views::ViewSources;
 
 impl Api {
@@ -181,8 +182,6 @@ impl PluginService for Api {
 
 fn plugin_view(s: ViewSources<'_>, group: &str, name: &str) -> Result<v1::PluginView, Fault> {
     let (group, name) = (request::group(group)?, request::plugin(name)?);
-    s.state.plugin(&group, &name).map(|plugin| s.plugin(&group, &name, plugin)).ok_or_else(|| {
-        Fault::new(Code::PLUGIN_NOT_INSTALLED, format!("{name} is not installed in group {group}"))
-            .hint("kctl plugin list")
-    })
+    let plugin = s.state.plugin(&group, &name).ok_or_else(|| not_installed(&name, &group))?;
+    Ok(s.plugin(&group, &name, plugin))
 }

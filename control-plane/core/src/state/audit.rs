@@ -56,6 +56,12 @@ pub(super) struct AuditDraft {
     pub detail: String,
 }
 
+impl AuditDraft {
+    fn because(self, reason: &str) -> Self {
+        Self { reason: reason.to_owned(), ..self }
+    }
+}
+
 /// Texts shorter than this are not worth sharing.
 const WORTH_SHARING: usize = 256;
 
@@ -220,11 +226,7 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             who: Some(["node/", node.as_str()].concat()),
             ..plain(
                 "node.register",
-                Subject {
-                    node: node.as_str().to_owned(),
-                    group: group.as_str().to_owned(),
-                    ..Subject::default()
-                },
+                Subject { node: node.to_string(), ..in_group(group) },
                 format!("start {boot}"),
             )
         },
@@ -265,7 +267,7 @@ fn of(command: &Command, level: Level) -> AuditDraft {
         }
         Command::Pin { group, plugin, version } => plain(
             if version.is_some() { "plugin.pin" } else { "plugin.unpin" },
-            Subject { group: group.to_string(), plugin: plugin.to_string(), ..Subject::default() },
+            Subject { plugin: plugin.to_string(), ..in_group(group) },
             version.clone().unwrap_or_default(),
         ),
         Command::MintSealingKey { .. } => plain("cluster.sealing-key", Subject::default(), String::new()),
@@ -294,24 +296,18 @@ fn of(command: &Command, level: Level) -> AuditDraft {
         },
         Command::ForgetLeftover { group, plugin, node, .. } => plain(
             "leftover.forget",
-            Subject {
-                group: group.to_string(),
-                plugin: plugin.to_string(),
-                node: node.to_string(),
-                ..Subject::default()
-            },
+            Subject { plugin: plugin.to_string(), node: node.to_string(), ..in_group(group) },
             String::new(),
         ),
         Command::AdmitMember { id, address, reason } => {
-            AuditDraft { reason: reason.clone(), ..plain("member.admit", member(*id), address.grpc.clone()) }
+            plain("member.admit", member(*id), address.grpc.clone()).because(reason)
         }
         Command::DismissMember { id, reason } => {
-            AuditDraft { reason: reason.clone(), ..plain("member.dismiss", member(*id), String::new()) }
+            plain("member.dismiss", member(*id), String::new()).because(reason)
         }
-        Command::ChangeNode { node, change, reason } => AuditDraft {
-            reason: reason.clone(),
-            ..plain(change.verb(), Subject { node: node.to_string(), ..Subject::default() }, change.detail())
-        },
+        Command::ChangeNode { node, change, reason } => {
+            plain(change.verb(), on_node(node), change.detail()).because(reason)
+        }
         Command::SetConfigs { group, revision } => AuditDraft {
             reason: revision.reason.clone(),
             request_id: revision.request.id.clone(),
@@ -339,34 +335,27 @@ fn of(command: &Command, level: Level) -> AuditDraft {
             Subject { node: node.to_string(), ..in_group(group) },
             healed.what.join("; "),
         ),
-        Command::ChangeGroup { group, change, reason } => AuditDraft {
-            reason: reason.clone(),
-            ..plain(
-                change.verb(),
-                Subject { group: group.to_string(), ..Subject::default() },
-                change.detail(),
-            )
-        },
-        Command::ChangeAccess { change, reason } => AuditDraft {
-            reason: reason.clone(),
-            ..plain(change.verb(), Subject::default(), change.detail(level))
-        },
+        Command::ChangeGroup { group, change, reason } => {
+            plain(change.verb(), in_group(group), change.detail()).because(reason)
+        }
+        Command::ChangeAccess { change, reason } => {
+            plain(change.verb(), Subject::default(), change.detail(level)).because(reason)
+        }
         Command::RaiseFeatureLevel { level } => {
             plain("cluster.feature-level", Subject::default(), level.to_string())
         }
-        Command::ApproveNode { node, epoch, reason } => AuditDraft {
-            reason: reason.clone(),
-            ..plain(
-                "node.approve",
-                Subject { node: node.to_string(), ..Subject::default() },
-                format!("from epoch {epoch}"),
-            )
-        },
+        Command::ApproveNode { node, epoch, reason } => {
+            plain("node.approve", on_node(node), format!("from epoch {epoch}")).because(reason)
+        }
     }
 }
 
 fn in_group(group: &GroupName) -> Subject {
     Subject { group: group.to_string(), ..Subject::default() }
+}
+
+fn on_node(node: &NodeId) -> Subject {
+    Subject { node: node.to_string(), ..Subject::default() }
 }
 
 fn member(id: u64) -> Subject {

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
 use super::operation::{OperationKind, RequestKey, TrafficCheck};
+use super::rejections::unknown_group;
 
 /// Revisions that a group keeps. Each one holds a complete set, so the number limits the disk that they take.
 const KEPT: usize = 20;
@@ -158,10 +159,7 @@ pub(super) fn set(
     group: &GroupName,
     revision: ConfigRevision,
 ) -> Result<Vec<Event>, Rejection> {
-    let Some(record) = state.groups.get_mut(group) else {
-        return Err(Rejection::new(Code::GROUP_NOT_FOUND, format!("there is no group {group}"))
-            .hint("kctl group list"));
-    };
+    let record = state.groups.get_mut(group).ok_or_else(|| unknown_group(group))?;
 
     // Recognize a retry before checking the number: its own first try has already taken that number.
     let configs = &mut record.configs;

@@ -26,7 +26,7 @@ pub(super) fn assign_applier(
     node: NodeId,
     replaces: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
-    let operation = state.operation(&id.to_owned())?;
+    let operation = state.operation(id)?;
     // The leader may have decided before it learned that the former applier works again.
     let fits = operation.entity_work().is_some()
         && operation.applier.as_ref().map(|a| a.grant) == replaces

@@ -20,6 +20,7 @@ use super::operation::{
     Intervention, InterventionNote, MAX_NOTES, Operation, OperationPause, PauseCause, Phase, RequestKey,
 };
 use super::progress::at_step;
+use super::rejections::id_reused;
 
 pub(super) fn intervene(
     state: &mut ClusterState,
@@ -37,15 +38,11 @@ pub(super) fn intervene(
         return if record.body == request.body && record.operation == *id {
             Ok(vec![done])
         } else {
-            Err(Rejection::new(
-                Code::REQUEST_ID_REUSED,
-                format!("request id {} was used for another request", request.id),
-            )
-            .hint("use a new --request-id for a new request"))
+            Err(id_reused(&request.id))
         };
     }
 
-    let operation = state.operation(&id.to_owned())?;
+    let operation = state.operation(id)?;
     if operation.phase.has_ended() {
         let message = format!("operation {id} has ended: {}", operation.phase.as_str());
         return Err(

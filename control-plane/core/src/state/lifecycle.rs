@@ -20,6 +20,7 @@ use super::model::{ClusterState, DETAILED_OPERATIONS, KEPT_OPERATIONS, Plugin, R
 use super::operation::{Operation, OperationKind, Phase, StepKind};
 use super::pin;
 use super::registration;
+use super::rejections::{id_reused, locked, not_installed};
 
 /// `in_step`: the plugins that each node changes in the same reload.
 pub(super) fn start(
@@ -33,11 +34,7 @@ pub(super) fn start(
         return if record.body == operation.request_body {
             Ok(vec![Event::OperationStarted { operation: record.operation.clone() }])
         } else {
-            Err(Rejection::new(
-                Code::REQUEST_ID_REUSED,
-                format!("request id {} was used for another request", operation.request_id),
-            )
-            .hint("use a new --request-id for a new request"))
+            Err(id_reused(&operation.request_id))
         };
     }
 
@@ -103,20 +100,12 @@ fn check(state: &ClusterState, operation: &Operation, in_step: &[PluginName]) ->
     // The lock comes before the release: while an operation runs, the installed release may be about to change.
     let present = state.plugin(group, plugin);
     if let Some(live) = present.and_then(|p| p.operation.as_ref()) {
-        return Err(Rejection::new(
-            Code::PLUGIN_BUSY,
-            format!("operation {live} holds {plugin} in group {group}"),
-        )
-        .hint(format!("kctl operation status {live} -w")));
+        return Err(locked(live, plugin, group));
     }
     let release = present.and_then(|p| p.release);
     match operation.kind {
         OperationKind::Remove if release != Some(operation.release) => {
-            return Err(Rejection::new(
-                Code::PLUGIN_NOT_INSTALLED,
-                format!("{plugin} is not installed in group {group}"),
-            )
-            .hint("kctl plugin list"));
+            return Err(not_installed(plugin, group));
         }
         OperationKind::Install | OperationKind::Upgrade if release != operation.previous => {
             return Err(Rejection::new(
@@ -197,7 +186,7 @@ pub(super) fn finish(
     id: &OperationId,
     phase: Phase,
 ) -> Result<Vec<Event>, Rejection> {
-    let operation = state.operation(&id.to_owned())?;
+    let operation = state.operation(id)?;
     if operation.phase.has_ended() {
         return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} has ended")));
     }

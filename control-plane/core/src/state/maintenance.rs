@@ -26,6 +26,7 @@ use super::entities;
 use super::model::{ClusterState, Decommissioning, Hold, Node, NodeTombstone};
 use super::operation::{NodeStep, Operation, Phase, Verdict};
 use super::registration;
+use super::rejections::unknown_group;
 use super::window::Window;
 
 /// Most maintenance windows of a group.
@@ -422,9 +423,7 @@ pub(super) fn change_group(
     reason: String,
 ) -> Result<Vec<Event>, Rejection> {
     let same = is_group_so(state, name, &change);
-    let group = state.groups.get_mut(name).ok_or_else(|| {
-        Rejection::new(Code::GROUP_NOT_FOUND, format!("there is no group {name}")).hint("kctl group list")
-    })?;
+    let group = state.groups.get_mut(name).ok_or_else(|| unknown_group(name))?;
     let done = Event::GroupChanged { group: name.clone(), verb: change.verb().into() };
 
     let mut in_every_spec = false;

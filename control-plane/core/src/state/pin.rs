@@ -5,6 +5,7 @@ use kctl_shared::name::{GroupName, PluginName};
 
 use super::command::{Event, Rejection};
 use super::model::ClusterState;
+use super::rejections::{locked, not_installed};
 
 /// # Errors
 /// `PLUGIN_PINNED` when the plugin is pinned to another version than `version`.
@@ -32,15 +33,10 @@ pub(super) fn pin(
     plugin: &PluginName,
     version: Option<String>,
 ) -> Result<Vec<Event>, Rejection> {
-    let Some(present) = state.plugin_mut(group, plugin).filter(|p| p.release.is_some()) else {
-        let message = format!("{plugin} is not installed in group {group}");
-        return Err(Rejection::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list"));
-    };
+    let installed = state.plugin_mut(group, plugin).filter(|p| p.release.is_some());
+    let present = installed.ok_or_else(|| not_installed(plugin, group))?;
     if let Some(live) = &present.operation {
-        let message = format!("operation {live} holds {plugin} in group {group}");
-        return Err(
-            Rejection::new(Code::PLUGIN_BUSY, message).hint(format!("kctl operation status {live} -w"))
-        );
+        return Err(locked(live, plugin, group));
     }
     present.pinned.clone_from(&version);
     Ok(vec![Event::Pinned { plugin: plugin.to_string(), version }])

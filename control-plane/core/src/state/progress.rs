@@ -28,7 +28,7 @@ pub(super) fn at_step<'a>(
     id: &OperationId,
     step: usize,
 ) -> Result<&'a Operation, Rejection> {
-    let operation = state.operation(&id.to_owned())?;
+    let operation = state.operation(id)?;
     if operation.phase.has_ended() {
         return Err(superseded(id, "it has ended"));
     }

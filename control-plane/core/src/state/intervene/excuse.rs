@@ -19,7 +19,7 @@ pub(super) fn excuse(
     node: &kctl_shared::name::NodeId,
     reason: String,
 ) -> Result<Vec<Event>, Rejection> {
-    let operation = state.operation(&id.to_owned())?;
+    let operation = state.operation(id)?;
     if !operation.nodes().contains(node) {
         return Err(Rejection::new(
             Code::NODE_NOT_FOUND,

@@ -15,7 +15,7 @@ pub(super) fn pause(
     id: &OperationId,
     reason: String,
 ) -> Result<Vec<Event>, Rejection> {
-    let operation = state.operation(&id.to_owned())?;
+    let operation = state.operation(id)?;
     rolling_back(operation)?;
     if operation.phase == Phase::Paused {
         return Err(Rejection::new(Code::OPERATION_PAUSED, format!("operation {id} is paused already"))
@@ -30,7 +30,7 @@ pub(super) fn pause(
 }
 
 pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<Vec<Event>, Rejection> {
-    let operation = state.operation(&id.to_owned())?;
+    let operation = state.operation(id)?;
     let Some(hold) = operation.interventions.hold.clone() else {
         return Err(Rejection::new(Code::OPERATION_NOT_PAUSED, format!("operation {id} is not paused"))
             .hint(format!("kctl operation status {id}")));

@@ -1,0 +1,26 @@
+//! Rejections that several commands, and the checks before them, have in common.
+
+use kctl_shared::codes::Code;
+use kctl_shared::name::{GroupName, PluginName};
+use kctl_shared::operation_id::OperationId;
+
+use super::command::Rejection;
+
+pub fn unknown_group(group: &GroupName) -> Rejection {
+    Rejection::new(Code::GROUP_NOT_FOUND, format!("there is no group {group}")).hint("kctl group list")
+}
+
+pub fn not_installed(plugin: &PluginName, group: &GroupName) -> Rejection {
+    let message = format!("{plugin} is not installed in group {group}");
+    Rejection::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list")
+}
+
+pub(super) fn locked(live: &OperationId, plugin: &PluginName, group: &GroupName) -> Rejection {
+    let message = format!("operation {live} holds {plugin} in group {group}");
+    Rejection::new(Code::PLUGIN_BUSY, message).hint(format!("kctl operation status {live} -w"))
+}
+
+pub(super) fn id_reused(id: &str) -> Rejection {
+    Rejection::new(Code::REQUEST_ID_REUSED, format!("request id {id} was used for another request"))
+        .hint("use a new --request-id for a new request")
+}

@@ -22,6 +22,18 @@ pub struct Printer {
 /// Rows of a table; the first one is the head.
 pub type Table = Vec<Vec<String>>;
 
+/// A table with these titles.
+pub fn titled(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Table {
+    widened(titles, &[], false, rows)
+}
+
+/// A table whose last columns, titled `more`, show only in the wide format.
+pub fn widened(titles: &[&str], more: &[&str], wide: bool, rows: impl Iterator<Item = Vec<String>>) -> Table {
+    let titles = [titles, if wide { more } else { &[] }].concat();
+    let head = titles.iter().map(|title| (*title).to_owned()).collect();
+    std::iter::once(head).chain(rows.map(|row| row.into_iter().take(titles.len()).collect())).collect()
+}
+
 impl Printer {
     pub fn new(global: &Global) -> Self {
         Self { format: global.output.unwrap_or(Format::Table), headers: !global.no_headers }
@@ -135,6 +147,10 @@ pub fn natural<T>(items: &[T], name: impl Fn(&T) -> &String) -> Vec<&T> {
     let mut items: Vec<_> = items.iter().collect();
     items.sort_by(|a, b| alphanumeric_sort::compare_str(name(a), name(b)));
     items
+}
+
+pub fn or_dash(text: &str) -> String {
+    if text.is_empty() { "-" } else { text }.into()
 }
 
 pub fn time(t: Option<&prost_types::Timestamp>) -> String {

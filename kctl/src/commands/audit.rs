@@ -13,7 +13,7 @@ use super::CommandContext;
 use crate::cli::{AuditArgs, AuditCommand};
 use crate::client::ClusterApi;
 use crate::fail::Outcome;
-use crate::output::{Printer, Table, time};
+use crate::output::{Printer, Table, time, widened};
 
 /// The result of `verify`: `{"records","first","last","head"}`.
 #[derive(Serialize)]
@@ -84,15 +84,10 @@ fn prove(printer: &Printer, records: Vec<AuditRecord>, newest: Option<(u64, Stri
 }
 
 fn table(records: &[AuditRecord], wide: bool) -> Table {
-    let mut head: Vec<String> =
-        ["SEQ", "TIME", "WHO", "WHAT", "ON", "REASON", "DETAIL"].map(str::to_owned).to_vec();
-    if wide {
-        head.extend(["REQUEST", "INDEX", "HASH"].map(str::to_owned));
-    }
     let row = |r: &AuditRecord| {
         let on = [&r.plugin, &r.node, &r.operation, &r.member];
         let on: Vec<_> = on.into_iter().filter(|s| !s.is_empty()).map(String::as_str).collect();
-        let mut row = vec![
+        vec![
             r.seq.to_string(),
             time(r.created_at.as_ref()),
             r.who.clone(),
@@ -100,11 +95,15 @@ fn table(records: &[AuditRecord], wide: bool) -> Table {
             on.join(" "),
             r.reason.clone(),
             r.detail.clone(),
-        ];
-        if wide {
-            row.extend([r.request_id.clone(), r.index.to_string(), r.hash.clone()]);
-        }
-        row
+            r.request_id.clone(),
+            r.index.to_string(),
+            r.hash.clone(),
+        ]
     };
-    std::iter::once(head).chain(records.iter().map(row)).collect()
+    widened(
+        &["SEQ", "TIME", "WHO", "WHAT", "ON", "REASON", "DETAIL"],
+        &["REQUEST", "INDEX", "HASH"],
+        wide,
+        records.iter().map(row),
+    )
 }

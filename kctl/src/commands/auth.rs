@@ -21,7 +21,7 @@ use crate::cli::{AuthCommand, CaCommand, Global, JoinTokenArgs, LoginArgs, Rotat
 use crate::client::{AuthApi, Client};
 use crate::context::{self, Context};
 use crate::fail::{CliError, Outcome};
-use crate::output::{Table, time};
+use crate::output::{Table, time, titled};
 
 pub async fn run(
     global: &Global,
@@ -164,7 +164,6 @@ async fn token(ctx: &CommandContext, command: TokenCommand) -> Outcome {
 }
 
 fn table(tokens: &[TokenView]) -> Table {
-    let head = ["ID", "NAME", "ROLE", "GROUP", "STATE", "USED", "EXPIRES"].map(str::to_owned).to_vec();
     let row = |t: &TokenView| {
         let used = match t.uses {
             0 => "-".into(),
@@ -182,7 +181,7 @@ fn table(tokens: &[TokenView]) -> Table {
             time(t.expires_at.as_ref()),
         ]
     };
-    std::iter::once(head).chain(tokens.iter().map(row)).collect()
+    titled(&["ID", "NAME", "ROLE", "GROUP", "STATE", "USED", "EXPIRES"], tokens.iter().map(row))
 }
 
 /// Prints the command that lets machines join.

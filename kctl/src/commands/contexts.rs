@@ -9,7 +9,7 @@ use toml_edit::value;
 use crate::cli::ContextCommand;
 use crate::context::{self, Context};
 use crate::fail::Outcome;
-use crate::output::Printer;
+use crate::output::{Printer, titled};
 
 pub fn run(printer: &Printer, command: ContextCommand) -> Outcome {
     match command {
@@ -49,13 +49,12 @@ fn list(printer: &Printer) -> Outcome {
         &rows,
         |row| format!("context/{}", row["name"].as_str().unwrap_or_default()),
         |_| {
-            let head = ["CURRENT", "NAME", "LOGGED IN", "ENDPOINTS"].map(str::to_owned).to_vec();
             let row = |(name, c): &(String, Context)| {
                 let mark = if *name == current { "✔" } else { "" };
                 let login = if c.token.is_some() { "yes" } else { "no" };
                 vec![mark.into(), name.clone(), login.into(), c.endpoints.join(", ")]
             };
-            std::iter::once(head).chain(contexts.iter().map(row)).collect()
+            titled(&["CURRENT", "NAME", "LOGGED IN", "ENDPOINTS"], contexts.iter().map(row))
         },
     )
 }

@@ -4,7 +4,7 @@ use kctl_shared::codes::{self, Code, Entry};
 use kctl_shared::fault::Fault;
 
 use crate::fail::Outcome;
-use crate::output::{Printer, Table};
+use crate::output::{Printer, Table, widened};
 
 pub fn run(printer: &Printer, code: Option<&str>) -> Outcome {
     let Some(code) = code else {
@@ -29,14 +29,6 @@ fn unknown(code: &str) -> Fault {
 }
 
 fn table(all: &[&Entry], wide: bool) -> Table {
-    let mut head: Vec<String> = ["CODE", "MEANS"].map(str::to_owned).to_vec();
-    if wide {
-        head.push("TO DO".into());
-    }
-    let row = |e: &&Entry| {
-        let mut row = vec![e.code.to_string(), e.means.to_owned()];
-        row.extend(wide.then(|| e.todo.to_owned()));
-        row
-    };
-    std::iter::once(head).chain(all.iter().map(row)).collect()
+    let row = |e: &&Entry| vec![e.code.to_string(), e.means.to_owned(), e.todo.to_owned()];
+    widened(&["CODE", "MEANS"], &["TO DO"], wide, all.iter().map(row))
 }

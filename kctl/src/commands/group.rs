@@ -7,7 +7,7 @@ use super::CommandContext;
 use crate::cli::{GroupArgs, GroupCommand, word};
 use crate::client::GroupApi;
 use crate::fail::Outcome;
-use crate::output::{Table, time};
+use crate::output::{Table, time, titled};
 
 pub async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
     let hold = |args: GroupArgs, hold: HoldChange| SetGroupRequest {
@@ -61,8 +61,6 @@ async fn set(ctx: &CommandContext, request: SetGroupRequest) -> Outcome {
 }
 
 fn table(groups: &[GroupView]) -> Table {
-    let head =
-        ["GROUP", "NODES", "PLUGINS", "CONFIGURATIONS", "CHANGES", "WINDOWS"].map(str::to_owned).to_vec();
     let row = |g: &GroupView| {
         let changes = match (&g.hold, g.open, &g.opens_at) {
             (Some(hold), ..) if hold.reason.is_empty() => "⏸ held".into(),
@@ -83,5 +81,5 @@ fn table(groups: &[GroupView]) -> Table {
         let configs = if g.own_config { format!("{configs}, in files") } else { configs };
         vec![g.name.clone(), nodes, g.plugins.to_string(), configs, changes, windows]
     };
-    std::iter::once(head).chain(groups.iter().map(row)).collect()
+    titled(&["GROUP", "NODES", "PLUGINS", "CONFIGURATIONS", "CHANGES", "WINDOWS"], groups.iter().map(row))
 }

@@ -12,7 +12,7 @@ use super::CommandContext;
 use crate::cli::{OperationCommand, ProgressStyle};
 use crate::client::OperationApi;
 use crate::fail::Outcome;
-use crate::output::time;
+use crate::output::{time, widened};
 use crate::progress;
 pub use describe::describe;
 use lookup::Purpose;
@@ -76,27 +76,25 @@ async fn list(ctx: &CommandContext, limit: u32, running: bool) -> Outcome {
         &operations,
         |o| o.id.clone(),
         |wide| {
-            let mut head: Vec<String> =
-                ["ID", "KIND", "PLUGIN", "VERSION", "PHASE", "CREATED"].map(str::to_owned).to_vec();
-            if wide {
-                head.extend(["BATCH", "REASON"].map(str::to_owned));
-            }
             let row = |o: &OperationView| {
                 let phase = format!("{} {}", describe::mark(o), o.phase);
-                let mut row = vec![
+                vec![
                     o.id.clone(),
                     o.kind.clone(),
                     o.plugins.join(","),
                     o.version.clone(),
                     phase,
                     time(o.created_at.as_ref()),
-                ];
-                if wide {
-                    row.extend([o.batch.clone(), o.reason.clone()]);
-                }
-                row
+                    o.batch.clone(),
+                    o.reason.clone(),
+                ]
             };
-            std::iter::once(head).chain(operations.iter().map(row)).collect()
+            widened(
+                &["ID", "KIND", "PLUGIN", "VERSION", "PHASE", "CREATED"],
+                &["BATCH", "REASON"],
+                wide,
+                operations.iter().map(row),
+            )
         },
     )
 }

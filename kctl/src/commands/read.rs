@@ -16,7 +16,7 @@ use kctl_shared::version::kong_numbers;
 use super::CommandContext;
 use crate::client::{Client, ClusterApi, NodeApi, PluginApi};
 use crate::fail::Outcome;
-use crate::output::{Table, natural, symbol};
+use crate::output::{Table, natural, or_dash, symbol, titled, widened};
 
 /// The installed plugins of all groups.
 pub async fn all_plugins(client: &Client) -> Result<Vec<PluginView>, Fault> {
@@ -68,25 +68,24 @@ pub async fn plugin(ctx: &CommandContext, name: String, group: String) -> Outcom
 }
 
 pub fn plugin_table(plugins: &[PluginView], nodes: &[NodeView], wide: bool) -> Table {
-    let mut head: Vec<String> = ["NAME", "VERSION", "GROUP", "STAGE", "NODES"].map(str::to_owned).to_vec();
-    if wide {
-        head.extend(["OPERATION".into(), "DIGEST".into()]);
-    }
     let row = |reach: Reach<'_>| {
         let p = reach.plugin;
-        let mut row = vec![
+        vec![
             p.name.clone(),
             p.version.clone(),
             p.group.clone(),
             format!("{} {}", symbol(reach.stage()), reach.stage()),
             reach.versions().unwrap_or_else(|| format!("{}/{}", reach.running, p.nodes_total)),
-        ];
-        if wide {
-            row.extend([p.operation.clone(), p.digest.clone()]);
-        }
-        row
+            p.operation.clone(),
+            p.digest.clone(),
+        ]
     };
-    std::iter::once(head).chain(Reach::all(plugins, nodes).into_iter().map(row)).collect()
+    widened(
+        &["NAME", "VERSION", "GROUP", "STAGE", "NODES"],
+        &["OPERATION", "DIGEST"],
+        wide,
+        Reach::all(plugins, nodes).into_iter().map(row),
+    )
 }
 
 pub async fn all_nodes(ctx: &CommandContext) -> Result<Vec<NodeView>, Fault> {
@@ -157,12 +156,7 @@ pub async fn node(ctx: &CommandContext, id: String) -> Outcome {
     })
 }
 
-fn or_dash(text: &str) -> String {
-    if text.is_empty() { "-" } else { text }.into()
-}
-
 pub fn node_table<'a>(nodes: impl IntoIterator<Item = &'a NodeView>) -> Table {
-    let head = ["NODE", "GROUP", "STATE", "KONG", "READY", "AGENT", "PLUGINS"].map(str::to_owned).to_vec();
     let row = |n: &NodeView| {
         let plugins: Vec<_> = n
             .plugins
@@ -184,7 +178,7 @@ pub fn node_table<'a>(nodes: impl IntoIterator<Item = &'a NodeView>) -> Table {
             plugins.join(", "),
         ]
     };
-    std::iter::once(head).chain(nodes.into_iter().map(row)).collect()
+    titled(&["NODE", "GROUP", "STATE", "KONG", "READY", "AGENT", "PLUGINS"], nodes.into_iter().map(row))
 }
 
 pub async fn get_cluster(client: &Client) -> Result<ClusterView, Fault> {
@@ -197,8 +191,6 @@ pub async fn cluster(ctx: &CommandContext) -> Outcome {
 }
 
 pub fn member_table(view: &ClusterView) -> Table {
-    let head =
-        ["MEMBER", "ADDRESS", "ROLE", "STATE", "APPLIED", "ARTIFACTS", "VERSION"].map(str::to_owned).to_vec();
     let row = |m: &kctl_shared::proto::v1::MemberView| {
         let state = format!("{} {}", symbol(&m.state), m.state);
         let artifacts = match m.artifacts_missing {
@@ -219,5 +211,8 @@ pub fn member_table(view: &ClusterView) -> Table {
             },
         ]
     };
-    std::iter::once(head).chain(view.members.iter().map(row)).collect()
+    titled(
+        &["MEMBER", "ADDRESS", "ROLE", "STATE", "APPLIED", "ARTIFACTS", "VERSION"],
+        view.members.iter().map(row),
+    )
 }

@@ -8,7 +8,7 @@ use super::change::{checked, finish, policy, request_id, target, took};
 use crate::cli::{GroupPluginArgs, PinArgs, UndoArgs};
 use crate::client::PluginApi;
 use crate::fail::Outcome;
-use crate::output::{Table, time};
+use crate::output::{Table, time, widened};
 
 pub async fn history(ctx: &CommandContext, args: GroupPluginArgs) -> Outcome {
     let request = HistoryRequest { name: args.name, group: args.group };
@@ -17,27 +17,26 @@ pub async fn history(ctx: &CommandContext, args: GroupPluginArgs) -> Outcome {
 }
 
 fn table(revisions: &[RevisionView], wide: bool) -> Table {
-    let mut head: Vec<String> =
-        ["REVISION", "WHAT", "VERSION", "WHEN", "OPERATION", "REASON"].map(str::to_owned).to_vec();
-    if wide {
-        head.extend(["DIGEST", "METHOD", "CONFIGURATIONS"].map(str::to_owned));
-    }
     let row = |r: &RevisionView| {
         let what = if r.undo_to > 0 { format!("{} to {}", r.what, r.undo_to) } else { r.what.clone() };
-        let mut row = vec![
+        vec![
             r.revision.to_string(),
             what,
             r.version.clone(),
             time(r.created_at.as_ref()),
             r.operation.clone(),
             r.reason.clone(),
-        ];
-        if wide {
-            row.extend([r.digest.clone(), r.method.clone(), r.entities.to_string()]);
-        }
-        row
+            r.digest.clone(),
+            r.method.clone(),
+            r.entities.to_string(),
+        ]
     };
-    std::iter::once(head).chain(revisions.iter().map(row)).collect()
+    widened(
+        &["REVISION", "WHAT", "VERSION", "WHEN", "OPERATION", "REASON"],
+        &["DIGEST", "METHOD", "CONFIGURATIONS"],
+        wide,
+        revisions.iter().map(row),
+    )
 }
 
 pub async fn undo(ctx: &CommandContext, args: UndoArgs) -> Outcome {

@@ -17,7 +17,7 @@ use crate::client::ConfigApi;
 use crate::commands::CommandContext;
 use crate::commands::change::parse_request_id;
 use crate::fail::{CliError, Outcome};
-use crate::output::{Table, time};
+use crate::output::{Table, time, titled};
 use crate::progress::Waits;
 
 const POLL: Duration = Duration::from_millis(300);
@@ -145,7 +145,6 @@ pub async fn history(ctx: &CommandContext, group: &str) -> Outcome {
 }
 
 fn table(revisions: &[ConfigRevisionView]) -> Table {
-    let head = ["REVISION", "CONFIGURATIONS", "WHAT", "WHEN", "STATE", "REASON"].map(str::to_owned).to_vec();
     let row = |r: &ConfigRevisionView| {
         let state = match (&r.waiting, r.applied, r.refused.len()) {
             (Some(waiting), ..) => format!("… {}", waiting.message),
@@ -164,7 +163,7 @@ fn table(revisions: &[ConfigRevisionView]) -> Table {
             r.reason.clone(),
         ]
     };
-    std::iter::once(head).chain(revisions.iter().map(row)).collect()
+    titled(&["REVISION", "CONFIGURATIONS", "WHAT", "WHEN", "STATE", "REASON"], revisions.iter().map(row))
 }
 
 pub async fn undo(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {

@@ -10,7 +10,7 @@ use crate::cli::{ConfigExportArgs, ConfigGetArgs, ConfigListArgs, ScopeArgs};
 use crate::client::ConfigApi;
 use crate::commands::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::output::{Table, symbol};
+use crate::output::{Table, symbol, titled};
 use kctl_control_plane::plugin_config::entry;
 
 pub async fn configs(
@@ -42,8 +42,6 @@ fn print(ctx: &CommandContext, views: &[ConfigView], table: impl FnOnce() -> Tab
 }
 
 fn table(views: &[ConfigView]) -> Table {
-    let head =
-        ["PLUGIN", "SCOPE", "NAME", "ENABLED", "MANAGED BY", "STATE", "ID"].map(str::to_owned).to_vec();
     let row = |view: &ConfigView| {
         let config = view.config.clone().unwrap_or_default();
         vec![
@@ -60,7 +58,7 @@ fn table(views: &[ConfigView]) -> Table {
             config.id,
         ]
     };
-    std::iter::once(head).chain(views.iter().map(row)).collect()
+    titled(&["PLUGIN", "SCOPE", "NAME", "ENABLED", "MANAGED BY", "STATE", "ID"], views.iter().map(row))
 }
 
 fn scope(config: &PluginConfig) -> String {
@@ -125,13 +123,12 @@ fn deck_file(views: &[ConfigView]) -> String {
 }
 
 fn effective(views: &[ConfigView]) -> Table {
-    let head = ["PLUGIN", "KONG USES", "SCOPE", "ID"].map(str::to_owned).to_vec();
     let row = |view: &ConfigView| {
         let config = view.config.clone().unwrap_or_default();
         let used = if view.effective == Some(true) { "✔ yes" } else { "- no, a more specific one" };
         vec![config.plugin.clone(), used.into(), scope(&config), config.id]
     };
-    std::iter::once(head).chain(views.iter().map(row)).collect()
+    titled(&["PLUGIN", "KONG USES", "SCOPE", "ID"], views.iter().map(row))
 }
 
 pub async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {

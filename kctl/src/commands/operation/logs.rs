@@ -5,7 +5,7 @@ use kctl_shared::operation_log::{self, Line};
 use super::batches;
 use crate::commands::CommandContext;
 use crate::fail::Outcome;
-use crate::output::time;
+use crate::output::{or_dash, time, titled};
 
 pub async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> Outcome {
     let views = batches::find(ctx, id).await?;
@@ -15,16 +15,17 @@ pub async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> Outcome 
         &lines,
         |line| line.what.clone(),
         |_| {
-            let head = ["TIME", "STEP", "NODE", "WHAT", "WHY"].map(str::to_owned).to_vec();
             let row = |l: &Line| {
                 let why = format!("{} {}", l.code, l.message);
-                vec![time(l.at.as_ref()), dash(&l.step), dash(&l.node), l.what.clone(), why.trim().to_owned()]
+                vec![
+                    time(l.at.as_ref()),
+                    or_dash(&l.step),
+                    or_dash(&l.node),
+                    l.what.clone(),
+                    why.trim().to_owned(),
+                ]
             };
-            std::iter::once(head).chain(lines.iter().map(row)).collect()
+            titled(&["TIME", "STEP", "NODE", "WHAT", "WHY"], lines.iter().map(row))
         },
     )
-}
-
-fn dash(text: &str) -> String {
-    if text.is_empty() { "-".into() } else { text.into() }
 }

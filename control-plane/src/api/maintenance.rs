@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Api, request};
 use crate::access::require;
-use crate::rollout::fleet::{RejectReason, RejectedAgent, stranger};
+use crate::rollout::fleet::{RejectReason, stranger};
 use crate::state::Command;
 use crate::state::access::Role;
 use crate::state::maintenance::{GroupChange, NodeChange, unknown};
@@ -44,19 +44,8 @@ impl Api {
             .with_state(|s| stranger(s, node, nonce, boot, hello.generation, heard, connected))
     }
 
-    /// The command that accepts a rejected agent.
-    pub(super) fn admission(
-        &self,
-        node: NodeId,
-        asks: RejectedAgent,
-        reason: String,
-    ) -> Result<Command, Fault> {
-        let connected = self.publisher.inventory.is_connected(&node);
-        self.publisher.consensus.with_state(|s| asks.admission(s, node, connected, reason))
-    }
-
     /// The named nodes; an unknown name is an error.
-    fn known(&self, names: &[String]) -> Result<Vec<NodeId>, Fault> {
+    pub(super) fn known(&self, names: &[String]) -> Result<Vec<NodeId>, Fault> {
         if names.is_empty() {
             return Err(Fault::new(Code::TARGET_REQUIRED, "name at least one node").hint("kctl node list"));
         }
@@ -71,7 +60,7 @@ impl Api {
         }
     }
 
-    async fn change_nodes(
+    pub(super) async fn change_nodes(
         &self,
         nodes: Vec<NodeId>,
         change: NodeChange,
@@ -83,45 +72,6 @@ impl Api {
         let command = |node| Command::ChangeNode { node, change: change.clone(), reason: reason.clone() };
         self.propose_or_try(nodes.into_iter().map(command).collect(), dry_run).await?;
         Ok(v1::NodesResponse { nodes: names })
-    }
-
-    pub(super) async fn hold_nodes(&self, r: v1::HoldNodesRequest) -> Result<v1::NodesResponse, Fault> {
-        let change = match HoldChange::parse(&r.what) {
-            Some(HoldChange::Hold) => NodeChange::Hold { drain: false },
-            Some(HoldChange::Drain) => NodeChange::Hold { drain: true },
-            Some(HoldChange::Unhold) => NodeChange::Unhold,
-            None => return Err(unknown_hold(&r.what)),
-        };
-        let nodes = self.known(&r.nodes)?;
-        self.change_nodes(nodes, change, &r.reason, r.dry_run).await
-    }
-
-    pub(super) async fn reconcile_nodes(&self, r: v1::ReconcileRequest) -> Result<v1::NodesResponse, Fault> {
-        let nodes = self.known(&r.nodes)?;
-        self.change_nodes(nodes, NodeChange::Reconcile, &r.reason, r.dry_run).await
-    }
-
-    pub(super) async fn decommission_node(
-        &self,
-        r: v1::DecommissionRequest,
-    ) -> Result<v1::NodesResponse, Fault> {
-        let nodes = self.known(std::slice::from_ref(&r.node))?;
-        if r.attested && nodes.iter().any(|n| self.publisher.inventory.is_connected(n)) {
-            let message = format!("the agent of node {} is connected, so the node still exists", r.node);
-            return Err(Fault::new(Code::NODE_IS_LIVE, message)
-                .hint(format!("leave out --attest: kctl node decommission {}", r.node)));
-        }
-        let change = match (r.attested, r.keep_plugins, r.cancel) {
-            (attested, false, false) => NodeChange::Decommission { attested },
-            (false, true, false) => NodeChange::LeaveWithPlugins,
-            (false, false, true) => NodeChange::Stay,
-            _ => {
-                let fault =
-                    Fault::new(Code::INVALID_REQUEST, "attested, keep_plugins and cancel exclude each other");
-                return Err(fault.hint("kctl node decommission --help"));
-            }
-        };
-        self.change_nodes(nodes, change, &r.reason, r.dry_run).await
     }
 
     /// The changes that a request contains.
@@ -185,7 +135,7 @@ impl Api {
     }
 }
 
-fn unknown_hold(what: &str) -> Fault {
+pub(super) fn unknown_hold(what: &str) -> Fault {
     Fault::new(Code::INVALID_REQUEST, format!("{what:?} is not one of hold, drain and unhold"))
         .hint("kctl node --help")
 }

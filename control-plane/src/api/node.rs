@@ -7,14 +7,17 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::NodeId;
+use kctl_shared::node_state::HoldChange;
 use kctl_shared::proto::v1::{self, node_service_server::NodeService};
 use tonic::{Request, Response, Status};
 
+use super::maintenance::unknown_hold;
 use super::{Api, request};
 use crate::access::{caller, speaks_for};
 use crate::inventory::AgentRequest;
 use crate::rollout::fleet::{RejectReason, RejectedAgent};
-use crate::state::maintenance::unknown;
+use crate::state::ClusterState;
+use crate::state::maintenance::{NodeChange, unknown};
 
 /// Time limit for an agent to pack and send a plugin.
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -161,7 +164,9 @@ impl NodeService for Api {
         let asking = self.asking(&r)?;
         let nodes = asking.iter().map(|(node, _)| node.to_string()).collect();
         for (node, asks) in asking {
-            let command = self.admission(node.clone(), asks, reason.clone())?;
+            let connected = self.publisher.inventory.is_connected(&node);
+            let admit = |s: &ClusterState| asks.admission(s, node.clone(), connected, reason.clone());
+            let command = self.publisher.consensus.with_state(admit)?;
             if r.dry_run {
                 self.dry_run(vec![command], |_| ()).await?;
             } else {
@@ -173,24 +178,49 @@ impl NodeService for Api {
     }
 
     async fn hold(&self, r: Request<v1::HoldNodesRequest>) -> Result<Response<v1::NodesResponse>, Status> {
-        self.as_leader().await?;
-        Ok(Response::new(self.hold_nodes(r.into_inner()).await?))
+        let r = self.on_leader(r).await?;
+        let change = match HoldChange::parse(&r.what) {
+            Some(HoldChange::Hold) => NodeChange::Hold { drain: false },
+            Some(HoldChange::Drain) => NodeChange::Hold { drain: true },
+            Some(HoldChange::Unhold) => NodeChange::Unhold,
+            None => return Err(unknown_hold(&r.what).into()),
+        };
+        let nodes = self.known(&r.nodes)?;
+        Ok(Response::new(self.change_nodes(nodes, change, &r.reason, r.dry_run).await?))
     }
 
     async fn reconcile(
         &self,
         r: Request<v1::ReconcileRequest>,
     ) -> Result<Response<v1::NodesResponse>, Status> {
-        self.as_leader().await?;
-        Ok(Response::new(self.reconcile_nodes(r.into_inner()).await?))
+        let r = self.on_leader(r).await?;
+        let nodes = self.known(&r.nodes)?;
+        Ok(Response::new(self.change_nodes(nodes, NodeChange::Reconcile, &r.reason, r.dry_run).await?))
     }
 
     async fn decommission(
         &self,
         r: Request<v1::DecommissionRequest>,
     ) -> Result<Response<v1::NodesResponse>, Status> {
-        self.as_leader().await?;
-        Ok(Response::new(self.decommission_node(r.into_inner()).await?))
+        let r = self.on_leader(r).await?;
+        let nodes = self.known(std::slice::from_ref(&r.node))?;
+        if r.attested && nodes.iter().any(|n| self.publisher.inventory.is_connected(n)) {
+            let message = format!("the agent of node {} is connected, so the node still exists", r.node);
+            return Err(Fault::new(Code::NODE_IS_LIVE, message)
+                .hint(format!("leave out --attest: kctl node decommission {}", r.node))
+                .into());
+        }
+        let change = match (r.attested, r.keep_plugins, r.cancel) {
+            (attested, false, false) => NodeChange::Decommission { attested },
+            (false, true, false) => NodeChange::LeaveWithPlugins,
+            (false, false, true) => NodeChange::Stay,
+            _ => {
+                let fault =
+                    Fault::new(Code::INVALID_REQUEST, "attested, keep_plugins and cancel exclude each other");
+                return Err(fault.hint("kctl node decommission --help").into());
+            }
+        };
+        Ok(Response::new(self.change_nodes(nodes, change, &r.reason, r.dry_run).await?))
     }
 
     async fn collect(&self, r: Request<v1::CollectRequest>) -> Result<Response<v1::CollectResponse>, Status> {

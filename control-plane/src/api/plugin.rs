@@ -6,7 +6,7 @@ use kctl_shared::proto::v1::{self, plugin_service_server::PluginService};
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
-use crate::admission::{self, Decision};
+use crate::admission::{self, Decision, hybrid};
 use crate::state::command::{Command, Event};
 use crate::state::is_signed;
 use crate::state::operation::Operation;
@@ -66,23 +66,13 @@ impl Api {
         dry_run: bool,
     ) -> Result<Option<v1::RemovePreview>, Fault> {
         let Decision::Start(operation) = decision else { return Ok(None) };
-        self.can_detach(operation)?;
+        self.publisher.view(|s| hybrid::can_detach(&s, operation))?;
         Ok(if dry_run { Some(self.preview(operation).await) } else { None })
     }
 
     /// What the user has to do after the operation has succeeded.
     pub(super) async fn note(&self, operation: &Operation) -> String {
         self.left_to_do(operation) + &self.left_in_database(operation).await
-    }
-
-    fn history_of(&self, r: &v1::HistoryRequest) -> Result<v1::HistoryResponse, Fault> {
-        let (plugin, group) = (request::plugin(&r.name)?, request::group(&r.group)?);
-        let revisions = self.publisher.view(|s| s.history(&group, &plugin));
-        if revisions.is_empty() {
-            let message = format!("group {group} has no history of {plugin}");
-            return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list"));
-        }
-        Ok(v1::HistoryResponse { revisions })
     }
 }
 
@@ -118,8 +108,14 @@ impl PluginService for Api {
     }
 
     async fn history(&self, r: Request<v1::HistoryRequest>) -> Result<Response<v1::HistoryResponse>, Status> {
-        self.as_leader().await?;
-        Ok(Response::new(self.history_of(&r.into_inner())?))
+        let r = self.on_leader(r).await?;
+        let (plugin, group) = (request::plugin(&r.name)?, request::group(&r.group)?);
+        let revisions = self.publisher.view(|s| s.history(&group, &plugin));
+        if revisions.is_empty() {
+            let message = format!("group {group} has no history of {plugin}");
+            return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list").into());
+        }
+        Ok(Response::new(v1::HistoryResponse { revisions }))
     }
 
     async fn releases(
@@ -160,7 +156,7 @@ impl PluginService for Api {
             Decision::Known(id) => s.state.operation(&id).cloned(),
             Decision::Satisfied => Err(Fault::new(Code::INTERNAL, "a removal cannot be satisfied")),
         })?;
-        self.can_detach(&operation)?;
+        self.publisher.view(|s| hybrid::can_detach(&s, &operation))?;
         Ok(Response::new(self.preview(&operation).await))
     }
 

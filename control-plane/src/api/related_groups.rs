@@ -4,13 +4,12 @@
 use std::collections::BTreeSet;
 
 use kctl_shared::attention::{group_flag, names};
-use kctl_shared::fault::Fault;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::plural;
 use kctl_shared::spec::KongRole;
 
 use super::Api;
-use crate::admission::hybrid::{self, ConfigOwner, others};
+use crate::admission::hybrid::{ConfigOwner, others};
 use crate::state::model::{Node, NodeFacts};
 use crate::state::operation::{Operation, OperationKind};
 use crate::views::ViewSources;
@@ -48,11 +47,6 @@ fn on_control_plane(operation: &Operation) -> String {
 }
 
 impl Api {
-    /// See [`hybrid::can_detach`].
-    pub(super) fn can_detach(&self, removal: &Operation) -> Result<(), Fault> {
-        self.publisher.view(|s| hybrid::can_detach(&s, removal))
-    }
-
     /// What the user still has to do before the plugin can be used; empty if nothing.
     pub(super) fn left_to_do(&self, operation: &Operation) -> String {
         let Operation { plugin, group, release, .. } = operation;

@@ -15,7 +15,6 @@ use kctl_shared::proto::v1::{OperationAccepted, OperationView, Probe, RolloutPol
 use super::CommandContext;
 use super::read::all_nodes;
 use crate::cli::{FlowArgs, RolloutArgs, TargetArgs, word};
-use crate::client::PluginApi;
 use crate::fail::{CliError, Outcome};
 use crate::progress;
 

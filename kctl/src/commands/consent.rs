@@ -39,7 +39,7 @@ pub fn agrees(question: &str) -> io::Result<bool> {
     Ok(matches!(ask(&format!("{question} [y/N] "))?.to_lowercase().as_str(), "y" | "yes"))
 }
 
-fn ask(prompt: &str) -> io::Result<String> {
+pub fn ask(prompt: &str) -> io::Result<String> {
     let mut err = io::stderr();
     err.write_all(prompt.as_bytes())?;
     err.flush()?;

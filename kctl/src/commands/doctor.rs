@@ -1,28 +1,16 @@
 //! `kctl doctor`: lists problems, the root cause first, and how to fix them.
 
-mod cluster;
-mod local;
+pub mod cluster;
+pub mod local;
 mod show;
 
-use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 
 use kctl_doctor::{Finding, Severity};
 use kctl_shared::codes::Code;
 
-use super::CommandContext;
-use crate::cli::DoctorArgs;
+use super::{CommandContext, consent};
 use crate::fail::{CliError, Outcome};
-use crate::output::Printer;
-
-/// Checks the cluster through the control plane.
-pub async fn cluster(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
-    cluster::run(ctx, args).await
-}
-
-/// Checks the Kong on this machine; needs neither control plane nor agent.
-pub async fn local(printer: &Printer, args: &DoctorArgs) -> Outcome {
-    local::run(printer, args).await
-}
 
 /// Fails with the worst severity that was found.
 fn verdict(findings: &[Finding]) -> Outcome {
@@ -61,21 +49,11 @@ fn permitted(findings: Vec<Finding>, yes: bool) -> Outcome<Vec<Finding>> {
 
     let mut kept = Vec::new();
     for finding in findings {
-        if finding.asks {
-            let mut err = io::stderr();
-            write!(
-                err,
-                "{}: {}\n  {}\n  apply this fix? [y/N] ",
-                finding.code, finding.message, finding.fix
-            )?;
-            err.flush()?;
-            let mut line = String::new();
-            io::stdin().lock().read_line(&mut line)?;
-            if !matches!(line.trim(), "y" | "Y" | "yes") {
-                continue;
-            }
+        let prompt =
+            format!("{}: {}\n  {}\n  apply this fix? [y/N] ", finding.code, finding.message, finding.fix);
+        if !finding.asks || matches!(consent::ask(&prompt)?.as_str(), "y" | "Y" | "yes") {
+            kept.push(finding);
         }
-        kept.push(finding);
     }
     Ok(kept)
 }

@@ -26,7 +26,7 @@ use super::machine::{self, not_written};
 use super::plan::{self, Account, MemberFacts};
 use super::service::POLL;
 use crate::cli::{Global, MemberInitArgs};
-use crate::client::{self, Client, ClusterApi};
+use crate::client::{Client, ClusterApi};
 use crate::context;
 use crate::fail::Outcome;
 use crate::output::Printer;

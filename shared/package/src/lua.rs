@@ -208,10 +208,7 @@ fn required(
 
 /// The one of [`WATCHED`] that begins at `at`.
 fn mentioned(tokens: &[Token<'_>], at: usize, name: &str, line: usize) -> Option<Mention> {
-    if matches!(
-        at.checked_sub(1).and_then(|i| tokens.get(i)),
-        Some(Token::Sign(b'.' | b':') | Token::Name("function"))
-    ) {
+    if matches!(tokens[..at].last(), Some(Token::Sign(b'.' | b':') | Token::Name("function"))) {
         return None;
     }
     let member = match (tokens.get(at + 1), tokens.get(at + 2)) {
@@ -226,7 +223,7 @@ fn mentioned(tokens: &[Token<'_>], at: usize, name: &str, line: usize) -> Option
 
 /// Where an expression that is `ngx.shared` ends, if one begins at `at`.
 fn shared_at(tokens: &[Token<'_>], at: usize, aliases: &[&str]) -> Option<usize> {
-    if matches!(at.checked_sub(1).and_then(|i| tokens.get(i)), Some(Token::Sign(b'.' | b':'))) {
+    if matches!(tokens[..at].last(), Some(Token::Sign(b'.' | b':'))) {
         return None;
     }
     match tokens.get(at..)? {

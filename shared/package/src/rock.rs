@@ -136,7 +136,8 @@ pub fn source_rock(files: &[(String, Vec<u8>)]) -> io::Result<Vec<u8>> {
     zip(files.iter().map(|(path, bytes)| (path.as_str(), bytes.as_slice())), stored)
 }
 
-fn zip<'a>(
+/// Writes a zip whose entries have no time.
+pub fn zip<'a>(
     files: impl Iterator<Item = (&'a str, &'a [u8])>,
     options: SimpleFileOptions,
 ) -> io::Result<Vec<u8>> {
@@ -161,16 +162,21 @@ pub fn md5(bytes: &[u8]) -> String {
 pub fn archive(package: &Package) -> io::Result<Vec<u8>> {
     let root = stem(package);
     let gz = ::flate2::GzBuilder::new().mtime(0).write(Vec::new(), ::flate2::Compression::best());
-    let mut tar = ::tar::Builder::new(gz);
     let spec = rockspec(package);
     let mut entries = vec![(format!("{root}/{root}.rockspec"), spec.as_bytes())];
     entries.extend(package.placed().map(|(path, bytes)| (format!("{root}/{path}"), bytes)));
-    for (path, bytes) in entries {
+    tar(entries, gz)?.finish()
+}
+
+/// Writes a tar whose entries have no owner and no time.
+pub fn tar<'a, W: io::Write>(files: impl IntoIterator<Item = (String, &'a [u8])>, out: W) -> io::Result<W> {
+    let mut tar = ::tar::Builder::new(out);
+    for (path, bytes) in files {
         let mut header = ::tar::Header::new_gnu();
         header.set_size(bytes.len() as u64);
         header.set_mode(0o644);
         header.set_mtime(0);
         tar.append_data(&mut header, path, bytes)?;
     }
-    tar.into_inner()?.finish()
+    tar.into_inner()
 }

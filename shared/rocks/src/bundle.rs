@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read, Write as _};
 
 use flate2::bufread::MultiGzDecoder;
+use kctl_package::rock;
 
 use crate::{Lock, MANIFESTS, Manifest, RockFile};
 
@@ -33,14 +34,7 @@ pub fn write(lock: &Lock, mut files: Files, gzip: bool) -> io::Result<Vec<u8>> {
     }
     files.insert(LOCK.into(), lock.text().into_bytes());
 
-    let mut tar = tar::Builder::new(Vec::new());
-    for (name, bytes) in &files {
-        let mut header = tar::Header::new_gnu();
-        header.set_size(bytes.len() as u64);
-        header.set_mode(0o644);
-        tar.append_data(&mut header, name, bytes.as_slice())?;
-    }
-    let tar = tar.into_inner()?;
+    let tar = rock::tar(files.iter().map(|(name, bytes)| (name.clone(), bytes.as_slice())), Vec::new())?;
     if !gzip {
         return Ok(tar);
     }

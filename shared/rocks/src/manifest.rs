@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
-use std::io::{Cursor, Read as _, Write as _};
+use std::io::{Cursor, Read as _};
 
-use kctl_package::visit_strings;
+use kctl_package::{rock, visit_strings};
 use serde_json::{Value, json};
 
 use crate::{RockVersion, is_name};
@@ -169,10 +169,7 @@ impl Manifest {
             return Ok(self.to_json().to_string().into_bytes());
         }
         let Some(inner) = file.strip_suffix(".zip") else { return Ok(self.to_lua().into_bytes()) };
-        let mut zip = zip::ZipWriter::new(Cursor::new(Vec::new()));
-        zip.start_file(inner, zip::write::SimpleFileOptions::default().unix_permissions(0o644))?;
-        zip.write_all(self.to_lua().as_bytes())?;
-        Ok(zip.finish()?.into_inner())
+        rock::zip([(inner, self.to_lua().as_bytes())].into_iter(), Default::default())
     }
 
     fn to_lua(&self) -> String {

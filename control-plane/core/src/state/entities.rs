@@ -14,7 +14,7 @@ use kctl_shared::spec::{Failure, Grant};
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, SealingKey};
 use super::operation::{Applier, Operation, Phase, Step, StepKind, StepPhase};
-use super::progress::{at_step, pass};
+use super::progress::{at_step, edit, pass};
 
 /// Most entities that one operation may record; more than this needs a person's attention.
 const MAX_ENTITIES: usize = 100_000;
@@ -107,14 +107,13 @@ pub(super) fn record(
     }
 
     let count = entities.len();
-    if let Some(operation) = state.operations.get_mut(id) {
-        if !operation.entities.is_empty() {
-            operation.rerecorded += 1;
-        }
-        operation.entities.extend(entities);
-        operation.saved.push(saved);
-        hand_on(operation, at);
+    let operation = edit(state, id)?;
+    if !operation.entities.is_empty() {
+        operation.rerecorded += 1;
     }
+    operation.entities.extend(entities);
+    operation.saved.push(saved);
+    hand_on(operation, at);
     state.generation = at.index;
     Ok(vec![Event::EntitiesRecorded { operation: id.to_owned(), count }])
 }
@@ -136,10 +135,9 @@ pub(super) fn conclude_attach(
         return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} is not at an attach step")));
     }
     let count = refused.len();
-    if let Some(operation) = state.operations.get_mut(id) {
-        operation.refused = refused;
-        pass(operation, at, from, summary);
-    }
+    let operation = edit(state, id)?;
+    operation.refused = refused;
+    pass(operation, at, from, summary);
     state.generation = at.index;
     Ok(vec![Event::EntitiesAttached { operation: id.to_owned(), refused: count }])
 }

@@ -19,7 +19,7 @@ use super::model::{ClusterState, RequestRecord};
 use super::operation::{
     Intervention, InterventionNote, MAX_NOTES, Operation, OperationPause, PauseCause, Phase, RequestKey,
 };
-use super::progress::at_step;
+use super::progress::{at_step, edit};
 use super::rejections::id_reused;
 
 pub(super) fn intervene(
@@ -100,12 +100,11 @@ pub(super) fn hold(
         PauseCause::Person { reason } => reason.clone(),
     };
     let note = InterventionNote { at: at.proposed_at, verb: "hold".into(), node: None, reason };
-    if let Some(operation) = state.operations.get_mut(id) {
-        put_on_hold(operation, at, cause);
-        operation.interventions.notes.push(note);
-        // A person who lets it continue accepts the nodes that have vanished so far.
-        operation.churn.iter_mut().for_each(|churn| churn.vanished.clear());
-    }
+    let operation = edit(state, id)?;
+    put_on_hold(operation, at, cause);
+    operation.interventions.notes.push(note);
+    // A person who lets it continue accepts the nodes that have vanished so far.
+    operation.churn.iter_mut().for_each(|churn| churn.vanished.clear());
     Ok(vec![Event::Held { operation: id.to_owned(), step: from }])
 }
 

@@ -39,7 +39,10 @@ pub(super) fn at_step<'a>(
     Ok(operation)
 }
 
-fn edit<'a>(state: &'a mut ClusterState, id: &OperationId) -> Result<&'a mut Operation, Rejection> {
+pub(super) fn edit<'a>(
+    state: &'a mut ClusterState,
+    id: &OperationId,
+) -> Result<&'a mut Operation, Rejection> {
     state.operations.get_mut(id).ok_or_else(|| superseded(id, "it no longer exists"))
 }
 

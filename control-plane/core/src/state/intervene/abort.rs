@@ -17,7 +17,7 @@ use super::rolling_back;
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::model::{ClusterState, any_admin_api};
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
-use crate::state::progress::{at_step, turn};
+use crate::state::progress::{at_step, edit, turn};
 use crate::state::{batch, entities, interning, lifecycle, maintenance};
 
 pub(super) fn abort(
@@ -75,17 +75,16 @@ pub(in crate::state) fn roll_back(
     // With no step to undo, the operation ends at once.
     let ends = steps.is_empty();
     interning::steps(&state.nodes, &mut steps);
-    if let Some(operation) = state.operations.get_mut(id) {
-        operation.interventions.aborted = aborted;
-        operation.interventions.hold = None;
-        operation.error = Some(error);
-        if ends {
-            operation.steps[from..].iter_mut().for_each(|step| step.phase = StepPhase::Skipped);
-        } else {
-            turn(operation, at, from, steps);
-            operation.phase = Phase::RollingBack;
-            entities::hand_on(operation, at);
-        }
+    let operation = edit(state, id)?;
+    operation.interventions.aborted = aborted;
+    operation.interventions.hold = None;
+    operation.error = Some(error);
+    if ends {
+        operation.steps[from..].iter_mut().for_each(|step| step.phase = StepPhase::Skipped);
+    } else {
+        turn(operation, at, from, steps);
+        operation.phase = Phase::RollingBack;
+        entities::hand_on(operation, at);
     }
 
     maintenance::leave_out(state, id);

@@ -11,6 +11,7 @@ use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::entities;
 use crate::state::model::ClusterState;
 use crate::state::operation::{Excuse, Operation, Step, Verdict};
+use crate::state::progress::edit;
 
 pub(super) fn excuse(
     state: &mut ClusterState,
@@ -43,14 +44,13 @@ pub(super) fn excuse(
         );
     }
 
-    if let Some(operation) = state.operations.get_mut(id) {
-        let excuse = Excuse { reason, at: at.proposed_at };
-        operation.interventions.excused.insert(node.clone(), excuse);
-        let open = operation.steps.iter_mut().filter(|step| !step.is_over());
-        open.for_each(|step| step.excuse(node, at.proposed_at));
-        if entities::scan_anew(operation, at, operation.cursor) {
-            state.generation = at.index;
-        }
+    let operation = edit(state, id)?;
+    let excuse = Excuse { reason, at: at.proposed_at };
+    operation.interventions.excused.insert(node.clone(), excuse);
+    let open = operation.steps.iter_mut().filter(|step| !step.is_over());
+    open.for_each(|step| step.excuse(node, at.proposed_at));
+    if entities::scan_anew(operation, at, operation.cursor) {
+        state.generation = at.index;
     }
     Ok(Vec::new())
 }

@@ -7,7 +7,7 @@ use super::{put_on_hold, release, rolling_back};
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, PauseCause, Phase, Step, StepKind};
-use crate::state::progress::at_step;
+use crate::state::progress::{at_step, edit};
 
 pub(super) fn pause(
     state: &mut ClusterState,
@@ -23,9 +23,7 @@ pub(super) fn pause(
     }
     // Fails if all steps are over: then only the end has to be recorded.
     at_step(state, id, operation.cursor)?;
-    if let Some(operation) = state.operations.get_mut(id) {
-        put_on_hold(operation, at, PauseCause::Person { reason });
-    }
+    put_on_hold(edit(state, id)?, at, PauseCause::Person { reason });
     Ok(Vec::new())
 }
 
@@ -42,12 +40,11 @@ pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<Vec<E
             "kctl operation retry {id} --failed-only, kctl operation excuse {id} --node {node} -m REASON, or kctl operation abort {id}"
         )));
     }
-    if let Some(operation) = state.operations.get_mut(id) {
-        if matches!(hold.cause, PauseCause::Wave(_) | PauseCause::Step(_)) {
-            approve(operation);
-        }
-        release(operation);
+    let operation = edit(state, id)?;
+    if matches!(hold.cause, PauseCause::Wave(_) | PauseCause::Step(_)) {
+        approve(operation);
     }
+    release(operation);
     Ok(Vec::new())
 }
 
@@ -74,10 +71,9 @@ pub(super) fn promote(
             Rejection::new(Code::NOTHING_TO_PROMOTE, message).hint(format!("kctl operation status {id}"))
         );
     }
-    if let Some(operation) = state.operations.get_mut(id) {
-        approve(operation);
-        release(operation);
-    }
+    let operation = edit(state, id)?;
+    approve(operation);
+    release(operation);
     Ok(Vec::new())
 }
 

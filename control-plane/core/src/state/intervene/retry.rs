@@ -11,7 +11,7 @@ use crate::state::interning;
 use crate::state::maintenance;
 use crate::state::model::ClusterState;
 use crate::state::operation::{NodeStep, Operation, Phase, Step, StepPhase};
-use crate::state::progress::{at_step, turn};
+use crate::state::progress::{at_step, edit, turn};
 
 pub(super) fn retry(
     state: &mut ClusterState,
@@ -36,10 +36,9 @@ pub(super) fn retry(
             .hint("try again"));
     }
     interning::steps(&state.nodes, &mut steps);
-    if let Some(operation) = state.operations.get_mut(id) {
-        turn(operation, at, from, steps);
-        release(operation);
-    }
+    let operation = edit(state, id)?;
+    turn(operation, at, from, steps);
+    release(operation);
     maintenance::leave_out(state, id);
     state.generation = at.index;
     Ok(Vec::new())

@@ -17,10 +17,13 @@ use kctl_shared::proto::v1::{
 };
 use serde::Deserialize;
 
+use super::rpc::Rejection;
 use super::{Context, HandlerState, lookup, openapi, refuse};
 
 /// Most ended operations in a list; older ones can be read by id.
 const LISTED: usize = 50;
+
+type Answer = Result<Response, Rejection>;
 
 /// Limits an answer to one group. Required for a plugin that is installed in several groups.
 #[derive(Debug, Deserialize)]
@@ -85,12 +88,9 @@ async fn nodes(State(shared): Context, Query(within): Query<GroupQuery>) -> Resp
     Json(ListNodesResponse { nodes }).into_response()
 }
 
-async fn node(State(shared): Context, Path(id): Path<String>) -> Response {
+async fn node(State(shared): Context, Path(id): Path<String>) -> Answer {
     let view = shared.state.views.borrow().clone();
-    match lookup::node(&view, &id) {
-        Ok(node) => Json(node).into_response(),
-        Err(fault) => refuse(StatusCode::NOT_FOUND, &fault),
-    }
+    Ok(Json(lookup::node(&view, &id)?).into_response())
 }
 
 async fn plugins(State(shared): Context, Query(within): Query<GroupQuery>) -> Response {
@@ -103,18 +103,15 @@ async fn plugin(
     State(shared): Context,
     Path(name): Path<String>,
     Query(within): Query<GroupQuery>,
-) -> Response {
+) -> Answer {
     let view = shared.state.views.borrow().clone();
     let mut found = view.plugins.iter().filter(|p| p.name == name && within.covers(&p.group));
     match (found.next(), found.next()) {
-        (Some(plugin), None) => Json(plugin).into_response(),
-        (None, _) => {
-            missing(Code::PLUGIN_NOT_INSTALLED, format!("{name} is not installed"), "kctl plugin list")
-        }
+        (Some(plugin), None) => Ok(Json(plugin).into_response()),
+        (None, _) => Err(missing(format!("{name} is not installed"))),
         (Some(one), Some(other)) => {
             let message = format!("{name} is installed in group {} and in group {}", one.group, other.group);
-            let fault = Fault::new(Code::GROUP_AMBIGUOUS, message).hint(format!("add ?group={}", one.group));
-            refuse(StatusCode::BAD_REQUEST, &fault)
+            Err(Fault::new(Code::GROUP_AMBIGUOUS, message).hint(format!("add ?group={}", one.group)).into())
         }
     }
 }
@@ -123,12 +120,12 @@ async fn history(
     State(shared): Context,
     Path(name): Path<String>,
     Query(within): Query<GroupQuery>,
-) -> Response {
+) -> Answer {
     let revisions = shared.state.reads.history(within.group.as_deref(), &name);
     if revisions.is_empty() {
-        return missing(Code::PLUGIN_NOT_INSTALLED, format!("{name} has no history"), "kctl plugin list");
+        return Err(missing(format!("{name} has no history")));
     }
-    Json(HistoryResponse { revisions }).into_response()
+    Ok(Json(HistoryResponse { revisions }).into_response())
 }
 
 async fn operations(State(shared): Context, Query(within): Query<GroupQuery>) -> Response {
@@ -147,14 +144,11 @@ async fn audit(State(shared): Context, Query(asked): Query<AuditQuery>) -> Respo
     Json(shared.state.reads.audit(&AuditRequest { plugin, operation, since_ms })).into_response()
 }
 
-async fn operation(State(shared): Context, Path(id): Path<String>) -> Response {
+async fn operation(State(shared): Context, Path(id): Path<String>) -> Answer {
     let view = shared.state.views.borrow().clone();
-    match lookup::operation(&shared.state, &view, &id) {
-        Ok(operation) => Json(operation).into_response(),
-        Err(fault) => refuse(StatusCode::NOT_FOUND, &fault),
-    }
+    Ok(Json(lookup::operation(&shared.state, &view, &id)?).into_response())
 }
 
-fn missing(code: Code, message: String, hint: &str) -> Response {
-    refuse(StatusCode::NOT_FOUND, &Fault::new(code, message).hint(hint))
+fn missing(message: String) -> Rejection {
+    Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list").into()
 }

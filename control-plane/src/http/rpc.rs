@@ -123,7 +123,7 @@ async fn call(
 }
 
 /// A fault with its HTTP status.
-struct Rejection(StatusCode, Fault);
+pub(super) struct Rejection(StatusCode, Fault);
 
 impl From<Fault> for Rejection {
     fn from(fault: Fault) -> Self {

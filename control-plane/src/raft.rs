@@ -157,8 +157,8 @@ impl Consensus {
         disks: &dyn Disks,
         dialer: Dialer,
     ) -> Result<(Self, RaftServiceServer<RaftRpc>), Fault> {
-        let log_dir = disk::directory(&config.data_dir, "raft-log");
-        let state_dir = disk::directory(&config.data_dir, "state");
+        let log_dir = config.data_dir.join("raft-log");
+        let state_dir = config.data_dir.join("state");
         let (log_disk, state_disk) = (disks.open_log(&log_dir)?, disks.open(&state_dir)?);
         claim(&*state_disk, &state_dir, config.id)?;
 

@@ -18,7 +18,7 @@ impl Timestamp {
             return now;
         }
         let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        Self(since.map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX)))
+        Self(since.map_or(0, millis))
     }
 
     /// Milliseconds from `earlier` to `self`; 0 when the clock went back.
@@ -45,6 +45,10 @@ impl Timestamp {
 }
 
 /// RFC 3339 in UTC with milliseconds.
+pub fn millis(duration: std::time::Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = i64::try_from(self.0).unwrap_or(i64::MAX);

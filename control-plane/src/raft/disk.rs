@@ -232,11 +232,6 @@ pub(super) fn join_large(records: Vec<Record>) -> Vec<u8> {
     records.into_iter().flat_map(|(_, chunk)| chunk).collect()
 }
 
-/// Directory of one of the member's databases.
-pub(super) fn directory(data_dir: &Path, name: &str) -> PathBuf {
-    data_dir.join(name)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

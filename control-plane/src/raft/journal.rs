@@ -73,12 +73,6 @@ impl JournalHead {
     }
 }
 
-impl std::fmt::Debug for Journal {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Journal")
-    }
-}
-
 impl Journal {
     /// # Errors
     /// As [`SledDisk::open`].

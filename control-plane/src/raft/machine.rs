@@ -109,12 +109,6 @@ fn epoch(machine: &RwLock<Machine>) -> u64 {
     if machine.applied.is_some() { machine.state.epoch } else { 0 }
 }
 
-impl std::fmt::Debug for StateMachine {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("StateMachine")
-    }
-}
-
 /// Names the valid one of the two snapshot slots, and describes its snapshot.
 #[derive(serde::Serialize, serde::Deserialize)]
 struct SnapshotHead {

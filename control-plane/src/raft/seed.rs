@@ -9,7 +9,7 @@ use kctl_shared::fault::Fault;
 use openraft::Membership;
 use openraft::vote::leader_id_adv::LeaderId;
 
-use super::disk::{self, Disk, SledDisk};
+use super::disk::{Disk, SledDisk};
 use super::log;
 use super::machine::StateMachine;
 use super::types::{LogId, MemberAddress, SnapshotMeta, StoredMembership, Vote};
@@ -39,7 +39,7 @@ pub fn seed(
     let membership = Membership::new(voters, members.clone()).map_err(|e| internal(&e))?;
     let last_membership = StoredMembership::new(Some(log_id), membership);
     let meta = SnapshotMeta { last_log_id: Some(log_id), last_membership };
-    let (log_dir, state_dir) = (disk::directory(data_dir, "raft-log"), disk::directory(data_dir, "state"));
+    let (log_dir, state_dir) = (data_dir.join("raft-log"), data_dir.join("state"));
     let state_disk: Arc<dyn Disk> = Arc::new(SledDisk::open(&state_dir)?);
     super::claim(&*state_disk, &state_dir, id)?;
     let body = state.encoded().map_err(|e| internal(&e))?;

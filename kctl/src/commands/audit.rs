@@ -7,6 +7,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{AuditRecord, AuditRequest};
+use kctl_shared::time::millis;
 use serde::Serialize;
 
 use super::CommandContext;
@@ -31,7 +32,7 @@ pub async fn run(ctx: &CommandContext, args: AuditArgs) -> Outcome {
         let answer = ctx.client.unary(ClusterApi::audit, AuditRequest::default()).await?;
         return prove(&ctx.printer, answer.records, Some((answer.count, answer.head)));
     }
-    let since_ms = args.since.map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX));
+    let since_ms = args.since.map_or(0, millis);
     let asked = AuditRequest { plugin: args.plugin, operation: args.operation, since_ms };
     let records = ctx.client.unary(ClusterApi::audit, asked).await?.records;
     ctx.printer.many(&records, |r| format!("record/{}", r.seq), |wide| table(&records, wide))

@@ -12,6 +12,7 @@ use kctl_shared::proto::v1::{
     CallerView, CreateTokenRequest, EncryptRequest, ListTokensRequest, LoginRequest, LogoutRequest, NewToken,
     RevokeTokenRequest, RotateAuthorityRequest, TokenView, WhoAmIRequest,
 };
+use kctl_shared::time::millis;
 use serde_json::json;
 
 use super::CommandContext;
@@ -130,17 +131,13 @@ pub async fn create(client: &Client, request: CreateTokenRequest) -> Result<NewT
     client.unary(AuthApi::create_token, request).await
 }
 
-fn milliseconds(duration: std::time::Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
 async fn token(ctx: &CommandContext, command: TokenCommand) -> Outcome {
     match command {
         TokenCommand::Create(args) => {
             let request = CreateTokenRequest {
                 role: args.role,
                 group: args.group,
-                ttl_ms: milliseconds(args.life.ttl),
+                ttl_ms: millis(args.life.ttl),
                 uses: 0,
                 name: args.name,
                 reason: args.life.reason.text,
@@ -189,7 +186,7 @@ pub async fn join_token(ctx: &CommandContext, role: JoinRole, args: JoinTokenArg
     let request = CreateTokenRequest {
         role: role.into(),
         group: args.group.clone(),
-        ttl_ms: milliseconds(args.life.ttl),
+        ttl_ms: millis(args.life.ttl),
         uses: args.uses,
         name: String::new(),
         reason: args.life.reason.text,

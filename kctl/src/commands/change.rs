@@ -2,7 +2,6 @@
 //! operation and print its result.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
@@ -11,6 +10,7 @@ use kctl_shared::level::Level;
 use kctl_shared::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{OperationAccepted, OperationView, Probe, RolloutPolicy, Target};
+use kctl_shared::time::millis;
 
 use super::CommandContext;
 use super::read::all_nodes;
@@ -47,7 +47,6 @@ pub async fn policy(ctx: &CommandContext, args: &RolloutArgs) -> Result<RolloutP
         ctx.client.require_level(Level::FOUR, "--accept").await?;
     }
 
-    let ms = |d: Option<Duration>| d.map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX));
     let probe = |request: &String| Probe {
         request: request.clone(),
         host: args.probe_host.clone().unwrap_or_default(),
@@ -63,9 +62,9 @@ pub async fn policy(ctx: &CommandContext, args: &RolloutArgs) -> Result<RolloutP
         max_parallel: args.max_parallel.clone().unwrap_or_default(),
         max_failures: args.max_failures,
         preflight: word(args.preflight),
-        node_deadline_ms: ms(args.node_deadline),
-        bake_ms: ms(args.bake),
-        progress_deadline_ms: ms(args.progress_deadline),
+        node_deadline_ms: args.node_deadline.map_or(0, millis),
+        bake_ms: args.bake.map_or(0, millis),
+        progress_deadline_ms: args.progress_deadline.map_or(0, millis),
         pause_after: args.pause_after.clone(),
         on_failure: word(args.on_failure),
     })

@@ -29,9 +29,9 @@ use super::conf::rendered;
 use super::installation::cli::{Cli, CommandOutput};
 use super::process::{self, ProcessTree, signal};
 
-/// Time that a Kong gets to shut down.
-const STOP_GRACE: Duration = Duration::from_secs(3);
-const POLL: Duration = Duration::from_millis(20);
+/// A killed process ends only after its current system call.
+const STOP_LIMIT: Duration = Duration::from_secs(3);
+const POLL: Duration = Duration::from_millis(2);
 const STORE: &str = "lmdb_environment_path";
 
 #[derive(Debug)]
@@ -162,18 +162,13 @@ impl Scratch {
         Ok(())
     }
 
-    /// Stops a Kong that runs in it with SIGTERM, and kills it if that takes too long.
+    /// Kills a Kong that runs in it, and waits for the end of its master. It has no clients and nothing to save.
     pub async fn stop(&self) {
-        let Some(tree) = ProcessTree::of(&self.prefix()) else { return };
-        signal(tree.master.pid, Signal::TERM);
-        let deadline = tokio::time::Instant::now() + STOP_GRACE;
-        while tokio::time::Instant::now() < deadline {
-            if ProcessTree::of(&self.prefix()).is_none() {
-                return;
-            }
+        kill_all(&self.prefix());
+        let deadline = tokio::time::Instant::now() + STOP_LIMIT;
+        while ProcessTree::of(&self.prefix()).is_some() && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(POLL).await;
         }
-        kill_all(&self.prefix());
     }
 }
 

@@ -213,3 +213,24 @@ fn a_node_that_missed_the_change_of_a_shared_module_catches_up() {
         (is_new && cluster.json(&["status"])["attention"].as_array()?.is_empty()).then_some(())
     });
 }
+
+#[test]
+fn a_batch_is_tried_once_on_each_node_and_a_failure_names_its_plugin() {
+    let cluster = Cluster::start(1, 2);
+    install(&cluster, &["alpha", "beta", "gamma"], &[]).ok();
+    for node in cluster.nodes() {
+        let log = cluster.dir.join(format!("log/agent-{}.log", text(&node, "id")));
+        let log = std::fs::read_to_string(log).unwrap();
+        assert_eq!(log.matches("trying a scratch Kong").count(), 1, "{log}");
+    }
+
+    let (root, before) = (cluster.temp(), hups(&cluster));
+    let sources = [plugins::good(root, "alpha", "2.0.0"), plugins::broken_init_worker(root, "beta", "2.0.0")];
+    let sources = sources.each_ref().map(|path| path.to_str().unwrap());
+    let ran = cluster
+        .kctl(&[&["plugin", "install", "--all-nodes", "--no-lint", "-o", "json"], &sources[..]].concat());
+    let ended: Value = serde_json::from_str(&ran.out).unwrap_or_else(|e| panic!("{e}: {ran:?}"));
+    let codes = [0, 1].map(|n| &ended["operations"][n]["error"]["code"]);
+    assert_eq!(codes, ["BATCH_WENT_BACK", "INIT_WORKER_FAILED"], "{ran:?}");
+    assert_eq!(hups(&cluster), before);
+}

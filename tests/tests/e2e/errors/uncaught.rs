@@ -72,7 +72,7 @@ fn a_release_that_throws_stops_at_the_node_with_traffic() {
     let canary = &cluster.nodes()[2];
     let log = fs::read_to_string(Path::new(text(canary, "prefix")).join("logs/error.log")).unwrap();
     let by_agent = log.matches(&format!("(SIGHUP) received from {},", canary["agent_pid"])).count();
-    assert_eq!(by_agent, 2 * faults.len(), "no rollback waits for `kong reload`");
+    assert_eq!(by_agent, 1 + 2 * faults.len(), "no install and no rollback waits for `kong reload`");
     until_served(&cluster.nodes(), Some("1.0.0"));
     assert_eq!(throwing(&cluster), None);
 }

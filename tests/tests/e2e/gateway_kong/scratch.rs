@@ -121,10 +121,12 @@ async fn a_master_that_kong_reload_cannot_find_is_not_down() {
 #[tokio::test]
 async fn a_time_out_is_no_broken_node() {
     let node = Node::started("");
-    let bin = wrapped(&node, "[ \"$1\" = config ] && exec sleep 600");
+    let bin = wrapped(&node, "case $1 in config | start) exec sleep 600 ;; esac");
     let kong = node.gateway_on(bin, Limits { command: Duration::from_secs(5), ..Limits::default() });
-    let failure = kong.preflight(&node.plugin("hello", "1.0.0", ""), Preflight::Boot).await.unwrap_err();
-    assert_eq!(failure.code, Code::KONG_HANGS, "{failure}");
+    for how in [Preflight::Parse, Preflight::Boot] {
+        let failure = kong.preflight(&node.plugin("hello", "1.0.0", ""), how).await.unwrap_err();
+        assert_eq!(failure.code, Code::KONG_HANGS, "{failure}");
+    }
 }
 
 #[tokio::test]

@@ -58,7 +58,6 @@ impl Kong {
         let readiness = self.unless_unresponsive(&armed, self.readiness(&armed)).await.flatten();
         let ends_distress = self.is_in_distress();
         let may_end_harm = ends_distress || self.record.memory().ends_a_release(wanted);
-        let signal_suffices = self.signal_suffices(&armed, may_end_harm).await;
         self.record
             .sending(&tree, earlier, wanted.generation.clone(), log.marks(), cli.template_path())
             .map_err(ReloadFailure::NotSent)?;
@@ -82,7 +81,7 @@ impl Kong {
         }
 
         passed("kong.reload", "before").map_err(ReloadFailure::NotSent)?;
-        if !(signal_suffices && before.tree.hang_up()) {
+        if !(self.signal_suffices(&armed, &before.tree, may_end_harm).await && before.tree.hang_up()) {
             self.run_reload(cli, &armed, environment, &before.tree).await.map_err(ReloadFailure::NotSent)?;
         }
 
@@ -142,9 +141,12 @@ impl Kong {
     }
 
     /// Whether a HUP after `kong prepare` does all that `kong reload` does. Before Kong 3, that command carries a declarative
-    /// configuration over. It also tests the database, which the agent can do only through an API. A reload that may end
-    /// harm does not wait for that answer.
-    async fn signal_suffices(&self, armed: &KongEnv, may_end_harm: bool) -> bool {
+    /// configuration over. It also checks the pid file, and the database, which the agent can do only through an API. A reload
+    /// that may end harm waits for neither check.
+    async fn signal_suffices(&self, armed: &KongEnv, tree: &ProcessTree, may_end_harm: bool) -> bool {
+        if !may_end_harm && process::pid_file(self.prefix()).is_none_or(|(_, pid)| pid != tree.master.pid) {
+            return false;
+        }
         if armed.database() == "off" {
             return armed.dialect.version.line() >= (3, 0);
         }

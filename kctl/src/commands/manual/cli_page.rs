@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{Command, CommandFactory as _};
 
-use super::options::{SHARED, escaped, section, shared, table};
+use super::options::{SHARED, escaped, section, table};
 use super::{anchor, cell};
 use crate::cli::Cli;
 use crate::fail::EXIT_CODES;
@@ -74,9 +74,10 @@ pub fn page() -> String {
     let kctl = Cli::command();
     let global: Vec<_> = kctl.get_arguments().filter(|arg| arg.is_global_set()).collect();
     text += &format!("\n## Options of all commands\n\n{}", table(&global));
-    for (group, title) in SHARED {
-        let args = commands.iter().map(|(_, command)| shared(command, group)).find(|args| !args.is_empty());
-        text += &format!("\n## {title}\n\n{}", table(&args.unwrap_or_default()));
+    for shared in &*SHARED {
+        let args =
+            commands.iter().map(|(_, command)| shared.of_command(command)).find(|args| !args.is_empty());
+        text += &format!("\n## {}\n\n{}", shared.title, table(&args.unwrap_or_default()));
     }
     for (name, command) in &commands {
         text += &about(name, command);

@@ -1,18 +1,48 @@
 //! Formats the options of a command as tables. Options that several commands share have one common table.
 
+use std::sync::LazyLock;
+
 use clap::builder::PossibleValue;
-use clap::{Arg, ArgAction, Command};
+use clap::{Arg, ArgAction, ArgGroup, Args, Command};
 
 use super::cell;
+use crate::cli::{FlowArgs, LintPolicyArgs, RolloutArgs, SourceArgs, TargetArgs};
 
-/// Arguments that commands share, by the name of their struct, with the heading of their table.
-pub(super) const SHARED: [(&str, &str); 5] = [
-    ("SourceArgs", "Source options"),
-    ("LintPolicyArgs", "Linter options"),
-    ("TargetArgs", "Target options"),
-    ("RolloutArgs", "Rollout options"),
-    ("FlowArgs", "Operation options"),
-];
+/// Arguments that several commands share, with the heading of their table.
+pub(super) struct SharedOptions {
+    pub title: &'static str,
+    /// A command with only these arguments. Its first group is named after their struct.
+    alone: Command,
+}
+
+pub(super) static SHARED: LazyLock<[SharedOptions; 5]> = LazyLock::new(|| {
+    [
+        SharedOptions::of::<SourceArgs>("Source options"),
+        SharedOptions::of::<LintPolicyArgs>("Linter options"),
+        SharedOptions::of::<TargetArgs>("Target options"),
+        SharedOptions::of::<RolloutArgs>("Rollout options"),
+        SharedOptions::of::<FlowArgs>("Operation options"),
+    ]
+});
+
+impl SharedOptions {
+    fn of<A: Args>(title: &'static str) -> Self {
+        Self { title, alone: A::augment_args(Command::new(title)) }
+    }
+
+    /// clap leaves the group of a struct empty if it flattens another, so the group only tells that `command` has the struct.
+    fn has(&self, command: &Command, arg: &Arg) -> bool {
+        let group = self.alone.get_groups().next().map(ArgGroup::get_id);
+        !arg.is_positional()
+            && command.get_groups().any(|own| Some(own.get_id()) == group)
+            && self.alone.get_arguments().any(|shared| shared.get_id() == arg.get_id())
+    }
+
+    /// These options, as `command` has them.
+    pub fn of_command<'a>(&self, command: &'a Command) -> Vec<&'a Arg> {
+        own(command).filter(|arg| self.has(command, arg)).collect()
+    }
+}
 
 /// The arguments of this command, without those that all commands have.
 fn own(command: &Command) -> impl Iterator<Item = &Arg> {
@@ -22,27 +52,18 @@ fn own(command: &Command) -> impl Iterator<Item = &Arg> {
     })
 }
 
-fn is_in(command: &Command, group: &str, arg: &Arg) -> bool {
-    let mut groups = command.get_groups().filter(|g| g.get_id() == group);
-    !arg.is_positional() && groups.any(|g| g.get_args().any(|id| id == arg.get_id()))
-}
-
-/// The options of a shared group, as `command` has them.
-pub(super) fn shared<'a>(command: &'a Command, group: &str) -> Vec<&'a Arg> {
-    own(command).filter(|arg| is_in(command, group, arg)).collect()
-}
-
 /// The command's usage, its own options, and links to the tables of the others.
 pub(super) fn section(name: &str, command: &Command) -> String {
     let (some, others): (Vec<_>, Vec<_>) =
-        own(command).partition(|arg| SHARED.iter().any(|(group, _)| is_in(command, group, arg)));
+        own(command).partition(|arg| SHARED.iter().any(|shared| shared.has(command, arg)));
     let mut text = format!("```text\n{}\n```\n", usage(name, command));
     if !others.is_empty() {
         text += &format!("\n{}", table(&others));
     }
     if !some.is_empty() {
-        let links = SHARED.iter().filter(|(group, _)| !shared(command, group).is_empty());
-        let links: Vec<_> = links.map(|(_, title)| format!("[{title}](#{})", super::anchor(title))).collect();
+        let links = SHARED.iter().filter(|shared| !shared.of_command(command).is_empty());
+        let links: Vec<_> =
+            links.map(|shared| format!("[{}](#{})", shared.title, super::anchor(shared.title))).collect();
         text += &format!("\nAlso: {}.\n", links.join(", "));
     }
     text

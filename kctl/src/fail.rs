@@ -44,7 +44,7 @@ pub const EXIT_CODES: [(u8, &str); 12] = [
         3,
         "The operation ended, but not as requested: it failed, was aborted, or succeeded without some node or configuration.",
     ),
-    (4, "Credentials are missing, do not count any more, or do not permit the request."),
+    (4, "Credentials are missing, are no longer valid, or do not permit the request."),
     (5, "Not found: no such plugin, node, group, operation, member, revision or code."),
     (6, "The current state of the cluster forbids the request, e.g. `PLUGIN_BUSY` or `DOWNGRADE`."),
     (7, "No member answers, or the cluster has no leader or no quorum."),

@@ -199,7 +199,8 @@ impl Api {
         };
 
         let Some(bytes) = bytes else {
-            let message = format!("node {} has no current work on plugin configurations", work.node);
+            let message =
+                format!("node {} is no longer asked to compare or apply plugin configurations", work.node);
             return Err(Fault::new(Code::STALE_GRANT, message));
         };
 

@@ -40,7 +40,7 @@ pub enum TokenCommand {
     Create(TokenArgs),
     /// List tokens, without their secrets.
     List,
-    /// Revoke a token. It stops counting everywhere within seconds.
+    /// Revoke a token. All members reject it within seconds.
     Revoke {
         /// Id of the token, as `token list` shows it.
         id: String,
@@ -66,7 +66,7 @@ pub struct TokenArgs {
 
 #[derive(Clone, Debug, Args)]
 pub struct TtlArgs {
-    /// How long it counts.
+    /// How long it is valid.
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1h")]
     pub ttl: Duration,
     #[command(flatten)]

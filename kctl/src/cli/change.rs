@@ -72,7 +72,7 @@ pub struct RolloutArgs {
     /// Nodes that are done after each wave, e.g. 1,25%,100%.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub waves: Vec<String>,
-    /// Reload at most this many nodes at the same time.
+    /// Reload at most this many nodes at the same time, and never more than half of the group.
     #[arg(long, value_name = "N|%")]
     pub max_parallel: Option<String>,
     /// Tolerate this many failed nodes in each step.

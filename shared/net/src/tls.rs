@@ -243,7 +243,7 @@ fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Fault> {
 /// `CERTIFICATE_INVALID`.
 pub fn fingerprint(pem: &str) -> Result<Digest, Fault> {
     let last = certificates(pem)?.pop();
-    last.map(|c| Digest::of(&c)).ok_or_else(|| invalid("there is no certificate in the text"))
+    last.map(|c| Digest::of(&c)).ok_or_else(|| invalid("the PEM data has no certificate"))
 }
 
 impl LoadedKeys {

@@ -21,7 +21,7 @@ struct Inner {
 }
 
 fn ended() -> io::Error {
-    io::Error::other("sled did not store the content of the journal")
+    io::Error::other("the thread that copies the journal into the store has ended")
 }
 
 impl Checkpointer {

@@ -62,7 +62,7 @@ pub(super) fn refusal(error: &Error, whose: &str) -> Fault {
             Fault::new(Code::NOT_ENCRYPTED, format!("{whose} does not speak TLS"))
                 .hint("use http:// for a cluster without encryption")
         }
-        other => Fault::new(Code::CERTIFICATE_INVALID, format!("{whose}: {other}"))
+        other => Fault::new(Code::CERTIFICATE_INVALID, format!("TLS with {whose} failed: {other}"))
             .hint("check the certificates on both sides"),
     }
 }

@@ -3,6 +3,7 @@
 //! A [`NodeSpec`] is always complete, so a lost, repeated or delayed one is harmless. A [`NodeStatus`] contains only
 //! what was observed or proven, never what was merely requested.
 
+mod config_home;
 mod kong_role;
 mod shipped;
 mod step_word;
@@ -26,6 +27,7 @@ use crate::operation_id::OperationId;
 use crate::probe::Probe;
 use crate::traffic::TrafficReport;
 use crate::word_enum;
+pub use config_home::ConfigHome;
 pub use kong_role::KongRole;
 pub use shipped::{KongRocks, Shipped};
 pub use step_word::StepWord;

@@ -104,7 +104,6 @@ pub struct PreparedConf {
     pub readable: bool,
     /// Entries that came from the `LUA_PATH` of the shell that rendered it.
     pub leaked: Vec<String>,
-    pub database: String,
     /// Kong's error when it renders this configuration again.
     pub refused: Option<String>,
 }

@@ -24,7 +24,7 @@ use kctl_node_agent::gateway::installation::locate;
 use kctl_node_agent::gateway::process::{self, ProcessTree, start_environment, working_directory};
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_shared::spec::{ConfigHome, Failure};
 
 use super::facts::{Api, Conf, Database, Disk, Facts, PreparedConf, Processes, State};
 use super::{lines, log};
@@ -84,10 +84,8 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
         facts.crashes = lua_errors::crashes(&logs);
     }
 
-    facts.database.used = file.ok().map_or_else(
-        || env.as_ref().is_ok_and(|env| env.database() != "off"),
-        |file| file.conf.get("database").is_none_or(|database| database != "off"),
-    );
+    let home = file.map(|file| ConfigHome::of(|key| file.conf.get(key)));
+    facts.database.used = home.ok().or(env.as_ref().ok().map(KongEnv::home)) == Some(ConfigHome::Database);
     let cli = place.cli(&facts.prefix, env.as_ref().ok());
     let reader = plugins::reader(tree.as_ref(), &facts, env.as_ref().ok());
     if let (Ok(file), true) = (file, runnable) {
@@ -220,7 +218,6 @@ fn armed(env: &KongEnv, facts: &Facts) -> PreparedConf {
             || facts.dialect.armed.is_none()
             || plugins::may_read(&KongEnv::path(&facts.prefix, &facts.dialect), master),
         leaked,
-        database: env.database().to_owned(),
         refused: None,
     }
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::plural;
-use kctl_shared::spec::{EntityReport, KongFacts, KongRole, Stage};
+use kctl_shared::spec::{EntityReport, KongRole, Stage};
 use kctl_shared::time::Timestamp;
 
 use super::applier::{self, Choice};
@@ -121,8 +121,9 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     }
     let in_file = |node: &NodeId| {
         let kong = round.heard(node).map(|report| &report.status.kong);
-        let has_file = |kong: &&KongFacts| kong.database == "off" && kong.role != KongRole::DataPlane;
-        kong.filter(has_file).is_some_and(|kong| kong.in_use.contains(operation.plugin.as_str()))
+        kong.is_some_and(|kong| {
+            kong.home().is_declarative() && kong.in_use.contains(operation.plugin.as_str())
+        })
     };
     let others = round
         .state

@@ -15,7 +15,7 @@ use kctl_conf_editor::dialect::{Dialect, Grammar};
 use kctl_conf_editor::kong_conf::{Comments, DEFAULT_LUA_PATH, Style};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, KongRole};
+use kctl_shared::spec::{ConfigHome, Failure, KongRole};
 use sha2::{Digest as _, Sha256};
 
 use super::effective::variable;
@@ -148,13 +148,17 @@ impl KongEnv {
         }
     }
 
+    pub fn home(&self) -> ConfigHome {
+        ConfigHome::of(|key| self.get(key))
+    }
+
     pub fn database(&self) -> &str {
         self.get("database").unwrap_or("postgres")
     }
 
     /// A hash that is equal for nodes that share a database; empty without one.
     pub fn datastore(&self) -> String {
-        if self.database() == "off" {
+        if self.home() != ConfigHome::Database {
             return String::new();
         }
         let part = |key: &str, default: &str| self.get(key).unwrap_or(default).to_owned();
@@ -191,7 +195,7 @@ impl KongEnv {
 
     /// Milliseconds for which workers may still use an entity that has changed in the database. They poll it, and then rebuild.
     pub fn config_delay_ms(&self) -> u64 {
-        if self.database() == "off" {
+        if self.home() != ConfigHome::Database {
             return 0;
         }
         let seconds = self.seconds("db_update_frequency", 5.0)

@@ -8,7 +8,7 @@ mod posted;
 
 use async_trait::async_trait;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Entity, Failure, LatePlane};
+use kctl_shared::spec::{ConfigHome, Entity, Failure, LatePlane};
 
 use super::Kong;
 use crate::gateway::{Entities, POSTED};
@@ -24,7 +24,7 @@ impl Entities for Kong {
     }
 
     fn declared_in(&self) -> Option<String> {
-        let armed = self.armed().ok().filter(|armed| armed.database() == "off")?;
+        let armed = self.armed().ok().filter(|armed| armed.home() != ConfigHome::Database)?;
         let declared = self.declared(&armed).ok().flatten();
         Some(declared.map_or_else(|| POSTED.to_owned(), |declared| declared.place))
     }

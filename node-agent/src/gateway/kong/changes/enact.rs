@@ -9,7 +9,7 @@ use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::plural;
-use kctl_shared::spec::{Failure, StepWord};
+use kctl_shared::spec::{ConfigHome, Failure, StepWord};
 
 use super::prove::ReloadBaseline;
 use super::reload::ReloadFailure;
@@ -210,7 +210,7 @@ impl Kong {
 
         let asked = async {
             match self.admin(armed).or_else(|| self.status_api(armed)) {
-                Some(api) if armed.database() != "off" => api.database_reachable().await,
+                Some(api) if armed.home() == ConfigHome::Database => api.database_reachable().await,
                 _ => Ok(None),
             }
         };

@@ -11,11 +11,11 @@ use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::Failure;
+use kctl_shared::spec::{ConfigHome, Failure};
 use tokio::time::Instant;
 
 use crate::gateway::WantedPlugins;
-use crate::gateway::conf::effective::Environment;
+use crate::gateway::conf::effective::{Environment, variable};
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::installation::migrations::Migrations;
 use crate::gateway::installation::resolve::{self, resolve};
@@ -121,8 +121,8 @@ impl Kong {
     ) -> Result<Option<Migrations<'a>>, Failure> {
         let (dialect, directory) = (self.dialect(), self.running_in());
         let parsed = NodeConf::parse(conf, dialect.grammar)?;
-        let database = environment.get("KONG_DATABASE").cloned().or_else(|| parsed.get("database"));
-        if !dialect.tells_migrations() || database.as_deref() == Some("off") {
+        let home = ConfigHome::of(|key| environment.get(&variable(key)).cloned().or_else(|| parsed.get(key)));
+        if !dialect.tells_migrations() || home != ConfigHome::Database {
             return Ok(None);
         }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, StepWord};
+use kctl_shared::spec::{ConfigHome, Failure, StepWord};
 
 use super::enact::passed;
 use super::prove::ReloadBaseline;
@@ -147,7 +147,7 @@ impl Kong {
         if !may_end_harm && process::pid_file(self.prefix()).is_none_or(|(_, pid)| pid != tree.master.pid) {
             return false;
         }
-        if armed.database() == "off" {
+        if armed.home() != ConfigHome::Database {
             return armed.dialect.version.line() >= (3, 0);
         }
         match self.admin(armed).or_else(|| self.status_api(armed)) {

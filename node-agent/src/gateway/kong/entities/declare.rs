@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, Needs};
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, KongRole};
+use kctl_shared::spec::{ConfigHome, Failure};
 
 use super::posted;
 use crate::gateway::Configurations;
@@ -32,7 +32,7 @@ pub(crate) type KnownNames = Option<(SystemTime, u64, Names)>;
 impl Kong {
     /// The declarative file that the agent's next reload loads; `None` if the node has a database or no such file.
     pub(crate) fn declared_file(&self, armed: &KongEnv) -> Option<PathBuf> {
-        if armed.database() != "off" || armed.role() == KongRole::DataPlane {
+        if !armed.home().is_declarative() {
             return None;
         }
         let written = self.conf().ok().and_then(|file| file.conf.get("declarative_config"));
@@ -88,13 +88,13 @@ impl Kong {
 impl Configurations for Kong {
     async fn configuration(&self, needs: &Needs) -> Result<KongSnapshot, Failure> {
         self.ask_version().await?;
-        let declarative = self.armed()?.database() == "off";
+        let declarative = self.armed()?.home() != ConfigHome::Database;
         Ok(KongSnapshot { declarative, ..self.entities_api()?.configuration(needs).await? })
     }
 
     async fn configuration_digest(&self) -> Result<u64, Failure> {
         let entities = self.entities_api()?.configuration_digest().await?;
-        if self.armed()?.database() != "off" {
+        if self.armed()?.home() == ConfigHome::Database {
             return Ok(entities);
         }
         let mut hasher = DefaultHasher::new();

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Entity, Failure, KongRole, LatePlane};
+use kctl_shared::spec::{ConfigHome, Entity, Failure, LatePlane};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -57,7 +57,7 @@ impl Kong {
         if let Some(file) = self.declared_file(armed) {
             return DeclarativePlugins::read(&file).map(Some);
         }
-        if armed.database() != "off" || armed.role() == KongRole::DataPlane {
+        if !armed.home().is_declarative() {
             return Ok(None);
         }
         let Some(text) = self.declared_string(armed)? else { return Ok(None) };
@@ -75,7 +75,7 @@ impl Kong {
         found: &[Entity],
     ) -> Result<Vec<LatePlane>, Failure> {
         let armed = self.armed()?;
-        if armed.database() == "off" {
+        if armed.home() != ConfigHome::Database {
             return if found.is_empty() {
                 Ok(Vec::new())
             } else {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, KongRole, PostedConfig};
+use kctl_shared::spec::{ConfigHome, Failure, PostedConfig};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -47,8 +47,7 @@ struct Scan {
 
 impl Kong {
     pub(crate) fn is_posted(&self, armed: &KongEnv) -> bool {
-        armed.database() == "off"
-            && armed.role() != KongRole::DataPlane
+        armed.home() == ConfigHome::Posted
             && armed.listener(Server::Admin) != Listener::Off
             && self.declared_file(armed).is_none()
             && matches!(self.declared_string(armed), Ok(None))

@@ -13,7 +13,6 @@ pub mod plan;
 pub(crate) mod unregistered;
 
 use std::ffi::OsString;
-use std::fmt;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -65,7 +64,7 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
                 ended = gate(&config, &options) => ended,
             };
             match ended {
-                Ok(report) => println!("✔ {report}; Kong may start"),
+                Ok(report) => println!("✔ {}; Kong may start", report.sentence),
                 Err(fault) if options.best_effort => {
                     eprintln!("⚠ {fault}\n  Kong starts with the present files and kong.conf (--best-effort)");
                 }
@@ -123,10 +122,10 @@ impl BootGateOptions {
     }
 }
 
-/// What Kong will start with. It displays as a sentence.
+/// What Kong will start with.
 #[derive(Clone, Debug)]
 pub struct Prepared {
-    sentence: String,
+    pub sentence: String,
     /// Kong may lack a plugin or a release that its group has now.
     pub is_incomplete: bool,
     /// Empty if the gate changed nothing.
@@ -141,12 +140,6 @@ impl Prepared {
 
     fn unchanged(why: impl Into<String>) -> Self {
         Self { sentence: why.into(), is_incomplete: false, plugins: WantedPlugins::default() }
-    }
-}
-
-impl fmt::Display for Prepared {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.sentence)
     }
 }
 

@@ -190,7 +190,7 @@ fn announce(prepared: Result<Prepared, Fault>, gate: &BootGateOptions) -> Result
     let prepared = match prepared {
         Ok(prepared) if gate.best_effort && prepared.is_incomplete => prepared,
         Ok(prepared) => {
-            tracing::info!("{prepared}");
+            tracing::info!("{}", prepared.sentence);
             return Ok(prepared);
         }
         Err(fault) if gate.best_effort => {
@@ -200,7 +200,7 @@ fn announce(prepared: Result<Prepared, Fault>, gate: &BootGateOptions) -> Result
         Err(fault) => return Err(fault),
     };
 
-    tracing::warn!("--best-effort: starting with the plugins that this container has: {prepared}");
+    tracing::warn!("--best-effort: starting with the plugins that this container has: {}", prepared.sentence);
     if gate.registers {
         tracing::warn!(
             "Kong rejects a configuration that uses a missing plugin. Once a member accepts this node, \

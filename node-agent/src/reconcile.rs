@@ -283,32 +283,17 @@ pub fn is_gone(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservatio
     round.is_foreign() || round.is_gone()
 }
 
-/// Plugins of the spec that are in the directive although this agent never added them.
-pub fn foreign<'a>(
-    spec: &'a NodeSpec,
-    observed: &'a NodeObservation,
-) -> impl Iterator<Item = &'a PluginName> {
-    those(spec, observed, |round| round.is_foreign())
+/// Whether the plugin is in the directive although this agent never added it.
+pub fn is_foreign(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
+    PluginRound { plugin, spec, observed, attempts: &Attempts::default(), now: Timestamp(0) }.is_foreign()
 }
 
-/// Plugins that the agent does not change, because their spec is older than the move of this node to this cluster.
-pub fn held<'a>(spec: &'a NodeSpec, observed: &'a NodeObservation) -> impl Iterator<Item = &'a PluginName> {
-    those(spec, observed, |round| round.is_held())
+/// Whether the agent does not change the plugin, because its spec is older than the move of this node to this cluster.
+pub fn is_held(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
+    PluginRound { plugin, spec, observed, attempts: &Attempts::default(), now: Timestamp(0) }.is_held()
 }
 
 /// Whether the spec asks for no change of the plugin, but the node differs from what was proven.
 pub fn needs_repair(plugin: &PluginName, spec: &PluginSpec, observed: &NodeObservation) -> bool {
     PluginRound { plugin, spec, observed, attempts: &Attempts::default(), now: Timestamp(0) }.needs_repair()
-}
-
-fn those<'a>(
-    spec: &'a NodeSpec,
-    observed: &'a NodeObservation,
-    which: fn(&PluginRound<'_>) -> bool,
-) -> impl Iterator<Item = &'a PluginName> {
-    let fits = move |(plugin, spec): &(&PluginName, &PluginSpec)| {
-        let attempts = Attempts::default();
-        which(&PluginRound { plugin, spec, observed, attempts: &attempts, now: Timestamp(0) })
-    };
-    spec.plugins.iter().filter(fits).map(|(plugin, _)| plugin)
 }

@@ -33,8 +33,8 @@ use crate::leader::{CurrentMember, TIMEOUTS};
 use crate::ledger::LedgerState;
 use crate::members::Members;
 use crate::packages::Packages;
-pub(crate) use downloads::DownloadBuffer;
 pub use downloads::Downloads;
+pub(crate) use downloads::append_chunk;
 use search::MemberSearch;
 
 /// How many missing acknowledgements make the agent try another member.
@@ -137,9 +137,9 @@ impl Session {
                 self.rejection.send_replace(Some(fault.clone()));
             }
 
+            failures = failures.saturating_add(1);
             match ended {
                 SessionEnd::Redirected(leader) => {
-                    failures = failures.saturating_add(1);
                     search.redirected(&url, leader);
                 }
                 SessionEnd::Served => {
@@ -153,14 +153,12 @@ impl Session {
                         said = fault.code.into();
                     }
                     shutdown.run_until_cancelled(Box::pin(self.certificates.rejoin())).await;
-                    failures = failures.saturating_add(1);
                 }
                 SessionEnd::Refused(fault) => {
                     if said != fault.code {
                         tracing::error!(%url, %fault, hint = fault.hint, "the control plane rejects this agent");
                         said = fault.code.into();
                     }
-                    failures = failures.saturating_add(1);
                 }
                 SessionEnd::Failed(why) => {
                     search.failed(&url);
@@ -171,7 +169,6 @@ impl Session {
                         tracing::warn!(%url, %why, "no session with the control plane; retrying");
                         said = why;
                     }
-                    failures = failures.saturating_add(1);
                 }
             }
 

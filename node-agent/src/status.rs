@@ -56,8 +56,6 @@ pub fn compose(
     status.observed_generation = spec.generation;
     status.spec_hash = spec.hash();
 
-    let foreign: BTreeSet<_> = reconcile::foreign(spec, observed).collect();
-    let held: BTreeSet<_> = reconcile::held(spec, observed).collect();
     for (plugin, wanted) in &spec.plugins {
         let mut answer = plugin_status(plugin, wanted, observed, attempts);
         if let Some((_, word)) = doing.filter(|(p, _)| p.contains(plugin)) {
@@ -65,11 +63,11 @@ pub fn compose(
             // Tries take longer than the pauses between them, and would hide why they repeat.
             let is_past_it = word == StepWord::Proving;
             answer.waiting = attempts.repeated_wait(plugin, wanted.grant).filter(|_| !is_past_it).cloned();
-        } else if foreign.contains(plugin) {
+        } else if reconcile::is_foreign(plugin, wanted, observed) {
             let message = format!("{plugin} is in this node's `plugins`, but kctl did not add it");
             answer.failure = Some(Failure::new(Code::PLUGIN_NOT_OURS, message));
             answer.word = StepWord::Failed;
-        } else if wanted.operation.is_empty() && held.contains(plugin) {
+        } else if wanted.operation.is_empty() && reconcile::is_held(plugin, wanted, observed) {
             let message = format!(
                 "{plugin} on this node differs from the restored control plane; kctl changes nothing until you decide which one is right"
             );

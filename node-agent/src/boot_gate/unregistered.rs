@@ -23,7 +23,7 @@ use crate::leader;
 use crate::leader::connect;
 use crate::ledger::Ledger;
 use crate::packages::Packages;
-use crate::session::{DownloadBuffer, Identity};
+use crate::session::{Identity, append_chunk};
 
 /// Time limit for one member's spec.
 const ANSWER: Duration = Duration::from_secs(3);
@@ -147,10 +147,10 @@ impl ArtifactSource for BootSource {
         let mut client = connect(&self.dialer, &self.url).await?;
         let mut chunks = client.boot_artifact(request).await.map_err(leader::fault)?.into_inner();
 
-        let mut arrived = DownloadBuffer::new();
+        let mut arrived = Vec::new();
         while let Some(chunk) = chunks.message().await.map_err(leader::fault)? {
-            arrived.take(&chunk.data)?;
+            append_chunk(&mut arrived, &chunk.data)?;
         }
-        Ok(arrived.bytes.into())
+        Ok(arrived.into())
     }
 }

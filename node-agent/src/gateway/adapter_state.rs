@@ -170,7 +170,8 @@ impl AdapterState {
 #[derive(Debug)]
 pub struct AdapterStateFile {
     path: PathBuf,
-    armed: PathBuf,
+    /// The copy of `.kong_env`.
+    pub armed: PathBuf,
     memory: Mutex<AdapterState>,
 }
 
@@ -194,10 +195,6 @@ impl AdapterStateFile {
     fn unkept(&self, path: &Path) -> Option<Vec<u8>> {
         let bytes = fs::read(path).ok().filter(|bytes| !bytes.is_empty())?;
         (fs::read(&self.armed).ok().as_ref() != Some(&bytes)).then_some(bytes)
-    }
-
-    pub fn kept_armed(&self) -> &Path {
-        &self.armed
     }
 
     pub fn memory(&self) -> AdapterState {

@@ -102,11 +102,10 @@ impl AdminApi {
     /// The Admin API of a Kong, if it has one that the agent can use.
     pub fn admin(armed: &KongEnv, credentials: &Credentials, limit: Duration) -> Option<Self> {
         Some(Self {
-            endpoint: armed.listener(Server::Admin).endpoint()?,
-            limit,
             credentials: credentials.clone(),
             token_header: armed.get("rbac_auth_header").unwrap_or(TOKEN_HEADER).into(),
             detour: root::Detour::of(armed),
+            ..Self::new(armed.listener(Server::Admin).endpoint()?, limit)
         })
     }
 

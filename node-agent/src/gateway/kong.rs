@@ -188,7 +188,7 @@ impl Kong {
         }
         KongEnv::read(self.prefix(), &dialect).or_else(|failure| match failure.code {
             Code::NOT_PREPARED if ProcessTree::of(self.prefix()).is_some() => {
-                KongEnv::from_file(self.record.kept_armed(), &dialect).map_err(|_| failure)
+                KongEnv::from_file(&self.record.armed, &dialect).map_err(|_| failure)
             }
             _ => Err(failure),
         })

@@ -85,16 +85,13 @@ pub(super) fn is_settled(tree: &Path, rock: &Rock) -> bool {
     installed(tree).iter().all(|r| r.name != rock.name || r == rock)
         && rock.dir(tree).join("rock_manifest").exists()
         && manifest.contains(&format!("\"{}/{}\"", rock.name, rock.version))
-        && !tells_too_much(&manifest, tree, &rock.name)
+        && !is_stale(tree, &rock.name)
 }
 
 /// Whether the tree's manifest names a version of the rock that is missing or incomplete. That happens if LuaRocks was
 /// killed halfway, and makes its next run fail.
 pub(super) fn is_stale(tree: &Path, name: &str) -> bool {
-    tells_too_much(&manifest(tree), tree, name)
-}
-
-fn tells_too_much(manifest: &str, tree: &Path, name: &str) -> bool {
+    let manifest = manifest(tree);
     let provider = format!("\"{name}/");
     let told = manifest.match_indices(&provider).map(|(at, found)| &manifest[at + found.len()..]);
     let mut versions = told.filter_map(|rest| rest.split('"').next());

@@ -57,9 +57,6 @@ pub(super) struct RockTree<'a> {
     pub extras: Vec<String>,
 }
 
-/// The lock on the tree while it changes; released when the file is closed.
-struct Lock(#[expect(dead_code, reason = "dropping it releases the lock")] File);
-
 impl RockTree<'_> {
     fn claim_path(&self) -> PathBuf {
         self.tree.join("lib/luarocks/kctl").join(format!("{}.json", self.plugin))
@@ -285,8 +282,8 @@ impl RockTree<'_> {
         extras.iter().filter(same).map(|extra| root.join(&extra.path)).collect()
     }
 
-    /// Locks the tree, because LuaRocks before 3.10 has no lock of its own.
-    async fn lock(&self) -> Result<Lock, Failure> {
+    /// Locks the tree, because LuaRocks before 3.10 has no lock of its own. Closing the file releases it.
+    async fn lock(&self) -> Result<File, Failure> {
         let closed = |e: io::Error| {
             let message = format!("the agent cannot write to the tree {} ({e})", self.tree.display());
             Failure::new(Code::TREE_NOT_WRITABLE, message)
@@ -308,7 +305,7 @@ impl RockTree<'_> {
         }
         // LuaRocks inherits the lock, so the tree stays locked if LuaRocks outlives this agent.
         rustix::io::fcntl_setfd(&file, rustix::io::FdFlags::empty()).map_err(|e| closed(e.into()))?;
-        Ok(Lock(file))
+        Ok(file)
     }
 
     /// Fails if files of others are where the plugin would be installed.

@@ -13,8 +13,7 @@ use super::companions::{self, Choice};
 use super::{NodeObservation, how, is_ready_to_start, undone};
 use crate::action::Action;
 use crate::attempts::Attempts;
-use crate::gateway::Preflight;
-use crate::gateway::WantedPlugins;
+use crate::gateway::{Preflight, WantedPlugins};
 
 /// The next step for one plugin.
 pub(super) enum Next {
@@ -119,7 +118,7 @@ impl PluginRound<'_> {
         }
         let enabled = self.spec.enabled.as_ref();
         let is_arranged = self.observed.next_start.awaits(self.plugin) && self.has_release();
-        if !is_arranged && !self.passed(enabled, Preflight::Parse) {
+        if !is_arranged && !self.attempts.has_passed(self.plugin, enabled, Preflight::Parse) {
             return Some(Next::now(self.preflight(enabled, Preflight::Parse)));
         }
         Some(Next::Turn)
@@ -163,10 +162,6 @@ impl PluginRound<'_> {
         // With method `path`, others own the files.
         let ours = !matches!(release.method, Method::Path { .. });
         ours && self.observed.policy.heal && damaged.is_some_and(|d| d.contains(&release.placement()))
-    }
-
-    fn passed(&self, release: Option<&ReleaseRef>, how: Preflight) -> bool {
-        self.attempts.has_passed(self.plugin, release, how)
     }
 
     /// The last proven configuration with only this plugin changed, so that a failure is attributed to the right

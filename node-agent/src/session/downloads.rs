@@ -27,28 +27,16 @@ pub struct Downloads {
     pub dialer: Dialer,
 }
 
-/// The bytes received so far, up to the size limit of an artifact.
-pub(crate) struct DownloadBuffer {
-    pub bytes: Vec<u8>,
-    limit: usize,
-}
-
-impl DownloadBuffer {
-    pub fn new() -> Self {
-        let limit = usize::try_from(MAX_ARTIFACT).unwrap_or(usize::MAX);
-        Self { bytes: Vec::new(), limit }
+/// Adds a chunk to the bytes that have `arrived`, up to the size limit of an artifact.
+pub(crate) fn append_chunk(arrived: &mut Vec<u8>, chunk: &[u8]) -> Result<(), Fault> {
+    if (arrived.len() + chunk.len()) as u64 > MAX_ARTIFACT {
+        return Err(Fault::new(
+            Code::ARCHIVE_TOO_LARGE,
+            "the download exceeds the size limit of an artifact",
+        ));
     }
-
-    pub fn take(&mut self, more: &[u8]) -> Result<(), Fault> {
-        if self.bytes.len() + more.len() > self.limit {
-            return Err(Fault::new(
-                Code::ARCHIVE_TOO_LARGE,
-                "the download exceeds the size limit of an artifact",
-            ));
-        }
-        self.bytes.extend_from_slice(more);
-        Ok(())
-    }
+    arrived.extend_from_slice(chunk);
+    Ok(())
 }
 
 #[async_trait]
@@ -63,11 +51,11 @@ impl ArtifactSource for Downloads {
         let mut member = ArtifactServiceClient::new(channel);
         let request = DownloadRequest { digest: digest.to_string() };
         let mut chunks = unless_stalled(&url, member.download(request)).await?.into_inner();
-        let mut arrived = DownloadBuffer::new();
+        let mut arrived = Vec::new();
         while let Some(chunk) = unless_stalled(&url, chunks.message()).await? {
-            arrived.take(&chunk.data)?;
+            append_chunk(&mut arrived, &chunk.data)?;
         }
-        Ok(arrived.bytes.into())
+        Ok(arrived.into())
     }
 }
 

@@ -274,7 +274,7 @@ impl Role for Node {
         let options =
             BootGateOptions { wait: GATE_WAIT, best_effort: false, registers: true, then: NextStep::Exits };
         match boot_gate::gate(&self.config, &options).await {
-            Ok(report) => eprintln!("✔ Kong will start with {report}"),
+            Ok(report) => eprintln!("✔ Kong will start with {}", report.sentence),
             // The agent must start anyway: an install can repair a Kong that is down.
             Err(fault) => eprintln!("▲ the boot gate would not let Kong start: {fault}\n  {}", fault.hint),
         }

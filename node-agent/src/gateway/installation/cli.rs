@@ -22,7 +22,7 @@ use crate::gateway::process::supervised;
 use crate::process_group::ProcessGroup;
 
 /// Bytes that are kept of each output stream; the rest is read and dropped.
-const MAX_OUTPUT: usize = 256 << 10;
+const MAX_OUTPUT: u64 = 256 << 10;
 
 /// How long a finished command's streams may stay open. A daemon that inherited them must not block the agent.
 const STREAM_GRACE: Duration = Duration::from_secs(1);
@@ -229,13 +229,8 @@ async fn settle(reader: tokio::task::JoinHandle<String>) -> String {
 async fn read(stream: Option<impl AsyncRead + Unpin>) -> String {
     let Some(mut stream) = stream else { return String::new() };
     let mut kept = Vec::new();
-    let mut buffer = vec![0; 8192];
-    while let Ok(count) = stream.read(&mut buffer).await {
-        if count == 0 {
-            break;
-        }
-        let room = MAX_OUTPUT.saturating_sub(kept.len()).min(count);
-        kept.extend_from_slice(&buffer[..room]);
+    if (&mut stream).take(MAX_OUTPUT).read_to_end(&mut kept).await.is_ok() {
+        let _broken = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
     }
     String::from_utf8_lossy(&kept).into_owned()
 }

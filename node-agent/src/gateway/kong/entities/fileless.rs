@@ -53,11 +53,7 @@ impl Kong {
             && matches!(self.declared_string(armed), Ok(None))
     }
 
-    /// The plugins that such a Kong may run now, and that the list `names` lacks. Empty for any other Kong.
-    fn dropped_from_posted(&self, armed: &KongEnv, names: &[String]) -> BTreeSet<String> {
-        if self.is_posted(armed) { self.dropped(armed, names) } else { BTreeSet::new() }
-    }
-
+    /// The plugins that Kong may run now, and that the list `names` lacks.
     fn dropped(&self, armed: &KongEnv, names: &[String]) -> BTreeSet<String> {
         let pending = self.record.memory().pending.unwrap_or_default();
         let mut running = armed.dialect.expanded(&armed.plugins().unwrap_or_default());
@@ -75,15 +71,15 @@ impl Kong {
         names: &[String],
         if_broken: IfBroken,
     ) -> Result<(), Failure> {
-        let cached = &self.cached.names(self.prefix(), armed) & &self.dropped(armed, names);
+        let dropped = self.dropped(armed, names);
+        let cached = &self.cached.names(self.prefix(), armed) & &dropped;
         if !cached.is_empty() {
             let advice =
                 "delete it on the control plane, and see that this node is connected to it".to_owned();
             return Err(in_use(&cached, "this data plane's cached configuration", Some(advice)));
         }
 
-        let dropped = self.dropped_from_posted(armed, names);
-        if dropped.is_empty() {
+        if dropped.is_empty() || !self.is_posted(armed) {
             return Ok(());
         }
 

@@ -278,10 +278,6 @@ impl Facts {
         self.root().map(|root| &root.enabled).or(self.database.in_use.as_ref())
     }
 
-    pub fn is_in_use(&self, plugin: &str) -> bool {
-        self.in_use().is_some_and(|names| names.contains(plugin))
-    }
-
     /// The key that lists the plugins, for messages.
     pub fn key(&self) -> &'static str {
         self.dialect.key()

@@ -22,15 +22,15 @@ use kctl_node_agent::gateway::conf::file::ConfFile;
 use kctl_node_agent::gateway::conf::kong_env::{self, KongEnv};
 use kctl_node_agent::gateway::installation::locate;
 use kctl_node_agent::gateway::process::{self, ProcessTree, start_environment, working_directory};
-use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{ConfigHome, Failure};
 
-use super::facts::{Api, Conf, Database, Disk, Facts, PreparedConf, Processes, State};
+use super::facts::{Api, Conf, Disk, Facts, PreparedConf, Processes, State};
 use super::{lines, log};
 
 use location::Settings;
 pub use location::{KongLocation, Surroundings};
+pub(crate) use trials::boot;
 
 /// Time limit for one HTTP request.
 const HTTP: Duration = Duration::from_secs(5);
@@ -38,7 +38,9 @@ const HTTP: Duration = Duration::from_secs(5);
 /// Collects all facts; `progress` is called with the name of each step.
 pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> Facts {
     progress("kong version");
-    let (version, dialect) = trials::version(place).await;
+    let answer = trials::version(place).await;
+    let dialect = answer.as_ref().map(|(_, dialect)| dialect.clone()).unwrap_or_default();
+    let version = answer.map(|(version, _)| version);
     let prefix = place.prefix(dialect.grammar);
     let runnable = version.is_ok();
     let mut facts = Facts {
@@ -283,7 +285,7 @@ async fn uses(
     let mut uses = BTreeMap::new();
     let Some(admin) = place.admin_api(env).filter(|_| answers) else { return uses };
     for name in names {
-        let Ok(plugin) = unbundled(&name) else { continue };
+        let Ok(plugin) = PluginName::parse(&name) else { continue };
         if let Ok(Ok(found)) = tokio::time::timeout(HTTP, admin.entities(&plugin)).await {
             let shown = |e: &kctl_shared::spec::Entity| {
                 if e.target.is_empty() { e.scope.clone() } else { e.target.clone() }
@@ -294,22 +296,9 @@ async fn uses(
     uses
 }
 
-fn unbundled(name: &str) -> Result<PluginName, Failure> {
-    Ok(PluginName::parse(name)?)
-}
-
 /// The names of plugins that are not bundled with Kong.
 pub(super) fn custom<'a>(dialect: &Dialect, names: impl IntoIterator<Item = &'a String>) -> BTreeSet<String> {
     let all =
         names.into_iter().filter(|name| *name != "bundled" && !dialect.has(name) && !name.contains("://"));
     all.cloned().collect()
-}
-
-/// Asks the running Kong whether it reaches its database.
-pub(super) async fn database_reachable(place: &KongLocation, env: &KongEnv) -> Option<bool> {
-    place.admin_api(env)?.database_reachable().await.ok()?
-}
-
-pub(super) fn trouble(code: Code, words: impl Into<String>) -> Database {
-    Database { used: true, trouble: Some(Failure::new(code, words)), in_use: None }
 }

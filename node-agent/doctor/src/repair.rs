@@ -18,14 +18,13 @@ use kctl_node_agent::gateway::installation::migrations::{Migrations, custom_plug
 use kctl_node_agent::gateway::kong::{Apply, Kong, KongConfig, Limits};
 use kctl_node_agent::gateway::logs::subject::subject;
 use kctl_node_agent::gateway::process::ProcessTree;
-use kctl_node_agent::gateway::scratch::preflight::{self, Trial};
 use kctl_node_agent::gateway::{Changes as _, Preflight, WantedPlugins};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal};
 
 use super::facts::Conf;
-use super::gather::{KongLocation, armed_env};
+use super::gather::{KongLocation, armed_env, boot};
 use super::origin::from_outside;
 use super::{Facts, Finding, Repair, checks, lines};
 
@@ -122,6 +121,7 @@ struct Repairer<'a> {
     file: ConfFile,
     cli: Cli,
     environment: Environment,
+    lua_dir: PathBuf,
     ours: ManagedLuaPath,
     /// A temporary state directory, because the Kong adapter needs one.
     state: tempfile::TempDir,
@@ -141,13 +141,10 @@ impl<'a> Repairer<'a> {
             cli: place.cli(&facts.prefix, env.as_ref()),
             environment,
             ours: ManagedLuaPath::new(&lua_dir),
+            lua_dir,
             state: tempfile::tempdir().map_err(|e| Failure::new(Code::SCRATCH_FAILED, e.to_string()))?,
             file,
         })
-    }
-
-    fn lua_dir(&self) -> PathBuf {
-        lua_dir(&self.file.conf).unwrap_or_else(|| "/opt/kctl".into())
     }
 
     /// The file with the edits of all repairs.
@@ -229,22 +226,7 @@ impl<'a> Repairer<'a> {
         if self.facts.dialect.trials == PreflightSupport::None {
             return Ok(());
         }
-        let prefix = self.facts.prefix.join("doctor");
-        let (how, limit) = (Preflight::Boot, self.place.limit);
-        let trial = Trial {
-            cli: &self.cli,
-            prefix: &prefix,
-            environment: &self.environment,
-            how,
-            limit,
-            memory: preflight::MEMORY,
-            dialect: self.facts.dialect.clone(),
-            directory: &self.facts.directory,
-            declared: None,
-            stored: &[],
-            must_start: false,
-        };
-        match trial.load(text).await {
+        match boot(self.place, &self.cli, self.facts, &self.environment, text).await {
             Err(failure) if failure.code == Code::INIT_WORKER_FAILED && self.facts.database.used => Ok(()),
             verdict => verdict.map(drop),
         }
@@ -257,7 +239,7 @@ impl<'a> Repairer<'a> {
             prefix: self.facts.prefix.clone(),
             nginx_conf: self.place.nginx_conf.clone(),
             state_dir: self.state.path().to_path_buf(),
-            lua_dir: self.lua_dir(),
+            lua_dir: self.lua_dir.clone(),
             preflight: Preflight::Boot,
             apply: Apply::default(),
             credentials: self.place.credentials.clone(),

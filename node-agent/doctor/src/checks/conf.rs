@@ -4,6 +4,7 @@ mod ignored_lines;
 
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_shared::codes::Code;
+use strsim::damerau_levenshtein as distance;
 
 use crate::facts::Conf;
 use crate::lines::Line;
@@ -206,8 +207,4 @@ fn value(facts: &Facts, conf: &Conf) -> Option<Finding> {
         );
     }
     None
-}
-
-fn distance(a: &str, b: &str) -> usize {
-    strsim::damerau_levenshtein(a, b)
 }

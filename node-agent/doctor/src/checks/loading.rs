@@ -82,9 +82,7 @@ fn plugin(facts: &Facts, refused: &LoadFailure) -> Finding {
     };
 
     let mut finding = Finding::error(failure.code.clone(), message).because(failure);
-    if let Some(name) = name {
-        finding = finding.about(name);
-    }
+    finding.subject.clone_from(&refused.plugin);
     if let (Some(file), true) = (files.and_then(|f| f.handlers.first()), failure.code != Code::NO_HANDLER) {
         finding = finding.detail(format!("its files: {}", file.parent().unwrap_or(file).display()));
     }

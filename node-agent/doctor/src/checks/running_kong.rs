@@ -49,12 +49,8 @@ fn workers(facts: &Facts) -> Option<Finding> {
             Code::IN_USE_NOT_ENABLED,
             "a plugin is in use but not enabled, so all workers started with errors",
         );
-        let finding = match &name {
-            Some(name) => finding.about(name),
-            None => finding,
-        };
         return Some(
-            finding
+            Finding { subject: name.clone(), ..finding }
                 .says(words)
                 .fix(format!("add it to {}, then: {}", facts.setting(facts.key()), facts.load_command()))
                 .repair(match name {
@@ -71,10 +67,7 @@ fn workers(facts: &Facts) -> Option<Finding> {
     .says(words)
     .fix(format!("fix the plugin that Kong names and reload, or remove it from `{}`", facts.key()));
     let finding = if loads_now(facts) { finding.repair(Repair::Load) } else { finding };
-    Some(match subject(words) {
-        Some(name) => finding.about(name),
-        None => finding,
-    })
+    Some(Finding { subject: subject(words), ..finding })
 }
 
 /// Whether the files on disk load by now, so that a reload is enough.
@@ -162,9 +155,7 @@ fn admin(facts: &Facts) -> Option<Finding> {
         let words = facts.log.runtime.clone().unwrap_or_else(|| failure.message.clone());
         let tried = facts.refused.iter().flatten().find(|refused| refused.failure.code == failure.code);
         let name = tried.and_then(|refused| refused.plugin.clone());
-        if let Some(name) = name.or_else(|| subject(&words)) {
-            finding = finding.about(name);
-        }
+        finding.subject = name.or_else(|| subject(&words));
         finding = if facts.log.runtime.is_some() { finding.says(words) } else { finding.because(failure) };
         if loads_now(facts) {
             finding = finding.repair(Repair::Load);

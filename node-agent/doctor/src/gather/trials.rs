@@ -17,13 +17,13 @@ use kctl_node_agent::gateway::installation::resolve;
 use kctl_node_agent::gateway::logs::kong_messages::{self, SAID, quote};
 use kctl_node_agent::gateway::logs::subject::subject;
 use kctl_node_agent::gateway::scratch::Scratch;
-use kctl_node_agent::gateway::scratch::preflight::{self, Trial};
+use kctl_node_agent::gateway::scratch::preflight::{self, Checked, Trial};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::KongLocation;
 use crate::causes::DATABASE;
-use crate::facts::{Facts, LoadFailure, RenderedKeys, State};
+use crate::facts::{Facts, LoadFailure, RenderedKeys};
 use crate::origin::from_outside;
 
 /// Stop the trials after this many failed plugins, each of which is left out of the next trial.
@@ -31,18 +31,11 @@ const MOST_REFUSED: usize = 5;
 /// Variables that override the list in the file.
 const LISTS: [&str; 2] = ["KONG_PLUGINS", "KONG_CUSTOM_PLUGINS"];
 
-/// The version that Kong reports, and its dialect; the newest known dialect if the version is unknown.
+/// The version that Kong reports, and its dialect.
 ///
 /// # Errors
 /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `KONG_HANGS`, `KONG_VERSION_UNKNOWN`, `KONG_VERSION_UNSUPPORTED`.
-pub async fn version(place: &KongLocation) -> (Result<String, Failure>, Dialect) {
-    match ask(place).await {
-        Ok((words, dialect)) => (Ok(words), dialect),
-        Err(failure) => (Err(failure), Dialect::default()),
-    }
-}
-
-async fn ask(place: &KongLocation) -> Result<(String, Dialect), Failure> {
+pub async fn version(place: &KongLocation) -> Result<(String, Dialect), Failure> {
     // The command reads and writes no files, so any user may run it.
     let cli = Cli::plain(&place.bin);
     let ended = cli.run(&["version"], &Environment::new(), place.limit).await?;
@@ -185,22 +178,7 @@ impl Trials<'_> {
 
         let (mut environment, mut text) = (environment.clone(), self.file.text.clone());
         while refused.len() < MOST_REFUSED {
-            let prefix = tag(&facts.prefix);
-            let (how, limit) = (Preflight::Boot, self.place.limit);
-            let trial = Trial {
-                cli: self.cli,
-                prefix: &prefix,
-                environment: &environment,
-                how,
-                limit,
-                memory: preflight::MEMORY,
-                dialect: facts.dialect.clone(),
-                directory: &facts.directory,
-                declared: None,
-                stored: &[],
-                must_start: false,
-            };
-            let failure = match trial.load(&text).await {
+            let failure = match boot(self.place, self.cli, facts, &environment, &text).await {
                 Ok(checked) => return (Some(refused), checked.gap()),
                 Err(failure) if preflight::is_inconclusive(&failure.code) => {
                     return ((!refused.is_empty()).then_some(refused), Some(failure));
@@ -232,10 +210,11 @@ impl Trials<'_> {
     }
 
     async fn database(&self, facts: &mut Facts, environment: &Environment) {
-        if let (Some(env), State::Running) = (self.env, facts.processes.state)
-            && super::database_reachable(self.place, env).await == Some(false)
+        if let Some(api) = self.env.filter(|_| facts.is_running()).and_then(|env| self.place.admin_api(env))
+            && api.database_reachable().await == Ok(Some(false))
         {
-            facts.database = super::trouble(Code::DATABASE_UNREACHABLE, "Kong cannot reach its database");
+            facts.database.trouble =
+                Some(Failure::new(Code::DATABASE_UNREACHABLE, "Kong cannot reach its database"));
             return;
         }
 
@@ -243,42 +222,16 @@ impl Trials<'_> {
             return;
         }
 
-        match self.on_conf(facts, &["migrations", "list"], environment).await {
-            Ok((_, ended)) => {
-                let words = ended.words();
-                let first = |text: &str| {
-                    quote(
-                        &text
-                            .lines()
-                            .filter(|l| !l.trim().is_empty() && !l.starts_with("prefix directory"))
-                            .take(6)
-                            .collect::<Vec<_>>()
-                            .join(" "),
-                    )
-                };
-                match ended.code {
-                    Some(0) => {}
-                    Some(3) => facts.database = super::trouble(Code::DATABASE_NEEDS_BOOTSTRAP, first(&words)),
-                    Some(4) if !DueMigrations::parse(&ended.stdout).has_new() => {
-                        let left = left_to_do(&ended.stdout);
-                        facts.database = super::trouble(Code::MIGRATIONS_UNFINISHED, first(left));
-                    }
-                    Some(4 | 5) => {
-                        let left = left_to_do(&ended.stdout);
-                        facts.database = super::trouble(Code::MIGRATIONS_PENDING, first(left));
-                    }
-                    _ if kong_messages::is_about_database(&words) => {
-                        facts.database = super::trouble(Code::DATABASE_UNREACHABLE, quote(&words));
-                    }
-                    // A list that does not load fails here too; the trial reports it.
-                    _ => tracing::debug!(words, "could not list the migrations"),
-                }
-            }
+        facts.database.trouble = match self.on_conf(facts, &["migrations", "list"], environment).await {
+            Ok((_, ended)) => migration_trouble(&ended),
             Err(failure) if failure.code == Code::KONG_HANGS => {
-                facts.database = super::trouble(Code::DATABASE_UNREACHABLE, failure.message);
+                Some(Failure::new(Code::DATABASE_UNREACHABLE, failure.message))
             }
-            Err(failure) => tracing::debug!(%failure, "could not list the migrations"),
-        }
+            Err(failure) => {
+                tracing::debug!(%failure, "could not list the migrations");
+                None
+            }
+        };
 
         let asked = facts.root().is_some()
             || facts.database.trouble.as_ref().is_some_and(|f| DATABASE.contains(&f.code));
@@ -325,6 +278,31 @@ impl Trials<'_> {
     }
 }
 
+/// Starts a scratch Kong with the kong.conf `text`.
+pub async fn boot(
+    place: &KongLocation,
+    cli: &Cli,
+    facts: &Facts,
+    environment: &Environment,
+    text: &[u8],
+) -> Result<Checked, Failure> {
+    let prefix = tag(&facts.prefix);
+    let trial = Trial {
+        cli,
+        prefix: &prefix,
+        environment,
+        how: Preflight::Boot,
+        limit: place.limit,
+        memory: preflight::MEMORY,
+        dialect: facts.dialect.clone(),
+        directory: &facts.directory,
+        declared: None,
+        stored: &[],
+        must_start: false,
+    };
+    trial.load(text).await
+}
+
 /// Environment and file with `name` removed from the list; `None` if the list does not contain it.
 fn without(
     environment: &Environment,
@@ -360,6 +338,28 @@ fn without(
         }
         (Err(_), _) => None,
     }
+}
+
+/// What `kong migrations list` found wrong with the database.
+fn migration_trouble(ended: &CommandOutput) -> Option<Failure> {
+    let (words, left) = (ended.words(), left_to_do(&ended.stdout));
+    let (code, text) = match ended.code {
+        Some(0) => return None,
+        Some(3) => (Code::DATABASE_NEEDS_BOOTSTRAP, words.as_str()),
+        Some(4) if !DueMigrations::parse(&ended.stdout).has_new() => (Code::MIGRATIONS_UNFINISHED, left),
+        Some(4 | 5) => (Code::MIGRATIONS_PENDING, left),
+        _ if kong_messages::is_about_database(&words) => {
+            return Some(Failure::new(Code::DATABASE_UNREACHABLE, quote(&words)));
+        }
+        // A list that does not load fails here too; the trial reports it.
+        _ => {
+            tracing::debug!(words, "could not list the migrations");
+            return None;
+        }
+    };
+
+    let lines = text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with("prefix directory"));
+    Some(Failure::new(code, quote(&lines.take(6).collect::<Vec<_>>().join(" "))))
 }
 
 /// The part of `kong migrations list` about migrations that are left to run.

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::config::{Config, TlsFiles};
+use crate::leader;
 use crate::leader::TIMEOUTS;
 use crate::members::Members;
 
@@ -253,7 +254,7 @@ impl Certificates {
         let (key, request) = new_key()?;
         let mut client = AuthServiceClient::new(dialer.connect(member, TIMEOUTS).await?);
         let asked = client.renew(RenewRequest { request, node: self.node.to_string() }).await;
-        let answer = asked.map_err(|status| Fault::from_status(&status).0)?.into_inner();
+        let answer = asked.map_err(leader::fault)?.into_inner();
         // The members of a cluster that was encrypted later still have addresses with http://.
         self.adopt(Material { chain: answer.chain, key, trusted: answer.trusted, always: true, ..former })?;
         *self.renewed.lock() = Some(Instant::now());

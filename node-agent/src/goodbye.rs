@@ -12,6 +12,7 @@ use kctl_shared::spec::KongState;
 use crate::certificates::{self, Certificates};
 use crate::config::Config;
 use crate::gateway::Runtime;
+use crate::leader;
 use crate::leader::connect;
 use crate::ledger::Ledger;
 
@@ -77,7 +78,7 @@ async fn tell(config: &Config, ending: Ending) -> Result<(), Fault> {
     let ask = |url: String| {
         Box::pin(async move {
             let answer = connect(dialer, &url).await?.goodbye(request.clone()).await;
-            match answer.map_err(|status| Fault::from_status(&status).0) {
+            match answer.map_err(leader::fault) {
                 Ok(_) | Err(Fault { code: Code::SUPERSEDED, .. }) => Ok(()),
                 Err(fault) => Err(fault),
             }

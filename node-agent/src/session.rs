@@ -29,6 +29,7 @@ use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::entities::configs;
 use crate::entities::references::References;
+use crate::leader;
 use crate::leader::{CurrentMember, TIMEOUTS};
 use crate::ledger::LedgerState;
 use crate::members::Members;
@@ -231,7 +232,7 @@ impl Session {
         }
         let mut incoming = match member.session(request).await {
             Ok(response) => response.into_inner(),
-            Err(status) => match Fault::from_status(&status).0 {
+            Err(status) => match leader::fault(status) {
                 fault if fault.code == Code::UNREACHABLE && !self.certificates.keys().can_serve() => {
                     return SessionEnd::Failed(format!("{}: {HUNG_UP}", Code::UNREACHABLE));
                 }
@@ -249,7 +250,7 @@ impl Session {
                 _ => return SessionEnd::Failed("unexpected first answer".into()),
             },
             Ok(Ok(_)) => return SessionEnd::Failed("closed".into()),
-            Ok(Err(status)) => return Fault::from_status(&status).0.into(),
+            Ok(Err(status)) => return leader::fault(status).into(),
             Err(_) => return SessionEnd::Failed("no answer in time".into()),
         };
         tracing::info!(%url, member = welcome.member, "connected");
@@ -425,7 +426,7 @@ async fn upload(packages: &Packages, found: FoundPlugin, url: &str, dialer: &Dia
     let channel = dialer.connect(url, TIMEOUTS).await?;
     let messages = messages(&package, &package.to_artifact().into(), "");
     let sent = ArtifactServiceClient::new(channel).upload(tokio_stream::iter(messages)).await;
-    sent.map(drop).map_err(|status| Fault::from_status(&status).0)
+    sent.map(drop).map_err(leader::fault)
 }
 
 fn period(welcome: &pb::Welcome) -> Duration {

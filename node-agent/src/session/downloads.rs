@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use crate::agent::ArtifactSource;
+use crate::leader;
 use crate::leader::{CurrentMember, TIMEOUTS};
 
 /// How long a download may stall. It is long because the member may serve thousands of agents at once.
@@ -62,5 +63,5 @@ impl ArtifactSource for Downloads {
 async fn unless_stalled<T>(url: &str, answer: impl Future<Output = Result<T, Status>>) -> Result<T, Fault> {
     let answer = tokio::time::timeout(STALL, answer).await;
     let answer = answer.map_err(|_| Fault::new(Code::UNREACHABLE, format!("{url}: the download stalled")))?;
-    answer.map_err(|status| Fault::from_status(&status).0)
+    answer.map_err(leader::fault)
 }

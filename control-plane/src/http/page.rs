@@ -70,28 +70,35 @@ pub(super) fn routes() -> Router<Arc<HandlerState>> {
     }
 
     Router::new()
-        .route("/", get(show::<overview::Overview>))
-        .route("/problems", get(show::<attention::Problems>))
-        .route("/nodes", get(show::<nodes::Nodes>))
-        .route("/nodes/{id}", get(show::<node::Node>))
+        .route("/", get(|visit| show(visit, overview::render)))
+        .route("/problems", get(|visit| show(visit, attention::render)))
+        .route("/nodes", get(|visit| show(visit, nodes::render)))
+        .route("/nodes/{id}", get(|visit| show(visit, node::Node::default())))
         .route("/nodes/{id}/{verb}", button::<HoldAction>())
-        .route("/plugins", get(show::<catalogue::Plugins>))
-        .route("/plugins/{name}", get(show::<plugin::Plugin>))
+        .route("/plugins", get(|visit| show(visit, catalogue::render)))
+        .route("/plugins/{name}", get(|visit| show(visit, plugin::Plugin::default())))
         .route("/plugins/{name}/diff", get(diff::show))
         .route("/plugins/{name}/{verb}", button::<PluginAction>())
-        .route("/operations", get(show::<operations::Operations>))
-        .route("/operations/{id}", get(show::<timeline::Operation>))
+        .route("/operations", get(|visit| show(visit, operations::render)))
+        .route("/operations/{id}", get(|visit| show(visit, timeline::render)))
         .route("/operations/{id}/{verb}", button::<OperationAction>())
-        .route("/groups", get(show::<groups::Groups>))
+        .route("/groups", get(|visit| show(visit, groups::render)))
         .route("/groups/{name}/{verb}", button::<HoldAction>())
-        .route("/audit", get(show::<audit::Audit>))
+        .route("/audit", get(|visit| show(visit, audit::render)))
         .route("/codes/{name}", get(code::show))
-        .route("/members", get(show::<quorum::Members>))
+        .route("/members", get(|visit| show(visit, quorum::render)))
 }
 
 /// A page that follows the cluster. A stream keeps its value from one rendering to the next.
-trait Page: Default + Send + 'static {
+trait Page: Send + 'static {
     fn render(&mut self, visit: &Visit) -> impl Future<Output = Result<Content, Fault>> + Send;
+}
+
+/// A page that keeps nothing is a function.
+impl<F: Fn(&Visit) -> Result<Content, Fault> + Send + 'static> Page for F {
+    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
+        self(visit)
+    }
 }
 
 /// The main part of a page.
@@ -194,8 +201,7 @@ impl Content {
     }
 }
 
-async fn show<P: Page>(mut visit: Visit) -> Response {
-    let mut page = P::default();
+async fn show(mut visit: Visit, mut page: impl Page) -> Response {
     if visit.query.live.is_none() {
         let content = Content::of(page.render(&visit).await);
         return content.page(&visit.shared, &visit.viewer, visit.uri.path(), true);
@@ -233,7 +239,7 @@ async fn fragment(page: &mut impl Page, visit: &Visit) -> String {
 
 /// The main part of the first page.
 pub(super) async fn overview(visit: &Visit) -> String {
-    fragment(&mut overview::Overview, visit).await
+    fragment(&mut overview::render, visit).await
 }
 
 /// The beginning of a text that may be long, such as a stack trace.

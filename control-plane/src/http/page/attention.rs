@@ -13,7 +13,7 @@ use super::code::CodeLink;
 use super::fix::{Fix, before_commands};
 use super::paging::Paging;
 use super::visit::fits;
-use super::{Content, Page, Visit, clip, link};
+use super::{Content, Visit, clip, link};
 
 /// Nodes that a problem names.
 const NAMED: usize = 6;
@@ -109,10 +109,6 @@ pub(super) fn most_telling(view: &StatusView, limit: usize) -> Vec<&AttentionVie
     first.into_iter().chain(repeated).take(limit).collect()
 }
 
-/// `/problems`.
-#[derive(Default)]
-pub(super) struct Problems;
-
 #[derive(Template)]
 #[template(path = "problems.html")]
 struct ProblemsPage<'a> {
@@ -120,10 +116,9 @@ struct ProblemsPage<'a> {
     paging: Paging,
 }
 
-impl Page for Problems {
-    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
-        let items = visit.view.attention.iter().filter(|item| fits(&visit.query.code, &item.code));
-        let (items, paging) = Paging::cut(items.collect(), PAGE, visit);
-        Ok(Content::new("Problems", &ProblemsPage { attention: Attention::new(items), paging }))
-    }
+/// `/problems`.
+pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
+    let items = visit.view.attention.iter().filter(|item| fits(&visit.query.code, &item.code));
+    let (items, paging) = Paging::cut(items.collect(), PAGE, visit);
+    Ok(Content::new("Problems", &ProblemsPage { attention: Attention::new(items), paging }))
 }

@@ -9,13 +9,10 @@ use super::fix::Fix;
 use super::moment::Moment;
 use super::paging::Paging;
 use super::visit::{Parameters, fits};
-use super::{Content, Page, Visit, clip, link};
+use super::{Content, Visit, clip, link};
 use crate::state::CONTROL_PLANE;
 
 const PAGE: usize = 100;
-
-#[derive(Default)]
-pub(super) struct Audit;
 
 #[derive(Template)]
 #[template(path = "audit.html")]
@@ -32,35 +29,31 @@ struct AuditPage<'a> {
     dropped: u64,
 }
 
-impl Page for Audit {
-    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
-        let Parameters { who, group, plugin, node, operation, .. } = &visit.query;
-        let [who, group, plugin, node, operation] =
-            [who, group, plugin, node, operation].map(|text| text.trim());
-        let log = visit.shared.state.reads.audit(&AuditRequest::default());
-        let dropped = log.count.saturating_sub(log.records.len() as u64);
+pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
+    let Parameters { who, group, plugin, node, operation, .. } = &visit.query;
+    let [who, group, plugin, node, operation] = [who, group, plugin, node, operation].map(|text| text.trim());
+    let log = visit.shared.state.reads.audit(&AuditRequest::default());
+    let dropped = log.count.saturating_sub(log.records.len() as u64);
 
-        // A search for an author finds machines too, unless it says otherwise.
-        let only_people = visit.query.by == "people" || (visit.query.by.is_empty() && who.is_empty());
-        let is_machine = |who: &str| who == CONTROL_PLANE || who.starts_with("node/");
-        let is_wanted = |r: &AuditRecord| {
-            let exact = [(group, &r.group), (plugin, &r.plugin), (node, &r.node), (operation, &r.operation)];
-            r.who.contains(who) && exact.iter().all(|(filter, value)| fits(filter, value))
-        };
-        let wanted = log.records.into_iter().rev().filter(is_wanted);
-        let (hidden, shown): (Vec<_>, Vec<_>) = wanted.partition(|r| only_people && is_machine(&r.who));
-        let (records, paging) = Paging::cut(shown, PAGE, visit);
+    // A search for an author finds machines too, unless it says otherwise.
+    let only_people = visit.query.by == "people" || (visit.query.by.is_empty() && who.is_empty());
+    let is_machine = |who: &str| who == CONTROL_PLANE || who.starts_with("node/");
+    let is_wanted = |r: &AuditRecord| {
+        let exact = [(group, &r.group), (plugin, &r.plugin), (node, &r.node), (operation, &r.operation)];
+        r.who.contains(who) && exact.iter().all(|(filter, value)| fits(filter, value))
+    };
+    let wanted = log.records.into_iter().rev().filter(is_wanted);
+    let (hidden, shown): (Vec<_>, Vec<_>) = wanted.partition(|r| only_people && is_machine(&r.who));
+    let (records, paging) = Paging::cut(shown, PAGE, visit);
 
-        let filters = [
-            ("who", "Who", who),
-            ("group", "Group", group),
-            ("plugin", "Plugin", plugin),
-            ("node", "Node", node),
-            ("operation", "Operation", operation),
-        ];
-        let all: Vec<_> =
-            filters.iter().map(|(key, _, value)| (*key, *value)).chain([("by", "all")]).collect();
-        let (hidden, all) = (hidden.len(), link::with("/audit", &all));
-        Ok(Content::new("Audit", &AuditPage { filters, only_people, hidden, all, records, paging, dropped }))
-    }
+    let filters = [
+        ("who", "Who", who),
+        ("group", "Group", group),
+        ("plugin", "Plugin", plugin),
+        ("node", "Node", node),
+        ("operation", "Operation", operation),
+    ];
+    let all: Vec<_> = filters.iter().map(|(key, _, value)| (*key, *value)).chain([("by", "all")]).collect();
+    let (hidden, all) = (hidden.len(), link::with("/audit", &all));
+    Ok(Content::new("Audit", &AuditPage { filters, only_people, hidden, all, records, paging, dropped }))
 }

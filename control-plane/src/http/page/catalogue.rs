@@ -11,7 +11,7 @@ use kctl_shared::reach::Reach;
 
 use super::badge::StateBadge;
 use super::fix::Fix;
-use super::{Content, Page, Visit, link};
+use super::{Content, Visit, link};
 
 #[derive(Debug, Template)]
 #[template(path = "catalogue.html")]
@@ -36,10 +36,6 @@ pub(super) fn short(digest: &str) -> &str {
     digest.get(..12).unwrap_or(digest)
 }
 
-/// `/plugins`.
-#[derive(Default)]
-pub(super) struct Plugins;
-
 #[derive(Template)]
 #[template(path = "plugins.html")]
 struct PluginsPage<'a> {
@@ -48,16 +44,13 @@ struct PluginsPage<'a> {
     former: BTreeSet<(&'a String, &'a String)>,
 }
 
-impl Page for Plugins {
-    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
-        let ended = visit.ended(usize::MAX);
-        let named = ended.iter().flat_map(|o| o.plugins.iter().map(|name| (name, &o.group)));
-        let mut former: BTreeSet<_> = named.collect();
-        former.retain(|(name, group)| {
-            !visit.view.plugins.iter().any(|p| p.name == **name && p.group == **group)
-        });
+/// `/plugins`.
+pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
+    let ended = visit.ended(usize::MAX);
+    let named = ended.iter().flat_map(|o| o.plugins.iter().map(|name| (name, &o.group)));
+    let mut former: BTreeSet<_> = named.collect();
+    former.retain(|(name, group)| !visit.view.plugins.iter().any(|p| p.name == **name && p.group == **group));
 
-        let catalogue = Catalogue::new(&visit.view, usize::MAX);
-        Ok(Content::new("Plugins", &PluginsPage { catalogue, former }))
-    }
+    let catalogue = Catalogue::new(&visit.view, usize::MAX);
+    Ok(Content::new("Plugins", &PluginsPage { catalogue, former }))
 }

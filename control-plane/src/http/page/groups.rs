@@ -8,10 +8,7 @@ use super::badge::StateBadge;
 use super::link::{self, Buttons};
 use super::moment::Moment;
 use super::nodes::StateCounts;
-use super::{Content, Page, Visit};
-
-#[derive(Default)]
-pub(super) struct Groups;
+use super::{Content, Visit};
 
 #[derive(Template)]
 #[template(path = "groups.html")]
@@ -26,11 +23,9 @@ struct Row<'a> {
     buttons: Buttons,
 }
 
-impl Page for Groups {
-    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
-        let rows = visit.view.groups.iter().map(|group| Row::new(group, visit)).collect();
-        Ok(Content::new("Groups", &GroupsPage { rows }))
-    }
+pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
+    let rows = visit.view.groups.iter().map(|group| Row::new(group, visit)).collect();
+    Ok(Content::new("Groups", &GroupsPage { rows }))
 }
 
 impl<'a> Row<'a> {

@@ -14,12 +14,9 @@ use super::badge::{self, StateBadge, Tone, urgency};
 use super::matrix::Matrix;
 use super::paging::Paging;
 use super::visit::{Parameters, fits};
-use super::{Content, Page, Visit, link};
+use super::{Content, Visit, link};
 
 const PAGE: usize = 50;
-
-#[derive(Default)]
-pub(super) struct Nodes;
 
 #[derive(Template)]
 #[template(path = "nodes.html")]
@@ -51,39 +48,37 @@ impl<'a> Choice<'a> {
     }
 }
 
-impl Page for Nodes {
-    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
-        let (view, query) = (&*visit.view, &visit.query);
-        let in_any_state = filtered(view, query);
-        let found = in_any_state.iter().copied().filter(|node| fits(&query.state, &node.state));
-        let (nodes, paging) = Paging::cut(exceptions_first(view, found), PAGE, visit);
+pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
+    let (view, query) = (&*visit.view, &visit.query);
+    let in_any_state = filtered(view, query);
+    let found = in_any_state.iter().copied().filter(|node| fits(&query.state, &node.state));
+    let (nodes, paging) = Paging::cut(exceptions_first(view, found), PAGE, visit);
 
-        let Parameters { name, group, plugin, version, code, .. } = query;
-        let filters =
-            [("name", name), ("group", group), ("plugin", plugin), ("version", version), ("code", code)];
-        let page = NodesPage {
-            query,
-            choices: [
-                Choice::new("state", "State", &query.state, view.nodes.iter().map(|n| &n.state)),
-                Choice::new("group", "Group", group, view.groups.iter().map(|g| &g.name)),
-                Choice::new("plugin", "Plugin", plugin, view.plugins.iter().map(|p| &p.name)),
-                Choice::new(
-                    "code",
-                    "Problem",
-                    code,
-                    view.attention.iter().filter(|a| !a.nodes.is_empty()).map(|a| &a.code),
-                ),
-            ],
-            counts: StateCounts::new(
-                view,
-                in_any_state.iter().copied(),
-                &filters.map(|(key, value)| (key, value.as_str())),
+    let Parameters { name, group, plugin, version, code, .. } = query;
+    let filters =
+        [("name", name), ("group", group), ("plugin", plugin), ("version", version), ("code", code)];
+    let page = NodesPage {
+        query,
+        choices: [
+            Choice::new("state", "State", &query.state, view.nodes.iter().map(|n| &n.state)),
+            Choice::new("group", "Group", group, view.groups.iter().map(|g| &g.name)),
+            Choice::new("plugin", "Plugin", plugin, view.plugins.iter().map(|p| &p.name)),
+            Choice::new(
+                "code",
+                "Problem",
+                code,
+                view.attention.iter().filter(|a| !a.nodes.is_empty()).map(|a| &a.code),
             ),
-            matrix: Matrix::new(view, &nodes, plugin),
-            paging,
-        };
-        Ok(Content::new("Nodes", &page))
-    }
+        ],
+        counts: StateCounts::new(
+            view,
+            in_any_state.iter().copied(),
+            &filters.map(|(key, value)| (key, value.as_str())),
+        ),
+        matrix: Matrix::new(view, &nodes, plugin),
+        paging,
+    };
+    Ok(Content::new("Nodes", &page))
 }
 
 /// The nodes that pass all filters but that of the state.

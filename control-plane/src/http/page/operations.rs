@@ -10,7 +10,7 @@ use super::operation::{OperationCard, phase};
 use super::paging::Paging;
 use super::summary::what;
 use super::visit::fits;
-use super::{Content, Page, Visit, clip, link};
+use super::{Content, Visit, clip, link};
 
 const PAGE: usize = 50;
 
@@ -26,9 +26,6 @@ impl<'a> OperationTable<'a> {
     }
 }
 
-#[derive(Default)]
-pub(super) struct Operations;
-
 #[derive(Template)]
 #[template(path = "operations.html")]
 struct OperationsPage<'a> {
@@ -37,19 +34,13 @@ struct OperationsPage<'a> {
     paging: Paging,
 }
 
-impl Page for Operations {
-    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
-        let is_wanted = |o: &OperationView| {
-            fits(&visit.query.group, &o.group) && o.plugins.iter().any(|name| fits(&visit.query.plugin, name))
-        };
-        let running =
-            visit.running().filter(|o| is_wanted(o)).map(|o| OperationCard::new(o, visit)).collect();
-        let (ended, paging) =
-            Paging::cut(visit.ended(usize::MAX).into_iter().filter(is_wanted).collect(), PAGE, visit);
+pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
+    let is_wanted = |o: &OperationView| {
+        fits(&visit.query.group, &o.group) && o.plugins.iter().any(|name| fits(&visit.query.plugin, name))
+    };
+    let running = visit.running().filter(|o| is_wanted(o)).map(|o| OperationCard::new(o, visit)).collect();
+    let (ended, paging) =
+        Paging::cut(visit.ended(usize::MAX).into_iter().filter(is_wanted).collect(), PAGE, visit);
 
-        Ok(Content::new(
-            "Operations",
-            &OperationsPage { running, ended: OperationTable::new(&ended), paging },
-        ))
-    }
+    Ok(Content::new("Operations", &OperationsPage { running, ended: OperationTable::new(&ended), paging }))
 }

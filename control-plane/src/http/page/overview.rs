@@ -11,7 +11,7 @@ use super::operation::OperationCard;
 use super::operations::OperationTable;
 use super::quorum::Quorum;
 use super::summary::Summary;
-use super::{Content, Page, Visit};
+use super::{Content, Visit};
 
 /// How many of each the page shows. Other pages have the rest.
 const PROBLEMS: usize = 8;
@@ -19,9 +19,6 @@ const RUNNING: usize = 5;
 const ENDED: usize = 5;
 const NODES: usize = 15;
 const PLUGINS: usize = 15;
-
-#[derive(Default)]
-pub(super) struct Overview;
 
 #[derive(Template)]
 #[template(path = "overview.html")]
@@ -40,27 +37,25 @@ struct OverviewPage<'a> {
     quorum: Quorum<'a>,
 }
 
-impl Page for Overview {
-    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
-        let view = &*visit.view;
-        let (summary, ended) = (Summary::new(view), visit.ended(ENDED));
-        let mut nodes = exceptions_first(view, view.nodes.iter());
-        nodes.truncate(NODES);
+pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
+    let view = &*visit.view;
+    let (summary, ended) = (Summary::new(view), visit.ended(ENDED));
+    let mut nodes = exceptions_first(view, view.nodes.iter());
+    nodes.truncate(NODES);
 
-        let page = OverviewPage {
-            summary: &summary,
-            attention: Attention::new(most_telling(view, PROBLEMS)).beside_cards(),
-            problems: view.attention.len(),
-            running: visit.running().take(RUNNING).map(|o| OperationCard::new(o, visit)).collect(),
-            more_running: visit.running().skip(RUNNING).count(),
-            ended: OperationTable::new(&ended),
-            counts: StateCounts::new(view, view.nodes.iter(), &[]),
-            matrix: Matrix::new(view, &nodes, ""),
-            nodes: view.nodes.len(),
-            catalogue: Catalogue::new(view, PLUGINS),
-            plugins: view.plugins.len(),
-            quorum: Quorum::new(view.cluster.as_ref(), visit.shared.state.member),
-        };
-        Ok(Content { news: summary.sentence.clone(), ..Content::new(&summary.title, &page) })
-    }
+    let page = OverviewPage {
+        summary: &summary,
+        attention: Attention::new(most_telling(view, PROBLEMS)).beside_cards(),
+        problems: view.attention.len(),
+        running: visit.running().take(RUNNING).map(|o| OperationCard::new(o, visit)).collect(),
+        more_running: visit.running().skip(RUNNING).count(),
+        ended: OperationTable::new(&ended),
+        counts: StateCounts::new(view, view.nodes.iter(), &[]),
+        matrix: Matrix::new(view, &nodes, ""),
+        nodes: view.nodes.len(),
+        catalogue: Catalogue::new(view, PLUGINS),
+        plugins: view.plugins.len(),
+        quorum: Quorum::new(view.cluster.as_ref(), visit.shared.state.member),
+    };
+    Ok(Content { news: summary.sentence.clone(), ..Content::new(&summary.title, &page) })
 }

@@ -9,7 +9,7 @@ use kctl_shared::proto::v1::{ClusterView, MemberView};
 use super::badge::{StateBadge, Tone};
 use super::code::CodeLink;
 use super::moment::Moment;
-use super::{Content, Page, Visit};
+use super::{Content, Visit};
 
 #[derive(Debug, Template)]
 #[template(path = "quorum.html")]
@@ -75,10 +75,6 @@ impl<'a> Quorum<'a> {
     }
 }
 
-/// `/members`.
-#[derive(Default)]
-pub(super) struct Members;
-
 #[derive(Template)]
 #[template(path = "members.html")]
 struct MembersPage<'a> {
@@ -86,10 +82,9 @@ struct MembersPage<'a> {
     cluster: &'a ClusterView,
 }
 
-impl Page for Members {
-    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
-        let cluster = &visit.view.cluster.clone().unwrap_or_default();
-        let quorum = Quorum::new(Some(cluster), visit.shared.state.member);
-        Ok(Content::new("Members", &MembersPage { quorum, cluster }))
-    }
+/// `/members`.
+pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
+    let cluster = &visit.view.cluster.clone().unwrap_or_default();
+    let quorum = Quorum::new(Some(cluster), visit.shared.state.member);
+    Ok(Content::new("Members", &MembersPage { quorum, cluster }))
 }

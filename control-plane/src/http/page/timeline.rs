@@ -23,7 +23,7 @@ use super::operation::{OperationCard, current, phase, verified};
 use super::paging::Paging;
 use super::summary::what;
 use super::visit::fits;
-use super::{Content, Page, Visit, link};
+use super::{Content, Visit, link};
 use crate::http::lookup;
 
 /// Nodes that a step lists. The others are counted.
@@ -36,9 +36,6 @@ const REMOVAL: [(StepKind, &str); 3] = [
     (StepKind::Disable, "Drop it from the plugins setting and reload, node by node."),
     (StepKind::Purge, "Delete its files from each node. From here on, the removal cannot be aborted."),
 ];
-
-#[derive(Default)]
-pub(super) struct Operation;
 
 #[derive(Template)]
 #[template(path = "operation_page.html")]
@@ -56,30 +53,28 @@ struct OperationPage<'a> {
     diff: Option<String>,
 }
 
-impl Page for Operation {
-    async fn render(&mut self, visit: &Visit) -> Result<Content, Fault> {
-        let operation = &*lookup::operation(&visit.shared.state, &visit.view, &visit.name)?;
-        let node = visit.query.node.trim();
-        let mut log = operation_log::of(std::slice::from_ref(operation));
-        log.retain(|line| fits(node, &line.node));
-        log.reverse();
-        let (log, paging) = Paging::cut(log, PAGE, visit);
+pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
+    let operation = &*lookup::operation(&visit.shared.state, &visit.view, &visit.name)?;
+    let node = visit.query.node.trim();
+    let mut log = operation_log::of(std::slice::from_ref(operation));
+    log.retain(|line| fits(node, &line.node));
+    log.reverse();
+    let (log, paging) = Paging::cut(log, PAGE, visit);
 
-        let removal = REMOVAL.iter().filter(|_| operation.kind == OperationKind::Remove);
-        let page = OperationPage {
-            operation,
-            card: OperationCard::new(operation, visit),
-            removal: removal.map(|(kind, does)| (kind.as_str(), *does, phase_of(operation, *kind))).collect(),
-            node,
-            timeline: Timeline::new(operation, node, visit.viewer.may_change(&operation.group)),
-            log,
-            paging,
-            diff: diff(operation, visit),
-            command: Fix::new(&format!("kctl operation status {}", operation.id)),
-        };
-        let phase = phase(operation);
-        Ok(Content::new(format!("{} {}: {}", phase.symbol, what(operation), phase.text), &page))
-    }
+    let removal = REMOVAL.iter().filter(|_| operation.kind == OperationKind::Remove);
+    let page = OperationPage {
+        operation,
+        card: OperationCard::new(operation, visit),
+        removal: removal.map(|(kind, does)| (kind.as_str(), *does, phase_of(operation, *kind))).collect(),
+        node,
+        timeline: Timeline::new(operation, node, visit.viewer.may_change(&operation.group)),
+        log,
+        paging,
+        diff: diff(operation, visit),
+        command: Fix::new(&format!("kctl operation status {}", operation.id)),
+    };
+    let phase = phase(operation);
+    Ok(Content::new(format!("{} {}: {}", phase.symbol, what(operation), phase.text), &page))
 }
 
 /// A release whose rollout failed leaves the catalogue, so it has no differences to show.

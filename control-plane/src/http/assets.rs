@@ -1,14 +1,12 @@
 //! Static files of the dashboard, embedded in the binary. Their names contain a hash of their content, so browsers can
 //! cache them without a time limit.
 
-use std::sync::Arc;
-
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use sha2::{Digest as _, Sha256};
 
-use super::{HandlerState, no_such_path};
+use super::{Context, no_such_path};
 
 const SCRIPT: &str = include_str!("../../assets/live.js");
 const STYLE: &str = include_str!("../../assets/style.css");
@@ -67,11 +65,7 @@ impl Assets {
     }
 }
 
-pub(super) async fn serve(
-    State(shared): State<Arc<HandlerState>>,
-    Path(name): Path<String>,
-    headers: HeaderMap,
-) -> Response {
+pub(super) async fn serve(State(shared): Context, Path(name): Path<String>, headers: HeaderMap) -> Response {
     let Some(asset) = shared.assets.find(&name) else { return no_such_path().await };
     let etag = asset.etag();
     let caching = [(header::ETAG, etag.clone()), (header::CACHE_CONTROL, FOR_EVER.into())];

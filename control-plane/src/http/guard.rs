@@ -4,7 +4,6 @@
 //! 127.0.0.1 (DNS rebinding). In that case the browser still sends that domain in `Host`.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::http::header::{self, HeaderName, HeaderValue};
@@ -15,7 +14,7 @@ use axum::response::Response;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
-use super::{HandlerState, refuse};
+use super::{Context, refuse};
 
 /// Allows no inline code and nothing from other hosts, so that injected markup cannot run even if escaping fails.
 const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; \
@@ -54,11 +53,7 @@ pub fn hosts_for(listen: SocketAddr, own: impl IntoIterator<Item = String>) -> O
     })
 }
 
-pub(super) async fn check_host(
-    State(shared): State<Arc<HandlerState>>,
-    request: Request,
-    next: Next,
-) -> Response {
+pub(super) async fn check_host(State(shared): Context, request: Request, next: Next) -> Response {
     if let Some(allowed) = &shared.state.allowed_hosts
         && !addressed_to(request.uri(), request.headers())
             .is_some_and(|h| allowed.iter().any(|a| h.eq_ignore_ascii_case(a)))

@@ -3,8 +3,6 @@
 //! Scripts send `Authorization: Bearer TOKEN`. A browser sends a cookie, which counts only for the dashboard's routes. Scripts of
 //! the page cannot read it, and other sites cannot make the browser send it. Every form carries a value derived from it.
 
-use std::sync::Arc;
-
 use askama::Template;
 use axum::Form;
 use axum::body::Body;
@@ -43,11 +41,7 @@ fn check_form(headers: &HeaderMap, name: &str, value: &str) -> Result<(), Fault>
     viewer::check_form(&cookie(headers, name).map(form_value).unwrap_or_default(), value)
 }
 
-pub(super) async fn admit(
-    State(shared): State<Arc<HandlerState>>,
-    mut request: Request,
-    next: Next,
-) -> Response {
+pub(super) async fn admit(State(shared): Context, mut request: Request, next: Next) -> Response {
     let (Some(authorizer), Some(path)) =
         (&shared.state.authorizer, request.extensions().get::<MatchedPath>())
     else {

@@ -17,13 +17,7 @@ const PAGE: usize = 50;
 #[derive(Debug, Template)]
 #[template(path = "operation_table.html")]
 pub(super) struct OperationTable<'a> {
-    operations: &'a [OperationView],
-}
-
-impl<'a> OperationTable<'a> {
-    pub fn new(operations: &'a [OperationView]) -> Self {
-        Self { operations }
-    }
+    pub operations: &'a [OperationView],
 }
 
 #[derive(Template)]
@@ -42,5 +36,8 @@ pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
     let (ended, paging) =
         Paging::cut(visit.ended(usize::MAX).into_iter().filter(is_wanted).collect(), PAGE, visit);
 
-    Ok(Content::new("Operations", &OperationsPage { running, ended: OperationTable::new(&ended), paging }))
+    Ok(Content::new(
+        "Operations",
+        &OperationsPage { running, ended: OperationTable { operations: &ended }, paging },
+    ))
 }

@@ -49,7 +49,7 @@ pub(super) fn render(visit: &Visit) -> Result<Content, Fault> {
         problems: view.attention.len(),
         running: visit.running().take(RUNNING).map(|o| OperationCard::new(o, visit)).collect(),
         more_running: visit.running().skip(RUNNING).count(),
-        ended: OperationTable::new(&ended),
+        ended: OperationTable { operations: &ended },
         counts: StateCounts::new(view, view.nodes.iter(), &[]),
         matrix: Matrix::new(view, &nodes, ""),
         nodes: view.nodes.len(),

@@ -91,16 +91,6 @@ pub(super) fn what(operation: &OperationView) -> String {
     format!("{} {} {}", operation.kind, operation.plugins.join(", "), operation.version).trim_end().to_owned()
 }
 
-fn tile(
-    label: &'static str,
-    address: &'static str,
-    value: String,
-    note: String,
-    (tone, symbol): (Tone, &'static str),
-) -> Tile {
-    Tile { label, value, note, tone, symbol, address }
-}
-
 const GOOD: (Tone, &str) = (Tone::Good, "✔");
 const WARN: (Tone, &str) = (Tone::Warn, "▲");
 const BAD: (Tone, &str) = (Tone::Bad, "✖");
@@ -111,14 +101,14 @@ fn members(view: &StatusView) -> Tile {
     let members = view.cluster.as_ref().map_or(&[][..], |c| &c.members);
     let reachable = members.iter().filter(|m| m.state != MemberState::Unreachable).count();
     let value = format!("{reachable}/{}", members.len());
-    let (note, mood) = match view.cluster.as_ref().and_then(|c| c.leader) {
+    let (note, (tone, symbol)) = match view.cluster.as_ref().and_then(|c| c.leader) {
         None => ("no leader".into(), BAD),
         Some(leader) if reachable < members.len() => {
             (format!("member {leader} leads, others unreachable"), WARN)
         }
         Some(leader) => (format!("member {leader} leads"), GOOD),
     };
-    tile("Members", "/members", value, note, mood)
+    Tile { label: "Members", address: "/members", value, note, tone, symbol }
 }
 
 fn nodes(view: &StatusView) -> Tile {
@@ -141,14 +131,14 @@ fn nodes(view: &StatusView) -> Tile {
     } else if troubled > count(&NodeState::Lost) {
         others.push(format!("{troubled} with errors"));
     }
-    let (note, mood) = if view.nodes.is_empty() {
+    let (note, (tone, symbol)) = if view.nodes.is_empty() {
         ("none registered yet".into(), IDLE)
     } else if others.is_empty() {
         ("all live".into(), GOOD)
     } else {
         (others.join(", "), if troubled > 0 { BAD } else { WARN })
     };
-    tile("Nodes", "/nodes", value, note, mood)
+    Tile { label: "Nodes", address: "/nodes", value, note, tone, symbol }
 }
 
 fn plugins(view: &StatusView) -> Tile {
@@ -156,7 +146,7 @@ fn plugins(view: &StatusView) -> Tile {
     let (changing, resting): (Vec<_>, Vec<_>) =
         Reach::all(&view.plugins, &view.nodes).into_iter().partition(|r| !r.plugin.operation.is_empty());
     let short = resting.iter().filter(|reach| reach.is_short()).count();
-    let (note, mood) = if view.plugins.is_empty() {
+    let (note, (tone, symbol)) = if view.plugins.is_empty() {
         ("none installed".into(), IDLE)
     } else if short == 0 && !changing.is_empty() {
         (format!("{} being changed", changing.len()), BUSY)
@@ -167,17 +157,17 @@ fn plugins(view: &StatusView) -> Tile {
     } else {
         (format!("{short} not loaded on every node"), WARN)
     };
-    tile("Plugins", "/plugins", value, note, mood)
+    Tile { label: "Plugins", address: "/plugins", value, note, tone, symbol }
 }
 
 fn operations(view: &StatusView) -> Tile {
-    let count = running(view).count();
-    let (note, mood) = match running(view).next() {
+    let value = running(view).count().to_string();
+    let (note, (tone, symbol)) = match running(view).next() {
         None => ("none running".into(), IDLE),
         Some(first) if running(view).any(|o| o.phase == Phase::RollingBack || o.phase == Phase::Paused) => {
             (what(first), WARN)
         }
         Some(first) => (what(first), BUSY),
     };
-    tile("Operations", "/operations", count.to_string(), note, mood)
+    Tile { label: "Operations", address: "/operations", value, note, tone, symbol }
 }

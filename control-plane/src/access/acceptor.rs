@@ -95,12 +95,10 @@ impl Acceptor {
     /// Begins the handshake. Returns the connection if it needs none.
     fn enter(&mut self, io: Io, address: IpAddr) -> Option<AcceptedConnection> {
         let connection = Arc::new(self.limiter.enter(address)?);
-        let socket = Socket { first: None, io, connection: connection.clone() };
+        let socket =
+            AcceptedConnection { first: None, io, peer: ConnectionPeer { connection, certificate: None } };
         if !self.keys.can_serve() {
-            return Some(AcceptedConnection {
-                io: Box::new(socket),
-                peer: ConnectionPeer { connection, certificate: None },
-            });
+            return Some(socket);
         }
         let greeting = greet(socket, self.keys.clone(), self.alpn, (self.takes_plain)());
         self.handshakes.spawn(async move {
@@ -155,7 +153,12 @@ impl fmt::Debug for Acceptor {
     }
 }
 
-async fn greet(mut io: Socket, keys: Keys, alpn: Alpn, takes_plain: bool) -> io::Result<AcceptedConnection> {
+async fn greet(
+    mut io: AcceptedConnection,
+    keys: Keys,
+    alpn: Alpn,
+    takes_plain: bool,
+) -> io::Result<AcceptedConnection> {
     let first = io.read_u8().await?;
     let is_plain = first != HANDSHAKE;
     if is_plain && !takes_plain {
@@ -165,33 +168,33 @@ async fn greet(mut io: Socket, keys: Keys, alpn: Alpn, takes_plain: bool) -> io:
             .hint("use https://; a node without a certificate needs a token: kctl node token create");
         return Err(io::Error::other(fault));
     }
-    let connection = io.connection.clone();
-    let io: Io = Box::new(Socket { first: Some(first), ..io });
+    let connection = io.peer.connection.clone();
+    let io: Io = Box::new(AcceptedConnection { first: Some(first), ..io });
     let (io, certificate) = if is_plain { (io, None) } else { keys.accept(io, alpn).await? };
     if matches!(certificate, Some(CertificateStatus::Valid(_))) {
         connection.recognise();
     }
-    Ok(AcceptedConnection { io, peer: ConnectionPeer { connection, certificate } })
+    Ok(AcceptedConnection { first: None, io, peer: ConnectionPeer { connection, certificate } })
 }
 
-/// A connection below TLS. It fails once it is evicted.
-struct Socket {
+/// A connection, below or above TLS. It fails once it is evicted.
+pub struct AcceptedConnection {
     /// The first byte, if it was read already.
     first: Option<u8>,
     io: Io,
-    connection: Arc<ConnectionPermit>,
+    pub peer: ConnectionPeer,
 }
 
-impl Socket {
+impl AcceptedConnection {
     fn io(&mut self, cx: &Context<'_>) -> io::Result<Pin<&mut Io>> {
-        if self.connection.is_evicted(cx.waker()) {
+        if self.peer.connection.is_evicted(cx.waker()) {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "too many anonymous connections"));
         }
         Ok(Pin::new(&mut self.io))
     }
 }
 
-impl AsyncRead for Socket {
+impl AsyncRead for AcceptedConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -207,62 +210,29 @@ impl AsyncRead for Socket {
     }
 }
 
-/// Passes everything that is written on.
-macro_rules! write_through {
-    ($type:ty) => {
-        impl AsyncWrite for $type {
-            fn poll_write(
-                mut self: Pin<&mut Self>,
-                cx: &mut Context<'_>,
-                buf: &[u8],
-            ) -> Poll<io::Result<usize>> {
-                self.io(cx)?.poll_write(cx, buf)
-            }
-
-            fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-                self.io(cx)?.poll_flush(cx)
-            }
-
-            fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-                self.io(cx)?.poll_shutdown(cx)
-            }
-
-            fn poll_write_vectored(
-                mut self: Pin<&mut Self>,
-                cx: &mut Context<'_>,
-                bufs: &[io::IoSlice<'_>],
-            ) -> Poll<io::Result<usize>> {
-                self.io(cx)?.poll_write_vectored(cx, bufs)
-            }
-
-            fn is_write_vectored(&self) -> bool {
-                self.io.is_write_vectored()
-            }
-        }
-    };
-}
-write_through!(Socket);
-write_through!(AcceptedConnection);
-
-/// A connection that is ready for requests.
-pub struct AcceptedConnection {
-    io: Io,
-    pub peer: ConnectionPeer,
-}
-
-impl AcceptedConnection {
-    fn io(&mut self, _: &Context<'_>) -> io::Result<Pin<&mut Io>> {
-        Ok(Pin::new(&mut self.io))
+impl AsyncWrite for AcceptedConnection {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.io(cx)?.poll_write(cx, buf)
     }
-}
 
-impl AsyncRead for AcceptedConnection {
-    fn poll_read(
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.io(cx)?.poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.io(cx)?.poll_shutdown(cx)
+    }
+
+    fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        self.io(cx)?.poll_read(cx, buf)
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.io(cx)?.poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
     }
 }
 

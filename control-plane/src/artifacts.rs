@@ -13,7 +13,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -24,14 +23,13 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::plural;
-use kctl_shared::proto::raft::peer_service_server::PeerServiceServer;
 use kctl_shared::proto::raft::{HoldingsRequest, HoldingsResponse};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::membership::{Holdings, levels};
 use crate::raft::{Consensus, MemberInfo};
-pub use peer::{MemberKeys, PeerRpc};
+pub use peer::MemberKeys;
 pub use read_cache::CachedArtifact;
 use read_cache::ReadCache;
 use store::FileStore;
@@ -66,28 +64,6 @@ impl Artifacts {
     ) -> Result<Self, Fault> {
         let store = Arc::new(FileStore::open(&data_dir.join("artifacts"))?);
         Ok(Self { store, lent: Arc::default(), consensus, dialer, own })
-    }
-
-    pub fn peer_service(&self) -> PeerServiceServer<PeerRpc> {
-        PeerServiceServer::new(self.peer_rpc())
-    }
-
-    fn peer_rpc(&self) -> PeerRpc {
-        PeerRpc::new(self.store.clone(), self.consensus.clone(), self.own.clone())
-    }
-
-    /// Stores the artifact durably on this member, after checking that the bytes match `digest`.
-    ///
-    /// # Errors
-    /// `DIGEST_MISMATCH` and the package's codes, `ARTIFACT_STORE`.
-    pub async fn put(&self, digest: &Digest, bytes: Bytes) -> Result<(), Fault> {
-        store::put(self.store.clone(), *digest, bytes).await
-    }
-
-    /// # Errors
-    /// `ARTIFACT_NOT_FOUND`, `ARTIFACT_STORE`.
-    pub async fn get(&self, digest: &Digest) -> Result<Bytes, Fault> {
-        store::get(self.store.clone(), *digest).await
     }
 
     /// A release's artifact, for an agent or a user. Fetches it from a peer if this member lacks it.
@@ -133,8 +109,8 @@ impl Artifacts {
             ))
         };
 
-        let mut answers: Vec<_> = join_all(self.asked(true)).await.into_iter().flatten().collect();
-        answers.push((self.consensus.id(), self.peer_rpc().report(true)));
+        let mut answers = self.ask_peers(true).await;
+        answers.push((self.consensus.id(), self.report(true)));
         join_all(answers.into_iter().map(|(id, answer)| complete(id, answer)))
             .await
             .into_iter()
@@ -143,27 +119,20 @@ impl Artifacts {
     }
 
     /// Asks every other member whether this one was removed from the cluster.
-    pub fn ask_removed(&self) -> impl Iterator<Item = impl Future<Output = bool> + use<>> + use<> {
+    pub async fn is_removed(&self) -> bool {
         let epoch = self.consensus.epoch();
-        let same = move |answer: &HoldingsResponse| answer.removed && answer.epoch == epoch;
-        self.asked(false)
-            .map(move |asked| async move { asked.await.is_some_and(|(_, answer)| same(&answer)) })
+        self.ask_peers(false).await.iter().any(|(_, answer)| answer.removed && answer.epoch == epoch)
     }
 
-    fn asked(
-        &self,
-        artifacts: bool,
-    ) -> impl Iterator<Item = impl Future<Output = Option<(u64, HoldingsResponse)>> + use<>> + use<> {
-        let (me, dialer) = (self.consensus.id(), self.dialer.clone());
-        self.peers().into_iter().map(move |(id, p)| {
-            let dialer = dialer.clone();
-            async move {
-                let question = HoldingsRequest { member: me, artifacts };
-                let asked = peer::holdings(&p.address.raft, &dialer, question);
-                let answer = tokio::time::timeout(ASK_TIMEOUT, asked).await.ok()?;
-                Some((id, answer.ok()?))
-            }
-        })
+    /// The answers of the other members that come in time.
+    async fn ask_peers(&self, artifacts: bool) -> Vec<(u64, HoldingsResponse)> {
+        let question = HoldingsRequest { member: self.consensus.id(), artifacts };
+        let answers = self.peers().into_iter().map(|(id, p)| async move {
+            let asked = peer::holdings(&p.address.raft, &self.dialer, question);
+            let answer = tokio::time::timeout(ASK_TIMEOUT, asked).await.ok()?;
+            Some((id, answer.ok()?))
+        });
+        join_all(answers).await.into_iter().flatten().collect()
     }
 
     /// Copies an artifact to the other voters. Returns the number of copies as soon as a majority of the voters,
@@ -172,31 +141,20 @@ impl Artifacts {
     /// # Errors
     /// `NO_QUORUM` if a majority did not confirm.
     pub async fn replicate(&self, digest: &Digest) -> Result<usize, Fault> {
-        let bytes = self.get(digest).await?;
-        let peers = self.peers();
-        let voters = 1 + peers.iter().filter(|(_, p)| p.voter).count();
+        let bytes = &self.get(digest).await?;
+        let others: Vec<_> = self.peers().into_iter().filter(|(_, p)| p.voter).collect();
+        let voters = 1 + others.len();
         let majority = voters / 2 + 1;
-
         let mut copies = 1;
-        let mut sending: FuturesUnordered<_> = peers
-            .into_iter()
-            .filter(|(_, p)| p.voter)
-            .map(|(id, p)| {
-                let (bytes, dialer, digest) = (bytes.clone(), self.dialer.clone(), *digest);
-                async move {
-                    let sent = tokio::time::timeout(
-                        COPY_TIMEOUT,
-                        peer::send(&p.address.raft, &dialer, digest, bytes),
-                    );
-                    let sent = sent.await.unwrap_or_else(|_| {
-                        Err(Fault::new(Code::UNREACHABLE, "the peer did not answer in time"))
-                    });
-                    sent.map_err(
-                        |fault| tracing::warn!(member = id, %fault, "cannot copy the artifact to a member"),
-                    )
-                }
-            })
-            .collect();
+
+        let send = |(id, p): (u64, MemberInfo)| async move {
+            let sent = peer::send(&p.address.raft, &self.dialer, *digest, bytes.clone());
+            let sent = tokio::time::timeout(COPY_TIMEOUT, sent).await;
+            let late = |_| Err(Fault::new(Code::UNREACHABLE, "the peer did not answer in time"));
+            sent.unwrap_or_else(late)
+                .map_err(|fault| tracing::warn!(member = id, %fault, "cannot copy the artifact to a member"))
+        };
+        let mut sending: FuturesUnordered<_> = others.into_iter().map(send).collect();
 
         while copies < majority {
             match sending.next().await {
@@ -249,7 +207,7 @@ impl Artifacts {
             let wanted = self.consensus.with_state(|s| s.artifacts());
             // After a start, the member may not have applied the entries that name them yet.
             if begun.elapsed() > UNNAMED
-                && let Err(fault) = store::forget_sealed(self.store.clone(), wanted.clone(), UNNAMED).await
+                && let Err(fault) = self.forget_sealed(wanted.clone(), UNNAMED).await
             {
                 tracing::warn!(%fault, "cannot delete saved configurations that are no longer needed");
             }

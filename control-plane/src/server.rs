@@ -11,6 +11,7 @@ use kctl_net::network::{Listener, MAX_MESSAGE, Network, dialer};
 use kctl_net::tls::{Alpn, Keys};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::proto::raft::peer_service_server::PeerServiceServer;
 use kctl_shared::proto::{self, agent, v1};
 use kctl_shared::time::Timestamp;
 use tokio::sync::watch;
@@ -146,8 +147,9 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
 
     let forwarder = Forwarder { publisher: publisher.clone(), shutdown: shutdown.clone() };
     let guarded = AuthLayer(Arc::new(authorizer.clone()), Arc::new(forwarder));
-    let peers =
-        server().add_service(guarded.of(raft_service)).add_service(guarded.of(artifacts.peer_service()));
+    let peers = server()
+        .add_service(guarded.of(raft_service))
+        .add_service(guarded.of(PeerServiceServer::new(artifacts.clone())));
     tasks.spawn(serve(peers, acceptor(raft, Alpn::Grpc), shutdown.clone()));
     let reflection = || {
         tonic_reflection::server::Builder::configure()

@@ -1,7 +1,6 @@
 //! Transfers artifacts between members.
 
 use std::pin::Pin;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::Stream;
@@ -17,14 +16,12 @@ use kctl_shared::proto::raft::peer_service_client::PeerServiceClient;
 use kctl_shared::proto::raft::{self as pb, peer_service_server::PeerService};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::store::{self, FileStore};
+use super::Artifacts;
 use crate::admission::request;
-use crate::raft::{Consensus, PEER_TIMEOUTS};
+use crate::raft::PEER_TIMEOUTS;
 use crate::state::members::MemberState;
 
-fn limit() -> usize {
-    usize::try_from(MAX_ARTIFACT).unwrap_or(usize::MAX)
-}
+const LIMIT: usize = MAX_ARTIFACT as usize;
 
 pub(super) async fn send(url: &str, dialer: &Dialer, digest: Digest, bytes: Bytes) -> Result<(), Fault> {
     let mut client = PeerServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
@@ -47,7 +44,7 @@ pub(super) async fn fetch(url: &str, dialer: &Dialer, digest: &Digest) -> Result
     let mut stream = stream.into_inner();
     let mut bytes = Vec::new();
     while let Some(chunk) = stream.message().await.map_err(|s| Fault::from_status(&s).0)? {
-        if bytes.len() + chunk.data.len() > limit() {
+        if bytes.len() + chunk.data.len() > LIMIT {
             return Err(Fault::new(
                 Code::ARCHIVE_TOO_LARGE,
                 "the peer sent more bytes than an artifact may have",
@@ -76,18 +73,7 @@ pub struct MemberKeys {
     pub sealing_keys: Vec<String>,
 }
 
-#[derive(Clone, Debug)]
-pub struct PeerRpc {
-    store: Arc<FileStore>,
-    consensus: Consensus,
-    own: MemberKeys,
-}
-
-impl PeerRpc {
-    pub(super) fn new(store: Arc<FileStore>, consensus: Consensus, own: MemberKeys) -> Self {
-        Self { store, consensus, own }
-    }
-
+impl Artifacts {
     /// What this member tells the others about itself. `artifacts`: also count the missing ones.
     pub(super) fn report(&self, artifacts: bool) -> pb::HoldingsResponse {
         let (validity, renewal_failure) =
@@ -110,7 +96,7 @@ impl PeerRpc {
 }
 
 #[tonic::async_trait]
-impl PeerService for PeerRpc {
+impl PeerService for Artifacts {
     async fn store_artifact(
         &self,
         r: Request<Streaming<pb::ArtifactPart>>,
@@ -119,14 +105,14 @@ impl PeerService for PeerRpc {
         let mut digest = None;
         let mut bytes = Vec::new();
         while let Some(part) = stream.message().await? {
-            if bytes.len() + part.data.len() > limit() {
+            if bytes.len() + part.data.len() > LIMIT {
                 return Err(Status::resource_exhausted("the artifact is too large"));
             }
             digest = Some(request::digest(&part.digest)?);
             bytes.extend_from_slice(&part.data);
         }
         let digest = digest.ok_or_else(|| Status::invalid_argument("the upload is empty"))?;
-        store::put(self.store.clone(), digest, bytes.into()).await?;
+        self.put(&digest, bytes.into()).await?;
         Ok(Response::new(pb::StoreArtifactResponse { present: true }))
     }
 
@@ -137,7 +123,7 @@ impl PeerService for PeerRpc {
         r: Request<pb::FetchArtifactRequest>,
     ) -> Result<Response<Self::FetchArtifactStream>, Status> {
         let digest = request::digest(&r.into_inner().digest)?;
-        let bytes = store::get(self.store.clone(), digest).await?;
+        let bytes = self.get(&digest).await?;
         let chunks: Vec<_> =
             pieces(&bytes).map(|data| Ok(pb::ArtifactChunk { data: data.to_vec() })).collect();
         Ok(Response::new(Box::pin(tokio_stream::iter(chunks))))

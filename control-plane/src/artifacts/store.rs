@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +13,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::runtime::spawn_blocking;
 
+use super::Artifacts;
 use super::sealed::is_sealed;
 use crate::raft::Consensus;
 
@@ -95,15 +95,6 @@ impl FileStore {
     }
 }
 
-/// Deletes sealed entities that nothing names and that are older than `older`.
-pub(super) async fn forget_sealed(
-    store: Arc<FileStore>,
-    named: BTreeSet<Digest>,
-    older: Duration,
-) -> Result<(), Fault> {
-    blocking(move || store.forget_sealed(&named, older).map_err(|e| failed(&e))).await
-}
-
 /// Checks that the bytes are the canonical artifact of `digest`, or sealed bytes with that digest.
 ///
 /// # Errors
@@ -127,27 +118,43 @@ pub(crate) fn check(digest: &Digest, bytes: &[u8]) -> Result<(), Fault> {
     .hint("send it again"))
 }
 
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
-) -> Result<T, Fault> {
-    spawn_blocking(work).await.unwrap_or_else(|e| Err(Fault::new(Code::INTERNAL, e.to_string())))
-}
+impl Artifacts {
+    /// Stores the artifact durably on this member, after checking that the bytes match `digest`.
+    ///
+    /// # Errors
+    /// `DIGEST_MISMATCH` and the package's codes, `ARTIFACT_STORE`.
+    pub async fn put(&self, &digest: &Digest, bytes: Bytes) -> Result<(), Fault> {
+        self.blocking(move |store| {
+            check(&digest, &bytes)?;
+            store.write(&digest, &bytes).map_err(|e| failed(&e))
+        })
+        .await
+    }
 
-pub(super) async fn put(store: Arc<FileStore>, digest: Digest, bytes: Bytes) -> Result<(), Fault> {
-    blocking(move || {
-        check(&digest, &bytes)?;
-        store.write(&digest, &bytes).map_err(|e| failed(&e))
-    })
-    .await
-}
+    /// # Errors
+    /// `ARTIFACT_NOT_FOUND`, `ARTIFACT_STORE`.
+    pub async fn get(&self, &digest: &Digest) -> Result<Bytes, Fault> {
+        self.blocking(move |store| match store.read(&digest) {
+            Ok(bytes) => Ok(bytes.into()),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                Err(Fault::new(Code::ARTIFACT_NOT_FOUND, format!("this member does not have {digest}")))
+            }
+            Err(e) => Err(failed(&e)),
+        })
+        .await
+    }
 
-pub(super) async fn get(store: Arc<FileStore>, digest: Digest) -> Result<Bytes, Fault> {
-    blocking(move || match store.read(&digest) {
-        Ok(bytes) => Ok(bytes.into()),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => {
-            Err(Fault::new(Code::ARTIFACT_NOT_FOUND, format!("this member does not have {digest}")))
-        }
-        Err(e) => Err(failed(&e)),
-    })
-    .await
+    /// Deletes sealed entities that nothing names and that are older than `older`.
+    pub(super) async fn forget_sealed(&self, named: BTreeSet<Digest>, older: Duration) -> Result<(), Fault> {
+        self.blocking(move |store| store.forget_sealed(&named, older).map_err(|e| failed(&e))).await
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&FileStore) -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, Fault> {
+        let store = self.store.clone();
+        let done = spawn_blocking(move || work(&store)).await;
+        done.unwrap_or_else(|e| Err(Fault::new(Code::INTERNAL, e.to_string())))
+    }
 }

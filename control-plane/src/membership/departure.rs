@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use kctl_shared::fault::Fault;
 
 use crate::artifacts::Artifacts;
@@ -35,8 +34,7 @@ pub async fn watch(consensus: Consensus, artifacts: Artifacts) -> Result<(), Fau
             changed = leadership.changed() => if changed.is_err() { return Ok(()) },
             changed = applied.changed() => if changed.is_err() { return Ok(()) },
             () = tokio::time::sleep(SILENCE), if !leads => {
-                let told = join_all(artifacts.ask_removed()).await;
-                if told.into_iter().any(|removed| removed) {
+                if artifacts.is_removed().await {
                     return Err(consensus.mark_removed());
                 }
             }

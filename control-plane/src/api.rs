@@ -180,7 +180,7 @@ impl Api {
             Ok(mut outcomes) => {
                 outcomes.pop().ok_or_else(|| Fault::new(Code::INTERNAL, "an entry without outcome"))?
             }
-            Err(ProposeError::NotLeader { .. }) => Err(self.not_leader()),
+            Err(ProposeError::NotLeader) => Err(self.not_leader()),
             Err(error) => Err(Fault::new(
                 Code::NO_QUORUM,
                 format!("{error}; the change may or may not have taken effect"),

@@ -31,10 +31,10 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::raft::raft_service_server::RaftServiceServer;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{Config, Instant as _, Raft, ServerState, SnapshotPolicy, TokioInstant};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::state::{CONTROL_PLANE, ClusterState};
+use crate::state::ClusterState;
 use catch_up::CatchUp;
 pub use disk::{Disk, DiskWrite, Disks, Record, Sled};
 use failover::Failover;
@@ -43,7 +43,7 @@ use log::LogStore;
 pub use machine::AgentUpdates;
 use machine::StateMachine;
 pub(crate) use network::PEER_TIMEOUTS;
-use propose::Proposals;
+use propose::Proposal;
 pub use propose::ProposeError;
 use read::ReadBarrier;
 use roster::Roster;
@@ -69,7 +69,6 @@ pub struct ConsensusConfig {
     pub data_dir: PathBuf,
     /// The members that a new cluster starts with; empty for a member that waits to join a running cluster.
     pub members: BTreeMap<u64, MemberAddress>,
-    pub heartbeat_ms: u64,
     /// Shortest and longest election timeout in milliseconds.
     pub election_ms: (u64, u64),
     pub snapshot_every: u64,
@@ -81,7 +80,6 @@ impl ConsensusConfig {
             id,
             data_dir,
             members,
-            heartbeat_ms: HEARTBEAT_MS,
             election_ms: (ELECTION_MIN_MS, ELECTION_MAX_MS),
             snapshot_every: SNAPSHOT_EVERY,
         }
@@ -128,7 +126,7 @@ pub struct Consensus {
     id: u64,
     raft: Raft<TypeConfig, StateMachine>,
     machine: StateMachine,
-    proposals: Proposals,
+    proposals: mpsc::Sender<Proposal>,
     reads: ReadBarrier,
     catch_up: CatchUp,
     roster: Arc<Roster>,
@@ -171,7 +169,7 @@ impl Consensus {
             |what: &str, e: &dyn std::fmt::Display| Fault::new(Code::INTERNAL, format!("{what}: {e}"));
         let raft_config = Config {
             cluster_name: "kctl".into(),
-            heartbeat_interval: config.heartbeat_ms,
+            heartbeat_interval: HEARTBEAT_MS,
             election_timeout_min: config.election_ms.0,
             election_timeout_max: config.election_ms.1,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every),
@@ -204,11 +202,11 @@ impl Consensus {
         let (leadership, led) = watch::channel(Leadership::default());
         tokio::spawn(watch_leadership(raft.clone(), leadership, Duration::from_millis(config.election_ms.1)));
         let (proposals, reads) =
-            (Proposals::start(raft.clone()), ReadBarrier::of_leader(raft.clone(), &machine));
+            (propose::start(raft.clone()), ReadBarrier::of_leader(raft.clone(), &machine));
         let catch_up = CatchUp::start(raft.clone(), network, reads.clone());
         let (ended, lost) = (CancellationToken::new(), Arc::new(Notify::new()));
-        let succession = Failover { raft: raft.clone(), dialer, lost: lost.clone(), ended: ended.clone() };
-        tokio::spawn(succession.watch());
+        let succession = Failover { raft: raft.clone(), dialer, lost: lost.clone() };
+        tokio::spawn(ended.clone().run_until_cancelled_owned(succession.replace_lost()));
         tokio::spawn(ended.clone().run_until_cancelled_owned(introduction.run(founders)));
         tokio::spawn(ended.clone().run_until_cancelled_owned(log.keep_committed(machine.watch_applied())));
 
@@ -257,26 +255,6 @@ impl Consensus {
         let applied = self.applied_index();
         let kept = || self.raft.metrics().borrow_watched().last_log_index.unwrap_or(u64::MAX);
         applied < self.stored_index && applied < kept()
-    }
-
-    /// Commits the commands in order, in one log entry that may contain commands of other callers.
-    ///
-    /// # Errors
-    /// `NotLeader`: the commands have no effect. `Unknown`: they may or may not take effect.
-    pub async fn propose(&self, commands: Vec<crate::state::Command>) -> Result<Vec<Outcome>, ProposeError> {
-        self.propose_by(commands, CONTROL_PLANE.into()).await
-    }
-
-    /// Like [`Self::propose`], on behalf of `who`.
-    ///
-    /// # Errors
-    /// As [`Self::propose`].
-    pub async fn propose_by(
-        &self,
-        commands: Vec<crate::state::Command>,
-        who: String,
-    ) -> Result<Vec<Outcome>, ProposeError> {
-        self.proposals.propose(commands, who).await
     }
 
     /// Waits until [`Self::with_state`] shows every write that was acknowledged before this call.

@@ -12,7 +12,6 @@ use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::TransferLeaderRequest;
 use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
 
 use super::machine::StateMachine;
 use super::network::PEER_TIMEOUTS;
@@ -29,7 +28,6 @@ pub(super) struct Failover {
     pub dialer: Dialer,
     /// A stream of entries from the leader broke.
     pub lost: Arc<Notify>,
-    pub ended: CancellationToken,
 }
 
 /// The leader that this member follows.
@@ -42,12 +40,8 @@ struct CurrentLeader {
 }
 
 impl Failover {
-    /// Runs until the member ends.
-    pub async fn watch(self) {
-        self.ended.run_until_cancelled(self.replace_lost()).await;
-    }
-
-    async fn replace_lost(&self) {
+    /// Runs until it is dropped.
+    pub async fn replace_lost(self) {
         loop {
             self.lost.notified().await;
             let Some(followed) = self.followed() else { continue };

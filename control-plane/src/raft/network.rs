@@ -110,7 +110,7 @@ impl Peer {
             version: FORMAT.into(),
             payload,
             epoch: self.machine.epoch(),
-            sender: self.roster.store_of(self.roster.member()),
+            sender: self.roster.store_of(self.roster.member),
             receiver: self.roster.store_of(self.member),
         }
     }

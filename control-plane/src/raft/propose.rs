@@ -8,9 +8,10 @@ use openraft::Raft;
 use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
+use super::Consensus;
 use super::machine::StateMachine;
-use super::types::{CommandBatch, Commands, MemberAddress, Outcome, TypeConfig};
-use crate::state::Command;
+use super::types::{CommandBatch, Commands, Outcome, TypeConfig};
+use crate::state::{CONTROL_PLANE, Command};
 
 /// Most entries in progress at once: one is written while the next one fills.
 const IN_FLIGHT: usize = 2;
@@ -23,7 +24,7 @@ const QUEUE: usize = 4_096;
 pub enum ProposeError {
     /// The commands have no effect.
     #[error("this member is not the leader")]
-    NotLeader { leader: Option<(u64, MemberAddress)> },
+    NotLeader,
     /// The commands may still take effect.
     #[error("no quorum confirmed the entry: {0}")]
     Unknown(String),
@@ -34,27 +35,34 @@ pub enum ProposeError {
 type OutcomeSender = oneshot::Sender<Result<Vec<Outcome>, ProposeError>>;
 
 /// The commands of one caller, the caller's identity, and the channel for the outcomes.
-type Proposal = (Vec<Command>, String, OutcomeSender);
+pub(super) type Proposal = (Vec<Command>, String, OutcomeSender);
 
-#[derive(Clone, Debug)]
-pub(super) struct Proposals {
-    queue: mpsc::Sender<Proposal>,
+pub(super) fn start(raft: Raft<TypeConfig, StateMachine>) -> mpsc::Sender<Proposal> {
+    let (queue, waiting) = mpsc::channel(QUEUE);
+    tokio::spawn(gather(raft, waiting));
+    queue
 }
 
-impl Proposals {
-    pub(super) fn start(raft: Raft<TypeConfig, StateMachine>) -> Self {
-        let (queue, waiting) = mpsc::channel(QUEUE);
-        tokio::spawn(gather(raft, waiting));
-        Self { queue }
+impl Consensus {
+    /// Commits the commands in order, in one log entry that may contain commands of other callers.
+    ///
+    /// # Errors
+    /// `NotLeader`: the commands have no effect. `Unknown`: they may or may not take effect.
+    pub async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Outcome>, ProposeError> {
+        self.propose_by(commands, CONTROL_PLANE.into()).await
     }
 
-    pub(super) async fn propose(
+    /// Like [`Self::propose`], on behalf of `who`.
+    ///
+    /// # Errors
+    /// As [`Self::propose`].
+    pub async fn propose_by(
         &self,
         commands: Vec<Command>,
         who: String,
     ) -> Result<Vec<Outcome>, ProposeError> {
         let (tx, rx) = oneshot::channel();
-        self.queue.send((commands, who, tx)).await.map_err(|_| ProposeError::ShuttingDown)?;
+        self.proposals.send((commands, who, tx)).await.map_err(|_| ProposeError::ShuttingDown)?;
         rx.await.map_err(|_| ProposeError::ShuttingDown)?
     }
 }
@@ -103,9 +111,7 @@ async fn write(raft: &Raft<TypeConfig, StateMachine>, batch: Commands) -> Result
 
 fn explain(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> ProposeError {
     match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
-            ProposeError::NotLeader { leader: forward.leader_id.zip(forward.leader_node) }
-        }
+        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => ProposeError::NotLeader,
         RaftError::APIError(other) => ProposeError::Unknown(other.to_string()),
         RaftError::Fatal(fatal) => ProposeError::Unknown(fatal.to_string()),
     }

@@ -45,7 +45,7 @@ enum Participation {
 }
 
 pub(super) struct Roster {
-    member: u64,
+    pub member: u64,
     /// The log was empty when this member started.
     is_new: bool,
     /// Weak, because a connection may outlive the member.
@@ -96,10 +96,6 @@ impl Roster {
         save(&*self.disk.upgrade().ok_or_else(ended)?, &next)?;
         *record = next;
         Ok(())
-    }
-
-    pub(super) fn member(&self) -> u64 {
-        self.member
     }
 
     pub(super) fn known(&self) -> StoreIds {

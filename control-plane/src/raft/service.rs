@@ -54,13 +54,11 @@ impl RaftRpc {
     fn same_store(&self, envelope: &pb::Envelope) -> Result<(), Status> {
         // A sender without a cluster may have its roster from any cluster, and the address may have had another member.
         let is_credible = envelope.epoch != 0 || self.epoch.now() == 0;
-        match envelope
-            .receiver
-            .as_ref()
-            .filter(|receiver| is_credible && receiver.member == self.roster.member())
-        {
-            Some(receiver) => self.roster.check_own(receiver.store).map_err(|fault| fault.to_status(None)),
-            None => Ok(()),
+        match &envelope.receiver {
+            Some(receiver) if is_credible && receiver.member == self.roster.member => {
+                Ok(self.roster.check_own(receiver.store)?)
+            }
+            _ => Ok(()),
         }
     }
 

@@ -62,7 +62,7 @@ async fn ask(door: &Consensus, call: &Call) -> Kind {
     };
     match door.propose(vec![command]).await {
         Ok(outcomes) => Kind::Ok { told: told(&outcomes[0]) },
-        Err(ProposeError::NotLeader { .. }) => Kind::Fail,
+        Err(ProposeError::NotLeader) => Kind::Fail,
         Err(_) => Kind::Info,
     }
 }

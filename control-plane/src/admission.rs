@@ -23,8 +23,8 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 
 use crate::state::installed::InstalledRelease;
-use crate::state::model::{ClusterState, RequestRecord, Target};
-use crate::state::operation::{Operation, OperationKind, Phase, Policy, Step, StepKind, TrafficCheck};
+use crate::state::model::{ClusterState, Target};
+use crate::state::operation::{Operation, OperationKind, Phase, Policy, Step, TrafficCheck};
 use crate::views::ViewSources;
 
 pub(crate) use install::install;
@@ -51,11 +51,6 @@ struct OperationRequest {
     target: Target,
     policy: Option<v1::RolloutPolicy>,
     reason: String,
-    adopt: bool,
-    allow_downgrade: bool,
-    force_config: bool,
-    stop_after: Option<StepKind>,
-    configs_gone: bool,
 }
 
 /// Reads the fields that all requests for a change have in common. A macro, because protobuf messages share no type.
@@ -72,11 +67,6 @@ macro_rules! operation_request {
             target: $crate::admission::request::target($request.target.clone())?,
             policy: $crate::admission::policy::checked($request.policy.clone())?,
             reason: $crate::admission::request::reason(&$request.reason)?,
-            adopt: false,
-            allow_downgrade: false,
-            force_config: false,
-            stop_after: None,
-            configs_gone: false,
         }
     };
 }
@@ -91,19 +81,18 @@ impl OperationRequest {
         subject: InstalledRelease<'_>,
         before: Option<InstalledRelease<'_>>,
         plan: impl FnOnce(&[NodeId], &[String]) -> Result<Vec<Step>, Fault>,
-    ) -> Result<Decision, Fault> {
+    ) -> Result<Box<Operation>, Fault> {
         let nodes = request::resolve(s.state, &self.group, &self.target)?;
         let policy = policy::policy(self.kind, self.policy, nodes.len())?;
         // Older members would drop the check from the operation. Its result then says that there was none.
         let needed = if self.kind == OperationKind::Remove { Level::FOUR } else { Level::THREE };
         let traffic = if s.state.feature_level < needed { TrafficCheck::Off } else { policy.traffic };
-        let policy =
-            Policy { stop_after: self.stop_after, configs_gone: self.configs_gone, traffic, ..policy };
+        let policy = Policy { traffic, ..policy };
         let steps = plan(&nodes, &policy.waves)?;
 
         let version_of =
             |i: InstalledRelease<'_>| s.state.releases.get(&i.release).map(|r| r.version.clone());
-        Ok(Decision::Start(Box::new(Operation {
+        Ok(Box::new(Operation {
             id: self.id.clone(),
             kind: self.kind,
             plugin: self.plugin,
@@ -128,7 +117,7 @@ impl OperationRequest {
             rerecorded: 0,
             method: subject.method.clone(),
             previous_method: before.map(|b| b.method.clone()).unwrap_or_default(),
-            adopt: self.adopt,
+            adopt: false,
             set_nginx: subject.set_nginx,
             previous_set_nginx: before.is_some_and(|b| b.set_nginx),
             interventions: Default::default(),
@@ -136,19 +125,10 @@ impl OperationRequest {
             refused: Default::default(),
             undo_to: None,
             batch: None,
-            allow_downgrade: self.allow_downgrade,
-            force_config: self.force_config,
+            allow_downgrade: false,
+            force_config: false,
             churn: None,
-        })))
-    }
-
-    /// The decision of the first request with this id, if this one is a retry.
-    fn known(&self, state: &ClusterState) -> Result<Option<Decision>, Fault> {
-        state
-            .requests
-            .get(self.id.as_str())
-            .map(|record| repeated(record, &self.body, self.id.as_str()))
-            .transpose()
+        }))
     }
 
     fn busy(&self, state: &ClusterState) -> Result<(), Fault> {
@@ -169,10 +149,11 @@ impl OperationRequest {
     }
 }
 
-/// The decision for a request id that is on record: the same operation, or an error if the request differs.
-fn repeated(record: &RequestRecord, body: &str, id: &str) -> Result<Decision, Fault> {
+/// The decision of the first request with this id, if this one is a retry. Fails if the two requests differ.
+fn known(state: &ClusterState, id: &str, body: &str) -> Result<Option<Decision>, Fault> {
+    let Some(record) = state.requests.get(id) else { return Ok(None) };
     if record.body == body {
-        return Ok(Decision::Known(record.operation.clone()));
+        return Ok(Some(Decision::Known(record.operation.clone())));
     }
     Err(Fault::new(Code::REQUEST_ID_REUSED, format!("request id {id} belongs to another request"))
         .hint("use a new --request-id for a new request"))

@@ -6,10 +6,11 @@ use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
+use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1;
 use kctl_shared::version;
 
-use super::{Decision, OperationRequest, operation_request, order, ownership, request};
+use super::{Decision, OperationRequest, known, operation_request, order, ownership, request};
 use crate::rollout::runbook;
 use crate::state::installed::InstalledRelease;
 use crate::state::model::{ClusterState, Plugin, Target};
@@ -22,7 +23,7 @@ pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Deci
     let mut requested = operation_request!(OperationKind::Install, r);
 
     // Recognize a retry first: the operation that it started would make the plugin look busy.
-    if let Some(known) = requested.known(state)? {
+    if let Some(known) = known(state, requested.id.as_str(), &requested.body)? {
         return Ok(known);
     }
 
@@ -38,9 +39,6 @@ pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Deci
     let method = method(r, before, &digest)?;
     let set_nginx = r.set_nginx.unwrap_or(before.is_some_and(|b| b.set_nginx));
     let wanted = InstalledRelease { release: digest, method: &method, set_nginx };
-    requested.adopt = r.adopt;
-    requested.allow_downgrade = r.allow_downgrade;
-    requested.force_config = r.force_config;
 
     if before == Some(wanted) && present.is_some_and(|p| p.target == requested.target) {
         request::resolve(state, &requested.group, &requested.target)?;
@@ -49,19 +47,24 @@ pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Deci
 
     if let (Some(present), Some(installed)) = (present, before.and_then(|b| state.releases.get(&b.release))) {
         requested.kind = OperationKind::Upgrade;
-        check_upgrade(state, &requested, present, &installed.version, &version)?;
+        if !r.allow_downgrade {
+            no_downgrade(&requested.plugin, &installed.version, &version)?;
+        }
+        not_partial(state, &requested, present)?;
     }
 
-    let decision = requested.operation(s, version, wanted, before, |nodes, waves| {
+    let mut operation = requested.operation(s, version, wanted, before, |nodes, waves| {
         runbook::install(state, &order::canaries_first(s, nodes), waves)
     })?;
-    if let Decision::Start(operation) = &decision {
-        ownership::check(s, operation)?;
-        if let Some(release) = state.releases.get(&digest).filter(|_| !r.allow_shadow) {
-            ownership::check_modules(s, operation, release)?;
-        }
+    operation.adopt = r.adopt;
+    operation.allow_downgrade = r.allow_downgrade;
+    operation.force_config = r.force_config;
+
+    ownership::check(s, &operation)?;
+    if let Some(release) = state.releases.get(&digest).filter(|_| !r.allow_shadow) {
+        ownership::check_modules(s, &operation, release)?;
     }
-    Ok(decision)
+    Ok(Decision::Start(operation))
 }
 
 /// The version of the release to install. A dry run may name a release that is not uploaded yet.
@@ -104,18 +107,15 @@ fn method(
     }
 }
 
-fn check_upgrade(
-    state: &ClusterState,
-    requested: &OperationRequest,
-    present: &Plugin,
-    installed: &str,
-    version: &str,
-) -> Result<(), Fault> {
-    if !requested.allow_downgrade && version::compare(version, installed) == Some(Ordering::Less) {
-        let message =
-            format!("{version} is lower than {installed}, the installed version of {}", requested.plugin);
-        return Err(Fault::new(Code::DOWNGRADE, message).hint("to install it anyway, add --allow-downgrade"));
+fn no_downgrade(plugin: &PluginName, installed: &str, version: &str) -> Result<(), Fault> {
+    if version::compare(version, installed) != Some(Ordering::Less) {
+        return Ok(());
     }
+    let message = format!("{version} is lower than {installed}, the installed version of {plugin}");
+    Err(Fault::new(Code::DOWNGRADE, message).hint("to install it anyway, add --allow-downgrade"))
+}
+
+fn not_partial(state: &ClusterState, requested: &OperationRequest, present: &Plugin) -> Result<(), Fault> {
     let Target::Nodes(named) = &requested.target else { return Ok(()) };
     let mut having = state.staying_in(&requested.group).filter(|(id, _)| present.target.includes(id));
     match having.find(|(id, _)| !named.contains(*id)) {

@@ -4,7 +4,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1;
 
-use super::{Decision, operation_request, policy, request};
+use super::{Decision, known, operation_request, policy, request};
 use crate::rollout::runbook;
 use crate::state::operation::OperationKind;
 use crate::state::rejections::not_installed;
@@ -13,7 +13,7 @@ use crate::views::ViewSources;
 pub(crate) fn remove(s: ViewSources<'_>, r: &v1::RemoveRequest) -> Result<Decision, Fault> {
     let state = s.state;
     let mut requested = operation_request!(OperationKind::Remove, r);
-    if let Some(known) = requested.known(state)? {
+    if let Some(known) = known(state, requested.id.as_str(), &requested.body)? {
         return Ok(known);
     }
     requested.busy(state)?;
@@ -31,9 +31,12 @@ pub(crate) fn remove(s: ViewSources<'_>, r: &v1::RemoveRequest) -> Result<Decisi
         return Err(Fault::new(Code::PARTIAL_REMOVE, message)
             .hint("name all nodes that have the plugin, or use --all-nodes"));
     }
-    requested.stop_after = policy::stop_after(&r.step)?;
-    requested.configs_gone = r.configs_gone;
+    let stop_after = policy::stop_after(&r.step)?;
     requested.target = present.target.clone();
     let version = state.releases.get(&installed.release).map(|r| r.version.clone()).unwrap_or_default();
-    requested.operation(s, version, installed, None, |nodes, waves| runbook::remove(state, nodes, waves))
+    let mut operation = requested
+        .operation(s, version, installed, None, |nodes, waves| runbook::remove(state, nodes, waves))?;
+    operation.policy.stop_after = stop_after;
+    operation.policy.configs_gone = r.configs_gone;
+    Ok(Decision::Start(operation))
 }

@@ -5,7 +5,7 @@ use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1;
 
-use super::{Decision, hybrid, install, order, repeated, request};
+use super::{Decision, hybrid, install, known, order, request};
 use crate::state::history::{Revision, taken_away};
 use crate::state::model::{ClusterState, Group, Target};
 use crate::state::operation::{Operation, Step, StepKind};
@@ -46,8 +46,8 @@ pub(crate) fn undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Decision, 
     let state = s.state;
     let body = request::body_hash(r);
     let id = request::request_id(&r.request_id)?;
-    if let Some(record) = state.requests.get(&id) {
-        return repeated(record, &body, &id);
+    if let Some(known) = known(state, &id, &body)? {
+        return Ok(known);
     }
 
     let (plugin, group) = (request::plugin(&r.plugin)?, request::group(&r.group)?);

@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::nonce;
 use kctl_shared::proto::agent::control_message::Body as Down;
@@ -36,7 +37,7 @@ use crate::rollout::fleet::Fleet;
 use crate::rollout::migrations::may_finish;
 use crate::state::ClusterState;
 use crate::state::model::Node;
-use handshake::{ConnectedAgent, SessionError};
+use handshake::ConnectedAgent;
 
 /// Interval of an agent's heartbeats in milliseconds: with few agents, and at most. The lease of an entity task and the
 /// age at which a node is suspected tolerate two of the longest intervals.
@@ -154,13 +155,14 @@ impl AgentStream {
     async fn run(self, mut incoming: Streaming<pb::AgentMessage>) {
         let Some(mut peer) = Box::pin(self.greet(&mut incoming)).await else { return };
         tracing::info!(node = %peer.handle.node, "agent connected");
-        self.serve(&mut peer, &mut incoming).await;
+        let _ended = self.serve(&mut peer, &mut incoming).await;
+        self.api.publisher.inventory.close(&peer.handle, Timestamp::now());
         tracing::info!(node = %peer.handle.node, "agent disconnected");
     }
 
     /// Admits the agent, or tells it why not.
     async fn greet(&self, incoming: &mut Streaming<pb::AgentMessage>) -> Option<ConnectedAgent> {
-        if !self.api.publisher.leads() || self.api.as_leader().await.is_err() {
+        if self.api.as_leader().await.is_err() {
             self.not_leader().await;
             return None;
         }
@@ -169,17 +171,22 @@ impl AgentStream {
 
         match self.welcome(hello).await {
             Ok(peer) => return Some(peer),
-            Err(SessionError::Fault(fault)) => {
+            Err(Fault { code: Code::NOT_LEADER | Code::NO_QUORUM, .. }) => self.not_leader().await,
+            Err(fault) => {
                 tracing::warn!(%fault, "agent rejected");
                 let refused = pb::Refused { code: fault.code.into(), message: fault.message };
                 let _gone = self.send(Down::Refused(refused)).await;
             }
-            Err(SessionError::NotLeader) => self.not_leader().await,
         }
         None
     }
 
-    async fn serve(&self, peer: &mut ConnectedAgent, incoming: &mut Streaming<pb::AgentMessage>) {
+    /// Runs until either side ends the session.
+    async fn serve(
+        &self,
+        peer: &mut ConnectedAgent,
+        incoming: &mut Streaming<pb::AgentMessage>,
+    ) -> Result<(), ()> {
         let publisher = &self.api.publisher;
         let node = peer.handle.node.clone();
         let (epoch, term) = (publisher.consensus.with_state(|s| s.epoch), publisher.consensus.term());
@@ -191,9 +198,7 @@ impl AgentStream {
             lease_ms: LEASE_MS as u32,
             http: if self.is_forwarded { String::new() } else { self.api.own_address().http },
         };
-        if self.send(Down::Welcome(welcome.clone())).await.is_err() {
-            return publisher.inventory.close(&peer.handle, Timestamp::now());
-        }
+        self.send(Down::Welcome(welcome.clone())).await?;
 
         let mut decided = publisher.consensus.watch_decided();
         decided.mark_changed();
@@ -218,37 +223,26 @@ impl AgentStream {
                     break;
                 }
                 changed = decided.changed() => {
-                    if changed.is_err() {
-                        break;
-                    }
+                    changed.map_err(drop)?;
                     let now = decided.borrow_and_update().clone();
                     // An agent of level 1 ends the session at a message that it does not know.
                     if now.trusted != trusted && level >= Some(Level::TWO) {
                         trusted.clone_from(&now.trusted);
-                        if self.send(Down::Trust(pb::Trust { trusted: trusted.to_string() })).await.is_err() {
-                            break;
-                        }
+                        self.send(Down::Trust(pb::Trust { trusted: trusted.to_string() })).await?;
                     }
-                    if Box::pin(self.tell(peer, level, now.members, &mut named, &mut sent)).await.is_err() {
-                        break;
-                    }
+                    Box::pin(self.tell(peer, level, now.members, &mut named, &mut sent)).await?;
                 }
                 ask = peer.asks.recv() => {
                     let Some(ask) = ask else { break };
-                    if self.send(peer.questions.put(*ask)).await.is_err() {
-                        break;
-                    }
+                    self.send(peer.questions.put(*ask)).await?;
                 }
                 body = receive(incoming) => {
                     let Some(body) = body else { break };
-                    if Box::pin(self.take(peer, body, &mut welcome)).await.is_err() {
-                        break;
-                    }
+                    Box::pin(self.take(peer, body, &mut welcome)).await?;
                 }
             }
         }
-
-        publisher.inventory.close(&peer.handle, Timestamp::now());
+        Ok(())
     }
 
     /// Sends the agent the list of members and the spec of its node, each only if it changed.

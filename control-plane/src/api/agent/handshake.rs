@@ -19,7 +19,7 @@ use crate::rollout::ephemeral::{Arrival, Newcomer, arrival};
 use crate::rollout::fleet::{AgentBuild, RejectReason, RejectedAgent};
 use crate::state::access::check_agent;
 use crate::state::ephemeral::AgentStart;
-use crate::state::{ClusterState, Command, presented};
+use crate::state::{ClusterState, presented};
 
 pub(super) struct ConnectedAgent {
     pub identity: Identity,
@@ -35,19 +35,8 @@ pub(super) struct Identity {
     boot: u64,
 }
 
-pub(super) enum SessionError {
-    Fault(Fault),
-    NotLeader,
-}
-
-impl From<Fault> for SessionError {
-    fn from(fault: Fault) -> Self {
-        Self::Fault(fault)
-    }
-}
-
 impl AgentStream {
-    pub(super) async fn welcome(&self, hello: pb::Hello) -> Result<ConnectedAgent, SessionError> {
+    pub(super) async fn welcome(&self, hello: pb::Hello) -> Result<ConnectedAgent, Fault> {
         let node = NodeId::parse(&hello.node)?;
         let group = GroupName::parse(&hello.group)?;
         speaks_for(&self.caller, &hello.node)?;
@@ -69,24 +58,24 @@ impl AgentStream {
         // Epoch 0: the agent never belonged to a cluster, so it joins this one.
         if hello.epoch != 0 && hello.epoch != epoch && !approved {
             self.api.publisher.inventory.refuse(&node, asks(RejectReason::Epoch, &hello, group));
-            return Err(SessionError::Fault(Fault::new(
+            return Err(Fault::new(
                 Code::EPOCH_CHANGED,
                 format!(
                     "node {node} belongs to the cluster of epoch {}, but this cluster has epoch {epoch}: it was restored from a backup. \
                      To move the node here, which changes nothing on it: kctl node approve {node}",
                     hello.epoch
                 ),
-            )));
+            ));
         }
         if hello.epoch == epoch && hello.generation > generation {
-            return Err(SessionError::Fault(Fault::new(
+            return Err(Fault::new(
                 Code::AGENT_AHEAD,
                 format!(
                     "node {node} has already seen generation {} of epoch {}, but this cluster \
                      is only at generation {generation} of epoch {epoch}",
                     hello.generation, hello.epoch
                 ),
-            )));
+            ));
         }
 
         let mut stranger = self.api.stranger(&node, &hello);
@@ -94,15 +83,15 @@ impl AgentStream {
         match self.arrival(&node, &group, &hello, &status, stranger)? {
             None | Some(Arrival::Known | Arrival::Rejected(_)) => {}
             Some(Arrival::New(command)) => (stranger, arrives) = (None, Some(*command)),
-            Some(Arrival::Early(fault)) => return Err(fault.into()),
+            Some(Arrival::Early(fault)) => return Err(fault),
             Some(Arrival::Clone(fault)) => {
                 self.api.publisher.inventory.found_clone(&node, Timestamp::now());
-                return Err(fault.into());
+                return Err(fault);
             }
         }
         if let Some(why) = stranger {
             self.api.publisher.inventory.refuse(&node, asks(why, &hello, group));
-            return Err(rejection(&node, why).into());
+            return Err(rejection(&node, why));
         }
         self.api.publisher.inventory.check_clone(
             &node,
@@ -114,7 +103,7 @@ impl AgentStream {
         // Register only now, so that an agent that fails a check above does not change the cluster's state.
         let identity = Identity { group, nonce: hello.install_nonce, boot: hello.boot_counter };
         if let Some(command) = arrives {
-            self.commit(command).await?;
+            self.api.propose_as_control_plane(command).await?;
         }
         self.register(&node, &identity, &status).await?;
         // Share one copy of the name between the state, the session and its reports.
@@ -156,25 +145,17 @@ impl AgentStream {
         node: &NodeId,
         who: &Identity,
         status: &NodeStatus,
-    ) -> Result<(), SessionError> {
+    ) -> Result<(), Fault> {
         let command = self
             .api
             .publisher
             .consensus
             .with_state(|s| presented(s, node, &who.group, &who.nonce, who.boot, &status.kong));
         match command {
-            Some(command) => self.commit(command).await,
+            // The session has checked its caller in `welcome`.
+            Some(command) => self.api.propose_as_control_plane(command).await.map(drop),
             None => Ok(()),
         }
-    }
-
-    /// The session has checked its caller in [`Self::welcome`].
-    async fn commit(&self, command: Command) -> Result<(), SessionError> {
-        let committed = self.api.propose_as_control_plane(command).await;
-        committed.map(drop).map_err(|fault| match fault {
-            Fault { code: Code::NOT_LEADER | Code::NO_QUORUM, .. } => SessionError::NotLeader,
-            fault => SessionError::Fault(fault),
-        })
     }
 }
 

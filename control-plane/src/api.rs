@@ -122,7 +122,8 @@ impl Api {
         read: impl FnOnce(ViewSources<'_>) -> R,
     ) -> Result<R, Fault> {
         for command in &commands {
-            self.may_propose(command).await?;
+            self.publisher.consensus.with_state(|s| may_touch(s, command))?;
+            self.levels.require(command.level()).await?;
         }
 
         let mut state = self.publisher.consensus.with_state(Clone::clone);
@@ -140,42 +141,38 @@ impl Api {
         self.publisher.inventory.ask(node, ask)
     }
 
-    /// Checks that the caller may make the change, and that all members understand it.
-    async fn may_propose(&self, command: &Command) -> Result<(), Fault> {
-        self.publisher.consensus.with_state(|s| may_touch(s, command))?;
-        self.require_level_of(command).await
-    }
-
-    async fn require_level_of(&self, command: &Command) -> Result<(), Fault> {
-        // Boxed: this future is rarely needed, and inline it would enlarge the future of every session.
-        Box::pin(self.levels.require(command.level())).await
-    }
-
     /// Commits a change in the name of the request's caller.
     async fn propose(&self, command: Command) -> Result<Vec<Event>, Fault> {
-        self.may_propose(&command).await?;
-        let author = caller()?.name;
-        self.commit_by(author, command).await
+        self.publisher.consensus.with_state(|s| may_touch(s, &command))?;
+        self.commit_by(caller()?.name, command).await
     }
 
-    /// Commits the commands one by one, or only tries them out.
-    async fn propose_or_try(&self, commands: Vec<Command>, dry_run: bool) -> Result<(), Fault> {
+    /// Commits the commands one by one, or only tries them out. Then reads the result.
+    async fn propose_or_try<R>(
+        &self,
+        commands: Vec<Command>,
+        dry_run: bool,
+        read: impl FnOnce(ViewSources<'_>) -> R,
+    ) -> Result<R, Fault> {
         if dry_run {
-            return self.dry_run(commands, |_| ()).await;
+            return self.dry_run(commands, read).await;
         }
         for command in commands {
             self.propose(command).await?;
         }
-        Ok(())
+        Ok(self.publisher.view(read))
     }
 
     /// Commits a decision of the control plane itself. It checks no caller's rights.
     async fn propose_as_control_plane(&self, command: Command) -> Result<Vec<Event>, Fault> {
-        self.require_level_of(&command).await?;
         self.commit_by(crate::state::CONTROL_PLANE.into(), command).await
     }
 
+    /// Commits a command once all members understand it.
     async fn commit_by(&self, author: String, command: Command) -> Result<Vec<Event>, Fault> {
+        // Boxed: this future is rarely needed, and inline it would enlarge the future of every session.
+        Box::pin(self.levels.require(command.level())).await?;
+
         match self.publisher.consensus.propose_by(vec![command], author).await {
             Ok(mut outcomes) => {
                 outcomes.pop().ok_or_else(|| Fault::new(Code::INTERNAL, "an entry without outcome"))?

@@ -6,6 +6,7 @@ use kctl_shared::operation_id::OperationId;
 use kctl_shared::proto::v1;
 use sha2::{Digest as _, Sha256};
 
+use super::plugin::accepted;
 use super::{Api, request};
 use crate::admission::{self, Decision};
 use crate::state::Command;
@@ -116,24 +117,14 @@ impl Api {
 
         let planned = operations.clone();
         if !planned.is_empty() {
-            self.propose_or_try(vec![Command::StartBatch { operations }], dry_run).await?;
+            self.propose_or_try(vec![Command::StartBatch { operations }], dry_run, |_| ()).await?;
         }
 
         let view = |(id, note): (Option<OperationId>, String)| -> Result<v1::OperationAccepted, Fault> {
             let Some(id) = id else { return Ok(v1::OperationAccepted::default()) };
-            let plan = planned.iter().find(|o| dry_run && o.id == id);
-            let (operation, warnings) = self.publisher.view(|s| match plan {
-                Some(plan) => {
-                    Ok((v1::OperationView { id: String::new(), ..s.operation(plan) }, s.warnings(plan)))
-                }
-                None => s.state.operation(&id).map(|o| (s.operation(o), s.warnings(o))),
-            })?;
-            Ok(v1::OperationAccepted {
-                operation: Some(operation),
-                started: plan.is_none(),
-                note,
-                warnings,
-                ..v1::OperationAccepted::default()
+            self.publisher.view(|s| match planned.iter().find(|o| dry_run && o.id == id) {
+                Some(plan) => Ok(accepted(s, plan, false, note)),
+                None => Ok(accepted(s, s.state.operation(&id)?, true, note)),
             })
         };
 

@@ -17,6 +17,7 @@ use crate::state::access::Role;
 use crate::state::maintenance::{GroupChange, NodeChange, unknown};
 use crate::state::rejections::unknown_group;
 use crate::state::window::Window;
+use crate::views::ViewSources;
 
 /// The answer to an agent that needs a person's approval.
 pub(super) fn rejection(node: &NodeId, why: RejectReason) -> Fault {
@@ -50,14 +51,10 @@ impl Api {
             return Err(Fault::new(Code::TARGET_REQUIRED, "name at least one node").hint("kctl node list"));
         }
         let nodes: Vec<NodeId> = names.iter().map(|n| request::node(n)).collect::<Result<_, _>>()?;
-        let stranger = self
-            .publisher
-            .consensus
-            .with_state(|s| nodes.iter().find(|n| !s.nodes.contains_key(*n)).cloned());
-        match stranger {
-            Some(node) => Err(unknown(&node)),
-            None => Ok(nodes),
-        }
+        self.publisher.consensus.with_state(|s| match nodes.iter().find(|n| !s.nodes.contains_key(*n)) {
+            Some(stranger) => Err(unknown(stranger)),
+            None => Ok(nodes.clone()),
+        })
     }
 
     pub(super) async fn change_nodes(
@@ -70,7 +67,7 @@ impl Api {
         let reason = request::reason(reason)?;
         let names = nodes.iter().map(ToString::to_string).collect();
         let command = |node| Command::ChangeNode { node, change: change.clone(), reason: reason.clone() };
-        self.propose_or_try(nodes.into_iter().map(command).collect(), dry_run).await?;
+        self.propose_or_try(nodes.into_iter().map(command).collect(), dry_run, |_| ()).await?;
         Ok(v1::NodesResponse { nodes: names })
     }
 
@@ -154,21 +151,14 @@ impl GroupService for Api {
         let r = self.on_leader(r).await?;
         let (group, reason) = (request::group(&r.group)?, request::reason(&r.reason)?);
         let changes = Self::group_changes(&r)?;
-        let missing = || unknown_group(&group);
-        let view = || self.publisher.view(|s| s.group(&group)).ok_or_else(missing);
-        view()?;
+        let view = |s: ViewSources<'_>| s.group(&group).ok_or_else(|| unknown_group(&group));
+        self.publisher.view(view)?;
         self.check_secret_fields(&group, &r.secret_fields).await?;
         if r.own_config == Some(true) {
             self.publisher.view(|s| crate::admission::configs::not_posted(s, &group))?;
         }
         let command = |change| Command::ChangeGroup { group: group.clone(), change, reason: reason.clone() };
-        if r.dry_run {
-            let view = self.dry_run(changes.into_iter().map(command).collect(), |s| s.group(&group)).await?;
-            return Ok(Response::new(view.ok_or_else(missing)?));
-        }
-        for change in changes {
-            self.propose(command(change)).await?;
-        }
-        Ok(Response::new(view()?))
+        let commands = changes.into_iter().map(command).collect();
+        Ok(Response::new(self.propose_or_try(commands, r.dry_run, view).await??))
     }
 }

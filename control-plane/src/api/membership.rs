@@ -99,7 +99,7 @@ impl Api {
             return Err(Fault::new(Code::MEMBER_NOT_WAITING, message)
                 .hint("start it with a new id, an empty data_dir and `join` in its configuration"));
         }
-        self.propose_or_try(vec![Command::AdmitMember { id, address, reason }], r.dry_run).await?;
+        self.propose_or_try(vec![Command::AdmitMember { id, address, reason }], r.dry_run, |_| ()).await?;
         Ok(MemberChange { id, changed: !here && !r.dry_run })
     }
 
@@ -110,7 +110,7 @@ impl Api {
         if wanted {
             self.with_members(|view| keeps_quorum(view, r.id))?;
         }
-        self.propose_or_try(vec![Command::DismissMember { id: r.id, reason }], r.dry_run).await?;
+        self.propose_or_try(vec![Command::DismissMember { id: r.id, reason }], r.dry_run, |_| ()).await?;
         Ok(MemberChange { id: r.id, changed: wanted && !r.dry_run })
     }
 

@@ -167,10 +167,8 @@ impl NodeService for Api {
             let connected = self.publisher.inventory.is_connected(&node);
             let admit = |s: &ClusterState| asks.admission(s, node.clone(), connected, reason.clone());
             let command = self.publisher.consensus.with_state(admit)?;
-            if r.dry_run {
-                self.dry_run(vec![command], |_| ()).await?;
-            } else {
-                self.propose(command).await?;
+            self.propose_or_try(vec![command], r.dry_run, |_| ()).await?;
+            if !r.dry_run {
                 self.publisher.inventory.admit(&node);
             }
         }

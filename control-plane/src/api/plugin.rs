@@ -16,11 +16,11 @@ use crate::views::ViewSources;
 impl Api {
     async fn act(&self, decision: Decision, dry_run: bool) -> Result<v1::OperationAccepted, Fault> {
         let mut note = String::new();
-        let (id, started) = match decision {
+        let id = match decision {
             Decision::Satisfied => {
                 return Ok(v1::OperationAccepted::default());
             }
-            Decision::Known(id) => (id, true),
+            Decision::Known(id) => id,
             Decision::Start(operation) if dry_run => {
                 // A dry run uploads neither a release nor its signature. Without them, the operation cannot be tried out.
                 let Operation { group, plugin, release, .. } = &*operation;
@@ -33,14 +33,8 @@ impl Api {
                         .await?;
                 }
 
-                let mut view = self.publisher.view(|s| s.operation(&operation));
-                view.id.clear();
-                return Ok(v1::OperationAccepted {
-                    operation: Some(view),
-                    warnings: self.publisher.view(|s| s.warnings(&operation)),
-                    note: self.note(&operation).await,
-                    ..v1::OperationAccepted::default()
-                });
+                let note = self.note(&operation).await;
+                return Ok(self.publisher.view(|s| accepted(s, &operation, false, note)));
             }
             Decision::Start(operation) => {
                 note = self.note(&operation).await;
@@ -50,13 +44,11 @@ impl Api {
                     Event::OperationStarted { operation } => Some(operation),
                     _ => None,
                 });
-                (started.unwrap_or(wanted), true)
+                started.unwrap_or(wanted)
             }
         };
 
-        let (view, warnings) =
-            self.publisher.view(|s| s.state.operation(&id).map(|o| (s.operation(o), s.warnings(o))))?;
-        Ok(v1::OperationAccepted { operation: Some(view), started, preview: None, note, warnings })
+        self.publisher.view(|s| Ok(accepted(s, s.state.operation(&id)?, true, note)))
     }
 
     /// Rejects a removal that could not detach the plugin. Returns the preview of a dry run.
@@ -130,12 +122,8 @@ impl PluginService for Api {
     async fn pin(&self, r: Request<v1::PinRequest>) -> Result<Response<v1::PluginView>, Status> {
         let r = self.on_leader(r).await?;
         let command = self.publisher.view(|s| admission::pin(s.state, &r))?;
-        let view = if r.dry_run {
-            self.dry_run(vec![command], |s| plugin_view(s, &r.group, &r.name)).await?
-        } else {
-            self.propose(command).await?;
-            self.publisher.view(|s| plugin_view(s, &r.group, &r.name))
-        };
+        let view =
+            self.propose_or_try(vec![command], r.dry_run, |s| plugin_view(s, &r.group, &r.name)).await?;
         Ok(Response::new(view?))
     }
 
@@ -173,6 +161,26 @@ impl PluginService for Api {
     async fn get(&self, r: Request<v1::GetPluginRequest>) -> Result<Response<v1::PluginView>, Status> {
         let r = self.on_leader(r).await?;
         Ok(Response::new(self.publisher.view(|s| plugin_view(s, &r.group, &r.name))?))
+    }
+}
+
+/// The answer to a request for an operation. One that has not `started` is only a plan, and has no id.
+pub(super) fn accepted(
+    s: ViewSources<'_>,
+    operation: &Operation,
+    started: bool,
+    note: String,
+) -> v1::OperationAccepted {
+    let mut view = s.operation(operation);
+    if !started {
+        view.id.clear();
+    }
+    v1::OperationAccepted {
+        operation: Some(view),
+        started,
+        preview: None,
+        note,
+        warnings: s.warnings(operation),
     }
 }
 

@@ -53,7 +53,7 @@ use crate::views::ViewSources;
 
 pub use agent::AgentApi;
 pub use comparisons::Comparisons;
-pub use import::max_import_message;
+pub use import::MAX_IMPORT_MESSAGE;
 
 /// The parts of a member that the services use.
 #[derive(Clone, Debug)]

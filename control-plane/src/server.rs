@@ -25,7 +25,7 @@ use crate::access::identity::{self, MemberIdentity};
 use crate::access::{
     Acceptor, AuthorizedService, Authorizer, CertificateNames, Forwarder, MAX_ANONYMOUS_MESSAGE,
 };
-use crate::api::{AgentApi, Api, max_import_message};
+use crate::api::{AgentApi, Api, MAX_IMPORT_MESSAGE};
 use crate::artifacts::{Artifacts, MemberKeys};
 use crate::config::Config;
 use crate::http::{self, HttpState};
@@ -172,7 +172,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         )
         .add_service(
             guarded.of(v1::artifact_service_server::ArtifactServiceServer::new(api.clone())
-                .max_decoding_message_size(max_import_message())),
+                .max_decoding_message_size(MAX_IMPORT_MESSAGE)),
         )
         .add_service(
             guarded.of(v1::auth_service_server::AuthServiceServer::new(api.clone())

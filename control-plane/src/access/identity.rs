@@ -84,16 +84,6 @@ fn configured(config: &Config) -> Result<Material, Fault> {
     Material::from_files(cert_file.as_deref(), key_file.as_deref(), ca_file.as_deref())
 }
 
-/// A certificate for a new key of this member, issued by itself.
-fn certify_itself(
-    config: &Config,
-    authority: &Authority,
-    trusted: String,
-    always: bool,
-) -> Result<Material, Fault> {
-    Ok(Material { trusted, always, ..CertificateNames::of(config)?.certify(config.id, authority)? })
-}
-
 /// Gets the first certificate of a new member of an encrypted cluster.
 ///
 /// # Errors
@@ -104,7 +94,8 @@ pub async fn begin(config: &Config, keys: &Keys, network: Arc<dyn Network>) -> R
     }
     let material = if config.join.is_none() {
         let authority = founding(config)?;
-        certify_itself(config, &authority, authority.certificate.clone(), true)?
+        let own = CertificateNames::of(config)?.certify(config.id, &authority)?;
+        Material { trusted: authority.certificate, always: true, ..own }
     } else {
         let Some(token) = join_token(config.join_token.as_deref())? else {
             return Err(Fault::new(
@@ -158,8 +149,10 @@ impl MemberIdentity {
         material.save(&self.file(CERTIFICATES))
     }
 
+    /// Adopts a certificate for a new key of this member, issued by itself.
     fn certify_itself(&self, authority: &Authority, trusted: String) -> Result<(), Fault> {
-        self.adopt(certify_itself(&self.config, authority, trusted, self.needs_tls())?)
+        let own = CertificateNames::of(&self.config)?.certify(self.config.id, authority)?;
+        self.adopt(Material { trusted, always: self.needs_tls(), ..own })
     }
 
     /// Whether to dial `http://` addresses with TLS too. Before credentials are required, some members may not speak it yet.
@@ -235,7 +228,7 @@ impl MemberIdentity {
     }
 
     /// Hash of the authority that issues certificates now.
-    fn issuer(&self) -> Result<Option<Digest>, Fault> {
+    pub fn issuer(&self) -> Result<Option<Digest>, Fault> {
         self.consensus.with_state(|s| s.access.issuer().map(fingerprint).transpose())
     }
 

@@ -1,7 +1,5 @@
 //! Tokens of people, scripts and joining machines, and certificates of machines.
 
-use std::time::Duration;
-
 use kctl_net::tls::{Authority, LIFETIME, Token, fingerprint};
 use kctl_shared::certificate::{Holder, JoinRole, Subject, UNLIMITED_USES};
 use kctl_shared::codes::Code;
@@ -54,7 +52,7 @@ impl Api {
                 this.into_iter().chain(others).map(|(_, member)| member.address.encrypted().grpc).collect()
             }
         };
-        let pin = self.publisher.consensus.with_state(|s| s.access.issuer().map(fingerprint).transpose())?;
+        let pin = self.identity.issuer()?;
         let token = Token::new(rand::random(), pin, members);
         let record = Record::new(token.hash(), purpose, name, Timestamp::now(), ttl_ms);
         let expires_at = Some(record.expires_at.to_proto());
@@ -103,9 +101,7 @@ fn purpose(r: &v1::CreateTokenRequest) -> Result<TokenPurpose, Fault> {
     }
     let group = if r.group.is_empty() { None } else { Some(request::group(&r.group)?) };
     Ok(match JoinRole::parse(&r.role) {
-        Some(JoinRole::Node) => {
-            TokenPurpose::Nodes { group: group.map_or_else(|| request::group(""), Ok)?, uses }
-        }
+        Some(JoinRole::Node) => TokenPurpose::Nodes { group: request::group(&r.group)?, uses },
         Some(JoinRole::Member) => TokenPurpose::Members { uses },
         None => TokenPurpose::Requests { role: r.role.parse()?, group, once: false },
     })
@@ -197,7 +193,7 @@ impl AuthService for Api {
         let name = if name.is_empty() { purpose.to_string() } else { name };
         let ttl = if r.ttl_ms == 0 { TTL_MS.0 } else { r.ttl_ms };
         if ttl > TTL_MS.1 {
-            let days = Duration::from_millis(TTL_MS.1).as_secs() / 86_400;
+            let days = TTL_MS.1 / 86_400_000;
             let fault =
                 Fault::new(Code::TOKEN_TTL_INVALID, format!("a token counts for at most {days} days"));
             return Err(fault.hint("choose a shorter --ttl").into());

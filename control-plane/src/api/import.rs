@@ -25,9 +25,7 @@ pub(super) struct Packed {
 }
 
 /// Largest `ImportRequest`: the archive, and room for the other fields.
-pub fn max_import_message() -> usize {
-    MAX_COMPRESSED as usize + (64 << 10)
-}
+pub const MAX_IMPORT_MESSAGE: usize = MAX_COMPRESSED as usize + (64 << 10);
 
 pub(super) async fn pack(request: ImportRequest) -> Result<Packed, Fault> {
     // The thread keeps the permit, because it goes on when the client disconnects.

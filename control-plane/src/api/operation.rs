@@ -17,9 +17,8 @@ const MERGE: Duration = Duration::from_millis(50);
 const DEFAULT_LIMIT: u32 = 50;
 
 impl Api {
-    fn operation_view(&self, id: &str) -> Result<(v1::OperationView, bool), Fault> {
-        self.publisher
-            .view(|s| s.state.operation(&OperationId::new(id)).map(|o| (s.operation(o), o.phase.has_ended())))
+    fn operation_view(&self, id: &str) -> Result<v1::OperationView, Fault> {
+        self.publisher.view(|s| s.state.operation(&OperationId::new(id)).map(|o| s.operation(o)))
     }
 }
 
@@ -27,7 +26,7 @@ impl Api {
 impl OperationService for Api {
     async fn get(&self, r: Request<v1::GetOperationRequest>) -> Result<Response<v1::OperationView>, Status> {
         self.as_leader().await?;
-        Ok(Response::new(self.operation_view(&r.into_inner().id)?.0))
+        Ok(Response::new(self.operation_view(&r.into_inner().id)?))
     }
 
     async fn list(
@@ -78,7 +77,7 @@ impl OperationService for Api {
         r: Request<v1::GetOperationRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let id = self.on_leader(r).await?.id;
-        let (first, mut ended) = self.operation_view(&id)?;
+        let first = self.operation_view(&id)?;
 
         let api = self.clone();
         let stream = async_stream::try_stream! {
@@ -88,7 +87,7 @@ impl OperationService for Api {
             let mut last = first.clone();
             yield first;
 
-            while !ended {
+            while !last.has_ended() {
                 // Cancel-safe: every arm only waits for a change, and the view is read again.
                 let lost = tokio::select! {
                     () = api.shutdown.cancelled() => true,
@@ -107,8 +106,7 @@ impl OperationService for Api {
                 applied.mark_unchanged();
                 heard.mark_unchanged();
                 report.mark_unchanged();
-                let (view, over) = api.operation_view(&id)?;
-                ended = over;
+                let view = api.operation_view(&id)?;
                 if view != last {
                     last = view.clone();
                     yield view;

@@ -9,11 +9,10 @@ use crate::state::operation::{Operation, OperationKind};
 impl Api {
     /// A sentence about the tables that a removal leaves in the database; empty if there are none.
     pub(super) async fn left_in_database(&self, operation: &Operation) -> String {
-        let release = Some(operation.release).filter(|_| operation.kind == OperationKind::Remove);
-        let tables = match release {
-            Some(release) => self.tables(&release).await,
-            None => Vec::new(),
-        };
+        if operation.kind != OperationKind::Remove {
+            return String::new();
+        }
+        let tables = self.tables(&operation.release).await;
         if tables.is_empty() {
             return String::new();
         }

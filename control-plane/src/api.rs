@@ -40,9 +40,9 @@ use crate::access::identity::MemberIdentity;
 use crate::access::{caller, may_touch, may_use};
 use crate::admission::request;
 use crate::artifacts::Artifacts;
-use crate::inventory::AgentRequest;
+use crate::inventory::{AgentRequest, Inventory};
 use crate::membership::levels::Levels;
-use crate::raft::ProposeError;
+use crate::raft::{Consensus, ProposeError};
 use crate::state::command::{Command, Event};
 use crate::state::maintenance::unknown;
 use crate::state::members::MemberAddress;
@@ -58,6 +58,8 @@ pub use import::MAX_IMPORT_MESSAGE;
 /// The parts of a member that the services use.
 #[derive(Clone, Debug)]
 pub struct Api {
+    pub consensus: Consensus,
+    pub inventory: Arc<Inventory>,
     pub publisher: StatusPublisher,
     pub artifacts: Artifacts,
     pub vault: Vault,
@@ -77,7 +79,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 impl Api {
     /// The present addresses of this member.
     fn own_address(&self) -> MemberAddress {
-        let is_encrypted = self.publisher.consensus.with_state(|s| s.access.required);
+        let is_encrypted = self.consensus.with_state(|s| s.access.required);
         if is_encrypted { self.address.clone().encrypted() } else { self.address.clone() }
     }
 
@@ -99,7 +101,7 @@ impl Api {
         if !self.publisher.leads() {
             return Err(self.not_leader());
         }
-        match tokio::time::timeout(READ_TIMEOUT, self.publisher.consensus.linearizable()).await {
+        match tokio::time::timeout(READ_TIMEOUT, self.consensus.linearizable()).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(self.not_leader()),
             Err(_) => {
@@ -122,11 +124,11 @@ impl Api {
         read: impl FnOnce(ViewSources<'_>) -> R,
     ) -> Result<R, Fault> {
         for command in &commands {
-            self.publisher.consensus.with_state(|s| may_touch(s, command))?;
+            self.consensus.with_state(|s| may_touch(s, command))?;
             self.levels.require(command.level()).await?;
         }
 
-        let mut state = self.publisher.consensus.with_state(Clone::clone);
+        let mut state = self.consensus.with_state(Clone::clone);
         let at = LogStamp { index: state.generation + 1, offset: 0, proposed_at: Timestamp::now() };
         for command in commands {
             apply(&mut state, at, command)?;
@@ -136,14 +138,14 @@ impl Api {
 
     /// Sends a request to an agent for the caller. What an agent knows belongs to its group.
     fn ask_agent(&self, node: &NodeId, ask: AgentRequest) -> Result<(), Fault> {
-        let group = self.publisher.consensus.with_state(|s| s.nodes.get(node).map(|node| node.group.clone()));
+        let group = self.consensus.with_state(|s| s.nodes.get(node).map(|node| node.group.clone()));
         may_use(&group.ok_or_else(|| unknown(node))?)?;
-        self.publisher.inventory.ask(node, ask)
+        self.inventory.ask(node, ask)
     }
 
     /// Commits a change in the name of the request's caller.
     async fn propose(&self, command: Command) -> Result<Vec<Event>, Fault> {
-        self.publisher.consensus.with_state(|s| may_touch(s, &command))?;
+        self.consensus.with_state(|s| may_touch(s, &command))?;
         self.commit_by(caller()?.name, command).await
     }
 
@@ -173,7 +175,7 @@ impl Api {
         // Boxed: this future is rarely needed, and inline it would enlarge the future of every session.
         Box::pin(self.levels.require(command.level())).await?;
 
-        match self.publisher.consensus.propose_by(vec![command], author).await {
+        match self.consensus.propose_by(vec![command], author).await {
             Ok(mut outcomes) => {
                 outcomes.pop().ok_or_else(|| Fault::new(Code::INTERNAL, "an entry without outcome"))?
             }

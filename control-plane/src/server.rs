@@ -102,6 +102,8 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         keys: keys.clone(),
     };
     let api = Api {
+        consensus: consensus.clone(),
+        inventory: inventory.clone(),
         publisher: publisher.clone(),
         artifacts: artifacts.clone(),
         vault: vault.clone(),

@@ -148,7 +148,7 @@ impl AgentStream {
         } else {
             self.api.publisher.leader_url().unwrap_or_default()
         };
-        let members = self.api.publisher.consensus.watch_decided().borrow().members.to_vec();
+        let members = self.api.consensus.watch_decided().borrow().members.to_vec();
         let _gone = self.send(Down::NotLeader(pb::NotLeader { leader, members })).await;
     }
 
@@ -156,7 +156,7 @@ impl AgentStream {
         let Some(mut peer) = Box::pin(self.greet(&mut incoming)).await else { return };
         tracing::info!(node = %peer.handle.node, "agent connected");
         let _ended = self.serve(&mut peer, &mut incoming).await;
-        self.api.publisher.inventory.close(&peer.handle, Timestamp::now());
+        self.api.inventory.close(&peer.handle, Timestamp::now());
         tracing::info!(node = %peer.handle.node, "agent disconnected");
     }
 
@@ -187,20 +187,20 @@ impl AgentStream {
         peer: &mut ConnectedAgent,
         incoming: &mut Streaming<pb::AgentMessage>,
     ) -> Result<(), ()> {
-        let publisher = &self.api.publisher;
+        let Api { consensus, inventory, .. } = &*self.api;
         let node = peer.handle.node.clone();
-        let (epoch, term) = (publisher.consensus.with_state(|s| s.epoch), publisher.consensus.term());
+        let (epoch, term) = (consensus.with_state(|s| s.epoch), consensus.term());
         let mut welcome = pb::Welcome {
             epoch,
             term,
-            member: publisher.consensus.id(),
-            heartbeat_ms: heartbeat_ms(publisher.inventory.sessions()),
+            member: consensus.id(),
+            heartbeat_ms: heartbeat_ms(inventory.sessions()),
             lease_ms: LEASE_MS as u32,
             http: if self.is_forwarded { String::new() } else { self.api.own_address().http },
         };
         self.send(Down::Welcome(welcome.clone())).await?;
 
-        let mut decided = publisher.consensus.watch_decided();
+        let mut decided = consensus.watch_decided();
         decided.mark_changed();
         let mut sent = String::new();
         let mut named: Arc<[String]> = Arc::new([]);
@@ -209,7 +209,7 @@ impl AgentStream {
 
         loop {
             if level.is_none() {
-                level = publisher.inventory.with(|fleet| fleet.level(&node));
+                level = inventory.with(|fleet| fleet.level(&node));
                 if level.is_some() {
                     decided.mark_changed();
                 }
@@ -218,7 +218,7 @@ impl AgentStream {
             tokio::select! {
                 () = self.api.shutdown.cancelled() => break,
                 () = peer.handle.replaced.cancelled() => break,
-                () = publisher.consensus.deposed() => {
+                () = consensus.deposed() => {
                     self.not_leader().await;
                     break;
                 }
@@ -262,7 +262,7 @@ impl AgentStream {
         let node = &peer.handle.node;
         let is_present = |record: &Node| record.silent_since().is_none();
         let known = |s: &ClusterState| s.nodes.get(node).is_some_and(is_present).then(|| node_spec(s, node));
-        let Some(spec) = self.api.publisher.consensus.with_state(known) else {
+        let Some(spec) = self.api.consensus.with_state(known) else {
             // An ephemeral node that was taken for gone connects again, and arrives anew.
             if nonce::group(&peer.identity.nonce).is_some() {
                 return Err(());
@@ -292,7 +292,7 @@ impl AgentStream {
 
     /// Sends the agent a new heartbeat interval if it changed by a quarter or more.
     async fn pace(&self, welcome: &mut pb::Welcome) -> Result<(), ()> {
-        let wanted = heartbeat_ms(self.api.publisher.inventory.sessions());
+        let wanted = heartbeat_ms(self.api.inventory.sessions());
         if wanted.abs_diff(welcome.heartbeat_ms) < wanted / 4 {
             return Ok(());
         }
@@ -306,9 +306,8 @@ impl AgentStream {
             let status = fleet.status(&peer.handle.node);
             status.is_some_and(|s| s.conditions.iter().any(|c| c.code == Code::MIGRATIONS_UNFINISHED))
         };
-        let publisher = &self.api.publisher;
-        publisher.inventory.with(began)
-            && publisher.view(|s| may_finish(s.state, s.fleet, &peer.handle.node, s.now))
+        self.api.inventory.with(began)
+            && self.api.publisher.view(|s| may_finish(s.state, s.fleet, &peer.handle.node, s.now))
     }
 
     async fn take(
@@ -320,21 +319,21 @@ impl AgentStream {
         let now = Timestamp::now();
         match *body {
             Up::Heartbeat(beat) => {
-                self.api.publisher.inventory.heard(&peer.handle, now);
+                self.api.inventory.heard(&peer.handle, now);
                 if let Some(told) = beat.certificate {
                     let report = CertificateReport::read(
                         told.valid_from_ms,
                         told.valid_until_ms,
                         told.renewal_failure,
                     );
-                    self.api.publisher.inventory.report_certificate(&peer.handle, report);
+                    self.api.inventory.report_certificate(&peer.handle, report);
                 }
                 if let Some(pb::KongRocks { versions, modules }) = beat.kong_rocks {
                     let shipped = kctl_shared::spec::Shipped {
                         rocks: versions.into_iter().collect(),
                         modules: modules.into_iter().collect(),
                     };
-                    self.api.publisher.inventory.report_shipped(&peer.handle, shipped);
+                    self.api.inventory.report_shipped(&peer.handle, shipped);
                 }
                 self.send(Down::Ack(pb::Ack { seq: beat.seq })).await?;
                 if self.can_finish(peer) {
@@ -347,7 +346,7 @@ impl AgentStream {
                     tracing::warn!(node = %peer.handle.node, %fault, "cannot decode the agent's status");
                 })?;
                 Box::pin(self.register(&peer.handle.node, &peer.identity, &status)).await.map_err(|_| ())?;
-                self.api.publisher.inventory.ingest(&peer.handle, status, now);
+                self.api.inventory.ingest(&peer.handle, status, now);
                 Ok(())
             }
             Up::References(found) => {

@@ -45,10 +45,10 @@ impl Api {
             TokenPurpose::Requests { .. } => Vec::new(),
             TokenPurpose::Nodes { .. } | TokenPurpose::Members { .. } => {
                 self.authority()?;
-                let members = self.publisher.consensus.members();
+                let members = self.consensus.members();
                 // The leader first: it answers at once.
                 let (this, others): (Vec<_>, Vec<_>) =
-                    members.into_iter().partition(|(id, _)| *id == self.publisher.consensus.id());
+                    members.into_iter().partition(|(id, _)| *id == self.consensus.id());
                 this.into_iter().chain(others).map(|(_, member)| member.address.encrypted().grpc).collect()
             }
         };
@@ -67,7 +67,7 @@ impl Api {
     /// The authority that issues certificates.
     fn authority(&self) -> Result<Authority, Fault> {
         self.identity.authority()?.ok_or_else(|| {
-            if !self.publisher.consensus.with_state(|s| s.access.is_secured()) {
+            if !self.consensus.with_state(|s| s.access.is_secured()) {
                 return not_secured();
             }
             let message = "this cluster issues no certificates: its operator provides them";
@@ -77,7 +77,7 @@ impl Api {
 
     fn issue(&self, holder: &Holder, request: &[u8], hosts: &[String]) -> Result<v1::Certificate, Fault> {
         let chain = self.authority()?.issue(holder, request, hosts, LIFETIME)?;
-        let trusted = self.publisher.consensus.with_state(|s| s.access.trusted());
+        let trusted = self.consensus.with_state(|s| s.access.trusted());
         Ok(v1::Certificate { chain, trusted })
     }
 }
@@ -140,8 +140,7 @@ impl AuthService for Api {
         let Privilege::Person { token: (id, _), .. } = caller()?.right else {
             return Ok(Response::new(v1::NewToken::default()));
         };
-        let purpose =
-            self.publisher.consensus.with_state(|s| s.access.tokens.get(&id).map(|t| t.purpose.clone()));
+        let purpose = self.consensus.with_state(|s| s.access.tokens.get(&id).map(|t| t.purpose.clone()));
         let Some(TokenPurpose::Requests { role, group, once: true }) = purpose else {
             return Ok(Response::new(v1::NewToken::default()));
         };
@@ -171,12 +170,11 @@ impl AuthService for Api {
                 role: role.into(),
                 group: group.map(|g| g.to_string()).unwrap_or_default(),
                 expires_at: self
-                    .publisher
                     .consensus
                     .with_state(|s| s.access.tokens.get(&id).map(|token| token.expires_at.to_proto())),
                 trusted: match self.identity.config.tls.cert_file {
                     Some(_) => self.identity.keys.material().trusted,
-                    None => self.publisher.consensus.with_state(|s| s.access.trusted()),
+                    None => self.consensus.with_state(|s| s.access.trusted()),
                 },
             },
         };
@@ -208,7 +206,6 @@ impl AuthService for Api {
         self.as_leader().await?;
         let now = Timestamp::now();
         let tokens = self
-            .publisher
             .consensus
             .with_state(|s| s.access.tokens.iter().map(|(id, token)| view(id, token, now)).collect());
         Ok(Response::new(v1::ListTokensResponse { tokens }))
@@ -222,7 +219,7 @@ impl AuthService for Api {
         self.change_access(AccessChange::RevokeToken { id: r.id.clone() }, &r.reason).await?;
         let now = Timestamp::now();
         let shown = |s: &ClusterState| s.access.tokens.get(&r.id).map(|token| view(&r.id, token, now));
-        Ok(Response::new(self.publisher.consensus.with_state(shown).unwrap_or_default()))
+        Ok(Response::new(self.consensus.with_state(shown).unwrap_or_default()))
     }
 
     async fn certify(&self, r: Request<v1::CertifyRequest>) -> Result<Response<v1::Certificate>, Status> {
@@ -231,7 +228,7 @@ impl AuthService for Api {
         let subject: Subject = r.subject.parse()?;
         // Callers without a token must not cause signatures or log entries.
         let (id, hash) = (token.id(), token.hash());
-        self.publisher.consensus.with_state(|s| s.access.find(&id, &hash, Timestamp::now()).map(drop))?;
+        self.consensus.with_state(|s| s.access.find(&id, &hash, Timestamp::now()).map(drop))?;
         let holder = match subject {
             Subject::Node(node) => Holder::agent(node, &r.nonce),
             member @ Subject::Member(_) => member.into(),
@@ -264,7 +261,7 @@ impl AuthService for Api {
             }
         };
         let registered = |s: &ClusterState| Some(Holder::agent(node.clone(), &s.nodes.get(&node)?.nonce));
-        let holder = self.publisher.consensus.with_state(registered).ok_or_else(|| {
+        let holder = self.consensus.with_state(registered).ok_or_else(|| {
             Fault::new(Code::NODE_NOT_FOUND, format!("node {node} is not registered")).hint("kctl node list")
         })?;
         Ok(Response::new(self.issue(&holder, &r.request, &[])?))
@@ -284,14 +281,14 @@ impl AuthService for Api {
             let authority = self.identity.seal(new).await?;
             self.change_access(AccessChange::AddAuthority { authority }, &r.reason).await?;
         }
-        let trusted = self.publisher.consensus.with_state(|s| s.access.trusted());
+        let trusted = self.consensus.with_state(|s| s.access.trusted());
         Ok(Response::new(v1::AuthorityView { trusted }))
     }
 
     async fn encrypt(&self, r: Request<v1::EncryptRequest>) -> Result<Response<v1::EncryptResponse>, Status> {
         let v1::EncryptRequest { reason, force } = self.on_leader(r).await?;
         let (is_secured, is_required) =
-            self.publisher.consensus.with_state(|s| (s.access.is_secured(), s.access.required));
+            self.consensus.with_state(|s| (s.access.is_secured(), s.access.required));
         let mut token = String::new();
         if !is_secured {
             self.levels.require(Level::TWO).await?;
@@ -311,7 +308,7 @@ impl AuthService for Api {
         if is_secured && !is_required && plain.is_empty() {
             self.change_access(AccessChange::Require, &reason).await?;
         }
-        let trusted = self.publisher.consensus.with_state(|s| s.access.trusted());
+        let trusted = self.consensus.with_state(|s| s.access.trusted());
         Ok(Response::new(v1::EncryptResponse { token, trusted, plain }))
     }
 }

@@ -37,7 +37,7 @@ impl Api {
         let next = Authority::given(&r.certificate, r.key.clone())?;
 
         // A member that cannot get a certificate, or misses the change, would be locked out for good.
-        let (members, answering) = (self.publisher.consensus.members(), self.artifacts.holdings().await);
+        let (members, answering) = (self.consensus.members(), self.artifacts.holdings().await);
         for (id, member) in &members {
             CertificateNames::at(&member.address)?.certify(*id, &next)?;
             if r.force && !answering.contains_key(id) {
@@ -68,22 +68,20 @@ impl Api {
     /// Members and nodes that have not shown a certificate of the newest authority. `force` leaves out nodes that are away. It
     /// leaves out no member: a token cannot bring one back.
     pub(super) async fn behind(&self, force: bool) -> Result<Vec<String>, Fault> {
-        let Some(trusted) = self.publisher.consensus.with_state(|s| s.access.issuer().map(str::to_owned))
-        else {
+        let Some(trusted) = self.consensus.with_state(|s| s.access.issuer().map(str::to_owned)) else {
             return Ok(Vec::new());
         };
         let newest = fingerprint(&trusted)?;
         let dialer =
             &self.publisher.dialer.clone().with_keys(Keys::new(Material { trusted, ..Material::default() })?);
-        let members = self.publisher.consensus.members().into_iter().map(|(id, member)| async move {
+        let members = self.consensus.members().into_iter().map(|(id, member)| async move {
             let reached = dialer.connect(&member.address.encrypted().grpc, PEER_TIMEOUTS).await;
             reached.is_err().then_some(Subject::Member(id))
         });
         let members = join_all(members).await.into_iter().flatten();
-        let inventory = &self.publisher.inventory;
+        let inventory = &self.inventory;
         let certified = inventory.certified();
-        let mut nodes: Vec<NodeId> =
-            self.publisher.consensus.with_state(|s| s.nodes.keys().cloned().collect());
+        let mut nodes: Vec<NodeId> = self.consensus.with_state(|s| s.nodes.keys().cloned().collect());
         nodes.retain(|node| certified.get(node) != Some(&newest) && (!force || inventory.is_connected(node)));
         Ok(members.chain(nodes.into_iter().map(Subject::Node)).map(|subject| subject.to_string()).collect())
     }
@@ -91,10 +89,8 @@ impl Api {
     /// Waits until retiring the former authorities locks no machine out.
     pub(super) async fn changed_over(&self, force: bool) -> Result<(), Fault> {
         // A member logs a warning if it is probed before it has renewed its certificate.
-        let age = self
-            .publisher
-            .consensus
-            .with_state(|s| Some(Timestamp::now().since(s.access.authorities.last()?.since)));
+        let age =
+            self.consensus.with_state(|s| Some(Timestamp::now().since(s.access.authorities.last()?.since)));
         tokio::time::sleep((CHECK + PAUSE).saturating_sub(Duration::from_millis(age.unwrap_or_default())))
             .await;
         let begun = tokio::time::Instant::now();

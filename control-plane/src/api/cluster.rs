@@ -43,7 +43,7 @@ impl ClusterService for Api {
         if !self.publisher.leads() {
             return Err(self.not_leader().into());
         }
-        let (consensus, shutdown) = (self.publisher.consensus.clone(), self.shutdown.clone());
+        let (consensus, shutdown) = (self.consensus.clone(), self.shutdown.clone());
         // Ends with the leadership, so that followers and clients look for the new leader.
         let over = async move {
             tokio::select! {
@@ -59,7 +59,7 @@ impl ClusterService for Api {
         &self,
         _: Request<v1::IdentifyRequest>,
     ) -> Result<Response<v1::IdentifyResponse>, Status> {
-        let consensus = &self.publisher.consensus;
+        let consensus = &self.consensus;
         let address = self.own_address();
         let member = v1::MemberView {
             id: consensus.id(),
@@ -105,7 +105,7 @@ impl ClusterService for Api {
 
     async fn backup(&self, _: Request<v1::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
         self.as_leader().await?;
-        let parts = write::stream(self.publisher.consensus.capture(), self.artifacts.clone());
+        let parts = write::stream(self.consensus.capture(), self.artifacts.clone());
         let pieces = parts.flat_map(|part| {
             let pieces: Vec<_> = match part {
                 Ok(part) => pieces(&part).map(|data| Ok(v1::Chunk { data: data.to_vec() })).collect(),

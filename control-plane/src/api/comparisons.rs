@@ -115,9 +115,7 @@ impl Api {
                 "comparing with the role viewer needs feature level 3, but the agent of {first} is older"
             );
             why = Fault::new(Code::FEATURE_LEVEL, message).hint(format!("upgrade an agent of group {group}"));
-            self.publisher
-                .inventory
-                .with(|fleet| able.retain(|node| fleet.level(node) >= Some(Level::THREE)));
+            self.inventory.with(|fleet| able.retain(|node| fleet.level(node) >= Some(Level::THREE)));
         }
         let bytes = Bytes::from(serde_json::to_vec(question).map_err(internal)?);
 
@@ -182,7 +180,7 @@ impl Api {
             None => self.comparisons.question(work.question, &work.node),
             Some(grant) => {
                 let grant = Grant { index: grant.index, offset: grant.offset };
-                let task = self.publisher.consensus.with_state(|s| {
+                let task = self.consensus.with_state(|s| {
                     let node = NodeId::parse(&work.node).ok()?;
                     let group = &s.nodes.get(&node)?.group;
                     let configs = &s.groups.get(group)?.configs;

@@ -101,7 +101,7 @@ impl Api {
             Ok::<_, Fault>((admission::configs::can_write(s, &group).is_err(), in_files))
         })?;
 
-        let (newest, secrets) = self.publisher.consensus.with_state(|s| {
+        let (newest, secrets) = self.consensus.with_state(|s| {
             let Some(configs) = s.groups.get(&group).map(|g| &g.configs) else { return Default::default() };
             let newest = configs.newest().map(|r| (r.number, r.set, r.applied.clone()));
             (newest, configs.secrets.clone())
@@ -110,7 +110,7 @@ impl Api {
         if let Some((_, _, Some(refused))) = &newest {
             stored.settle(|id| refused.contains_key(id));
         }
-        self.publisher.consensus.with_state(|s| {
+        self.consensus.with_state(|s| {
             let Some(record) = s.groups.get(&group) else { return };
             let at = record.configs.newest().map(|revision| revision.at).unwrap_or_default();
             stored.forget(|entry| is_outdated(record, &entry.name, at));
@@ -202,7 +202,7 @@ impl Api {
 
         // Store the set before proposing the revision, which only refers to it.
         let bytes = serde_json::to_vec(set).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
-        let can_watch = self.publisher.consensus.with_state(|s| s.feature_level >= Level::FOUR);
+        let can_watch = self.consensus.with_state(|s| s.feature_level >= Level::FOUR);
         let revision = ConfigRevision {
             number: considered.base + 1,
             set: self.vault.keep(&about(&update.group), &bytes).await?,
@@ -254,7 +254,7 @@ impl Api {
 
     /// The plugins of the set whose configurations kctl leaves alone now.
     fn suspended(&self, group: &GroupName, set: &ConfigSet) -> BTreeSet<String> {
-        self.publisher.consensus.with_state(|s| {
+        self.consensus.with_state(|s| {
             let Some(record) = s.groups.get(group) else { return BTreeSet::new() };
             let plugins = set.entries.iter().map(|e| &e.name).collect::<BTreeSet<_>>().into_iter();
             plugins.filter(|plugin| is_suspended(s, record, plugin)).cloned().collect()
@@ -263,7 +263,7 @@ impl Api {
 
     /// The revision that an earlier try of the same request made.
     fn known_revision(&self, group: &GroupName, key: &RequestKey) -> Option<u32> {
-        self.publisher.consensus.with_state(|s| {
+        self.consensus.with_state(|s| {
             let revisions = &s.groups.get(group)?.configs.revisions;
             revisions.iter().find(|r| r.request == *key).map(|r| r.number)
         })
@@ -368,7 +368,7 @@ impl Api {
         let key = RequestKey { id: request::request_id(&r.request_id)?, body: request::body_hash(r) };
         let (group, reason) = (own_group(&r.group)?, request::reason(&r.reason)?);
 
-        let found = self.publisher.consensus.with_state(|s| {
+        let found = self.consensus.with_state(|s| {
             let revisions = s.groups.get(&group).map(|g| g.configs.revisions.as_slice()).unwrap_or_default();
             let newest = revisions.last()?;
             let found = match r.to {
@@ -393,7 +393,7 @@ impl Api {
         let mut old = self.configs_of(&group, set).await?;
         let mut present = self.configs_of(&group, newest).await?;
         let ids: BTreeSet<_> = old.entries.iter().filter_map(|entry| entry.id.clone()).collect();
-        self.publisher.consensus.with_state(|s| {
+        self.consensus.with_state(|s| {
             let Some(record) = s.groups.get(&group) else { return };
             old.forget(|entry| is_outdated(record, &entry.name, at));
             let newest = record.configs.newest().map(|revision| revision.at).unwrap_or_default();

@@ -40,10 +40,8 @@ impl Api {
         let work = work.unwrap_or_default();
         speaks_for(&caller()?, &work.node)?;
         let grant = work.grant.map_or_else(Grant::default, |g| Grant { index: g.index, offset: g.offset });
-        let operation = self
-            .publisher
-            .consensus
-            .with_state(|s| s.operation(&OperationId::new(&work.operation)).cloned())?;
+        let operation =
+            self.consensus.with_state(|s| s.operation(&OperationId::new(&work.operation)).cloned())?;
         let applies = |a: &crate::state::operation::Applier| a.node.as_str() == work.node && a.grant == grant;
         if operation.entity_work() == Some(wanted) && operation.applier.as_ref().is_some_and(applies) {
             return Ok(operation);

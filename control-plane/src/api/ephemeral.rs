@@ -75,7 +75,7 @@ impl Api {
         self.propose(Command::ChangeEphemeral { node: node.clone(), change }).await?;
 
         tracing::info!(%node, ?cause, "an ephemeral node said goodbye");
-        self.publisher.inventory.end_lease(&node);
+        self.inventory.end_lease(&node);
         Ok(pb::GoodbyeResponse {})
     }
 
@@ -112,13 +112,13 @@ impl Api {
             failure: Failure::new(Code::parse(&text(&code)), text(&message)),
         };
         tracing::warn!(node = %spec.node, plugin = start.plugin, failure = %start.failure, "a Kong did not start");
-        self.publisher.inventory.report_failed_start(spec.node, start, Timestamp::now());
+        self.inventory.report_failed_start(spec.node, start, Timestamp::now());
         Ok(pb::FailedStartResponse {})
     }
 
     /// Whether this member follows a leader and has applied the log that it started with.
     fn is_current(&self) -> bool {
-        let consensus = &self.publisher.consensus;
+        let consensus = &self.consensus;
         let has_leader = consensus.watch_leadership().borrow().leader.is_some();
         has_leader && !consensus.is_replaying() && consensus.with_state(|s| !s.is_new())
     }
@@ -134,11 +134,11 @@ impl Api {
         let caller = caller()?;
         let needs_token = caller.right != Privilege::All && caller.node() != Some(&node);
         if needs_token && let Ok(token) = r.token.parse() {
-            learn_token(&self.publisher.consensus, &token).await?;
+            learn_token(&self.consensus, &token).await?;
         }
 
         let is_current = self.is_current();
-        self.publisher.consensus.with_state(|state| {
+        self.consensus.with_state(|state| {
             // The empty state of a new member must not pass for a group without plugins.
             if !is_current && !state.groups.contains_key(&agent.group) {
                 let message = format!("this member has no leader and does not know group {}", agent.group);

@@ -72,7 +72,6 @@ impl Api {
     ) -> Result<Response<v1::OperationView>, Status> {
         self.as_leader().await?;
         let batch: Vec<String> = self
-            .publisher
             .consensus
             .with_state(|state| batch::members(state, &asked.id).map(|o| o.id.to_string()).collect());
         if batch.is_empty() {
@@ -108,7 +107,7 @@ impl Api {
         let target = OperationId::new(&asked.id);
         let view = |s: ViewSources<'_>| s.state.operation(&target).map(|o| s.operation(o));
         for left in (0..TRIES).rev() {
-            let command = self.publisher.consensus.with_state(|state| {
+            let command = self.consensus.with_state(|state| {
                 let operation = state.operation(&target)?;
                 let what = intervention.expand(state, operation, &reason)?;
                 let body = intervention.body(&asked);

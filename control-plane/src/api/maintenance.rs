@@ -37,12 +37,9 @@ pub(super) fn rejection(node: &NodeId, why: RejectReason) -> Fault {
 impl Api {
     /// Why an agent is not accepted as the registered agent of its node, if so.
     pub(super) fn stranger(&self, node: &NodeId, hello: &pb::Hello) -> Option<RejectReason> {
-        let (connected, heard) =
-            (self.publisher.inventory.is_connected(node), self.publisher.inventory.followed(node));
+        let (connected, heard) = (self.inventory.is_connected(node), self.inventory.followed(node));
         let (nonce, boot) = (&hello.install_nonce, hello.boot_counter);
-        self.publisher
-            .consensus
-            .with_state(|s| stranger(s, node, nonce, boot, hello.generation, heard, connected))
+        self.consensus.with_state(|s| stranger(s, node, nonce, boot, hello.generation, heard, connected))
     }
 
     /// The named nodes; an unknown name is an error.
@@ -51,7 +48,7 @@ impl Api {
             return Err(Fault::new(Code::TARGET_REQUIRED, "name at least one node").hint("kctl node list"));
         }
         let nodes: Vec<NodeId> = names.iter().map(|n| request::node(n)).collect::<Result<_, _>>()?;
-        self.publisher.consensus.with_state(|s| match nodes.iter().find(|n| !s.nodes.contains_key(*n)) {
+        self.consensus.with_state(|s| match nodes.iter().find(|n| !s.nodes.contains_key(*n)) {
             Some(stranger) => Err(unknown(stranger)),
             None => Ok(nodes.clone()),
         })

@@ -27,7 +27,7 @@ const TRANSFER: Duration = Duration::from_secs(10);
 impl Api {
     /// Runs `read` on the data that membership decisions need.
     fn with_members<R>(&self, read: impl FnOnce(MembershipView<'_>) -> R) -> R {
-        let consensus = &self.publisher.consensus;
+        let consensus = &self.consensus;
         let wanted: BTreeMap<u64, Member> = consensus.with_state(|s| s.members.clone());
         let actual: BTreeMap<u64, MemberInfo> = consensus.members();
         let holdings = self.publisher.holdings.borrow().clone();
@@ -61,7 +61,7 @@ impl Api {
             Some(level) => level,
             None => levels::probe(&self.publisher.dialer, url).await.unwrap_or_default(),
         };
-        let needed = self.publisher.consensus.with_state(ClusterState::level);
+        let needed = self.consensus.with_state(ClusterState::level);
         if level >= needed {
             return Ok(());
         }
@@ -92,7 +92,7 @@ impl Api {
             self.publisher.dialer.check(url)?;
         }
         let id = member.id;
-        let known = self.publisher.consensus.with_state(|s| s.members.get(&id).cloned());
+        let known = self.consensus.with_state(|s| s.members.get(&id).cloned());
         let here = known.is_some_and(|m| m.is_wanted() && m.address == address);
         if !who.waiting && !here {
             let message = format!("member {id} at {} belongs to a cluster already", r.address);
@@ -105,7 +105,7 @@ impl Api {
 
     pub(super) async fn take_out(&self, r: RemoveMemberRequest) -> Result<MemberChange, Fault> {
         let reason = request::reason(&r.reason)?;
-        let known = self.publisher.consensus.with_state(|s| s.members.get(&r.id).cloned());
+        let known = self.consensus.with_state(|s| s.members.get(&r.id).cloned());
         let wanted = known.is_some_and(|m| m.is_wanted());
         if wanted {
             self.with_members(|view| keeps_quorum(view, r.id))?;
@@ -115,7 +115,7 @@ impl Api {
     }
 
     pub(super) async fn hand_over(&self, to: Option<u64>) -> Result<TransferLeaderResponse, Fault> {
-        let consensus = &self.publisher.consensus;
+        let consensus = &self.consensus;
         let to = self.with_members(|view| match to {
             None => successor(view).ok_or_else(|| {
                 Fault::new(Code::NO_SUCCESSOR, "no other voter is in reach").hint("kctl cluster members")

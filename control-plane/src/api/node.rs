@@ -30,7 +30,7 @@ impl Api {
             return Err(Fault::new(Code::TARGET_REQUIRED, "name nodes or use --all-nodes, not both")
                 .hint("kctl node approve NODE, or --all-nodes"));
         }
-        let refused = self.publisher.inventory.with(|fleet| fleet.refused.clone());
+        let refused = self.inventory.with(|fleet| fleet.refused.clone());
         if r.all_nodes {
             return Ok(refused.into_iter().filter(|(_, r)| r.why == RejectReason::Epoch).collect());
         }
@@ -48,15 +48,13 @@ impl Api {
     /// release.
     async fn collected(&self, node: &str, plugin: &str) -> Result<v1::CollectResponse, Fault> {
         let (node, plugin) = (request::node(node)?, request::plugin(plugin)?);
-        let group = self.publisher.consensus.with_state(|s| s.nodes.get(&node).map(|n| n.group.clone()));
+        let group = self.consensus.with_state(|s| s.nodes.get(&node).map(|n| n.group.clone()));
         let group = group.ok_or_else(|| unknown(&node))?;
         let ids: Vec<NodeId> =
-            self.publisher.consensus.with_state(|s| s.nodes_of(&group).map(|(id, _)| id.clone()).collect());
+            self.consensus.with_state(|s| s.nodes_of(&group).map(|(id, _)| id.clone()).collect());
 
         let found = |id: &NodeId| {
-            self.publisher
-                .inventory
-                .with(|fleet| fleet.status(id)?.found.iter().find(|f| f.plugin == plugin).cloned())
+            self.inventory.with(|fleet| fleet.status(id)?.found.iter().find(|f| f.plugin == plugin).cloned())
         };
         let here = found(&node).ok_or_else(|| {
             Fault::new(
@@ -93,14 +91,13 @@ impl Api {
             )));
         }
 
-        let known =
-            || self.publisher.consensus.with_state(|s| s.releases.get(&digest).map(|r| r.version.clone()));
+        let known = || self.consensus.with_state(|s| s.releases.get(&digest).map(|r| r.version.clone()));
         if known().is_none() {
             self.ask_agent(&node, AgentRequest::Collect { plugin: plugin.clone(), digest })?;
         }
 
         // Mark the watch before each check, so that a release that arrives in between still wakes the loop.
-        let mut applied = self.publisher.consensus.watch_applied();
+        let mut applied = self.consensus.watch_applied();
         let arrived = async {
             loop {
                 applied.mark_unchanged();
@@ -151,7 +148,7 @@ impl NodeService for Api {
         let v1::GetNodeRequest { id, with_modules } = self.on_leader(r).await?;
         let id = request::node(&id)?;
         speaks_for(&caller()?, id.as_str())?;
-        if !self.publisher.consensus.with_state(|s| s.nodes.contains_key(&id)) {
+        if !self.consensus.with_state(|s| s.nodes.contains_key(&id)) {
             return Err(unknown(&id).into());
         }
 
@@ -164,12 +161,12 @@ impl NodeService for Api {
         let asking = self.asking(&r)?;
         let nodes = asking.iter().map(|(node, _)| node.to_string()).collect();
         for (node, asks) in asking {
-            let connected = self.publisher.inventory.is_connected(&node);
+            let connected = self.inventory.is_connected(&node);
             let admit = |s: &ClusterState| asks.admission(s, node.clone(), connected, reason.clone());
-            let command = self.publisher.consensus.with_state(admit)?;
+            let command = self.consensus.with_state(admit)?;
             self.propose_or_try(vec![command], r.dry_run, |_| ()).await?;
             if !r.dry_run {
-                self.publisher.inventory.admit(&node);
+                self.inventory.admit(&node);
             }
         }
         Ok(Response::new(v1::ApproveResponse { nodes }))
@@ -202,7 +199,7 @@ impl NodeService for Api {
     ) -> Result<Response<v1::NodesResponse>, Status> {
         let r = self.on_leader(r).await?;
         let nodes = self.known(std::slice::from_ref(&r.node))?;
-        if r.attested && nodes.iter().any(|n| self.publisher.inventory.is_connected(n)) {
+        if r.attested && nodes.iter().any(|n| self.inventory.is_connected(n)) {
             let message = format!("the agent of node {} is connected, so the node still exists", r.node);
             return Err(Fault::new(Code::NODE_IS_LIVE, message)
                 .hint(format!("leave out --attest: kctl node decommission {}", r.node))

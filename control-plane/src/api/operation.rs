@@ -81,8 +81,8 @@ impl OperationService for Api {
 
         let api = self.clone();
         let stream = async_stream::try_stream! {
-            let mut applied = api.publisher.consensus.watch_applied();
-            let mut heard = api.publisher.inventory.watch();
+            let mut applied = api.consensus.watch_applied();
+            let mut heard = api.inventory.watch();
             let mut report = api.publisher.report.clone();
             let mut last = first.clone();
             yield first;
@@ -91,7 +91,7 @@ impl OperationService for Api {
                 // Cancel-safe: every arm only waits for a change, and the view is read again.
                 let lost = tokio::select! {
                     () = api.shutdown.cancelled() => true,
-                    () = api.publisher.consensus.deposed() => true,
+                    () = api.consensus.deposed() => true,
                     _ = applied.changed() => false,
                     _ = heard.changed() => false,
                     _ = report.changed() => false,

@@ -17,7 +17,7 @@ impl MemberReads for Api {
     fn readiness(&self) -> Readiness {
         let awaits_token = self.identity.config.tls.admin_token_file.is_some();
         match self.publisher.leader_url() {
-            Some(_) if awaits_token && !self.publisher.consensus.with_state(|s| s.access.is_secured()) => {
+            Some(_) if awaits_token && !self.consensus.with_state(|s| s.access.is_secured()) => {
                 let message = "the new cluster does not have its first administrator's token yet";
                 Err(Fault::new(Code::NO_QUORUM, message).hint("try again in a few seconds"))
             }
@@ -27,7 +27,7 @@ impl MemberReads for Api {
     }
 
     fn gauges(&self) -> Gauges {
-        let consensus = &self.publisher.consensus;
+        let consensus = &self.consensus;
         Gauges {
             term: consensus.term(),
             leads: self.publisher.leads(),
@@ -71,7 +71,7 @@ impl MemberReads for Api {
 
     async fn artifact(&self, digest: Digest, caller: Option<Caller>) -> Result<CachedArtifact, Fault> {
         let caller = caller.ok_or_else(no_caller)?;
-        self.publisher.consensus.with_state(|s| may_read_artifact(&caller, s, &digest))?;
+        self.consensus.with_state(|s| may_read_artifact(&caller, s, &digest))?;
         self.artifacts.lend(&digest).await
     }
 }

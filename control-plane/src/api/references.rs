@@ -65,7 +65,7 @@ impl Api {
     pub(super) async fn preview(&self, operation: &Operation) -> v1::RemovePreview {
         let files = match operation.method {
             Method::Path { .. } => 0,
-            Method::Store | Method::Luarocks { .. } => self.publisher.consensus.with_state(|s| {
+            Method::Store | Method::Luarocks { .. } => self.consensus.with_state(|s| {
                 s.releases.get(&operation.release).map_or(0, |l| l.files.len() + l.extras.len())
             }),
         };
@@ -84,7 +84,7 @@ impl Api {
             Ok(found) => {
                 let names: Vec<&str> = found.iter().map(|(node, _)| node.as_str()).collect();
                 preview.asked = names.join(", ");
-                let in_files = self.publisher.consensus.with_state(|s| s.configures_files(&operation.group));
+                let in_files = self.consensus.with_state(|s| s.configures_files(&operation.group));
                 preview.references = found.iter().map(|(_, found)| found.total).sum();
                 let entities = found.into_iter().flat_map(|(node, found)| {
                     let declared_in = found.declared_in;

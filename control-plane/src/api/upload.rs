@@ -66,7 +66,7 @@ impl Api {
     /// Stores the artifact on a majority of members, and then adds its release to the catalogue.
     async fn register(&self, mut release: Release, artifact: Bytes) -> Result<v1::UploadResponse, Fault> {
         // Older members cannot store the origins, and the install does not need them.
-        let level = self.publisher.consensus.with_state(|s| s.level());
+        let level = self.consensus.with_state(|s| s.level());
         if level < Level::THREE {
             release.origin = None;
         }
@@ -75,13 +75,13 @@ impl Api {
         }
         let digest = release.digest;
         if let Some(node) = caller()?.node().cloned()
-            && !self.publisher.inventory.collects(&node, &digest)
+            && !self.inventory.collects(&node, &digest)
         {
             let message = format!("node {node} was not asked to upload {digest}");
             return Err(Fault::new(Code::NOT_ALLOWED, message).hint("kctl node adopt"));
         }
 
-        let known = self.publisher.consensus.with_state(|s| s.releases.contains_key(&digest));
+        let known = self.consensus.with_state(|s| s.releases.contains_key(&digest));
         self.artifacts.put(&digest, artifact).await?;
         let copies = self.artifacts.replicate(&digest).await?;
         self.propose(Command::RegisterRelease { release }).await?;

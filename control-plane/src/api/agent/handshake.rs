@@ -42,22 +42,18 @@ impl AgentStream {
         speaks_for(&self.caller, &hello.node)?;
         let shown = self.caller.certificate();
         if let Some(shown) = shown {
-            self.api
-                .publisher
-                .consensus
-                .with_state(|s| check_agent(s, &shown.holder, &group, &hello.install_nonce))?;
+            self.api.consensus.with_state(|s| check_agent(s, &shown.holder, &group, &hello.install_nonce))?;
         }
 
         let status: NodeStatus = hello.status.clone().unwrap_or_default().try_into()?;
         let (epoch, generation, approved) = self
             .api
-            .publisher
             .consensus
             .with_state(|s| (s.epoch, s.generation, s.approved.get(&node) == Some(&hello.epoch)));
 
         // Epoch 0: the agent never belonged to a cluster, so it joins this one.
         if hello.epoch != 0 && hello.epoch != epoch && !approved {
-            self.api.publisher.inventory.refuse(&node, asks(RejectReason::Epoch, &hello, group));
+            self.api.inventory.refuse(&node, asks(RejectReason::Epoch, &hello, group));
             return Err(Fault::new(
                 Code::EPOCH_CHANGED,
                 format!(
@@ -85,20 +81,15 @@ impl AgentStream {
             Some(Arrival::New(command)) => (stranger, arrives) = (None, Some(*command)),
             Some(Arrival::Early(fault)) => return Err(fault),
             Some(Arrival::Clone(fault)) => {
-                self.api.publisher.inventory.found_clone(&node, Timestamp::now());
+                self.api.inventory.found_clone(&node, Timestamp::now());
                 return Err(fault);
             }
         }
         if let Some(why) = stranger {
-            self.api.publisher.inventory.refuse(&node, asks(why, &hello, group));
+            self.api.inventory.refuse(&node, asks(why, &hello, group));
             return Err(rejection(&node, why));
         }
-        self.api.publisher.inventory.check_clone(
-            &node,
-            hello.boot_counter,
-            hello.instance,
-            Timestamp::now(),
-        )?;
+        self.api.inventory.check_clone(&node, hello.boot_counter, hello.instance, Timestamp::now())?;
 
         // Register only now, so that an agent that fails a check above does not change the cluster's state.
         let identity = Identity { group, nonce: hello.install_nonce, boot: hello.boot_counter };
@@ -108,16 +99,15 @@ impl AgentStream {
         self.register(&node, &identity, &status).await?;
         // Share one copy of the name between the state, the session and its reports.
         let known = |s: &ClusterState| s.nodes.get_key_value(&node).map(|(known, _)| known.clone());
-        let node = self.api.publisher.consensus.with_state(known).unwrap_or(node);
+        let node = self.api.consensus.with_state(known).unwrap_or(node);
 
         let now = Timestamp::now();
         let level = Level::reported(hello.feature_level).or(shown.map(|_| Level::TWO));
         let is_supervised = hello.ephemeral.is_some_and(|told| told.supervised);
         let build = AgentBuild { version: hello.agent_version.into(), level, is_supervised };
-        let (handle, asks) =
-            self.api.publisher.inventory.open(node, hello.boot_counter, hello.instance, build, now)?;
-        self.api.publisher.inventory.certify(&handle.node, shown.map(|shown| shown.authority));
-        self.api.publisher.inventory.ingest(&handle, status, now);
+        let (handle, asks) = self.api.inventory.open(node, hello.boot_counter, hello.instance, build, now)?;
+        self.api.inventory.certify(&handle.node, shown.map(|shown| shown.authority));
+        self.api.inventory.ingest(&handle, status, now);
         Ok(ConnectedAgent { identity, handle, asks, questions: ReferenceQueries::default() })
     }
 
@@ -134,7 +124,7 @@ impl AgentStream {
         let start = AgentStart { nonce: hello.install_nonce.clone(), boot: hello.boot_counter };
         let agent = ephemeral::agent(group.clone(), start, told)?;
 
-        let connected = self.api.publisher.inventory.is_connected(node);
+        let connected = self.api.inventory.is_connected(node);
         let newcomer = Newcomer { node, agent, kong: &status.kong, stranger, connected };
         Ok(Some(self.api.publisher.view(|s| arrival(s.state, s.fleet, s.now, newcomer))))
     }
@@ -148,7 +138,6 @@ impl AgentStream {
     ) -> Result<(), Fault> {
         let command = self
             .api
-            .publisher
             .consensus
             .with_state(|s| presented(s, node, &who.group, &who.nonce, who.boot, &status.kong));
         match command {

@@ -28,10 +28,10 @@ const PATIENCE: Duration = Duration::from_secs(60);
 impl Api {
     /// Runs until it is dropped; idle while this member does not lead.
     pub async fn undo_harmful_revisions(self) {
-        let mut applied = self.publisher.consensus.watch_applied();
+        let mut applied = self.consensus.watch_applied();
         let mut begun = BTreeMap::new();
         loop {
-            let due: Vec<_> = self.publisher.consensus.with_state(|state| {
+            let due: Vec<_> = self.consensus.with_state(|state| {
                 let newest =
                     state.groups.iter().filter_map(|(name, group)| Some((name, group.configs.newest()?)));
                 newest

@@ -110,16 +110,6 @@ pub struct StateAtIndex {
     pub state: ClusterState,
 }
 
-impl StateAtIndex {
-    /// Encodes the state as in a snapshot.
-    ///
-    /// # Errors
-    /// `INTERNAL`.
-    pub fn encoded(&self) -> Result<Vec<u8>, Fault> {
-        self.state.encoded().map_err(|e| Fault::new(Code::INTERNAL, format!("encoding the state: {e}")))
-    }
-}
-
 /// Cheap to clone.
 #[derive(Clone)]
 pub struct Consensus {

@@ -1,6 +1,5 @@
 //! Adds and removes members, and transfers leadership.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kctl_net::endpoint::is_encrypted;
@@ -14,9 +13,10 @@ use kctl_shared::proto::v1::{
 };
 
 use super::{Api, request};
-use crate::membership::{MembershipView, keeps_quorum, levels, successor};
-use crate::raft::{MemberInfo, PEER_TIMEOUTS};
-use crate::state::members::{Member, MemberAddress};
+use crate::membership::controller::with_members;
+use crate::membership::{keeps_quorum, levels, successor};
+use crate::raft::PEER_TIMEOUTS;
+use crate::state::members::MemberAddress;
 use crate::state::{ClusterState, Command};
 
 /// Time limit for a member to identify itself.
@@ -25,22 +25,6 @@ const IDENTIFY: Duration = Duration::from_secs(5);
 const TRANSFER: Duration = Duration::from_secs(10);
 
 impl Api {
-    /// Runs `read` on the data that membership decisions need.
-    fn with_members<R>(&self, read: impl FnOnce(MembershipView<'_>) -> R) -> R {
-        let consensus = &self.consensus;
-        let wanted: BTreeMap<u64, Member> = consensus.with_state(|s| s.members.clone());
-        let actual: BTreeMap<u64, MemberInfo> = consensus.members();
-        let holdings = self.publisher.holdings.borrow().clone();
-        read(MembershipView {
-            level: consensus.with_state(ClusterState::level),
-            me: consensus.id(),
-            applied_index: consensus.applied_index(),
-            wanted: &wanted,
-            actual: &actual,
-            holdings: &holdings,
-        })
-    }
-
     async fn identify(&self, url: &str) -> Result<IdentifyResponse, Fault> {
         let mut client = ClusterServiceClient::new(self.publisher.dialer.channel(url, PEER_TIMEOUTS)?);
         let asked = tokio::time::timeout(IDENTIFY, client.identify(IdentifyRequest {})).await;
@@ -108,7 +92,8 @@ impl Api {
         let known = self.consensus.with_state(|s| s.members.get(&r.id).cloned());
         let wanted = known.is_some_and(|m| m.is_wanted());
         if wanted {
-            self.with_members(|view| keeps_quorum(view, r.id))?;
+            let holdings = self.publisher.holdings.borrow().clone();
+            with_members(&self.consensus, &holdings, |view| keeps_quorum(view, r.id))?;
         }
         self.propose_or_try(vec![Command::DismissMember { id: r.id, reason }], r.dry_run, |_| ()).await?;
         Ok(MemberChange { id: r.id, changed: wanted && !r.dry_run })
@@ -116,7 +101,8 @@ impl Api {
 
     pub(super) async fn hand_over(&self, to: Option<u64>) -> Result<TransferLeaderResponse, Fault> {
         let consensus = &self.consensus;
-        let to = self.with_members(|view| match to {
+        let holdings = self.publisher.holdings.borrow().clone();
+        let to = with_members(consensus, &holdings, |view| match to {
             None => successor(view).ok_or_else(|| {
                 Fault::new(Code::NO_SUCCESSOR, "no other voter is in reach").hint("kctl cluster members")
             }),

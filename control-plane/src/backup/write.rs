@@ -25,7 +25,11 @@ impl Writer {
         let mut writer = Self { manifest: Manifest::of(&captured.state, captured.index, at) };
         let mark = FormatMarker { format: FORMAT, kctl: writer.manifest.kctl.clone() };
         let mut bytes = entry(MARK, &json(&mark)?)?;
-        bytes.extend(writer.part(STATE, &captured.encoded()?)?);
+        let state = captured
+            .state
+            .encoded()
+            .map_err(|e| Fault::new(Code::INTERNAL, format!("encoding the state: {e}")))?;
+        bytes.extend(writer.part(STATE, &state)?);
         Ok((writer, bytes))
     }
 

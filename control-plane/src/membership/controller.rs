@@ -58,17 +58,8 @@ async fn keep(
             tracing::warn!(%fault, "cannot change the sealing key; retrying");
         }
 
-        let (wanted, level) = consensus.with_state(|s| (s.members.clone(), s.level()));
-        let (me, applied_index, actual) = (consensus.id(), consensus.applied_index(), consensus.members());
-        let view = MembershipView {
-            me,
-            applied_index,
-            level,
-            wanted: &wanted,
-            actual: &actual,
-            holdings: &holdings,
-        };
-        if let Some(change) = next(view) {
+        let wanted = consensus.with_state(|s| s.members.clone());
+        if let Some(change) = with_members(consensus, &holdings, next) {
             tracing::info!(?change, "changing the membership");
             let done = match change {
                 MembershipChange::AddLearner(id, address) => consensus.add_learner(id, address).await,
@@ -86,6 +77,17 @@ async fn keep(
         let decided = applied.wait_for(|_| consensus.with_state(|s| s.members != wanted));
         let _either = tokio::time::timeout(pause, decided).await;
     }
+}
+
+/// Runs `read` on the data that membership decisions need.
+pub fn with_members<R>(
+    consensus: &Consensus,
+    holdings: &HoldingsByMember,
+    read: impl FnOnce(MembershipView<'_>) -> R,
+) -> R {
+    let (wanted, level) = &consensus.with_state(|s| (s.members.clone(), s.level()));
+    let (me, applied_index, actual) = (consensus.id(), consensus.applied_index(), &consensus.members());
+    read(MembershipView { me, applied_index, level: *level, wanted, actual, holdings })
 }
 
 /// The part that users see. Indexes are left out because they change all the time.

@@ -106,6 +106,14 @@ pub fn make_directories(path: &Path) -> io::Result<()> {
     }
 }
 
+/// The entries of a directory, by name; none if it cannot be read.
+pub fn sorted_entries(directory: &Path) -> Vec<PathBuf> {
+    let mut entries: Vec<_> =
+        fs::read_dir(directory).into_iter().flatten().flatten().map(|e| e.path()).collect();
+    entries.sort();
+    entries
+}
+
 /// Writes and syncs a new file. Its name is durable only after a sync of its directory.
 ///
 /// # Errors

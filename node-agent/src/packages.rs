@@ -57,7 +57,7 @@ pub struct Packages {
 }
 
 /// Runs disk work in another thread, so that the agent's only thread is not blocked.
-async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     spawn_blocking(work).await.unwrap_or_else(|e| Err(Failure::new(Code::INTERNAL, e.to_string())))

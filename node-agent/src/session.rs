@@ -16,7 +16,6 @@ use kctl_shared::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_shared::proto::agent::control_message::Body as Down;
 use kctl_shared::proto::agent::{self as pb, agent_message::Body as Up};
 use kctl_shared::proto::v1::artifact_service_client::ArtifactServiceClient;
-use kctl_shared::runtime::spawn_blocking;
 use kctl_shared::spec::{FoundPlugin, NodeSpec, NodeStatus, Shipped};
 use kctl_shared::word::{Tone, mark};
 use rand::RngExt as _;
@@ -33,7 +32,7 @@ use crate::leader;
 use crate::leader::{CurrentMember, TIMEOUTS};
 use crate::ledger::LedgerState;
 use crate::members::Members;
-use crate::packages::Packages;
+use crate::packages::{Packages, blocking};
 pub use downloads::Downloads;
 pub(crate) use downloads::append_chunk;
 use search::MemberSearch;
@@ -140,9 +139,7 @@ impl Session {
 
             failures = failures.saturating_add(1);
             match ended {
-                SessionEnd::Redirected(leader) => {
-                    search.redirected(&url, leader);
-                }
+                SessionEnd::Redirected(leader) => search.redirected(&url, leader),
                 SessionEnd::Served => {
                     search.served(&url);
                     (failures, said) = (0, String::new());
@@ -184,25 +181,23 @@ impl Session {
         }
     }
 
-    fn hello(&self, instance: u64) -> pb::AgentMessage {
+    fn hello(&self, instance: u64) -> Up {
         let accepted = self.accepted.borrow().clone();
-        let fence = accepted.as_ref().map_or((0, 0), |s| (s.epoch, s.generation));
+        let (epoch, generation) = accepted.as_ref().map_or((0, 0), |s| (s.epoch, s.generation));
         let status = self.status.borrow().clone();
-        pb::AgentMessage {
-            body: Some(Up::Hello(pb::Hello {
-                node: self.identity.node.clone(),
-                group: self.identity.group.clone(),
-                install_nonce: self.identity.nonce.clone(),
-                boot_counter: self.identity.boot,
-                agent_version: env!("CARGO_PKG_VERSION").into(),
-                status: Some((&status).into()),
-                epoch: fence.0,
-                generation: fence.1,
-                instance,
-                feature_level: Level::SUPPORTED.0,
-                ephemeral: self.identity.ephemeral(&self.packages, accepted.as_ref()),
-            })),
-        }
+        Up::Hello(pb::Hello {
+            node: self.identity.node.clone(),
+            group: self.identity.group.clone(),
+            install_nonce: self.identity.nonce.clone(),
+            boot_counter: self.identity.boot,
+            agent_version: env!("CARGO_PKG_VERSION").into(),
+            status: Some((&status).into()),
+            epoch,
+            generation,
+            instance,
+            feature_level: Level::SUPPORTED.0,
+            ephemeral: self.identity.ephemeral(&self.packages, accepted.as_ref()),
+        })
     }
 
     /// `unreachable`: a leader to which a follower should forward the session.
@@ -222,7 +217,7 @@ impl Session {
         let (out, messages) = mpsc::channel(16);
         let mut status = self.status.clone();
         status.mark_unchanged();
-        if out.send(self.hello(instance)).await.is_err() {
+        if out.send(pb::AgentMessage { body: Some(self.hello(instance)) }).await.is_err() {
             return SessionEnd::Failed("closed".into());
         }
         let mut member = AgentServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
@@ -363,19 +358,14 @@ impl Session {
             }
         }
     }
-}
 
-impl Session {
     /// Renews the node's certificate if it is due. Returns whether to connect again.
     async fn renew(&self, trusted: &str) -> bool {
         let member = self.current.borrow().grpc.clone();
-        match self.certificates.renew(trusted, &self.dialer, &member).await {
-            Ok(again) => again,
-            Err(fault) => {
-                tracing::warn!(%fault, "cannot renew this node's certificate; retrying");
-                false
-            }
-        }
+        let renewed = self.certificates.renew(trusted, &self.dialer, &member).await;
+        renewed
+            .inspect_err(|fault| tracing::warn!(%fault, "cannot renew this node's certificate; retrying"))
+            .unwrap_or(false)
     }
 
     /// The state of the node's certificate, if it differs from the `reported` one.
@@ -408,7 +398,7 @@ impl Session {
             else {
                 return tracing::warn!(plugin = %request.plugin, digest = %request.digest, "the plugin to upload is gone or has changed");
             };
-            match upload(&packages, found, &url, &dialer).await {
+            match upload(packages, found, &url, &dialer).await {
                 Ok(()) => tracing::info!(plugin = %request.plugin, "uploaded a plugin found on this node"),
                 Err(fault) => {
                     tracing::warn!(plugin = %request.plugin, %fault, "could not upload a plugin found on this node")
@@ -418,11 +408,8 @@ impl Session {
     }
 }
 
-async fn upload(packages: &Packages, found: FoundPlugin, url: &str, dialer: &Dialer) -> Result<(), Fault> {
-    let packages = packages.clone();
-    let packed = spawn_blocking(move || packages.pack(&found)).await;
-    let package = packed.map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
-    let package = package.map_err(|f| Fault::new(f.code, f.message))?;
+async fn upload(packages: Packages, found: FoundPlugin, url: &str, dialer: &Dialer) -> Result<(), Fault> {
+    let package = blocking(move || packages.pack(&found)).await.map_err(|f| Fault::new(f.code, f.message))?;
     let channel = dialer.connect(url, TIMEOUTS).await?;
     let messages = messages(&package, &package.to_artifact().into(), "");
     let sent = ArtifactServiceClient::new(channel).upload(tokio_stream::iter(messages)).await;

@@ -1,6 +1,6 @@
 //! Discovers plugins that others installed on the node. Reports them and packs them on request, but never changes them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::path::{Path, PathBuf};
@@ -34,14 +34,12 @@ impl Packages {
 
         let listed = [&kong.conf_plugins, &kong.armed_plugins].into_iter().flatten().flatten();
         let loaded = kong.loaded.iter().flatten().map(|(name, _)| name);
-        let mut names: Vec<PluginName> = listed
+        let names: BTreeSet<PluginName> = listed
             .chain(loaded)
             .filter(|name| !kong.dialect.has(name))
             .filter_map(|name| PluginName::parse(name).ok())
             .filter(|name| !(is_arranged(name) || proven.contains_key(name) && known_there(name)))
             .collect();
-        names.sort();
-        names.dedup();
 
         let mut known = self.found.lock();
         known.retain(|plugin, _| names.contains(plugin));
@@ -84,8 +82,7 @@ impl Packages {
         let read = |path: String| fs::read(dir.join(&path)).map(|bytes| (path, bytes));
         let files = files.into_iter().map(|f| read(f.path)).collect::<Result<Vec<_>, _>>();
         let files = files.map_err(|e| changed(e.to_string()))?;
-        let mut package =
-            Package::new(found.plugin.clone(), files).map_err(|e| Failure::new(e.code, e.message))?;
+        let mut package = Package::new(found.plugin.clone(), files)?;
         if package.digest() != digest {
             return Err(changed("the files have changed since they were found".into()));
         }

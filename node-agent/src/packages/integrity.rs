@@ -11,6 +11,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::Placement;
 
 use super::Packages;
+use crate::durable::sorted_entries;
 
 /// The last stamp of each placement's files, and whether they matched the release.
 pub(super) type IntegrityCache = BTreeMap<(PluginName, Placement), (u64, bool)>;
@@ -51,9 +52,6 @@ pub(super) fn stamp(path: &Path, hasher: &mut DefaultHasher) {
     let changed = (metadata.ctime(), metadata.ctime_nsec());
     (metadata.ino(), metadata.size(), metadata.mode(), changed).hash(hasher);
     if metadata.is_dir() {
-        let mut entries: Vec<_> =
-            fs::read_dir(path).into_iter().flatten().flatten().map(|e| e.path()).collect();
-        entries.sort();
-        entries.iter().for_each(|entry| stamp(entry, hasher));
+        sorted_entries(path).iter().for_each(|entry| stamp(entry, hasher));
     }
 }

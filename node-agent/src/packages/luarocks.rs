@@ -13,7 +13,6 @@ use kctl_shared::spec::Failure;
 use tokio::process::Command;
 
 use super::disk::{failed, write_all_new, write_new};
-use super::slot::TREE_LUA;
 use crate::process_group::ProcessGroup;
 
 /// Time limit of one command. A rock of two thousand files takes a few seconds.
@@ -144,7 +143,8 @@ impl Luarocks {
         let root = source.clone();
         super::blocking(move || {
             let written = if make {
-                unpack(&copy, &root).and_then(|()| write_new(&main, rock::rockspec(&copy).as_bytes()))
+                let files: Vec<_> = copy.placed().map(|(path, bytes)| (root.join(path), bytes)).collect();
+                write_all_new(&files).and_then(|()| write_new(&main, rock::rockspec(&copy).as_bytes()))
             } else {
                 rock::rock(&copy).and_then(|bytes| write_new(&main, &bytes))
             };
@@ -155,7 +155,7 @@ impl Luarocks {
         self.run(work, &source, tree, &[command, "--deps-mode=none", &file]).await?;
 
         // Do not rely on the exit status: check that the tree lists the rock.
-        let rock = Rock { name: rock::name(&package.plugin), version: rock::version(&package.version) };
+        let rock = Rock::of(&package.plugin, &package.version);
         let listed = self.run(work, work, tree, &["list", "--porcelain"]).await?;
         let line = format!("{}\t{}\tinstalled\t", rock.name, rock.version);
         if listed.lines().any(|l| l.starts_with(&line)) {
@@ -247,15 +247,4 @@ impl Luarocks {
         let words: String = words.chars().take(MAX_WORDS).collect();
         Err(Failure::new(Code::LUAROCKS_FAILED, format!("`luarocks {what}` failed: {words}")))
     }
-}
-
-/// Writes a package's files below the Lua root `root`.
-pub(super) fn unpack(package: &Package, root: &Path) -> std::io::Result<()> {
-    let files: Vec<_> = package.placed().map(|(path, bytes)| (root.join(path), bytes)).collect();
-    write_all_new(&files)
-}
-
-/// The directory of a plugin's modules in a tree.
-pub(super) fn plugin_dir(tree: &Path, plugin: &kctl_shared::name::PluginName) -> PathBuf {
-    tree.join(TREE_LUA).join("kong/plugins").join(plugin.as_str())
 }

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use kctl_package::{Package, hash_release, hash_tree};
 use kctl_shared::codes::Code;
-use kctl_shared::digest::FileEntry;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
@@ -28,15 +27,9 @@ pub(super) fn find(
     if let Some(dir) = dir.map(Path::new) {
         let below = dir.join("kong/plugins").join(plugin.as_str());
         let is_plugin = |d: &Path| d.join("handler.lua").is_file() || d.join("handler/init.lua").is_file();
-        return [below.as_path(), dir].into_iter().find(|d| is_plugin(d)).map(Path::to_path_buf).ok_or_else(
-            || {
-                missing(format!(
-                    "{plugin} has no handler.lua in {} or in {} on this node",
-                    below.display(),
-                    dir.display()
-                ))
-            },
-        );
+        let found = [below.as_path(), dir].into_iter().find(|d| is_plugin(d)).map(Path::to_path_buf);
+        let places = format!("in {} or in {}", below.display(), dir.display());
+        return found.ok_or_else(|| missing(format!("{plugin} has no handler.lua {places} on this node")));
     }
 
     let lua_path =
@@ -87,10 +80,8 @@ pub(super) fn compare(package: &Package, dir: &Path) -> Result<(), Failure> {
     }
 
     // The digests differ. The rest only finds the files to name in the error.
-    let by_path = |list: &mut dyn Iterator<Item = &FileEntry>| -> BTreeMap<String, FileEntry> {
-        list.map(|f| (f.path.clone(), f.clone())).collect()
-    };
-    let (there, here) = (by_path(&mut package.files.iter().map(|f| &f.entry)), by_path(&mut files.iter()));
+    let there: BTreeMap<_, _> = package.files.iter().map(|f| (&f.entry.path, &f.entry)).collect();
+    let here: BTreeMap<_, _> = files.iter().map(|f| (&f.path, f)).collect();
     let missing = there.keys().filter(|p| !here.contains_key(*p)).map(|p| format!("{p} is missing"));
     let more =
         here.keys().filter(|p| !there.contains_key(*p)).map(|p| format!("{p} is not part of the release"));

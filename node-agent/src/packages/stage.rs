@@ -12,9 +12,9 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, ReleaseRef};
 
 use super::disk::{failed, make_dirs, sync_all, sync_dirs, write_all_new};
-use super::slot::{Note, TREE_LUA};
+use super::slot::Note;
 use super::tree::RockTree;
-use super::{Packages, blocking, luarocks, path_method};
+use super::{Packages, blocking, path_method};
 use crate::durable;
 use crate::gateway::WantedPlugins;
 
@@ -22,7 +22,7 @@ use crate::gateway::WantedPlugins;
 const PER_FILE: u64 = 4096;
 
 fn checked(plugin: &PluginName, release: &ReleaseRef, artifact: &[u8]) -> Result<Package, Failure> {
-    let mut package = Package::from_artifact(artifact).map_err(|e| Failure::new(e.code, e.message))?;
+    let mut package = Package::from_artifact(artifact)?;
     if package.digest() != release.digest || package.plugin != *plugin {
         let message = format!("the control plane sent {}, not {}", package.digest(), release.digest);
         return Err(Failure::new(Code::DIGEST_MISMATCH, message));
@@ -81,9 +81,7 @@ impl Packages {
         match &release.method {
             Method::Luarocks { tree: None, make } => {
                 self.luarocks.install(&work, &root, &package, *make).await?;
-                let dir = luarocks::plugin_dir(&root, plugin);
-                let found = hash_release(&dir, plugin, &root.join(TREE_LUA), &extras);
-                if !found.is_ok_and(|(found, ..)| found == release.digest) {
+                if !(RockTree { extras, ..self.tree(plugin, &root) }).holds(&release.digest) {
                     let message =
                         format!("the files that LuaRocks installed differ from {plugin} {}", release.version);
                     return Err(Failure::new(Code::DIGEST_MISMATCH, message));

@@ -23,7 +23,7 @@ use kctl_shared::spec::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::disk::{self, failed};
-use super::luarocks::{Luarocks, Rock, installed, is_settled, is_stale, plugin_dir};
+use super::luarocks::{Luarocks, Rock, installed, is_settled, is_stale};
 use super::slot::TREE_LUA;
 use crate::durable;
 
@@ -73,7 +73,7 @@ impl RockTree<'_> {
     }
 
     pub fn dir(&self) -> PathBuf {
-        plugin_dir(self.tree, self.plugin)
+        self.tree.join(TREE_LUA).join("kong/plugins").join(self.plugin.as_str())
     }
 
     pub fn holds(&self, digest: &Digest) -> bool {
@@ -103,11 +103,7 @@ impl RockTree<'_> {
     pub async fn deploy(&self, work: &Path, package: &Package, make: bool) -> Result<(), Failure> {
         let digest = package.digest();
         let rock = Rock::of(self.plugin, &package.version);
-        let claim = self.claim();
-        if claim.as_ref().is_some_and(|c| c.digest == digest && c.owners.contains(self.owner))
-            && is_settled(self.tree, &rock)
-            && self.holds(&digest)
-        {
+        if self.is_ours(&digest) && is_settled(self.tree, &rock) && self.holds(&digest) {
             return Ok(());
         }
 
@@ -208,9 +204,9 @@ impl RockTree<'_> {
         self.sweep(&claim)?;
 
         let dir = self.dir();
-        let (left, own) = self.left(files);
-        let beside = self.unchanged(extras);
-        for path in own.into_iter().map(|path| dir.join(path)).chain(beside) {
+        let found = hash_tree(&dir, self.plugin).map(|(_, found)| found).unwrap_or_default();
+        let (own, left): (Vec<_>, Vec<_>) = found.into_iter().partition(|f| files.contains(f));
+        for path in own.into_iter().map(|f| dir.join(f.path)).chain(self.unchanged(extras)) {
             // These files remain if LuaRocks was killed halfway before and no longer knows them.
             fs::remove_file(&path).map_err(|e| failed("cannot delete", &path, &e))?;
             disk::prune(path.parent().unwrap_or(&dir), &self.tree.join(TREE_LUA));
@@ -225,7 +221,7 @@ impl RockTree<'_> {
         let claim = self.claim_path();
         fs::remove_file(&claim).map_err(|e| failed("cannot delete", &claim, &e))?;
         disk::prune(claim.parent().unwrap_or(&claim), &self.tree.join("lib/luarocks"));
-        Ok(left)
+        Ok(left.into_iter().map(|f| f.path).collect())
     }
 
     /// Repairs the tree's records about the rock after LuaRocks was killed halfway.
@@ -262,15 +258,6 @@ impl RockTree<'_> {
                 tracing::warn!(%error, path = %version.display(), "could not delete an incomplete rock");
             }
         }
-    }
-
-    /// Files in the plugin's directory: those that are not in `files`, and those that are.
-    fn left(&self, files: &[FileEntry]) -> (Vec<String>, Vec<String>) {
-        let found = hash_tree(&self.dir(), self.plugin).map(|(_, found)| found).unwrap_or_default();
-        let (own, left): (Vec<FileEntry>, Vec<FileEntry>) =
-            found.into_iter().partition(|f| files.contains(f));
-        let paths = |list: Vec<FileEntry>| list.into_iter().map(|f| f.path).collect();
-        (paths(left), paths(own))
     }
 
     /// The paths of those `extras` that are unchanged.
@@ -311,28 +298,20 @@ impl RockTree<'_> {
     /// Fails if files of others are where the plugin would be installed.
     async fn owned_by_others(&self, work: &Path, package: &Package) -> Result<(), Failure> {
         let claim = self.claim();
-        let ours = claim.as_ref().map(|c| Rock::of(self.plugin, &c.version));
         let wanted = Rock::of(self.plugin, &package.version);
         let same = claim.is_none() && wanted.dir(self.tree).is_dir() && self.holds(&package.digest());
 
         for rock in installed(self.tree) {
-            if Some(&rock) == ours.as_ref() || same && rock == wanted {
+            if same && rock == wanted {
                 continue;
             }
             // A claim covers all versions of the rock, because an interrupted upgrade leaves the former one too.
-            if rock.name == wanted.name {
-                if claim.is_some() {
-                    continue;
-                }
-                return Err(self.owned(&format!("the rock {} {}", rock.name, rock.version)));
-            }
-            if !self.may_name(&rock) {
-                continue;
-            }
-            let (dotted, slashed) =
-                (format!("kong.plugins.{}.", self.plugin), format!("kong/plugins/{}/", self.plugin));
-            let modules = self.luarocks.modules(work, self.tree, &rock).await?;
-            if modules.iter().any(|m| m.starts_with(&dotted) || m.starts_with(&slashed)) {
+            let is_in_the_way = if rock.name == wanted.name {
+                claim.is_none()
+            } else {
+                self.has_modules(work, &rock).await?
+            };
+            if is_in_the_way {
                 return Err(self.owned(&format!("the rock {} {}", rock.name, rock.version)));
             }
         }
@@ -367,9 +346,14 @@ impl RockTree<'_> {
         Failure::new(Code::MODULE_OWNED_BY, message)
     }
 
-    /// Whether the rock's list of files contains the plugin's name. Only then LuaRocks is asked for its modules.
-    fn may_name(&self, rock: &Rock) -> bool {
+    /// Whether the rock has modules of the plugin. LuaRocks is asked only if the rock's list of files has its name.
+    async fn has_modules(&self, work: &Path, rock: &Rock) -> Result<bool, Failure> {
         let manifest = fs::read_to_string(rock.dir(self.tree).join("rock_manifest")).unwrap_or_default();
-        manifest.contains(self.plugin.as_str()) && manifest.contains("plugins")
+        if !manifest.contains(self.plugin.as_str()) || !manifest.contains("plugins") {
+            return Ok(false);
+        }
+        let own = [format!("kong.plugins.{}.", self.plugin), format!("kong/plugins/{}/", self.plugin)];
+        let modules = self.luarocks.modules(work, self.tree, rock).await?;
+        Ok(modules.iter().any(|module| own.iter().any(|own| module.starts_with(own))))
     }
 }

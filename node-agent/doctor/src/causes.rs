@@ -2,6 +2,8 @@
 //! error.
 #![deny(clippy::disallowed_methods)]
 
+use std::collections::BTreeSet;
+
 use kctl_shared::codes::Code;
 
 use super::{Finding, Repair, Severity};
@@ -108,6 +110,9 @@ const SYMPTOMS: &[Code] = &[
     Code::KONG_DOWN,
 ];
 
+/// The steps at which a change of kong.conf can be stuck.
+const NOT_LOADED: &[Code] = &[Code::CONF_NOT_PREPARED, Code::PREPARED_NOT_RELOADED];
+
 /// Whether `cause` explains `effect`. If both have a subject and the cause is about a plugin, the subjects must match.
 fn explains(cause: &Finding, effect: &Finding) -> bool {
     let effect_code = &effect.code;
@@ -154,20 +159,15 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
         Code::WRONG_CONF => any(&[
             SYMPTOMS,
             LOAD,
-            &[
-                Code::IN_USE_NOT_ENABLED,
-                Code::CONF_NOT_PREPARED,
-                Code::PREPARED_NOT_RELOADED,
-                Code::CONF_NOT_IN_EFFECT,
-                Code::NOT_PREPARED,
-            ],
+            NOT_LOADED,
+            &[Code::IN_USE_NOT_ENABLED, Code::CONF_NOT_IN_EFFECT, Code::NOT_PREPARED],
         ]),
         // A key other than the list of plugins affects only the plugins that its details name.
         Code::CONF_KEY_TWICE if cause.subject.is_some() => {
             any(&[&[Code::NO_HANDLER, Code::NO_SCHEMA]]) && effect.subject.is_some() && names_it()
         }
         code if CONF.contains(code) => {
-            any(&[SYMPTOMS, &[Code::CONF_NOT_PREPARED, Code::PREPARED_NOT_RELOADED]])
+            any(&[SYMPTOMS, NOT_LOADED])
                 || (any(&[&[
                     Code::IN_USE_NOT_ENABLED,
                     Code::NO_HANDLER,
@@ -179,18 +179,10 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
             any(&[SYMPTOMS, &[Code::IN_USE_NOT_ENABLED, Code::CONF_NOT_IN_EFFECT]])
                 || (any(&[LOAD]) && names_it())
         }
-        Code::NGINX_DIRECTIVE_INVALID | Code::CONF_REFUSED | Code::KONG_ENV_OWNER => any(&[
-            SYMPTOMS,
-            &[
-                Code::CONF_NOT_PREPARED,
-                Code::PREPARED_NOT_RELOADED,
-                Code::CONF_NOT_IN_EFFECT,
-                Code::NOT_PREPARED,
-            ],
-        ]),
-        Code::DATABASE_UNREACHABLE | Code::DATABASE_NEEDS_BOOTSTRAP => {
-            any(&[SYMPTOMS, &[Code::ADMIN_API_BROKEN, Code::CONF_NOT_PREPARED, Code::PREPARED_NOT_RELOADED]])
+        Code::NGINX_DIRECTIVE_INVALID | Code::CONF_REFUSED | Code::KONG_ENV_OWNER => {
+            any(&[SYMPTOMS, NOT_LOADED, &[Code::CONF_NOT_IN_EFFECT, Code::NOT_PREPARED]])
         }
+        code if DATABASE.contains(code) => any(&[SYMPTOMS, NOT_LOADED, &[Code::ADMIN_API_BROKEN]]),
         Code::ORPHAN_WORKERS => {
             any(&[&[Code::KONG_DOWN, Code::STALE_PID_FILE, Code::NGINX_DIRECTIVE_INVALID]])
         }
@@ -204,16 +196,12 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
         }
         Code::MIGRATIONS_PENDING | Code::DECLARATIVE_CONFIG_INVALID => any(&[SYMPTOMS]),
         Code::IN_USE_NOT_ENABLED => {
-            any(&[
-                SYMPTOMS,
-                &[Code::DECLARATIVE_CONFIG_INVALID, Code::CONF_NOT_PREPARED, Code::PREPARED_NOT_RELOADED],
-            ]) || (*effect_code == Code::INIT_WORKER_FAILED && effect.subject.is_none())
+            any(&[SYMPTOMS, NOT_LOADED, &[Code::DECLARATIVE_CONFIG_INVALID]])
+                || (*effect_code == Code::INIT_WORKER_FAILED && effect.subject.is_none())
         }
         code if LOAD.contains(code) => {
-            any(&[
-                SYMPTOMS,
-                &[Code::CONF_NOT_PREPARED, Code::PREPARED_NOT_RELOADED, Code::DECLARATIVE_CONFIG_INVALID],
-            ]) || (*code != Code::ADMIN_API_BROKEN && *effect_code == Code::ADMIN_API_BROKEN)
+            any(&[SYMPTOMS, NOT_LOADED, &[Code::DECLARATIVE_CONFIG_INVALID]])
+                || (*code != Code::ADMIN_API_BROKEN && *effect_code == Code::ADMIN_API_BROKEN)
         }
         Code::CONF_NOT_PREPARED => {
             any(&[&[Code::IN_USE_NOT_ENABLED, Code::PREPARED_NOT_RELOADED, Code::CONF_NOT_IN_EFFECT]])
@@ -234,16 +222,9 @@ fn layer(code: &Code) -> usize {
 /// Sorts causes before consequences, errors before warnings, and earlier layers before later ones.
 pub fn ordered(mut findings: Vec<Finding>) -> Vec<Finding> {
     findings.sort_by(|a, b| layer(&a.code).cmp(&layer(&b.code)).then_with(|| a.subject.cmp(&b.subject)));
-    let mut unique: Vec<Finding> = Vec::new();
-    for finding in findings {
-        if !unique
-            .iter()
-            .any(|f| (&f.code, &f.subject, &f.node) == (&finding.code, &finding.subject, &finding.node))
-        {
-            unique.push(finding);
-        }
-    }
-    let mut findings = unique;
+    let mut seen = BTreeSet::new();
+    findings.retain(|f| seen.insert((f.code.clone(), f.subject.clone(), f.node.clone())));
+
     // Start at the end: a finding that its consequences turn into an error turns its own cause into one too.
     for effect in (0..findings.len()).rev() {
         // Only an earlier finding can be a cause, so there are no cycles.
@@ -298,8 +279,8 @@ fn promise(findings: &mut [Finding]) {
 
 /// Whether an error with this code keeps Kong from loading any list of plugins.
 fn is_in_the_way(code: &Code) -> bool {
-    let before = LAYERS.iter().position(|codes| codes.contains(&Code::WRONG_CONF)).unwrap_or_default();
-    layer(code) < before
+    layer(code) < layer(&Code::WRONG_CONF)
+        || DATABASE.contains(code)
         || LOAD.contains(code)
         || matches!(
             code,
@@ -307,8 +288,6 @@ fn is_in_the_way(code: &Code) -> bool {
                 | Code::CONF_REFUSED
                 | Code::ENV_OVERRIDES_CONF
                 | Code::KONG_ENV_OWNER
-                | Code::DATABASE_UNREACHABLE
-                | Code::DATABASE_NEEDS_BOOTSTRAP
                 | Code::MIGRATIONS_PENDING
                 | Code::OLD_STYLE_PLUGIN
                 | Code::LUA_PATH_LEAKED

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use kctl_conf_editor::dialect::{Dialect, ReloadMethod};
 use kctl_conf_editor::kong_conf::KongConf;
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_node_agent::gateway::Crash;
 use kctl_node_agent::gateway::admin_api::{Readiness, Root};
 use kctl_node_agent::gateway::conf::effective;
@@ -64,7 +65,10 @@ pub struct Facts {
     pub database: Database,
     /// Kong's error about the file with the declarative configuration.
     pub declarative: Option<Failure>,
-    pub disk: Disk,
+    /// Why the disk of the prefix has no room.
+    pub disk_full: Option<String>,
+    /// Why Kong's user cannot write the prefix.
+    pub prefix_closed: Option<String>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -231,11 +235,19 @@ pub struct Database {
     pub in_use: Option<BTreeSet<String>>,
 }
 
-#[derive(Clone, Debug, Default)]
-pub struct Disk {
-    pub full: Option<String>,
-    /// Kong's user cannot write the prefix.
-    pub closed: Option<String>,
+impl Conf {
+    /// Takes the facts that follow from the text alone.
+    pub fn with_text(self, conf: &NodeConf, lines: Vec<Line>) -> Self {
+        let names = conf.plugins();
+        let unmanaged = names.as_ref().err().cloned();
+        let (values, text) = (conf.to_map(), conf.as_conf().cloned());
+        Self { lines, names: names.unwrap_or_default(), unmanaged, values, text, ..self }
+    }
+
+    /// The line that counts for `key`.
+    pub fn line(&self, key: &str) -> Option<&Line> {
+        self.lines.iter().rfind(|line| line.section.is_none() && line.key == key)
+    }
 }
 
 impl Files {
@@ -326,7 +338,12 @@ impl Facts {
                 format!("set {}='{value}'", effective::variable(key))
             }
         };
-        format!("{how}, then: {}", self.load_command())
+        self.then_load(&how)
+    }
+
+    /// The advice to do `step`, and to load kong.conf.
+    pub fn then_load(&self, step: &str) -> String {
+        format!("{step}, then: {}", self.load_command())
     }
 
     /// ` -c CONF`, for commands that are shown; empty without a file.

@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kctl_conf_editor::dialect::{Dialect, Grammar};
-use kctl_node_agent::durable;
+use kctl_conf_editor::dialect::Grammar;
+use kctl_node_agent::durable::{self, sorted_entries};
 use kctl_node_agent::gateway::admin_api::AdminApi;
 use kctl_node_agent::gateway::conf::file::ConfFile;
 use kctl_node_agent::gateway::conf::kong_env::{self, KongEnv};
@@ -25,12 +25,13 @@ use kctl_node_agent::gateway::process::{self, ProcessTree, start_environment, wo
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{ConfigHome, Failure};
 
-use super::facts::{Api, Conf, Disk, Facts, PreparedConf, Processes, State};
+use super::facts::{Api, Conf, Facts, PreparedConf, Processes, State};
 use super::{lines, log};
 
 use location::Settings;
 pub use location::{KongLocation, Surroundings};
-pub(crate) use trials::boot;
+use plugins::{READ, WRITE};
+pub(crate) use trials::{boot, remove_plugin};
 
 /// Time limit for one HTTP request.
 const HTTP: Duration = Duration::from_secs(5);
@@ -63,12 +64,11 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
     facts.processes = processes(&facts.prefix, tree.as_ref(), env.as_ref().ok());
     facts.directory = working_directory::of(&facts.prefix);
     facts.environment = start_environment::of(tree.as_ref());
-    facts.conf = Some(match &settings {
-        Ok(settings) => Ok(conf(settings, env.as_ref().ok(), place, dialect.grammar)),
-        Err(error) => Err(error.clone()),
-    });
+    let read = settings.as_ref().map(|settings| conf(settings, env.as_ref().ok(), place, dialect.grammar));
+    facts.conf = Some(read.map_err(Clone::clone));
     facts.armed = Some(env.as_ref().map(|env| armed(env, &facts)).map_err(Clone::clone));
-    facts.disk = disk(&facts.prefix, &facts.processes, tree.is_some());
+    facts.disk_full = durable::ensure_room(&[&facts.prefix], 0).err().map(|e| e.message);
+    facts.prefix_closed = why_closed(&facts.prefix, &facts.processes, tree.is_some());
 
     if let (Ok(env), State::Running) = (&env, facts.processes.state) {
         progress("the Admin API and the Status API");
@@ -100,16 +100,8 @@ pub async fn gather(place: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> F
     plugins::look(&mut facts, &place.bin, &reader);
     lost::look(&mut facts);
 
-    let listed = facts.conf().map(|conf| facts.dialect.expanded(&conf.names)).unwrap_or_default();
-    let unknown: Vec<String> = facts
-        .in_use()
-        .into_iter()
-        .flatten()
-        .filter(|n| !facts.is_loaded(n) || !listed.contains(*n))
-        .cloned()
-        .collect();
-    if let Ok(env) = &env {
-        facts.api.uses = uses(place, env, facts.api.root.as_ref().is_some_and(Result::is_ok), unknown).await;
+    if let (Ok(env), Some(_)) = (&env, facts.root()) {
+        facts.api.uses = uses(place, env, &facts).await;
     }
     facts
 }
@@ -126,31 +118,17 @@ pub(super) fn armed_env(file: Result<&ConfFile, &Failure>, facts: &Facts) -> Res
 
 fn conf(settings: &Settings, env: Option<&KongEnv>, place: &KongLocation, grammar: Grammar) -> Conf {
     let file = &settings.file;
-    let names = file.conf.plugins();
-    let values = file.conf.to_map();
-    let others = match env {
-        Some(env) => others(&place.conf, &values, env, grammar),
-        None => Vec::new(),
-    };
+    let others = env.map(|env| others(&place.conf, &file.conf.to_map(), env, grammar)).unwrap_or_default();
+    let younger = env.is_some_and(|env| file.modified > env.modified);
     let (lines, lua_path) = match grammar {
         Grammar::Conf(style) => {
-            let written = values.get("lua_package_path").filter(|p| !p.is_empty()).cloned();
+            let written = file.conf.to_map().remove("lua_package_path").filter(|p| !p.is_empty());
             (lines::scan(&settings.written), written.unwrap_or_else(|| style.lua_path.into()))
         }
         // A kong.yml has no such lines, and its Lua path is in a part that only nginx reads.
         Grammar::Yml(_) => (Vec::new(), env.map(|env| env.lua_path().to_owned()).unwrap_or_default()),
     };
-    Conf {
-        lines,
-        unmanaged: names.as_ref().err().cloned(),
-        names: names.unwrap_or_default(),
-        lua_path,
-        text: file.conf.as_conf().cloned(),
-        lost: BTreeMap::new(),
-        values,
-        younger: env.is_some_and(|env| file.modified > env.modified),
-        others,
-    }
+    Conf { lua_path, younger, others, ..Conf::default() }.with_text(&file.conf, lines)
 }
 
 /// Whether the value in `.kong_env` can be compared with the file's. Listeners may differ in text but mean the same.
@@ -186,8 +164,8 @@ fn others(path: &Path, values: &BTreeMap<String, String>, env: &KongEnv, grammar
         return Vec::new();
     }
 
-    let beside = path.parent().and_then(|dir| std::fs::read_dir(dir).ok()).into_iter().flatten().flatten();
-    let beside = beside.map(|e| e.path()).filter(|p| p.extension().is_some_and(|e| e == "conf"));
+    let beside = path.parent().map(sorted_entries).unwrap_or_default();
+    let beside = beside.into_iter().filter(|p| p.extension().is_some_and(|e| e == "conf"));
     let mut found: Vec<PathBuf> = beside.chain(locate::usual_confs()).collect();
     found.sort();
     found.dedup();
@@ -218,7 +196,7 @@ fn armed(env: &KongEnv, facts: &Facts) -> PreparedConf {
             || master == 0
             || master == env.owner.0
             || facts.dialect.armed.is_none()
-            || plugins::may_read(&KongEnv::path(&facts.prefix, &facts.dialect), master),
+            || plugins::may(master, READ, &KongEnv::path(&facts.prefix, &facts.dialect)),
         leaked,
         refused: None,
     }
@@ -247,20 +225,18 @@ fn processes(prefix: &Path, tree: Option<&ProcessTree>, env: Option<&KongEnv>) -
     }
 }
 
-fn disk(prefix: &Path, processes: &Processes, runs: bool) -> Disk {
-    let full = durable::ensure_room(&[prefix], 0).err().map(|e| e.message);
+fn why_closed(prefix: &Path, processes: &Processes, runs: bool) -> Option<String> {
     let user = if runs { processes.user } else { rustix::process::geteuid().as_raw() };
     let shown = prefix.display();
     let read_only =
         rustix::fs::statvfs(prefix).is_ok_and(|s| s.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY));
-    let closed = if read_only {
+    if read_only {
         Some(format!("{shown} is on a file system that is mounted read-only"))
-    } else if prefix.is_dir() && !plugins::may_write(prefix, user) {
+    } else if prefix.is_dir() && !plugins::may(user, WRITE, prefix) {
         Some(format!("Kong's master, which runs as user {user}, cannot write to {shown}"))
     } else {
         None
-    };
-    Disk { full, closed }
+    }
 }
 
 async fn api(place: &KongLocation, env: &KongEnv) -> Api {
@@ -275,30 +251,20 @@ async fn api(place: &KongLocation, env: &KongEnv) -> Api {
     api
 }
 
-/// What the configurations of each plugin are attached to.
-async fn uses(
-    place: &KongLocation,
-    env: &KongEnv,
-    answers: bool,
-    names: Vec<String>,
-) -> BTreeMap<String, Vec<String>> {
+/// What the configurations are attached to, for each plugin that is in use but not both loaded and listed.
+async fn uses(place: &KongLocation, env: &KongEnv, facts: &Facts) -> BTreeMap<String, Vec<String>> {
     let mut uses = BTreeMap::new();
-    let Some(admin) = place.admin_api(env).filter(|_| answers) else { return uses };
-    for name in names {
-        let Ok(plugin) = PluginName::parse(&name) else { continue };
-        if let Ok(Ok(found)) = tokio::time::timeout(HTTP, admin.entities(&plugin)).await {
-            let shown = |e: &kctl_shared::spec::Entity| {
-                if e.target.is_empty() { e.scope.clone() } else { e.target.clone() }
-            };
-            uses.insert(name, found.iter().map(shown).collect());
+    let Some(admin) = place.admin_api(env) else { return uses };
+    let listed = facts.conf().map(|conf| facts.dialect.expanded(&conf.names)).unwrap_or_default();
+
+    for name in facts.in_use().into_iter().flatten() {
+        if !(facts.is_loaded(name) && listed.contains(name))
+            && let Ok(plugin) = PluginName::parse(name)
+            && let Ok(Ok(found)) = tokio::time::timeout(HTTP, admin.entities(&plugin)).await
+        {
+            let shown = found.into_iter().map(|e| if e.target.is_empty() { e.scope } else { e.target });
+            uses.insert(name.clone(), shown.collect());
         }
     }
     uses
-}
-
-/// The names of plugins that are not bundled with Kong.
-pub(super) fn custom<'a>(dialect: &Dialect, names: impl IntoIterator<Item = &'a String>) -> BTreeSet<String> {
-    let all =
-        names.into_iter().filter(|name| *name != "bundled" && !dialect.has(name) && !name.contains("://"));
-    all.cloned().collect()
 }

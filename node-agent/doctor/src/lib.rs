@@ -86,10 +86,10 @@ pub enum Repair {
     Load,
     /// Make files readable, and directories readable and traversable, for all users.
     Readable(Vec<PathBuf>),
+    /// Give a folder and its files to this user, and to the group of the same number.
     Owner {
         path: PathBuf,
         user: u32,
-        group: u32,
     },
     RemoveFile(PathBuf),
     Continue(i32),

@@ -3,7 +3,7 @@
 use kctl_conf_editor::kong_conf::names_meant;
 
 /// A `key = value` or `[section]` line.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Line {
     /// From 1.
     pub number: usize,
@@ -44,17 +44,8 @@ pub fn scan(text: &[u8]) -> Vec<Line> {
 
         let number = index + 1;
         if let Some(name) = line.strip_prefix('[') {
-            let name = name.split(']').next().unwrap_or(name).to_owned();
-            section = Some(name);
-            let (key, value) = (String::new(), String::new());
-            lines.push(Line {
-                number,
-                section: section.clone(),
-                key,
-                value,
-                has_comment: false,
-                uncut: None,
-            });
+            section = Some(name.split(']').next().unwrap_or(name).to_owned());
+            lines.push(Line { number, section: section.clone(), ..Line::default() });
         } else if let Some((key, value)) = line.split_once('=') {
             let key: String =
                 key.trim().chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();

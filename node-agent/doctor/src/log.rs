@@ -44,11 +44,7 @@ fn of(text: &str) -> LogMessages {
             (said.refused, said.emergency) = (None, None);
             reloading = writer(entry);
         } else if says("could not rebuild plugins iterator") && !is_of_old_worker {
-            said.stale = Some(kong_messages::sentence(after(
-                entry,
-                "plugins iterator via timer: ",
-                "plugins iterator: ",
-            )));
+            said.stale = Some(kong_messages::sentence(why_stale(entry)));
         } else {
             match error_log::finding(entry) {
                 Some(LoggedError::InitFailed(words)) => said.refused = Some(words),
@@ -80,9 +76,10 @@ fn newest_workers(text: &str) -> Vec<i32> {
     since.lines().filter_map(started).collect()
 }
 
-/// The text after one of two markers, without the context that nginx appends.
-fn after<'a>(entry: &'a str, one: &str, other: &str) -> &'a str {
-    let rest = [one, other].iter().find_map(|mark| Some(entry.split_once(mark)?.1)).unwrap_or(entry);
+/// Why Kong could not rebuild its plugins iterator, without the context that nginx appends.
+fn why_stale(entry: &str) -> &str {
+    let marks = ["plugins iterator via timer: ", "plugins iterator: "];
+    let rest = marks.iter().find_map(|mark| Some(entry.split_once(mark)?.1)).unwrap_or(entry);
     let end = [", context:", ", client:", " (stale plugins"].iter().filter_map(|mark| rest.find(mark)).min();
     &rest[..end.unwrap_or(rest.len())]
 }

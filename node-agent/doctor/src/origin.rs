@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use kctl_node_agent::gateway::conf::effective::variable;
 
-use super::facts::{Conf, Facts, PreparedConf};
+use super::facts::Facts;
 
 /// If at least so many settings differ from the file, Kong was started with another file.
 const MANY: usize = 3;
@@ -35,10 +35,6 @@ pub struct Difference {
 }
 
 impl Difference {
-    pub fn is_none(&self) -> bool {
-        *self == Self::default()
-    }
-
     pub fn keys(&self) -> Vec<String> {
         let ours = [("plugins", self.plugins), ("lua_package_path", self.lua_path)];
         let ours = ours.into_iter().filter(|(_, differs)| *differs).map(|(key, _)| key.to_owned());
@@ -53,14 +49,10 @@ pub fn difference(facts: &Facts) -> Difference {
     let (contradicted, added) = differing.into_iter().partition(|key| conf.values.contains_key(key));
     Difference {
         plugins: conf.unmanaged.is_none() && expanded(&conf.names) != expanded(&armed.names),
-        lua_path: !same_path(conf, armed),
+        lua_path: !conf.lua_path.contains("{vault://") && conf.lua_path != armed.lua_path,
         contradicted,
         added,
     }
-}
-
-fn same_path(conf: &Conf, armed: &PreparedConf) -> bool {
-    conf.lua_path.contains("{vault://") || conf.lua_path == armed.lua_path
 }
 
 pub fn origin(facts: &Facts) -> Origin {
@@ -73,11 +65,11 @@ pub fn origin(facts: &Facts) -> Origin {
     if elsewhere {
         return Origin::OtherConf(conf.others.first().cloned());
     }
-    if difference.is_none() {
+    let keys = difference.keys();
+    if keys.is_empty() {
         return Origin::Conf;
     }
-    let set_there = |key: &str| facts.environment.contains_key(&variable(key));
-    if difference.keys().iter().all(|key| set_there(key)) {
+    if keys.iter().all(|key| facts.environment.contains_key(&variable(key))) {
         return Origin::Environment;
     }
     let many = difference.contradicted.len() >= MANY;

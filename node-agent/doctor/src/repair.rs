@@ -23,8 +23,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use rustix::process::{Pid, Signal};
 
-use super::facts::Conf;
-use super::gather::{KongLocation, armed_env, boot};
+use super::gather::{KongLocation, armed_env, boot, remove_plugin};
 use super::origin::from_outside;
 use super::{Facts, Finding, Repair, checks, lines};
 
@@ -88,11 +87,11 @@ fn at_once(repair: &Repair) -> Result<(), Failure> {
             let more = if path.is_dir() { 0o555 } else { 0o444 };
             fs::set_permissions(path, fs::Permissions::from_mode(mode | more)).map_err(failed(path))
         }),
-        Repair::Owner { path, user, group } => {
-            lchown(path, Some(*user), Some(*group)).map_err(failed(path))?;
+        Repair::Owner { path, user } => {
+            let give = |path: &Path| lchown(path, Some(*user), Some(*user)).map_err(failed(path));
+            give(path)?;
             let all = fs::read_dir(path).map_err(failed(path))?.flatten().map(|e| e.path());
-            all.filter(|p| !p.is_dir())
-                .try_for_each(|p| lchown(&p, Some(*user), Some(*group)).map_err(failed(&p)))
+            all.filter(|p| !p.is_dir()).try_for_each(|p| give(&p))
         }
         Repair::RemoveFile(path) => match fs::remove_file(path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed(path)(error)),
@@ -183,15 +182,7 @@ impl<'a> Repairer<'a> {
         for _ in 0..MOST_LEFT_OUT {
             let (true, Some(conf)) = (corrected, self.facts.conf()) else { break };
             let Ok(read) = NodeConf::parse(&text, self.facts.dialect.grammar) else { break };
-            let names = read.plugins();
-            let conf = Conf {
-                lines: lines::scan(&text),
-                values: read.to_map(),
-                text: read.as_conf().cloned(),
-                unmanaged: names.as_ref().err().cloned(),
-                names: names.unwrap_or_default(),
-                ..conf.clone()
-            };
+            let conf = conf.clone().with_text(&read, lines::scan(&text));
             let facts = Facts { conf: Some(Ok(conf)), ..self.facts.clone() };
             let found = checks::conf::check(&facts);
             let more = found.iter().filter(|f| !f.asks).find_map(|f| match &f.repair {
@@ -217,9 +208,7 @@ impl<'a> Repairer<'a> {
         if !(new && unused && failure.code == Code::NO_HANDLER) {
             return None;
         }
-        let generation = conf.generation(&self.ours);
-        let change = ConfChange { remove: [name].into(), generation, ..ConfChange::default() };
-        conf.edit(&change, &self.ours).ok()
+        remove_plugin(&conf, &name, &self.ours).ok()
     }
 
     async fn test_load(&self, text: &[u8]) -> Result<(), Failure> {
@@ -281,12 +270,10 @@ impl<'a> Repairer<'a> {
 
         let then = match back {
             Ok(()) => "the previous kong.conf was restored".to_owned(),
-            Err(other) => {
-                format!(
-                    "the previous kong.conf could not be restored ({other}); a copy is in {}",
-                    backups.display()
-                )
-            }
+            Err(other) => format!(
+                "the previous kong.conf could not be restored ({other}); a copy is in {}",
+                backups.display()
+            ),
         };
         Err(Failure { message: format!("{then}; the reload failed: {}", failure.message), ..failure })
     }

@@ -56,20 +56,15 @@ fn section(facts: &Facts, conf: &Conf) -> Option<Finding> {
     if lost.is_empty() {
         return None;
     }
+    let path = facts.conf_path.display();
     let keys = lost.iter().map(|l| format!("{} (line {})", l.key, l.number)).collect::<Vec<_>>().join(", ");
     let message = format!(
-        "line {} of {} starts a section, [{}], and Kong ignores all keys below it: {keys}",
+        "line {} of {path} starts a section, [{}], and Kong ignores all keys below it: {keys}",
         first.number,
-        facts.conf_path.display(),
         first.section.as_deref().unwrap_or_default()
     );
     let mut finding = Finding::warning(Code::CONF_SECTION, message)
-        .fix(format!(
-            "delete line {} of {}, then: {}",
-            first.number,
-            facts.conf_path.display(),
-            facts.load_command()
-        ))
+        .fix(facts.then_load(&format!("delete line {} of {path}", first.number)))
         .repair_if_allowed(Repair::Lines(headers.iter().map(|l| (l.number, None)).collect()));
     for line in lost.iter().filter(|l| l.key == facts.key()) {
         finding = finding.detail(format!("this includes `{} = {}`", facts.key(), line.value));
@@ -82,35 +77,16 @@ fn unknown(facts: &Facts, conf: &Conf) -> Vec<Finding> {
     // These have a finding already.
     let told: Vec<usize> =
         conf.text.iter().flat_map(KongConf::ignored).flat_map(|ignored| ignored.lines).collect();
+    let lines = conf.lines.iter().filter(|l| l.section.is_none() && !told.contains(&l.number));
 
     let Some(known) = facts.rendered().map(|r| &r.known) else {
         // Without a rendered configuration, report only keys that almost equal the key of the plugin list.
-        let near = |l: &&Line| {
-            l.section.is_none()
-                && l.key != facts.key()
-                && distance(&l.key, facts.key()) <= 1
-                && !told.contains(&l.number)
-        };
-        return conf
-            .lines
-            .iter()
-            .filter(near)
-            .map(|l| misspelt(facts, conf, l, Some(facts.key().into())))
-            .collect();
+        let near = lines.filter(|l| distance(&l.key, facts.key()) == 1);
+        return near.map(|l| misspelt(facts, conf, l, Some(facts.key().into()))).collect();
     };
 
-    let is_unknown = |l: &&Line| {
-        l.section.is_none()
-            && !l.key.is_empty()
-            && !l.value.is_empty()
-            && !known.contains(&l.key)
-            && !is_family(&l.key)
-            && !told.contains(&l.number)
-    };
-
-    conf.lines
-        .iter()
-        .filter(is_unknown)
+    lines
+        .filter(|l| !l.key.is_empty() && !l.value.is_empty() && !known.contains(&l.key) && !is_family(&l.key))
         .map(|line| {
             let ours = [facts.key().to_owned(), "lua_package_path".into()];
             let candidates = known.iter().chain(&ours);
@@ -135,11 +111,11 @@ fn misspelt(facts: &Facts, conf: &Conf, line: &Line, near: Option<String>) -> Fi
     let path = facts.conf_path.display();
     let message =
         format!("Kong does not know the key `{}` (line {} of {path}) and ignores it", line.key, line.number);
-    let finding = Finding::warning(Code::CONF_KEY_UNKNOWN, message).about(&line.key).detail(format!(
-        "`{} = {}` has no effect",
-        line.key,
-        shown(facts, line, near.as_deref())
-    ));
+    // A value may be a secret, unless it is the list of plugins.
+    let shown = if near.as_deref() == Some(facts.key()) { &line.value } else { "…" };
+    let finding = Finding::warning(Code::CONF_KEY_UNKNOWN, message)
+        .about(&line.key)
+        .detail(format!("`{} = {shown}` has no effect", line.key));
     let Some(near) = near else {
         return finding.fix(format!("delete line {}, or correct its key", line.number));
     };
@@ -147,64 +123,38 @@ fn misspelt(facts: &Facts, conf: &Conf, line: &Line, near: Option<String>) -> Fi
         return super::listed::with_correction(facts, conf, line, finding);
     }
     let repair = Repair::Lines(vec![(line.number, Some(format!("{near} = {}", line.value)))]);
-    let finding = finding.fix(format!(
-        "write `{near}` in line {} of {path}, then: {}",
-        line.number,
-        facts.load_command()
-    ));
+    let finding = finding.fix(facts.then_load(&format!("write `{near}` in line {} of {path}", line.number)));
     // If the right key is set too, the user has to say which of the two counts.
     if conf.values.contains_key(&near) { finding.repair_if_allowed(repair) } else { finding.repair(repair) }
 }
 
-/// Hides a value, which may be a secret, unless it is the list of plugins.
-fn shown(facts: &Facts, line: &Line, near: Option<&str>) -> String {
-    if near == Some(facts.key()) { line.value.clone() } else { "…".into() }
-}
-
 /// Checks the effective value of the plugin list.
 fn value(facts: &Facts, conf: &Conf) -> Option<Finding> {
-    let line = conf.lines.iter().rfind(|l| l.section.is_none() && l.key == facts.key())?;
-    let path = facts.conf_path.display();
-    if conf.unmanaged.is_some() {
-        return None;
-    }
-
-    let key = facts.key();
-    let used: Vec<String> = facts.in_use().into_iter().flatten().cloned().collect();
+    let line = conf.line(facts.key()).filter(|_| conf.unmanaged.is_none())?;
     if let Some(list) = conf.text.as_ref().and_then(KongConf::misread_list) {
         return Some(ignored_lines::list(facts, conf, &list));
     }
 
     // An empty list is fine where Kong adds it to its bundled plugins.
-    let all = key == "plugins";
-    if line.value.is_empty() && all {
+    if facts.key() != "plugins" {
+        return None;
+    }
+
+    let place = format!("line {} of {}", line.number, facts.conf_path.display());
+    if line.value.is_empty() {
         let mut names: Vec<String> = vec!["bundled".into()];
-        names.extend(used.iter().filter(|name| !facts.dialect.has(name)).cloned());
+        names.extend(facts.in_use().into_iter().flatten().filter(|name| !facts.dialect.has(name)).cloned());
         let text = format!("plugins = {}", names.join(","));
+        let message = format!("`plugins =` in {place} disables all plugins, even the bundled ones");
         return Some(
-            Finding::error(
-                Code::PLUGINS_EMPTY,
-                format!(
-                    "`plugins =` in line {} of {path} disables all plugins, even the bundled ones",
-                    line.number
-                ),
-            )
-            .fix(format!("change it to `{text}`, then: {}", facts.load_command()))
-            .repair_if_allowed(Repair::Lines(vec![(line.number, Some(text))])),
+            Finding::error(Code::PLUGINS_EMPTY, message)
+                .fix(facts.then_load(&format!("change it to `{text}`")))
+                .repair_if_allowed(Repair::Lines(vec![(line.number, Some(text))])),
         );
     }
 
-    if all && line.names().first().is_some_and(|name| name == "off") {
-        return Some(
-            Finding::warning(
-                Code::PLUGINS_OFF,
-                format!(
-                    "`plugins` in line {} of {path} begins with `off`, so Kong loads no plugins",
-                    line.number
-                ),
-            )
-            .fix(format!("remove `off` to load plugins, then: {}", facts.load_command())),
-        );
-    }
-    None
+    (line.names().first()? == "off").then(|| {
+        let message = format!("`plugins` in {place} begins with `off`, so Kong loads no plugins");
+        Finding::warning(Code::PLUGINS_OFF, message).fix(facts.then_load("remove `off` to load plugins"))
+    })
 }

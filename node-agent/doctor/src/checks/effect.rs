@@ -35,7 +35,7 @@ fn refused(facts: &Facts) -> Vec<Finding> {
             found.push(
                 Finding::error(code, format!("Kong rejects {}", facts.conf_name()))
                     .because(failure)
-                    .fix(format!("correct the file, then: {}", facts.load_command())),
+                    .fix(facts.then_load("correct the file")),
             );
         }
     }
@@ -69,17 +69,13 @@ fn wrong(facts: &Facts, difference: &Difference, other: Option<&std::path::Path>
         keys if keys.is_empty() => finding.detail("the file sets another `prefix`"),
         keys => finding.detail(format!("settings that differ from the running ones: {}", keys.join(", "))),
     };
-    let load = facts.load_command();
-    match other {
-        Some(other) => finding.fix(format!(
-            "kctl doctor --local --conf {}; or, if {path} is the right one: {load}",
-            other.display()
-        )),
-        None => finding.fix(format!(
-            "pass the file that Kong was started with (--conf FILE); or, if {path} is the right one: {load}"
-        )),
-    }
-    .repair_if_allowed(Repair::Load)
+    let name_it = match other {
+        Some(other) => format!("kctl doctor --local --conf {}", other.display()),
+        None => "pass the file that Kong was started with (--conf FILE)".to_owned(),
+    };
+    finding
+        .fix(format!("{name_it}; or, if {path} is the right one: {}", facts.load_command()))
+        .repair_if_allowed(Repair::Load)
 }
 
 fn unloaded(facts: &Facts, difference: &Difference) -> Finding {
@@ -92,23 +88,21 @@ fn unloaded(facts: &Facts, difference: &Difference) -> Finding {
         .detail("`kong reload` without `-c` does not read the file; the next restart does")
         .fix(facts.load_command());
     if let (Some(conf), Some(armed)) = (facts.conf(), facts.armed()) {
-        let set = |names: &[String]| names.iter().cloned().collect::<BTreeSet<_>>();
-        let (written, armed) = (set(&conf.names), set(&armed.names));
-        finding = listed(finding, "not loaded yet", written.difference(&armed));
-        finding = listed(finding, "still loaded", armed.difference(&written));
+        finding = only_in(finding, "not loaded yet", &conf.names, &armed.names);
+        finding = only_in(finding, "still loaded", &armed.names, &conf.names);
     }
     let ours_only = difference.contradicted.is_empty();
     // Loading the file would also change other settings, such as ports or the database. Ask first.
     if ours_only { finding.repair(Repair::Load) } else { finding.repair_if_allowed(Repair::Load) }
 }
 
-fn listed<'a>(finding: Finding, what: &str, names: impl Iterator<Item = &'a String>) -> Finding {
-    let names: BTreeSet<&str> = names.map(String::as_str).collect();
+/// Adds the `names` that `others` lacks as a detail.
+fn only_in(finding: Finding, what: &str, names: &[String], others: &[String]) -> Finding {
+    let names: BTreeSet<&str> = names.iter().filter(|n| !others.contains(n)).map(String::as_str).collect();
     if names.is_empty() {
         return finding;
     }
-    let names: Vec<&str> = names.into_iter().collect();
-    finding.detail(format!("{what}: {}", names.join(", ")))
+    finding.detail(format!("{what}: {}", Vec::from_iter(names).join(", ")))
 }
 
 fn environment(facts: &Facts, difference: &Difference) -> Option<Finding> {

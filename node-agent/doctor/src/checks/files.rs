@@ -71,8 +71,8 @@ fn closed(facts: &Facts, name: &str, files: &Files) -> Finding {
     let repair = Repair::Readable(files.closed.clone());
     // Permissions inside the plugin's tree are safe to change. Folders above it may be closed on purpose.
     let own = |path: &PathBuf| {
-        let tree = files.handlers.iter().chain(&files.schemas).filter_map(|file| root_of(file, name));
-        tree.clone().any(|root| path.starts_with(root))
+        let mut roots = files.handlers.iter().chain(&files.schemas).filter_map(|file| root_of(file, name));
+        roots.any(|root| path.starts_with(root))
     };
     let home = |path: &PathBuf| path.starts_with("/root") || path.starts_with("/home");
     if files.closed.iter().all(own) {

@@ -12,7 +12,6 @@ use crate::{Facts, Finding, Repair};
 /// misspelt `plugins` Kong loads the bundled ones.
 pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding) -> Finding {
     let (key, path) = (facts.key(), facts.conf_path.display());
-    let present = conf.lines.iter().rfind(|l| l.section.is_none() && l.key == key);
     let written = line.names();
     // One of the two lists is switched off on purpose, so the user has to decide.
     let off = conf.names.is_empty() || written.first().is_none_or(|name| name == "off");
@@ -26,7 +25,7 @@ pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding
     }
     let text = format!("{key} = {}", names.join(","));
     let load = facts.load_command();
-    match present {
+    match conf.line(key) {
         None => finding
             .fix(format!("write `{text}` in line {} of {path}, then: {load}", line.number))
             .repair(Repair::Lines(vec![(line.number, Some(text))])),

@@ -46,12 +46,11 @@ fn untested(failure: &Failure) -> Finding {
 /// The names that the next start loads.
 fn listed(facts: &Facts) -> Option<BTreeSet<String>> {
     let conf = facts.conf().filter(|conf| conf.unmanaged.is_none());
-    let expanded = |names: &[String]| facts.dialect.expanded(names);
-    match (origin(facts), conf, facts.armed()) {
-        (Origin::Environment | Origin::OtherConf(_), _, Some(armed)) => Some(expanded(&armed.names)),
-        (_, Some(conf), _) => Some(expanded(&conf.names)),
-        (_, None, armed) => armed.map(|armed| expanded(&armed.names)),
-    }
+    let names = match (origin(facts), conf, facts.armed()) {
+        (Origin::Environment | Origin::OtherConf(_), _, Some(armed)) | (_, None, Some(armed)) => &armed.names,
+        (_, conf, _) => &conf?.names,
+    };
+    Some(facts.dialect.expanded(names))
 }
 
 fn plugin(facts: &Facts, refused: &LoadFailure) -> Finding {
@@ -103,17 +102,13 @@ fn plugin(facts: &Facts, refused: &LoadFailure) -> Finding {
 
     let key = facts.key();
     finding = finding.fix(match failure.code {
-        Code::NO_HANDLER => {
-            format!("install {shown}, or remove it from {}", facts.setting(key))
-        }
+        Code::NO_HANDLER => format!("install {shown}, or remove it from {}", facts.setting(key)),
         Code::NO_SCHEMA => format!("add schema.lua beside its handler.lua, or remove {shown} from `{key}`"),
         Code::MISSING_DEPENDENCY => {
             "install the module on this node (or correct lua_package_path), then reload".to_owned()
         }
         _ if name.is_none() => "fix the error that Kong reports".to_owned(),
-        _ => {
-            format!("fix the error that Kong reports, or remove {shown} from {}", facts.setting(key))
-        }
+        _ => format!("fix the error that Kong reports, or remove {shown} from {}", facts.setting(key)),
     });
 
     let alike = files.and_then(|files| files.alike.as_ref()).filter(|_| failure.code == Code::NO_HANDLER);
@@ -168,26 +163,22 @@ fn dropped(facts: &Facts, finding: Finding, name: &str) -> Finding {
 /// Finds missing plugins from the files alone, for when no scratch Kong could run.
 fn missing(facts: &Facts) -> Vec<Finding> {
     let Some(listed) = listed(facts) else { return Vec::new() };
-    let absent = |(name, _): &(&String, _)| listed.contains(*name);
-    let files =
-        facts.plugins.iter().filter(absent).filter(|(_, f)| f.closed.is_empty() && f.dangling.is_empty());
-    files
-        .filter_map(|(name, files)| match (files.handlers.first(), files.schemas.first()) {
-            (None, _) => Some((Code::NO_HANDLER, name, format!("{name} is enabled but not installed"))),
-            (_, None) => Some((Code::NO_SCHEMA, name, format!("no configuration schema found for {name}"))),
-            _ => None,
-        })
-        .map(|(code, name, message)| {
-            if let Some(miss) = misplaced::miss(facts, name) {
-                return miss;
-            }
-            let finding = Finding::error(code, message)
-                .about(name)
-                .detail("its files are neither on lua_package_path nor in the default places")
-                .fix(format!("install {name}, or remove it from {}", facts.setting(facts.key())));
-            dropped(facts, finding, name)
-        })
-        .collect()
+    let absent = |(name, files): (&String, &Files)| {
+        if !listed.contains(name) || !files.closed.is_empty() || !files.dangling.is_empty() {
+            return None;
+        }
+        let (code, message) = match (files.handlers.first(), files.schemas.first()) {
+            (None, _) => (Code::NO_HANDLER, format!("{name} is enabled but not installed")),
+            (_, None) => (Code::NO_SCHEMA, format!("no configuration schema found for {name}")),
+            _ => return None,
+        };
+        let finding = Finding::error(code, message)
+            .about(name)
+            .detail("its files are neither on lua_package_path nor in the default places")
+            .fix(format!("install {name}, or remove it from {}", facts.setting(facts.key())));
+        Some(misplaced::miss(facts, name).unwrap_or_else(|| dropped(facts, finding, name)))
+    };
+    facts.plugins.iter().filter_map(absent).collect()
 }
 
 fn in_use(facts: &Facts) -> Vec<Finding> {
@@ -231,12 +222,9 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
         || facts.servers.plugins.contains(name)
         || facts.plugins.get(name).is_some_and(|f| !f.handlers.is_empty() && !f.schemas.is_empty());
     let managed = facts.conf().is_some_and(|conf| conf.unmanaged.is_none());
+    let add = format!("add {name} to {}", facts.setting(facts.key()));
     if let (false, Some(miss)) = (there, misplaced::misplaced(facts, name)) {
-        return finding.detail(&miss.message).fix(format!(
-            "add {name} to {}; {}",
-            facts.setting(facts.key()),
-            miss.fix
-        ));
+        return finding.detail(&miss.message).fix(format!("{add}; {}", miss.fix));
     }
     if !there {
         return finding.detail(format!("the files of {name} are not on this node's Lua path")).fix(format!(
@@ -248,8 +236,7 @@ fn used_one(facts: &Facts, name: &str) -> Finding {
     if origin(facts) == Origin::Environment {
         return finding.fix(format!("add {name} to KONG_PLUGINS where Kong is started, then restart Kong"));
     }
-    let finding =
-        finding.fix(format!("add {name} to {}, then: {}", facts.setting(facts.key()), facts.load_command()));
+    let finding = finding.fix(facts.then_load(&add));
     if managed {
         finding.repair(Repair::List { add: vec![name.to_owned()], remove: Vec::new() })
     } else {

@@ -35,8 +35,7 @@ fn miswritten(facts: &Facts) -> Option<Finding> {
         .detail("Lua replaces `?` with the module's name; through this entry it finds no plugin")
         .fix(write(facts, &mended));
     // Only a value on one line can be replaced.
-    let lines = facts.conf().map(|conf| conf.lines.as_slice()).unwrap_or_default();
-    let line = lines.iter().rfind(|l| l.section.is_none() && l.key == "lua_package_path");
+    let line = facts.conf().and_then(|conf| conf.line("lua_package_path"));
     Some(match line.filter(|line| line.value == path && !is_set_outside(facts)) {
         Some(line) => {
             finding.repair(Repair::Lines(vec![(line.number, Some(format!("lua_package_path = {mended}")))]))

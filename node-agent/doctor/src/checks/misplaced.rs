@@ -57,17 +57,8 @@ fn alike(facts: &Facts, name: &str, files: &Files) -> Option<Finding> {
 
     let covered = facts.dialect.expanded(&conf.names).contains(right);
     let add = if covered { Vec::new() } else { vec![right.clone()] };
-    let mut names: Vec<&str> = Vec::new();
-    for listed in &conf.names {
-        let listed = if listed != name {
-            listed
-        } else if covered {
-            continue;
-        } else {
-            right
-        };
-        names.push(listed);
-    }
+    let corrected = conf.names.iter().filter_map(|n| if n == name { add.first() } else { Some(n) });
+    let mut names: Vec<&str> = corrected.map(String::as_str).collect();
     if key != "plugins" {
         names.retain(|name| *name != "bundled");
     }

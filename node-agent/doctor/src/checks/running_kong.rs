@@ -33,7 +33,7 @@ fn reload(facts: &Facts) -> Option<Finding> {
         "Kong rejected the last reload and still runs the previous configuration",
     )
     .says(words)
-    .fix(format!("fix the cause, then: {}", facts.load_command()))
+    .fix(facts.then_load("fix the cause"))
     .repair(Repair::Load);
     if code != Code::RELOAD_NOT_TAKEN {
         finding = finding.detail(format!("the cause is {code}"));
@@ -52,7 +52,7 @@ fn workers(facts: &Facts) -> Option<Finding> {
         return Some(
             Finding { subject: name.clone(), ..finding }
                 .says(words)
-                .fix(format!("add it to {}, then: {}", facts.setting(facts.key()), facts.load_command()))
+                .fix(facts.then_load(&format!("add it to {}", facts.setting(facts.key()))))
                 .repair(match name {
                     Some(name) => Repair::List { add: vec![name], remove: Vec::new() },
                     None => Repair::Load,
@@ -110,10 +110,9 @@ fn throws(facts: &Facts, RecentLuaErrors { latest, count }: &RecentLuaErrors) ->
     Finding::error(Code::PLUGIN_THROWS, format!("{plugin} threw {errors} in the last minute"))
         .about(plugin)
         .says(format!("{place}{words}"))
-        .fix(format!(
-            "if kctl manages {plugin}, undo its last change (kctl status names it); otherwise fix its code or configuration, then: {}",
-            facts.load_command()
-        ))
+        .fix(facts.then_load(&format!(
+            "if kctl manages {plugin}, undo its last change (kctl status names it); otherwise fix its code or configuration"
+        )))
 }
 
 fn crashes(facts: &Facts) -> Option<Finding> {
@@ -144,11 +143,10 @@ fn admin(facts: &Facts) -> Option<Finding> {
                 .fix("pass a token (--admin-token-file FILE) or a client certificate (--admin-cert-file FILE --admin-key-file FILE)")
         }
         Code::ADMIN_API_UNTRUSTED => Finding::of(failure)
-            .fix(format!("check the certificate's file and who listens there (ss -ltnp), then: {}", facts.load_command())),
+            .fix(facts.then_load("check the certificate's file and who listens there (ss -ltnp)")),
         Code::CERTIFICATE_INVALID => Finding::of(failure).fix("pass a certificate and its key as PEM files"),
         Code::ADMIN_TOKEN_UNREADABLE => Finding::of(failure).fix("put the token, and nothing else, into that file"),
-        _ => Finding::error(failure.code.clone(), &failure.message)
-            .fix("compare admin_listen with the open ports: ss -ltnp"),
+        _ => Finding::of(failure).fix("compare admin_listen with the open ports: ss -ltnp"),
     };
 
     if failure.code == Code::ADMIN_API_BROKEN {
@@ -187,7 +185,7 @@ fn ready(facts: &Facts) -> Option<Finding> {
         )
         .says(reason)
         .detail("after a rejected reload Kong stays not ready until a reload succeeds")
-        .fix(format!("fix the cause, then: {}", facts.load_command()))
+        .fix(facts.then_load("fix the cause"))
         .repair(Repair::Load),
     )
 }

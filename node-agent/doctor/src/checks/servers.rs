@@ -2,6 +2,7 @@
 
 use kctl_shared::codes::Code;
 
+use crate::facts::BrokenPluginServer;
 use crate::{Facts, Finding};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
@@ -11,22 +12,12 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
             facts.reload_command()
         ))
     });
-    let broken = facts.servers.broken.iter();
-    broken
-        .map(|server| {
-            let (name, key, why) = (&server.name, &server.key, &server.why);
-            let message = format!("Kong cannot run the plugin server `{name}`: {why}");
-            Finding::warning(Code::PLUGIN_SERVER_MISSING, message)
-                .about(name)
-                .detail(format!(
-                    "`{key}` sets its command; without the server Kong does not know its plugins"
-                ))
-                .fix(format!(
-                    "install the server, or correct `{key}` in {}, then: {}",
-                    facts.conf_name(),
-                    facts.load_command()
-                ))
-        })
-        .chain(down)
-        .collect()
+    let broken = facts.servers.broken.iter().map(|BrokenPluginServer { name, key, why }| {
+        let message = format!("Kong cannot run the plugin server `{name}`: {why}");
+        Finding::warning(Code::PLUGIN_SERVER_MISSING, message)
+            .about(name)
+            .detail(format!("`{key}` sets its command; without the server Kong does not know its plugins"))
+            .fix(facts.then_load(&format!("install the server, or correct `{key}` in {}", facts.conf_name())))
+    });
+    broken.chain(down).collect()
 }

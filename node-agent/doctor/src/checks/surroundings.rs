@@ -24,10 +24,10 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         found.push(Finding::of(failure).detail(hint).fix(fix));
     }
 
-    if let Some(full) = &facts.disk.full {
+    if let Some(full) = &facts.disk_full {
         found.push(Finding::error(Code::DISK_FULL, full).fix(format!("df -h {}", facts.prefix.display())));
     }
-    if let Some(closed) = &facts.disk.closed {
+    if let Some(closed) = &facts.prefix_closed {
         let prefix = facts.prefix.display();
         found.push(Finding::error(Code::PREFIX_NOT_WRITABLE, closed).fix(format!(
             "chown {prefix} to the user that Kong runs as, or remount its file system read-write"
@@ -39,15 +39,12 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
             found.push(Finding::of(failure).fix("run this as root or as Kong's user"));
         }
         Some(Err(failure)) if facts.conf().is_some() => {
-            let finding = Finding::warning(failure.code.clone(), &failure.message).fix(format!(
-                "pass the prefix that Kong runs with (--prefix DIR), or: {}",
-                if facts.dialect.takes == ReloadMethod::Restart {
-                    format!("kong start {}", facts.flags())
-                } else {
-                    format!("kong prepare {}", facts.flags())
-                }
-            ));
-            found.push(finding);
+            let verb = if facts.dialect.takes == ReloadMethod::Restart { "start" } else { "prepare" };
+            let fix = format!(
+                "pass the prefix that Kong runs with (--prefix DIR), or: kong {verb} {}",
+                facts.flags()
+            );
+            found.push(Finding::warning(failure.code.clone(), &failure.message).fix(fix));
         }
         Some(Ok(armed)) if !armed.readable => found.push(
             Finding::error(
@@ -61,11 +58,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
             )
             .detail("Kong will reject the next reload")
             .fix(format!("chown -R {} {}", facts.processes.user, facts.prefix.display()))
-            .repair(Repair::Owner {
-                path: facts.prefix.clone(),
-                user: facts.processes.user,
-                group: facts.processes.user,
-            }),
+            .repair(Repair::Owner { path: facts.prefix.clone(), user: facts.processes.user }),
         ),
         _ => {}
     }

@@ -11,9 +11,7 @@ use crate::{Facts, Finding, Repair};
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let Some(conf) = facts.conf() else { return Vec::new() };
     let counts = |line: &&Line| {
-        let last = conf.lines.iter().rfind(|l| l.section.is_none() && l.key == line.key);
-        last.is_some_and(|last| last.number == line.number)
-            && !facts.environment.contains_key(&variable(&line.key))
+        conf.line(&line.key) == Some(*line) && !facts.environment.contains_key(&variable(&line.key))
     };
     // What looks like a comment may be the rest of a password. Only a failed login suggests that.
     let is_suspect = |line: &Line| line.has_comment && line.key == "pg_password" && is_login_rejected(facts);
@@ -54,8 +52,7 @@ fn of(facts: &Facts, line: &Line, read: &str) -> Finding {
             key.to_uppercase()
         ));
     }
-    let finding = finding
-        .fix(format!("write `\\#` for `#` in line {number} of {path}, then: {}", facts.load_command()));
+    let finding = finding.fix(facts.then_load(&format!("write `\\#` for `#` in line {number} of {path}")));
     // Repair only if the database rejects the value that Kong reads. A working value may have been adapted to the cut.
     if let Some(uncut) = &line.uncut
         && key.starts_with("pg_")

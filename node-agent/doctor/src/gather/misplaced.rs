@@ -6,6 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use kctl_node_agent::durable::sorted_entries;
+
+use super::plugins::real;
 use crate::spelling::is_folder_of;
 
 /// Limits of the search: folders below each starting folder, and time for all.
@@ -80,7 +83,7 @@ pub fn find(name: &str, begin: &[PathBuf]) -> Option<PathBuf> {
             if seen.len() >= most || Instant::now() > until {
                 break;
             }
-            if !seen.insert(fs::canonicalize(&folder).unwrap_or_else(|_| folder.clone())) {
+            if !seen.insert(real(&folder)) {
                 continue;
             }
             if is_plugin(&folder, name) {
@@ -120,11 +123,9 @@ fn below(folder: &Path) -> Vec<PathBuf> {
     if ["gen", "store", "staging"].iter().all(|own| folder.join(own).is_dir()) {
         return Vec::new();
     }
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let shown = entries.filter(|entry| !entry.file_name().to_string_lossy().starts_with('.'));
-    let mut found: Vec<PathBuf> = shown.map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
-    found.sort();
-    found
+    let is_hidden =
+        |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
+    sorted_entries(folder).into_iter().filter(|path| !is_hidden(path) && path.is_dir()).collect()
 }
 
 /// Trees that LuaRocks installs into for another Lua, or with `--local`.

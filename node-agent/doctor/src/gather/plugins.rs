@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use kctl_node_agent::durable::sorted_entries;
 use kctl_node_agent::gateway::conf::kong_env::KongEnv;
 use kctl_node_agent::gateway::installation::resolve::{self, WorkerUser};
 use kctl_node_agent::gateway::process::{self, ProcessTree};
@@ -21,6 +22,16 @@ const MOST_FILES: usize = 2000;
 const MOST_DEPTH: usize = 16;
 /// The largest Lua file that is searched for signs of an old Kong version.
 const MOST_BYTES: usize = 1 << 20;
+
+/// Permission bits.
+pub const READ: u32 = 0o4;
+pub const WRITE: u32 = 0o2;
+const ENTER: u32 = 0o1;
+
+/// Fields of a line in /etc/passwd.
+const NAME: usize = 0;
+const UID: usize = 2;
+const GID: usize = 3;
 
 /// The user and groups that workers read files with.
 pub fn reader(tree: Option<&ProcessTree>, facts: &Facts, env: Option<&KongEnv>) -> WorkerUser {
@@ -42,42 +53,30 @@ pub fn reader(tree: Option<&ProcessTree>, facts: &Facts, env: Option<&KongEnv>) 
         .iter()
         .find_map(|k| facts.conf()?.values.get(*k).cloned().or_else(|| env?.get(k).map(str::to_owned)));
     let name = set.as_deref().and_then(|v| v.split_whitespace().next()).unwrap_or("kong");
-    account(name).or_else(|| account("nobody")).unwrap_or((65534, vec![65534]))
+    account(NAME, name).or_else(|| account(NAME, "nobody")).unwrap_or((65534, vec![65534]))
 }
 
-fn account(name: &str) -> Option<WorkerUser> {
+/// The first user in /etc/passwd whose `field` has this value, with its primary group.
+fn account(field: usize, value: &str) -> Option<WorkerUser> {
     let text = fs::read_to_string("/etc/passwd").ok()?;
-    let mut fields = text
-        .lines()
-        .map(|line| line.split(':').collect::<Vec<_>>())
-        .find(|f| f.first() == Some(&name))?
-        .into_iter();
-    let user = fields.nth(2)?.parse().ok()?;
-    Some((user, vec![fields.next()?.parse().ok()?]))
+    let mut lines = text.lines().map(|line| line.split(':').collect::<Vec<_>>());
+    let fields = lines.find(|fields| fields.get(field) == Some(&value))?;
+    Some((fields.get(UID)?.parse().ok()?, vec![fields.get(GID)?.parse().ok()?]))
 }
 
-pub fn may_read(path: &Path, user: u32) -> bool {
-    fs::metadata(path).is_ok_and(|m| resolve::permits(&m, 0o4, &identity(user)))
-}
-
-pub fn may_write(path: &Path, user: u32) -> bool {
-    fs::metadata(path).is_ok_and(|m| resolve::permits(&m, 0o2, &identity(user)))
-}
-
-/// A user with its primary group only.
-fn identity(user: u32) -> WorkerUser {
-    let text = fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let fields = |line: &str| line.split(':').map(str::to_owned).collect::<Vec<_>>();
-    let line = text.lines().map(fields).find(|f| f.get(2).is_some_and(|id| *id == user.to_string()));
-    (user, line.and_then(|f| f.get(3)?.parse().ok()).into_iter().collect())
+/// Whether the user, with its primary group only, has the `needed` permission.
+pub fn may(user: u32, needed: u32, path: &Path) -> bool {
+    let identity = account(UID, &user.to_string()).unwrap_or((user, Vec::new()));
+    fs::metadata(path).is_ok_and(|m| resolve::permits(&m, needed, &identity))
 }
 
 /// Fills in the facts about files.
 pub fn look(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
     let listed = facts.conf().map(|c| c.names.clone()).unwrap_or_default();
     let armed = facts.armed().map(|a| a.names.clone()).unwrap_or_default();
-    let used: Vec<String> = facts.in_use().into_iter().flatten().cloned().collect();
-    let names = super::custom(&facts.dialect, listed.iter().chain(&armed).chain(&used));
+    let is_custom = |name: &&String| *name != "bundled" && !facts.dialect.has(name) && !name.contains("://");
+    let names = listed.iter().chain(&armed).chain(facts.in_use().into_iter().flatten());
+    let names: BTreeSet<&String> = names.filter(is_custom).collect();
 
     let own = lua_path(facts).to_owned();
     let leaked = facts.armed().map(|a| a.leaked.join(";")).unwrap_or_default();
@@ -85,7 +84,7 @@ pub fn look(facts: &mut Facts, bin: &Path, reader: &WorkerUser) {
     let directory = facts.directory.clone();
     let place = LuaSearch { path: &path, directory: &directory, reader, modern: facts.dialect.is_modern() };
     let mut found: BTreeMap<String, Files> =
-        names.into_iter().map(|name| (name.clone(), place.files(&name))).collect();
+        names.into_iter().map(|name| (name.clone(), place.files(name))).collect();
 
     let missing = |files: &Files| files.folders.is_empty() && files.handlers.is_empty();
     if facts.servers.are_used {
@@ -164,7 +163,7 @@ impl LuaSearch<'_> {
         let hits = |part: &str| -> Vec<PathBuf> {
             let mut seen = BTreeSet::new();
             let all = self.candidates(name, part).map(|(_, path)| path).filter(|path| path.is_file());
-            all.filter(|path| seen.insert(fs::canonicalize(path).unwrap_or_else(|_| path.clone()))).collect()
+            all.filter(|path| seen.insert(real(path))).collect()
         };
 
         let reader = self.reader;
@@ -192,15 +191,11 @@ impl LuaSearch<'_> {
         let Some(directory) = directory.map(Path::to_path_buf) else { return files };
         let mut tree = Vec::new();
         walk(&directory, MOST_DEPTH, &mut tree);
-        let more: Vec<PathBuf> = tree.iter().filter(|path| is_folder(path)).cloned().collect();
-        files.folders.extend(more);
+        files.folders.extend(tree.iter().filter(|path| is_folder(path)).cloned());
         files.folders.sort();
         files.folders.dedup();
 
-        let mut closed = BTreeSet::new();
-        for file in &tree {
-            closed.extend(closed_steps(file, reader));
-        }
+        let closed: BTreeSet<PathBuf> = tree.iter().flat_map(|file| closed_steps(file, reader)).collect();
         files.closed = closed.into_iter().collect();
         files.changed = changed(&directory, name);
         if self.modern {
@@ -225,10 +220,7 @@ fn dangling(path: &Path) -> Option<PathBuf> {
 
 /// Files and directories below `directory`, links followed.
 fn walk(directory: &Path, depth: usize, found: &mut Vec<PathBuf>) {
-    let mut entries: Vec<PathBuf> =
-        fs::read_dir(directory).into_iter().flatten().flatten().map(|e| e.path()).collect();
-    entries.sort();
-    for path in entries {
+    for path in sorted_entries(directory) {
         if found.len() >= MOST_FILES {
             return;
         }
@@ -241,20 +233,15 @@ fn walk(directory: &Path, depth: usize, found: &mut Vec<PathBuf>) {
 
 /// Files and folders on the way to `path` that the reader may not read or enter.
 fn closed_steps(path: &Path, reader: &WorkerUser) -> Vec<PathBuf> {
-    let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
     let is_closed = |step: &&Path| {
-        fs::metadata(step).is_ok_and(|m| !resolve::permits(&m, if m.is_dir() { 0o1 } else { 0o4 }, reader))
+        fs::metadata(step).is_ok_and(|m| !resolve::permits(&m, if m.is_dir() { ENTER } else { READ }, reader))
     };
-    let mut found: Vec<PathBuf> = Vec::new();
-    for route in [path, &real] {
-        for step in route.ancestors().filter(is_closed) {
-            let real = fs::canonicalize(step).unwrap_or_else(|_| step.to_path_buf());
-            if !found.contains(&real) {
-                found.push(real);
-            }
-        }
-    }
-    found
+    path.ancestors().chain(real(path).ancestors()).filter(is_closed).map(real).collect()
+}
+
+/// The path without links, if it exists.
+pub fn real(path: &Path) -> PathBuf {
+    fs::canonicalize(path).unwrap_or_else(|_| path.to_owned())
 }
 
 /// Whether files of a release that kctl manages changed; their digest is part of their path.
@@ -291,16 +278,13 @@ fn old_style(file: &Path, directory: &Path) -> Option<String> {
     }
     let schema = file.file_name().is_some_and(|n| n == "schema.lua") && file.parent() == Some(directory);
     let flat: String = code.flat_map(|line| line.chars().filter(|c| !c.is_whitespace())).collect();
-    let old = schema
-        && (flat.contains("no_consumer=") || flat.contains("self_check="))
-        && !flat.contains("typedefs");
+    let old = flat.contains("no_consumer=") || flat.contains("self_check=");
     // `fields = { key = {` where the new form has `fields = { { key = {`.
-    let map = schema
-        && flat.split_once("fields={").is_some_and(|(before, rest)| {
-            !before.contains("fields") && !rest.starts_with('{') && rest.contains("={type=")
-        })
-        && !flat.contains("typedefs");
-    (old || map).then(|| format!("{shown} defines its fields as a map instead of a list of records"))
+    let map = flat.split_once("fields={").is_some_and(|(before, rest)| {
+        !before.contains("fields") && !rest.starts_with('{') && rest.contains("={type=")
+    });
+    (schema && (old || map) && !flat.contains("typedefs"))
+        .then(|| format!("{shown} defines its fields as a map instead of a list of records"))
 }
 
 #[cfg(test)]

@@ -203,10 +203,8 @@ impl Trials<'_> {
         facts: &Facts,
         args: &[&str],
         environment: &Environment,
-    ) -> Result<(Scratch, CommandOutput), Failure> {
-        let scratch = self.scratch(facts)?;
-        let ended = scratch.run(self.cli, args, &self.file.text, environment, self.place.limit).await?;
-        Ok((scratch, ended))
+    ) -> Result<CommandOutput, Failure> {
+        self.scratch(facts)?.run(self.cli, args, &self.file.text, environment, self.place.limit).await
     }
 
     async fn database(&self, facts: &mut Facts, environment: &Environment) {
@@ -223,7 +221,7 @@ impl Trials<'_> {
         }
 
         facts.database.trouble = match self.on_conf(facts, &["migrations", "list"], environment).await {
-            Ok((_, ended)) => migration_trouble(&ended),
+            Ok(ended) => migration_trouble(&ended),
             Err(failure) if failure.code == Code::KONG_HANGS => {
                 Some(Failure::new(Code::DATABASE_UNREACHABLE, failure.message))
             }
@@ -250,7 +248,7 @@ impl Trials<'_> {
         // Use a list that always loads; the one in the file may not.
         environment.insert("KONG_PLUGINS".into(), "bundled".into());
         let args = ["config", "db_export", &*file.to_string_lossy()];
-        let (_, ended) = self.on_conf(facts, &args, &environment).await.ok()?;
+        let ended = self.on_conf(facts, &args, &environment).await.ok()?;
         if !ended.succeeded() {
             tracing::debug!(words = ended.words(), "could not export the configuration");
             return None;
@@ -269,12 +267,11 @@ impl Trials<'_> {
         if !Path::new(file).is_file() {
             return Some(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, format!("{file} does not exist")));
         }
-        let (_, ended) = self.on_conf(facts, &["config", "parse", file], environment).await.ok()?;
-        let fine = ended.succeeded()
-            || !ended.words().contains("declarative")
-                && !ended.words().contains("not enabled")
-                && !ended.words().contains("parsing");
-        (!fine).then(|| Failure::new(Code::DECLARATIVE_CONFIG_INVALID, ended.quoted()))
+        let ended = self.on_conf(facts, &["config", "parse", file], environment).await.ok()?;
+        let is_about_file =
+            ["declarative", "not enabled", "parsing"].iter().any(|w| ended.words().contains(w));
+        (!ended.succeeded() && is_about_file)
+            .then(|| Failure::new(Code::DECLARATIVE_CONFIG_INVALID, ended.quoted()))
     }
 }
 
@@ -325,10 +322,7 @@ fn without(
     if names.iter().all(|n| n != name) {
         return None;
     }
-    let ours = ManagedLuaPath::new(Path::new("/opt/kctl"));
-    let generation = conf.generation(&ours);
-    let change = ConfChange { remove: [name.to_owned()].into(), generation, ..ConfChange::default() };
-    match (conf.edit(&change, &ours), grammar) {
+    match (remove_plugin(&conf, name, &ManagedLuaPath::new(Path::new("/opt/kctl"))), grammar) {
         (Ok(rest), _) => Some((environment, rest)),
         // The file cannot be edited automatically, or this was its only plugin.
         (Err(_), Grammar::Conf(style)) if style.lists == Lists::Plugins => {
@@ -338,6 +332,12 @@ fn without(
         }
         (Err(_), _) => None,
     }
+}
+
+/// The text of `conf` without `name` in its list.
+pub fn remove_plugin(conf: &NodeConf, name: &str, ours: &ManagedLuaPath) -> Result<Vec<u8>, Failure> {
+    let generation = conf.generation(ours);
+    conf.edit(&ConfChange { remove: [name.to_owned()].into(), generation, ..ConfChange::default() }, ours)
 }
 
 /// What `kong migrations list` found wrong with the database.

@@ -17,7 +17,7 @@ pub fn ignored(facts: &Facts, conf: &Conf) -> Vec<Finding> {
             let finding = Finding::warning(Code::CONF_KEY_UNKNOWN, message)
                 .about(key)
                 .detail(format!("`{shown}` is not in effect"))
-                .fix(format!("write `{shown}` in line {number}, then: {}", facts.load_command()));
+                .fix(facts.then_load(&format!("write `{shown}` in line {number}")));
             let edits = edits(&line.lines, line.line());
             // If the right key is set too, the user has to say which of the two counts.
             match (line.value.is_empty(), conf.values.contains_key(key)) {
@@ -62,7 +62,7 @@ fn several(facts: &Facts, conf: &Conf, repeated: &DuplicateKey) -> Option<Findin
 
     let mut edits: Vec<(usize, Option<String>)> =
         earlier.iter().flat_map(|setting| setting.lines.clone()).map(|line| (line, None)).collect();
-    let finding = finding.fix(format!("{}, then: {}", repeated.advice(), facts.load_command()));
+    let finding = finding.fix(facts.then_load(&repeated.advice()));
     Some(match joined {
         Some(value) if value == last.value => finding.repair(Repair::Lines(edits)),
         Some(value) => {
@@ -81,7 +81,7 @@ pub fn list(facts: &Facts, conf: &Conf, list: &MisreadList) -> Finding {
     let line = conf.text.as_ref().map(|text| text.line_with(list.key, &names)).unwrap_or_default();
     Finding::error(list.code(), format!("{}: {}", facts.conf_path.display(), list.why()))
         .detail(format!("`{} = {written}` should probably list {}", list.key, list.names.join(", ")))
-        .fix(format!("change it to `{}`, then: {}", list.line(), facts.load_command()))
+        .fix(facts.then_load(&format!("change it to `{}`", list.line())))
         .repair(edits(&list.lines, line))
 }
 

@@ -483,7 +483,7 @@ impl EntityReport {
 }
 
 /// One configured instance of a plugin, as Kong stores it.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Entity {
     pub id: String,
     /// `global`, `service`, `route`, `consumer`, or several joined by `+`.

@@ -146,9 +146,7 @@ impl EntityWorker {
                 continue;
             };
             match self.gateway.put_entity(entity).await {
-                Ok(()) => {
-                    tracing::info!(plugin = %task.plugin, %id, "plugin configuration re-created");
-                }
+                Ok(()) => tracing::info!(plugin = %task.plugin, %id, "plugin configuration re-created"),
                 Err(why) if why.code == Code::ENTITY_REFUSED => {
                     refused.insert(id, why);
                 }

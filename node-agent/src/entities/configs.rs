@@ -87,20 +87,15 @@ pub async fn run(
             Some((task, secrets)) => {
                 let known = report.borrow().clone().filter(|r| r.grant == task.grant);
                 let mut next = known.unwrap_or_else(|| ConfigReport::of(task));
-                next.waiting = match worker.round(task, secrets, &mut next).await {
-                    Ok(wrote) => {
-                        if wrote {
-                            pause = AGAIN;
-                        } else if task.write && !next.late.is_empty() {
-                            pause = RETRY;
-                        }
-                        None
-                    }
-                    Err(why) => {
-                        pause = if is_about_file(&why.code) { RETRY_FILE } else { RETRY };
-                        Some(why)
-                    }
+                let wrote = worker.round(task, secrets, &mut next).await;
+                pause = match &wrote {
+                    Ok(true) => AGAIN,
+                    Ok(false) if task.write && !next.late.is_empty() => RETRY,
+                    Ok(false) => WATCH_EVERY,
+                    Err(why) if is_about_file(&why.code) => RETRY_FILE,
+                    Err(_) => RETRY,
                 };
+                next.waiting = wrote.err();
                 report.send_if_modified(|old| {
                     let changed = old.as_ref() != Some(&next);
                     *old = Some(next);

@@ -41,13 +41,11 @@ impl References {
 
     /// Answers within a few seconds, even if Kong does not.
     pub async fn find(&self, asked: &pb::FindReferences) -> pb::References {
-        let found = match tokio::time::timeout(LIMIT, self.scan(&asked.plugin)).await {
-            Ok(found) => found,
-            Err(_) => {
-                let message = format!("the Admin API did not list its plugins within {LIMIT:?}");
-                Err(Failure::new(Code::ADMIN_API_UNREACHABLE, message))
-            }
+        let late = |_| {
+            let message = format!("the Admin API did not list its plugins within {LIMIT:?}");
+            Err(Failure::new(Code::ADMIN_API_UNREACHABLE, message))
         };
+        let found = tokio::time::timeout(LIMIT, self.scan(&asked.plugin)).await.unwrap_or_else(late);
         let entities = match found {
             Ok(entities) => entities,
             Err(why) => {
@@ -58,6 +56,7 @@ impl References {
                 };
             }
         };
+
         let listed = &entities[..entities.len().min(LISTED)];
         let names = self.names(listed).await;
         let declared_in = self.gateway.declared_in();
@@ -84,22 +83,19 @@ impl References {
         self.gateway.scan(&plugin).await
     }
 
-    /// Names of objects, by (workspace, kind, id).
-    async fn names(&self, entities: &[Entity]) -> BTreeMap<(String, String, String), String> {
-        let mut wanted: Vec<(String, String, String)> = Vec::new();
-        for entity in entities {
-            let of = |(kind, id): (&str, &str)| (entity.workspace.clone(), kind.to_owned(), id.to_owned());
-            for key in targets(&entity.target).map(of) {
-                if wanted.len() < NAMED && !wanted.contains(&key) {
-                    wanted.push(key);
-                }
+    async fn names<'a>(&self, entities: &'a [Entity]) -> BTreeMap<Target<'a>, String> {
+        let mut wanted = Vec::new();
+        for target in entities.iter().flat_map(targets) {
+            if wanted.len() < NAMED && !wanted.contains(&target) {
+                wanted.push(target);
             }
         }
+
         let mut names = BTreeMap::new();
         let look = async {
-            for key in wanted {
-                if let Ok(Some(name)) = self.gateway.name_of(&key.0, &key.1, &key.2).await {
-                    names.insert(key, name);
+            for (workspace, kind, id) in wanted {
+                if let Ok(Some(name)) = self.gateway.name_of(workspace, kind, id).await {
+                    names.insert((workspace, kind, id), name);
                 }
             }
         };
@@ -109,20 +105,19 @@ impl References {
     }
 }
 
-/// (kind, id) of each part of `route=<id>,consumer=<id>`.
-fn targets(target: &str) -> impl Iterator<Item = (&str, &str)> {
-    target.split(',').filter_map(|part| part.split_once('='))
+/// The workspace, kind and id of an object that a configuration is attached to.
+type Target<'a> = (&'a str, &'a str, &'a str);
+
+/// One for each part of `route=<id>,consumer=<id>`.
+fn targets(entity: &Entity) -> impl Iterator<Item = Target<'_>> {
+    let parts = entity.target.split(',').filter_map(|part| part.split_once('='));
+    parts.map(|(kind, id)| (entity.workspace.as_str(), kind, id))
 }
 
 /// `in_file`: the entity is in a declarative file. That can be an export with the ingress controller's tags.
-fn reference(
-    entity: &Entity,
-    names: &BTreeMap<(String, String, String), String>,
-    in_file: bool,
-) -> pb::Reference {
-    let attached_to = targets(&entity.target).map(|(kind, id)| {
-        let key = (entity.workspace.clone(), kind.to_owned(), id.to_owned());
-        format!("{} {}", kind.replace('_', " "), names.get(&key).map_or(id, String::as_str))
+fn reference(entity: &Entity, names: &BTreeMap<Target<'_>, String>, in_file: bool) -> pb::Reference {
+    let attached_to = targets(entity).map(|target @ (_, kind, id)| {
+        format!("{} {}", kind.replace('_', " "), names.get(&target).map_or(id, String::as_str))
     });
     let body: serde_json::Value = serde_json::from_str(&entity.body).unwrap_or_default();
     let tagged = body["tags"].as_array().is_some_and(|tags| tags.contains(&TAG.into()));

@@ -33,12 +33,7 @@ pub trait Exchange: Send + Sync {
 
 impl LeaderClient {
     fn work_on(&self, task: &ConfigTask) -> ConfigWork {
-        ConfigWork {
-            node: self.node.to_string(),
-            grant: Some(task.grant.into()),
-            question: 0,
-            confirm: false,
-        }
+        ConfigWork { node: self.node.to_string(), grant: Some(task.grant.into()), ..ConfigWork::default() }
     }
 
     async fn open_configs(&self, work: ConfigWork) -> Result<Streaming<EntityChunk>, Fault> {

@@ -39,13 +39,8 @@ impl Questions {
     }
 
     pub async fn answer(&self, id: u64) {
-        let answer = match tokio::time::timeout(LIMIT, self.find(id)).await {
-            Ok(answer) => answer,
-            Err(_) => Err(Failure::new(
-                Code::ADMIN_API_UNREACHABLE,
-                format!("Kong did not answer within {LIMIT:?}"),
-            )),
-        };
+        let late = Failure::new(Code::ADMIN_API_UNREACHABLE, format!("Kong did not answer within {LIMIT:?}"));
+        let answer = tokio::time::timeout(LIMIT, self.find(id)).await.unwrap_or(Err(late));
         if let Err(failure) = self.exchange.answer(id, answer).await {
             tracing::warn!(%failure, "cannot send the comparison of plugin configurations");
         }
@@ -103,26 +98,14 @@ impl Questions {
             // Kong's messages quote values.
             let secrets = Secrets::new(body["name"].as_str().and_then(|name| schemas.get(name)));
             async move {
-                let found = gateway.validate(&body).await.map(|found| {
-                    let scrubbed =
-                        found.into_iter().map(|(field, text)| (field, secrets.scrub(&body, &text)));
-                    scrubbed.collect::<BTreeMap<_, _>>()
-                });
-                (entry, found)
+                let problem = |(field, text): (String, String)| {
+                    let message = secrets.scrub(&body, &text);
+                    EntryProblem { code: Code::CONFIG_REJECTED, entry, other: None, field, message }
+                };
+                gateway.validate(&body).await.map(|found| found.into_iter().map(problem).collect::<Vec<_>>())
             }
         });
         let verdicts: Vec<_> = stream::iter(verdicts).buffered(VALIDATED_AT_ONCE).collect().await;
-
-        let mut problems = Vec::new();
-        for (entry, verdict) in verdicts {
-            problems.extend(verdict?.into_iter().map(|(field, message)| EntryProblem {
-                code: Code::CONFIG_REJECTED,
-                entry,
-                other: None,
-                field,
-                message,
-            }));
-        }
-        Ok(problems)
+        Ok(verdicts.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
     }
 }

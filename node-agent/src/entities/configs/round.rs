@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use kctl_kong_config::PackedJson;
 use kctl_kong_config::compare::{Action, Change};
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{ConfigSet, compare_usable};
@@ -132,7 +131,7 @@ impl ConfigWorker {
             }
         } else if wrote {
             self.gateway.remember_planes().await?;
-            for batch in batches(open, &due) {
+            for batch in batches(&open, &due) {
                 refused.extend(self.write(batch, &due, &tenure, &secrets).await?);
             }
         }
@@ -231,31 +230,33 @@ impl ConfigWorker {
     /// Makes writes that cannot conflict with each other. Returns those that Kong rejects.
     async fn write(
         &self,
-        batch: Vec<Write>,
+        batch: &[Write],
         due: &[Change],
         tenure: &WriteWindow<'_>,
         secrets: &BTreeMap<String, Secrets>,
     ) -> Result<BTreeMap<String, Failure>, Failure> {
-        let requests = batch.into_iter().map(|write| async move {
+        let requests = batch.iter().map(|write| async move {
             let subject = subject(&due[write.change]);
             tenure.goes_on()?;
-            let Some(body) = write.body else {
+            let Some(body) = &write.body else {
                 self.gateway.delete_entity(&write.id).await?;
                 tracing::info!(id = %write.id, "plugin configuration deleted");
                 return Ok(None);
             };
-            match self.gateway.put_entity(&entity(body.clone())).await {
+            let body = body.to_value();
+            match self.gateway.put_entity(&entity(&body)).await {
                 Ok(()) => tracing::info!(id = %write.id, "plugin configuration written"),
                 Err(why) if why.code == Code::ENTITY_REFUSED => {
-                    let why = rejected(secrets, &subject, &body.to_value(), &why);
+                    let why = rejected(secrets, &subject, &body, &why);
                     tracing::warn!(id = %write.id, %why, "Kong rejects a plugin configuration");
-                    return Ok(Some((write.id, why)));
+                    return Ok(Some((write.id.clone(), why)));
                 }
                 Err(passing) => return Err(passing),
             }
             Ok(None)
         });
-        let answers: Vec<_> = stream::iter(requests).buffer_unordered(WRITTEN_AT_ONCE).collect().await;
+        let answers: Vec<_> =
+            stream::iter(Vec::from_iter(requests)).buffer_unordered(WRITTEN_AT_ONCE).collect().await;
         Ok(answers.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
     }
 }
@@ -289,33 +290,19 @@ impl<'a> WriteWindow<'a> {
 
 /// Splits ordered writes into batches whose writes do not depend on each other: an entity with an instance name is written
 /// alone, and deletions are apart from the creations that take their place.
-fn batches(writes: Vec<Write>, changes: &[Change]) -> Vec<Vec<Write>> {
+fn batches<'a>(writes: &'a [Write], changes: &[Change]) -> Vec<&'a [Write]> {
     let is_named = |write: &Write| {
         let change = &changes[write.change];
         change.instance_name.is_some() || change.old_instance_name.is_some()
     };
-    let mut batches: Vec<Vec<Write>> = Vec::new();
-    for write in writes {
-        let fits = batches.last().and_then(|batch| batch.last()).is_some_and(|last| {
-            last.body.is_some() == write.body.is_some() && !is_named(last) && !is_named(&write)
-        });
-        match batches.last_mut() {
-            Some(batch) if fits => batch.push(write),
-            _ => batches.push(vec![write]),
-        }
-    }
-    batches
+    let together =
+        |a: &Write, b: &Write| a.body.is_some() == b.body.is_some() && !is_named(a) && !is_named(b);
+    writes.chunk_by(together).collect()
 }
 
-fn entity(body: PackedJson) -> Entity {
-    let body = body.to_value();
-    Entity {
-        id: body["id"].as_str().unwrap_or_default().to_owned(),
-        scope: String::new(),
-        target: String::new(),
-        body: body.to_string(),
-        workspace: String::new(),
-    }
+fn entity(body: &Value) -> Entity {
+    let id = body["id"].as_str().unwrap_or_default().to_owned();
+    Entity { id, body: body.to_string(), ..Entity::default() }
 }
 
 /// Kong's message without the secrets that it quotes from the configuration.

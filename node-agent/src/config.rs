@@ -13,10 +13,13 @@ use kctl_shared::signature;
 use serde::{Deserialize, Deserializer};
 
 use crate::gateway::installation::locate;
-use crate::gateway::kong::{Apply, KongConfig, Limits};
+use crate::gateway::kong::{Apply, KongConfig};
 use crate::gateway::{Credentials, Preflight};
 use crate::hooks::Hooks;
 use crate::reconcile::AgentPolicy;
+
+/// The default of [`KongSection::reload_interval_ms`].
+const RELOAD_INTERVAL_MS: u64 = 1000;
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -85,7 +88,7 @@ pub enum Drift {
 }
 
 /// Where Kong is and how to drive it. Missing paths are detected; see [`locate`].
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct KongSection {
     pub bin: Option<PathBuf>,
@@ -102,31 +105,11 @@ pub struct KongSection {
     /// The LuaRocks executable for the method luarocks; by default the one in `PATH`.
     pub luarocks: Option<PathBuf>,
     pub preflight: Preflight,
-    #[serde(default)]
     pub apply: Apply,
     /// Shortest time between two reloads. Restoring the previous configuration does not wait.
-    pub reload_interval_ms: u64,
+    pub reload_interval_ms: Option<u64>,
     /// How many generations of old workers may still run when a reload adds another one. Each uses its own memory.
-    pub max_old_generations: usize,
-}
-
-impl Default for KongSection {
-    fn default() -> Self {
-        Self {
-            bin: None,
-            conf: None,
-            prefix: None,
-            nginx_conf: None,
-            admin_token_file: None,
-            admin_cert_file: None,
-            admin_key_file: None,
-            luarocks: None,
-            preflight: Preflight::default(),
-            apply: Apply::default(),
-            reload_interval_ms: 1000,
-            max_old_generations: Limits::default().old_generations,
-        }
-    }
+    pub max_old_generations: Option<usize>,
 }
 
 fn host_name() -> NodeId {
@@ -196,26 +179,17 @@ impl Config {
             endpoint::check_dial(url, config.insecure)?;
         }
 
-        let KongSection {
-            conf,
-            prefix,
-            nginx_conf,
-            luarocks,
-            admin_token_file,
-            admin_cert_file,
-            admin_key_file,
-            ..
-        } = &config.kong;
-        if admin_cert_file.is_some() != admin_key_file.is_some() {
+        let kong = &config.kong;
+        if kong.admin_cert_file.is_some() != kong.admin_key_file.is_some() {
             return Err(invalid(
                 "[kong] needs both admin_cert_file and admin_key_file, or none of them".into(),
             ));
         }
 
-        let kong = [conf, prefix, nginx_conf, luarocks, admin_token_file, admin_cert_file, admin_key_file]
-            .into_iter()
-            .flatten();
-        for dir in [&config.state_dir, &config.lua_dir].into_iter().chain(kong) {
+        let places = [&kong.conf, &kong.prefix, &kong.nginx_conf, &kong.luarocks];
+        let credentials = [&kong.admin_token_file, &kong.admin_cert_file, &kong.admin_key_file];
+        let given = places.into_iter().chain(credentials).flatten();
+        for dir in [&config.state_dir, &config.lua_dir].into_iter().chain(given) {
             if !dir.is_absolute() {
                 return Err(invalid(format!("{} is not an absolute path", dir.display())));
             }
@@ -231,7 +205,7 @@ impl Config {
 
     pub fn policy(&self) -> AgentPolicy {
         AgentPolicy {
-            reload_interval_ms: self.kong.reload_interval_ms,
+            reload_interval_ms: self.kong.reload_interval_ms.unwrap_or(RELOAD_INTERVAL_MS),
             heal: self.drift == Drift::Heal,
             drains: self.hooks.is_some(),
         }

@@ -54,8 +54,8 @@ pub fn main(mut args: Vec<OsString>) -> ExitCode {
     DAEMON.main_of(command(), args, |_, config, shutdown| async move {
         let config = Config::load(&config)?;
         let kong = config.kong()?;
-        let old_generations = config.kong.max_old_generations;
-        let limits = kong::Limits { old_generations, ..kong::Limits::default() };
+        let mut limits = kong::Limits::default();
+        limits.old_generations = config.kong.max_old_generations.unwrap_or(limits.old_generations);
         tracing::info!(bin = %kong.bin.display(), conf = %kong.conf.display(), prefix = %kong.prefix.display(), "the Kong of this node");
         // A Kong that was never started has no prefix, so there is nothing to lock.
         let _ours = DirectoryLock::on(&[&kong.prefix])?;

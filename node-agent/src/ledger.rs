@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
@@ -143,6 +144,10 @@ pub struct Ledger {
     _lock: File,
 }
 
+fn unusable(path: &Path, error: &io::Error) -> Fault {
+    Fault::new(Code::STATE_DIR, format!("{}: {error}", path.display())).hint("check the agent's state_dir")
+}
+
 fn corrupt(path: &Path, why: impl std::fmt::Display) -> Fault {
     Fault::new(Code::LEDGER_CORRUPT, format!("{} is damaged: {why}", path.display()))
         .hint("move the agent's state directory away and register the node under a new id")
@@ -187,11 +192,9 @@ impl Ledger {
     }
 
     fn read(dir: &Path) -> Result<Self, Fault> {
-        let failed = |e: io::Error| {
-            Fault::new(Code::STATE_DIR, format!("{}: {e}", dir.display())).hint("check the agent's state_dir")
-        };
+        let failed = |e| unusable(dir, &e);
         fs::create_dir_all(dir).map_err(failed)?;
-        restrict(dir).map_err(failed)?;
+        fs::set_permissions(dir, fs::Permissions::from_mode(0o700)).map_err(failed)?;
         let lock = File::create(dir.join("lock")).map_err(failed)?;
         if lock.try_lock().is_err() {
             return Err(Fault::new(Code::AGENT_RUNNING, format!("another agent uses {}", dir.display()))
@@ -246,10 +249,7 @@ impl Ledger {
     /// `LEDGER_CORRUPT`, `STATE_DIR`.
     pub fn peek(dir: &Path) -> Result<LedgerState, Fault> {
         let path = dir.join("ledger");
-        let bytes = fs::read(&path).map_err(|e| {
-            Fault::new(Code::STATE_DIR, format!("{}: {e}", path.display()))
-                .hint("check the agent's state_dir")
-        })?;
+        let bytes = fs::read(&path).map_err(|e| unusable(&path, &e))?;
         parse(&bytes).map_err(|why| corrupt(&path, why))
     }
 
@@ -309,11 +309,6 @@ fn parse(bytes: &[u8]) -> Result<LedgerState, String> {
         return Err("the checksum does not match".into());
     }
     serde_json::from_slice(body).map_err(|e| e.to_string())
-}
-
-fn restrict(dir: &Path) -> io::Result<()> {
-    use std::os::unix::fs::PermissionsExt as _;
-    fs::set_permissions(dir, fs::Permissions::from_mode(0o700))
 }
 
 #[cfg(test)]

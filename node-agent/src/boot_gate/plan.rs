@@ -44,14 +44,10 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, names: &[String]) -> BootPlan
             (enabled, _) => enabled.as_ref(),
         };
 
-        match release {
-            Some(release) => {
-                plan.wanted.listed.insert(plugin.clone(), release.clone());
-            }
-            None if managed => {
-                plan.wanted.unlisted.insert(plugin.clone());
-            }
-            None => {}
+        if let Some(release) = release {
+            plan.wanted.listed.insert(plugin.clone(), release.clone());
+        } else if managed {
+            plan.wanted.unlisted.insert(plugin.clone());
         }
     }
     plan

@@ -1,8 +1,6 @@
 //! The doctor's checks that need only what the agent observes anyway.
 #![deny(clippy::disallowed_methods)]
 
-use std::collections::BTreeSet;
-
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongState};
 
@@ -55,10 +53,10 @@ pub fn of(kong: &KongObservation) -> Vec<Failure> {
     }
 
     if let (Some(written), Some(armed)) = (&written, &armed) {
-        let names: BTreeSet<&String> = written.symmetric_difference(armed).collect();
+        let names: Vec<&str> = written.symmetric_difference(armed).map(String::as_str).collect();
         // A start reads kong.conf anew.
         if !names.is_empty() && kong.facts.state != KongState::Down {
-            let names = names.into_iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+            let names = names.join(", ");
             say(
                 Code::CONF_NOT_IN_EFFECT,
                 format!("these plugins differ between kong.conf and what the next reload loads: {names}"),

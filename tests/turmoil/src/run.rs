@@ -229,7 +229,7 @@ fn agent(sim: &mut Sim<'_>, name: &str, root: &Path, world: &Shared) {
             state_dir: root.join("state"),
             lua_dir: root.join("lua"),
             drift: Drift::Heal,
-            kong: KongSection { reload_interval_ms: 300, ..KongSection::default() },
+            kong: KongSection { reload_interval_ms: Some(300), ..KongSection::default() },
             signed_by: Default::default(),
             hooks: None,
             ephemeral: false,

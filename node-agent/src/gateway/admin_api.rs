@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use kctl_kong_config::scope::ScopeKind;
 use kctl_kong_config::secret::Secrets;
 use kctl_net::http;
 use kctl_shared::codes::Code;
@@ -46,8 +47,6 @@ const MAX_PAGES: usize = 10_000;
 const PAGE_SIZE: usize = 1000;
 /// All requests are idempotent, so they can be retried.
 const TRIES: usize = 3;
-/// Kinds of entities that a plugin entity can be attached to, in display order.
-pub const SCOPES: [&str; 4] = ["service", "route", "consumer", "consumer_group"];
 /// The ways in which a request fails because of Kong.
 pub const FAILURES: [Code; 5] = [
     Code::ADMIN_API_UNREACHABLE,
@@ -121,22 +120,19 @@ impl AdminApi {
     /// As [`Self::root`].
     pub async fn database_reachable(&self) -> Result<Option<bool>, Failure> {
         let value = self.json("/status").await?;
-        Ok(value.get("database").and_then(|d| d.get("reachable")).and_then(Value::as_bool))
+        Ok(value["database"]["reachable"].as_bool())
     }
 
     /// # Errors
     /// `ADMIN_API_UNREACHABLE`, `ADMIN_API_BAD_ANSWER`.
     pub async fn readiness(&self) -> Result<Readiness, Failure> {
         let (status, body) = self.ask(Method::GET, "/status/ready").await?;
-        let message = serde_json::from_slice::<Value>(&body).ok();
-        let message =
-            message.as_ref().and_then(|v| v.get("message")).and_then(Value::as_str).unwrap_or_default();
-        Ok(match status {
-            StatusCode::OK => Readiness::Ready,
-            StatusCode::NOT_FOUND => Readiness::Unknown,
-            _ => {
-                Readiness::NotReady(if message.is_empty() { status.to_string() } else { message.to_owned() })
-            }
+        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
+        Ok(match (status, answer["message"].as_str()) {
+            (StatusCode::OK, _) => Readiness::Ready,
+            (StatusCode::NOT_FOUND, _) => Readiness::Unknown,
+            (_, None | Some("")) => Readiness::NotReady(status.to_string()),
+            (_, Some(reason)) => Readiness::NotReady(reason.to_owned()),
         })
     }
 
@@ -188,10 +184,7 @@ impl AdminApi {
             let (status, body) = self.ask(Method::GET, &next).await?;
             let page: Page = answer(&next, status, &body)?;
             for row in page.rows(path)? {
-                let id = row
-                    .get("id")
-                    .and_then(Value::as_str)
-                    .ok_or_else(|| bad(&format!("a row of {path} has no id")))?;
+                let id = row["id"].as_str().ok_or_else(|| bad(&format!("a row of {path} has no id")))?;
                 if !ids.insert(id.to_owned()) {
                     return Err(bad(&format!("{path} lists {id} twice")));
                 }
@@ -276,22 +269,16 @@ impl AdminApi {
             return Ok(vec![PATHLESS.to_owned()]);
         }
         let page: Page = answer("/workspaces", status, &body)?;
-        let rows: Vec<Value> = page.rows("/workspaces")?.collect();
+        let rows = page.rows("/workspaces")?;
         if !page.next.is_null() {
             return Err(bad("there are more workspaces than one page holds"));
         }
-        let names = rows.iter().map(|row| row.get("name").and_then(Value::as_str));
-        let names: Vec<String> = names
-            .map(|name| name.map(str::to_owned).ok_or_else(|| bad("a workspace has no name")))
-            .collect::<Result<_, _>>()?;
+        let names: Option<Vec<String>> = rows.map(|row| row["name"].as_str().map(str::to_owned)).collect();
+        let names = names.ok_or_else(|| bad("a workspace has no name"))?;
         // The default workspace of Enterprise cannot be deleted, so a 404 means that the path does not exist.
-        if names.iter().any(|name| name == DEFAULT_WORKSPACE) {
-            let path = format!("{}/plugins?size=1", prefix(DEFAULT_WORKSPACE));
-            let (status, body) = self.ask(Method::GET, &path).await?;
-            if status == StatusCode::NOT_FOUND {
-                return Ok(vec![PATHLESS.to_owned()]);
-            }
-            answer::<Value>(&path, status, &body)?;
+        let path = format!("{}/plugins?size=1", prefix(DEFAULT_WORKSPACE));
+        if names.iter().any(|name| name == DEFAULT_WORKSPACE) && self.row(&path).await?.is_none() {
+            return Ok(vec![PATHLESS.to_owned()]);
         }
         Ok(names)
     }
@@ -405,9 +392,8 @@ fn shown(body: &[u8]) -> String {
 }
 
 fn message(body: &[u8]) -> String {
-    let message = serde_json::from_slice::<Value>(body).ok();
-    let message = message.as_ref().and_then(|v| v.get("message")).and_then(Value::as_str).map(str::to_owned);
-    message.unwrap_or_else(|| String::from_utf8_lossy(body).into_owned())
+    let answer: Value = serde_json::from_slice(body).unwrap_or_default();
+    answer["message"].as_str().map_or_else(|| String::from_utf8_lossy(body).into_owned(), str::to_owned)
 }
 
 /// One line of bounded length, without control characters that could affect a terminal.
@@ -429,17 +415,17 @@ fn check_id(id: &str) -> Result<(), Failure> {
 }
 
 pub(super) fn entity(id: &str, row: &Value, workspace: &str) -> Entity {
-    let mut scopes = Vec::new();
-    let mut targets = Vec::new();
-    for scope in SCOPES {
-        if let Some(target) = row.get(scope).and_then(|v| v.get("id")).and_then(Value::as_str) {
-            scopes.push(scope);
-            targets.push(format!("{scope}={target}"));
-        }
-    }
-    let scope = if scopes.is_empty() { "global".to_owned() } else { scopes.join("+") };
-    let (id, workspace) = (id.to_owned(), workspace.to_owned());
-    Entity { id, scope, target: targets.join(","), body: row.to_string(), workspace }
+    let (scope, target) = attachment(|kind| row[kind.as_str()]["id"].as_str());
+    Entity { id: id.to_owned(), scope, target, body: row.to_string(), workspace: workspace.to_owned() }
+}
+
+/// [`Entity::scope`] and [`Entity::target`] of a plugin entity, from what it is attached to of each kind.
+pub(super) fn attachment<'a>(target: impl Fn(ScopeKind) -> Option<&'a str>) -> (String, String) {
+    let parts = ScopeKind::ALL.into_iter().filter_map(|kind| Some((kind.as_str(), target(kind)?)));
+    let (kinds, targets): (Vec<_>, Vec<_>) =
+        parts.map(|(kind, name)| (kind, format!("{kind}={name}"))).unzip();
+    let scope = if kinds.is_empty() { "global".to_owned() } else { kinds.join("+") };
+    (scope, targets.join(","))
 }
 
 fn encoded(text: &str) -> String {

@@ -79,10 +79,7 @@ impl AdminApi {
     pub async fn configuration_digest(&self) -> Result<u64, Failure> {
         let mut sum = 0_u64;
         let base = self.default_workspace().await?;
-        self.each_row(&format!("{base}/plugins"), |_, row| {
-            sum = sum.wrapping_add(row_digest(row));
-        })
-        .await?;
+        self.each_row(&format!("{base}/plugins"), |_, row| sum = sum.wrapping_add(row_digest(row))).await?;
         Ok(sum)
     }
 
@@ -135,7 +132,7 @@ impl AdminApi {
             StatusCode::BAD_REQUEST => {
                 let value: Value = serde_json::from_slice(&answered).unwrap_or_default();
                 let mut found = BTreeMap::new();
-                collect(&mut found, "", value.get("fields").unwrap_or(&Value::Null));
+                collect(&mut found, "", &value["fields"]);
                 if found.is_empty() {
                     found.insert(String::new(), shown(&answered));
                 }

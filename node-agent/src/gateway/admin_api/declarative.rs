@@ -9,7 +9,7 @@ use kctl_shared::spec::Failure;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::{AdminApi, answer, bad, encoded, shown};
+use super::{AdminApi, bad, encoded, refusal, shown};
 
 impl AdminApi {
     /// The MD5 of the text that Kong loaded last; `None` if this Kong does not tell.
@@ -52,8 +52,8 @@ impl AdminApi {
             StatusCode::NOT_MODIFIED => Ok(BTreeMap::new()),
             StatusCode::BAD_REQUEST => {
                 let value: Value = serde_json::from_slice(&answered).unwrap_or_default();
-                let errors = value.get("flattened_errors").and_then(Value::as_array);
-                let errors: Vec<RejectedEntity> = errors.into_iter().flatten().filter_map(rejected).collect();
+                let errors = value["flattened_errors"].as_array().into_iter().flatten();
+                let errors: Vec<RejectedEntity> = errors.filter_map(rejected).collect();
                 let others: Vec<_> =
                     errors.iter().filter(|e| e.kind != "plugin").map(RejectedEntity::text).collect();
                 if !others.is_empty() {
@@ -67,7 +67,7 @@ impl AdminApi {
             }
             // Kong answers with all entities and their secrets, which must not get into a message.
             status if status.is_success() => Ok(BTreeMap::new()),
-            _ => answer::<Value>(PATH, status, &answered).map(|_| BTreeMap::new()),
+            _ => Err(refusal(PATH, status, &answered)),
         }
     }
 }

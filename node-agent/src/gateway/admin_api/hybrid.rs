@@ -68,15 +68,16 @@ impl AdminApi {
     /// # Errors
     /// As [`Self::root`].
     pub async fn exported_digest(&self) -> Result<String, Failure> {
-        let (mut left_out, mut hashes) = (BTreeSet::new(), BTreeSet::<[u8; 32]>::new());
+        let (mut left_out, mut hashes) = (BTreeSet::<String>::new(), BTreeSet::<[u8; 32]>::new());
         for workspace in self.workspaces().await? {
             for kind in ["services", "routes", "plugins"] {
                 if kind == "routes" && left_out.is_empty() {
                     continue;
                 }
                 self.each_row(&format!("{}/{kind}", prefix(&workspace)), |id, row| {
-                    let mut parents = ["service", "route"].into_iter().filter_map(|kind| target(row, kind));
-                    if row["enabled"] == false || parents.any(|parent| left_out.contains(&parent)) {
+                    let mut parents =
+                        ["service", "route"].into_iter().filter_map(|kind| row[kind]["id"].as_str());
+                    if row["enabled"] == false || parents.any(|parent| left_out.contains(parent)) {
                         left_out.insert(id.to_owned());
                     } else if kind == "plugins" {
                         let mut row = row.clone();
@@ -97,8 +98,4 @@ impl AdminApi {
             (status, body) => answer(path, status, &body).map(Some),
         }
     }
-}
-
-fn target(row: &Value, kind: &str) -> Option<String> {
-    row.get(kind)?.get("id")?.as_str().map(str::to_owned)
 }

@@ -9,33 +9,26 @@ use std::time::Duration;
 use kctl_net::http;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
+use kctl_shared::word_enum;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Url};
 
 pub use tls::ClientCertificate;
 
-/// One of Kong's HTTP servers.
-#[derive(Clone, Copy, Debug)]
-pub enum Server {
-    Proxy,
-    Admin,
-    Status,
+word_enum! {
+    /// One of Kong's HTTP servers, with its name in Kong's settings and files.
+    pub enum Server {
+        Proxy = "proxy",
+        Admin = "admin",
+        Status = "status",
+    }
 }
 
 impl Server {
-    /// Its name in Kong's settings and files.
-    fn name(self) -> &'static str {
-        match self {
-            Self::Proxy => "proxy",
-            Self::Admin => "admin",
-            Self::Status => "status",
-        }
-    }
-
     /// The files of its certificates. Kong writes generated ones and those given as content into its prefix.
     /// `.kong_env` has their paths, but keeps a vault reference as it is.
     fn certificates<'a>(self, setting: impl Fn(&str) -> Option<&'a str>) -> Vec<PathBuf> {
-        let (name, prefix) = (self.name(), Path::new(setting("prefix").unwrap_or_default()));
+        let (name, prefix) = (self.as_str(), Path::new(setting("prefix").unwrap_or_default()));
         let listed = match self {
             Self::Proxy => setting("ssl_cert"),
             Self::Admin | Self::Status => setting(&format!("{name}_ssl_cert")),
@@ -63,7 +56,7 @@ pub enum Listener {
 impl Listener {
     /// Chooses from a list like `127.0.0.1:8001 reuseport, 127.0.0.1:8444 http2 ssl`. `setting` reads `.kong_env`.
     pub fn of<'a>(server: Server, setting: impl Fn(&str) -> Option<&'a str>) -> Self {
-        let list = setting(&format!("{}_listen", server.name())).unwrap_or_default().trim();
+        let list = setting(&format!("{server}_listen")).unwrap_or_default().trim();
         if list.is_empty() || list == "off" {
             return Self::Off;
         }

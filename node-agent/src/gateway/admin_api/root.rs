@@ -89,20 +89,17 @@ impl AdminApi {
             object.get("plugins").and_then(Value::as_object).ok_or_else(|| bad("GET / names no plugins"))?;
         let available =
             plugins.get("available_on_server").ok_or_else(|| bad("GET / names no loaded plugins"))?;
-        let configuration = object.get("configuration");
-        let text =
-            |key: &str| configuration.and_then(|c| c.get(key)).and_then(Value::as_str).map(str::to_owned);
         Ok(Root {
-            version: object.get("version").and_then(Value::as_str).unwrap_or_default().to_owned(),
+            version: value["version"].as_str().unwrap_or_default().to_owned(),
             available: versions(available),
             enabled: strings(plugins.get("enabled_in_cluster")).into_iter().collect(),
-            configured_plugins: configuration.map(|c| {
+            configured_plugins: object.get("configuration").map(|c| {
                 // Before 0.14 `plugins` is everything that is loaded, as an object, and what was added has its own
                 // list.
                 let lists = ["plugins", "custom_plugins"].map(|key| strings(c.get(key)));
                 lists.concat()
             }),
-            lua_package_path: text("lua_package_path"),
+            lua_package_path: value["configuration"]["lua_package_path"].as_str().map(str::to_owned),
             prepared_plugins: None,
         })
     }

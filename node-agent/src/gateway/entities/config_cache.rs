@@ -9,18 +9,19 @@ mod lua_value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use kctl_kong_config::scope::ScopeKind;
 use kctl_shared::spec::{Entity, KongRole};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::gateway::admin_api::{self, SCOPES};
+use crate::gateway::admin_api;
 use crate::gateway::conf::kong_env::KongEnv;
 use lmdb::{Snapshot, Version};
 
 const DATABASE: &str = "_default";
 /// How the keys of plugin entities begin: up to Kong 3.8, in 3.9, and later.
 const KEYS: [&str; 3] = ["plugins:", "plugins|", "I|plugins|"];
-/// With [`SCOPES`], the fields that the Admin API shows too.
+/// With those of [`ScopeKind`], the fields that the Admin API shows too.
 const FIELDS: [&str; 5] = ["id", "name", "config", "protocols", "enabled"];
 /// Kong may write a new configuration while the former one is read.
 const TRIES: usize = 3;
@@ -72,7 +73,8 @@ fn rows(path: &Path) -> Option<(Version, BTreeMap<String, Value>)> {
 /// `None` for the indexes that Kong keeps under similar keys.
 fn row(value: &[u8]) -> Option<(String, Value)> {
     let Value::Object(mut row) = lua_value::decode(value)? else { return None };
-    row.retain(|field, _| FIELDS.contains(&field.as_str()) || SCOPES.contains(&field.as_str()));
+    let scopes = ScopeKind::ALL.map(ScopeKind::as_str);
+    row.retain(|field, _| FIELDS.contains(&field.as_str()) || scopes.contains(&field.as_str()));
     Some((row.get("id")?.as_str()?.to_owned(), row.into()))
 }
 

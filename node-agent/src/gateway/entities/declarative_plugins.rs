@@ -6,9 +6,10 @@ use std::fs;
 use std::path::Path;
 
 use kctl_kong_config::declarative::{self, Entities};
-use kctl_kong_config::scope::ScopeKind;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Entity, Failure};
+
+use crate::gateway::admin_api::attachment;
 
 /// Largest declarative configuration that the agent reads, in bytes.
 const MAX_BYTES: u64 = 256 << 20;
@@ -65,14 +66,12 @@ pub fn read_text(path: &Path) -> Result<String, Failure> {
 }
 
 fn entity(all: &Entities, row: &declarative::Entity) -> Entity {
-    let scope = all.scope(row);
-    let parts = ScopeKind::ALL.into_iter().filter_map(|part| Some((part.as_str(), scope.get(part)?)));
-    let (words, targets): (Vec<_>, Vec<_>) =
-        parts.map(|(kind, name)| (kind, format!("{kind}={name}"))).unzip();
+    let parts = all.scope(row);
+    let (scope, target) = attachment(|kind| parts.get(kind));
     Entity {
         id: row.fields.get("id").and_then(|id| id.as_str()).unwrap_or_default().to_owned(),
-        scope: if words.is_empty() { "global".to_owned() } else { words.join("+") },
-        target: targets.join(","),
+        scope,
+        target,
         body: serde_json::json!({ "tags": row.fields.get("tags") }).to_string(),
         workspace: String::new(),
     }

@@ -80,9 +80,7 @@ pub fn sync(file: &File) {
 /// # Errors
 /// When the directory cannot be opened.
 pub fn sync_directory(directory: &Path) -> io::Result<()> {
-    sync(&File::open(directory)?);
-    faults::synced_directory(directory);
-    Ok(())
+    sync_directories(&[directory.to_owned()])
 }
 
 /// Creates `path` and its missing parents, with mode 0755 whatever the umask is. Does not sync them.
@@ -119,10 +117,7 @@ pub fn sorted_entries(directory: &Path) -> Vec<PathBuf> {
 /// # Errors
 /// Those of `open` and `write`; a partial file may remain.
 pub fn write_new(step: &'static str, path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let file = written(step, path, bytes, mode)?;
-    sync(&file);
-    faults::synced(path);
-    pass(step, "synced")
+    write_all_new(step, &[(path.to_owned(), bytes)], mode)
 }
 
 /// Writes a new file without syncing it.
@@ -143,11 +138,8 @@ fn written(step: &'static str, path: &Path, bytes: &[u8], mode: u32) -> io::Resu
 /// # Errors
 /// As [`write_new`].
 pub fn write_all_new(step: &'static str, files: &[(PathBuf, &[u8])], mode: u32) -> io::Result<()> {
-    let mut open = Vec::with_capacity(files.len());
-    for (path, bytes) in files {
-        open.push(written(step, path, bytes, mode)?);
-    }
-    sync_together(&open);
+    let open = files.iter().map(|(path, bytes)| written(step, path, bytes, mode));
+    sync_together(&open.collect::<io::Result<Vec<_>>>()?);
     files.iter().try_for_each(|(path, _)| {
         faults::synced(path);
         pass(step, "synced")
@@ -205,7 +197,8 @@ pub fn rename(step: &'static str, from: &Path, to: &Path) -> io::Result<()> {
     pass(step, "done")
 }
 
-fn renamed(from: &Path, to: &Path) -> io::Result<()> {
+/// Renames without a sync.
+pub(crate) fn renamed(from: &Path, to: &Path) -> io::Result<()> {
     let former = faults::former(to);
     fs::rename(from, to)?;
     faults::renamed(from, to, former);

@@ -44,10 +44,7 @@ impl NodeConf {
 
     /// All settings of a kong.conf; none of a kong.yml, which is never rendered and so never compared.
     pub fn to_map(&self) -> BTreeMap<String, String> {
-        match self {
-            Self::Conf(conf) => conf.to_map(),
-            Self::Yml(_) => BTreeMap::new(),
-        }
+        self.as_conf().map(KongConf::to_map).unwrap_or_default()
     }
 
     /// Names of the plugins that Kong would load, `bundled` for those that come with it.
@@ -79,26 +76,17 @@ impl NodeConf {
 
     /// The settings that Kong passes to nginx; a kong.yml has none.
     pub fn nginx(&self) -> BTreeSet<NginxSetting> {
-        match self {
-            Self::Conf(conf) => conf.nginx(),
-            Self::Yml(_) => BTreeSet::new(),
-        }
+        self.as_conf().map(KongConf::nginx).unwrap_or_default()
     }
 
     /// The settings for nginx in the user's lines.
     pub fn users_nginx(&self) -> BTreeSet<NginxSetting> {
-        match self {
-            Self::Conf(conf) => conf.users_nginx(),
-            Self::Yml(_) => BTreeSet::new(),
-        }
+        self.as_conf().map(KongConf::users_nginx).unwrap_or_default()
     }
 
     /// Keys that kctl's own lines for nginx set.
     pub fn own_nginx_keys(&self) -> BTreeSet<String> {
-        match self {
-            Self::Conf(conf) => conf.own_nginx_keys(),
-            Self::Yml(_) => BTreeSet::new(),
-        }
+        self.as_conf().map(KongConf::own_nginx_keys).unwrap_or_default()
     }
 
     /// The file with `change` applied. Every byte outside the two values stays the same.

@@ -7,6 +7,7 @@
 //! reported.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,10 +17,9 @@ use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
 use parking_lot::Mutex;
-use sha2::{Digest as _, Sha256};
 
 use super::file::ConfFile;
-use super::kong_env::{self, KongEnv};
+use super::kong_env::{self, KongEnv, OURS};
 use super::rendered::NginxFiles;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::process::start_environment::Variables;
@@ -48,7 +48,7 @@ struct InferredEnvironment {
     master: Option<ProcessId>,
     keys: BTreeSet<String>,
     /// Fingerprint of the settings that were last compared and found equal.
-    fingerprint: Option<[u8; 32]>,
+    fingerprint: Option<u64>,
     /// Keys whose value in kong.conf is not the running one.
     overridden: BTreeSet<String>,
     /// Settings come from variables, and the agent can see none of them.
@@ -103,7 +103,7 @@ impl EnvironmentCache {
             return Err(Failure::new(Code::SECRETS_FROM_ENVIRONMENT, message));
         }
 
-        let remembered = {
+        let mut keys = {
             let mut known = self.known.lock();
             if known.master != master {
                 *known = InferredEnvironment { master, ..InferredEnvironment::default() };
@@ -115,7 +115,6 @@ impl EnvironmentCache {
         };
 
         let compare = async |environment: &Environment| renderer.render(text, environment, armed).await;
-        let mut keys = remembered;
         let (mut left, mut rendered) = compare(&armed.as_environment(&keys)).await?;
         if !left.is_empty() {
             if !keys.is_empty() {
@@ -149,12 +148,13 @@ impl EnvironmentCache {
 }
 
 /// A hash of the template and of all settings except the values that kctl changes, which do not affect the others.
-fn fingerprint(conf: &NodeConf, armed: &KongEnv, template: Option<&Path>) -> [u8; 32] {
-    let mut hasher = Sha256::new();
-    hasher.update(kong_env::fingerprint(&conf.to_map()));
-    hasher.update(armed.fingerprint());
-    hasher.update(template.and_then(|path| std::fs::read(path).ok()).unwrap_or_default());
-    hasher.finalize().into()
+fn fingerprint(conf: &NodeConf, armed: &KongEnv, template: Option<&Path>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for settings in [&conf.to_map(), &armed.values] {
+        Vec::from_iter(settings.iter().filter(|(key, _)| !OURS.contains(&key.as_str()))).hash(&mut hasher);
+    }
+    template.and_then(|path| std::fs::read(path).ok()).unwrap_or_default().hash(&mut hasher);
+    hasher.finish()
 }
 
 /// Renders a configuration with Kong's own command line, without changing the running Kong.
@@ -199,10 +199,9 @@ impl Renderer<'_> {
 
         let mut files = NginxFiles::read(&there, here);
         for key in ours {
-            [armed.get(key), rendered.get(key)]
-                .into_iter()
-                .flatten()
-                .for_each(|value| files.permit(key, value));
+            for value in [armed.get(key), rendered.get(key)].into_iter().flatten() {
+                files.permit(key, value);
+            }
         }
         Ok((differences, files))
     }

@@ -1,6 +1,6 @@
 //! Reads a node's configuration file, with a clear error for every problem, and replaces it atomically.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
@@ -157,18 +157,14 @@ impl ConfFile {
         }
 
         let temporary = temporary_beside(&self.target);
-        let written = self.write_beside(&temporary, text);
-        let done = written.and_then(|()| self.unchanged()).and_then(|()| {
-            let renamed = || -> io::Result<()> {
-                let former = faults::former(&self.target);
-                fs::rename(&temporary, &self.target)?;
-                faults::renamed(&temporary, &self.target, former);
-                pass(STEP, "renamed")?;
-                durable::sync_directory(directory)?;
-                pass(STEP, "done")
-            };
-            renamed().map_err(|e| self.not_written(&e))
-        });
+        let renamed = || -> io::Result<()> {
+            durable::renamed(&temporary, &self.target)?;
+            pass(STEP, "renamed")?;
+            durable::sync_directory(directory)?;
+            pass(STEP, "done")
+        };
+        let written = self.write_beside(&temporary, text).and_then(|()| self.unchanged());
+        let done = written.and_then(|()| renamed().map_err(|e| self.not_written(&e)));
 
         if done.is_err() {
             // Delete the temporary file, if it is still there.
@@ -180,16 +176,13 @@ impl ConfFile {
     fn write_beside(&self, temporary: &Path, text: &[u8]) -> Result<(), Failure> {
         // The owner or mode of a file that an earlier run left behind may be wrong.
         let _ = fs::remove_file(temporary);
-        pass(STEP, "before").map_err(|e| self.not_written(&e))?;
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(temporary)
-            .map_err(|e| self.not_written(&e))?;
+        let failed = |error: io::Error| self.not_written(&error);
+        pass(STEP, "before").map_err(failed)?;
+        let mut file =
+            File::options().write(true).create_new(true).mode(0o600).open(temporary).map_err(failed)?;
         faults::created(temporary);
-        file.write_all(text).map_err(|e| self.not_written(&e))?;
-        let now = file.metadata().map_err(|e| self.not_written(&e))?;
+        file.write_all(text).map_err(failed)?;
+        let now = file.metadata().map_err(failed)?;
         if (now.uid(), now.gid()) != self.owner {
             fchown(&file, Some(self.owner.0), Some(self.owner.1)).map_err(|_| {
                 let message = format!(
@@ -199,12 +192,12 @@ impl ConfFile {
                 Failure::new(Code::CONF_OWNER, message)
             })?;
         }
-        file.set_permissions(fs::Permissions::from_mode(self.mode)).map_err(|e| self.not_written(&e))?;
+        file.set_permissions(fs::Permissions::from_mode(self.mode)).map_err(failed)?;
         faults::written(temporary);
-        pass(STEP, "written").map_err(|e| self.not_written(&e))?;
+        pass(STEP, "written").map_err(failed)?;
         durable::sync(&file);
         faults::synced(temporary);
-        pass(STEP, "synced").map_err(|e| self.not_written(&e))
+        pass(STEP, "synced").map_err(failed)
     }
 
     fn unchanged(&self) -> Result<(), Failure> {
@@ -238,7 +231,7 @@ impl ConfFile {
     }
 }
 
-fn temporary_beside(target: &Path) -> PathBuf {
+pub(crate) fn temporary_beside(target: &Path) -> PathBuf {
     target.with_file_name(format!(".{}.kctl-new", target.file_name().unwrap_or_default().to_string_lossy()))
 }
 

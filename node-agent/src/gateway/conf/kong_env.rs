@@ -26,11 +26,11 @@ use crate::gateway::process::{self, ProcessTree, supervised};
 /// A list to which Kong adds the certificate of its cluster at every load, even if the list already has it.
 const TRUSTED: &str = "lua_ssl_trusted_certificate";
 /// The values that kctl may change. All others must stay the same.
-const OURS: [&str; 3] = ["plugins", "custom_plugins", "lua_package_path"];
+pub(super) const OURS: [&str; 3] = ["plugins", "custom_plugins", "lua_package_path"];
 
 #[derive(Clone, Debug)]
 pub struct KongEnv {
-    values: BTreeMap<String, String>,
+    pub(super) values: BTreeMap<String, String>,
     /// The file, as the editor reads it.
     pub conf: NodeConf,
     /// The dialect of the Kong that rendered it.
@@ -99,12 +99,12 @@ impl KongEnv {
         let admin = conf.get("admin_api_listen").unwrap_or_else(|| {
             format!("0.0.0.0:{}", conf.get("admin_api_port").unwrap_or_else(|| "8001".into()))
         });
-        let mut values = BTreeMap::from([
+        let values = BTreeMap::from([
             ("prefix".to_owned(), there),
             ("admin_listen".to_owned(), admin),
             ("database".to_owned(), conf.get("database").unwrap_or_else(|| "cassandra".into())),
+            ("lua_package_path".to_owned(), rendered_lua_path(prefix).unwrap_or_default()),
         ]);
-        values.insert("lua_package_path".into(), rendered_lua_path(prefix).unwrap_or_default());
         let owner = fs::metadata(prefix).map_or(file.owner, |m| (m.uid(), m.gid()));
         Ok(Self { values, conf: conf.clone(), dialect, modified: file.modified, owner })
     }
@@ -161,13 +161,9 @@ impl KongEnv {
         if self.home() != ConfigHome::Database {
             return String::new();
         }
-        let part = |key: &str, default: &str| self.get(key).unwrap_or(default).to_owned();
-        let parts = [
-            part("pg_host", "127.0.0.1"),
-            part("pg_port", "5432"),
-            part("pg_database", "kong"),
-            part("pg_schema", ""),
-        ];
+        let defaults =
+            [("pg_host", "127.0.0.1"), ("pg_port", "5432"), ("pg_database", "kong"), ("pg_schema", "")];
+        let parts = defaults.map(|(key, default)| self.get(key).unwrap_or(default));
         hex::encode(Sha256::digest(parts.join("\n")))
     }
 
@@ -261,11 +257,6 @@ impl KongEnv {
         keys.iter().filter(differs).map(|key| (**key).clone()).collect()
     }
 
-    /// A hash of all settings that kctl does not change. Their order in the file does not matter.
-    pub fn fingerprint(&self) -> [u8; 32] {
-        fingerprint(&self.values)
-    }
-
     /// A key whose value is kept in an environment variable; its text is not in the file.
     pub fn secret_from_environment(&self) -> Option<&str> {
         self.values.iter().find(|(_, value)| value.contains("{vault://env/")).map(|(key, _)| key.as_str())
@@ -291,18 +282,6 @@ impl KongEnv {
 
 fn set(list: Option<&str>) -> BTreeSet<&str> {
     list.into_iter().flat_map(|list| list.split(',')).map(str::trim).filter(|item| !item.is_empty()).collect()
-}
-
-/// A hash of all settings that kctl does not change.
-pub fn fingerprint(values: &BTreeMap<String, String>) -> [u8; 32] {
-    let mut hasher = Sha256::new();
-    for text in
-        values.iter().filter(|(key, _)| !OURS.contains(&key.as_str())).flat_map(|(key, value)| [key, value])
-    {
-        hasher.update((text.len() as u64).to_be_bytes());
-        hasher.update(text);
-    }
-    hasher.finalize().into()
 }
 
 /// `lua_package_path` as nginx got it: `<conf value>;<LUA_PATH of the command>;;`.

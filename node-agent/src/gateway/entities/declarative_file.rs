@@ -10,6 +10,7 @@ use rustix::fs::{Access, access};
 
 use super::declarative_plugins::{invalid, read_text};
 use crate::durable;
+use crate::gateway::conf::file::temporary_beside;
 
 const STEP: &str = "declarative";
 
@@ -58,8 +59,7 @@ impl DeclarativeFile {
     /// Does everything for a replacement that can fail for lack of room or rights.
     pub fn stage(&self, text: &str) -> Result<StagedFile<'_>, Failure> {
         let name = self.target.file_name().unwrap_or_default().to_string_lossy();
-        let staged =
-            StagedFile { file: self, temporary: self.target.with_file_name(format!(".{name}.kctl-new")) };
+        let staged = StagedFile { file: self, temporary: temporary_beside(&self.target) };
         let first = self.target.with_file_name(format!("{name}.before-kctl"));
 
         let written = || -> io::Result<()> {

@@ -10,6 +10,7 @@ pub(crate) mod supervised;
 pub mod unit;
 pub mod working_directory;
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
@@ -55,7 +56,7 @@ pub struct ProcessTree {
 impl ProcessTree {
     /// The processes of the Kong that runs in `prefix`; `None` when no master runs.
     pub fn of(prefix: &Path) -> Option<Self> {
-        let master = by_pid_file(prefix).or_else(|| by_title(prefix))?;
+        let master = master(prefix)?;
         let stat = master.stat().ok()?;
         let mut tree = Self {
             master: ProcessId { pid: stat.pid, started: stat.starttime },
@@ -151,32 +152,24 @@ pub fn pid_file(prefix: &Path) -> Option<(PathBuf, i32)> {
     Some((path, text.trim().parse().ok()?))
 }
 
-fn by_pid_file(prefix: &Path) -> Option<Process> {
-    let (_, pid) = pid_file(prefix)?;
-    let process = Process::new(pid).ok()?;
-    is_master_of(&process, prefix).then_some(process)
-}
-
-/// Finds a master whose pid file was lost. If it counted as down, its files could be deleted.
-fn by_title(prefix: &Path) -> Option<Process> {
-    all().find(|process| is_master_of(process, prefix))
+fn master(prefix: &Path) -> Option<Process> {
+    let named = pid_file(prefix).and_then(|(_, pid)| Process::new(pid).ok());
+    let is_master = |process: &Process| is_master_of(process, prefix);
+    // The pid file may be lost. If its master counted as down, its files could be deleted.
+    named.filter(is_master).or_else(|| all().find(is_master))
 }
 
 /// Working directory of the running master of `prefix`.
 pub fn master_directory(prefix: &Path) -> Option<PathBuf> {
-    by_pid_file(prefix).or_else(|| by_title(prefix))?.cwd().ok()
+    master(prefix)?.cwd().ok()
 }
 
 /// Prefixes of all Kongs that run on this machine: of nginx masters whose prefix `kong prepare` has rendered.
-pub fn prefixes() -> Vec<PathBuf> {
+pub fn prefixes() -> BTreeSet<PathBuf> {
     let named = all().filter_map(|process| Some((prefix_in(&title(&process))?, process)));
-    let mut found: Vec<PathBuf> = named
-        .filter(|(prefix, process)| prefix.join(".kong_env").exists() && is_master_of(process, prefix))
-        .map(|(prefix, _)| prefix)
-        .collect();
-    found.sort();
-    found.dedup();
-    found
+    let kongs =
+        named.filter(|(prefix, process)| prefix.join(".kong_env").exists() && is_master_of(process, prefix));
+    kongs.map(|(prefix, _)| prefix).collect()
 }
 
 fn prefix_in(title: &str) -> Option<PathBuf> {
@@ -189,8 +182,7 @@ fn prefix_in(title: &str) -> Option<PathBuf> {
 /// for its parent.
 fn is_master_of(process: &Process, prefix: &Path) -> bool {
     let title = title(process);
-    let Some(theirs) = prefix_in(&title) else { return false };
-    if !is_same(&theirs, prefix) {
+    if !prefix_in(&title).is_some_and(|theirs| is_same(&theirs, prefix)) {
         return false;
     }
     let Ok(stat) = process.stat() else { return false };

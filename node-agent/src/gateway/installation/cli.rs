@@ -1,7 +1,6 @@
 //! Runs Kong's command line with a known environment, a neutral directory, a time limit and bounded output. Leaves no
 //! processes behind.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,6 +25,8 @@ const MAX_OUTPUT: u64 = 256 << 10;
 
 /// How long a finished command's streams may stay open. A daemon that inherited them must not block the agent.
 const STREAM_GRACE: Duration = Duration::from_secs(1);
+
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Commands that write nginx.conf.
 const RENDERING: [&str; 4] = ["prepare", "reload", "restart", "start"];
@@ -108,7 +109,7 @@ impl Cli {
     pub async fn run(
         &self,
         args: &[&str],
-        environment: &BTreeMap<String, String>,
+        environment: &Environment,
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
         let directory = if supervised::is_supervised() { "." } else { "/" };
@@ -124,7 +125,7 @@ impl Cli {
         &self,
         directory: &Path,
         args: &[&str],
-        environment: &BTreeMap<String, String>,
+        environment: &Environment,
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
         self.raise_open_files()?;
@@ -133,11 +134,7 @@ impl Cli {
         command
             .args(args)
             .env_clear()
-            .env(
-                "PATH",
-                std::env::var_os("PATH")
-                    .unwrap_or_else(|| "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into()),
-            )
+            .env("PATH", std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into()))
             .env("HOME", std::env::var_os("HOME").unwrap_or_else(|| "/".into()))
             .envs(&self.variables)
             .envs(environment)
@@ -215,15 +212,10 @@ async fn wait(mut child: Child) -> io::Result<CommandOutput> {
     Ok(CommandOutput { code: status.code(), stdout: settle(stdout).await, stderr: settle(stderr).await })
 }
 
-async fn settle(reader: tokio::task::JoinHandle<String>) -> String {
-    let abort = reader.abort_handle();
-    match tokio::time::timeout(STREAM_GRACE, reader).await {
-        Ok(text) => text.unwrap_or_default(),
-        Err(_) => {
-            abort.abort();
-            String::new()
-        }
-    }
+async fn settle(mut reader: tokio::task::JoinHandle<String>) -> String {
+    let text = tokio::time::timeout(STREAM_GRACE, &mut reader).await;
+    reader.abort();
+    text.ok().and_then(Result::ok).unwrap_or_default()
 }
 
 async fn read(stream: Option<impl AsyncRead + Unpin>) -> String {

@@ -16,18 +16,16 @@ pub const PREFIX: &str = "/usr/local/kong";
 /// # Errors
 /// `KONG_NOT_LOCATED` when several Kongs run, or when none runs and the default prefix does not exist.
 pub fn prefix() -> Result<PathBuf, Fault> {
-    let mut running = process::prefixes();
-    match (running.len(), running.pop()) {
-        (1, Some(prefix)) => Ok(prefix),
-        (0, _) if Path::new(PREFIX).is_dir() => Ok(PREFIX.into()),
-        (0, _) => {
-            Err(not_located(format!("no Kong runs on this machine, and {PREFIX} does not exist"), "prefix"))
+    let why = match &Vec::from_iter(process::prefixes())[..] {
+        [only] => return Ok(only.clone()),
+        [] if Path::new(PREFIX).is_dir() => return Ok(PREFIX.into()),
+        [] => format!("no Kong runs on this machine, and {PREFIX} does not exist"),
+        several => {
+            let all: Vec<_> = several.iter().map(|prefix| prefix.display().to_string()).collect();
+            format!("several Kongs run on this machine, in {}", all.join(", "))
         }
-        (_, last) => {
-            let all: Vec<_> = running.iter().chain(&last).map(|p| p.display().to_string()).collect();
-            Err(not_located(format!("several Kongs run on this machine, in {}", all.join(", ")), "prefix"))
-        }
-    }
+    };
+    Err(not_located(why, "prefix"))
 }
 
 /// The configuration file that Kong finds by itself. A Kong that takes all its settings from the environment has none;

@@ -80,19 +80,15 @@ pub fn check(
     release: &ReleaseRef,
     reader: Option<&WorkerUser>,
 ) -> Result<(), Failure> {
-    let mut directory: Option<PathBuf> = None;
+    let mut directory = generation.map(|generation| generation.join("kong/plugins").join(plugin.as_str()));
     for part in MODULES {
         let module = format!("kong.plugins.{plugin}.{part}");
         let found = resolve(lua_path, running_in, &module).ok_or_else(|| {
             Failure::new(Code::FILES_MISSING, format!("no file for {module} on lua_package_path {lua_path}"))
         })?;
-        let place = found.parent().unwrap_or(Path::new("/")).to_path_buf();
-        let expected = match (generation, &directory) {
-            (Some(generation), _) => generation.join("kong/plugins").join(plugin.as_str()),
-            (None, Some(first)) => first.clone(),
-            (None, None) => place.clone(),
-        };
-        if place != expected {
+        let place = found.parent().unwrap_or(Path::new("/"));
+        let expected = directory.get_or_insert_with(|| place.to_owned());
+        if place != expected.as_path() {
             let message = format!(
                 "Lua loads {module} from {} instead of {}; remove that copy",
                 found.display(),
@@ -100,7 +96,7 @@ pub fn check(
             );
             return Err(Failure::new(Code::FILES_SHADOWED, message));
         }
-        directory = Some(place);
+        *expected = place.to_owned();
     }
 
     let directory = directory.unwrap_or_default();
@@ -150,11 +146,8 @@ pub fn changed(lua_path: &str, prefix: &Path, plugin: &PluginName) -> Option<Sys
     }
     let handler = resolve(lua_path, prefix, &format!("kong.plugins.{plugin}.handler"))?;
     let directory = handler.parent()?;
-    let is_link = |path: &&Path| fs::symlink_metadata(path).is_ok_and(|m| m.is_symlink());
-    let links = directory
-        .ancestors()
-        .filter(is_link)
-        .map(|link| fs::symlink_metadata(link).map_or(i64::MIN, |m| m.ctime()));
+    let steps = directory.ancestors().filter_map(|step| fs::symlink_metadata(step).ok());
+    let links = steps.filter(fs::Metadata::is_symlink).map(|link| link.ctime());
     let seconds = links.fold(newest(&fs::canonicalize(directory).ok()?), i64::max);
     Some(SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).ok()?))
 }

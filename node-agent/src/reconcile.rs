@@ -129,7 +129,7 @@ fn is_ready_to_start(observed: &NodeObservation) -> bool {
 
 fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now: Timestamp) -> Vec<Action> {
     if let Some(hold) = &spec.hold {
-        return drain(observed, hold.drain, None).into_iter().collect();
+        return drain(observed, hold.drain, BTreeMap::new()).into_iter().collect();
     }
 
     if observed.next_start.is_awaited()
@@ -158,14 +158,14 @@ fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now:
 
     // Where the policy asks for it, drain the node before the reload.
     match enact(&turns, &rounds, spec, observed, now) {
-        Some(Action::Enact { plugins, wanted }) => {
-            let drained = drain(observed, true, Some(&plugins));
-            let ready = observed.traffic == DrainState::Out || !observed.policy.drains;
-            actions.extend(if ready { Some(Action::Enact { plugins, wanted }) } else { drained });
+        Some(Action::Enact { plugins, .. })
+            if observed.policy.drains && observed.traffic != DrainState::Out =>
+        {
+            actions.extend(drain(observed, true, plugins));
         }
-        Some(preflight) => actions.push(preflight),
+        Some(action) => actions.push(action),
         // Bring the node back only when no other plugin waits for a reload.
-        None if turns.is_empty() => actions.extend(drain(observed, false, None)),
+        None if turns.is_empty() => actions.extend(drain(observed, false, BTreeMap::new())),
         None => {}
     }
 
@@ -202,17 +202,13 @@ fn with_companions(mut action: Action, spec: &NodeSpec, observed: &NodeObservati
 }
 
 /// Takes the node out of the load balancer, or brings it back once Kong serves. Does nothing without hooks.
-fn drain(
-    observed: &NodeObservation,
-    out: bool,
-    plugins: Option<&BTreeMap<PluginName, Grant>>,
-) -> Option<Action> {
+fn drain(observed: &NodeObservation, out: bool, plugins: BTreeMap<PluginName, Grant>) -> Option<Action> {
     let wanted = if out { DrainState::Out } else { DrainState::In };
     if !observed.policy.drains || observed.traffic == wanted || observed.hook_failure.is_some() {
         return None;
     }
     if out {
-        return Some(Action::Drain { plugins: plugins.cloned().unwrap_or_default() });
+        return Some(Action::Drain { plugins });
     }
     observed.kong.facts.is_healthy().then_some(Action::Undrain)
 }

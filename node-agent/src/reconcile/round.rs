@@ -41,7 +41,7 @@ impl PluginRound<'_> {
     pub(super) fn next(&self) -> Option<Next> {
         if self.is_held() {
             // An operation may prepare another release, but the present state stays.
-            return if self.spec.operation.is_empty() { None } else { self.prepare() };
+            return if self.spec.operation.is_empty() || !self.may_try() { None } else { self.work() };
         }
         self.towards().or_else(|| self.delete().map(Next::now))
     }
@@ -49,10 +49,6 @@ impl PluginRound<'_> {
     /// The next step towards the wanted files and list.
     fn towards(&self) -> Option<Next> {
         self.may_try().then(|| self.work().or_else(|| self.arrange()).or_else(|| self.list()))?
-    }
-
-    fn prepare(&self) -> Option<Next> {
-        self.may_try().then(|| self.work())?
     }
 
     fn may_try(&self) -> bool {
@@ -70,10 +66,8 @@ impl PluginRound<'_> {
         }
         let is_due =
             |release: &&ReleaseRef| !self.attempts.has_passed_step(plugin, grant, release, how(self.spec));
-        if let Some(release) = self.spec.preflight.as_ref().filter(is_due) {
-            return Some(Next::now(self.preflight(Some(release), how(self.spec))));
-        }
-        None
+        let release = self.spec.preflight.as_ref().filter(is_due)?;
+        Some(Next::now(self.preflight(Some(release), how(self.spec))))
     }
 
     /// Changes the release for the next start of a Kong that is down.
@@ -126,11 +120,14 @@ impl PluginRound<'_> {
 
     /// Whether the spec asks for what was proven, but the node differs from it.
     pub(super) fn needs_repair(&self) -> bool {
-        let was_proven = match self.spec.enabled {
+        self.was_proven() && !self.is_as_wanted() && !self.is_foreign() && !self.is_held()
+    }
+
+    fn was_proven(&self) -> bool {
+        match self.spec.enabled {
             Some(_) => self.has_release(),
             None => !self.observed.proven.listed.contains_key(self.plugin),
-        };
-        was_proven && !self.is_as_wanted() && !self.is_foreign() && !self.is_held()
+        }
     }
 
     /// Whether restoring kong.conf is all the repair, so that it takes no reload.
@@ -181,14 +178,13 @@ impl PluginRound<'_> {
 
     fn is_as_wanted(&self) -> bool {
         let seen = self.observed;
-        let listed = seen.proven.listed.get(self.plugin);
         match &self.spec.enabled {
-            Some(release) => {
+            Some(_) => {
                 let drifted = seen.policy.heal
                     && (seen.tainted.contains(self.plugin) || undone(seen).any(|p| p == self.plugin));
-                seen.proof_holds && !drifted && listed.is_some_and(|l| l.is(release))
+                self.was_proven() && seen.proof_holds && !drifted
             }
-            None => listed.is_none() && (self.is_foreign() || (self.is_gone() && !self.is_unsure())),
+            None => self.was_proven() && (self.is_foreign() || (self.is_gone() && !self.is_unsure())),
         }
     }
 
@@ -226,13 +222,9 @@ impl PluginRound<'_> {
         if seen.held.get(self.plugin) != Some(&self.spec.enabled) {
             return false;
         }
-        let listed = match (seen.proven.listed.get(self.plugin), &self.spec.enabled) {
-            (Some(listed), Some(enabled)) => listed.is(enabled),
-            (listed, enabled) => listed.is_none() && enabled.is_none(),
-        };
         let wanted: BTreeSet<Placement> = self.spec.staged.iter().map(ReleaseRef::placement).collect();
         let stored = seen.stored.get(self.plugin);
-        !listed || stored.map_or(!wanted.is_empty(), |stored| *stored != wanted)
+        !self.was_proven() || stored.map_or(!wanted.is_empty(), |stored| *stored != wanted)
     }
 
     /// Whether the plugin is in the directive, but this agent did not add it.

@@ -150,10 +150,7 @@ impl Agent {
 
     fn accept(&mut self, spec: NodeSpec) {
         match self.ledger.accept(spec) {
-            Ok(true) => {
-                let spec = self.ledger.record().spec.clone();
-                self.accepted.send_replace(spec);
-            }
+            Ok(true) => drop(self.accepted.send_replace(self.ledger.record().spec.clone())),
             Ok(false) => {}
             Err(fault) => tracing::warn!(%fault, "rejected the spec"),
         }
@@ -217,12 +214,11 @@ impl Agent {
         match action {
             Action::Fetch { plugin, grant, release } => {
                 self.publish(spec, observed, Some((std::slice::from_ref(&plugin), StepWord::Fetching)));
-                let fetched = match self.check_signature(spec, &plugin, &release.digest) {
-                    Ok(()) => self.artifacts.fetch(&release.digest).await,
-                    Err(fault) => return self.fail(&plugin, grant, fault.into()),
-                };
+                if let Err(fault) = self.check_signature(spec, &plugin, &release.digest) {
+                    return self.fail(&plugin, grant, fault.into());
+                }
 
-                let placed = match fetched {
+                let placed = match self.artifacts.fetch(&release.digest).await {
                     Ok(bytes) => {
                         let lua_path = observed.kong.lua_path.as_deref();
                         self.packages.stage(&plugin, &release, bytes, lua_path).await
@@ -344,9 +340,7 @@ fn may_pass(failure: &Failure) -> bool {
 fn used(observed: &NodeObservation) -> BTreeSet<PathBuf> {
     let kong = &observed.kong;
     let named = [&kong.conf_generation, &kong.armed_generation, &observed.proven.generation];
-    let mut used: BTreeSet<_> = named.into_iter().flatten().cloned().collect();
-    used.extend(kong.old_generations.iter().cloned());
-    used
+    named.into_iter().flatten().chain(&kong.old_generations).cloned().collect()
 }
 
 fn send(status: &watch::Sender<NodeStatus>, new: NodeStatus) {

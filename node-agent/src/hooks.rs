@@ -7,6 +7,7 @@ use std::time::Duration;
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::spec::Failure;
+use kctl_shared::word_enum;
 use serde::Deserialize;
 use tokio::process::Command;
 
@@ -31,25 +32,10 @@ fn default_timeout() -> u64 {
     DEFAULT_TIMEOUT_S
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hook {
-    Drain,
-    Undrain,
-}
-
-impl Hook {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Drain => "drain",
-            Self::Undrain => "undrain",
-        }
-    }
-
-    fn code(self) -> Code {
-        match self {
-            Self::Drain => Code::DRAIN_FAILED,
-            Self::Undrain => Code::UNDRAIN_FAILED,
-        }
+word_enum! {
+    pub enum Hook {
+        Drain = "drain",
+        Undrain = "undrain",
     }
 }
 
@@ -72,19 +58,19 @@ impl Hooks {
     /// # Errors
     /// `DRAIN_FAILED`, `UNDRAIN_FAILED`, with the last line of its output.
     pub async fn run(&self, hook: Hook, node: Option<&NodeId>) -> Result<(), Failure> {
-        let failed = |why: String| Failure::new(hook.code(), why);
-        let argv = match hook {
-            Hook::Drain => &self.drain,
-            Hook::Undrain => &self.undrain,
+        let (argv, code) = match hook {
+            Hook::Drain => (&self.drain, Code::DRAIN_FAILED),
+            Hook::Undrain => (&self.undrain, Code::UNDRAIN_FAILED),
         };
+        let failed = |why: String| Failure::new(code.clone(), why);
         let Some((program, args)) = argv.split_first() else {
-            return Err(failed(format!("hooks.{} is empty", hook.name())));
+            return Err(failed(format!("hooks.{hook} is empty")));
         };
 
         let mut command = Command::new(program);
         command
             .args(args)
-            .env("KCTL_HOOK", hook.name())
+            .env("KCTL_HOOK", hook.as_str())
             .env("KCTL_NODE", node.map(ToString::to_string).unwrap_or_default())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

@@ -172,12 +172,10 @@ impl Agent {
             }
         }
 
-        if let Err(failure) = self.deploy(&wanted).await {
-            return Err(if may_pass(&failure) {
-                EnactError::Waiting(failure)
-            } else {
-                EnactError::Refused(failure)
-            });
+        match self.deploy(&wanted).await {
+            Ok(()) => {}
+            Err(failure) if may_pass(&failure) => return Err(EnactError::Waiting(failure)),
+            Err(failure) => return Err(EnactError::Refused(failure)),
         }
 
         // An interrupted attempt may have left the right generation in kong.conf. Reuse it.

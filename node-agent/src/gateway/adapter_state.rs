@@ -87,6 +87,11 @@ impl AdapterState {
         running.any(|(plugin, release)| wanted.listed.get(plugin) != Some(release))
     }
 
+    /// The names that the edit in progress added or removed.
+    pub fn unproven(&self) -> BTreeSet<String> {
+        self.pending.as_ref().map(|edit| &edit.added | &edit.removed).unwrap_or_default()
+    }
+
     /// Forgets everything about another master. The edit in progress stays, because files outlive processes.
     fn about(&mut self, tree: &ProcessTree, armed: Option<PathBuf>) {
         let boot = process::boot_id();
@@ -223,11 +228,7 @@ impl AdapterStateFile {
     ) -> Result<(), Failure> {
         let unkept = armed.and_then(|path| self.unkept(path));
         let backup = backup.map(|(path, bytes)| Replacement { step: "conf.backup", path, bytes });
-        let armed = unkept.as_ref().map(|bytes| Replacement {
-            step: KEEP,
-            path: &self.armed,
-            bytes: bytes.as_slice(),
-        });
+        let armed = unkept.as_deref().map(|bytes| Replacement { step: KEEP, path: &self.armed, bytes });
         let beside: Vec<Replacement> = backup.into_iter().chain(armed).collect();
         self.change_beside("kong.intend", &beside, |memory| {
             let known = memory.pending.get_or_insert_default();

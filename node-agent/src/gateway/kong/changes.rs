@@ -12,10 +12,12 @@ mod restart;
 mod trial;
 
 use async_trait::async_trait;
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
-use super::Kong;
+use super::{Kong, change_for};
+use crate::gateway::logs::error_log::ErrorLog;
 use crate::gateway::{Changes, EnactError, Preflight, Progress, SecretFields, WantedPlugins};
 
 #[async_trait]
@@ -43,7 +45,23 @@ impl Changes for Kong {
     }
 
     async fn arrange_start(&self, wanted: &WantedPlugins, plugin: &PluginName) -> Result<(), Failure> {
-        self.arrange_plugin(wanted, plugin).await
+        let armed = self.armed().ok();
+        if wanted.listed.contains_key(plugin) {
+            let (environment, other) = self.tried_for_start(wanted, plugin, Preflight::Parse).await?;
+            let cli = self.cli(armed.as_ref(), None)?;
+            let (_, edited) = self.edited(&change_for(wanted))?;
+            let obstacle = match self.migrate_up(&[plugin], &edited, &cli, &environment).await {
+                // The owner has to migrate before Kong starts, and Kong's command may need this release for that.
+                Err(failure) if failure.code == Code::MIGRATIONS_NOT_OURS => Some(failure),
+                migrated => migrated.map(|()| other)?,
+            };
+            *self.obstacle.lock() = obstacle;
+        }
+
+        let logs = armed.map(|armed| armed.error_logs(self.prefix())).unwrap_or_default();
+        self.record.awaiting_start(ErrorLog::from_now(&logs).marks())?;
+        self.note_start(self.written()?.1.is_none(), None);
+        self.arrange(wanted).await.map(drop)
     }
 
     async fn enact(

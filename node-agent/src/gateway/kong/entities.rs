@@ -7,10 +7,12 @@ pub(super) mod fileless;
 mod posted;
 
 use async_trait::async_trait;
+use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{ConfigHome, Entity, Failure, LatePlane};
 
 use super::Kong;
+use crate::durable;
 use crate::gateway::{Entities, POSTED};
 
 #[async_trait]
@@ -34,7 +36,12 @@ impl Entities for Kong {
     }
 
     async fn may_detach(&self, plugin: &PluginName, entities: &[Entity]) -> Result<Vec<LatePlane>, Failure> {
-        self.check_detach(plugin, entities).await
+        let armed = self.armed()?;
+        match armed.home() {
+            ConfigHome::Database => self.have_followed(plugin, entities, armed.push_time()).await,
+            _ if entities.is_empty() => Ok(Vec::new()),
+            _ => Err(self.is_declared(&armed, plugin, entities)),
+        }
     }
 
     async fn delete_entity(&self, id: &str) -> Result<(), Failure> {
@@ -47,11 +54,25 @@ impl Entities for Kong {
         self.entities_api()?.put(entity).await
     }
 
+    /// Records it on disk, so that a restarted agent still knows it.
     async fn remember_planes(&self) -> Result<(), Failure> {
-        self.record_planes().await
+        let _one = self.following.recording.lock().await;
+        let (planes, known) = (self.data_planes().await?, self.followers());
+        if planes.iter().all(|plane| known.is_unmoved(plane)) {
+            return Ok(());
+        }
+
+        let followers = known.before_write(&planes, self.entities_api()?.exported_digest().await?);
+        let (path, bytes) = (self.followers_file(), serde_json::to_vec(&followers).unwrap_or_default());
+        durable::replace("data-planes", &path, &bytes)
+            .map_err(|e| Failure::new(Code::STATE_NOT_WRITTEN, format!("{}: {e}", path.display())))
     }
 
     async fn late_planes(&self) -> Result<Vec<LatePlane>, Failure> {
-        self.planes_behind().await
+        let planes = self.data_planes().await?;
+        if planes.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(self.followers().late(planes, self.entities_api()?.exported_digest().await?))
     }
 }

@@ -43,10 +43,9 @@ impl ErrorLog {
         Self { files, ignored: BTreeSet::new() }
     }
 
-    /// Starts at the beginning of each file.
-    pub fn from_start(paths: &[PathBuf]) -> Self {
-        let start = |path: &PathBuf| LogMark { path: path.clone(), device: 0, inode: 0, offset: 0 };
-        Self::from_marks(&paths.iter().map(start).collect::<Vec<_>>())
+    /// Starts at the beginning of the file.
+    pub fn from_start(path: &Path) -> Self {
+        Self::from_marks(&[LogMark { path: path.to_owned(), device: 0, inode: 0, offset: 0 }])
     }
 
     /// Starts at remembered positions.

@@ -19,7 +19,6 @@ mod settings;
 use std::path::Path;
 use std::time::Duration;
 
-use existing_configs::CONFIG_BREAKS;
 pub use existing_configs::ExistingConfigs;
 use futures_util::future::try_join_all;
 use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
@@ -42,8 +41,6 @@ use settings::Settings;
 const POLL: Duration = Duration::from_millis(10);
 /// A port that was free may be taken a moment later.
 const BOOT_TRIES: usize = 3;
-pub const ALREADY_BROKEN: Code = Code::NODE_ALREADY_BROKEN;
-pub const DECLARED_INVALID: Code = Code::DECLARATIVE_CONFIG_INVALID;
 
 /// Bytes that a scratch Kong and the command that starts it take at their peak.
 pub const MEMORY: u64 = 160 << 20;
@@ -114,15 +111,16 @@ impl Trial<'_> {
             Ok(checked) => return Ok(checked),
             Err(refused) => refused,
         };
-        // With the first two, the list loads; only the configurations do not fit.
-        if [CONFIG_BREAKS, DECLARED_INVALID].contains(&refused.code) || is_inconclusive(&refused.code) {
+        // With these codes, only the configurations do not fit.
+        let list_loads = matches!(refused.code, Code::CONFIG_BREAKS | Code::DECLARATIVE_CONFIG_INVALID);
+        if list_loads || is_inconclusive(&refused.code) {
             return Err(refused);
         }
         if edited != present
             && let Some(before) = self.rejection(present).await
         {
             let message = format!("the node's present plugins do not load either: {}", before.message);
-            return Err(Failure::new(ALREADY_BROKEN, message));
+            return Err(Failure::new(Code::NODE_ALREADY_BROKEN, message));
         }
         Err(refused)
     }
@@ -164,7 +162,8 @@ impl Trial<'_> {
             if kong_messages::is_about_licence(words) {
                 return self.without_boot(&settings, parsed, unlicensed()).await;
             }
-            return Err(Failure::new(DECLARED_INVALID, format!("Kong rejects {}: {words}", file.display())));
+            let message = format!("Kong rejects {}: {words}", file.display());
+            return Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, message));
         }
         if parsed == Parsed::Passed && !must_boot {
             return Ok(Checked::Fully);
@@ -221,14 +220,13 @@ impl Trial<'_> {
 
         let api = AdminApi::new(Endpoint::plain(([127, 0, 0, 1], admin).into()), self.limit);
         let asked = self.ask(&api, &prefix).await;
-        let mut log = ErrorLog::from_start(&[prefix.join("logs/error.log")]);
-        let findings = log.poll();
+        let findings = ErrorLog::from_start(&prefix.join("logs/error.log")).poll();
         let checks = self.stored.iter().filter(|_| asked.is_ok());
         let fits = try_join_all(checks.map(|stored| stored.check(&api))).await.map(drop);
 
         // A failed `init_worker` may be tolerated, so it must not hide a rejected configuration.
         match (fits, crippled(&findings)) {
-            (Err(failure), _) if failure.code == CONFIG_BREAKS => return Err(failure),
+            (Err(failure), _) if failure.code == Code::CONFIG_BREAKS => return Err(failure),
             (_, Some(failure)) | (Err(failure), None) => return Err(failure),
             (Ok(()), None) => {}
         }
@@ -297,7 +295,7 @@ fn unlicensed() -> Failure {
 }
 
 fn lacks_licence(failure: &Failure) -> bool {
-    failure.code != CONFIG_BREAKS && kong_messages::is_about_licence(&failure.message)
+    failure.code != Code::CONFIG_BREAKS && kong_messages::is_about_licence(&failure.message)
 }
 
 fn succeeded(ended: &CommandOutput) -> Result<(), Failure> {

@@ -7,9 +7,8 @@ use kctl_shared::spec::Failure;
 
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::kong::{Kong, change_for};
-use crate::gateway::logs::error_log::ErrorLog;
 use crate::gateway::process::start_environment;
-use crate::gateway::scratch::preflight::{ALREADY_BROKEN, DECLARED_INVALID, Trial, is_inconclusive};
+use crate::gateway::scratch::preflight::{Trial, is_inconclusive};
 use crate::gateway::{Preflight, WantedPlugins};
 
 impl Kong {
@@ -26,8 +25,7 @@ impl Kong {
         let dialect = self.ask_version().await?;
         let started = start_environment::of_next_start(self.prefix());
         start_environment::check(&started, wanted)?;
-        let conf = self.conf()?;
-        let edited = self.edit(&conf, &change_for(wanted))?;
+        let (conf, edited) = self.edited(&change_for(wanted))?;
         if dialect.trials == PreflightSupport::None {
             return Ok((Environment::new(), None));
         }
@@ -40,7 +38,8 @@ impl Kong {
         let trial = self.trial(&cli, &environment, &directory, how);
         let trial = Trial { declared: declared.as_deref(), must_start: true, ..trial };
         let Err(failure) = self.noted(trial.load(&edited).await) else { return Ok((environment, None)) };
-        let rejects_file = failure.code == DECLARED_INVALID && !failure.message.contains("not enabled");
+        let rejects_file =
+            failure.code == Code::DECLARATIVE_CONFIG_INVALID && !failure.message.contains("not enabled");
         if rejects_file || is_inconclusive(&failure.code) || trial.rejection(&conf.text).await.is_none() {
             return Err(failure);
         }
@@ -49,31 +48,6 @@ impl Kong {
         let alone = Trial { must_start: true, ..self.trial(&cli, &environment, &directory, how) };
         self.noted(alone.load(&edited).await)?;
         let message = format!("another plugin still keeps Kong from starting: {}", failure.message);
-        Ok((environment, Some(Failure::new(ALREADY_BROKEN, message))))
-    }
-
-    /// Tests and migrates `plugin`, then writes kong.conf.
-    pub(super) async fn arrange_plugin(
-        &self,
-        wanted: &WantedPlugins,
-        plugin: &PluginName,
-    ) -> Result<(), Failure> {
-        let armed = self.armed().ok();
-        if wanted.listed.contains_key(plugin) {
-            let (environment, other) = self.tried_for_start(wanted, plugin, Preflight::Parse).await?;
-            let cli = self.cli(armed.as_ref(), None)?;
-            let edited = self.edit(&self.conf()?, &change_for(wanted))?;
-            let obstacle = match self.migrate_up(&[plugin], &edited, &cli, &environment).await {
-                // The owner has to migrate before Kong starts, and Kong's command may need this release for that.
-                Err(failure) if failure.code == Code::MIGRATIONS_NOT_OURS => Some(failure),
-                migrated => migrated.map(|()| other)?,
-            };
-            *self.obstacle.lock() = obstacle;
-        }
-
-        let logs = armed.map(|armed| armed.error_logs(self.prefix())).unwrap_or_default();
-        self.record.awaiting_start(ErrorLog::from_now(&logs).marks())?;
-        self.note_start(self.written()?.1.is_none(), None);
-        self.arrange(wanted).await.map(drop)
+        Ok((environment, Some(Failure::new(Code::NODE_ALREADY_BROKEN, message))))
     }
 }

@@ -177,8 +177,7 @@ impl Kong {
     /// edit by the agent.
     pub(super) fn explained(&self, wanted: &WantedPlugins) -> BTreeSet<String> {
         let ConfChange { add, remove, .. } = change_for(wanted);
-        let pending = self.record.memory().pending.unwrap_or_default();
-        [add, remove, pending.added, pending.removed].into_iter().flatten().collect()
+        [add, remove, self.record.memory().unproven()].into_iter().flatten().collect()
     }
 
     pub(crate) fn running(&self) -> Result<ProcessTree, Failure> {
@@ -192,7 +191,8 @@ impl Kong {
         }
     }
 
-    fn edited(&self, change: &ConfChange) -> Result<(ConfFile, Vec<u8>), Failure> {
+    /// The current kong.conf, and its text with `change` applied.
+    pub(super) fn edited(&self, change: &ConfChange) -> Result<(ConfFile, Vec<u8>), Failure> {
         let conf = self.conf()?;
         let edited = self.edit(&conf, change)?;
         Ok((conf, edited))
@@ -259,14 +259,13 @@ impl Kong {
             Err(failure) => return Err(failure),
         };
 
-        let listed: BTreeSet<&str> = names.iter().map(String::as_str).collect();
-        let bundled = listed.contains("bundled");
+        let bundled = names.iter().any(|name| name == "bundled");
         let dropped = self.record.memory().pending.unwrap_or_default().removed;
         let came = |name: &str| {
             (bundled && armed.dialect.has(name))
                 || (root.has_untold(name, bundled) && !dropped.contains(name))
         };
-        let missing = root.enabled.iter().filter(|n| !listed.contains(n.as_str()) && !came(n));
+        let missing = root.enabled.iter().filter(|n| !names.contains(n) && !came(n));
         let missing: BTreeSet<String> = missing.cloned().collect();
         if missing.is_empty() {
             return Ok(());
@@ -339,9 +338,8 @@ impl Kong {
             Ok(()) => self.prepare(cli, environment).await,
             Err(failure) => Err(failure),
         };
-        match restored.and_then(|()| self.record.edit_rolled_back()) {
-            Ok(()) => {}
-            Err(failure) => tracing::warn!(%failure, "the files could not be restored yet"),
+        if let Err(failure) = restored.and_then(|()| self.record.edit_rolled_back()) {
+            tracing::warn!(%failure, "the files could not be restored yet");
         }
     }
 

@@ -79,9 +79,8 @@ impl Kong {
         }
         ensure_room(&[self.config.conf.parent().unwrap_or(Path::new("/")), &self.config.state_dir], 0)?;
         let change = change_for(wanted);
-        let conf = self.conf()?;
-        let differs = self.edit(&conf, &change)? != conf.text;
+        let (conf, edited) = self.edited(&change)?;
         self.write(&change)?;
-        Ok(differs)
+        Ok(edited != conf.text)
     }
 }

@@ -8,9 +8,9 @@
 //! - The files that Lua finds match the digest. A handler's VERSION is no proof, because code may compute it.
 //! - The log has no new error of the master or of a new worker.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::plural;
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::gateway::WantedPlugins;
 use crate::gateway::adapter_state::AdapterState;
-use crate::gateway::admin_api::{AdminApi, Readiness, Root};
+use crate::gateway::admin_api::{AdminApi, Readiness};
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::installation::resolve::{self, WorkerUser};
 use crate::gateway::kong::Kong;
@@ -63,6 +63,10 @@ impl ReloadBaseline {
         let tree = ProcessTree { master: nobody, stopped: false, workers: Vec::new(), starting: 0 };
         Self { tree, at: process::ticks_now(), readiness: None, log, restarts: true, ends_distress: false }
     }
+
+    fn has(&self, worker: ProcessId) -> bool {
+        self.tree.workers.iter().any(|old| old.id == worker)
+    }
 }
 
 impl Kong {
@@ -71,13 +75,7 @@ impl Kong {
         // Follow the configuration on its way into Kong, so that the error names the first place that differs:
         // kong.conf, the prepared configuration, the workers.
         let conf = self.conf()?;
-        self.says(
-            wanted,
-            &conf.conf.plugins()?,
-            conf.conf.generation(&self.ours),
-            Code::NOT_CONFIGURED,
-            "kong.conf",
-        )?;
+        self.says(wanted, &conf.conf, Code::NOT_CONFIGURED, "kong.conf")?;
         let (nginx, own) = (wanted.nginx(), conf.conf.own_nginx_keys());
         let (written, users) = (conf.conf.nginx(), conf.conf.users_nginx());
         let stray = (&written - &users).into_iter().find(|s| own.contains(&s.key) && !nginx.contains(s));
@@ -93,13 +91,7 @@ impl Kong {
                 format!("the prepared configuration lacks `{setting}`"),
             ));
         }
-        self.says(
-            wanted,
-            &armed.plugins()?,
-            armed.conf.generation(&self.ours),
-            Code::NOT_ARMED,
-            "the prepared configuration",
-        )?;
+        self.says(wanted, &armed.conf, Code::NOT_ARMED, "the prepared configuration")?;
 
         let tree = running(self.prefix())?;
         let memory = self.record.memory();
@@ -181,14 +173,8 @@ impl Kong {
         }
     }
 
-    fn says(
-        &self,
-        wanted: &WantedPlugins,
-        names: &[String],
-        generation: Option<std::path::PathBuf>,
-        code: Code,
-        what: &str,
-    ) -> Result<(), Failure> {
+    fn says(&self, wanted: &WantedPlugins, conf: &NodeConf, code: Code, what: &str) -> Result<(), Failure> {
+        let names = conf.plugins()?;
         let has = |plugin: &&PluginName| names.iter().any(|name| name == plugin.as_str());
         if let Some(plugin) = wanted.listed.keys().find(|plugin| !has(plugin)) {
             return Err(Failure::new(code, format!("{what} does not list {plugin}")));
@@ -196,7 +182,7 @@ impl Kong {
         if let Some(plugin) = wanted.unlisted.iter().find(has) {
             return Err(Failure::new(code, format!("{what} still lists {plugin}")));
         }
-        if generation != wanted.generation {
+        if conf.generation(&self.ours) != wanted.generation {
             return Err(Failure::new(code, format!("{what} does not name the wanted directory of plugins")));
         }
         Ok(())
@@ -213,8 +199,6 @@ impl Kong {
         before: &mut ReloadBaseline,
     ) -> Result<(), Failure> {
         let deadline = Instant::now() + self.limits.proof;
-        let old: BTreeSet<ProcessId> = before.tree.workers.iter().map(|w| w.id).collect();
-        let expected_if_auto = before.tree.serving().count().max(1);
         let mut broken_since: Option<Instant> = None;
         let mut runtime_words = None;
         let mut new_since: Option<Instant> = None;
@@ -222,7 +206,7 @@ impl Kong {
 
         loop {
             if let Some((limit, tree)) = patience.zip(ProcessTree::of(self.prefix())) {
-                let (hung, new): (Vec<_>, Vec<_>) = tree.serving().partition(|worker| old.contains(worker));
+                let (hung, new): (Vec<_>, Vec<_>) = tree.serving().partition(|worker| before.has(*worker));
                 if !new.is_empty() && new_since.get_or_insert_with(Instant::now).elapsed() > limit {
                     hung.into_iter().for_each(process::kill_hung);
                     patience = None;
@@ -234,7 +218,7 @@ impl Kong {
                 return Err(failure);
             }
             runtime_words = runtime_words.or_else(|| findings.iter().find_map(runtime));
-            let (why, new_workers) = match self.stage(wanted, before, &old, expected_if_auto).await {
+            let (why, new_workers) = match self.stage(wanted, before).await {
                 Ok(tree) => {
                     // Errors that the requests above caused.
                     return match crippled(&before.log.poll()) {
@@ -275,8 +259,6 @@ impl Kong {
         &self,
         wanted: &WantedPlugins,
         before: &ReloadBaseline,
-        old: &BTreeSet<ProcessId>,
-        expected_if_auto: usize,
     ) -> Result<ProcessTree, (Failure, bool)> {
         let early = |failure| (failure, false);
         let tree = running(self.prefix()).map_err(early)?;
@@ -290,8 +272,8 @@ impl Kong {
         }
 
         let armed = self.armed().map_err(early)?;
-        let expected = armed.worker_processes().unwrap_or(expected_if_auto);
-        let is_new = |worker: ProcessId| !old.contains(&worker) && worker.started + 1 >= before.at;
+        let expected = armed.worker_processes().unwrap_or_else(|| before.tree.serving().count().max(1));
+        let is_new = |worker: ProcessId| !before.has(worker) && worker.started + 1 >= before.at;
         whole(&tree, expected, is_new).map_err(early)?;
 
         // Ask Kong only when all workers are new. Until then, an old worker could answer.
@@ -344,33 +326,20 @@ impl Kong {
         };
 
         // The version that a handler names may be computed, so it proves nothing about the release. Its files do.
-        if let Some(plugin) =
-            wanted.listed.keys().find(|plugin| !root.available.contains_key(plugin.as_str()))
-        {
-            return Err(Failure::new(
-                Code::RELOAD_NOT_TAKEN,
-                format!("the running Kong has not loaded {plugin}"),
-            ));
+        let not_taken = |message: String| Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));
+        let is_loaded = |plugin: &&PluginName| root.available.contains_key(plugin.as_str());
+        if let Some(plugin) = wanted.listed.keys().find(|plugin| !is_loaded(plugin)) {
+            return not_taken(format!("the running Kong has not loaded {plugin}"));
         }
-        if let Some(plugin) =
-            wanted.unlisted.iter().find(|plugin| root.available.contains_key(plugin.as_str()))
-        {
-            return Err(Failure::new(
-                Code::RELOAD_NOT_TAKEN,
-                format!("the running Kong still has {plugin} loaded"),
-            ));
+        if let Some(plugin) = wanted.unlisted.iter().find(is_loaded) {
+            return not_taken(format!("the running Kong still has {plugin} loaded"));
         }
-        self.same_generation(wanted, &root)
-    }
 
-    /// A worker that was started with another directory runs another release, whatever its version says.
-    fn same_generation(&self, wanted: &WantedPlugins, root: &Root) -> Result<(), Failure> {
-        let Some(path) = &root.lua_package_path else { return Ok(()) };
-        if self.ours.generation_in(path) == wanted.generation {
-            return Ok(());
+        // A worker that was started with another directory runs another release, whatever its version says.
+        match root.lua_package_path.filter(|path| self.ours.generation_in(path) != wanted.generation) {
+            Some(path) => not_taken(format!("the running Kong was loaded with lua_package_path {path}")),
+            None => Ok(()),
         }
-        let message = format!("the running Kong was loaded with lua_package_path {path}");
-        Err(Failure::new(Code::RELOAD_NOT_TAKEN, message))
     }
 
     /// Checks that Lua finds the files of the expected releases, and that the workers can read them.

@@ -59,8 +59,7 @@ impl Kong {
         stored: &[ExistingConfigs],
     ) -> Result<(), Failure> {
         let dialect = self.ask_version().await?;
-        let conf = self.conf()?;
-        let edited = self.edit(&conf, &change_for(wanted))?;
+        let (conf, edited) = self.edited(&change_for(wanted))?;
         if dialect.trials == PreflightSupport::None {
             return Ok(());
         }
@@ -112,8 +111,7 @@ impl Kong {
     /// As [`crate::gateway::Changes::preflight`].
     pub async fn test_load(&self, wanted: &WantedPlugins, own: &Environment) -> Result<(), Failure> {
         let dialect = self.ask_version().await?;
-        let conf = self.conf()?;
-        let edited = self.edit(&conf, &change_for(wanted))?;
+        let (conf, edited) = self.edited(&change_for(wanted))?;
         if dialect.trials == PreflightSupport::None {
             return Ok(());
         }

@@ -3,10 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, KongRole, LatePlane, LostPlane};
+use kctl_shared::spec::{Failure, KongRole, LostPlane};
 
-use crate::durable;
 use crate::gateway::KongObservation;
 use crate::gateway::admin_api::DataPlane;
 use crate::gateway::entities::plane_baselines::PlaneBaselines;
@@ -25,35 +23,13 @@ impl Kong {
         self.entities_api()?.data_planes().await
     }
 
-    fn followers_file(&self) -> PathBuf {
+    pub(super) fn followers_file(&self) -> PathBuf {
         self.config.state_dir.join("data-planes.json")
     }
 
-    fn followers(&self) -> PlaneBaselines {
+    pub(super) fn followers(&self) -> PlaneBaselines {
         let bytes = std::fs::read(self.followers_file()).unwrap_or_default();
         serde_json::from_slice(&bytes).unwrap_or_default()
-    }
-
-    /// Records on disk what the data planes run, so that a restarted agent still knows it.
-    pub(super) async fn record_planes(&self) -> Result<(), Failure> {
-        let _one = self.following.recording.lock().await;
-        let (planes, known) = (self.data_planes().await?, self.followers());
-        if planes.iter().all(|plane| known.is_unmoved(plane)) {
-            return Ok(());
-        }
-
-        let followers = known.before_write(&planes, self.entities_api()?.exported_digest().await?);
-        let (path, bytes) = (self.followers_file(), serde_json::to_vec(&followers).unwrap_or_default());
-        durable::replace("data-planes", &path, &bytes)
-            .map_err(|e| Failure::new(Code::STATE_NOT_WRITTEN, format!("{}: {e}", path.display())))
-    }
-
-    pub(super) async fn planes_behind(&self) -> Result<Vec<LatePlane>, Failure> {
-        let planes = self.data_planes().await?;
-        if planes.is_empty() {
-            return Ok(Vec::new());
-        }
-        Ok(self.followers().late(planes, self.entities_api()?.exported_digest().await?))
     }
 
     /// Adds the data planes that get no configuration from this Kong. For a data plane, adds the plugins that it uses.

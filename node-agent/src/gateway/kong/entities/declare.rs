@@ -27,7 +27,7 @@ use crate::gateway::kong::Kong;
 type Names = Result<BTreeSet<String>, Failure>;
 
 /// [`Names`], with the file's age and size when it was read.
-pub(crate) type KnownNames = Option<(SystemTime, u64, Names)>;
+pub(crate) type KnownNames = Option<((SystemTime, u64), Names)>;
 
 impl Kong {
     /// The declarative file that the agent's next reload loads; `None` if the node has a database or no such file.
@@ -45,13 +45,11 @@ impl Kong {
         let found = fs::metadata(self.declared_file(armed)?).ok();
         let stamp = found.and_then(|found| Some((found.modified().ok()?, found.len())));
         let mut known = self.readable.lock();
-        if let (Some((at, size, names)), Some(stamp)) = (&*known, stamp)
-            && (*at, *size) == stamp
-        {
+        if let Some((_, names)) = known.as_ref().filter(|(read, _)| Some(*read) == stamp) {
             return Some(names.clone());
         }
         let names = self.declared(armed).map(|declared| declared.map(|d| d.names()).unwrap_or_default());
-        *known = stamp.map(|(at, size)| (at, size, names.clone()));
+        *known = stamp.map(|stamp| (stamp, names.clone()));
         Some(names)
     }
 
@@ -117,12 +115,9 @@ impl Configurations for Kong {
 
         // Kong comes first, so that the file never has a text that Kong cannot start with.
         let loaded = self.entities_api()?.load_declarative(&text).await;
-        let refused = loaded.map_err(|why| {
-            if why.code == Code::DECLARATIVE_CONFIG_INVALID {
-                invalid(file.place(), why.message)
-            } else {
-                why
-            }
+        let refused = loaded.map_err(|why| match why.code {
+            Code::DECLARATIVE_CONFIG_INVALID => invalid(file.place(), why.message),
+            _ => why,
         })?;
         let is_ours = |id: &String| edit.put.iter().any(|entry| entry.id.as_ref() == Some(id));
         if let Some(id) = refused.keys().find(|id| !is_ours(id)) {

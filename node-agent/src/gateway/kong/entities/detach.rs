@@ -6,17 +6,17 @@ use std::time::{Duration, SystemTime};
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{ConfigHome, Entity, Failure, LatePlane};
+use kctl_shared::spec::{Entity, Failure, LatePlane};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::gateway::POSTED;
 use crate::gateway::admin_api::DataPlane;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::entities::declarative_plugins::DeclarativePlugins;
 use crate::gateway::entities::ingress;
 use crate::gateway::kong::Kong;
+use crate::gateway::{Entities as _, POSTED};
 
 /// Scans further apart than this belong to different removals.
 const CONTINUOUS: Duration = Duration::from_secs(30);
@@ -69,23 +69,7 @@ impl Kong {
         Ok(text.or_else(|| armed.get(DECLARED_STRING).map(str::to_owned)))
     }
 
-    pub(super) async fn check_detach(
-        &self,
-        plugin: &PluginName,
-        found: &[Entity],
-    ) -> Result<Vec<LatePlane>, Failure> {
-        let armed = self.armed()?;
-        if armed.home() != ConfigHome::Database {
-            return if found.is_empty() {
-                Ok(Vec::new())
-            } else {
-                Err(self.is_declared(&armed, plugin, found))
-            };
-        }
-        self.have_followed(plugin, found, armed.push_time()).await
-    }
-
-    fn is_declared(&self, armed: &KongEnv, plugin: &PluginName, found: &[Entity]) -> Failure {
+    pub(super) fn is_declared(&self, armed: &KongEnv, plugin: &PluginName, found: &[Entity]) -> Failure {
         if let Some(advice) = ingress::Objects::of(found).advice().filter(|_| self.is_posted(armed)) {
             return Failure::new(
                 Code::DECLARED_IN_FILE,
@@ -104,7 +88,7 @@ impl Kong {
     }
 
     /// The data planes that may still run a configuration with the plugin. None of them may drop it before that.
-    async fn have_followed(
+    pub(super) async fn have_followed(
         &self,
         plugin: &PluginName,
         found: &[Entity],
@@ -129,7 +113,7 @@ impl Kong {
             if found.iter().any(|entity| age(entity).is_some_and(|age| age < push)) {
                 return wait(&format!("of {plugin} that was just written"));
             }
-            self.record_planes().await?;
+            self.remember_planes().await?;
             self.following.with(plugin, |watch| watch.clear_since = None);
             return Ok(Vec::new());
         }
@@ -140,7 +124,7 @@ impl Kong {
         if clear < push && planes.iter().any(DataPlane::is_connected) {
             return wait(&format!("without {plugin}"));
         }
-        self.planes_behind().await
+        self.late_planes().await
     }
 }
 

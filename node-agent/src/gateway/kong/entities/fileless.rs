@@ -55,9 +55,8 @@ impl Kong {
 
     /// The plugins that Kong may run now, and that the list `names` lacks.
     fn dropped(&self, armed: &KongEnv, names: &[String]) -> BTreeSet<String> {
-        let pending = self.record.memory().pending.unwrap_or_default();
         let mut running = armed.dialect.expanded(&armed.plugins().unwrap_or_default());
-        running.extend(pending.added.into_iter().chain(pending.removed));
+        running.extend(self.record.memory().unproven());
         &running - &armed.dialect.expanded(names)
     }
 

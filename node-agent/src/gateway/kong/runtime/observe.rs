@@ -52,13 +52,11 @@ impl Kong {
             Some(failure) => Err(failure.clone()),
         };
         let sets_plugins = conf.as_ref().is_ok_and(|file| file.conf.get("plugins").is_some());
-        let read = conf
-            .and_then(|file| Ok((file.conf.plugins()?, file.conf.generation(&self.ours), file.conf.nginx())));
-        match read {
-            Ok((plugins, generation, nginx)) => {
+        match conf.and_then(|file| Ok((file.conf.plugins()?, file.conf))) {
+            Ok((plugins, conf)) => {
                 seen.conf_plugins = Some(plugins);
-                seen.conf_nginx = Some(nginx);
-                seen.conf_generation = generation;
+                seen.conf_nginx = Some(conf.nginx());
+                seen.conf_generation = conf.generation(&self.ours);
             }
             Err(failure) => seen.trouble = Some(failure),
         }
@@ -79,10 +77,7 @@ impl Kong {
         if let Some(tree) = &tree {
             seen.facts.master_pid = tree.master.pid.unsigned_abs();
             seen.facts.old_workers = u32::try_from(tree.draining().count()).unwrap_or(u32::MAX);
-            seen.unproven = memory
-                .pending
-                .map(|edit| edit.added.into_iter().chain(edit.removed).collect())
-                .unwrap_or_default();
+            seen.unproven = memory.unproven();
             seen.old_generations = self.record.old_generations(tree, &self.config.lua_dir.join("gen"));
         }
 

@@ -14,8 +14,10 @@ use crate::gateway::{Pace, TrafficSample};
 
 /// `/status` costs Kong a connection to its database. An idle node is asked only to learn what is in flight without traffic.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
-/// Time between two requests for `/metrics`, during a change and otherwise. Prometheus usually scrapes as often.
-const METRICS_INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+/// Time between two requests for `/metrics`. Prometheus usually scrapes as often.
+const METRICS_INTERVAL: Duration = Duration::from_secs(15);
+/// The same during a change.
+const METRICS_INTERVAL_IN_CHANGE: Duration = Duration::from_secs(1);
 /// Kong spends at most one part in so many of its time on `/metrics`.
 const METRICS_SHARE: u32 = 10;
 /// Requests by which two readings of `/status` may be off, because the agent's own are in flight.
@@ -140,12 +142,8 @@ impl Kong {
             !last.are_logged
                 && last.metrics.is_none_or(|(at, took, counters)| {
                     let is_wanted = pace >= Pace::Compared && counters.is_some();
-                    at.elapsed()
-                        >= (took * METRICS_SHARE).max(if is_wanted {
-                            METRICS_INTERVAL.0
-                        } else {
-                            METRICS_INTERVAL.1
-                        })
+                    let interval = if is_wanted { METRICS_INTERVAL_IN_CHANGE } else { METRICS_INTERVAL };
+                    at.elapsed() >= interval.max(took * METRICS_SHARE)
                 })
         };
         let has_path = || {

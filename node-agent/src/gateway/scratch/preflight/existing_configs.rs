@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 
 use crate::gateway::admin_api::AdminApi;
 
-pub(super) const CONFIG_BREAKS: Code = Code::CONFIG_BREAKS;
 /// Configurations that an error names.
 const BROKEN_NAMED: usize = 20;
 const CHECKED_AT_ONCE: usize = 8;
@@ -75,7 +74,7 @@ impl ExistingConfigs {
             plural::count(self.entities.len(), "configuration"),
             named.join("; ")
         );
-        Err(Failure::new(CONFIG_BREAKS, message))
+        Err(Failure::new(Code::CONFIG_BREAKS, message))
     }
 
     /// The secret fields of the plugin, by the schema of its new release. Kong's messages quote values.
@@ -123,7 +122,10 @@ pub(super) fn check_rejection(all: &[ExistingConfigs], words: &str) -> Result<()
         .iter()
         .flat_map(ExistingConfigs::bodies)
         .fold(words.to_owned(), |words, body| Secrets::all().scrub(&body, &words));
-    Err(Failure::new(CONFIG_BREAKS, format!("the new release rejects configurations of the plugin: {words}")))
+    Err(Failure::new(
+        Code::CONFIG_BREAKS,
+        format!("the new release rejects configurations of the plugin: {words}"),
+    ))
 }
 
 fn placeholder(kind: ScopeKind, id: &str) -> Value {

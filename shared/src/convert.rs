@@ -38,24 +38,6 @@ impl From<Grant> for pb::Grant {
     }
 }
 
-impl From<&Failure> for pb::Failure {
-    fn from(failure: &Failure) -> Self {
-        failure.write()
-    }
-}
-
-impl From<&Entity> for pb::Entity {
-    fn from(entity: &Entity) -> Self {
-        entity.write()
-    }
-}
-
-impl From<&NodeSpec> for pb::NodeSpec {
-    fn from(spec: &NodeSpec) -> Self {
-        spec.write()
-    }
-}
-
 impl TryFrom<pb::NodeSpec> for NodeSpec {
     type Error = Fault;
 
@@ -63,21 +45,10 @@ impl TryFrom<pb::NodeSpec> for NodeSpec {
         let hash = std::mem::take(&mut message.hash);
         let spec = Self::read(message)?;
 
-        for (name, plugin) in &spec.plugins {
-            if plugin.enabled.as_ref().is_some_and(|enabled| !plugin.staged.contains(enabled)) {
-                return Err(bad("spec", format!("{name} is to be enabled but not staged")));
-            }
-        }
         if spec.hash() != hash {
             return Err(bad("spec", "the hash does not fit the content"));
         }
         Ok(spec)
-    }
-}
-
-impl From<&NodeStatus> for pb::NodeStatus {
-    fn from(status: &NodeStatus) -> Self {
-        status.write()
     }
 }
 
@@ -118,7 +89,7 @@ impl Wire<pb::NginxSetting> for NginxSetting {
 // Specs.
 
 message! {
-    NodeSpec { node, epoch, supersedes, generation, plugins, task, configs, secrets, watch, released }
+    NodeSpec { plugins, task, node, epoch, supersedes, generation, configs, secrets, watch, released }
     write(s) {
         hash: s.hash(),
         hold: s.hold.map(|h| pb::Hold { drain: h.drain }),
@@ -137,7 +108,21 @@ message! {
     read(m) {}
 }
 
-entry!(PluginSpec { plugin: PluginName, .. });
+impl Entry<PluginName, PluginSpec> for pb::PluginSpec {
+    fn join(plugin: &PluginName, spec: &PluginSpec) -> Self {
+        Self { plugin: plugin.write(), ..spec.write() }
+    }
+
+    fn split(mut self) -> Result<(PluginName, PluginSpec), Fault> {
+        let name = std::mem::take(&mut self.plugin);
+        let spec = PluginSpec::read(self)?;
+        if spec.enabled.as_ref().is_some_and(|enabled| !spec.staged.contains(enabled)) {
+            return Err(bad("spec", format!("{name} is to be enabled but not staged")));
+        }
+        Ok((PluginName::read(name)?, spec))
+    }
+}
+
 entry!(SecretFields { plugin: String, paths: BTreeSet<String> });
 entry!(SignedRelease { digest: Digest, signatures: BTreeSet<String> });
 message!(EntityTask { grant, operation, plugin, delete, attach, scan_only });

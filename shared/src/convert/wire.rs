@@ -44,6 +44,12 @@ macro_rules! message {
             }
         }
 
+        impl From<&$name> for pb::$name {
+            fn from(value: &$name) -> Self {
+                value.write()
+            }
+        }
+
         impl Wire<Option<pb::$name>> for $name {
             fn write(&self) -> Option<pb::$name> {
                 Some(self.write())
@@ -76,7 +82,9 @@ macro_rules! entry {
             }
 
             fn split(mut self) -> Result<($k, $name), Fault> {
-                Ok((Wire::read(std::mem::take(&mut self.$key))?, Wire::read(self)?))
+                let key = std::mem::take(&mut self.$key);
+                let value = Wire::read(self)?;
+                Ok((Wire::read(key)?, value))
             }
         }
     };

@@ -116,7 +116,7 @@ pub fn would_restart(node: &NodeView) -> bool {
 }
 
 /// A plugin that was installed on nodes without kctl.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnmanagedPlugin<'a> {
     pub name: &'a str,
     pub versions: BTreeSet<&'a str>,
@@ -150,12 +150,7 @@ fn unmanaged(view: &StatusView, which: fn(&FoundPluginView) -> bool) -> Vec<Unma
     let mut all: BTreeMap<&str, UnmanagedPlugin<'_>> = BTreeMap::new();
     for node in &view.nodes {
         for found in node.found.iter().filter(|found| which(found)) {
-            let none = UnmanagedPlugin {
-                name: &found.name,
-                versions: BTreeSet::new(),
-                nodes: Vec::new(),
-                loaded: 0,
-            };
+            let none = UnmanagedPlugin { name: &found.name, ..UnmanagedPlugin::default() };
             let plugin = all.entry(&found.name).or_insert(none);
             plugin.versions.extend(Some(found.version.as_str()).filter(|v| !v.is_empty()));
             plugin.nodes.push(&node.id);

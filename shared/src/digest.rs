@@ -1,7 +1,6 @@
 //! SHA-256 digests as they are written everywhere: `sha256:<64 hex digits>`.
 
 use std::fmt;
-use std::ops::Deref;
 use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -22,37 +21,27 @@ impl Digest {
 
     /// All hex digits, without the prefix: for file names.
     pub fn hex(&self) -> String {
-        self.written()[PREFIX.len()..].to_owned()
+        hex::encode(self.0)
     }
 
-    fn written(&self) -> DigestText {
+    /// Lends the digest as text, without an allocation, because hashing each audit record needs one.
+    fn with_text<R>(&self, read: impl FnOnce(&str) -> R) -> R {
         let mut text = [0; WRITTEN];
         text[..PREFIX.len()].copy_from_slice(PREFIX.as_bytes());
         // Cannot fail, because the buffer has the right length.
         let _fits = hex::encode_to_slice(self.0, &mut text[PREFIX.len()..]);
-        DigestText(text)
+        read(std::str::from_utf8(&text).unwrap_or_default())
     }
 }
 
 impl fmt::Debug for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.written())
+        self.with_text(|text| f.write_str(text))
     }
 }
 
 const PREFIX: &str = "sha256:";
 const WRITTEN: usize = PREFIX.len() + 64;
-
-/// A digest as text, without an allocation, because hashing each audit record needs one.
-struct DigestText([u8; WRITTEN]);
-
-impl Deref for DigestText {
-    type Target = str;
-
-    fn deref(&self) -> &str {
-        std::str::from_utf8(&self.0).unwrap_or_default()
-    }
-}
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a sha256 digest")]
@@ -72,13 +61,13 @@ impl FromStr for Digest {
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.written())
+        self.with_text(|text| f.write_str(text))
     }
 }
 
 impl Serialize for Digest {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        s.serialize_str(&self.written())
+        self.with_text(|text| s.serialize_str(text))
     }
 }
 

@@ -3,8 +3,6 @@
 //! On the wire a [`Fault`] is a gRPC status with metadata; [`Fault::to_status`] and [`Fault::from_status`] are the only
 //! places that know the keys.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 use tonic::metadata::MetadataValue;
 use tonic::{Code as Grpc, Status};
@@ -19,7 +17,8 @@ const LEADER: &str = "kctl-leader";
 const MAX_ERROR: usize = 12_000;
 const MAX_HINT: usize = 3_000;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{code}: {message}")]
 pub struct Fault {
     pub code: Code,
     /// What failed, where and why, in one sentence, lower case.
@@ -102,14 +101,6 @@ impl From<Class> for Grpc {
         }
     }
 }
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.code, self.message)
-    }
-}
-
-impl std::error::Error for Fault {}
 
 #[cfg(test)]
 mod tests {

@@ -43,24 +43,14 @@ fn lines(view: &OperationView, named: bool) -> Vec<Line> {
 
     for step in &view.steps {
         let title = if named { format!("{} {}", view.plugins.join(","), title(step)) } else { title(step) };
-        for node in &step.nodes {
-            if node.started_at.is_some() {
-                lines.push(line(node.started_at, &title, &node.node, "begins", "", ""));
-            }
-            if node.finished_at.is_some() {
-                lines.push(line(
-                    node.finished_at,
-                    &title,
-                    &node.node,
-                    &node.status,
-                    &node.code,
-                    &node.message,
-                ));
-            }
-        }
-        if step.finished_at.is_some() {
-            lines.push(line(step.finished_at, &title, "", &step.phase.to_lowercase(), "", &step.summary));
-        }
+        let of_nodes = step.nodes.iter().flat_map(|node| {
+            [
+                line(node.started_at, &title, &node.node, "begins", "", ""),
+                line(node.finished_at, &title, &node.node, &node.status, &node.code, &node.message),
+            ]
+        });
+        let end = line(step.finished_at, &title, "", &step.phase.to_lowercase(), "", &step.summary);
+        lines.extend(of_nodes.chain([end]).filter(|line| line.at.is_some()));
     }
 
     for note in &view.notes {

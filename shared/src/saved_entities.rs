@@ -9,14 +9,6 @@ use crate::spec::Entity;
 /// Longest list in bytes. Kong's own configurations are a few hundred bytes each.
 pub const MAX_BODIES: usize = 32 << 20;
 
-fn too_large(size: usize) -> Fault {
-    Fault::new(
-        Code::ENTITIES_TOO_LARGE,
-        format!("the plugin configurations have {size} bytes, but at most {MAX_BODIES} can be saved"),
-    )
-    .hint("delete some of the plugin's configurations in Kong first")
-}
-
 /// # Errors
 /// `ENTITIES_TOO_LARGE`.
 pub fn encode(entities: &[Entity]) -> Result<Bytes, Fault> {
@@ -47,7 +39,13 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Entity>, Fault> {
 /// # Errors
 /// `ENTITIES_TOO_LARGE`.
 pub fn check_size(size: usize) -> Result<(), Fault> {
-    if size > MAX_BODIES { Err(too_large(size)) } else { Ok(()) }
+    if size <= MAX_BODIES {
+        return Ok(());
+    }
+    let message =
+        format!("the plugin configurations have {size} bytes, but at most {MAX_BODIES} can be saved");
+    Err(Fault::new(Code::ENTITIES_TOO_LARGE, message)
+        .hint("delete some of the plugin's configurations in Kong first"))
 }
 
 #[cfg(test)]

@@ -40,22 +40,13 @@ impl<'a> Parts<'a> {
             return None;
         }
         let version = version.split('+').next()?;
-        let (core, rest) = match version.split_once('-') {
-            Some((core, rest)) => (core, Some(rest)),
-            None => (version, None),
-        };
+        let (core, rest) = version.split_once('-').map_or((version, None), |(core, rest)| (core, Some(rest)));
         let numbers = core.split('.').map(|part| part.parse().ok()).collect::<Option<Vec<u64>>>()?;
-        let (pre, last) = match rest {
-            None => (None, None),
-            Some(rest) => match rest.rsplit_once('-') {
-                Some((pre, last)) => (Some(pre), Some(last)),
-                None => (None, Some(rest)),
-            },
-        };
-        Some(match last.map(str::parse) {
-            None => Self { numbers, pre: None, revision: 0 },
-            Some(Ok(revision)) => Self { numbers, pre, revision },
-            Some(Err(_)) => Self { numbers, pre: rest, revision: 0 },
+        let Some(rest) = rest else { return Some(Self { numbers, pre: None, revision: 0 }) };
+        let (pre, last) = rest.rsplit_once('-').map_or((None, rest), |(pre, last)| (Some(pre), last));
+        Some(match last.parse() {
+            Ok(revision) => Self { numbers, pre, revision },
+            Err(_) => Self { numbers, pre: Some(rest), revision: 0 },
         })
     }
 }

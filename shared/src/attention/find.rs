@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::remedy::{self, RemedyFinder, group_flag};
+use super::remedy::{self, group_flag};
 use super::{AttentionItem, Remedy, UNDO};
 use crate::codes::{Code, Topic};
 use crate::member_state::MemberState;
 use crate::node_state::NodeState;
 use crate::plural;
 use crate::proto::v1::{
-    ClusterView, GroupView, NodeView, OperationView, PluginErrorView, StatusView, WaitingOn,
+    ClusterView, GroupView, NodeView, OperationView, PluginErrorView, PluginView, StatusView, WaitingOn,
 };
 
 impl AttentionItem {
@@ -28,6 +28,16 @@ impl AttentionItem {
     fn about(self, subject: impl ToString) -> Self {
         Self { subject: Some(subject.to_string()), ..self }
     }
+
+    /// An empty text names no node.
+    fn on(self, node: &str) -> Self {
+        Self { node: (!node.is_empty()).then(|| node.to_owned()), ..self }
+    }
+
+    fn detail(mut self, detail: String) -> Self {
+        self.details.push(detail);
+        self
+    }
 }
 
 /// All problems, node by node; errors come before warnings.
@@ -38,8 +48,7 @@ pub fn found(view: &StatusView) -> Vec<AttentionItem> {
     found.extend(view.groups.iter().flat_map(failed_starts));
     found.extend(kong_skew(view));
     found.extend(kctl_skew(view));
-    let remedies = RemedyFinder::new(view);
-    found.extend(view.nodes.iter().flat_map(|n| node(n, &remedies)));
+    found.extend(view.nodes.iter().flat_map(|n| node(n, &view.plugins)));
     found.sort_by_key(|t| !t.grave);
     found
 }
@@ -79,17 +88,9 @@ fn waiting(operation: &OperationView, nodes: &[NodeView]) -> impl Iterator<Item 
         let plugins = operation.plugins.join(", ");
         let why = if w.message.is_empty() { &w.reason } else { &w.message };
         let message = format!("{} of {plugins} waits: {why}", operation.kind);
-        AttentionItem {
-            node: Some(w.node.clone()).filter(|node| !node.is_empty()),
-            details: vec![format!("reason: {}", w.reason)],
-            ..AttentionItem::new(
-                false,
-                Code::OPERATION_WAITING,
-                message,
-                remedy::waiting(&Code::parse(&w.reason), &operation.id),
-            )
-            .about(&operation.id)
-        }
+        let remedy = remedy::waiting(&Code::parse(&w.reason), &operation.id);
+        let item = AttentionItem::new(false, Code::OPERATION_WAITING, message, remedy);
+        item.about(&operation.id).on(&w.node).detail(format!("reason: {}", w.reason))
     })
 }
 
@@ -102,10 +103,8 @@ fn configs_waiting(group: &GroupView) -> Option<AttentionItem> {
         Code::NODE_HELD => format!("kctl node unhold {}", waiting.node),
         reason => format!("kctl explain {reason}; follow it: kctl config history{}", group_flag(&group.name)),
     };
-    Some(AttentionItem {
-        node: Some(waiting.node.clone()).filter(|node| !node.is_empty()),
-        ..AttentionItem::new(false, Code::CONFIG_WAITING, message, remedy).about(&group.name)
-    })
+    let item = AttentionItem::new(false, Code::CONFIG_WAITING, message, remedy);
+    Some(item.about(&group.name).on(&waiting.node))
 }
 
 fn failed_starts(group: &GroupView) -> impl Iterator<Item = AttentionItem> {
@@ -120,11 +119,8 @@ fn failed_starts(group: &GroupView) -> impl Iterator<Item = AttentionItem> {
             error.message
         );
         let remedy = remedy::failed_start(start, &Code::parse(&error.code), &group.name);
-        AttentionItem {
-            node: Some(start.node.clone()),
-            details: vec![format!("reason: {}", error.code)],
-            ..AttentionItem::new(true, Code::START_FAILED, message, remedy).about(&start.plugin)
-        }
+        let item = AttentionItem::new(true, Code::START_FAILED, message, remedy);
+        item.about(&start.plugin).on(&start.node).detail(format!("reason: {}", error.code))
     })
 }
 
@@ -167,9 +163,9 @@ fn kctl_skew(view: &StatusView) -> Vec<AttentionItem> {
     });
     let agents =
         view.nodes.iter().filter(|n| !n.agent_version.is_empty() && n.agent_version != leader.version);
-    let agents = agents.map(|node| AttentionItem {
-        node: Some(node.id.clone()),
-        ..skew(format!("its agent runs kctl {}, the leader {}", node.agent_version, leader.version))
+    let agents = agents.map(|node| {
+        skew(format!("its agent runs kctl {}, the leader {}", node.agent_version, leader.version))
+            .on(&node.id)
     });
     members.chain(agents).collect()
 }
@@ -190,11 +186,11 @@ fn silence(view: &NodeView) -> Option<AttentionItem> {
         _ => return None,
     };
     let (grave, remedy) = (code == Code::NODE_LOST && !view.ephemeral, remedy::silent(view, &code));
-    Some(AttentionItem { node: Some(view.id.clone()), ..AttentionItem::new(grave, code, message, remedy) })
+    Some(AttentionItem::new(grave, code, message, remedy).on(&view.id))
 }
 
 /// Problems of one node.
-fn node(view: &NodeView, remedies: &RemedyFinder<'_>) -> Vec<AttentionItem> {
+fn node(view: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem> {
     let mut found = Vec::from_iter(silence(view));
     // What such a node last reported is probably about a Kong that has gone.
     if view.ephemeral && !found.is_empty() {
@@ -218,18 +214,17 @@ fn node(view: &NodeView, remedies: &RemedyFinder<'_>) -> Vec<AttentionItem> {
         }
         let (message, remedy) = match condition.message.split_once(UNDO) {
             Some((message, undo)) => (message, undo.into()),
-            None => (condition.message.as_str(), remedies.of(view, &code, &condition.message)),
+            None => (condition.message.as_str(), remedy::condition(plugins, view, &code, &condition.message)),
         };
         found.push(condition_of(code, message, remedy));
     }
     let said: BTreeSet<String> = found.iter().map(|t| t.code.to_string()).collect();
     for plugin in view.plugins.iter().filter(|p| !p.code.is_empty() && !said.contains(&p.code)) {
         let code = Code::parse(&plugin.code);
-        let remedy = remedies.of(view, &code, &plugin.message);
+        let remedy = remedy::condition(plugins, view, &code, &plugin.message);
         let message = format!("{}: {}", plugin.name, plugin.message);
-        let mut trouble = condition_of(code, &message, remedy).about(&plugin.name);
-        trouble.details.push(format!("state on the node: {}", plugin.state));
-        found.push(trouble);
+        let trouble = condition_of(code, &message, remedy).about(&plugin.name);
+        found.push(trouble.detail(format!("state on the node: {}", plugin.state)));
     }
     if view.old_workers > 0 {
         let (workers, serve) =
@@ -246,11 +241,8 @@ fn throws(error: &PluginErrorView) -> AttentionItem {
     let release = format!("{} {}", error.plugin, error.version);
     let message = format!("{} throws errors: {}", release.trim_end(), error.message);
     let remedy = if error.fix.is_empty() { Code::PLUGIN_THROWS.todo().to_owned() } else { error.fix.clone() };
-    let details = vec![format!("errors at this line: {}", error.count)];
-    AttentionItem {
-        details,
-        ..AttentionItem::new(true, Code::PLUGIN_THROWS, message, remedy).about(&error.plugin)
-    }
+    let item = AttentionItem::new(true, Code::PLUGIN_THROWS, message, remedy);
+    item.about(&error.plugin).detail(format!("errors at this line: {}", error.count))
 }
 
 /// Whether everything still works with this condition, also after a restart.

@@ -3,7 +3,7 @@
 use super::Remedy;
 use crate::codes::{Code, Topic};
 use crate::node_state::NodeState;
-use crate::proto::v1::{FailedStartView, NodeView, PluginView, StatusView};
+use crate::proto::v1::{FailedStartView, NodeView, PluginView};
 
 /// Finds and fixes most problems of a node.
 const ON_NODE: &str = "on the node: kctl doctor --local --conf KONG.CONF --fix";
@@ -71,73 +71,75 @@ pub fn group_flag(group: &str) -> String {
     if matches!(group, "" | "default") { String::new() } else { format!(" --group {group}") }
 }
 
-/// Finds fixes with what the overview knows about the other nodes.
-pub struct RemedyFinder<'a> {
-    plugins: &'a [PluginView],
+/// The fix for a condition of `node`. `plugins`: those of the whole cluster.
+pub fn condition(plugins: &[PluginView], node: &NodeView, code: &Code, message: &str) -> Remedy {
+    match code {
+        Code::IN_USE_NOT_ENABLED | Code::STALE_ITERATOR => in_use(plugins, node, message),
+        Code::KONG_DOWN if node.ephemeral => IN_CONTAINER.into(),
+        Code::KONG_DOWN => {
+            "on the node: systemctl start kong; if it does not start: kctl doctor --local --conf KONG.CONF"
+                .into()
+        }
+        // The message begins with the Kong on the node's disk.
+        Code::RESTART_WOULD_FAIL | Code::VERSION_SKEW => format!(
+            "do not restart or reload Kong yet; check the plugins: kctl plugin lint --installed --kong {}{}",
+            message.split(' ').nth(1).unwrap_or("VERSION"),
+            group_flag(&node.group)
+        )
+        .into(),
+        Code::ERROR_LOG_UNREADABLE | Code::RENEWAL_FAILED | Code::CERTIFICATE_EXPIRING => code.todo().into(),
+        Code::PLUGIN_SERVER_DOWN
+        | Code::WORKERS_CRASH
+        | Code::MEMORY_GROWS
+        | Code::ERRORS_ROSE
+        | Code::REQUESTS_SLOW => code.todo().into(),
+        Code::REPAIR_STOPPED => {
+            Remedy { text: "fix the cause, then: kctl node reconcile".into(), names_nodes: true }
+        }
+        // With two running copies of an agent there is nothing to approve.
+        Code::NODE_ID_IN_USE if node.state != NodeState::Refused => code.todo().into(),
+        Code::EPOCH_CHANGED | Code::NODE_ID_IN_USE | Code::NODE_DECOMMISSIONED | Code::AGENT_ROLLED_BACK => {
+            Remedy { text: "kctl node approve".into(), names_nodes: true }
+        }
+        Code::CONFIG_DRIFT => format!(
+            "kctl config history{0}; restore them: kctl group set {1} --config-drift heal",
+            group_flag(&node.group),
+            node.group
+        )
+        .into(),
+        code if code.is_about(Topic::Configs) => code.todo().into(),
+        Code::START_ENVIRONMENT_HIDDEN
+        | Code::MIGRATIONS_UNFINISHED
+        | Code::NO_PREFLIGHT
+        | Code::LEFT_OVER
+        | Code::AWAITS_START
+        | Code::MIGRATIONS_NOT_OURS
+        | Code::NGINX_CONF_DIFFERS
+        | Code::REFERENCED_AFTER_REMOVAL => code.todo().into(),
+        _ if node.ephemeral => IN_CONTAINER.into(),
+        _ => ON_NODE.into(),
+    }
 }
 
-impl<'a> RemedyFinder<'a> {
-    pub fn new(view: &'a StatusView) -> Self {
-        Self { plugins: &view.plugins }
-    }
-
-    /// The fix for a condition of `node`.
-    pub fn of(&self, node: &NodeView, code: &Code, message: &str) -> Remedy {
-        match code {
-            Code::IN_USE_NOT_ENABLED | Code::STALE_ITERATOR => self.in_use(node, message),
-            Code::KONG_DOWN if node.ephemeral => IN_CONTAINER.into(),
-            Code::KONG_DOWN => "on the node: systemctl start kong; if it does not start: kctl doctor --local --conf KONG.CONF".into(),
-            // The message begins with the Kong on the node's disk.
-            Code::RESTART_WOULD_FAIL | Code::VERSION_SKEW => format!(
-                "do not restart or reload Kong yet; check the plugins: kctl plugin lint --installed --kong {}{}",
-                message.split(' ').nth(1).unwrap_or("VERSION"),
-                group_flag(&node.group)
-            )
-            .into(),
-            Code::ERROR_LOG_UNREADABLE | Code::RENEWAL_FAILED | Code::CERTIFICATE_EXPIRING => code.todo().into(),
-            Code::PLUGIN_SERVER_DOWN | Code::WORKERS_CRASH | Code::MEMORY_GROWS | Code::ERRORS_ROSE | Code::REQUESTS_SLOW => code.todo().into(),
-            Code::REPAIR_STOPPED => Remedy { text: "fix the cause, then: kctl node reconcile".into(), names_nodes: true },
-            // With two running copies of an agent there is nothing to approve.
-            Code::NODE_ID_IN_USE if node.state != NodeState::Refused => code.todo().into(),
-            Code::EPOCH_CHANGED | Code::NODE_ID_IN_USE | Code::NODE_DECOMMISSIONED | Code::AGENT_ROLLED_BACK => {
-                Remedy { text: "kctl node approve".into(), names_nodes: true }
-            }
-            Code::CONFIG_DRIFT => format!(
-                "kctl config history{0}; restore them: kctl group set {1} --config-drift heal",
-                group_flag(&node.group),
-                node.group
-            )
-            .into(),
-            code if code.is_about(Topic::Configs) => code.todo().into(),
-            Code::START_ENVIRONMENT_HIDDEN | Code::MIGRATIONS_UNFINISHED | Code::NO_PREFLIGHT | Code::LEFT_OVER
-            | Code::AWAITS_START | Code::MIGRATIONS_NOT_OURS | Code::NGINX_CONF_DIFFERS
-            | Code::REFERENCED_AFTER_REMOVAL => code.todo().into(),
-            _ if node.ephemeral => IN_CONTAINER.into(),
-            _ => ON_NODE.into(),
-        }
-    }
-
-    /// The fix for a plugin that is in use but not enabled: every node of a database needs all plugins in use there.
-    fn in_use(&self, node: &NodeView, message: &str) -> Remedy {
-        let mut words = message.split(|c: char| c == ',' || c.is_whitespace());
-        let named = |plugin: &PluginView| words.clone().any(|word| word == plugin.name);
-        let kctls: Vec<&str> = self
-            .plugins
-            .iter()
-            .filter(|p| p.group == node.group && named(p) && p.nodes_enabled > 0)
-            .map(|p| p.name.as_str())
-            .collect();
-        let group = group_flag(&node.group);
-        match (kctls.as_slice(), words.next()) {
-            ([], Some(name)) if !name.is_empty() => format!(
-                "kctl plugin install DIRECTORY-OF-{name} --all-nodes{group}, or delete its configurations in Kong"
-            )
-            .into(),
-            ([], _) => ON_NODE.into(),
-            (names, _) => {
-                let each = names.iter().map(|name| format!("kctl plugin enable {name} --all-nodes{group}"));
-                each.collect::<Vec<_>>().join(" && ").into()
-            }
+/// The fix for a plugin that is in use but not enabled: every node of a database needs all plugins in use there.
+fn in_use(plugins: &[PluginView], node: &NodeView, message: &str) -> Remedy {
+    let mut words = message.split(|c: char| c == ',' || c.is_whitespace());
+    let named = |plugin: &PluginView| words.clone().any(|word| word == plugin.name);
+    let kctls: Vec<&str> = plugins
+        .iter()
+        .filter(|p| p.group == node.group && named(p) && p.nodes_enabled > 0)
+        .map(|p| p.name.as_str())
+        .collect();
+    let group = group_flag(&node.group);
+    match (kctls.as_slice(), words.next()) {
+        ([], Some(name)) if !name.is_empty() => format!(
+            "kctl plugin install DIRECTORY-OF-{name} --all-nodes{group}, or delete its configurations in Kong"
+        )
+        .into(),
+        ([], _) => ON_NODE.into(),
+        (names, _) => {
+            let each = names.iter().map(|name| format!("kctl plugin enable {name} --all-nodes{group}"));
+            each.collect::<Vec<_>>().join(" && ").into()
         }
     }
 }

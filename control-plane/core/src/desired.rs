@@ -229,7 +229,6 @@ fn config_task(state: &ClusterState, group: &Group, node: &NodeId) -> Option<Con
     let revision = group.configs.current()?;
     let works = |applier: &NodeId| applier == node || group.configs.in_files;
     let (_, grant) = group.configs.applier.as_ref().filter(|(applier, _)| works(applier))?;
-    let node_held = state.nodes.get(node).is_some_and(|n| n.hold.is_some());
     Some(ConfigTask {
         grant: *grant,
         revision: revision.number,
@@ -239,7 +238,7 @@ fn config_task(state: &ClusterState, group: &Group, node: &NodeId) -> Option<Con
         heal: group.configs.heal || group.configs.in_files,
         except: suspended(state, group),
         refused: revision.applied.clone().unwrap_or_default(),
-        held: group.hold.is_some() || (group.configs.in_files && node_held),
+        held: group.hold.is_some() || (group.configs.in_files && state.is_held(node)),
     })
 }
 

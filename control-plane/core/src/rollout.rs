@@ -30,13 +30,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId};
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{Grant, PluginStatus};
+use kctl_shared::spec::{Failure, Grant, PluginStatus};
 use kctl_shared::time::Timestamp;
 
 use crate::state::command::Command;
 use crate::state::fence;
 use crate::state::model::ClusterState;
-use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, Verdict};
+use crate::state::operation::{Operation, PauseCause, Phase, Step, StepKind, Verdict};
 use crate::state::progress::settled;
 use barrier::Judgement;
 use fleet::Fleet;
@@ -115,18 +115,13 @@ impl BusyNodes {
         let mut reloading: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for operation in state.live_operations() {
             if let Some(step) = operation.current().filter(|s| s.kind.reloads()) {
-                let acting = step.open_nodes().filter(|(_, n)| n.grant.is_some());
                 let nodes = reloading.entry(operation.group.clone()).or_default();
-                nodes.extend(acting.map(|(node, _)| node.clone()));
+                nodes.extend(step.acting_nodes().cloned());
             }
         }
         let appliers = state.live_operations().filter_map(|o| o.applier.as_ref());
         Self { reloading, appliers: appliers.map(|a| a.node.clone()).collect() }
     }
-}
-
-fn in_flight(step: &Step) -> usize {
-    step.open_nodes().filter(|(_, n)| n.grant.is_some()).count()
 }
 
 /// One operation in one round of planning; shared by the files of this module.
@@ -149,23 +144,47 @@ impl<'a> PlanningRound<'a> {
         self.heard(node)?.status.plugins.get(&self.operation.plugin).filter(|p| p.grant == grant)
     }
 
+    /// Decides nothing in this round, for this reason.
+    fn wait(&mut self, reason: WaitingOn) -> Option<Command> {
+        self.waiting.push(reason);
+        None
+    }
+
+    /// Like [`Self::wait`], for a node in the current step.
+    fn wait_for(&mut self, node: &NodeId, reason: Code, message: String) -> Option<Command> {
+        let is_silent = reason == Code::AGENT_UNREACHABLE;
+        let since = if is_silent { self.fleet.seen(node) } else { self.step_began() };
+        self.wait(WaitingOn { node: Some(node.clone()), reason, message, since })
+    }
+
+    fn step_began(&self) -> Timestamp {
+        self.operation.current().and_then(|step| step.started_at).unwrap_or(self.now)
+    }
+
+    fn advance(&self, summary: String, scanned: Option<Grant>) -> Command {
+        let (operation, from) = (self.operation.id.clone(), self.operation.cursor);
+        Command::AdvanceCursor { operation, from, summary, scanned }
+    }
+
+    fn reroute(&self, phase: Phase, error: Option<Failure>, steps: Vec<Step>) -> Command {
+        let (operation, from) = (self.operation.id.clone(), self.operation.cursor);
+        Command::Reroute { operation, from, phase, error, steps }
+    }
+
+    fn hold(&self, cause: PauseCause) -> Command {
+        Command::Hold { operation: self.operation.id.clone(), from: self.operation.cursor, cause }
+    }
+
     fn next(&mut self, taken: &mut BusyNodes) -> Option<Command> {
         let operation = self.operation;
-        let id = operation.id.clone();
         let Some(step) = operation.current() else {
             if let Some(waiting) = traffic::removal::after_attach(self) {
-                self.waiting.push(waiting);
-                return None;
+                return self.wait(waiting);
             }
-            let phase = match operation.phase {
-                Phase::RollingBack if operation.interventions.aborted => match operation.kind {
-                    OperationKind::Remove => Phase::Compensated,
-                    OperationKind::Install | OperationKind::Upgrade => Phase::Aborted,
-                },
-                Phase::RollingBack => Phase::Failed,
-                _ => Phase::Succeeded,
-            };
-            return Some(Command::FinishOperation { operation: id, phase });
+            return Some(Command::FinishOperation {
+                operation: operation.id.clone(),
+                phase: operation.final_phase(),
+            });
         };
 
         // A batch rolls back as a whole. This comes before the pause, so that a paused operation follows too.
@@ -218,15 +237,14 @@ impl<'a> PlanningRound<'a> {
     /// The verdicts that the agents' proofs allow now. Every other acting node adds a reason to wait.
     fn verdicts(&mut self, step: &'a Step) -> BTreeMap<NodeId, Verdict> {
         let proof = barrier::RequiredProof::of(self, step);
-        let (mut verdicts, mut waiting) = (Vec::new(), Vec::new());
+        let mut verdicts = Vec::new();
         for place in node_lookup::walk(self, step.nodes.len(), step.open_nodes()) {
             let Some(grant) = place.entry.grant else { continue };
             match barrier::judge(self, step, &proof, &place, grant) {
                 Judgement::Over(verdict) => verdicts.push((place.node.clone(), verdict)),
-                Judgement::Open(reason) => waiting.push(reason),
+                Judgement::Open(reason) => self.waiting.push(reason),
             }
         }
-        self.waiting.append(&mut waiting);
         verdicts.into_iter().collect()
     }
 
@@ -239,8 +257,7 @@ impl<'a> PlanningRound<'a> {
         }
         let doubt = ephemeral::before_passing(self).or_else(|| clones::before_passing(self));
         if let Some(waiting) = doubt.or_else(|| traffic::watching(self, step)) {
-            self.waiting.push(waiting);
-            return None;
+            return self.wait(waiting);
         }
 
         if let WaveGate::Closed(command) = gate::gate(self, step) {
@@ -249,18 +266,12 @@ impl<'a> PlanningRound<'a> {
 
         // Wait for the batch after the gate, so that health checks continue while another operation is behind.
         if let Some(waiting) = batch::last_step(self) {
-            self.waiting.push(waiting);
-            return None;
+            return self.wait(waiting);
         }
 
-        Some(Command::AdvanceCursor {
-            operation: self.operation.id.clone(),
-            from: self.operation.cursor,
-            summary: barrier::summary(self.operation, step) + &traffic::summary::suffix(self, step),
-            scanned: Some(
-                fence::grant(self.state, self.operation, self.operation.cursor).unwrap_or_default(),
-            ),
-        })
+        let summary = barrier::summary(self.operation, step) + &traffic::summary::suffix(self, step);
+        let scanned = fence::grant(self.state, self.operation, self.operation.cursor).unwrap_or_default();
+        Some(self.advance(summary, Some(scanned)))
     }
 
     /// Lets as many nodes act as the policy, holds and windows, and the group's other operations allow.
@@ -272,8 +283,7 @@ impl<'a> PlanningRound<'a> {
         let operation = self.operation;
         let closed = || limits::closed(self, step.kind);
         if let Some(waiting) = batch::behind(self, step).or_else(closed) {
-            self.waiting.push(waiting);
-            return None;
+            return self.wait(waiting);
         }
 
         // Leave out held nodes before the limits apply, so that they use up no slot.
@@ -297,7 +307,7 @@ impl<'a> PlanningRound<'a> {
         if step.kind.reloads() {
             let busy = reloading.entry(operation.group.clone()).or_default();
             let half = (self.state.nodes_of(&operation.group).count() / 2).max(1);
-            let mut own = operation.policy.max_parallel.saturating_sub(in_flight(step));
+            let mut own = operation.policy.max_parallel.saturating_sub(step.acting_nodes().count());
             for node in waiting {
                 // At most half of a group's nodes reload at the same time, whatever the policies allow. A node that
                 // already reloads for another operation is not counted again.

@@ -338,12 +338,9 @@ impl ViewSources<'_> {
                 NodeResult::Excused.into()
             }
             (None, Some(grant)) if step.phase == StepPhase::Running => {
-                match self.fleet.liveness(id, self.now) {
-                    Liveness::Live => {}
-                    _ => {
-                        view.status = StepWord::Unreachable.into();
-                        return view;
-                    }
+                if self.fleet.liveness(id, self.now) != Liveness::Live {
+                    view.status = StepWord::Unreachable.into();
+                    return view;
                 }
                 let answer = self.fleet.answer(id, &operation.plugin, grant);
                 if let Some(f) = answer.and_then(|a| a.failure.as_ref().or(a.waiting.as_ref())) {
@@ -359,10 +356,9 @@ impl ViewSources<'_> {
 }
 
 fn word(kind: StepKind, answer: Option<&PluginStatus>) -> StepWord {
-    match (kind, answer.map(|a| a.word)) {
-        (StepKind::Restore | StepKind::Unstage, _) => StepWord::RollingBack,
-        (_, Some(word)) => word,
-        (_, None) => StepWord::Pending,
+    match kind {
+        StepKind::Restore | StepKind::Unstage => StepWord::RollingBack,
+        _ => answer.map_or(StepWord::Pending, |a| a.word),
     }
 }
 

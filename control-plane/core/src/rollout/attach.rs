@@ -9,7 +9,7 @@ use kctl_shared::plural;
 use kctl_shared::spec::{Grant, NodeStatus};
 
 use super::data_planes::{self, WaitUntil};
-use super::detach::{applier_report, late_plane, waiting_on};
+use super::detach::{applier_report, wait_for_plane};
 use super::{PlanningRound, WaitingOn};
 use crate::desired::node_spec;
 use crate::state::command::Command;
@@ -25,8 +25,7 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     let applier = operation.applier.as_ref()?.node.clone();
     let Some((task, _)) = applier_report(round) else {
         let message = format!("{applier} is about to re-create plugin configurations");
-        round.waiting.push(waiting_on(round, &applier, Code::IN_PROGRESS, message));
-        return None;
+        return round.wait_for(&applier, Code::IN_PROGRESS, message);
     };
 
     // List rejected entities before any return below, so that users see them while the step waits.
@@ -34,35 +33,31 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     for (id, why) in task.refused.iter().take(NAMED) {
         let what = operation.entities.get(id).map(String::as_str).unwrap_or_default();
         let message = format!("{what} {id} cannot be re-created: {}", why.message);
-        let waiting = WaitingOn { node: None, ..waiting_on(round, &applier, why.code.clone(), message) };
-        round.waiting.push(waiting);
+        let since = round.step_began();
+        round.waiting.push(WaitingOn { node: None, reason: why.code.clone(), message, since });
     }
 
     // The applier must find the entities in consecutive scans.
     if let Some(w) = &task.waiting {
-        round.waiting.push(waiting_on(round, &applier, w.code.clone(), w.message.clone()));
-        return None;
+        return round.wait_for(&applier, w.code.clone(), w.message.clone());
     }
     if task.attached_in_a_row < COMPLETE_SCANS {
         let all = plural::count(operation.entities.len(), "plugin configuration");
         let message = format!("{applier} is re-creating {all}");
-        round.waiting.push(waiting_on(round, &applier, Code::IN_PROGRESS, message));
-        return None;
+        return round.wait_for(&applier, Code::IN_PROGRESS, message);
     }
 
     // Kong has the entities. The step still waits for data planes to load them, and for former appliers to stop.
     if let Some(late) =
         data_planes::behind(round.state, round.fleet, round.now, &task.late, WaitUntil::Stopped)
     {
-        round.waiting.push(late_plane(round, late));
-        return None;
+        return wait_for_plane(round, late);
     }
     if let Some(former) = lingering(round) {
         let message = format!(
             "{former} worked on plugin configurations before and has not confirmed yet that it stopped"
         );
-        round.waiting.push(waiting_on(round, &former, Code::IN_PROGRESS, message));
-        return None;
+        return round.wait_for(&former, Code::IN_PROGRESS, message);
     }
 
     let (all, lost) = (operation.entities.len(), task.refused.len());

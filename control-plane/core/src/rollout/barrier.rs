@@ -210,16 +210,15 @@ pub(crate) fn before_passing(round: &PlanningRound<'_>, step: &Step) -> Option<V
         return None;
     }
     let lingering = |node: &NodeId| {
-        let count =
-            round.heard(node).and_then(|r| r.status.plugins.get(&operation.plugin)).map(|p| p.old_workers);
-        match count {
+        let status = round.heard(node).and_then(|r| r.status.plugins.get(&operation.plugin));
+        match status.map(|p| p.old_workers) {
             Some(0) => None,
             Some(_) if Mutant::OldWorkersIgnored.is_planted() => None,
             Some(n) => {
                 let (workers, run) = (plural::count(n, "old worker"), plural::verb(n, "run"));
-                Some((n, format!("{workers} of Kong still {run} on {node}")))
+                Some(format!("{workers} of Kong still {run} on {node}"))
             }
-            None => Some((0, format!("{node} has not reported its old workers yet"))),
+            None => Some(format!("{node} has not reported its old workers yet")),
         }
     };
     let waiting: Vec<_> = operation
@@ -229,9 +228,9 @@ pub(crate) fn before_passing(round: &PlanningRound<'_>, step: &Step) -> Option<V
         // A node that has gone cannot be asked any more.
         .filter(|node| round.state.nodes.contains_key(*node) && !operation.has_departed(node))
         .filter_map(|node| {
-            let (_, message) = lingering(node)?;
-            let liveness = round.fleet.liveness(node, round.now);
-            let reason = if liveness == Liveness::Live { Code::OLD_WORKERS } else { Code::AGENT_UNREACHABLE };
+            let message = lingering(node)?;
+            let is_live = round.fleet.liveness(node, round.now) == Liveness::Live;
+            let reason = if is_live { Code::OLD_WORKERS } else { Code::AGENT_UNREACHABLE };
             Some(WaitingOn { node: Some(node.clone()), reason, message, since: settled })
         })
         .collect();

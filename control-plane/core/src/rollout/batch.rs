@@ -21,13 +21,8 @@ pub(crate) fn follow(round: &PlanningRound<'_>) -> Option<Command> {
     let other = batch::rolled_back_sibling(round.state, operation)?;
     let why = other.error.as_ref().map(|e| format!(": {} {}", e.code, e.message)).unwrap_or_default();
     let message = format!("{} is changed by the same command and rolls back{why}", other.plugin);
-    Some(Command::Reroute {
-        operation: operation.id.clone(),
-        from: operation.cursor,
-        phase: Phase::RollingBack,
-        error: Some(Failure::new(Code::BATCH_WENT_BACK, message)),
-        steps: runbook::abort(round.state, operation),
-    })
+    let error = Failure::new(Code::BATCH_WENT_BACK, message);
+    Some(round.reroute(Phase::RollingBack, Some(error), runbook::abort(round.state, operation)))
 }
 
 /// Why an install waits before its last step although all its nodes are done. After that step it cannot roll back.

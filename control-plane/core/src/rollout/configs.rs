@@ -162,16 +162,13 @@ pub fn waiting(
     if let Some(late) = late.filter(|_| report.is_some_and(ConfigReport::is_done)) {
         return Some(waiting(late.node, data_planes::BEHIND, late.message));
     }
-    Some(match report.and_then(|r| r.waiting.as_ref()) {
-        Some(why) => waiting(Some(node), why.code.clone(), why.message.clone()),
-        None => {
-            let left = report.filter(|r| r.scans > 0).map(|r| r.pending);
-            let message = match left {
-                None => format!("{node} compares the configurations"),
-                Some(0) => format!("{node} checks the result"),
-                Some(left) => format!("{node} is writing configurations; {left} left"),
-            };
-            waiting(Some(node), Code::IN_PROGRESS, message)
-        }
-    })
+    if let Some(why) = report.and_then(|r| r.waiting.as_ref()) {
+        return Some(waiting(Some(node), why.code.clone(), why.message.clone()));
+    }
+    let message = match report.filter(|r| r.scans > 0).map(|r| r.pending) {
+        None => format!("{node} compares the configurations"),
+        Some(0) => format!("{node} checks the result"),
+        Some(left) => format!("{node} is writing configurations; {left} left"),
+    };
+    Some(waiting(Some(node), Code::IN_PROGRESS, message))
 }

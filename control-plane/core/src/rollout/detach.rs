@@ -60,16 +60,9 @@ pub(crate) fn watch(
 
     let attempts = operation.steps.iter().filter(|s| s.kind == StepKind::Detach).count();
     if attempts > MAX_RERECORDED as usize {
-        round.waiting.push(recreated(round, found));
-        return None;
+        return round.wait(recreated(round, found));
     }
-    Some(Command::Reroute {
-        operation: operation.id.clone(),
-        from: operation.cursor,
-        phase: Phase::Progressing,
-        error: None,
-        steps: runbook::detach_again(round.state, operation),
-    })
+    Some(round.reroute(Phase::Progressing, None, runbook::detach_again(round.state, operation)))
 }
 
 /// The detach step: records the entities that a scan found, has them deleted, and ends once scans find none.
@@ -83,41 +76,30 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
         } else {
             "these data planes take their configuration from another group, which no longer has the plugin"
         };
-        return Some(Command::AdvanceCursor {
-            operation: operation.id.clone(),
-            from: operation.cursor,
-            summary: summary.into(),
-            scanned: None,
-        });
+        return Some(round.advance(summary.into(), None));
     }
 
     // Wait for a scan under the applier's current grant. An older scan may have missed entities.
     let applier = operation.applier.as_ref()?.node.clone();
     let Some((task, scan)) = applier_report(round) else {
         let message = format!("{applier} is scanning Kong's plugin configurations");
-        round.waiting.push(waiting_on(round, &applier, Code::IN_PROGRESS, message));
-        return None;
+        return round.wait_for(&applier, Code::IN_PROGRESS, message);
     };
     if let Some(w) = &task.waiting {
         let in_files = round.state.configures_files(&operation.group);
-        let is_held = round.state.nodes.get(&applier).is_some_and(|node| node.hold.is_some());
         // kctl deletes its own entries from the file, but not while the node is held.
-        let waiting = if w.code == Code::DECLARED_IN_FILE && in_files && is_held {
+        if w.code == Code::DECLARED_IN_FILE && in_files && round.state.is_held(&applier) {
             let message = format!("node {applier} is held; to continue: kctl node unhold {applier}");
-            waiting_on(round, &applier, Code::NODE_HELD, message)
-        } else {
-            waiting_on(round, &applier, w.code.clone(), w.message.clone())
-        };
-        round.waiting.push(waiting);
-        return None;
+            return round.wait_for(&applier, Code::NODE_HELD, message);
+        }
+        return round.wait_for(&applier, w.code.clone(), w.message.clone());
     }
 
     // The scan covers only the applier's Kong.
     // Data planes and other nodes' declarative files may still have the plugin.
     if let Some(late) = data_planes::behind(round.state, round.fleet, round.now, &task.late, WaitUntil::Gone)
     {
-        round.waiting.push(late_plane(round, late));
-        return None;
+        return wait_for_plane(round, late);
     }
     let in_file = |node: &NodeId| {
         let kong = round.heard(node).map(|report| &report.status.kong);
@@ -137,7 +119,7 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
             let advice = posted.and_then(|posted| posted.advice.get(plugin));
             let advice = advice.map_or("remove it there; kctl then continues", String::as_str);
             let message = format!("the declarative configuration of {node} still has {plugin}: {advice}");
-            round.waiting.push(waiting_on(round, node, Code::DECLARED_IN_FILE, message));
+            round.wait_for(node, Code::DECLARED_IN_FILE, message);
         }
         return None;
     }
@@ -151,14 +133,12 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
         .collect();
     if !unknown.is_empty() {
         if operation.rerecorded >= MAX_RERECORDED * 3 {
-            round.waiting.push(recreated(round, unknown.len()));
-            return None;
+            return round.wait(recreated(round, unknown.len()));
         }
         let Some(saved) = task.saved else {
             let found = plural::count(unknown.len(), "plugin configuration");
             let message = format!("{applier} is saving {found} before it deletes any");
-            round.waiting.push(waiting_on(round, &applier, Code::IN_PROGRESS, message));
-            return None;
+            return round.wait_for(&applier, Code::IN_PROGRESS, message);
         };
         return Some(Command::RecordEntities {
             operation: operation.id.clone(),
@@ -172,8 +152,7 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
     let Some(empty_since) = scan.empty_since.filter(|_| task.empty_in_a_row >= EMPTY_SCANS) else {
         let message =
             format!("{applier} is deleting {}", plural::count(task.entities.len(), "plugin configuration"));
-        round.waiting.push(waiting_on(round, &applier, Code::IN_PROGRESS, message));
-        return None;
+        return round.wait_for(&applier, Code::IN_PROGRESS, message);
     };
 
     // Workers that poll the datastore may use a deleted entity for a while. If none was deleted, there is no wait.
@@ -187,25 +166,19 @@ pub(crate) fn plan(round: &mut PlanningRound<'_>) -> Option<Command> {
             "up to {} s until no worker uses the deleted configurations any more",
             bound.div_ceil(1000)
         );
-        round.waiting.push(WaitingOn { node: None, reason: Code::PROPAGATION, message, since: empty_since });
-        return None;
+        return round.wait(WaitingOn { node: None, reason: Code::PROPAGATION, message, since: empty_since });
     }
 
     if let Some(waiting) = traffic::removal::after_detach(round, empty_since) {
-        round.waiting.push(waiting);
-        return None;
+        return round.wait(waiting);
     }
 
     // Ask for approval last, so that the operation pauses only when detaching is complete.
     if let Some(cause) = operation.asks_after(operation.cursor) {
-        return Some(Command::Hold { operation: operation.id.clone(), from: operation.cursor, cause });
+        return Some(round.hold(cause));
     }
-    Some(Command::AdvanceCursor {
-        operation: operation.id.clone(),
-        from: operation.cursor,
-        summary: format!("{} deleted, 0 references left (checked twice)", operation.entities.len()),
-        scanned: None,
-    })
+    let summary = format!("{} deleted, 0 references left (checked twice)", operation.entities.len());
+    Some(round.advance(summary, None))
 }
 
 /// Waits for the fence: a scan that began after the last node dropped the plugin, and found no entity. It has to answer
@@ -271,15 +244,13 @@ fn keep_applier(round: &mut PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) 
         Choice::Keep => return None,
         Choice::AwaitLease(node) => {
             let message = format!("{node} may still work on plugin configurations until its lease expires");
-            round.waiting.push(waiting_on(round, node, lost_because(round, node), message));
-            return None;
+            return round.wait_for(node, lost_because(round, node), message);
         }
         Choice::Among(able) if able.is_empty() && matches!(current, Some((_, true))) => return None,
         Choice::Among(able) => able,
     };
     if let Some(closed) = limits::closed(round, StepKind::Detach).filter(|_| operation.is_untouched()) {
-        round.waiting.push(closed);
-        return None;
+        return round.wait(closed);
     }
 
     // A node works on one task at a time, so a node without a task is preferred.
@@ -300,7 +271,7 @@ fn keep_applier(round: &mut PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>) 
             for (node, _) in nodes {
                 let message =
                     format!("no node of group {} with a running Admin API can be reached", operation.group);
-                round.waiting.push(waiting_on(round, node, lost_because(round, node), message));
+                round.wait_for(node, lost_because(round, node), message);
             }
             None
         }
@@ -322,24 +293,10 @@ fn recreated(round: &PlanningRound<'_>, count: usize) -> WaitingOn {
         round.operation.plugin,
         plural::verb(count, "were")
     );
-    let since = round.operation.current().and_then(|s| s.started_at).unwrap_or(round.now);
-    WaitingOn { node: None, reason: Code::ENTITY_RECREATED, message, since }
+    WaitingOn { node: None, reason: Code::ENTITY_RECREATED, message, since: round.step_began() }
 }
 
-pub(crate) fn late_plane(round: &PlanningRound<'_>, late: LaggingPlane<'_>) -> WaitingOn {
-    let since = round.operation.current().and_then(|s| s.started_at).unwrap_or(round.now);
-    WaitingOn { node: late.node.cloned(), reason: data_planes::BEHIND, message: late.message, since }
-}
-
-pub(crate) fn waiting_on(
-    round: &PlanningRound<'_>,
-    node: &NodeId,
-    reason: Code,
-    message: String,
-) -> WaitingOn {
-    let since = match reason {
-        Code::AGENT_UNREACHABLE => round.fleet.seen(node),
-        _ => round.operation.current().and_then(|s| s.started_at).unwrap_or(round.now),
-    };
-    WaitingOn { node: Some(node.clone()), reason, message, since }
+pub(super) fn wait_for_plane(round: &mut PlanningRound<'_>, late: LaggingPlane<'_>) -> Option<Command> {
+    let (node, since) = (late.node.cloned(), round.step_began());
+    round.wait(WaitingOn { node, reason: data_planes::BEHIND, message: late.message, since })
 }

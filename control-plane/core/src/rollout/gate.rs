@@ -34,14 +34,14 @@ pub(crate) fn gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
 
     // A removal checks the health between its waves only if the policy asks for a bake.
     if follows && (step.kind == StepKind::Enable || operation.policy.bake_ms > 0) {
-        let health = health(round, step);
-        if !health.failed.is_empty() && step.kind == StepKind::Enable {
-            let (operation, failures) = (operation.id.clone(), health.failed);
+        let (failures, troubles) = health(round, step);
+        if !failures.is_empty() && step.kind == StepKind::Enable {
+            let operation = operation.id.clone();
             return WaveGate::Closed(Some(Command::Relapse { operation, step: cursor, failures }));
         }
 
-        let sick = !health.waiting.is_empty();
-        round.waiting.extend(health.waiting);
+        let sick = !troubles.is_empty();
+        round.waiting.extend(troubles);
         let baking = operation.baking_until(cursor).filter(|until| round.now < *until);
         if let Some(until) = baking {
             round.waiting.push(WaitingOn {
@@ -61,31 +61,24 @@ pub(crate) fn gate(round: &mut PlanningRound<'_>, step: &Step) -> WaveGate {
 
     // Ask for approval last, so that a person promotes only a wave that has passed the checks above.
     if let Some(cause) = operation.asks_after(cursor) {
-        let operation = operation.id.clone();
-        return WaveGate::Closed(Some(Command::Hold { operation, from: cursor, cause }));
+        return WaveGate::Closed(Some(round.hold(cause)));
     }
     WaveGate::Open
 }
 
-#[derive(Default)]
-struct WaveHealth {
-    failed: BTreeMap<NodeId, Failure>,
-    waiting: Vec<WaitingOn>,
-}
-
-/// Whether the verified nodes of the wave are still in the proven state. Waits for nodes whose state is unknown.
-fn health(round: &PlanningRound<'_>, step: &Step) -> WaveHealth {
-    let mut health = WaveHealth::default();
+/// Checks that the verified nodes of the wave are still in the proven state. Returns the failures and the reasons to wait.
+fn health(round: &PlanningRound<'_>, step: &Step) -> (BTreeMap<NodeId, Failure>, Vec<WaitingOn>) {
+    let (mut failed, mut waiting) = (BTreeMap::new(), Vec::new());
     let proof = barrier::RequiredProof::of(round, step);
     for (node, entry) in step.verified_nodes().filter(|(node, _)| round.state.stays(node)) {
         if let Some((over, code, message, since)) = trouble(round, &proof, node, entry) {
             if over {
-                health.failed.insert(node.clone(), Failure::new(code.clone(), message.clone()));
+                failed.insert(node.clone(), Failure::new(code.clone(), message.clone()));
             }
-            health.waiting.push(WaitingOn { node: Some(node.clone()), reason: code, message, since });
+            waiting.push(WaitingOn { node: Some(node.clone()), reason: code, message, since });
         }
     }
-    health
+    (failed, waiting)
 }
 
 /// What is wrong with a node, if anything: whether it has lasted too long, the code, the message, and since when.
@@ -144,33 +137,23 @@ pub(crate) fn held(operation: &Operation, hold: &OperationPause) -> WaitingOn {
     let has_gone = operation.churn.is_some()
         && operation.current().is_some_and(|wave| wave.verified_nodes().next().is_none());
     let (reason, message) = match &hold.cause {
-        PauseCause::Wave(wave) if has_gone => (
-            if *wave == 1 { Code::CANARY_PAUSED } else { Code::WAVE_PAUSED },
-            format!(
-                "the nodes of wave {wave} have gone; to start it again on others: kctl operation promote {id}; to undo it: kctl operation abort {id}"
-            ),
-        ),
+        PauseCause::Wave(wave) => {
+            let next = match wave {
+                _ if has_gone => format!("the nodes of wave {wave} have gone; to start it again on others"),
+                1 => "the first wave is done; to continue".to_owned(),
+                _ => format!("wave {wave} is done; to continue"),
+            };
+            let code = if *wave == 1 { Code::CANARY_PAUSED } else { Code::WAVE_PAUSED };
+            (code, format!("{next}: kctl operation promote {id}; to undo it: kctl operation abort {id}"))
+        }
         PauseCause::Person { reason } => {
             let why = limits::because(reason);
             (Code::PAUSED, format!("paused by a person{why}; to continue: kctl operation resume {id}"))
         }
-        PauseCause::Wave(1) => (
-            Code::CANARY_PAUSED,
-            format!(
-                "the first wave is done; to continue: kctl operation promote {id}; to undo it: kctl operation abort {id}"
-            ),
-        ),
-        PauseCause::Wave(wave) => (
-            Code::WAVE_PAUSED,
-            format!(
-                "wave {wave} is done; to continue: kctl operation promote {id}; to undo it: kctl operation abort {id}"
-            ),
-        ),
         PauseCause::Step(kind) => (
             Code::STEP_DONE,
             format!(
-                "the removal stops after {}, as requested; to continue: kctl operation resume {id}; to undo it: kctl operation abort {id}",
-                kind.as_str()
+                "the removal stops after {kind}, as requested; to continue: kctl operation resume {id}; to undo it: kctl operation abort {id}"
             ),
         ),
         PauseCause::Failure(failure) => (

@@ -27,65 +27,49 @@ pub(crate) struct JoinedNode<'a> {
     pub record: Option<&'a Node>,
     /// The latest report of its agent.
     pub report: Option<&'a AgentReport>,
-    /// The report, if it came from the agent start that is currently registered. Earlier ones prove nothing.
-    heard: Option<&'a AgentReport>,
 }
 
 impl<'a> JoinedNode<'a> {
-    fn new(
-        node: &'a NodeId,
-        entry: &'a NodeStep,
-        record: Option<&'a Node>,
-        report: Option<&'a AgentReport>,
-    ) -> Self {
-        Self { node, entry, record, report, heard: present(record, report) }
-    }
-
     /// The node's status of `plugin`, if it answers `grant`.
     pub fn answer(&self, plugin: &PluginName, grant: Grant) -> Option<&'a PluginStatus> {
-        self.heard?.status.plugins.get(plugin).filter(|p| p.grant == grant)
+        present(self.record, self.report)?.status.plugins.get(plugin).filter(|p| p.grant == grant)
     }
 }
 
-/// `report`, if it came from the agent start that is currently registered.
+/// `report`, if it came from the agent start that is currently registered. Earlier ones prove nothing.
 pub(crate) fn present<'a>(record: Option<&Node>, report: Option<&'a AgentReport>) -> Option<&'a AgentReport> {
     let boot = record?.boot;
     report.filter(|r| r.boot == boot || Mutant::NoIncarnationCheck.is_planted())
 }
 
 /// Joins `entries`, which are in order of node ids, with records and reports. `of`: how many nodes the step has.
-pub(crate) fn walk<'a>(
+pub(crate) fn walk<'a, I: Iterator<Item = (&'a NodeId, &'a NodeStep)>>(
     round: &PlanningRound<'a>,
     of: usize,
-    entries: impl Iterator<Item = (&'a NodeId, &'a NodeStep)>,
-) -> impl Iterator<Item = JoinedNode<'a>> {
+    entries: I,
+) -> impl Iterator<Item = JoinedNode<'a>> + use<'a, I> {
     let (state, fleet) = (round.state, round.fleet);
     let sparse = of < state.nodes.len().max(fleet.reports.len()) / SPARSE;
-    let mut records = ForwardLookup { rest: state.nodes.iter().peekable() };
-    let mut reports = ForwardLookup { rest: fleet.reports.iter().peekable() };
+    let mut records = state.nodes.iter().peekable();
+    let mut reports = fleet.reports.iter().peekable();
     entries.map(move |(node, entry)| {
-        if sparse {
-            JoinedNode::new(node, entry, state.nodes.get(node), fleet.reports.get(node))
+        let (record, report) = if sparse {
+            (state.nodes.get(node), fleet.reports.get(node))
         } else {
-            JoinedNode::new(node, entry, records.to(node), reports.to(node))
-        }
+            (seek(&mut records, node), seek(&mut reports, node))
+        };
+        JoinedNode { node, entry, record, report }
     })
 }
 
 /// Finds nodes in one forward pass, so ask for them in order.
-struct ForwardLookup<'a, V> {
-    rest: Peekable<btree_map::Iter<'a, NodeId, V>>,
-}
-
-impl<'a, V> ForwardLookup<'a, V> {
-    fn to(&mut self, node: &NodeId) -> Option<&'a V> {
-        loop {
-            let (id, value) = *self.rest.peek()?;
-            match id.cmp(node) {
-                Ordering::Less => drop(self.rest.next()),
-                Ordering::Equal => return Some(value),
-                Ordering::Greater => return None,
-            }
+fn seek<'a, V>(rest: &mut Peekable<btree_map::Iter<'a, NodeId, V>>, node: &NodeId) -> Option<&'a V> {
+    loop {
+        let (id, value) = *rest.peek()?;
+        match id.cmp(node) {
+            Ordering::Less => drop(rest.next()),
+            Ordering::Equal => return Some(value),
+            Ordering::Greater => return None,
         }
     }
 }

@@ -27,28 +27,20 @@ pub(crate) fn stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
     if operation.policy.on_failure != OnFailure::Continue {
         return take(round, operation.policy.on_failure, late);
     }
-    let acting = step.open_nodes().filter(|(_, entry)| entry.grant.is_some());
-    let verdicts = acting.map(|(node, _)| (node.clone(), Verdict::Failed(late.clone()))).collect();
+    let verdicts = step.acting_nodes().map(|node| (node.clone(), Verdict::Failed(late.clone()))).collect();
     settled(round.state, operation, verdicts)
 }
 
 pub(super) fn take(round: &PlanningRound<'_>, way: OnFailure, failure: Failure) -> Option<Command> {
     let operation = round.operation;
-    let (id, from) = (operation.id.clone(), operation.cursor);
     // A removal does not roll back for a failed node, nor does an operation whose batch is past the point of no return.
     // They pause, so that a person looks at the failure.
     let forward =
         operation.kind == OperationKind::Remove || batch::past_return(round.state, operation).is_some();
     if way == OnFailure::Pause || forward {
-        return Some(Command::Hold { operation: id, from, cause: PauseCause::Failure(failure) });
+        return Some(round.hold(PauseCause::Failure(failure)));
     }
-    Some(Command::Reroute {
-        operation: id,
-        from,
-        phase: Phase::RollingBack,
-        error: Some(failure),
-        steps: runbook::rollback(operation),
-    })
+    Some(round.reroute(Phase::RollingBack, Some(failure), runbook::rollback(operation)))
 }
 
 /// The failure when nodes act and none of them got a verdict within the progress deadline.
@@ -56,13 +48,10 @@ fn stalled(round: &PlanningRound<'_>, step: &Step) -> Option<Failure> {
     let operation = round.operation;
     let deadline = operation.policy.progress_deadline_ms;
     let since = operation.progressed_at().max(round.fleet.leader_since.plus_ms(GRACE_MS));
-    let acting = step.open_nodes().find(|(_, entry)| entry.grant.is_some())?;
+    let acting = step.acting_nodes().next()?;
     (deadline > 0 && round.now.since(since) > deadline).then(|| {
-        let message = format!(
-            "no node finished its step for {} s; {} is still working on it",
-            deadline / 1000,
-            acting.0
-        );
+        let message =
+            format!("no node finished its step for {} s; {acting} is still working on it", deadline / 1000);
         Failure::new(Code::PROGRESS_DEADLINE, message)
     })
 }

@@ -98,8 +98,7 @@ pub(super) fn stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
 
     // A node whose workers crash or hang may never finish its proof.
     let rollout = Rollout::of(round.state, round.fleet, operation, round.now);
-    let unproven = step.open_nodes().filter(|(_, entry)| entry.grant.is_some() && enforces(round));
-    let unproven = unproven.filter_map(|(node, _)| {
+    let unproven = step.acting_nodes().filter(|_| enforces(round)).filter_map(|node| {
         let failure = rollout.failure(node, |harm| matches!(harm, Harm::Crashes | Harm::Slowness))?;
         Some((node.clone(), Verdict::Failed(failure)))
     });

@@ -32,8 +32,8 @@ pub(super) fn excuse_held(round: &PlanningRound<'_>, step: &Step) -> Option<Comm
     if step.kind != StepKind::Unstage {
         return None;
     }
-    let is_held = |node| round.state.nodes.get(node).is_some_and(|record| record.hold.is_some());
-    let (node, _) = step.open_nodes().find(|(node, _)| is_held(*node) && only_staged(round, step, node))?;
+    let (node, _) =
+        step.open_nodes().find(|(node, _)| round.state.is_held(node) && only_staged(round, step, node))?;
 
     let done = &operation.interventions;
     let is_last = operation.nodes().iter().all(|other| other == node || done.excused.contains_key(other));

@@ -16,6 +16,7 @@ use super::command::{Event, LogStamp, Rejection};
 use super::lifecycle;
 use super::model::ClusterState;
 use super::operation::{Operation, OperationKind, Phase, Step, StepKind};
+use super::rejections::outdated;
 
 /// Most operations in a batch; one reload should not bring in more.
 pub const MAX_BATCH: usize = 32;
@@ -119,14 +120,8 @@ pub(super) fn goes_on(state: &ClusterState, operation: &Operation) -> Result<(),
     if operation.phase == Phase::RollingBack || Mutant::BatchInHalves.is_planted() {
         return Ok(());
     }
-    match rolled_back_sibling(state, operation) {
-        None => Ok(()),
-        Some(other) => {
-            let message =
-                format!("operation {} has to roll back with {} of the same batch", operation.id, other.id);
-            Err(Rejection::new(Code::SUPERSEDED, message))
-        }
-    }
+    let Some(other) = rolled_back_sibling(state, operation) else { return Ok(()) };
+    Err(outdated(format!("operation {} has to roll back with {} of the same batch", operation.id, other.id)))
 }
 
 /// Checks that the batch allows the operation to roll back.

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
 use super::operation::{OperationKind, RequestKey, TrafficCheck};
-use super::rejections::unknown_group;
+use super::rejections::{outdated, unknown_group};
 
 /// Revisions that a group keeps. Each one holds a complete set, so the number limits the disk that they take.
 const KEPT: usize = 20;
@@ -142,12 +142,11 @@ pub fn is_outdated(group: &Group, plugin: &str, at: Timestamp) -> bool {
 /// Whether the configurations of `plugin` must be left alone: the plugin is being removed, installed for the first time,
 /// or was removed.
 pub fn is_suspended(state: &ClusterState, group: &Group, plugin: &str) -> bool {
-    let Some((name, present)) = group.plugins.iter().find(|(name, _)| name.as_str() == plugin) else {
+    let Some((_, present)) = group.plugins.iter().find(|(name, _)| name.as_str() == plugin) else {
         let history = group.history.iter().find(|(name, _)| name.as_str() == plugin);
         return history.and_then(|(_, revisions)| revisions.last()).is_some_and(|last| last.is_removal());
     };
     let operation = present.operation.as_ref().and_then(|id| state.operations.get(id));
-    debug_assert_eq!(name.as_str(), plugin);
     present.release.is_none() || operation.is_some_and(|o| o.kind == OperationKind::Remove)
 }
 
@@ -206,7 +205,7 @@ pub(super) fn assign(
     let Some(record) = record.filter(|r| r.configs.applier.as_ref().map(|(_, grant)| *grant) == replaces)
     else {
         let message = format!("node {node} cannot write the configurations of group {group}");
-        return Err(Rejection::new(Code::SUPERSEDED, message));
+        return Err(outdated(message));
     };
     record.configs.applier = Some((node.clone(), at.grant()));
     state.generation = at.index;
@@ -227,7 +226,7 @@ pub(super) fn conclude(
     let same = state.groups.get(group).is_some_and(|g| suspended(state, g) == *except);
     let configs = state.groups.get_mut(group).map(|g| &mut g.configs);
     let fits = |c: &&mut Configs| c.answers(answer) || Mutant::ConfigAnswerUnchecked.is_planted();
-    let superseded = || Rejection::new(Code::SUPERSEDED, format!("group {group} waits for another answer"));
+    let superseded = || outdated(format!("group {group} waits for another answer"));
     let configs = configs.filter(fits).filter(|_| same).ok_or_else(superseded)?;
     let newest = configs.revisions.last_mut().filter(|r| r.applied.is_none()).ok_or_else(superseded)?;
     let (revision, count) = (newest.number, refused.len());
@@ -255,10 +254,7 @@ pub(super) fn conclude_watch(
     };
     let newest = state.groups.get_mut(group).and_then(|g| g.configs.revisions.last_mut()).filter(is_open);
     let Some(watch) = newest.and_then(|newest| newest.watch.as_mut()) else {
-        return Err(Rejection::new(
-            Code::SUPERSEDED,
-            format!("revision {revision} of group {group} is not being watched"),
-        ));
+        return Err(outdated(format!("revision {revision} of group {group} is not being watched")));
     };
     watch.outcome = Some(outcome);
     Ok(vec![Event::ConfigsWatched { group: group.clone(), revision }])
@@ -276,7 +272,7 @@ pub(super) fn record_healed(
     let configs = state.groups.get_mut(group).map(|g| &mut g.configs);
     let fits = |c: &&mut Configs| c.answers(answer) && c.healed.get(&node).is_none_or(|known| *known < at);
     let Some(configs) = configs.filter(fits) else {
-        return Err(Rejection::new(Code::SUPERSEDED, format!("group {group} waits for another answer")));
+        return Err(outdated(format!("group {group} waits for another answer")));
     };
     configs.healed.insert(node.clone(), at);
     Ok(vec![Event::ConfigsHealed { group: group.clone(), node }])

@@ -15,6 +15,7 @@ use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, SealingKey};
 use super::operation::{Applier, Operation, Phase, Step, StepKind, StepPhase};
 use super::progress::{at_step, edit, pass};
+use super::rejections::outdated;
 
 /// Most entities that one operation may record; more than this needs a person's attention.
 const MAX_ENTITIES: usize = 100_000;
@@ -33,10 +34,7 @@ pub(super) fn assign_applier(
         && !operation.phase.has_ended()
         && state.nodes.get(&node).is_some_and(|n| n.group == operation.group && n.facts.has_admin_api);
     if !fits {
-        return Err(Rejection::new(
-            Code::SUPERSEDED,
-            format!("node {node} cannot work on entities for operation {id}"),
-        ));
+        return Err(outdated(format!("node {node} cannot work on entities for operation {id}")));
     }
 
     if let Some(operation) = state.operations.get_mut(id) {
@@ -88,15 +86,15 @@ pub(super) fn record(
 ) -> Result<Vec<Event>, Rejection> {
     let operation = at_step(state, id, step)?;
     if operation.phase == Phase::Paused {
-        return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} is paused")));
+        return Err(outdated(format!("operation {id} is paused")));
     }
     if operation.steps[step].kind != StepKind::Detach || operation.applier.is_none() {
-        return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} is not at a detach step")));
+        return Err(outdated(format!("operation {id} is not at a detach step")));
     }
     let Some(saved) = saved else {
         let message =
             format!("the entities of operation {id} were not saved, so they could not be re-created later");
-        return Err(Rejection::new(Code::SUPERSEDED, message).hint("update the agents"));
+        return Err(outdated(message).hint("update the agents"));
     };
     if operation.entities.len() + entities.len() > MAX_ENTITIES {
         return Err(Rejection::new(
@@ -132,7 +130,7 @@ pub(super) fn conclude_attach(
         && operation.applier.is_some()
         && refused.keys().all(|id| operation.entities.contains_key(id));
     if !fits {
-        return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} is not at an attach step")));
+        return Err(outdated(format!("operation {id} is not at an attach step")));
     }
     let count = refused.len();
     let operation = edit(state, id)?;
@@ -144,7 +142,7 @@ pub(super) fn conclude_attach(
 
 pub(super) fn mint_key(state: &mut ClusterState, key: SealingKey) -> Result<Vec<Event>, Rejection> {
     if state.sealing_key.is_some() || state.sealing.is_some() {
-        return Err(Rejection::new(Code::SUPERSEDED, "the cluster already has a key for saved entities"));
+        return Err(outdated("the cluster already has a key for saved entities"));
     }
     state.sealing_key = Some(key);
     Ok(vec![Event::SealingKeyMinted])

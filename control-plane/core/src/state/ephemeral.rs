@@ -12,7 +12,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::spec::Grant;
@@ -24,6 +23,7 @@ use super::maintenance::{self, known_since};
 use super::model::{ClusterState, Ephemeral, NodeFacts};
 use super::operation::{OperationKind, StepKind};
 use super::registration;
+use super::rejections::outdated;
 use crate::desired::node_spec;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,10 +114,7 @@ fn check_start(state: &ClusterState, node: &NodeId, start: &AgentStart) -> Resul
     if is_same.is_some_and(|is_same| is_same || Mutant::StaleGoodbyeCounts.is_planted()) {
         return Ok(());
     }
-    Err(Rejection::new(
-        Code::SUPERSEDED,
-        format!("this start of the agent of {node} is no longer registered"),
-    ))
+    Err(outdated(format!("this start of the agent of {node} is no longer registered")))
 }
 
 fn check_arrival(
@@ -128,7 +125,7 @@ fn check_arrival(
 ) -> Result<(), Rejection> {
     if known_since(state, node) != replaces {
         let message = format!("another agent was accepted as node {node} in the meantime");
-        return Err(Rejection::new(Code::SUPERSEDED, message));
+        return Err(outdated(message));
     }
     registration::check_not_gone(state, node, &agent.start.nonce)?;
 

@@ -3,12 +3,12 @@
 //!
 //! The leader decides on reported scans. `apply` checks the decision again, because the state may have changed since.
 
-use kctl_shared::codes::Code;
 use kctl_shared::spec::Grant;
 
 use super::command::Rejection;
 use super::model::{ClusterState, has_admin_api};
 use super::operation::{Operation, StepKind};
+use super::rejections::outdated;
 
 /// The applier's grant that a scan must answer before the barrier after step `from` is passed; `None` if it needs no
 /// scan.
@@ -37,5 +37,5 @@ pub(super) fn check(
         return Ok(());
     }
     let message = format!("operation {}: one more scan for plugin configurations is needed", operation.id);
-    Err(Rejection::new(Code::SUPERSEDED, message))
+    Err(outdated(message))
 }

@@ -61,9 +61,8 @@ impl ClusterState {
     /// the details of more operations.
     fn settle_in(&mut self) {
         let Self { nodes, groups, operations, audit, .. } = self;
-        let known: BTreeMap<_, _> = groups.keys().map(|g| (g.clone(), ())).collect();
         for node in nodes.values_mut() {
-            if let Some((group, ())) = known.get_key_value(&node.group) {
+            if let Some((group, _)) = groups.get_key_value(&node.group) {
                 node.group = group.clone();
             }
         }

@@ -20,7 +20,7 @@ use super::operation::{
     Intervention, InterventionNote, MAX_NOTES, Operation, OperationPause, PauseCause, Phase, RequestKey,
 };
 use super::progress::{at_step, edit};
-use super::rejections::id_reused;
+use super::rejections::{id_reused, outdated};
 
 pub(super) fn intervene(
     state: &mut ClusterState,
@@ -45,9 +45,7 @@ pub(super) fn intervene(
     let operation = state.operation(id)?;
     if operation.phase.has_ended() {
         let message = format!("operation {id} has ended: {}", operation.phase.as_str());
-        return Err(
-            Rejection::new(Code::OPERATION_ENDED, message).hint(format!("kctl operation status {id}"))
-        );
+        return Err(see_status(id, Code::OPERATION_ENDED, message));
     }
     if operation.interventions.notes.len() >= MAX_NOTES {
         let message = format!("operation {id} has had {MAX_NOTES} interventions, the maximum");
@@ -58,21 +56,24 @@ pub(super) fn intervene(
 
     let note =
         InterventionNote { at: at.proposed_at, verb, node: what.node().cloned(), reason: reason.clone() };
-    let more = match what {
+    let mut events = vec![done];
+    match what {
         Intervention::Pause => pace::pause(state, at, id, reason)?,
         Intervention::Resume => pace::resume(state, id)?,
         Intervention::Promote { step } => pace::promote(state, id, step)?,
         Intervention::Retry { from, steps } => retry::retry(state, at, id, from, steps)?,
         Intervention::Excuse { node } => excuse::excuse(state, at, id, &node, reason)?,
-        Intervention::Abort { from, steps } => abort::abort(state, at, id, from, reason, steps)?,
-    };
+        Intervention::Abort { from, steps } => {
+            events.extend(abort::abort(state, at, id, from, reason, steps)?)
+        }
+    }
 
     // Only an accepted intervention leaves a note and uses up its request id.
     if let Some(operation) = state.operations.get_mut(id) {
         operation.interventions.notes.push(note);
     }
     state.requests.insert(request.id, RequestRecord { body: request.body, operation: id.to_owned() });
-    Ok([vec![done], more].concat())
+    Ok(events)
 }
 
 /// Pauses the operation because its policy says so.
@@ -91,7 +92,7 @@ pub(super) fn hold(
             PauseCause::Person { .. } => false,
         };
     if !fits {
-        return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} has no reason to pause")));
+        return Err(outdated(format!("operation {id} has no reason to pause")));
     }
     let reason = match &cause {
         PauseCause::Failure(failure) => format!("{} {}", failure.code, failure.message),
@@ -106,6 +107,11 @@ pub(super) fn hold(
     // A person who lets it continue accepts the nodes that have vanished so far.
     operation.churn.iter_mut().for_each(|churn| churn.vanished.clear());
     Ok(vec![Event::Held { operation: id.to_owned(), step: from }])
+}
+
+/// A rejection that the operation's status explains.
+fn see_status(id: &OperationId, code: Code, message: String) -> Rejection {
+    Rejection::new(code, message).hint(format!("kctl operation status {id}"))
 }
 
 fn put_on_hold(operation: &mut Operation, at: LogStamp, cause: PauseCause) {

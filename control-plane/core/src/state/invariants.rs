@@ -1,7 +1,6 @@
 //! Invariants of every reachable state. Tests, simulation and model check them; no code repairs a violation.
 
-use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::Stage;
+use kctl_shared::name::NodeId;
 
 use super::batch;
 use super::model::ClusterState;
@@ -110,16 +109,8 @@ fn check_specs(state: &ClusterState, operation: &Operation, fail: &mut impl FnMu
     let excused = &operation.interventions.excused;
     let bound = |node: &NodeId| operation.target.includes(node) && !(attaching && excused.contains_key(node));
     for (node, _) in state.staying_in(&operation.group).filter(|(n, _)| bound(n)) {
-        if stage_in_spec(state, node, &operation.plugin) < Stage::Enabled {
+        if node_spec(state, node).plugins.get(&operation.plugin).is_none_or(|p| p.enabled.is_none()) {
             fail("enabled-while-configuration-may-refer", format!("{node}: {}", operation.plugin));
         }
-    }
-}
-
-fn stage_in_spec(state: &ClusterState, node: &NodeId, plugin: &PluginName) -> Stage {
-    match node_spec(state, node).plugins.get(plugin) {
-        Some(p) if p.enabled.is_some() => Stage::Enabled,
-        Some(p) if !p.staged.is_empty() => Stage::Installed,
-        _ => Stage::Absent,
     }
 }

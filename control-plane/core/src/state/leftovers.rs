@@ -8,7 +8,6 @@
 
 use std::collections::BTreeSet;
 
-use kctl_shared::codes::Code;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::operation_id::OperationId;
 use kctl_shared::spec::{EntityReport, EntityTask, Grant};
@@ -16,6 +15,7 @@ use kctl_shared::spec::{EntityReport, EntityTask, Grant};
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
 use super::operation::{Operation, Step, StepKind, Verdict};
+use super::rejections::outdated;
 
 /// Remembers leftovers after `operation` removed its plugin from the group. `leaving`: nodes that were not waited for.
 pub(super) fn keep(group: &mut Group, at: LogStamp, operation: &Operation, leaving: Vec<NodeId>) {
@@ -89,7 +89,7 @@ pub(super) fn forget(
     let left = state.groups.get_mut(group).and_then(|g| g.leftovers.get_mut(plugin));
     let is_answered = |grant: &Grant| answer.is_none_or(|answer| answer == *grant);
     let Some(nodes) = left.filter(|nodes| nodes.get(node).is_some_and(is_answered)) else {
-        return Err(Rejection::new(Code::SUPERSEDED, format!("{plugin} is not a leftover on node {node}")));
+        return Err(outdated(format!("{plugin} is not a leftover on node {node}")));
     };
     nodes.remove(node);
     let empty = nodes.is_empty();

@@ -4,7 +4,6 @@
 //! command only if all members support its level. A changed rule of `apply` holds only from its level on, which also makes old
 //! logs replay as they first did.
 
-use kctl_shared::codes::Code;
 use kctl_shared::level::Level;
 
 use super::command::{Command, Event, Rejection};
@@ -13,6 +12,7 @@ use super::ephemeral::EphemeralChange;
 use super::maintenance::{GroupChange, NodeChange};
 use super::model::{ClusterState, Group};
 use super::operation::{Operation, OperationKind};
+use super::rejections::outdated;
 
 impl ClusterState {
     /// The state of a new cluster whose members all run this build.
@@ -124,7 +124,7 @@ fn of_group_change(change: &GroupChange) -> Level {
 pub(super) fn raise(state: &mut ClusterState, level: Level) -> Result<Vec<Event>, Rejection> {
     if level <= state.feature_level {
         let message = format!("the cluster has feature level {} already", state.feature_level);
-        return Err(Rejection::new(Code::SUPERSEDED, message));
+        return Err(outdated(message));
     }
     state.feature_level = level;
     Ok(vec![Event::FeatureLevelRaised { level }])

@@ -20,7 +20,7 @@ use super::model::{ClusterState, DETAILED_OPERATIONS, KEPT_OPERATIONS, Plugin, R
 use super::operation::{Operation, OperationKind, Phase, StepKind};
 use super::pin;
 use super::registration;
-use super::rejections::{id_reused, locked, not_installed};
+use super::rejections::{id_reused, locked, not_installed, outdated};
 
 /// `in_step`: the plugins that each node changes in the same reload.
 pub(super) fn start(
@@ -130,7 +130,7 @@ fn check(state: &ClusterState, operation: &Operation, in_step: &[PluginName]) ->
 
     if !attaches_what_was_taken(state, operation) {
         let message = format!("the saved configurations of {plugin} have changed in the meantime");
-        return Err(Rejection::new(Code::SUPERSEDED, message).hint("try again"));
+        return Err(outdated(message).hint("try again"));
     }
     if operation.steps.is_empty() || operation.steps.iter().any(super::operation::Step::is_over) {
         return Err(Rejection::new(
@@ -188,20 +188,12 @@ pub(super) fn finish(
 ) -> Result<Vec<Event>, Rejection> {
     let operation = state.operation(id)?;
     if operation.phase.has_ended() {
-        return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} has ended")));
+        return Err(outdated(format!("operation {id} has ended")));
     }
-    let fits = match phase {
-        Phase::Succeeded => operation.phase == Phase::Progressing,
-        Phase::Failed => operation.phase == Phase::RollingBack && !operation.interventions.aborted,
-        Phase::Aborted | Phase::Compensated => {
-            operation.phase == Phase::RollingBack
-                && operation.interventions.aborted
-                && (phase == Phase::Compensated) == (operation.kind == OperationKind::Remove)
-        }
-        _ => false,
-    };
+    let fits = matches!(operation.phase, Phase::Progressing | Phase::RollingBack)
+        && phase == operation.final_phase();
     if !fits || operation.cursor < operation.steps.len() {
-        return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} cannot end like that now")));
+        return Err(outdated(format!("operation {id} cannot end like that now")));
     }
 
     if phase == Phase::Succeeded {
@@ -245,24 +237,18 @@ fn settle_plugin(state: &mut ClusterState, at: LogStamp, operation: &Operation, 
 
     if gone {
         group.plugins.remove(&operation.plugin);
-        leftovers::keep(
-            group,
-            at,
-            operation,
-            if Mutant::LeaverKeepsRemoved.is_planted() { Vec::new() } else { leaving },
-        );
+        let leaving = if Mutant::LeaverKeepsRemoved.is_planted() { Vec::new() } else { leaving };
+        leftovers::keep(group, at, operation, leaving);
     } else if let Some(plugin) = group.plugins.get_mut(&operation.plugin) {
         plugin.operation = None;
         plugin.grant = at.grant();
         if succeeded {
-            leftovers::supersede(group, operation);
-        }
-        if succeeded && let Some(plugin) = group.plugins.get_mut(&operation.plugin) {
             plugin.release = Some(operation.release);
             plugin.method = operation.method.clone();
             plugin.set_nginx = operation.set_nginx;
             plugin.target = operation.target.clone();
             plugin.installed_at = at.proposed_at;
+            leftovers::supersede(group, operation);
         }
     }
 

@@ -26,7 +26,7 @@ use super::entities;
 use super::model::{ClusterState, Decommissioning, Hold, Node, NodeTombstone};
 use super::operation::{NodeStep, Operation, Phase, Verdict};
 use super::registration;
-use super::rejections::unknown_group;
+use super::rejections::{outdated, unknown_group};
 use super::window::Window;
 
 /// Most maintenance windows of a group.
@@ -224,13 +224,13 @@ pub(super) fn change_node(
             let record = state.nodes.get(&node);
             let asked = record
                 .and_then(|n| Some((n.boot, n.leaves_under()?)))
-                .ok_or_else(|| Rejection::new(Code::SUPERSEDED, format!("node {node} is not leaving")))?;
+                .ok_or_else(|| outdated(format!("node {node} is not leaving")))?;
             // After a later start it is unknown whether the agent still has the disk that was empty.
             if answer.is_some_and(|answer| answer != asked) {
                 let message = format!(
                     "node {node} got a new grant, or its agent has started again, since it reported this"
                 );
-                return Err(Rejection::new(Code::SUPERSEDED, message));
+                return Err(outdated(message));
             }
             remove(state, at, &node);
         }
@@ -238,7 +238,7 @@ pub(super) fn change_node(
             // An agent accepted in the meantime may have started again. An outdated decision must not replace it.
             if since.is_some_and(|since| since != known_since(state, &node)) {
                 let message = format!("another agent was accepted as node {node} in the meantime");
-                return Err(Rejection::new(Code::SUPERSEDED, message).hint("kctl node list"));
+                return Err(outdated(message).hint("kctl node list"));
             }
             readmit(state, at, &node, nonce, boot)?;
         }
@@ -255,12 +255,11 @@ fn decommission(
     attested: bool,
     reason: String,
 ) -> Result<(), Rejection> {
-    let record = state.nodes.get(node).ok_or_else(|| unknown(node))?;
-    let group = record.group.clone();
+    let group = &state.nodes.get(node).ok_or_else(|| unknown(node))?.group;
     let alone = |o: &&Operation| {
         let nodes = o.nodes();
         let stays = |n: &NodeId| n != node && state.stays(n);
-        o.group == group && nodes.contains(node) && !nodes.iter().any(stays)
+        o.group == *group && nodes.contains(node) && !nodes.iter().any(stays)
     };
     // An operation that rolls back or deletes files may end without nodes, and could not be aborted either.
     let ends = |o: &&Operation| o.phase == Phase::RollingBack || o.is_past_return();

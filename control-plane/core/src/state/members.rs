@@ -109,25 +109,22 @@ pub(super) fn admit(
 }
 
 pub(super) fn dismiss(state: &mut ClusterState, id: u64) -> Result<Vec<Event>, Rejection> {
-    let Some(known) = state.members.get(&id) else {
+    let is_other_voter = |(other, m): (&u64, &Member)| *other != id && m.standing == MemberState::Voter;
+    let has_other_voter = state.members.iter().any(is_other_voter);
+    let Some(member) = state.members.get_mut(&id) else {
         return Err(Rejection::new(Code::MEMBER_NOT_FOUND, format!("there is no member {id}"))
             .hint("kctl cluster members"));
     };
-    if known.is_wanted() {
-        let voters = |(other, m): (&u64, &Member)| *other != id && m.standing == MemberState::Voter;
-        if !state.members.iter().any(voters) {
-            return Err(Rejection::new(Code::LAST_MEMBER, format!("member {id} is the last voting member"))
-                .hint("add another member first: kctl cluster join URL"));
-        }
-        if let Some(member) = state.members.get_mut(&id) {
-            // A member that never voted is at most a learner, so it is removed at once.
-            member.standing = if member.standing == MemberState::Joining {
-                MemberState::Removed
-            } else {
-                MemberState::Leaving
-            };
-        }
+    if member.is_wanted() && !has_other_voter {
+        return Err(Rejection::new(Code::LAST_MEMBER, format!("member {id} is the last voting member"))
+            .hint("add another member first: kctl cluster join URL"));
     }
+
+    member.standing = match member.standing {
+        // A member that never voted is at most a learner, so it is removed at once.
+        MemberState::Joining | MemberState::Removed => MemberState::Removed,
+        MemberState::Voter | MemberState::Leaving => MemberState::Leaving,
+    };
     Ok(vec![Event::MemberDismissed { id }])
 }
 

@@ -376,10 +376,6 @@ impl ClusterState {
         self.groups.get(group)?.plugins.get(plugin)
     }
 
-    pub fn plugin_mut(&mut self, group: &GroupName, plugin: &PluginName) -> Option<&mut Plugin> {
-        self.groups.get_mut(group)?.plugins.get_mut(plugin)
-    }
-
     /// Whether agents write kctl's plugin configurations into the declarative files of the group's nodes.
     pub fn configures_files(&self, group: &GroupName) -> bool {
         self.groups.get(group).is_some_and(|g| g.configs.in_files)
@@ -397,6 +393,10 @@ impl ClusterState {
 
     pub fn is_ephemeral(&self, node: &NodeId) -> bool {
         self.nodes.get(node).is_some_and(|record| record.ephemeral.is_some())
+    }
+
+    pub fn is_held(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|record| record.hold.is_some())
     }
 
     /// Nodes of a group that [stay](Node::stays), in order of their ids.

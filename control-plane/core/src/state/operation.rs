@@ -160,6 +160,11 @@ impl Step {
         self.entries().filter(|(_, s)| s.verdict.is_none())
     }
 
+    /// Nodes that were dispatched and have no verdict.
+    pub fn acting_nodes(&self) -> impl Iterator<Item = &NodeId> {
+        self.open_nodes().filter(|(_, entry)| entry.grant.is_some()).map(|(node, _)| node)
+    }
+
     pub fn verified_nodes(&self) -> impl Iterator<Item = (&NodeId, &NodeStep)> {
         self.entries().filter(|(_, s)| s.verdict == Some(Verdict::Verified))
     }
@@ -220,6 +225,16 @@ impl Operation {
 
     pub fn current(&self) -> Option<&Step> {
         self.steps.get(self.cursor)
+    }
+
+    /// The phase in which the operation ends once its steps are over.
+    pub fn final_phase(&self) -> Phase {
+        match (self.phase, self.interventions.aborted) {
+            (Phase::RollingBack, true) if self.kind == OperationKind::Remove => Phase::Compensated,
+            (Phase::RollingBack, true) => Phase::Aborted,
+            (Phase::RollingBack, false) => Phase::Failed,
+            _ => Phase::Succeeded,
+        }
     }
 
     /// Nodes that were dispatched in any step of these kinds.

@@ -33,8 +33,8 @@ pub(super) fn pin(
     plugin: &PluginName,
     version: Option<String>,
 ) -> Result<Vec<Event>, Rejection> {
-    let installed = state.plugin_mut(group, plugin).filter(|p| p.release.is_some());
-    let present = installed.ok_or_else(|| not_installed(plugin, group))?;
+    let record = state.groups.get_mut(group).and_then(|g| g.plugins.get_mut(plugin));
+    let present = record.filter(|p| p.release.is_some()).ok_or_else(|| not_installed(plugin, group))?;
     if let Some(live) = &present.operation {
         return Err(locked(live, plugin, group));
     }

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use kctl_shared::codes::Code;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
@@ -16,10 +15,11 @@ use super::command::{Command, Event, LogStamp, Rejection};
 use super::intervene;
 use super::model::ClusterState;
 use super::operation::{Operation, OperationKind, Phase, RETRY_MS, Step, StepKind, StepPhase, Verdict};
+use super::rejections::outdated;
 use super::{churn, entities, fence};
 
 fn superseded(id: &OperationId, why: &str) -> Rejection {
-    Rejection::new(Code::SUPERSEDED, format!("operation {id}: {why}"))
+    outdated(format!("operation {id}: {why}"))
 }
 
 /// The operation, if it has not ended and its cursor is at `step`: the compare-and-set for everything below.
@@ -58,25 +58,18 @@ pub(super) fn dispatch(
 
     // Check every node before changing any, so that a rejected command leaves no trace.
     for node in &nodes {
-        match current.nodes.get(node) {
-            Some(entry) if entry.verdict.is_none() => {
-                if let Some(before) = entry.dispatched_at.filter(|_| entry.grant.is_some()) {
-                    let rested = at.proposed_at.since(before) >= RETRY_MS;
-                    // A proof under the former grant would count for the new one, which the agent does not know yet.
-                    if !(current.kind.waits_for_ever() && rested) {
-                        return Err(superseded(id, &format!("node {node} was already dispatched")));
-                    }
-                }
-            }
-            _ => {
-                return Err(superseded(
-                    id,
-                    &format!("node {node} is not part of this step or already has a verdict"),
-                ));
+        let Some(entry) = current.nodes.get(node).filter(|entry| entry.verdict.is_none()) else {
+            let why = format!("node {node} is not part of this step or already has a verdict");
+            return Err(superseded(id, &why));
+        };
+        if let Some(before) = entry.dispatched_at.filter(|_| entry.grant.is_some()) {
+            let rested = at.proposed_at.since(before) >= RETRY_MS;
+            // A proof under the former grant would count for the new one, which the agent does not know yet.
+            if !(current.kind.waits_for_ever() && rested) {
+                return Err(superseded(id, &format!("node {node} was already dispatched")));
             }
         }
-        if state.nodes.get(node).is_some_and(|n| n.hold.is_some()) && !Mutant::HeldNodeDispatched.is_planted()
-        {
+        if state.is_held(node) && !Mutant::HeldNodeDispatched.is_planted() {
             return Err(superseded(id, &format!("node {node} is held")));
         }
     }
@@ -118,11 +111,7 @@ fn guard_order(operation: &Operation, step: usize) -> Result<(), Rejection> {
         return Ok(());
     }
     let ended_well = |wanted: StepKind| {
-        operation.steps[..step]
-            .iter()
-            .rev()
-            .find(|s| s.kind == wanted)
-            .is_some_and(|s| s.phase == StepPhase::Done)
+        operation.steps[..step].iter().rfind(|s| s.kind == wanted).is_some_and(|s| s.phase == StepPhase::Done)
     };
     let allowed = match kind {
         StepKind::Disable => ended_well(StepKind::Detach),

@@ -13,6 +13,7 @@ use kctl_shared::spec::KongFacts;
 use super::command::{Command, Event, LogStamp, Rejection};
 use super::model::{ClusterState, Node, NodeFacts, Target, any_admin_api, has_admin_api};
 use super::operation::{Operation, OperationKind, Phase, Step, StepKind};
+use super::rejections::outdated;
 
 /// The command that registers what changed about a node that connects or reports; `None` if decisions see no change.
 pub fn presented(
@@ -49,7 +50,7 @@ pub(super) fn register_node(
     let known = state.nodes.get(&id);
     let has_to_arrive = nonce::group(&nonce).is_some() && known.is_none_or(|k| k.silent_since().is_some());
     if has_to_arrive && state.feature_level >= Level::THREE {
-        return Err(Rejection::new(Code::SUPERSEDED, format!("the ephemeral node {id} has gone")));
+        return Err(outdated(format!("the ephemeral node {id} has gone")));
     }
 
     // Check the installation before the start number: the numbers of two installations are not comparable.
@@ -62,11 +63,8 @@ pub(super) fn register_node(
         check_group(&id, known, &group)?;
     }
     if latest.is_some_and(|latest| boot < latest) && !Mutant::NoIncarnationCheck.is_planted() {
-        return Err(Rejection::new(
-            Code::SUPERSEDED,
-            format!("a newer start of the agent of node {id} is already registered"),
-        )
-        .hint("stop the older copy of the agent"));
+        return Err(outdated(format!("a newer start of the agent of node {id} is already registered"))
+            .hint("stop the older copy of the agent"));
     }
 
     // Compare with the former record before it is overwritten.

@@ -6,6 +6,11 @@ use kctl_shared::operation_id::OperationId;
 
 use super::command::Rejection;
 
+/// The state has changed since the command was decided.
+pub(super) fn outdated(message: impl Into<String>) -> Rejection {
+    Rejection::new(Code::SUPERSEDED, message)
+}
+
 pub fn unknown_group(group: &GroupName) -> Rejection {
     Rejection::new(Code::GROUP_NOT_FOUND, format!("there is no group {group}")).hint("kctl group list")
 }

@@ -2,11 +2,11 @@
 //!
 //! A new key encrypts the former keys. So stored data does not change, and members need only the new key.
 
-use kctl_shared::codes::Code;
 use serde::{Deserialize, Serialize};
 
 use super::command::{Event, Rejection};
 use super::model::ClusterState;
+use super::rejections::outdated;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sealing {
@@ -25,10 +25,7 @@ pub(super) fn change(
 ) -> Result<Vec<Event>, Rejection> {
     let recorded = state.sealing.as_ref().map(|sealing| sealing.key.as_str());
     if (recorded, state.sealing_key.is_some()) != (replaces, minted) {
-        return Err(Rejection::new(
-            Code::SUPERSEDED,
-            "the cluster's sealing key has changed in the meantime",
-        ));
+        return Err(outdated("the cluster's sealing key has changed in the meantime"));
     }
 
     (state.sealing, state.sealing_key) = (Some(sealing), None);

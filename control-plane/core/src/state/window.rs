@@ -41,11 +41,8 @@ impl Window {
         (0..7).filter(move |day| days & (1 << day) != 0).map(move |day| day * DAY + from - offset)
     }
 
-    /// Minutes until the window closes; `None` if it is closed.
-    fn left(&self, minute: i64) -> Option<i64> {
-        let minutes = i64::from(self.minutes);
-        let into = self.opens().map(|open| (minute - open).rem_euclid(WEEK));
-        into.filter(|into| *into < minutes).map(|into| minutes - into).max()
+    fn is_open(&self, minute: i64) -> bool {
+        self.opens().any(|open| (minute - open).rem_euclid(WEEK) < i64::from(self.minutes))
     }
 
     /// Minutes until the window opens next.
@@ -61,7 +58,7 @@ fn minute_of(now: Timestamp) -> i64 {
 
 /// Whether running plugins may be changed now; always true without any window.
 pub fn is_open(windows: &[Window], now: Timestamp) -> bool {
-    windows.is_empty() || windows.iter().any(|w| w.left(minute_of(now)).is_some())
+    windows.is_empty() || windows.iter().any(|w| w.is_open(minute_of(now)))
 }
 
 /// When the next window opens; `None` while one is open, or if there are no windows.

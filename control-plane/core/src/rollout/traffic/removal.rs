@@ -49,13 +49,9 @@ pub(in crate::rollout) fn stop(round: &PlanningRound<'_>) -> Option<Command> {
 
     let message = format!("{node}: without {}, {}", operation.plugin, finding.figures);
     let steps = runbook::compensation(round.state, operation);
-    (!steps.is_empty() && batch::past_return(round.state, operation).is_none()).then(|| Command::Reroute {
-        operation: operation.id.clone(),
-        from: operation.cursor,
-        phase: Phase::RollingBack,
-        error: Some(Failure::new(finding.harm.code(), message)),
-        steps,
-    })
+    let error = Failure::new(finding.harm.code(), message);
+    (!steps.is_empty() && batch::past_return(round.state, operation).is_none())
+        .then(|| round.reroute(Phase::RollingBack, Some(error), steps))
 }
 
 /// Why detaching waits: a node with traffic has not served enough requests without the configurations, which Kong has not had

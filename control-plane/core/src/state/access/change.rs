@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Admission, MAX_TOKENS, SealedAuthority, TokenPurpose, TokenRecord, not_secured};
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::model::ClusterState;
+use crate::state::rejections::outdated;
 
 /// More tokens for an administrator's login, so that a full cluster does not lock its owners out.
 const RESERVED: usize = 100;
@@ -166,7 +167,7 @@ pub(in crate::state) fn change(
     match change {
         AccessChange::Secure { authority, id, token, required } => {
             if state.access.is_secured() {
-                return Err(Rejection::new(Code::SUPERSEDED, "the cluster uses certificates already"));
+                return Err(outdated("the cluster uses certificates already"));
             }
             create(state, at, id, token, MAX_TOKENS)?;
             state.access.required = required;

@@ -18,6 +18,7 @@ use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::model::{ClusterState, any_admin_api};
 use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
 use crate::state::progress::{at_step, edit, turn};
+use crate::state::rejections::outdated;
 use crate::state::{batch, entities, interning, lifecycle, maintenance};
 
 pub(super) fn abort(
@@ -66,10 +67,7 @@ pub(in crate::state) fn roll_back(
     let is_rollback =
         if removes { compensates(state, operation, &steps) } else { operation.is_valid_rollback(&steps) };
     if !is_rollback {
-        return Err(Rejection::new(
-            Code::SUPERSEDED,
-            format!("operation {id} has moved on, so these steps no longer undo it"),
-        ));
+        return Err(outdated(format!("operation {id} has moved on, so these steps no longer undo it")));
     }
 
     // With no step to undo, the operation ends at once.

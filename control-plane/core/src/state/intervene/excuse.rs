@@ -7,7 +7,8 @@
 use kctl_shared::codes::Code;
 use kctl_shared::operation_id::OperationId;
 
-use crate::state::command::{Event, LogStamp, Rejection};
+use super::see_status;
+use crate::state::command::{LogStamp, Rejection};
 use crate::state::entities;
 use crate::state::model::ClusterState;
 use crate::state::operation::{Excuse, Operation, Step, Verdict};
@@ -19,21 +20,15 @@ pub(super) fn excuse(
     id: &OperationId,
     node: &kctl_shared::name::NodeId,
     reason: String,
-) -> Result<Vec<Event>, Rejection> {
+) -> Result<(), Rejection> {
     let operation = state.operation(id)?;
     if !operation.nodes().contains(node) {
-        return Err(Rejection::new(
-            Code::NODE_NOT_FOUND,
-            format!("node {node} is not part of operation {id}"),
-        )
-        .hint(format!("kctl operation status {id}")));
+        let message = format!("node {node} is not part of operation {id}");
+        return Err(see_status(id, Code::NODE_NOT_FOUND, message));
     }
     if !waited_for(operation, node) {
-        return Err(Rejection::new(
-            Code::NOTHING_TO_EXCUSE,
-            format!("operation {id} does not wait for {node}"),
-        )
-        .hint(format!("kctl operation status {id}")));
+        let message = format!("operation {id} does not wait for {node}");
+        return Err(see_status(id, Code::NOTHING_TO_EXCUSE, message));
     }
     let excused = &operation.interventions.excused;
     if operation.nodes().iter().all(|other| other == node || excused.contains_key(other)) {
@@ -52,7 +47,7 @@ pub(super) fn excuse(
     if entities::scan_anew(operation, at, operation.cursor) {
         state.generation = at.index;
     }
-    Ok(Vec::new())
+    Ok(())
 }
 
 /// Whether a step that is not over waits for the node, or has a failure of it.

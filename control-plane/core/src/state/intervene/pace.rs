@@ -3,8 +3,8 @@
 use kctl_shared::codes::Code;
 use kctl_shared::operation_id::OperationId;
 
-use super::{put_on_hold, release, rolling_back};
-use crate::state::command::{Event, LogStamp, Rejection};
+use super::{put_on_hold, release, rolling_back, see_status};
+use crate::state::command::{LogStamp, Rejection};
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, PauseCause, Phase, Step, StepKind};
 use crate::state::progress::{at_step, edit};
@@ -14,7 +14,7 @@ pub(super) fn pause(
     at: LogStamp,
     id: &OperationId,
     reason: String,
-) -> Result<Vec<Event>, Rejection> {
+) -> Result<(), Rejection> {
     let operation = state.operation(id)?;
     rolling_back(operation)?;
     if operation.phase == Phase::Paused {
@@ -24,14 +24,13 @@ pub(super) fn pause(
     // Fails if all steps are over: then only the end has to be recorded.
     at_step(state, id, operation.cursor)?;
     put_on_hold(edit(state, id)?, at, PauseCause::Person { reason });
-    Ok(Vec::new())
+    Ok(())
 }
 
-pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<Vec<Event>, Rejection> {
+pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), Rejection> {
     let operation = state.operation(id)?;
     let Some(hold) = operation.interventions.hold.clone() else {
-        return Err(Rejection::new(Code::OPERATION_NOT_PAUSED, format!("operation {id} is not paused"))
-            .hint(format!("kctl operation status {id}")));
+        return Err(see_status(id, Code::OPERATION_NOT_PAUSED, format!("operation {id} is not paused")));
     };
     let failed = operation.current().filter(|step| operation.stops_at(step).is_some());
     if let Some((node, failure)) = failed.and_then(|step| step.failed_nodes().next()) {
@@ -45,14 +44,10 @@ pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<Vec<E
         approve(operation);
     }
     release(operation);
-    Ok(Vec::new())
+    Ok(())
 }
 
-pub(super) fn promote(
-    state: &mut ClusterState,
-    id: &OperationId,
-    step: usize,
-) -> Result<Vec<Event>, Rejection> {
+pub(super) fn promote(state: &mut ClusterState, id: &OperationId, step: usize) -> Result<(), Rejection> {
     let operation = at_step(state, id, step)?;
     // Ephemeral nodes may enter a wave while it is paused.
     let is_refilled = operation.churn.is_some() && operation.phase == Phase::Paused;
@@ -67,14 +62,12 @@ pub(super) fn promote(
     };
     if !over || failed || !by_wave {
         let message = format!("operation {id} is not waiting after a wave");
-        return Err(
-            Rejection::new(Code::NOTHING_TO_PROMOTE, message).hint(format!("kctl operation status {id}"))
-        );
+        return Err(see_status(id, Code::NOTHING_TO_PROMOTE, message));
     }
     let operation = edit(state, id)?;
     approve(operation);
     release(operation);
-    Ok(Vec::new())
+    Ok(())
 }
 
 /// Approves the current step, so that the operation continues after it. Does nothing if the wave's verified nodes have gone:

@@ -6,12 +6,13 @@ use kctl_shared::codes::Code;
 use kctl_shared::operation_id::OperationId;
 
 use super::release;
-use crate::state::command::{Event, LogStamp, Rejection};
+use crate::state::command::{LogStamp, Rejection};
 use crate::state::interning;
 use crate::state::maintenance;
 use crate::state::model::ClusterState;
 use crate::state::operation::{NodeStep, Operation, Phase, Step, StepPhase};
 use crate::state::progress::{at_step, edit, turn};
+use crate::state::rejections::outdated;
 
 pub(super) fn retry(
     state: &mut ClusterState,
@@ -19,7 +20,7 @@ pub(super) fn retry(
     id: &OperationId,
     from: usize,
     mut steps: Vec<Step>,
-) -> Result<Vec<Event>, Rejection> {
+) -> Result<(), Rejection> {
     let operation = at_step(state, id, from)?;
     if operation.phase != Phase::Paused {
         return Err(Rejection::new(Code::OPERATION_NOT_PAUSED, format!("operation {id} is not paused"))
@@ -32,8 +33,7 @@ pub(super) fn retry(
         );
     }
     if !continues(operation, from, &steps) {
-        return Err(Rejection::new(Code::SUPERSEDED, format!("operation {id} has moved on in the meantime"))
-            .hint("try again"));
+        return Err(outdated(format!("operation {id} has moved on in the meantime")).hint("try again"));
     }
     interning::steps(&state.nodes, &mut steps);
     let operation = edit(state, id)?;
@@ -41,7 +41,7 @@ pub(super) fn retry(
     release(operation);
     maintenance::leave_out(state, id);
     state.generation = at.index;
-    Ok(Vec::new())
+    Ok(())
 }
 
 /// Whether `steps` are the remaining steps on the same nodes. In the first, each node keeps its entry or starts over.

@@ -8,14 +8,12 @@ use std::path::{Path, PathBuf};
 use kctl_shared::fault::Fault;
 
 use super::archive;
-use super::layout::MARKS;
+use super::layout::{MARKS, MAX_ROCKSPECS};
 use super::limits::MAX_FILE_BYTES;
 use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
 
 /// How many directories are looked at, from the nearest up: `src/kong/plugins/NAME` is the deepest that is common.
 const MAX_ABOVE: usize = 5;
-/// How many rockspecs of one directory are run.
-const MAX_ROCKSPECS: usize = 16;
 
 /// The directory in which `luarocks make` finds what a rockspec lists.
 ///

@@ -34,11 +34,6 @@ pub(super) fn full_path(plugin: &PluginName, path: &str) -> String {
     format!("kong/plugins/{plugin}/{path}")
 }
 
-/// Whether an artifact can hold a file's path.
-pub(super) fn holds(plugin: &PluginName, path: &str) -> bool {
-    split(&full_path(plugin, path)).is_some()
-}
-
 impl Package {
     /// The artifact; see the head of this file for its form.
     pub fn to_artifact(&self) -> Vec<u8> {

@@ -9,7 +9,7 @@ use kctl_shared::name::PluginName;
 use super::error::{refused, shown};
 use super::layout::MARKS;
 use super::limits::{MAX_FILE_BYTES, MAX_FILES, MAX_TOTAL_BYTES};
-use super::{artifact, path};
+use super::{artifact, path, tree};
 
 /// How LuaJIT and Lua begin a compiled chunk (the next byte tells them apart).
 const BYTECODE: &[u8] = b"\x1bL";
@@ -24,7 +24,7 @@ pub(super) fn files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> Result<
     totals(files.iter().map(|(_, bytes)| bytes))?;
     for (file, bytes) in files {
         one(file, bytes)?;
-        if !artifact::holds(plugin, file) {
+        if artifact::split(&artifact::full_path(plugin, file)).is_none() {
             return Err(too_long(file));
         }
     }
@@ -95,7 +95,7 @@ fn collisions<'a>(files: impl Iterator<Item = &'a String>) -> Result<(), Fault> 
                 return Err(refused(Code::CASE_COLLISION, message));
             }
             if last || other_last {
-                return Err(refused(Code::DUPLICATE_PATH, format!("{} occurs twice", shown(path))));
+                return Err(tree::twice(path));
             }
         }
     }

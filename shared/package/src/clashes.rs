@@ -2,6 +2,7 @@
 //! plugins may contain a module of the same name only if its contents are equal. The control plane refuses a difference
 //! as `MODULE_CONFLICT`; this check finds it before the upload.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use kctl_shared::proto::v1::PluginView;
@@ -57,33 +58,28 @@ impl fmt::Display for Clash {
 /// The modules that differ between `package` and one of `others`, or that one has in the directory of the other.
 pub fn clashes(package: &Package, others: &[OtherRelease]) -> Vec<Clash> {
     let mine = OtherRelease::from(package);
-    let inside = |release: &OtherRelease, plugin: &str| {
-        let own = format!("kong/plugins/{plugin}/");
-        release
-            .modules
-            .iter()
-            .filter(move |(path, _)| path.starts_with(&own))
-            .map(|(p, _)| p.clone())
-            .collect()
-    };
-    let of = |other: &OtherRelease| -> Vec<Clash> {
-        let mut paths: Vec<String> = inside(&mine, &other.plugin);
-        paths.extend::<Vec<String>>(inside(other, &mine.plugin));
+    let mut clashes = Vec::new();
+    for other in others.iter().filter(|other| other.plugin != mine.plugin) {
         let differs = |(path, sum): &&(String, String)| {
             other.modules.iter().any(|(p, theirs)| p == path && theirs != sum)
         };
-        paths.extend(mine.modules.iter().filter(differs).map(|(path, _)| path.clone()));
-        paths.sort_unstable();
-        paths.dedup();
-        let clash = |path| Clash {
-            path,
+        let mut paths: BTreeSet<&String> =
+            mine.modules.iter().filter(differs).map(|(path, _)| path).collect();
+        for (release, owner) in [(&mine, other), (other, &mine)] {
+            let directory = format!("kong/plugins/{}/", owner.plugin);
+            paths.extend(
+                release.modules.iter().map(|(path, _)| path).filter(|path| path.starts_with(&directory)),
+            );
+        }
+
+        clashes.extend(paths.into_iter().map(|path| Clash {
+            path: path.clone(),
             plugin: mine.plugin.clone(),
             other: other.plugin.clone(),
             version: other.version.clone(),
-        };
-        paths.into_iter().map(clash).collect()
-    };
-    others.iter().filter(|other| other.plugin != mine.plugin).flat_map(of).collect()
+        }));
+    }
+    clashes
 }
 
 #[cfg(test)]

@@ -128,12 +128,7 @@ fn one(file: &Path, raw: &[u8], found: &Metadata, tree: &mut Tree) -> Result<(),
 }
 
 fn join(prefix: &[u8], name: &OsStr) -> Vec<u8> {
-    let mut raw = prefix.to_vec();
-    if !raw.is_empty() {
-        raw.push(b'/');
-    }
-    raw.extend_from_slice(name.as_bytes());
-    raw
+    if prefix.is_empty() { name.as_bytes().to_vec() } else { [prefix, name.as_bytes()].join(&b'/') }
 }
 
 /// `kong/plugins/NAME`, `kong/plugins` or `kong`, if the directory is one of those.

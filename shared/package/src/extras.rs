@@ -49,7 +49,7 @@ pub(super) fn fits(plugin: &PluginName, file: &str) -> Result<(), Fault> {
     if own || path::hidden(file) || file.trim_end_matches(".lua").contains('.') {
         return invalid("cannot be a module beside the plugin");
     }
-    if let Some(place) = path::canonical(file).filter(|c| c.above.is_empty()) {
+    if let Some(place) = path::in_root(file) {
         if is_bundled(place.name) {
             let message = format!("{} belongs to a plugin that comes with Kong", shown(file));
             return Err(refused(Code::PLUGIN_BUNDLED, message));

@@ -40,17 +40,14 @@ pub fn digest_with<'a>(
     files: impl IntoIterator<Item = &'a FileEntry>,
     extras: impl IntoIterator<Item = &'a FileEntry>,
 ) -> Digest {
-    let sorted = |mut files: Vec<&'a FileEntry>| {
-        files.sort_by(|a, b| a.path.cmp(&b.path));
-        files
-    };
-    let (files, extras) = (sorted(files.into_iter().collect()), sorted(extras.into_iter().collect()));
+    let (files, extras): (Vec<_>, Vec<_>) = (files.into_iter().collect(), extras.into_iter().collect());
     let mut hasher = Sha256::new();
     let mut put = |bytes: &[u8]| hasher.update(bytes);
     put(if extras.is_empty() { DOMAIN } else { DOMAIN_WITH_EXTRAS });
     put(&(plugin.as_str().len() as u64).to_be_bytes());
     put(plugin.as_str().as_bytes());
-    for list in [Some(files), Some(extras).filter(|e| !e.is_empty())].into_iter().flatten() {
+    for mut list in [Some(files), Some(extras).filter(|e| !e.is_empty())].into_iter().flatten() {
+        list.sort_by_key(|file| &file.path);
         put(&(list.len() as u64).to_be_bytes());
         for file in list {
             put(&(file.path.len() as u64).to_be_bytes());
@@ -148,15 +145,11 @@ fn hash_file(path: &Path) -> io::Result<(Digest, u64)> {
     let mut hasher = Sha256::new();
     let mut buffer = [0; 16 * 1024];
     let mut size = 0;
-    loop {
-        match file.read(&mut buffer)? {
-            0 => return Ok((Digest(hasher.finalize().into()), size)),
-            n => {
-                hasher.update(&buffer[..n]);
-                size += n as u64;
-            }
-        }
+    while let n @ 1.. = file.read(&mut buffer)? {
+        hasher.update(&buffer[..n]);
+        size += n as u64;
     }
+    Ok((Digest(hasher.finalize().into()), size))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use super::limits::MAX_UNPACKED;
 use super::rockspec::{Evaluator, RockspecGlobals, constants};
 use super::source::{self, LoadOptions, LoadedPackage, Sources};
 use super::tree::Tree;
-use super::{Package, archive, published};
+use super::{Package, archive};
 
 #[derive(Clone, Debug)]
 pub struct ImportedPackage {
@@ -46,7 +46,7 @@ pub fn import(bytes: &[u8], file_name: &str, options: &LoadOptions) -> Result<Im
 
     let (mut tree, mut unpacked) = (Tree::new(), MAX_UNPACKED);
     archive::read(Cursor::new(bytes), &mut tree, &mut unpacked)?;
-    let is_built = published::is_built(&tree);
+    let is_built = tree.is_built_rock();
     let lua = ConstantEvaluator::default();
     let mut sources = source::find_in_archive(tree, unpacked, file_name, options, &lua);
 

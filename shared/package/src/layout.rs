@@ -13,13 +13,13 @@ use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
 use super::error::{plugin_name, refused, shown};
-use super::naming::{self, Clues};
 use super::rockspec::{Evaluator, Rockspec, RockspecFile};
 use super::tree::{Body, Node, Tree, link_inside};
-use super::{archive, artifact, path};
-use choose::{Layout, Sources};
-use extra_modules::{ExtraModule, OwnFiles};
-pub(super) use search::Search;
+use super::{LoadOptions, archive, artifact, naming, path};
+use candidates::Layout;
+use choose::Sources;
+use extra_modules::ExtraModule;
+pub(super) use search::{MAX_ROCKSPECS, Search};
 
 /// A directory with one of these is a plugin's. Kong needs both parts and reports a missing one itself.
 pub(super) const MARKS: [&str; 4] = ["handler.lua", "handler/init.lua", "schema.lua", "schema/init.lua"];
@@ -31,14 +31,12 @@ pub(super) type Listing = Vec<(String, String)>;
 
 #[derive(Debug)]
 pub(super) struct Query<'a> {
-    pub wanted: Option<&'a PluginName>,
-    pub allow_native: bool,
+    pub options: &'a LoadOptions,
     /// The name of the given file or directory, without an archive's extension.
     pub stem: &'a str,
     pub archive: bool,
     /// The only rockspec to use, if the user gave one.
     pub rockspec: Option<RockspecFile>,
-    pub ignore_rockspec: bool,
     /// Rockspecs of the archive around this one.
     pub outer: Vec<RockspecFile>,
 }
@@ -75,17 +73,18 @@ pub(super) enum Outcome {
 
 /// Finds the wanted plugin in the tree, or else an inner archive that may contain it.
 pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) -> Result<Outcome, Fault> {
+    let (options, wanted) = (query.options, query.options.name.as_ref());
     let search = Search::new(&tree, query.archive);
-    if !query.allow_native
+    if !options.allow_native
         && let Some(file) = tree.nodes.keys().find(|p| search.usable(p) && path::native(p))
     {
         return Err(native(file));
     }
 
-    let named = query.rockspec.is_some();
+    let named = query.rockspec.is_some() && !options.ignore_rockspec;
     let mut rockspecs = match query.rockspec.take() {
+        _ if options.ignore_rockspec => Vec::new(),
         Some(one) => vec![one],
-        None if query.ignore_rockspec => Vec::new(),
         None => search.rockspecs(&tree, lua),
     };
     query.outer.retain(|outer| rockspecs.iter().all(|r| r.stem != outer.stem));
@@ -96,17 +95,17 @@ pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) ->
         .for_each(|r| detect::modules(&tree, &search, r));
 
     let found = match rockspecs.as_slice() {
-        [one] if named => candidates::of_rockspec(&tree, &search, one, query.wanted)?,
+        [one] if named => candidates::of_rockspec(&tree, &search, one, wanted)?,
         all => {
             let read: Vec<&Rockspec> = all.iter().filter_map(|f| f.read.as_ref().ok()).collect();
-            candidates::all(&tree, &search, &read, query.wanted)
+            candidates::all(&tree, &search, &read, wanted)
         }
     };
     let names: BTreeSet<&str> = found.iter().map(|c| c.name.as_str()).collect();
-    if names.len() > 1 && query.wanted.is_none() {
+    if names.len() > 1 && wanted.is_none() {
         return Ok(Outcome::Several(names.into_iter().map(str::to_owned).collect()));
     }
-    let Some(chosen) = candidates::pick(&tree, &found, query.wanted)? else {
+    let Some(chosen) = candidates::pick(&tree, &found, wanted)? else {
         return match choose::hidden(&rockspecs) {
             Some(error) => Err(error),
             None if query.archive => inner(tree, rockspecs, &search),
@@ -114,42 +113,38 @@ pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) ->
         };
     };
 
-    let others =
-        found.iter().map(|c| c.place.folder()).filter(|f| !f.is_empty() && *f != chosen.place.folder());
+    let others = found.iter().map(|c| c.folder.as_str()).filter(|f| !f.is_empty() && *f != chosen.folder);
     let others: Vec<&str> = others.collect();
-    let Sources { name, list, rockspec, above, layout } =
-        choose::sources(&tree, &search, &rockspecs, chosen)?;
+    let Sources { list, rockspec, above } = choose::sources(&tree, &search, &rockspecs, chosen)?;
     if let Some(refusal) = rockspec.as_ref().and_then(|r| r.refusal.clone()) {
         return Err(refusal);
     }
     let files = take_listed(&mut tree, &list)?;
 
-    let plugin = match name {
-        Some(name) => plugin_name(&name)?,
+    let is_bare = chosen.layout == Layout::Bare;
+    let plugin = match wanted {
+        _ if !is_bare => plugin_name(&chosen.name)?,
+        Some(wanted) => wanted.clone(),
         None => {
-            let own = above.rsplit('/').next().unwrap_or_default();
-            let mut around = vec![own, search.wrapping.as_str(), query.stem];
+            let mut around = vec![path::file_name(&above), search.wrapping.as_str(), query.stem];
             around.retain(|n| !n.is_empty());
-            let read = rockspecs
-                .iter()
-                .filter(|f| search::over(&f.dir, &above))
-                .filter_map(|f| f.read.as_ref().ok());
-            let rockspecs: Vec<&Rockspec> = read.collect();
-            naming::guess(&Clues { wanted: query.wanted, around, rockspecs: &rockspecs, files: &files })?
+            let over = rockspecs.iter().filter(|f| search::over(&f.dir, &above));
+            let read: Vec<&Rockspec> = over.filter_map(|f| f.read.as_ref().ok()).collect();
+            naming::guess(&around, &read, &files)?
         }
     };
 
     let elf = files.iter().find(|(_, bytes)| bytes.starts_with(ELF));
-    if let (false, Some((file, _))) = (query.allow_native, elf) {
+    if let (false, Some((file, _))) = (options.allow_native, elf) {
         return Err(native(file));
     }
 
     let root = search::join(&above, "");
-    let root = (layout == Layout::Placed).then_some(root.as_str());
-    let own = OwnFiles { plugin: &plugin, list: &list, files: &files, root };
-    let (beside, mut nearby) = extra_modules::find(&tree, &search, &own, rockspec.as_ref());
+    let root = (chosen.layout == Layout::Placed).then_some(root.as_str());
+    let source = extra_modules::Source { tree: &tree, plugin: &plugin, list: &list, files: &files, root };
+    let (beside, mut nearby) = extra_modules::find(&source, &search, rockspec.as_ref());
 
-    let bare = (layout == Layout::Bare).then_some(above.as_str());
+    let bare = is_bare.then_some(above.as_str());
     let told = tree
         .nodes
         .iter()
@@ -169,18 +164,19 @@ pub(super) fn find(mut tree: Tree, mut query: Query<'_>, lua: &dyn Evaluator) ->
         origins,
         nearby,
         rockspec,
-        is_bare: layout == Layout::Bare,
+        is_bare,
         version,
     })))
 }
 
+/// The plugin whose handler or schema has this path below a Lua root.
+pub(super) fn marked_plugin(module: &str) -> Option<&str> {
+    path::in_root(module).filter(|c| MARKS.contains(&c.rest)).map(|c| c.name)
+}
+
 /// For artifacts: the files of one `kong/plugins/NAME` at the root, and modules beside it.
 pub(super) fn only_plugin(tree: Tree) -> Result<(PluginName, Files, Files), Fault> {
-    let marked = |path: &str| {
-        let place = path::canonical(path).filter(|c| c.above.is_empty() && MARKS.contains(&c.rest))?;
-        Some(place.name.to_owned())
-    };
-    let mut names: Vec<String> = tree.nodes.keys().filter_map(|p| marked(p)).collect();
+    let mut names: Vec<&str> = tree.nodes.keys().filter_map(|p| marked_plugin(p)).collect();
     names.dedup();
     let plugin = match names.as_slice() {
         [] => return Err(none("it contains neither a handler.lua nor a schema.lua of a plugin")),
@@ -191,19 +187,13 @@ pub(super) fn only_plugin(tree: Tree) -> Result<(PluginName, Files, Files), Faul
     let own = format!("kong/plugins/{plugin}/");
     let (mut files, mut extras) = (Files::new(), Files::new());
     for (file, node) in tree.nodes {
-        let bytes = match node {
-            Node::Directory => continue,
-            Node::Link => return Err(link_inside(&file)),
-            Node::File(Body::Kept(bytes)) => bytes,
-            Node::File(Body::Dropped(size)) => return Err(too_large(&file, size)),
-            Node::File(Body::Foreign) => {
-                return Err(artifact::not_canonical("it contains files that are not the plugin's"));
-            }
-        };
-        match file.strip_prefix(&own) {
-            Some(rest) => files.push((rest.to_owned(), bytes)),
-            None if file.ends_with(".lua") => extras.push((file, bytes)),
-            None => return Err(artifact::not_canonical("it contains files that are not the plugin's")),
+        match (node, file.strip_prefix(&own)) {
+            (Node::Directory, _) => {}
+            (Node::Link, _) => return Err(link_inside(&file)),
+            (Node::File(Body::Dropped(size)), _) => return Err(too_large(&file, size)),
+            (Node::File(Body::Kept(bytes)), Some(rest)) => files.push((rest.to_owned(), bytes)),
+            (Node::File(Body::Kept(bytes)), None) if file.ends_with(".lua") => extras.push((file, bytes)),
+            _ => return Err(artifact::not_canonical("it contains files that are not the plugin's")),
         }
     }
     Ok((plugin, files, extras))
@@ -250,7 +240,7 @@ fn inner(mut tree: Tree, rockspecs: Vec<RockspecFile>, search: &Search) -> Resul
     let files = tree.nodes.iter().filter(|(_, n)| matches!(n, Node::File(Body::Kept(_) | Body::Dropped(_))));
     let mut archives = files.map(|(p, _)| p).filter(|p| search.usable(p) && path::archive(p));
     let (Some(path), None) = (archives.next().cloned(), archives.next()) else { return Err(nothing(&tree)) };
-    let stem = naming::stem(path.rsplit('/').next().unwrap_or(&path)).to_owned();
+    let stem = naming::stem(path::file_name(&path)).to_owned();
     Ok(Outcome::Inner { stem, bytes: take(&mut tree, &path)?, rockspecs })
 }
 
@@ -261,9 +251,9 @@ fn worth_telling(path: &str, bare: Option<&str>) -> bool {
     }
     let code = path.ends_with(".lua") || path::native(path) || path::declaration(path);
     code || bare.is_some_and(|root| {
-        let name = path.rsplit('/').next().unwrap_or(path);
+        let name = path::file_name(path);
         let document = [".md", ".rockspec", ".rock"].iter().any(|e| name.ends_with(e)) || !name.contains('.');
-        !document && (root.is_empty() || path.strip_prefix(root).is_some_and(|p| p.starts_with('/')))
+        !document && path.starts_with(&search::join(root, ""))
     })
 }
 

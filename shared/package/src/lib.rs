@@ -52,7 +52,7 @@ pub use extras::{gather, module_name, refuse_shadows, shadows};
 pub use hash::{hash_release, hash_tree};
 pub use import::{ImportedPackage, import};
 pub use known_kong::KnownKong;
-pub use lua::{Mention, Require, Scan, SharedDict, Span, Token, tokens, visit_strings};
+pub use lua::{Mention, Require, Scan, Span, Token, tokens, visit_strings};
 pub use naming::{MAX_VERSION, is_version};
 pub use published::{RockContents, is_built_rock, rockspec_of};
 pub use rockspec::{Evaluator, Key, NoEvaluator, RockSource, RockspecGlobals, RockspecInfo, Value};

@@ -49,17 +49,9 @@ pub struct Require {
     pub deferred: bool,
 }
 
-/// A name, or a member of one, that a chunk reads: `loadstring`, `os.exit`.
+/// A name, or a member of one, that a chunk reads: `loadstring`, `os.exit`, or the NAME of `ngx.shared.NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mention {
-    pub name: String,
-    /// From 1.
-    pub line: usize,
-}
-
-/// A use of `ngx.shared.NAME`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SharedDict {
     pub name: String,
     /// From 1.
     pub line: usize,
@@ -73,7 +65,7 @@ pub struct Scan {
     /// Every use of one of [`WATCHED`] that is not a field of something else.
     pub mentions: Vec<Mention>,
     /// Every dictionary of nginx whose name is a constant.
-    pub dicts: Vec<SharedDict>,
+    pub dicts: Vec<Mention>,
 }
 
 /// Functions that a reviewer of the code may want to know about: members of libraries, and global functions.
@@ -124,7 +116,7 @@ impl Scan {
                     scan.mentions.extend(mentioned(&tokens, at, name, line));
                     if let Some(behind) = shared_at(&tokens, at, &shared) {
                         match dict(&tokens, behind, &constants) {
-                            Some(name) => scan.dicts.push(SharedDict { name, line }),
+                            Some(name) => scan.dicts.push(Mention { name, line }),
                             None => shared.extend(given(&tokens, at, behind)),
                         }
                     }
@@ -185,25 +177,23 @@ fn required(
     if matches!(before(1), Some(Token::Sign(b'.' | b':'))) {
         return None;
     }
-    let dotted = |text: String| text.replace('/', ".");
+    let dotted = |(text, _): (String, usize)| text.replace('/', ".");
     let handed = before(1) == Some(&Token::Sign(b'(')) && matches!(name(2), "pcall" | "xpcall");
     if handed && tokens.get(at + 1) == Some(&Token::Sign(b',')) {
         // xpcall takes its handler before the module.
         let from = if name(2) == "pcall" { at + 2 } else { at + 4 };
-        let module = constant(tokens, from, constants).map(|(text, _)| dotted(text));
+        let module = constant(tokens, from, constants).map(dotted);
         return Some(Require { module, line, optional: true, conditional, deferred });
     }
     // `a or require "b"` can go on without the module, too.
     let guarded = name(1) == "or" || blocks.function() == Some(Block::Protected);
-    let (open, called) = match tokens.get(at + 1) {
-        Some(Token::Sign(b'(')) => (1, true),
-        Some(Token::Text(_)) => (0, true),
-        _ => (0, false),
+    let module = match tokens.get(at + 1)? {
+        Token::Sign(b'(') => constant(tokens, at + 2, constants)
+            .filter(|(_, next)| tokens.get(*next) == Some(&Token::Sign(b')'))),
+        Token::Text(_) => constant(tokens, at + 1, constants),
+        _ => return None,
     };
-    let module = constant(tokens, at + 1 + open, constants)
-        .filter(|(_, next)| open == 0 || tokens.get(*next) == Some(&Token::Sign(b')')))
-        .map(|(text, _)| dotted(text));
-    called.then_some(Require { module, line, optional: guarded, conditional, deferred })
+    Some(Require { module: module.map(dotted), line, optional: guarded, conditional, deferred })
 }
 
 /// The one of [`WATCHED`] that begins at `at`.

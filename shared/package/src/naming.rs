@@ -9,6 +9,7 @@ use kctl_shared::name::{PluginName, is_bundled};
 use super::Package;
 use super::error::{plugin_name, refused, shown};
 use super::lua::Scan;
+use super::path::file_name;
 use super::rockspec::Rockspec;
 
 /// Bytes of a version.
@@ -28,8 +29,7 @@ pub(super) fn version_of_code(package: &Package) -> Option<String> {
 
 /// The version in `NAME-VERSION-REVISION`.
 pub(super) fn version_of_rock(stem: &str) -> Option<String> {
-    let (name, _) = split_rock(stem)?;
-    release(&stem[name.len() + 1..])
+    release(&stem[rock_name(stem)?.len() + 1..])
 }
 
 /// The version in `VERSION-REVISION`. `None` for a development version, which does not identify the contents.
@@ -38,11 +38,12 @@ pub(super) fn release(version: &str) -> Option<String> {
     (is_version(version) && !matches!(version, "scm" | "dev" | "cvs")).then(|| version.to_owned())
 }
 
-fn split_rock(stem: &str) -> Option<(&str, &str)> {
+/// The name in `NAME-VERSION-REVISION`.
+fn rock_name(stem: &str) -> Option<&str> {
     let (rest, revision) = stem.rsplit_once('-')?;
     let (name, version) = rest.rsplit_once('-')?;
     let digits = !revision.is_empty() && revision.bytes().all(|b| b.is_ascii_digit());
-    (digits && version.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'.')).then_some((name, version))
+    (digits && version.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'.')).then_some(name)
 }
 
 /// An archive's file name without the extension; for `x-1.0-1.all.rock` that is `x-1.0-1`.
@@ -55,7 +56,7 @@ pub(super) fn stem(file: &str) -> &str {
 
 /// The name `foo` in `foo-1.2.0-1`, `foo-v1.2` and `foo-main`.
 fn without_version(name: &str) -> &str {
-    if let Some((rock, _)) = split_rock(name) {
+    if let Some(rock) = rock_name(name) {
         return rock;
     }
     let version = |tail: &str| {
@@ -66,33 +67,24 @@ fn without_version(name: &str) -> &str {
     name.match_indices('-').find(|(at, _)| version(&name[at + 1..])).map_or(name, |(at, _)| &name[..at])
 }
 
-/// Everything that may tell the name of a plugin whose handler.lua is in no `kong/plugins/NAME`.
-#[derive(Debug)]
-pub(super) struct Clues<'a> {
-    pub wanted: Option<&'a PluginName>,
-    /// Names of the files' directory, of the directory around everything, and of the given file or directory; nearest
-    /// first.
-    pub around: Vec<&'a str>,
-    pub rockspecs: &'a [&'a Rockspec],
-    /// (path, content) of the plugin's files.
-    pub files: &'a [(String, Vec<u8>)],
-}
-
-/// Takes the name from the first of these that gives one: the requested name; the name under which the code requires
-/// its own modules; a name like `kong-plugin-NAME`; the name in the schema (Kong accepts any name there); the
-/// directory.
-pub(super) fn guess(clues: &Clues<'_>) -> Result<PluginName, Fault> {
-    if let Some(name) = clues.wanted {
-        return Ok(name.clone());
-    }
-    let packages = clues.rockspecs.iter().map(|r| r.package.as_str());
-    let named = clues.around.iter().copied().chain(packages);
+/// Names a plugin whose handler.lua is in no `kong/plugins/NAME`. `around` has the names of the files' directory, of the
+/// directory around everything, and of the given file or directory; nearest first.
+///
+/// Takes the first of these that gives a name: the name under which the code requires its own modules; a name like
+/// `kong-plugin-NAME`; the name in the schema (Kong accepts any name there); the directory.
+pub(super) fn guess(
+    around: &[&str],
+    rockspecs: &[&Rockspec],
+    files: &[(String, Vec<u8>)],
+) -> Result<PluginName, Fault> {
+    let packages = rockspecs.iter().map(|r| r.package.as_str());
+    let named = around.iter().copied().chain(packages);
     let explicit = named.filter_map(|n| n.strip_prefix("kong-plugin-")).map(without_version);
-    let around = clues.around.iter().copied().filter(|n| !is_plain_folder(n));
+    let around = around.iter().copied().filter(|n| !is_plain_folder(n));
     let mut candidates: Vec<String> = Vec::new();
-    candidates.extend(required(clues.files));
+    candidates.extend(required(files));
     candidates.extend(explicit.map(str::to_owned));
-    candidates.extend(schema_name(clues.files));
+    candidates.extend(schema_name(files));
     // Mirrors call a copy OWNER+REPOSITORY.
     candidates.extend(around.map(|n| without_version(n.rsplit('+').next().unwrap_or(n)).to_owned()));
     for candidate in &candidates {
@@ -107,16 +99,15 @@ pub(super) fn guess(clues: &Clues<'_>) -> Result<PluginName, Fault> {
 
 /// Whether the last directory of a path has a generic name, such as `src`, that says nothing about the plugin.
 pub(super) fn is_plain_folder(path: &str) -> bool {
-    matches!(path.rsplit('/').next(), Some("src" | "lua" | "lib" | "plugin" | "plugins" | "kong"))
+    matches!(file_name(path), "src" | "lua" | "lib" | "plugin" | "plugins" | "kong")
 }
 
 /// A name that distinguishes the plugin in a directory from others of the same tree; empty if there is none.
-pub(super) fn folder_name(path: &str) -> &str {
-    let mut path = path;
+pub(super) fn folder_name(mut path: &str) -> &str {
     while is_plain_folder(path) {
         path = path.rsplit_once('/').map_or("", |(above, _)| above);
     }
-    let name = without_version(path.rsplit('/').next().unwrap_or(path));
+    let name = without_version(file_name(path));
     name.strip_prefix("kong-plugin-").unwrap_or(name)
 }
 
@@ -201,9 +192,7 @@ mod tests {
 
     fn name(around: &[&str], files: &[(&str, &str)]) -> Result<String, Code> {
         let files: Vec<_> = files.iter().map(|(p, s)| ((*p).to_owned(), s.as_bytes().to_vec())).collect();
-        guess(&Clues { wanted: None, around: around.to_vec(), rockspecs: &[], files: &files })
-            .map(|n| n.to_string())
-            .map_err(|e| e.code)
+        guess(around, &[], &files).map(|n| n.to_string()).map_err(|e| e.code)
     }
 
     #[test]

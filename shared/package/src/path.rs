@@ -34,9 +34,14 @@ const EXAMPLES: &[&str] = &[
 /// How many directories may stand above `kong/plugins`: `NAME-1.0/share/lua/5.1` is the deepest that makes sense.
 const MAX_ABOVE: usize = 4;
 
+/// The last part of a path.
+pub(super) fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
 /// Whether the file is a plugin's declaration, in any directory.
 pub(super) fn declaration(path: &str) -> bool {
-    path.rsplit('/').next() == Some(super::DECLARATION)
+    file_name(path) == super::DECLARATION
 }
 
 /// Normalizes a path: `./a//b/` becomes `a/b`, and the root itself becomes empty.
@@ -65,15 +70,9 @@ pub(super) fn clean(raw: &[u8]) -> Result<String, Fault> {
         return Err(refused(Code::PATH_INVALID, format!("{} has a control character in its name", name())));
     }
 
-    let mut parts = Vec::new();
-    for part in text.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => {
-                return Err(refused(Code::PATH_ESCAPE, format!("{} leads out of the archive", name())));
-            }
-            _ => parts.push(part),
-        }
+    let parts: Vec<&str> = parts(text).filter(|part| *part != ".").collect();
+    if parts.contains(&"..") {
+        return Err(refused(Code::PATH_ESCAPE, format!("{} leads out of the archive", name())));
     }
     Ok(parts.join("/"))
 }
@@ -87,10 +86,8 @@ pub(super) fn leads_out(link: &str, target: &[u8]) -> bool {
     for part in target.split(|b| *b == b'/') {
         match part {
             b"" | b"." => {}
-            b".." => match depth.checked_sub(1) {
-                Some(less) => depth = less,
-                None => return true,
-            },
+            b".." if depth == 0 => return true,
+            b".." => depth -= 1,
             _ => depth += 1,
         }
     }
@@ -120,6 +117,11 @@ pub(super) fn canonical(path: &str) -> Option<PluginPath<'_>> {
     None
 }
 
+/// Like [`canonical`], for a path that starts at a Lua root.
+pub(super) fn in_root(path: &str) -> Option<PluginPath<'_>> {
+    canonical(path).filter(|c| c.above.is_empty())
+}
+
 pub(super) fn parts(path: &str) -> impl Iterator<Item = &str> {
     path.split('/').filter(|p| !p.is_empty())
 }
@@ -147,7 +149,7 @@ pub(super) fn is_example(path: &str) -> bool {
 
 /// Whether its name is that of a shared library.
 pub(super) fn native(path: &str) -> bool {
-    let name = path.rsplit('/').next().unwrap_or(path).to_ascii_lowercase();
+    let name = file_name(path).to_ascii_lowercase();
     [".so", ".dll", ".dylib"].iter().any(|e| name.ends_with(e)) || name.contains(".so.")
 }
 

@@ -11,7 +11,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use super::error::{refused, shown};
-use super::layout::{Listing, MARKS, Search, too_large};
+use super::layout::{Listing, MARKS, Search, marked_plugin, too_large};
 use super::limits::MAX_UNPACKED;
 use super::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
 use super::tree::{Body, Node, Tree};
@@ -37,7 +37,7 @@ impl RockContents {
     pub fn read(source: &Path, lua: &dyn Evaluator) -> Result<Self, Fault> {
         let (tree, rockspec) = open(source, lua)?;
         let listing = match rockspec {
-            _ if is_built(&tree) => built(&tree)?,
+            _ if tree.is_built_rock() => built(&tree)?,
             Some(file) => listed(&tree, &file.read?)?,
             None => marks(&tree),
         };
@@ -56,9 +56,8 @@ impl RockContents {
 
     /// The names of the plugins among the modules.
     pub fn plugins(&self) -> Vec<&str> {
-        let places = self.modules.iter().filter_map(|(module, _)| path::canonical(module));
         let mut names: Vec<&str> =
-            places.filter(|c| c.above.is_empty() && MARKS.contains(&c.rest)).map(|c| c.name).collect();
+            self.modules.iter().filter_map(|(module, _)| marked_plugin(module)).collect();
         names.sort_unstable();
         names.dedup();
         names
@@ -79,7 +78,7 @@ impl RockContents {
 pub fn rockspec_of(source: &Path) -> Result<Option<(String, Vec<u8>)>, Fault> {
     let tree = read(source)?.0;
     let found = nearest_rockspec(&tree);
-    Ok(found.map(|(path, text)| (path.rsplit('/').next().unwrap_or(path).to_owned(), text.to_vec())))
+    Ok(found.map(|(path, text)| (path::file_name(path).to_owned(), text.to_vec())))
 }
 
 /// Whether a rock has its modules in place, and not their sources.
@@ -87,13 +86,13 @@ pub fn rockspec_of(source: &Path) -> Result<Option<(String, Vec<u8>)>, Fault> {
 /// # Errors
 /// Those of reading an archive.
 pub fn is_built_rock(rock: &Path) -> Result<bool, Fault> {
-    read(rock).map(|(tree, _)| is_built(&tree))
+    read(rock).map(|(tree, _)| tree.is_built_rock())
 }
 
 /// The files of a built rock; or else the sources, and the rockspec with the directory that its paths are relative to.
 pub(super) fn open(source: &Path, lua: &dyn Evaluator) -> Result<(Tree, Option<RockspecFile>), Fault> {
     let (mut tree, mut unpacked) = read(source)?;
-    let found = nearest_rockspec(&tree).filter(|_| !is_built(&tree));
+    let found = nearest_rockspec(&tree).filter(|_| !tree.is_built_rock());
     let Some(mut rockspec) = found.map(|(path, text)| RockspecFile::read(path, text, lua)) else {
         return Ok((tree, None));
     };
@@ -188,10 +187,6 @@ fn marks(tree: &Tree) -> Listing {
     tree.nodes.keys().filter_map(mark).collect()
 }
 
-pub(super) fn is_built(tree: &Tree) -> bool {
-    tree.nodes.contains_key("rock_manifest")
-}
-
 fn built(tree: &Tree) -> Result<Listing, Fault> {
     if let Some(native) = tree.nodes.keys().find(|p| p.starts_with("lib/") && path::native(p)) {
         let message = format!("{} is a native library", shown(native));
@@ -221,7 +216,7 @@ fn listed(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
         })
     };
     let named = spec.unnamed.iter().filter(|file| !file.ends_with('/'));
-    let named = named.map(|file| (file.rsplit('/').next().unwrap_or(file).to_owned(), file.as_str()));
+    let named = named.map(|file| (path::file_name(file).to_owned(), file.as_str()));
     let mut listing: Listing = spec.placed().map(place).collect::<Result<_, _>>()?;
     listing.extend(named.filter_map(|file| place(file).ok()));
 

@@ -9,6 +9,7 @@ use kctl_shared::name::PluginName;
 use md5::{Digest as _, Md5};
 
 use super::Package;
+use super::path::file_name;
 
 /// Name of a plugin's rock, in lower case because LuaRocks allows no other.
 pub fn name(plugin: &PluginName) -> String {
@@ -45,25 +46,20 @@ pub fn rockspec(package: &Package) -> String {
     // A file such as `a.test.lua` has no module name: `a.test` is `a/test.lua`.
     let lua = package.files.iter().filter_map(|f| f.entry.path.strip_suffix(".lua"));
     let lua = lua.filter(|path| !path.contains('.'));
-    let module = |path: &str| {
-        let dotted = path.strip_suffix("/init").unwrap_or(path).replace('/', ".");
-        let key = quoted(&format!("kong.plugins.{}.{dotted}", package.plugin));
-        format!("    [{key}] = {},\n", quoted(&format!("kong/plugins/{}/{path}.lua", package.plugin)))
-    };
-
     let extras = package.extras.iter().filter_map(|f| f.entry.path.strip_suffix(".lua"));
-    let extra = |path: &str| {
-        let dotted = path.strip_suffix("/init").unwrap_or(path).replace('/', ".");
-        format!("    [{}] = {},\n", quoted(&dotted), quoted(&format!("{path}.lua")))
+    let module = |directory: &str, path: &str| {
+        let name = format!("{directory}{}", path.strip_suffix("/init").unwrap_or(path)).replace('/', ".");
+        format!("    [{}] = {},\n", quoted(&name), quoted(&format!("{directory}{path}.lua")))
     };
+    let own = format!("kong/plugins/{}/", package.plugin);
+    let modules = lua.map(|path| module(&own, path)).chain(extras.map(|path| module("", path)));
 
     // Other files are placed by their directory; their keys only have to be unique.
     let others = package.files.iter().map(|f| f.entry.path.as_str()).filter(|path| !path.ends_with(".lua"));
     let other = |(number, path): (usize, &str)| {
-        let folder =
-            path.rsplit_once('/').map_or(String::new(), |(folder, _)| folder.replace('/', ".") + ".");
-        let key = quoted(&format!("kong.plugins.{}.{folder}file{number}", package.plugin));
-        format!("      [{key}] = {},\n", quoted(&format!("kong/plugins/{}/{path}", package.plugin)))
+        let folder = path.strip_suffix(file_name(path)).unwrap_or_default();
+        let key = format!("{own}{folder}file{number}").replace('/', ".");
+        format!("      [{}] = {},\n", quoted(&key), quoted(&format!("{own}{path}")))
     };
     let others: String = others.enumerate().map(other).collect();
     let install = if others.is_empty() {
@@ -77,7 +73,7 @@ pub fn rockspec(package: &Package) -> String {
         quoted(&name(&package.plugin)),
         quoted(&version(&package.version)),
         quoted(&format!("file://{}.tar.gz", stem(package))),
-        lua.map(module).chain(extras.map(extra)).collect::<String>()
+        modules.collect::<String>()
     )
 }
 

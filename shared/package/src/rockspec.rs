@@ -40,7 +40,7 @@ impl Evaluator for NoEvaluator {
 }
 
 /// The checked contents of a rockspec.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rockspec {
     /// The directory it is in, within the tree; empty for the root.
     pub dir: String,
@@ -99,14 +99,9 @@ impl Rockspec {
             stem: stem.to_owned(),
             package: text("package"),
             version: text("version"),
-            modules: Vec::new(),
-            unnamed: Vec::new(),
-            detects: false,
-            native: None,
             dependencies: dependencies(globals),
             source_dir: globals.get("source").and_then(|s| s.get("dir")?.text()).map(str::to_owned),
-            refusal: None,
-            oddities: Vec::new(),
+            ..Self::default()
         };
         spec.name_fits()?;
         modules::read(&mut spec, globals);
@@ -160,8 +155,7 @@ impl Rockspec {
     pub fn placed(&self) -> impl Iterator<Item = (String, &str)> {
         self.modules.iter().map(|(module, file)| {
             let path = module.replace('.', "/");
-            let init =
-                file.rsplit('/').next() == Some("init.lua") && !(path == "init" || path.ends_with("/init"));
+            let init = path::file_name(file) == "init.lua" && path::file_name(&path) != "init";
             (if init { format!("{path}/init.lua") } else { format!("{path}.lua") }, file.as_str())
         })
     }
@@ -176,11 +170,6 @@ impl Rockspec {
             }
         }
         path::clean(parts.join("/").as_bytes()).ok().filter(|_| !file.starts_with('/'))
-    }
-
-    /// Whether this is the newer one of two rockspecs of a package. Compares numbers as numbers.
-    pub fn newer_than(&self, other: &Self) -> bool {
-        version_key(&self.version) > version_key(&other.version)
     }
 
     /// Whether it lists no modules at all.
@@ -206,7 +195,7 @@ fn for_linux(section: Option<&Value>) -> impl Iterator<Item = &Value> {
     [section, platform("unix"), platform("linux")].into_iter().flatten()
 }
 
-/// Sort key for versions, and for names that contain a version.
+/// Sort key for versions, and for names that contain a version. Compares numbers as numbers.
 pub(super) fn version_key(version: &str) -> Vec<(u64, String)> {
     let parts = version.split(['.', '-', '_']);
     parts

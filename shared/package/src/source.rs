@@ -53,15 +53,7 @@ impl LoadOptions {
     }
 
     fn query<'a>(&'a self, stem: &'a str, archive: bool) -> Query<'a> {
-        Query {
-            wanted: self.name.as_ref(),
-            allow_native: self.allow_native,
-            ignore_rockspec: self.ignore_rockspec,
-            rockspec: None,
-            stem,
-            archive,
-            outer: Vec::new(),
-        }
+        Query { options: self, rockspec: None, stem, archive, outer: Vec::new() }
     }
 }
 
@@ -126,8 +118,7 @@ pub fn read(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<S
         let (sources, mut rockspec) = around::named(&real, lua)?;
         let stem = sources.file_name().unwrap_or_default().to_string_lossy();
         rockspec.dir = directory::read(&sources, &mut tree)?;
-        let mut query = options.query(&stem, false);
-        query.rockspec = Some(rockspec).filter(|_| !options.ignore_rockspec);
+        let query = Query { rockspec: Some(rockspec), ..options.query(&stem, false) };
         return Ok(Sources { found: layout::find(tree, query, lua)?, hints: VersionHints::Rockspec });
     }
 
@@ -199,8 +190,7 @@ pub fn read_published(rock: &Path, options: &LoadOptions, lua: &dyn Evaluator) -
     };
 
     let stem = rockspec.stem.clone();
-    let rockspec = Some(rockspec).filter(|_| !options.ignore_rockspec);
-    let found = layout::find(tree, Query { rockspec, ..options.query(&stem, true) }, lua)?;
+    let found = layout::find(tree, Query { rockspec: Some(rockspec), ..options.query(&stem, true) }, lua)?;
     Ok(Sources { found, hints: VersionHints::Rockspec })
 }
 

@@ -4,7 +4,6 @@
 //! one name, files below a file or a link) and limits how much it keeps. Content beyond the budget is read, counted and
 //! dropped, which is an error only if the file turns out to be the plugin's.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
@@ -74,6 +73,10 @@ impl Tree {
     pub fn new() -> Self {
         let left = [MAX_TOTAL_BYTES, MAX_TOTAL_BYTES, MAX_INNER, MAX_FILE_BYTES];
         Self { nodes: BTreeMap::new(), linked: BTreeSet::new(), entries: 0, left }
+    }
+
+    pub fn is_built_rock(&self) -> bool {
+        self.nodes.contains_key("rock_manifest")
     }
 
     /// Whether to read the content of a file in a directory. In an archive, everything is read to verify it.
@@ -167,26 +170,23 @@ impl Tree {
         if path.is_empty() {
             return Err(refused(Code::PATH_INVALID, "a file or link has an empty name"));
         }
-        match self.place(path)? {
-            Entry::Vacant(slot) => {
-                slot.insert(node);
-                Ok(())
-            }
-            Entry::Occupied(slot) if matches!((slot.get(), &node), (Node::Directory, Node::Directory)) => {
-                Ok(())
-            }
-            Entry::Occupied(slot) => Err(twice(slot.key())),
+        self.put_directories_above(&path)?;
+        Self::room(self.nodes.len() + 1)?;
+        match (self.nodes.get(&path), &node) {
+            (None, _) => drop(self.nodes.insert(path, node)),
+            (Some(Node::Directory), Node::Directory) => {}
+            _ => return Err(twice(&path)),
         }
+        Ok(())
     }
 
-    /// The slot for an entry. Creates all directories above it.
-    fn place(&mut self, path: String) -> Result<Entry<'_, String, Node>, Fault> {
+    fn put_directories_above(&mut self, path: &str) -> Result<(), Fault> {
         for (at, _) in path.match_indices('/') {
             let above = &path[..at];
             match self.nodes.get(above) {
                 Some(Node::Directory) => {}
                 Some(Node::Link) => {
-                    let message = format!("{} is below the link {}", shown(&path), shown(above));
+                    let message = format!("{} is below the link {}", shown(path), shown(above));
                     return Err(refused(Code::LINK_NOT_ALLOWED, message));
                 }
                 Some(Node::File(_)) => return Err(twice(above)),
@@ -197,12 +197,11 @@ impl Tree {
                 }
             }
         }
-        Self::room(self.nodes.len() + 1)?;
-        Ok(self.nodes.entry(path))
+        Ok(())
     }
 }
 
-fn twice(path: &str) -> Fault {
+pub(super) fn twice(path: &str) -> Fault {
     refused(Code::DUPLICATE_PATH, format!("{} occurs twice", shown(path)))
 }
 

@@ -2,46 +2,40 @@
 //! handler.lua outside any `kong/plugins`. A tree may mix these layouts. Where a rockspec lists a handler, it decides
 //! the plugin's name and which of several copies counts, as it does for LuaRocks.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 
-use super::search::{Search, below, depth, over, parent, present, same};
+use super::search::{Search, below, depth, over, parent, present, rank, same};
 use super::{MARKS, choose};
 use crate::error::{shown, shown_all};
-use crate::rockspec::{Rockspec, RockspecFile, version_key};
+use crate::rockspec::{Rockspec, RockspecFile};
 use crate::tree::{Body, Node, Tree};
 use crate::{naming, path};
 
 /// How deep a bare plugin may lie: an archive's wrapping directory, and `src` or the like.
 const MAX_BARE_DEPTH: usize = 4;
 
-/// Where a plugin's files are.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum PluginLocation {
-    /// `…/kong/plugins/NAME`, with everything below it.
-    Whole(String),
-    /// The files that its rockspec lists, and the Lua beside them; this is the folder of its handler.
-    Listed(String),
-    /// A folder outside any `kong/plugins`.
-    Bare(String),
-}
-
-impl PluginLocation {
-    pub fn folder(&self) -> &str {
-        let (Self::Whole(folder) | Self::Listed(folder) | Self::Bare(folder)) = self;
-        folder
-    }
+/// What decides which files are the plugin's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Layout {
+    /// All files in its `…/kong/plugins/NAME`. Lua also finds modules around that.
+    Placed,
+    /// The files that its rockspec lists, and the Lua beside them.
+    Listed,
+    /// All Lua files in a folder outside any `kong/plugins`.
+    Bare,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     /// The name that Kong will look for. For a bare folder: a name that distinguishes it from others.
     pub name: String,
-    pub place: PluginLocation,
+    pub layout: Layout,
+    /// The folder of its handler.
+    pub folder: String,
     /// Where its sources start.
     home: String,
     /// The rockspec that lists its handler or schema. Its paths are relative to its `dir`, wherever the rockspec itself
@@ -88,11 +82,11 @@ pub(super) fn of_rockspec(
 /// Plugins that rockspecs list and whose files are in the tree.
 fn listed(tree: &Tree, search: &Search, rockspecs: &[&Rockspec]) -> Vec<Candidate> {
     // In a built rock the files are already where the rockspec placed them.
-    if tree.nodes.contains_key("rock_manifest") {
+    if tree.is_built_rock() {
         return Vec::new();
     }
     let mut rockspecs = rockspecs.to_vec();
-    rockspecs.sort_by_cached_key(|r| (depth(&r.dir), Reverse(version_key(&r.version))));
+    rockspecs.sort_by_cached_key(|r| rank(r));
     let mut found: Vec<(usize, Candidate)> = Vec::new();
     for (number, rockspec) in rockspecs.iter().enumerate() {
         for name in rockspec.plugins().collect::<BTreeSet<_>>() {
@@ -141,10 +135,10 @@ fn locate(tree: &Tree, search: &Search, rockspec: &Rockspec, name: &str) -> Opti
     };
     let whole = path::canonical(&file).is_some_and(|c| c.rest == rest) && files.iter().all(in_place);
 
-    let folder = folder.to_owned();
     Some(Candidate {
         name: name.to_owned(),
-        place: if whole { PluginLocation::Whole(folder) } else { PluginLocation::Listed(folder) },
+        layout: if whole { Layout::Placed } else { Layout::Listed },
+        folder: folder.to_owned(),
         home: base.clone(),
         rockspec: Some(Rockspec { dir: base.clone(), ..rockspec.clone() }),
     })
@@ -166,12 +160,13 @@ fn canonical(
         let is_settled = match listed.iter().find(named) {
             Some(_) => listed.iter().filter(named).any(|c| over(&c.home, place.above)),
             None if wanted.is_some_and(|w| w.as_str() == place.name) => false,
-            None => listed.iter().any(|c| c.place.folder() == folder),
+            None => listed.iter().any(|c| c.folder == folder),
         };
         if !is_settled {
             found.entry(folder).or_insert_with(|| Candidate {
                 name: place.name.to_owned(),
-                place: PluginLocation::Whole(folder.to_owned()),
+                layout: Layout::Placed,
+                folder: folder.to_owned(),
                 home: place.above.to_owned(),
                 rockspec: None,
             });
@@ -203,14 +198,12 @@ fn bare(tree: &Tree, search: &Search, others: &[Candidate]) -> Vec<Candidate> {
     let is_linked = |folder: &str| tree.linked.iter().any(|link| over(link, folder));
     // Whether a link gives the same files another name.
     let is_copy = |folder: &str| {
-        let mut known = others.iter().map(|c| c.place.folder()).filter(|o| is_linked(folder) || is_linked(o));
+        let mut known =
+            others.iter().map(|c| c.folder.as_str()).filter(|o| is_linked(folder) || is_linked(o));
         let mut real = outermost.iter().filter(|other| is_linked(folder) && !is_linked(other));
         known.any(|other| same(tree, folder, other)) || real.any(|other| same(tree, folder, other))
     };
-    let apart = |folder: &str| {
-        let touches = |c: &Candidate| over(c.place.folder(), folder) || over(folder, c.place.folder());
-        !others.iter().any(touches)
-    };
+    let apart = |folder: &str| !others.iter().any(|c| over(&c.folder, folder) || over(folder, &c.folder));
     let is_new = |folder: &str, name: &str| {
         let known = |name: &str| others.iter().any(|c| c.name == name);
         let schema = naming::is_plain_folder(folder).then(|| schema_name(tree, folder)).flatten();
@@ -221,7 +214,8 @@ fn bare(tree: &Tree, search: &Search, others: &[Candidate]) -> Vec<Candidate> {
     let taken = named.filter(|(folder, name)| others.is_empty() || apart(folder) && is_new(folder, name));
     let candidate = |(folder, name): (&str, &str)| Candidate {
         name: name.to_owned(),
-        place: PluginLocation::Bare(folder.to_owned()),
+        layout: Layout::Bare,
+        folder: folder.to_owned(),
         home: folder.to_owned(),
         rockspec: None,
     };
@@ -241,27 +235,21 @@ fn schema_name(tree: &Tree, folder: &str) -> Option<String> {
 ///
 /// # Errors
 /// `NAME_MISMATCH`; `PLUGIN_TWICE` for copies that differ and are equally deep in the tree.
-pub(super) fn pick(
+pub(super) fn pick<'c>(
     tree: &Tree,
-    all: &[Candidate],
+    all: &'c [Candidate],
     wanted: Option<&PluginName>,
-) -> Result<Option<Candidate>, Fault> {
+) -> Result<Option<&'c Candidate>, Fault> {
     // A bare plugin can have any name.
-    if let [only @ Candidate { place: PluginLocation::Bare(_), .. }] = all {
-        return Ok(Some(only.clone()));
+    if let [only @ Candidate { layout: Layout::Bare, .. }] = all {
+        return Ok(Some(only));
     }
 
-    let is_meant = |c: &&Candidate| match (wanted, &c.place) {
-        (None, _) => true,
-        (Some(wanted), PluginLocation::Bare(folder))
-            if folder.rsplit('/').next() == Some(wanted.as_str()) =>
-        {
-            true
-        }
-        (Some(wanted), _) => c.name == wanted.as_str(),
+    let is_called = |c: &Candidate, name: &str| {
+        c.name == name || c.layout == Layout::Bare && path::file_name(&c.folder) == name
     };
-
-    let mut meant: Vec<&Candidate> = all.iter().filter(is_meant).collect();
+    let mut meant: Vec<&Candidate> =
+        all.iter().filter(|c| wanted.is_none_or(|wanted| is_called(c, wanted.as_str()))).collect();
     if let (Some(wanted), [], false) = (wanted, meant.as_slice(), all.is_empty()) {
         let names: BTreeSet<&str> = all.iter().map(|c| c.name.as_str()).collect();
         let message = format!("it does not contain {wanted}, only {}", shown_all(names));
@@ -272,13 +260,13 @@ pub(super) fn pick(
     let least = meant.iter().map(|c| depth(&c.home)).min().unwrap_or(0);
     meant.retain(|c| depth(&c.home) == least);
     let [first, others @ ..] = meant.as_slice() else { return Ok(None) };
-    match others.iter().find(|o| !same(tree, first.place.folder(), o.place.folder())) {
-        None => Ok(Some((*first).clone())),
+    match others.iter().find(|o| !same(tree, &first.folder, &o.folder)) {
+        None => Ok(Some(*first)),
         Some(other) => {
             let message = format!(
                 "it contains two different copies, {} and {}",
-                shown(first.place.folder()),
-                shown(other.place.folder())
+                shown(&first.folder),
+                shown(&other.folder)
             );
             Err(Fault::new(Code::PLUGIN_TWICE, message).hint("give the directory of one of them"))
         }

@@ -8,31 +8,17 @@ use super::super::error::{refused, shown};
 use super::super::path;
 use super::super::rockspec::{Rockspec, RockspecFile};
 use super::super::tree::Tree;
-use super::candidates::{Candidate, PluginLocation};
+use super::candidates::{Candidate, Layout};
 use super::search::{self, Search, join, over, parent};
 use super::{Listing, MARKS, below};
 
 /// The files of the plugin that was chosen, before they are taken out of the tree.
 #[derive(Debug)]
 pub(super) struct Sources {
-    /// Its name; `None` where only the files can tell.
-    pub name: Option<String>,
     pub list: Listing,
     pub rockspec: Option<Rockspec>,
     /// The directory around `kong/plugins`, or that of the files where they lie elsewhere.
     pub above: String,
-    pub layout: Layout,
-}
-
-/// What decides which files are the plugin's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Layout {
-    /// All files in its `kong/plugins/NAME`. Lua also finds modules around that.
-    Placed,
-    /// A rockspec lists them.
-    Listed,
-    /// Nothing: all Lua files in a directory outside any `kong/plugins`.
-    Bare,
 }
 
 /// # Errors
@@ -41,29 +27,29 @@ pub(super) fn sources(
     tree: &Tree,
     search: &Search,
     rockspecs: &[RockspecFile],
-    chosen: Candidate,
+    chosen: &Candidate,
 ) -> Result<Sources, Fault> {
-    let Candidate { name, place, rockspec, .. } = chosen;
-    match (place, rockspec) {
-        (PluginLocation::Whole(folder), listing) => {
-            let above = path::canonical(&folder).map_or("", |c| c.above).to_owned();
+    let Candidate { name, folder, .. } = chosen;
+    match (chosen.layout, &chosen.rockspec) {
+        (Layout::Placed, listing) => {
+            let above = path::canonical(folder).map_or("", |c| c.above).to_owned();
             let rockspec = match listing {
                 Some(spec) => Some(spec),
-                None => fitting(rockspecs, &name, &above)?.cloned(),
+                None => fitting(rockspecs, name, &above)?,
             };
-            let mut list = below(tree, &folder, false);
-            if let Some(spec) = &rockspec {
-                complete(tree, search, spec, &name, &mut list)?;
+            let mut list = below(tree, folder, false);
+            if let Some(spec) = rockspec {
+                complete(tree, search, spec, name, &mut list)?;
             }
-            Ok(Sources { name: Some(name), list, rockspec, above, layout: Layout::Placed })
+            Ok(Sources { list, rockspec: rockspec.cloned(), above })
         }
-        (PluginLocation::Listed(above), Some(spec)) => {
-            let list = listed(tree, search, &spec, &name)?;
-            Ok(Sources { name: Some(name), list, rockspec: Some(spec), above, layout: Layout::Listed })
+        (Layout::Listed, Some(spec)) => {
+            let list = listed(tree, search, spec, name)?;
+            Ok(Sources { list, rockspec: Some(spec.clone()), above: folder.clone() })
         }
-        (PluginLocation::Listed(above) | PluginLocation::Bare(above), _) => {
-            let (list, rockspec) = (below(tree, &above, true), fitting(rockspecs, "", &above)?.cloned());
-            Ok(Sources { name: None, list, rockspec, above, layout: Layout::Bare })
+        (Layout::Listed | Layout::Bare, _) => {
+            let rockspec = fitting(rockspecs, "", folder)?.cloned();
+            Ok(Sources { list: below(tree, folder, true), rockspec, above: folder.clone() })
         }
     }
 }
@@ -80,16 +66,12 @@ fn fitting<'r>(
     above: &str,
 ) -> Result<Option<&'r Rockspec>, Fault> {
     let read = || rockspecs.iter().filter_map(|f| f.read.as_ref().ok());
-    let near = |a: &'r Rockspec, b: &'r Rockspec| {
-        let (a_depth, b_depth) = (search::depth(&a.dir), search::depth(&b.dir));
-        if b_depth < a_depth || b_depth == a_depth && b.newer_than(a) { b } else { a }
-    };
     let around = |r: &&Rockspec| over(&r.dir, above) || over(parent(&r.dir), above);
-    if let Some(spec) = read().filter(|r| r.knows(plugin)).filter(around).reduce(near) {
+    if let Some(spec) = read().filter(|r| r.knows(plugin)).filter(around).min_by_key(|r| search::rank(r)) {
         return Ok(Some(spec));
     }
     let failed = rockspecs.iter().filter(|f| over(&f.dir, above)).find_map(|f| f.read.as_ref().err());
-    let silent = read().filter(|r| over(&r.dir, above) && r.is_silent()).reduce(near);
+    let silent = read().filter(|r| over(&r.dir, above) && r.is_silent()).min_by_key(|r| search::rank(r));
     match (silent, failed) {
         (Some(spec), _) => Ok(Some(spec)),
         (None, Some(error)) if error.code != Code::ROCKSPEC_UNREAD => Err(error.clone()),

@@ -19,7 +19,7 @@ pub(super) fn modules(tree: &Tree, search: &Search, rockspec: &mut Rockspec) {
         let files = below(&tree.nodes, &base)
             .filter(|(full, _, node)| !matches!(node, Node::Directory) && search.usable(full));
         let placed = files.filter_map(|(_, rest, _)| {
-            let place = path::canonical(rest.strip_prefix(start)?).filter(|c| c.above.is_empty())?;
+            let place = path::in_root(rest.strip_prefix(start)?)?;
             Some((place, rest.to_owned()))
         });
         let placed: Vec<_> = placed.filter(|(place, _)| place.rest.ends_with(".lua")).collect();

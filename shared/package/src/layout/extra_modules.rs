@@ -12,11 +12,12 @@ use super::super::rockspec::Rockspec;
 use super::super::tree::{Body, Node, Tree};
 use super::super::{check, extras};
 use super::search::Search;
-use super::{Files, Listing, MARKS};
+use super::{Files, Listing, MARKS, marked_plugin};
 
-/// The plugin's own files, already taken out of the tree.
+/// A tree, and the plugin's own files, already taken out of it.
 #[derive(Debug)]
-pub(super) struct OwnFiles<'a> {
+pub(super) struct Source<'a> {
+    pub tree: &'a Tree,
     pub plugin: &'a PluginName,
     pub list: &'a Listing,
     pub files: &'a Files,
@@ -35,19 +36,17 @@ pub(crate) struct ExtraModule {
 
 /// Returns the modules that a release can hold, and the paths in the tree of all modules.
 pub(super) fn find(
-    tree: &Tree,
+    source: &Source<'_>,
     search: &Search,
-    own: &OwnFiles<'_>,
     spec: Option<&Rockspec>,
 ) -> (Vec<ExtraModule>, Vec<String>) {
-    let source = Source { tree, own };
     let mut candidates = source.given(search, spec);
     let required = source.required(&mut candidates);
 
     let all = candidates.values().map(|(from, _)| from.clone()).collect();
     // Modules that the code requires are checked like the plugin's own files, with an error if they are invalid.
     candidates.retain(|path, (_, bytes)| {
-        extras::fits(own.plugin, path).is_ok()
+        extras::fits(source.plugin, path).is_ok()
             && (required.contains(path) || check::extra(path, bytes).is_ok())
     });
     let module =
@@ -58,19 +57,14 @@ pub(super) fn find(
 /// Path below a Lua root -> (path in the tree, content).
 type Candidates<'t> = BTreeMap<String, (String, &'t [u8])>;
 
-struct Source<'t> {
-    tree: &'t Tree,
-    own: &'t OwnFiles<'t>,
-}
-
 impl<'t> Source<'t> {
     /// The content of a file of the tree, or of a file of the plugin, which was taken out of the tree.
     fn content(&self, path: &str) -> Option<&'t [u8]> {
         match self.tree.nodes.get(path) {
             Some(Node::File(Body::Kept(bytes))) => Some(bytes),
             _ => {
-                let at = self.own.list.iter().position(|(_, from)| from == path)?;
-                self.own.files.get(at).map(|(_, bytes)| bytes.as_slice())
+                let at = self.list.iter().position(|(_, from)| from == path)?;
+                self.files.get(at).map(|(_, bytes)| bytes.as_slice())
             }
         }
     }
@@ -78,7 +72,7 @@ impl<'t> Source<'t> {
     /// The modules in the rock or rockspec, without the plugin's own and those of other plugins.
     fn given(&self, search: &Search, spec: Option<&Rockspec>) -> Candidates<'t> {
         let mut found = Candidates::new();
-        if self.tree.nodes.contains_key("rock_manifest") {
+        if self.tree.is_built_rock() {
             let lua = self.tree.nodes.keys().filter(|p| p.ends_with(".lua"));
             for (module, path) in lua.filter_map(|p| Some((p.strip_prefix("lua/")?, p))) {
                 if let Some(bytes) = self.content(path) {
@@ -94,15 +88,10 @@ impl<'t> Source<'t> {
                 }
             }
         }
-        let place = |module: &str| {
-            path::canonical(module)
-                .filter(|c| c.above.is_empty())
-                .map(|c| (c.name.to_owned(), MARKS.contains(&c.rest)))
-        };
         let mut others: BTreeSet<String> =
-            found.keys().filter_map(|m| place(m)).filter(|(_, mark)| *mark).map(|(name, _)| name).collect();
-        others.insert(self.own.plugin.to_string());
-        found.retain(|module, _| place(module).is_none_or(|(name, _)| !others.contains(&name)));
+            found.keys().filter_map(|m| marked_plugin(m)).map(str::to_owned).collect();
+        others.insert(self.plugin.to_string());
+        found.retain(|module, _| path::in_root(module).is_none_or(|place| !others.contains(place.name)));
         found
     }
 
@@ -110,7 +99,7 @@ impl<'t> Source<'t> {
     fn required(&self, candidates: &mut Candidates<'t>) -> BTreeSet<String> {
         let mut required = BTreeSet::new();
         let mut todo: Vec<&[u8]> =
-            self.own.files.iter().filter(|(p, _)| p.ends_with(".lua")).map(|(_, b)| b.as_slice()).collect();
+            self.files.iter().filter(|(p, _)| p.ends_with(".lua")).map(|(_, b)| b.as_slice()).collect();
         while let Some(source) = todo.pop() {
             for module in Scan::of(source).modules() {
                 let path = module.replace('.', "/");
@@ -130,15 +119,15 @@ impl<'t> Source<'t> {
     }
 
     fn in_root(&self, file: &str) -> Option<(String, &'t [u8])> {
-        let root = self.own.root?;
+        let root = self.root?;
         // Another plugin's modules are installed with that plugin.
-        let place = path::canonical(file).filter(|c| c.above.is_empty());
+        let place = path::in_root(file);
         let marked = |name: &str| {
             MARKS
                 .iter()
                 .any(|mark| self.tree.nodes.contains_key(&format!("{root}kong/plugins/{name}/{mark}")))
         };
-        if place.is_some_and(|c| c.name == self.own.plugin.as_str() || marked(c.name)) {
+        if place.is_some_and(|c| c.name == self.plugin.as_str() || marked(c.name)) {
             return None;
         }
         let from = format!("{root}{file}");

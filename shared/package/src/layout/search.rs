@@ -1,5 +1,6 @@
 //! Searches a tree for rockspecs and files, without changing it.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -8,7 +9,7 @@ use crate::rockspec::{Evaluator, Rockspec, RockspecFile, version_key};
 use crate::tree::{Body, Node, Tree};
 
 /// How many rockspecs of a directory are run: the newest ones by name, since repositories keep those of old versions.
-const MAX_ROCKSPECS: usize = 16;
+pub(crate) const MAX_ROCKSPECS: usize = 16;
 /// How many are run in all: a repository of many plugins has one for each.
 const MAX_ALL_ROCKSPECS: usize = 64;
 /// In how many directories beside a rockspec its sources are looked for.
@@ -99,6 +100,11 @@ pub(super) fn over(dir: &str, path: &str) -> bool {
 /// How many directories a path has.
 pub(super) fn depth(path: &str) -> usize {
     path::parts(path).count()
+}
+
+/// Sorts rockspecs: those nearest to the root first, and of those the newest.
+pub(super) fn rank(rockspec: &Rockspec) -> (usize, Reverse<Vec<(u64, String)>>) {
+    (depth(&rockspec.dir), Reverse(version_key(&rockspec.version)))
 }
 
 /// A file that a rockspec lists, if it is there.

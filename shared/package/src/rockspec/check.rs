@@ -127,9 +127,8 @@ fn parse(text: &str) -> Option<Format> {
 /// `[%w.]+-[%d]+`
 fn is_rock_version(text: &str) -> bool {
     text.rsplit_once('-').is_some_and(|(version, revision)| {
-        let word =
-            |s: &str, dot| !s.is_empty() && s.bytes().all(|b| b.is_ascii_alphanumeric() || dot && b == b'.');
-        word(version, true) && !revision.is_empty() && revision.bytes().all(|b| b.is_ascii_digit())
+        let is_word = !version.is_empty() && version.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'.');
+        is_word && !revision.is_empty() && revision.bytes().all(|b| b.is_ascii_digit())
     })
 }
 
@@ -140,7 +139,7 @@ fn fits(name: &str, value: &Value, shape: Shape) -> Result<(), String> {
         (Text, _) => return wrong("string"),
         (Bool, _) => return wrong("boolean"),
         (Texts, Value::Table(entries)) => {
-            let bad = entries.iter().find(|(k, v)| v.text().is_none() && !is(k, "platforms"));
+            let bad = entries.iter().find(|(k, v)| v.text().is_none() && *k != Key::Name("platforms".into()));
             return match bad {
                 Some((_, v)) => Err(format!("{name} contains a {}, but only strings are allowed", v.kind())),
                 None => Ok(()),
@@ -162,8 +161,4 @@ fn fits(name: &str, value: &Value, shape: Shape) -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-fn is(key: &Key, name: &str) -> bool {
-    matches!(key, Key::Name(n) if n == name)
 }

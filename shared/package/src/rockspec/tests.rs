@@ -146,6 +146,6 @@ fn misplaced_fields_are_reported() {
 fn newer_versions() {
     let of = |version: &str| Rockspec { version: version.into(), ..read(&[]).unwrap() };
     for (newer, older) in [("1.10.0-1", "1.9.0-1"), ("1.0-2", "1.0-1"), ("2-1", "1.9-9")] {
-        assert!(of(newer).newer_than(&of(older)) && !of(older).newer_than(&of(newer)), "{newer} {older}");
+        assert!(version_key(&of(newer).version) > version_key(&of(older).version), "{newer} {older}");
     }
 }

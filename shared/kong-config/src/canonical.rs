@@ -77,26 +77,20 @@ fn filled(field: &Field, value: &Value) -> Value {
             Value::Array(list)
         }
         (Kind::Array(_) | Kind::Set(_), Value::Object(map)) if map.is_empty() => Value::Array(Vec::new()),
-        (Kind::Map { values, .. }, Value::Object(map)) => {
+        (Kind::Map(values), Value::Object(map)) => {
             map.iter().map(|(key, value)| (key.clone(), filled(values, value))).collect()
         }
-        (Kind::Map { .. }, Value::Array(list)) if list.is_empty() => Value::Object(Map::new()),
+        (Kind::Map(_), Value::Array(list)) if list.is_empty() => Value::Object(Map::new()),
         (Kind::Record(inner), Value::Object(map)) => Value::Object(record(inner, map)),
         (Kind::Record(inner), Value::Array(list)) if list.is_empty() => {
             Value::Object(record(inner, &Map::new()))
         }
-        (Kind::Any, value) => plain(value),
+        // In a value of unknown type, only the numbers have one form.
+        (Kind::Any, Value::Array(list)) => list.iter().map(|value| filled(field, value)).collect(),
+        (Kind::Any, Value::Object(map)) => {
+            map.iter().map(|(key, value)| (key.clone(), filled(field, value))).collect()
+        }
         (_, Value::Number(number)) => self::number(number),
-        _ => value.clone(),
-    }
-}
-
-/// A value of unknown type: only its numbers have one form.
-fn plain(value: &Value) -> Value {
-    match value {
-        Value::Number(number) => self::number(number),
-        Value::Array(list) => list.iter().map(plain).collect(),
-        Value::Object(map) => map.iter().map(|(key, value)| (key.clone(), plain(value))).collect(),
         _ => value.clone(),
     }
 }

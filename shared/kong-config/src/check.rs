@@ -114,13 +114,13 @@ impl Checker {
                     self.element(element, value, &format!("{path}.{index}"));
                 }
             }
-            (Kind::Map { values, .. }, Value::Object(map)) => {
+            (Kind::Map(values), Value::Object(map)) => {
                 for (key, value) in map {
                     self.element(values, value, &format!("{path}.{key}"));
                 }
             }
             (Kind::Record(record), Value::Object(map)) => self.record(record, map, path),
-            (Kind::Array(_) | Kind::Set(_) | Kind::Map { .. } | Kind::Record(_), _) if is_empty => {}
+            (Kind::Array(_) | Kind::Set(_) | Kind::Map(_) | Kind::Record(_), _) if is_empty => {}
             (kind, value) => {
                 if let Some(expected) = mismatch(kind, value) {
                     let message = format!("`{path}` must be {expected}, not {}", describe(value));
@@ -139,7 +139,7 @@ fn mismatch(kind: &Kind, value: &Value) -> Option<&'static str> {
         Kind::Number => ("a number", value.is_number()),
         Kind::Integer => ("an integer", value.as_f64().is_some_and(|number| number.fract() == 0.0)),
         Kind::Array(_) | Kind::Set(_) => ("a list", false),
-        Kind::Map { .. } | Kind::Record(_) => ("a map", false),
+        Kind::Map(_) | Kind::Record(_) => ("a map", false),
         Kind::Any => ("", true),
     };
     (!fits).then_some(expected)

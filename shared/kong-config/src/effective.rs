@@ -67,8 +67,7 @@ fn rank(scope: &Scope, request: &Request) -> Option<(usize, Option<usize>)> {
     let does_match = matches(&scope.service, &request.service)
         && matches(&scope.route, &request.route)
         && matches(&scope.consumer, &request.consumer);
-    let parts: Vec<ScopeKind> =
-        ScopeKind::ALL.into_iter().filter(|part| scope.get(*part).is_some()).collect();
+    let parts: Vec<ScopeKind> = scope.parts().map(|(part, _)| part).collect();
     let rank = PRECEDENCE.iter().position(|combination| *combination == parts.as_slice())?;
     does_match.then_some((rank, group))
 }

@@ -305,24 +305,18 @@ impl Question {
     }
 
     /// The stored entries that the request neither replaces nor drops.
-    fn kept<'a>(&'a self, index: &Index<'_>) -> impl Iterator<Item = &'a Entry> {
+    fn kept(&self, index: &Index<'_>) -> Vec<&Entry> {
         let Request { entries, delete, prune, .. } = &self.request;
         let scopes: BTreeSet<_> =
             entries.iter().map(|e| (e.name.as_str(), index.resolved(&e.scope))).collect();
         let ids: BTreeSet<_> = entries.iter().filter_map(|e| e.id.as_deref()).collect();
-        let kept: Vec<_> = self
-            .stored
-            .entries
-            .iter()
-            .filter(|e| {
-                let id = e.id.as_deref().unwrap_or_default();
-                let replaced =
-                    ids.contains(id) || scopes.contains(&(e.name.as_str(), index.resolved(&e.scope)));
-                let pruned = prune.as_ref().is_some_and(|tags| tags.is_subset(&e.tags));
-                !(replaced || pruned || delete.contains(id))
-            })
-            .collect();
-        kept.into_iter()
+        let stays = |e: &&Entry| {
+            let id = e.id.as_deref().unwrap_or_default();
+            let replaced = ids.contains(id) || scopes.contains(&(e.name.as_str(), index.resolved(&e.scope)));
+            let pruned = prune.as_ref().is_some_and(|tags| tags.is_subset(&e.tags));
+            !(replaced || pruned || delete.contains(id))
+        };
+        self.stored.entries.iter().filter(stays).collect()
     }
 
     /// The set with the ids that the comparison gave, and with Kong's values in place of masks.
@@ -401,11 +395,9 @@ impl Question {
         let ours: BTreeSet<&str> = self.stored.entries.iter().filter_map(|e| e.id.as_deref()).collect();
         let used = listing.request.as_ref().map(|r| used(kong, index, r)).unwrap_or_default();
 
-        let mut there = BTreeSet::new();
         let mut listed = Vec::new();
         for row in &kong.rows {
             let id = row.id.as_str();
-            there.insert(id);
             let state = match (ours.contains(id), changed.contains(id)) {
                 (false, _) => State::Foreign,
                 _ if invalid.contains(id) => State::Invalid,
@@ -416,6 +408,7 @@ impl Question {
             listed.push(ListedConfig { entry, state, effective: used.get(id).copied() });
         }
 
+        let there: BTreeSet<&str> = kong.rows.iter().map(|row| row.id.as_str()).collect();
         let missing =
             self.stored.entries.iter().filter(|e| e.id.as_deref().is_none_or(|id| !there.contains(id)));
         listed.extend(missing.map(|entry| {

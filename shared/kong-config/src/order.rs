@@ -93,16 +93,16 @@ impl Sorter<'_> {
         let mut chain = Vec::new();
         let mut next = Some(index);
         while let Some(index) = next {
-            match self.state.get(index) {
-                Some(State::Waiting) => {}
+            match self.state[index] {
+                State::Waiting => {}
                 // The chain is a circle.
-                Some(State::Blocked) => {
+                State::Blocked => {
                     self.write(index, State::Nameless);
                     break;
                 }
                 _ => break,
             }
-            self.set(index, State::Blocked);
+            self.state[index] = State::Blocked;
             chain.push(index);
             next = self.delete_what_is_in_the_way(index);
         }
@@ -120,7 +120,7 @@ impl Sorter<'_> {
         let before = [name, id, scope].map(Option::<&usize>::copied);
         let mut update = None;
         for before in before.into_iter().flatten() {
-            if self.changes.get(before).is_some_and(|change| change.action == Action::Delete) {
+            if self.changes[before].action == Action::Delete {
                 self.write(before, State::Written);
             } else {
                 update = Some(before);
@@ -130,26 +130,19 @@ impl Sorter<'_> {
     }
 
     fn write(&mut self, index: usize, state: State) {
-        let Some(change) = self.changes.get(index) else { return };
-        if self.state.get(index) == Some(&State::Written) {
+        if self.state[index] == State::Written {
             return;
         }
-        self.set(index, state);
-        let mut body = change.body.clone();
-        if state == State::Nameless
-            && let Some(body) = &mut body
-        {
+        self.state[index] = state;
+
+        let Change { id, body, .. } = &self.changes[index];
+        let mut body = body.clone();
+        if let (State::Nameless, Some(body)) = (state, &mut body) {
             let mut fields = body.unpack();
             fields.remove("instance_name");
             *body = fields.into();
         }
-        self.writes.push(Write { change: index, id: change.id.clone(), body });
-    }
-
-    fn set(&mut self, index: usize, state: State) {
-        if let Some(present) = self.state.get_mut(index) {
-            *present = state;
-        }
+        self.writes.push(Write { change: index, id: id.clone(), body });
     }
 }
 

@@ -60,10 +60,8 @@ pub enum Kind {
     /// A list without order and duplicates.
     Set(Box<Field>),
     Array(Box<Field>),
-    Map {
-        keys: Box<Field>,
-        values: Box<Field>,
-    },
+    /// The field describes its values.
+    Map(Box<Field>),
     Record(Record),
     /// Every other type. Values are compared as they are.
     #[default]
@@ -143,9 +141,7 @@ impl Field {
         match (&self.kind, path.split_first()) {
             (_, None) | (Kind::Any, _) => true,
             (Kind::Record(record), _) => record.has(path),
-            (Kind::Array(inner) | Kind::Set(inner) | Kind::Map { values: inner, .. }, Some((_, rest))) => {
-                inner.has(rest)
-            }
+            (Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner), Some((_, rest))) => inner.has(rest),
             _ => false,
         }
     }
@@ -160,7 +156,7 @@ impl Field {
             Some("boolean") => Kind::Boolean,
             Some("set") => Kind::Set(inner("elements")),
             Some("array") => Kind::Array(inner("elements")),
-            Some("map") => Kind::Map { keys: inner("keys"), values: inner("values") },
+            Some("map") => Kind::Map(inner("values")),
             Some("record") => Kind::Record(Record::parse(value)),
             _ => Kind::Any,
         };

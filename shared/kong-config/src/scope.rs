@@ -57,6 +57,11 @@ impl Scope {
         }
     }
 
+    /// The parts that are set.
+    pub fn parts(&self) -> impl Iterator<Item = (ScopeKind, &str)> {
+        ScopeKind::ALL.into_iter().filter_map(|part| Some((part, self.get(part)?)))
+    }
+
     /// For people: `cors for route r-7`, or `global cors`.
     pub fn subject(&self, plugin: &str) -> String {
         if self.is_global() {
@@ -68,10 +73,7 @@ impl Scope {
 
     /// For people: `route r-7, consumer ana`, or `global`.
     pub fn describe(&self) -> String {
-        let parts = ScopeKind::ALL
-            .into_iter()
-            .filter_map(|part| Some(format!("{} {}", part.readable(), self.get(part)?)));
-        let parts: Vec<_> = parts.collect();
+        let parts: Vec<_> = self.parts().map(|(part, text)| format!("{} {text}", part.readable())).collect();
         if parts.is_empty() { "global".to_owned() } else { parts.join(", ") }
     }
 
@@ -191,23 +193,16 @@ impl<'a> Index<'a> {
                 self.custom.names.get(text.strip_prefix(CUSTOM_ID).unwrap_or(text)).into_iter().flatten(),
             );
         }
-        match found.len() {
-            0 => Err(ResolveError::Unknown),
-            1 => found.first().copied().ok_or(ResolveError::Unknown),
-            _ => Err(ResolveError::Ambiguous(found.into_iter().map(str::to_owned).collect())),
+        if found.len() > 1 {
+            return Err(ResolveError::Ambiguous(found.into_iter().map(str::to_owned).collect()));
         }
-    }
-
-    /// The name of an object, or its id if it has none or is not known.
-    pub fn name(&self, part: ScopeKind, id: &str) -> String {
-        let name = self.parts.get(&part).and_then(|names| *names.ids.get(id)?);
-        name.unwrap_or(id).to_owned()
+        found.pop_first().ok_or(ResolveError::Unknown)
     }
 
     /// How a user refers to an object: by its name if that means only this object, else by its id.
     pub fn reference(&self, part: ScopeKind, id: &str) -> String {
-        let name = self.name(part, id);
-        if self.find(part, &name) == Ok(id) { name } else { id.to_owned() }
+        let name = self.parts.get(&part).and_then(|names| *names.ids.get(id)?);
+        name.filter(|name| self.find(part, name) == Ok(id)).unwrap_or(id).to_owned()
     }
 
     /// Ids where the objects exist, else the text as it is.

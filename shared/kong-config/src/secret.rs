@@ -30,9 +30,9 @@ impl Secrets {
         let Some(schema) = schema else { return Self::all() };
         let named = schema.secrets.iter().map(|path| path.split('.').map(str::to_owned).collect());
         let mut secrets = Self { paths: named.collect() };
-        let mut path = vec!["config".to_owned()];
-        secrets.mark_record(&schema.config, &mut path);
-        secrets.mark_old_names(&schema.config, &mut path);
+        let path = ["config".to_owned()];
+        secrets.mark_record(&schema.config, &path);
+        secrets.mark_old_names(&schema.config, &path);
         secrets
     }
 
@@ -41,52 +41,42 @@ impl Secrets {
         Self { paths: vec![vec!["config".to_owned(), "*".to_owned()]] }
     }
 
-    fn mark_record(&mut self, record: &Record, path: &mut Vec<String>) {
+    fn mark_record(&mut self, record: &Record, path: &[String]) {
         for (name, field) in &record.fields {
-            path.push(name.clone());
-            self.mark(field, path);
-            path.pop();
+            self.mark(field, child(path, name));
         }
     }
 
-    fn mark(&mut self, field: &Field, path: &mut Vec<String>) {
+    fn mark(&mut self, field: &Field, path: Vec<String>) {
         match &field.kind {
-            _ if field.is_secret() => self.paths.push(path.clone()),
-            Kind::Record(record) => self.mark_record(record, path),
-            Kind::Array(inner) | Kind::Set(inner) | Kind::Map { values: inner, .. } => {
-                path.push("*".to_owned());
-                self.mark(inner, path);
-                path.pop();
-            }
+            _ if field.is_secret() => self.paths.push(path),
+            Kind::Record(record) => self.mark_record(record, &path),
+            Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner) => self.mark(inner, child(&path, "*")),
             _ => {}
         }
     }
 
     /// Kong returns a secret under its old name too, which the schema does not mark.
-    fn mark_old_names(&mut self, record: &Record, path: &mut Vec<String>) {
+    fn mark_old_names(&mut self, record: &Record, path: &[String]) {
         for (name, alias) in &record.aliases {
             let is_secret = match &alias.now {
-                AliasTarget::At(new) => new.iter().any(|new| self.touches(&[path.as_slice(), new].concat())),
+                AliasTarget::At(new) => new.iter().any(|new| self.touches(&[path, new].concat())),
                 AliasTarget::Ignored | AliasTarget::Unknown => false,
             };
             if is_secret || alias.field.is_secret() {
-                self.paths.push([path.as_slice(), std::slice::from_ref(name)].concat());
+                self.paths.push(child(path, name));
             }
         }
         for (name, field) in &record.fields {
-            path.push(name.clone());
-            self.mark_old_names_in(field, path);
-            path.pop();
+            self.mark_old_names_in(field, &child(path, name));
         }
     }
 
-    fn mark_old_names_in(&mut self, field: &Field, path: &mut Vec<String>) {
+    fn mark_old_names_in(&mut self, field: &Field, path: &[String]) {
         match &field.kind {
             Kind::Record(record) => self.mark_old_names(record, path),
-            Kind::Array(inner) | Kind::Set(inner) | Kind::Map { values: inner, .. } => {
-                path.push("*".to_owned());
-                self.mark_old_names_in(inner, path);
-                path.pop();
+            Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner) => {
+                self.mark_old_names_in(inner, &child(path, "*"))
             }
             _ => {}
         }
@@ -98,15 +88,13 @@ impl Secrets {
 
     /// Whether the value at `path` is secret or contains a secret.
     pub fn touches(&self, path: &[String]) -> bool {
-        self.paths
-            .iter()
-            .any(|secret| secret.iter().zip(path).all(|(secret, part)| secret == "*" || secret == part))
+        self.paths.iter().any(|secret| overlap(secret, path))
     }
 
     /// Replaces the secrets of `body` in a text, such as a message of Kong's validator that quotes them.
     pub fn scrub(&self, body: &Value, text: &str) -> String {
         let mut found = Vec::new();
-        self.collect_texts(&mut Vec::new(), body, &mut found);
+        self.collect_texts(&[], body, &mut found);
         // Longer ones first, because one secret can contain another.
         found.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         found.into_iter().fold(text.to_owned(), |text, secret| without(&text, &secret))
@@ -119,15 +107,11 @@ impl Secrets {
         masked != *body
     }
 
-    fn collect_texts(&self, path: &mut Vec<String>, value: &Value, found: &mut Vec<String>) {
-        let mut below = |part: String, inner: &Value| {
-            path.push(part);
-            self.collect_texts(path, inner, found);
-            path.pop();
-        };
+    fn collect_texts(&self, path: &[String], value: &Value, found: &mut Vec<String>) {
+        let mut below = |part: &str, inner: &Value| self.collect_texts(&child(path, part), inner, found);
         match value {
-            Value::Object(map) => map.iter().for_each(|(key, inner)| below(key.clone(), inner)),
-            Value::Array(list) => list.iter().enumerate().for_each(|(n, inner)| below(n.to_string(), inner)),
+            Value::Object(map) => map.iter().for_each(|(key, inner)| below(key, inner)),
+            Value::Array(list) => list.iter().enumerate().for_each(|(n, inner)| below(&n.to_string(), inner)),
             Value::Null | Value::Bool(_) => {}
             _ if is_vault_reference(value) || !self.covers(path) => {}
             Value::String(text) if text.is_empty() => {}
@@ -137,11 +121,7 @@ impl Secrets {
     }
 
     fn covers(&self, path: &[String]) -> bool {
-        let covers = |secret: &Vec<String>| {
-            secret.len() <= path.len()
-                && secret.iter().zip(path).all(|(secret, part)| secret == "*" || secret == part)
-        };
-        self.paths.iter().any(covers)
+        self.paths.iter().any(|secret| secret.len() <= path.len() && overlap(secret, path))
     }
 
     /// Masks the secrets in the body of a plugin entity. References to vaults stay readable.
@@ -157,7 +137,7 @@ impl Secrets {
     }
 
     fn mask_below(&self, path: &mut Vec<String>, value: &mut Value) {
-        if !path.is_empty() && self.covers(path) {
+        if self.covers(path) {
             return mask(value);
         }
         let inner: Vec<(String, &mut Value)> = match value {
@@ -175,6 +155,15 @@ impl Secrets {
             path.pop();
         }
     }
+}
+
+fn child(path: &[String], part: &str) -> Vec<String> {
+    [path, &[part.to_owned()]].concat()
+}
+
+/// Whether one of the two paths begins with the other.
+fn overlap(secret: &[String], path: &[String]) -> bool {
+    secret.iter().zip(path).all(|(secret, part)| secret == "*" || secret == part)
 }
 
 /// Masks `secret` in `text`. A short one counts only as a word of its own, because it may be part of any other.

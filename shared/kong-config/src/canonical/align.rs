@@ -15,39 +15,25 @@ pub(super) fn align<'a>(element: &Field, wanted: &[Value], live: &'a [Value]) ->
     let same_length = wanted.len() == live.len();
     let mut free = vec![true; live.len()];
     let mut found: Vec<Option<usize>> = vec![None; wanted.len()];
-    let take = |found: &mut Option<usize>, free: &mut [bool], index: usize| {
-        if let Some(free) = free.get_mut(index).filter(|free| **free) {
-            *free = false;
-            *found = Some(index);
-        }
-    };
 
     // Match in three passes, the most certain first. Pass 1: elements that agree at the same position.
-    if same_length {
-        for (index, (found, (wanted, live))) in found.iter_mut().zip(wanted.iter().zip(&forms)).enumerate() {
-            if agrees(wanted, live) {
-                take(found, &mut free, index);
-            }
+    for (index, wanted) in wanted.iter().enumerate() {
+        if same_length && agrees(wanted, &forms[index]) {
+            (found[index], free[index]) = (Some(index), false);
         }
     }
 
     // Pass 2: an element that agrees with exactly one free live element.
     for (found, wanted) in found.iter_mut().zip(&wanted).filter(|(found, _)| found.is_none()) {
-        let mut agreeing =
-            forms.iter().zip(&free).enumerate().filter(|(_, (live, free))| **free && agrees(wanted, live));
-        if let (Some((index, _)), None) = (agreeing.next(), agreeing.next()) {
-            take(found, &mut free, index);
+        let mut agreeing = (0..forms.len()).filter(|index| free[*index] && agrees(wanted, &forms[*index]));
+        if let (Some(index), None) = (agreeing.next(), agreeing.next()) {
+            (*found, free[index]) = (Some(index), false);
         }
     }
 
     // Pass 3: the position alone, if that live element is still free.
-    if same_length {
-        for (index, found) in found.iter_mut().enumerate().filter(|(_, found)| found.is_none()) {
-            take(found, &mut free, index);
-        }
-    }
-
-    found.into_iter().map(|index| live.get(index?)).collect()
+    let by_position = |index: usize| (same_length && free[index]).then_some(index);
+    found.into_iter().enumerate().map(|(index, found)| live.get(found.or(by_position(index))?)).collect()
 }
 
 fn agrees(wanted: &Value, live: &Value) -> bool {

@@ -22,7 +22,7 @@ fn shortened(field: &Field, value: &Value) -> Value {
         (Kind::Array(inner) | Kind::Set(inner), Value::Array(list)) => {
             list.iter().map(|value| shortened(inner, value)).collect()
         }
-        (Kind::Map { values, .. }, Value::Object(map)) => {
+        (Kind::Map(values), Value::Object(map)) => {
             map.iter().map(|(key, value)| (key.clone(), shortened(values, value))).collect()
         }
         _ => value.clone(),

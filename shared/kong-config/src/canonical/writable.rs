@@ -81,7 +81,7 @@ impl Writer {
                 Value::Object(self.record(inner, wanted, live.and_then(Value::as_object), path))
             }
             (kind, Value::Object(wanted)) => {
-                let values = if let Some(Kind::Map { values, .. }) = kind { Some(&**values) } else { None };
+                let values = if let Some(Kind::Map(values)) = kind { Some(&**values) } else { None };
                 let live = live.and_then(Value::as_object);
                 let pairs = wanted.iter().map(|(key, value)| {
                     let live = live.and_then(|live| live.get(key));
@@ -114,7 +114,7 @@ fn needs_live(element: &Field, list: &Value) -> bool {
 
 fn holds_generated(field: &Field) -> bool {
     match &field.kind {
-        Kind::Array(inner) | Kind::Set(inner) | Kind::Map { values: inner, .. } => holds_generated(inner),
+        Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner) => holds_generated(inner),
         Kind::Record(record) => {
             record.fields.values().any(|field| field.is_generated() || holds_generated(field))
         }

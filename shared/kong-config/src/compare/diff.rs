@@ -1,7 +1,7 @@
 //! The fields in which two entities differ.
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use crate::secret::{Secrets, mask};
 
@@ -42,11 +42,16 @@ fn below(path: &mut Vec<String>, old: &Value, new: &Value, secrets: &Secrets, fo
         return;
     }
     let before = found.len();
-    let none = Map::new();
     match (old, new) {
-        (Value::Object(old), Value::Object(new)) => fields(path, old, new, secrets, found),
-        (Value::Null, Value::Object(new)) => fields(path, &none, new, secrets, found),
-        (Value::Object(old), Value::Null) => fields(path, old, &none, secrets, found),
+        (Value::Object(_) | Value::Null, Value::Object(_) | Value::Null) => {
+            let [known, wanted] = [old, new].map(|value| value.as_object().into_iter().flatten());
+            let added = wanted.filter(|(name, _)| old.get(name).is_none());
+            for (name, _) in known.chain(added) {
+                path.push(name.clone());
+                below(path, &old[name], &new[name], secrets, found);
+                path.pop();
+            }
+        }
         (Value::Array(old), Value::Array(new))
             if old.len() == new.len() && old.iter().any(Value::is_object) =>
         {
@@ -66,21 +71,5 @@ fn below(path: &mut Vec<String>, old: &Value, new: &Value, secrets: &Secrets, fo
             new: new.clone(),
             secret: secrets.touches(path),
         });
-    }
-}
-
-fn fields(
-    path: &mut Vec<String>,
-    old: &Map<String, Value>,
-    new: &Map<String, Value>,
-    secrets: &Secrets,
-    found: &mut Vec<FieldChange>,
-) {
-    let added = new.keys().filter(|name| !old.contains_key(*name));
-    for name in old.keys().chain(added) {
-        path.push(name.clone());
-        let value = |map: &Map<String, Value>| map.get(name).cloned().unwrap_or(Value::Null);
-        below(path, &value(old), &value(new), secrets, found);
-        path.pop();
     }
 }

@@ -7,7 +7,6 @@ use serde_json::{Map, Value, json};
 use super::resolve::ResolvedEntry;
 use crate::canonical::canonical;
 use crate::schema::Schema;
-use crate::scope::ScopeKind;
 
 /// The tag of all entities that kctl manages.
 pub const TAG: &str = "kctl";
@@ -52,18 +51,15 @@ pub(super) fn body(
     if let Some(name) = &entry.instance_name {
         set("instance_name", json!(name));
     }
-    for part in ScopeKind::ALL {
-        if let Some(id) = claim.scope.get(part) {
-            set(part.as_str(), json!({ "id": id }));
-        }
+    for (part, id) in claim.scope.parts() {
+        set(part.as_str(), json!({ "id": id }));
     }
     set("enabled", json!(entry.enabled));
     set("config", Value::Object(config));
     if let Some(protocols) = &entry.protocols {
         set("protocols", json!(protocols));
     }
-    let own = BTreeSet::from([TAG]);
-    set("tags", json!(entry.tags.iter().map(String::as_str).chain(own).collect::<BTreeSet<_>>()));
+    set("tags", json!(entry.tags.iter().map(String::as_str).chain([TAG]).collect::<BTreeSet<_>>()));
     if let Some(ordering) = &entry.ordering {
         set("ordering", ordering.clone());
     }
@@ -109,7 +105,7 @@ fn names<'a>(entity: &'a Map<String, Value>, field: &str) -> Option<BTreeSet<&'a
 /// Kong Enterprise returns `{"before": {"access": […]}, "after": null}` for an ordering that only says `before`.
 fn without_nulls(value: Value) -> Value {
     let Value::Object(map) = value else { return value };
-    let map: Map<String, Value> = map.into_iter().map(|(name, value)| (name, without_nulls(value))).collect();
-    let map: Map<String, Value> = map.into_iter().filter(|(_, value)| !value.is_null()).collect();
+    let fields = map.into_iter().map(|(name, value)| (name, without_nulls(value)));
+    let map: Map<String, Value> = fields.filter(|(_, value)| !value.is_null()).collect();
     if map.is_empty() { Value::Null } else { Value::Object(map) }
 }

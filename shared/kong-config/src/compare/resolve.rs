@@ -8,7 +8,7 @@ use crate::check::check;
 use crate::entry::{Entry, Scope};
 use crate::problem::EntryProblem;
 use crate::schema::Schema;
-use crate::scope::{Index, ResolveError, ScopeKind};
+use crate::scope::{Index, ResolveError};
 
 /// An entry without problems of its own.
 #[derive(Clone, Debug)]
@@ -50,11 +50,9 @@ pub(super) fn resolve<'a>(
         report.add(Code::CONFIG_PLUGIN_NOT_ENABLED, "", message);
         return Err(report.problems);
     };
-    for part in ScopeKind::ALL.into_iter().filter(|part| entry.scope.get(*part).is_some()) {
-        if schema.forbidden.contains(&part) {
-            let message = format!("the plugin `{}` cannot be limited to a {}", entry.name, part.readable());
-            report.add(Code::CONFIG_SCOPE_FORBIDDEN, part.as_str(), message);
-        }
+    for (part, _) in entry.scope.parts().filter(|(part, _)| schema.forbidden.contains(part)) {
+        let message = format!("the plugin `{}` cannot be limited to a {}", entry.name, part.readable());
+        report.add(Code::CONFIG_SCOPE_FORBIDDEN, part.as_str(), message);
     }
     if report.problems.is_empty() {
         protocols(entry, &scope, objects, &mut report);
@@ -71,8 +69,7 @@ pub(super) fn resolve<'a>(
 
 fn scope(entry: &Entry, objects: &Index, report: &mut ProblemCollector) -> Scope {
     let mut scope = Scope::default();
-    for part in ScopeKind::ALL {
-        let Some(text) = entry.scope.get(part) else { continue };
+    for (part, text) in entry.scope.parts() {
         match objects.find(part, text) {
             Ok(id) => scope.set(part, Some(id.to_owned())),
             Err(ResolveError::Unknown) => {

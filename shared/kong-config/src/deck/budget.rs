@@ -30,24 +30,20 @@ impl Budget {
     }
 
     pub fn read_one(&mut self) -> Result<(), FatalError> {
-        match self.values.checked_sub(1) {
-            Some(left) => self.values = left,
-            None => {
-                return stop("the files have more than 5 million values", "read only the files with plugins");
-            }
+        if self.values == 0 {
+            return stop("the files have more than 5 million values", "read only the files with plugins");
         }
+        self.values -= 1;
         Ok(())
     }
 
     pub fn copy(&mut self, values: usize) -> Result<(), FatalError> {
-        match self.copies.checked_sub(values) {
-            Some(left) => self.copies = left,
-            None => {
-                self.copies = 0;
-                let message = "anchors and shared configurations make more than a million copies of values, or 64 MB of text";
-                return stop(message, "share smaller parts, or split the files");
-            }
+        if values > self.copies {
+            self.copies = 0;
+            let message = "anchors and shared configurations make more than a million copies of values, or 64 MB of text";
+            return stop(message, "share smaller parts, or split the files");
         }
+        self.copies -= values;
         Ok(())
     }
 }

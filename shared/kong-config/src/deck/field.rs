@@ -8,24 +8,16 @@ use super::problem::{DeckProblems, FIELD_INVALID, FIELD_TYPE};
 /// Text as it is written; `None` for `null` and after a problem. A key without a value is a problem: the value may have
 /// been forgotten, or a variable is empty, and a plugin without its service would apply to every request.
 pub(super) fn text(node: &Node, path: &str, problems: &mut DeckProblems) -> Option<String> {
-    match node.written() {
-        Some("") => {}
-        Some(text) => return Some(text.to_owned()),
-        None if node.is_null() && !node.is_missing() => return None,
-        None if node.is_missing() => {}
-        None => {
-            expected("text", node, path, problems);
-            return None;
-        }
+    let written = node.written();
+    if node.is_missing() || written == Some("") {
+        let hint = "give it a value, or remove the line";
+        problems.add(FIELD_INVALID, node.at, path, "the field has no value", hint);
+        return None;
     }
-    problems.add(
-        FIELD_INVALID,
-        node.at,
-        path,
-        "the field has no value",
-        "give it a value, or remove the line",
-    );
-    None
+    if written.is_none() && !node.is_null() {
+        expected("text", node, path, problems);
+    }
+    written.map(str::to_owned)
 }
 
 /// A list of text; empty for `null`.

@@ -6,10 +6,7 @@ use super::PluginRequirement;
 use super::field;
 use super::known::{self, INFO};
 use super::node::Node;
-use super::problem::{
-    DeckProblems, FIELD_INVALID, FIELD_UNKNOWN, FILE_INVALID, FILES_CONFLICT, FileLine, TAG_INVALID,
-    UNSUPPORTED,
-};
+use super::problem::{DeckProblems, FILE_INVALID, FILES_CONFLICT, FileLine, TAG_INVALID, UNSUPPORTED};
 use super::selection::Selection;
 
 const VERSIONS: [&str; 3] = ["1.1", "2.1", "3.0"];
@@ -28,15 +25,14 @@ impl<'a> Header<'a> {
     /// Reads one of the fields [`known::TOP`].
     pub fn read(&mut self, name: &str, node: &'a Node, problems: &mut DeckProblems) {
         match name {
-            "_format_version" => match node.written() {
+            "_format_version" => {
+                self.version = true;
                 // Without quotes it is a number, but there is no doubt about what it means.
-                Some(version) if VERSIONS.contains(&version) || version == "3" => self.version = true,
-                _ => {
+                if !node.written().is_some_and(|version| VERSIONS.contains(&version) || version == "3") {
                     let hint = "write _format_version: \"3.0\"";
                     problems.add(FILE_INVALID, node.at, name, "unknown version of the format", hint);
-                    self.version = true;
                 }
-            },
+            }
             "_info" => self.info(node, problems),
             "_workspace" => self.workspace(node, problems),
             "_plugin_configs" => self.configs(node, problems),
@@ -120,13 +116,7 @@ impl<'a> Header<'a> {
 
                 let Some(name) = found.remove("name") else {
                     if plugin.is_map() && plugin.get("name").is_none() {
-                        problems.add(
-                            FIELD_INVALID,
-                            plugin.at,
-                            &path,
-                            "a plugin has no name",
-                            "add name: NAME",
-                        );
+                        problems.nameless_plugin(plugin.at, &path);
                     }
                     continue;
                 };
@@ -155,13 +145,7 @@ fn fields<'a>(
         if known.contains(&key.text.as_str()) {
             found.push((path, key.text.as_str(), value));
         } else {
-            problems.add(
-                FIELD_UNKNOWN,
-                value.at,
-                &path,
-                "unknown field",
-                known::suggestion(&key.text, known),
-            );
+            problems.unknown_field(value.at, &path, known::suggestion(&key.text, known));
         }
     }
     found

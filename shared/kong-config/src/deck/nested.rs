@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::field::{self, expected};
 use super::known::{self, ENTITIES, PARENTS, TOP};
 use super::node::Node;
-use super::problem::{DeckProblems, FIELD_INVALID, FIELD_UNKNOWN};
+use super::problem::{DeckProblems, FIELD_INVALID};
 use crate::scope::{ScopeKind, by_custom_id};
 
 /// A plugin in the file.
@@ -42,7 +42,7 @@ impl<'a> Entities<'a> {
             Some(meant) => format!("did you mean {meant}?"),
             None => known::suggestion(kind, &[TOP.as_slice(), &walked].concat()),
         };
-        problems.add(FIELD_UNKNOWN, list.at, kind, "unknown field", hint);
+        problems.unknown_field(list.at, kind, hint);
     }
 
     fn count(&mut self, kind: &str, more: usize) {
@@ -95,8 +95,7 @@ impl<'a> Entities<'a> {
                 }
                 name => {
                     if let Some(meant) = known::misspelt(name, &["plugins", "routes"]) {
-                        let hint = format!("did you mean {meant}?");
-                        problems.add(FIELD_UNKNOWN, value.at, &path(), "unknown field", hint);
+                        problems.unknown_field(value.at, &path(), format!("did you mean {meant}?"));
                     }
                 }
             }

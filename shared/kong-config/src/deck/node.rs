@@ -89,11 +89,10 @@ impl Node {
 
     /// The number of values in here, with long text counted as several, and how deep they are nested.
     pub fn size(&self) -> (usize, usize) {
-        let children: Box<dyn Iterator<Item = &Node>> = match &self.kind {
-            Kind::Plain(text) | Kind::Text(text) => return (1 + weight(text.len()), 1),
-            Kind::List(elements) => Box::new(elements.iter()),
-            Kind::Map(entries) => Box::new(entries.iter().map(|(_, value)| value)),
-        };
+        if let Kind::Plain(text) | Kind::Text(text) = &self.kind {
+            return (1 + weight(text.len()), 1);
+        }
+        let children = self.elements().iter().chain(self.entries().iter().map(|(_, value)| value));
         let keys: usize = self.entries().iter().map(|(key, _)| weight(key.text.len())).sum();
         children
             .map(Node::size)

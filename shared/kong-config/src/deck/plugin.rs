@@ -10,7 +10,7 @@ use super::known::{self, IGNORED, PARENTS, PLUGIN, UNSUPPORTED};
 use super::lines::LineTree;
 use super::nested::PluginNode;
 use super::node::{Key, Kind, Node};
-use super::problem::{self, DeckProblems, FIELD_INVALID, FIELD_UNKNOWN, FILE_INVALID, FileLine};
+use super::problem::{self, DeckProblems, FIELD_INVALID, FILE_INVALID, FileLine};
 use super::scalar::{Meaning, meaning};
 use crate::scope::{ScopeKind, by_custom_id};
 use crate::{Entry, Scope};
@@ -64,7 +64,7 @@ pub(super) fn read(
     }
 
     if found.node.get("name").is_none_or(|name| name.is_null() && !name.is_missing()) {
-        problems.add(FIELD_INVALID, found.node.at, &found.path, "a plugin has no name", "add name: NAME");
+        problems.nameless_plugin(found.node.at, &found.path);
     }
     if let Some(parent) = found.parent {
         entry.scope.set(parent.part, Some(parent.reference()));
@@ -165,6 +165,6 @@ fn unused(name: &str, node: &Node, path: &str, problems: &mut DeckProblems) {
             problems.add(problem::UNSUPPORTED, node.at, path, message, "leave this plugin to decK");
         }
     } else if !IGNORED.contains(&name) {
-        problems.add(FIELD_UNKNOWN, node.at, path, "unknown field", known::suggestion(name, &PLUGIN));
+        problems.unknown_field(node.at, path, known::suggestion(name, &PLUGIN));
     }
 }

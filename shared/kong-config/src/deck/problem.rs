@@ -103,6 +103,14 @@ impl<'a> DeckProblems<'a> {
         }
     }
 
+    pub fn unknown_field(&mut self, at: FileLine, path: &str, hint: String) {
+        self.add(FIELD_UNKNOWN, at, path, "unknown field", hint);
+    }
+
+    pub fn nameless_plugin(&mut self, at: FileLine, path: &str) {
+        self.add(FIELD_INVALID, at, path, "a plugin has no name", "add name: NAME");
+    }
+
     /// Ignores later problems of lines whose value is unknown, because they would only be consequences.
     pub fn mute(&mut self, lines: Vec<FileLine>) {
         self.muted.extend(lines);

@@ -46,9 +46,6 @@ fn number(text: &str) -> Meaning {
             None => TOO_LONG,
         };
     }
-    if !is_decimal(&plain) {
-        return is_text();
-    }
     match plain.parse::<f64>().ok().and_then(|float| Number::from_f64(if negative { -float } else { float }))
     {
         Some(_) if plain.bytes().all(|b| b.is_ascii_digit()) => TOO_LONG,
@@ -71,18 +68,6 @@ fn integer(digits: &str) -> Option<u64> {
 
 fn signed(integer: u64, negative: bool) -> Option<Number> {
     if negative { 0_i64.checked_sub_unsigned(integer).map(Number::from) } else { Some(Number::from(integer)) }
-}
-
-/// Digits with at most one point, then perhaps an exponent: `.5`, `5.`, `1e-3`.
-fn is_decimal(text: &str) -> bool {
-    let digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
-    let (mantissa, exponent) = text.split_once(['e', 'E']).map_or((text, None), |(m, e)| (m, Some(e)));
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let exponent = exponent.is_none_or(|e| {
-        let e = e.strip_prefix(['+', '-']).unwrap_or(e);
-        !e.is_empty() && digits(e)
-    });
-    digits(whole) && digits(fraction) && !(whole.is_empty() && fraction.is_empty()) && exponent
 }
 
 /// Whether text can stand without quotes as far as its type goes: no reader of YAML takes it for anything else.

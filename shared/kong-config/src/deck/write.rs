@@ -51,6 +51,11 @@ pub fn plugin(entry: &Entry) -> Map<String, Value> {
 fn row(entry: &Entry, select_tags: &BTreeSet<String>) -> Map<String, Value> {
     let text = |text: &Option<String>| text.clone().map(Value::String);
     let tags: Vec<&String> = entry.tags.difference(select_tags).collect();
+    let config = Some(entry.config.unpack()).filter(|config| !config.is_empty());
+    let sorted = |mut value: Value| {
+        value.sort_all_objects();
+        value
+    };
     let fields = [
         ("name", Some(Value::String(entry.name.clone()))),
         ("instance_name", text(&entry.instance_name)),
@@ -62,28 +67,10 @@ fn row(entry: &Entry, select_tags: &BTreeSet<String>) -> Map<String, Value> {
         ("enabled", (!entry.enabled).then_some(Value::Bool(false))),
         ("protocols", entry.protocols.as_ref().map(|protocols| json!(protocols))),
         ("tags", (!tags.is_empty()).then(|| json!(tags))),
-        ("ordering", entry.ordering.as_ref().map(sorted)),
-        (
-            "config",
-            Some(entry.config.unpack())
-                .filter(|config| !config.is_empty())
-                .map(|config| sorted(&config.into())),
-        ),
+        ("ordering", entry.ordering.clone().map(sorted)),
+        ("config", config.map(Value::Object).map(sorted)),
     ];
     fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
-}
-
-/// The same value with all keys in alphabetical order.
-fn sorted(value: &Value) -> Value {
-    match value {
-        Value::Array(elements) => Value::Array(elements.iter().map(sorted).collect()),
-        Value::Object(map) => {
-            let mut fields: Vec<_> = map.iter().collect();
-            fields.sort_by_key(|(key, _)| *key);
-            Value::Object(fields.into_iter().map(|(key, value)| (key.clone(), sorted(value))).collect())
-        }
-        other => other.clone(),
-    }
 }
 
 /// Writes `key: value`. The cursor is where the key belongs, after the indentation.
@@ -134,15 +121,8 @@ fn list(out: &mut String, indent: usize, elements: &[Value]) {
 
 /// Writes a value without children, and the line end. `indent` is that of the key or dash before it.
 fn scalar(out: &mut String, indent: usize, value: &Value) {
-    match value {
-        Value::String(text) => match block(text, indent + 2) {
-            Some(block) => out.push_str(&block),
-            None => {
-                let _ = writeln!(out, "{}", quoted(text));
-            }
-        },
-        other => {
-            let _ = writeln!(out, "{other}");
-        }
-    }
+    *out += &match value {
+        Value::String(text) => block(text, indent + 2).unwrap_or_else(|| format!("{}\n", quoted(text))),
+        other => format!("{other}\n"),
+    };
 }

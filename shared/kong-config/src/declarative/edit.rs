@@ -158,7 +158,7 @@ fn parents<'a>(
             }
         })
     };
-    ScopeKind::ALL.into_iter().filter_map(|part| Some((part, entry.scope.get(part)?))).map(find).collect()
+    entry.scope.parts().map(find).collect()
 }
 
 /// An entry as it is written inside the entity `around`, or at the top.

@@ -40,8 +40,7 @@ enum Word {
 pub(super) fn evaluate(text: &str, env: &Env) -> Result<(String, usize), ExpressionError> {
     let (words, length) = words(text)?;
     let mut expression = Expression { words: words.into_iter(), env };
-    let value = expression.pipeline(&Word::End)?;
-    let value = match value {
+    let value = match expression.pipeline(&Word::End)? {
         Word::Text(text) => text,
         Word::Number(number) => number.to_string(),
         _ => String::new(),

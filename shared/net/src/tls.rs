@@ -216,9 +216,9 @@ pub struct Keys {
 
 struct LoadedKeys {
     material: Material,
-    client: Arc<ClientConfig>,
+    client: ClientConfig,
     /// Absent without an own certificate.
-    server: Option<Arc<ServerConfig>>,
+    server: Option<ServerConfig>,
     /// Absent without trusted authorities.
     clients: Option<Arc<dyn ClientCertVerifier>>,
     /// Of the own certificate.
@@ -268,7 +268,7 @@ impl LoadedKeys {
             .with_custom_certificate_verifier(Arc::new(check));
 
         if material.chain.is_empty() {
-            let client = Arc::new(client.with_no_client_auth());
+            let client = client.with_no_client_auth();
             return Ok(Self { material, client, server: None, clients: None, valid: None, authority: None });
         }
 
@@ -290,14 +290,7 @@ impl LoadedKeys {
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider).build().ok();
         let valid = chain.first().map(parse).transpose()?.as_ref().map(validity::of);
         let authority = validity::of_authorities(&chain, &certificates(&material.trusted)?);
-        Ok(Self {
-            material,
-            client: Arc::new(client),
-            server: Some(Arc::new(server)),
-            clients,
-            valid,
-            authority,
-        })
+        Ok(Self { material, client, server: Some(server), clients, valid, authority })
     }
 }
 
@@ -400,13 +393,11 @@ impl Keys {
     pub async fn connect(&self, host: &str, io: Io, alpn: Alpn) -> io::Result<Io> {
         let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let mut config = (*self.held().client).clone();
+        let mut config = self.held().client.clone();
         config.alpn_protocols = alpn.names();
         let connected = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, io).await;
-        Ok(Box::new(
-            connected
-                .map_err(|e| explained(e, |error| Some(refusal(error, &format!("the member at {host}")))))?,
-        ))
+        let explain = |error: &_| Some(refusal(error, &format!("the member at {host}")));
+        Ok(Box::new(connected.map_err(|e| explained(e, explain))?))
     }
 
     /// Encrypts a connection that a client opened. The second value is the client's certificate, if it shows one.
@@ -415,8 +406,8 @@ impl Keys {
     /// Those of the handshake. The source is a [`Fault`] if the client rejected this member's certificate.
     pub async fn accept(&self, io: Io, alpn: Alpn) -> io::Result<(Io, Option<CertificateStatus>)> {
         let held = self.held();
-        let server = held.server.as_ref().ok_or_else(|| io::Error::other("there is no certificate yet"))?;
-        let mut config = (**server).clone();
+        let mut config =
+            held.server.clone().ok_or_else(|| io::Error::other("there is no certificate yet"))?;
         config.alpn_protocols = alpn.names();
         let stream = tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(io).await;
         let stream = stream.map_err(|e| explained(e, complaint))?;

@@ -11,7 +11,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType,
 };
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 
 use super::signer::Signer;
@@ -104,7 +104,7 @@ impl Authority {
         // The trial finds everything else, such as constraints on names that no client understands.
         let trial = authority.trial(&[])?;
         for anchor in certificates(&authority.certificate)? {
-            verify::chain(&trial, anchor, UnixTime::now()).map_err(|error| {
+            verify::chain(&trial, anchor).map_err(|error| {
                 invalid(format!("clients would reject the certificates of this authority: {error}"))
                     .hint("list its certificate first, then those up to the root; or use another authority")
             })?;
@@ -118,7 +118,7 @@ impl Authority {
     /// `CERTIFICATE_INVALID`.
     pub fn check_successor(&self, next: &Self) -> Result<(), Fault> {
         let root = certificates(&self.certificate)?.pop().ok_or_else(no_certificate)?;
-        verify::chain(&next.trial(&[])?, root, UnixTime::now()).map_err(|_| {
+        verify::chain(&next.trial(&[])?, root).map_err(|_| {
             invalid("clients of the present authority would reject the new one: their files end with different roots")
                 .hint("add the common root to the file; or lock out absent nodes and all logins with --force")
         })
@@ -161,7 +161,7 @@ impl Authority {
         let mut anchors = certificates(&self.certificate)?;
         anchors.retain(|anchor| parse(anchor).is_ok_and(|a| a.name_constraints().is_ok_and(|c| c.is_some())));
         for anchor in anchors {
-            let is_accepted = |trial: Vec<_>| verify::chain(&trial, anchor.clone(), UnixTime::now()).is_ok();
+            let is_accepted = |trial: Vec<_>| verify::chain(&trial, anchor.clone()).is_ok();
             hosts.retain(|host| self.trial(&[host]).is_ok_and(is_accepted));
         }
         Ok(hosts)

@@ -82,22 +82,13 @@ impl ServerCertVerifier for MemberCheck {
 }
 
 /// Checks a member's chain, without its names, as a client that trusts only `anchor`.
-pub(super) fn chain(
-    chain: &[CertificateDer<'_>],
-    anchor: CertificateDer<'_>,
-    now: UnixTime,
-) -> Result<(), Error> {
+pub(super) fn chain(chain: &[CertificateDer<'_>], anchor: CertificateDer<'_>) -> Result<(), Error> {
     let (own, others) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     let mut roots = RootCertStore::empty();
     roots.add(anchor)?;
     let algorithms = super::provider().signature_verification_algorithms.all;
-    verify_server_cert_signed_by_trust_anchor(
-        &ParsedCertificate::try_from(own)?,
-        &roots,
-        others,
-        now,
-        algorithms,
-    )
+    let own = ParsedCertificate::try_from(own)?;
+    verify_server_cert_signed_by_trust_anchor(&own, &roots, others, UnixTime::now(), algorithms)
 }
 
 /// A member's check of its clients during the handshake: only that they own the key of the certificate that they show. Whom it

@@ -197,10 +197,8 @@ fn wait(child: &mut Child) -> io::Result<Option<ExitStatus>> {
             return Ok(Some(ended));
         }
         if Instant::now() >= deadline {
-            if let Some(group) = i32::try_from(child.id()).ok().and_then(Pid::from_raw) {
-                // This fails if the group is already empty, which is fine.
-                let _ = kill_process_group(group, Signal::KILL);
-            }
+            // This fails if the group is already empty, which is fine.
+            let _ = kill_process_group(Pid::from_child(child), Signal::KILL);
             child.wait()?;
             return Ok(None);
         }

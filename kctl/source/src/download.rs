@@ -29,7 +29,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(640);
 
 #[derive(Debug)]
 pub struct Downloader {
-    credentials: Credentials,
+    pub credentials: Credentials,
     /// The client, and why it cannot use https.
     client: OnceCell<(Client, Option<String>)>,
 }
@@ -47,10 +47,6 @@ pub struct Answer {
 impl Downloader {
     pub fn new(credentials: Credentials) -> Self {
         Self { credentials, client: OnceCell::new() }
-    }
-
-    pub fn has_credentials(&self, url: &Url) -> bool {
-        self.credentials.names(url)
     }
 
     /// Downloads a file of at most `limit` bytes.

@@ -237,15 +237,14 @@ impl Catalog {
                 RockContents::read(&path, self.lua()).err().filter(|e| e.code == Code::NATIVE_NOT_ALLOWED);
         }
 
-        let (license, version) = (info.license.clone(), file.version.clone());
         let entry = LockedRock {
             name: file.name.clone(),
             namespace: server.namespace.clone(),
-            version,
+            version: file.version.clone(),
             server: origin,
             file: name,
             sha256,
-            license,
+            license: info.license.clone(),
             source: None,
         };
         let rock = Rock { entry, info, server, path };

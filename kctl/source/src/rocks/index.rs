@@ -69,8 +69,10 @@ impl Index {
         wanted: &Requirement,
     ) -> Result<Vec<RockFile>, Failure> {
         if self.unfiltered.is_none() {
-            let read = server.manifest(http, &["manifest"]).await;
-            self.unfiltered = Some(optional(server, http, read).await?.unwrap_or_default());
+            self.unfiltered = Some(match server.manifest(http, &["manifest"]).await {
+                Err(failure) if server.lacks(http, &failure).await => Manifest::default(),
+                read => read?,
+            });
         }
         let listed = self.unfiltered.iter().flat_map(|all| all.files(&wanted.name));
         let listed: Vec<RockFile> = listed.filter(|file| wanted.admits(&file.version)).collect();
@@ -79,23 +81,11 @@ impl Index {
             return Ok(listed);
         };
         for file in RockFile::guesses(&wanted.name, version) {
-            let read = server.file(http, &file.to_string(), MAX_COMPRESSED).await;
-            if optional(server, http, read).await?.is_some() {
-                return Ok(vec![file]);
+            match server.file(http, &file.to_string(), MAX_COMPRESSED).await {
+                Err(failure) if server.lacks(http, &failure).await => {}
+                read => return read.map(|_| vec![file]),
             }
         }
         Ok(Vec::new())
-    }
-}
-
-/// `None` for a file that the server does not have.
-async fn optional<T>(
-    server: &Server,
-    http: &Downloader,
-    read: Result<T, Failure>,
-) -> Result<Option<T>, Failure> {
-    match read {
-        Err(failure) if server.lacks(http, &failure).await => Ok(None),
-        read => read.map(Some),
     }
 }

@@ -102,7 +102,7 @@ impl Server {
     }
 
     pub fn has_credentials(&self, http: &Downloader) -> bool {
-        matches!(&self.location, Location::Http(url) if http.has_credentials(url))
+        matches!(&self.location, Location::Http(url) if http.credentials.names(url))
     }
 
     /// Whether it is a directory that does not exist.
@@ -209,7 +209,7 @@ impl Server {
 
     fn broken(&self, http: &Downloader, why: &str) -> Fault {
         let hint = match &self.location {
-            Location::Http(url) if http.has_credentials(url) => {
+            _ if self.has_credentials(http) => {
                 "check the address, and that the server still accepts its file of [rocks.credentials]".into()
             }
             Location::Http(url) => {

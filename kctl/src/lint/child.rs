@@ -62,8 +62,7 @@ pub fn run(job: &Job, files: &[&[u8]]) -> std::io::Result<ChildOutput> {
 
     let text = String::from_utf8_lossy(&text);
     let mut lines: Vec<ChildMessage> = text.lines().filter_map(|l| serde_json::from_str(l).ok()).collect();
-    let whole = matches!(lines.last(), Some(ChildMessage::Done));
-    lines.retain(|l| !matches!(l, ChildMessage::Done));
+    let whole = lines.pop_if(|last| matches!(last, ChildMessage::Done)).is_some();
     Ok(ChildOutput { lines, death: (!whole).then_some(death) })
 }
 

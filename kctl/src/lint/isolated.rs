@@ -49,10 +49,7 @@ pub type LineSink = Rc<dyn Fn(ChildMessage)>;
 /// Runs the job in this process. `say` gets every line except `ChildMessage::Done`.
 pub fn obey(job: &Job, bytes: &[u8], say: LineSink) {
     match job {
-        Job::Rockspec { name, .. } => say(match evaluate::rockspec(name, bytes) {
-            Ok(globals) => ChildMessage::Rockspec(globals),
-            Err((code, message)) => ChildMessage::Refused { code, message },
-        }),
+        Job::Rockspec(name) => say(ChildMessage::Rockspec(evaluate::rockspec(name, bytes))),
         Job::Plugin(job) => plugin::judge(job, files(job, bytes), say),
         Job::Inspect(job) => plugin::inspect(job, &files(job, bytes), &say),
     }

@@ -13,10 +13,8 @@ pub enum Job {
     Plugin(PluginJob),
     /// Loads handler and schema, and describes them.
     Inspect(PluginJob),
-    Rockspec {
-        name: String,
-        size: usize,
-    },
+    /// Runs the rockspec with this file name.
+    Rockspec(String),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -50,17 +48,12 @@ pub enum ChildMessage {
     Found(RawFinding),
     /// A foreign module without which loading fails.
     Needs(String),
-    Handler {
-        priority: Option<f64>,
-        version: Option<String>,
-    },
+    /// The priority of the handler.
+    Priority(Option<f64>),
     /// The JSON of an `Inspection`.
     Inspected(String),
-    Rockspec(RockspecGlobals),
-    Refused {
-        code: Code,
-        message: String,
-    },
+    /// The values of a rockspec, or the code and message of its error.
+    Rockspec(Result<RockspecGlobals, (Code, String)>),
     /// The last line of a complete output.
     Done,
 }
@@ -74,4 +67,11 @@ pub struct RawFinding {
     /// From 1; 0 if unknown.
     pub line: u32,
     pub message: String,
+}
+
+impl RawFinding {
+    /// A finding without a line.
+    pub fn new(rule: Code, file: &str, message: String) -> Self {
+        Self { rule, file: file.to_owned(), line: 0, message }
+    }
 }

@@ -37,7 +37,7 @@ impl Finding {
 }
 
 /// One plugin's findings, errors first.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct LintReport {
     /// Empty if there is none.
     pub plugin: String,
@@ -60,9 +60,10 @@ const LOAD_RULES: [Code; 5] =
     [Code::LOAD_CRASHED, Code::LOAD_ENDLESS, Code::LOAD_ERROR, Code::LOAD_NEEDS_NODE, Code::LOAD_UNCERTAIN];
 
 word_enum! {
-    #[derive(Serialize)]
+    #[derive(Default, Serialize)]
     #[serde(into = "String")]
     pub enum Verdict {
+        #[default]
         Loads = "loads",
         LoadsWithNeeds = "loads with needs",
         Uncertain = "uncertain",
@@ -73,26 +74,9 @@ word_enum! {
 }
 
 impl LintReport {
-    pub(super) fn new(
-        plugin: &str,
-        version: &str,
-        digest: String,
-        kong: KongTarget,
-        findings: Vec<Finding>,
-    ) -> Self {
-        let empty = Self {
-            plugin: plugin.to_owned(),
-            version: version.to_owned(),
-            digest,
-            kong: kong.to_string(),
-            priority: None,
-            verdict: Verdict::Loads,
-            needs: Vec::new(),
-            errors: 0,
-            warnings: 0,
-            findings: Vec::new(),
-        };
-        empty.with_findings(findings)
+    /// A report without findings.
+    pub(super) fn new(plugin: &str, version: &str, kong: KongTarget) -> Self {
+        Self { plugin: plugin.into(), version: version.into(), kong: kong.to_string(), ..Self::default() }
     }
 
     /// Replaces the findings, and derives the counts and the verdict from them.
@@ -112,13 +96,13 @@ impl LintReport {
 
     /// The report for a plugin that could not be packed.
     pub fn refused(error: &Fault, name: &str, kong: KongTarget) -> Self {
-        let finding = Finding::of_plugin(
-            error.code.clone(),
+        let Fault { code, message, hint } = error.clone();
+        Self::new(name, "", kong).with_findings(vec![Finding::of_plugin(
+            code,
             Severity::Error,
-            error.message.clone(),
-            error.hint.clone(),
-        );
-        Self::new(name, "", String::new(), kong, vec![finding])
+            message,
+            hint,
+        )])
     }
 
     /// The report for a plugin that is refused only for its rockspec or name: that error and the findings in its files.
@@ -131,12 +115,7 @@ impl LintReport {
 
     /// Adds what was found by comparing with other releases.
     pub fn with_clashes(mut self, clashes: &[Clash], policies: &[Policy]) -> Self {
-        let raw = |clash: &Clash| RawFinding {
-            rule: Code::MODULE_CLASH,
-            file: clash.path.clone(),
-            line: 0,
-            message: clash.to_string(),
-        };
+        let raw = |clash: &Clash| RawFinding::new(Code::MODULE_CLASH, &clash.path, clash.to_string());
         let mut all = std::mem::take(&mut self.findings);
         all.extend(findings(clashes.iter().map(raw).collect(), &[], policies));
         self.with_findings(all)
@@ -164,25 +143,16 @@ fn origin(loaded: &LoadedPackage, key: &str) -> String {
 /// The job for a package, and the contents of its files.
 pub(super) fn job<'a>(loaded: &'a LoadedPackage, kong: &KnownKong) -> (PluginJob, Vec<&'a [u8]>) {
     let package = &loaded.package;
-    let key = |path: &str| format!("kong/plugins/{}/{path}", package.plugin);
-    let origin = |key: &str| origin(loaded, key);
-
-    let files = package.files.iter().map(|f| FileHeader {
-        key: key(&f.entry.path),
-        chunk: origin(&key(&f.entry.path)),
-        size: f.bytes.len(),
-    });
     // Modules that travel beside the plugin are found as Lua would find them.
-    let extras = package.extras.iter().map(|f| FileHeader {
-        key: f.entry.path.clone(),
-        chunk: origin(&f.entry.path),
-        size: f.bytes.len(),
-    });
+    let (files, contents) = package
+        .placed()
+        .map(|(key, bytes)| (FileHeader { chunk: origin(loaded, &key), key, size: bytes.len() }, bytes))
+        .unzip();
     let job = PluginJob {
         plugin: package.plugin.to_string(),
         kong: kong.into(),
         known: kong.clone(),
-        files: files.chain(extras).collect(),
+        files,
         beside: package.left_out.iter().flat_map(|f| modules_of(f)).collect(),
         dicts: package
             .nginx()
@@ -191,7 +161,7 @@ pub(super) fn job<'a>(loaded: &'a LoadedPackage, kong: &KnownKong) -> (PluginJob
             .filter_map(|s| s.shared_dict().map(str::to_owned))
             .collect(),
     };
-    (job, package.files.iter().chain(&package.extras).map(|f| f.bytes.as_slice()).collect())
+    (job, contents)
 }
 
 /// Checks a package in the isolated child.
@@ -203,22 +173,14 @@ pub fn judge(loaded: &LoadedPackage, kong: &KnownKong, policies: &[Policy]) -> s
     let (job, bytes) = job(loaded, kong);
     let told = child::run(&Job::Plugin(job.clone()), &bytes)?;
 
-    let mut raws: Vec<RawFinding> = loaded
-        .oddities
-        .iter()
-        .map(|(rule, message)| RawFinding {
-            rule: rule.clone(),
-            file: String::new(),
-            line: 0,
-            message: message.clone(),
-        })
-        .collect();
+    let odd = loaded.oddities.iter().cloned();
+    let mut raws: Vec<_> = odd.map(|(rule, message)| RawFinding::new(rule, "", message)).collect();
     let (mut priority, mut loading, mut needs) = (None, String::new(), Vec::new());
     for line in told.lines {
         match line {
             ChildMessage::Found(raw) => raws.push(raw),
             ChildMessage::Needs(module) if !needs.contains(&module) => needs.push(module),
-            ChildMessage::Handler { priority: p, .. } => priority = p,
+            ChildMessage::Priority(told) => priority = told,
             ChildMessage::Loading(module) => loading = module,
             _ => {}
         }
@@ -231,13 +193,13 @@ pub fn judge(loaded: &LoadedPackage, kong: &KnownKong, policies: &[Policy]) -> s
     raws.iter_mut().filter(dying).for_each(|r| r.file.clone_from(&file));
     if let Some(death) = told.death {
         let rule = if death.contains("come to an end") { Code::LOAD_ENDLESS } else { Code::LOAD_CRASHED };
-        raws.push(RawFinding { rule, file, line: 0, message: format!("loading was stopped: {death}") });
+        raws.push(RawFinding::new(rule, &file, format!("loading was stopped: {death}")));
     }
 
     let findings = findings(raws, &job.files, policies);
     let digest = package.digest().to_string();
-    let report = LintReport::new(package.plugin.as_str(), &package.version, digest, job.kong, Vec::new());
-    Ok(LintReport { priority, needs, ..report }.with_findings(findings))
+    let report = LintReport::new(package.plugin.as_str(), &package.version, job.kong);
+    Ok(LintReport { digest, priority, needs, ..report }.with_findings(findings))
 }
 
 fn findings(raws: Vec<RawFinding>, heads: &[FileHeader], policies: &[Policy]) -> Vec<Finding> {

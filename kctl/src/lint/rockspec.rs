@@ -28,21 +28,13 @@ impl Evaluator for SandboxEvaluator {
 }
 
 fn run(name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
-    let job = Job::Rockspec { name: name.to_owned(), size: source.len() };
-    let endless = |why: &str| refused(Code::ROCKSPEC_ENDLESS, format!("{name}: {why}"));
-    let told = child::run(&job, &[source])
+    let told = child::run(&Job::Rockspec(name.to_owned()), &[source])
         .map_err(|e| refused(Code::ROCKSPEC_INVALID, format!("{name} cannot be run: {e}")))?;
     for line in told.lines {
-        match line {
-            ChildMessage::Rockspec(globals) => return Ok(globals),
-            ChildMessage::Refused { code: Code::ROCKSPEC_ENDLESS, message } => {
-                return Err(refused(Code::ROCKSPEC_ENDLESS, message));
-            }
-            ChildMessage::Refused { message, .. } => {
-                return Err(refused(Code::ROCKSPEC_INVALID, message));
-            }
-            _ => {}
+        if let ChildMessage::Rockspec(result) = line {
+            return result.map_err(|(code, message)| refused(code, message));
         }
     }
-    Err(endless(&told.death.unwrap_or_else(|| "running it gave no result".into())))
+    let why = told.death.unwrap_or_else(|| "running it gave no result".into());
+    Err(refused(Code::ROCKSPEC_ENDLESS, format!("{name}: {why}")))
 }

@@ -38,11 +38,6 @@ impl<'a> Sources<'a> {
         ways.iter().find_map(|w| self.scans.get_key_value(w.as_str()).map(|(key, _)| *key))
     }
 
-    /// Files that Kong loads, and those that they require, at once or later.
-    fn reachable(&self) -> BTreeSet<&'a str> {
-        self.reachable_by(|_, _| true)
-    }
-
     /// The files that the plugin cannot work without. A library may have functions and branches that never run.
     pub fn needed(&self) -> BTreeSet<&'a str> {
         let own = self.own().replace('.', "/");
@@ -64,7 +59,7 @@ impl<'a> Sources<'a> {
         pairs
     }
 
-    /// As [`Self::reachable`], through only some of the requires of each file.
+    /// Files that Kong loads, and those that they require, at once or later, through the requires that `follows` accepts.
     fn reachable_by(&self, follows: impl Fn(&str, &Require) -> bool) -> BTreeSet<&'a str> {
         let mut found = BTreeSet::new();
         let mut todo: Vec<&str> =
@@ -87,7 +82,7 @@ impl<'a> Sources<'a> {
     pub fn findings(&self, listed: &dyn Fn(&str) -> bool, ran: &dyn Fn(&str) -> bool) -> Vec<RawFinding> {
         let mut found: Vec<RawFinding> = Vec::new();
         let mut seen = BTreeSet::new();
-        let reachable = self.reachable();
+        let reachable = self.reachable_by(|_, _| true);
 
         for (file, scan) in self.scans.iter().filter(|(file, _)| reachable.contains(*file)) {
             for require in &scan.requires {

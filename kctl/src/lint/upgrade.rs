@@ -34,12 +34,7 @@ impl UpgradeCheck<'_> {
         let borrowed = borrowed(package, group);
         let mut whole = package.clone();
         whole.extras.extend(borrowed.iter().cloned());
-        let loaded = LoadedPackage {
-            package: whole,
-            origins: Vec::new(),
-            dependencies: Vec::new(),
-            oddities: Vec::new(),
-        };
+        let loaded = LoadedPackage::from(whole);
         let before = running.map(|kong| judge(&loaded, &kong.into(), self.policies)).transpose()?;
         let mut report = judge(&loaded, &self.target.into(), self.policies)?;
 
@@ -58,7 +53,7 @@ impl UpgradeCheck<'_> {
     pub fn unchecked(self, plugin: &PluginName, version: &str, why: String, help: String) -> LintReport {
         let warning = Finding::of_plugin(Code::PLUGIN_NOT_OURS, Severity::Warning, why, help);
         let findings = self.bundled(plugin).into_iter().chain([warning]).collect();
-        let report = LintReport::new(plugin.as_str(), version, String::new(), self.target, findings);
+        let report = LintReport::new(plugin.as_str(), version, self.target).with_findings(findings);
         LintReport { verdict: if report.errors > 0 { report.verdict } else { Verdict::Unchecked }, ..report }
     }
 

@@ -101,18 +101,11 @@ fn plain(value: &LuaValue, depth: usize, count: &mut usize) -> Option<Value> {
                 entries.push((key, plain(&value, depth + 1, count)?));
             }
             // Lua's order of named fields is random; sorting makes the result the same every time.
-            entries.sort_by(|(a, _), (b, _)| order(a).cmp(&order(b)));
+            entries.sort_by(|(a, _), (b, _)| a.cmp(b));
             Value::Table(entries)
         }
         other => Value::Other(other.type_name().to_owned()),
     })
-}
-
-fn order(key: &Key) -> (bool, i64, &str) {
-    match key {
-        Key::Index(n) => (false, *n, ""),
-        Key::Name(name) => (true, 0, name),
-    }
 }
 
 fn first_line(text: &str) -> String {

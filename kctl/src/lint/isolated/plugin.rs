@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use kctl_shared::codes::Code;
-use mlua::{Function, Lua, MultiValue, StdLib, Table, Value as LuaValue};
+use mlua::{FromLuaMulti, Function, Lua, StdLib, Table, Value as LuaValue};
 
 use super::super::job::{ChildMessage, PluginJob, RawFinding};
 use super::super::scan::Sources;
@@ -69,16 +69,14 @@ pub fn judge(job: &PluginJob, files: Vec<Vec<u8>>, say: LineSink) {
                 .filter(|raw| !told(raw))
                 .for_each(|raw| say(ChildMessage::Found(raw)));
         }
-        Err(e) => {
-            say(found(Code::LOAD_CRASHED, "", 0, format!("Lua failed: {}", first_line(&e.to_string()))))
-        }
+        Err(e) => say(crashed(&e)),
     }
 }
 
 /// Describes the plugin's handler and schema.
 pub fn inspect(job: &PluginJob, files: &[Vec<u8>], say: &LineSink) {
     if let Err(e) = run(INSPECT, &Sources::new(job, files), job, files, say) {
-        say(found(Code::LOAD_CRASHED, "", 0, format!("Lua failed: {}", first_line(&e.to_string()))));
+        say(crashed(&e));
     }
 }
 
@@ -109,19 +107,16 @@ fn run(
     let version: Table = prelude(&lua, "version")?.call("version")?;
     let meta: Table = chunk(META, "meta")?.call((&host, around.get::<Table>("doubt")?, validators))?;
 
-    let loading = lua.create_function({
-        let (say, budget) = (Rc::clone(say), Rc::clone(&budget));
-        move |_, module: String| {
-            budget.renew(INSTRUCTIONS);
-            say(ChildMessage::Loading(module));
-            Ok(())
-        }
-    })?;
-    host.set("loading", loading)?;
+    let renewed = Rc::clone(&budget);
+    let loading = move |module: String| {
+        renewed.renew(INSTRUCTIONS);
+        ChildMessage::Loading(module)
+    };
+    host.set("loading", relay(&lua, say, loading)?)?;
 
     let ended = chunk(script, "judge")?.call::<()>((&host, &around, meta, version.get::<Function>("clean")?));
     if let Err(e) = ended {
-        let message = first_line(&e.to_string());
+        let message = first_line(&e);
         let rule =
             if matches!(e, mlua::Error::MemoryError(_)) { Code::LOAD_CRASHED } else { Code::LOAD_UNCERTAIN };
         say(found(rule, "", 0, format!("the linter failed: {message}")));
@@ -167,26 +162,13 @@ fn sources(lua: &Lua, host: &Table, job: &PluginJob, files: &[Vec<u8>]) -> mlua:
         .zip(files)
         .map(|(head, bytes)| Ok((head.key.clone(), (lua.create_string(bytes)?, chunk_name(head)))))
         .collect::<mlua::Result<_>>()?;
-    host.set(
-        "file",
-        lua.create_function(move |lua, key: String| match all.get(&key) {
-            None => Ok(MultiValue::new()),
-            Some((text, chunk)) => {
-                let chunk = lua.create_string(chunk)?;
-                Ok(MultiValue::from_iter([LuaValue::String(text.clone()), LuaValue::String(chunk)]))
-            }
-        })?,
-    )?;
+    host.set("file", lua.create_function(move |_, key: String| Ok(all.get(&key).cloned().unzip()))?)?;
     host.set("prelude", lua.create_function(|lua, name: String| prelude(lua, &name))?)?;
-    host.set(
-        "compile",
-        lua.create_function(|lua, (text, name): (mlua::LuaString, String)| {
-            match vm::compile(lua, &text.as_bytes(), &name) {
-                Ok(function) => Ok((LuaValue::Function(function), LuaValue::Nil)),
-                Err(words) => Ok((LuaValue::Nil, LuaValue::String(lua.create_string(words)?))),
-            }
-        })?,
-    )
+
+    // Lua gets an error as nil and the message.
+    let compile =
+        |lua: &Lua, (text, name): (mlua::LuaString, String)| Ok(vm::compile(lua, &text.as_bytes(), &name));
+    host.set("compile", lua.create_function(compile)?)
 }
 
 /// The name of a file for Lua, short enough that Lua's messages do not cut it.
@@ -209,35 +191,16 @@ fn prelude(lua: &Lua, name: &str) -> mlua::Result<Function> {
 }
 
 fn reports(lua: &Lua, host: &Table, say: &LineSink, budget: &Rc<Budget>) -> mlua::Result<()> {
-    let heard = Rc::clone(say);
-    host.set(
-        "found",
-        lua.create_function(
-            move |_, (rule, file, line, message): (String, String, u32, mlua::LuaString)| {
-                let message = message.to_string_lossy();
-                heard(found(Code::parse(&rule), &file, line, message));
-                Ok(())
-            },
-        )?,
-    )?;
+    let finding = |(rule, file, line, message): (String, String, u32, mlua::LuaString)| {
+        found(Code::parse(&rule), &file, line, message.to_string_lossy())
+    };
+    host.set("found", relay(lua, say, finding)?)?;
 
-    let heard = Rc::clone(say);
-    host.set(
-        "handler",
-        lua.create_function(move |_, (priority, version): (Option<f64>, Option<String>)| {
-            heard(ChildMessage::Handler { priority, version });
-            Ok(())
-        })?,
-    )?;
+    let handler = |(priority, _version): (Option<f64>, Option<String>)| ChildMessage::Priority(priority);
+    host.set("handler", relay(lua, say, handler)?)?;
 
-    let heard = Rc::clone(say);
-    host.set(
-        "inspected",
-        lua.create_function(move |_, json: mlua::LuaString| {
-            heard(ChildMessage::Inspected(json.to_string_lossy()));
-            Ok(())
-        })?,
-    )?;
+    let inspected = |json: mlua::LuaString| ChildMessage::Inspected(json.to_string_lossy());
+    host.set("inspected", relay(lua, say, inspected)?)?;
 
     let watched = Rc::clone(budget);
     host.set("exhausted", lua.create_function(move |_, ()| Ok(watched.spent()))?)?;
@@ -258,6 +221,19 @@ fn reports(lua: &Lua, host: &Table, say: &LineSink, budget: &Rc<Budget>) -> mlua
     host.set("guarded", guarded)
 }
 
+/// A function for Lua that makes a line of its arguments.
+fn relay<A: FromLuaMulti>(
+    lua: &Lua,
+    say: &LineSink,
+    line: impl Fn(A) -> ChildMessage + 'static,
+) -> mlua::Result<Function> {
+    let say = Rc::clone(say);
+    lua.create_function(move |_, arguments| {
+        say(line(arguments));
+        Ok(())
+    })
+}
+
 fn found(rule: Code, file: &str, line: u32, message: String) -> ChildMessage {
     const MOST: usize = 600;
     let cut: String = message.chars().take(MOST).collect();
@@ -265,6 +241,10 @@ fn found(rule: Code, file: &str, line: u32, message: String) -> ChildMessage {
     ChildMessage::Found(RawFinding { rule, file: file.into(), line, message })
 }
 
-fn first_line(text: &str) -> String {
-    text.lines().next().unwrap_or(text).to_owned()
+fn crashed(error: &mlua::Error) -> ChildMessage {
+    found(Code::LOAD_CRASHED, "", 0, format!("Lua failed: {}", first_line(error)))
+}
+
+fn first_line(error: &mlua::Error) -> String {
+    error.to_string().lines().next().unwrap_or_default().to_owned()
 }

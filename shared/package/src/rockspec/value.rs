@@ -14,12 +14,13 @@ pub enum Value {
     Other(String),
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// Indexes sort before names.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Key {
-    Name(String),
     /// From 1, as Lua counts.
     Index(i64),
+    Name(String),
 }
 
 /// The globals of a rockspec that was run.

@@ -12,7 +12,7 @@ use kctl_shared::audit::CLIENT;
 use kctl_shared::codes::{Code, Topic};
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{self, StatusRequest, StatusView};
+use kctl_shared::proto::v1::{self, ClusterView, StatusRequest, StatusView};
 use tokio::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
@@ -156,7 +156,7 @@ impl Client {
     /// # Errors
     /// `FEATURE_LEVEL`, and those of the call.
     pub async fn require_level(&self, needed: Level, what: &str) -> Result<(), Fault> {
-        let view = self.status().await?.cluster.unwrap_or_default();
+        let view = self.cluster().await?;
         if view.feature_level >= needed.0 {
             return Ok(());
         }
@@ -179,6 +179,11 @@ impl Client {
     /// The status as the leader sees it.
     pub async fn status(&self) -> Result<StatusView, Fault> {
         self.unary(ClusterApi::status, StatusRequest {}).await
+    }
+
+    /// The cluster as the leader sees it; only the leader knows how far the other members are.
+    pub async fn cluster(&self) -> Result<ClusterView, Fault> {
+        Ok(self.status().await?.cluster.unwrap_or_default())
     }
 
     /// Sends one request to the leader, as [`Self::call`] does. `method` is e.g. `NodeApi::get`.

@@ -6,7 +6,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::member_state::MemberRole;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{
-    ClusterView, JoinRequest, MemberChange, MemberView, RemoveMemberRequest, TransferLeaderRequest,
+    JoinRequest, MemberChange, MemberView, RemoveMemberRequest, TransferLeaderRequest,
 };
 use tokio::time::Instant;
 
@@ -18,13 +18,8 @@ use crate::progress::Waits;
 
 const LOOK: Duration = Duration::from_millis(250);
 
-/// The cluster as the leader sees it; only the leader knows how far the other members are.
-async fn cluster(ctx: &CommandContext) -> Outcome<ClusterView> {
-    Ok(ctx.client.status().await?.cluster.unwrap_or_default())
-}
-
 pub async fn list(ctx: &CommandContext) -> Outcome {
-    let view = cluster(ctx).await?;
+    let view = ctx.client.cluster().await?;
     ctx.printer.many(&view.members, |m| format!("member/{}", m.id), |_| read::member_table(&view))
 }
 
@@ -64,23 +59,20 @@ async fn settle(
     done: &str,
 ) -> Outcome {
     let id = change.id;
-    let name = format!("member/{id}");
+    let tell =
+        |text: &str| ctx.printer.one(change, &format!("member/{id}"), || format!("✔ member {id}{text}\n"));
 
     if args.dry_run {
-        return ctx
-            .printer
-            .one(change, &name, || format!("✔ member {id}: the change is possible (--dry-run)\n"));
+        return tell(": the change is possible (--dry-run)");
     }
     if args.detach {
-        return ctx.printer.one(change, &name, || {
-            format!("✔ member {id}: the change has started; see kctl cluster members\n")
-        });
+        return tell(": the change has started; see kctl cluster members");
     }
 
     let deadline = Instant::now() + args.timeout;
     let mut said = Waits::without_bars(Some(args.timeout));
     loop {
-        let view = cluster(ctx).await?;
+        let view = ctx.client.cluster().await?;
         let member = view.members.iter().find(|m| m.id == id);
         if is_so(member) {
             break;
@@ -96,7 +88,7 @@ async fn settle(
         tokio::time::sleep(LOOK).await;
     }
 
-    ctx.printer.one(change, &name, || format!("✔ member {id} {done}\n"))
+    tell(&format!(" {done}"))
 }
 
 pub async fn transfer(ctx: &CommandContext, id: Option<u64>) -> Outcome {

@@ -14,7 +14,7 @@ use kctl_shared::certificate::Subject;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::member_state::MemberRole;
-use kctl_shared::proto::v1::{ClusterView, IdentifyRequest};
+use kctl_shared::proto::v1::{ClusterView, IdentifyRequest, MemberView};
 use serde::Serialize;
 
 use super::address::{Host, port_of};
@@ -239,7 +239,7 @@ impl Member<'_> {
 
     /// The cluster as its leader sees it.
     async fn cluster(&self) -> Result<ClusterView, Fault> {
-        Ok(self.client()?.status().await?.cluster.unwrap_or_default())
+        self.client()?.cluster().await
     }
 }
 
@@ -258,22 +258,15 @@ impl Role for Member<'_> {
     }
 
     async fn ready(&self) -> Result<(), Fault> {
-        let votes = |view: ClusterView| {
-            view.members.iter().any(|m| m.id == self.config.id && m.role == MemberRole::Voter)
-        };
+        let votes = |m: &MemberView| m.id == self.config.id && m.role == MemberRole::Voter;
         loop {
             match self.cluster().await {
-                Ok(view) => {
-                    if votes(view) {
-                        return Ok(());
-                    }
-                }
+                Ok(view) if view.members.iter().any(votes) => return Ok(()),
                 Err(fault) if fault.code == Code::CERTIFICATE_REVOKED => {
                     return Err(fault.hint(start_over(&self.config)));
                 }
-                Err(_) => {}
+                _ => tokio::time::sleep(POLL).await,
             }
-            tokio::time::sleep(POLL).await;
         }
     }
 

@@ -1,5 +1,8 @@
 //! Writes the files that a command makes.
 
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use kctl_shared::codes::Code;
@@ -10,9 +13,14 @@ use crate::fail::Outcome;
 /// Writes the file atomically. An error suggests another path for the flag `option`.
 pub fn write(path: &Path, bytes: &[u8], option: &str) -> Outcome {
     let mut part = beside(path, option)?;
-    std::io::Write::write_all(&mut part, bytes).map_err(|e| not_written(path, option, &e))?;
+    part.write_all(bytes).map_err(|e| not_written(path, option, &e))?;
     part.persist(path).map_err(|e| not_written(path, option, &e.error))?;
     Ok(())
+}
+
+/// Creates a file that does not exist yet.
+pub fn create(path: &Path, mode: u32, bytes: &[u8]) -> io::Result<()> {
+    File::options().write(true).create_new(true).mode(mode).open(path)?.write_all(bytes)
 }
 
 /// A temporary file in the directory of `path`.
@@ -20,7 +28,7 @@ pub fn beside(path: &Path, option: &str) -> Outcome<tempfile::NamedTempFile> {
     Ok(kctl_net::file::beside(path, 0o644).map_err(|e| not_written(path, option, &e))?)
 }
 
-fn not_written(path: &Path, option: &str, error: &std::io::Error) -> Fault {
+fn not_written(path: &Path, option: &str, error: &io::Error) -> Fault {
     Fault::new(Code::PACK_FAILED, format!("{}: {error}", path.display()))
         .hint(format!("choose another place with {option}"))
 }

@@ -1,8 +1,7 @@
 //! `kctl plugin keygen | sign`: signs releases with a key of minisign.
 
-use std::fs::{self, File};
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fmt::Display;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
@@ -18,6 +17,7 @@ use serde::Serialize;
 use super::source;
 use crate::cli::{KeygenArgs, SignArgs};
 use crate::fail::Outcome;
+use crate::file;
 use crate::output::Printer;
 
 /// Password of the secret key, for scripts.
@@ -38,19 +38,8 @@ struct SignOutput {
     signature: PathBuf,
 }
 
-fn failed(what: &str, why: impl std::fmt::Display) -> Fault {
+fn failed(what: impl Display, why: impl Display) -> Fault {
     Fault::new(Code::SIGNING_FAILED, format!("{what}: {why}"))
-}
-
-/// Creates a file that does not exist yet.
-fn create(path: &Path, mode: u32, text: &str) -> Result<(), Fault> {
-    let written = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(path)
-        .and_then(|mut file| file.write_all(text.as_bytes()));
-    written.map_err(|e| failed(&path.display().to_string(), e).hint("choose another name with --file"))
 }
 
 pub fn keygen(printer: &Printer, args: &KeygenArgs) -> Outcome {
@@ -63,8 +52,11 @@ pub fn keygen(printer: &Printer, args: &KeygenArgs) -> Outcome {
     };
     let (secret, public) = made().map_err(|e| failed("cannot make a key", e))?;
     let (secret_key, public_key_file) = (with_suffix(&args.file, ".key"), with_suffix(&args.file, ".pub"));
-    create(&secret_key, 0o600, &secret)?;
-    create(&public_key_file, 0o644, &public)?;
+    for (path, mode, text) in [(&secret_key, 0o600, &secret), (&public_key_file, 0o644, &public)] {
+        let created = file::create(path, mode, text.as_bytes());
+        created.map_err(|e| failed(path.display(), e).hint("choose another name with --file"))?;
+    }
+
     let keys = KeygenOutput { secret_key, public_key_file, public_key: signature::public_key(&public)? };
     printer.one(&keys, &keys.public_key, || {
         format!(
@@ -85,7 +77,7 @@ pub fn sign(printer: &Printer, args: &SignArgs, source: &Source) -> Outcome {
     let made = minisign::sign(None, &key, statement.as_bytes(), Some(statement.trim()), None);
     let made = made.map_err(|e| failed("cannot sign", e))?;
     let file = args.file.clone().unwrap_or_else(|| beside(source, &package));
-    fs::write(&file, made.into_string()).map_err(|e| failed(&file.display().to_string(), e))?;
+    fs::write(&file, made.into_string()).map_err(|e| failed(file.display(), e))?;
     let signed = SignOutput {
         plugin: package.plugin.to_string(),
         version: package.version.clone(),
@@ -100,8 +92,7 @@ pub fn sign(printer: &Printer, args: &SignArgs, source: &Source) -> Outcome {
 
 /// Reads the key. minisign asks for the password of a protected one, unless a variable has it.
 fn secret_key(path: &Path) -> Result<SecretKey, Fault> {
-    let shown = path.display().to_string();
-    let text = fs::read_to_string(path).map_err(|e| failed(&shown, e))?;
+    let text = fs::read_to_string(path).map_err(|e| failed(path.display(), e))?;
     if let Some(key) = without_checksum(&text) {
         return Ok(key);
     }
@@ -109,7 +100,8 @@ fn secret_key(path: &Path) -> Result<SecretKey, Fault> {
     let read = || SecretKeyBox::from_string(&text);
     let plain = read().and_then(SecretKeyBox::into_unencrypted_secret_key);
     plain.or_else(|_| read()?.into_secret_key(std::env::var(PASSWORD).ok())).map_err(|e| {
-        failed(&shown, e).hint(format!("name a secret key of minisign; {PASSWORD} can hold its password"))
+        failed(path.display(), e)
+            .hint(format!("name a secret key of minisign; {PASSWORD} can hold its password"))
     })
 }
 
@@ -158,7 +150,7 @@ pub fn find(given: Option<&Path>, source: &Source, package: &Package) -> Result<
 /// # Errors
 /// `SIGNING_FAILED`; `SIGNATURE_INVALID` if it was made for other files.
 pub fn read(path: &Path, package: &Package) -> Result<String, Fault> {
-    let text = fs::read_to_string(path).map_err(|e| failed(&path.display().to_string(), e))?;
+    let text = fs::read_to_string(path).map_err(|e| failed(path.display(), e))?;
     signature::check_subject(&text, &package.plugin, &package.digest())
         .map_err(|fault| Fault { message: format!("{}: {}", path.display(), fault.message), ..fault })?;
     Ok(text)

@@ -1,8 +1,5 @@
 //! Saved plans: a request with the fingerprint of the state that it was compared with.
 
-use std::fs::OpenOptions;
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use kctl_shared::codes::Code;
@@ -13,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Files;
 use super::environment::EnvValues;
 use crate::fail::Outcome;
+use crate::file;
 
 const FORMAT: u32 = 1;
 
@@ -39,9 +37,8 @@ pub fn save(path: &Path, files: &Files, comparison: &ConfigComparison) -> Outcom
         Fault::new(Code::CONFIG_PLAN_INVALID, format!("cannot write {}: {error}", path.display()))
             .hint("choose a new file in a directory that you can write to")
     };
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
     let text = serde_json::to_vec_pretty(&plan).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
-    Ok(file.write_all(&text).map_err(failed)?)
+    Ok(file::create(path, 0o600, &text).map_err(failed)?)
 }
 
 /// # Errors

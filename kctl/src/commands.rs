@@ -131,10 +131,7 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Group(command) => group::run(&ctx()?, command).await,
         Command::Node(NodeCommand::List) => read::nodes(&ctx()?).await,
         Command::Node(NodeCommand::Get { id }) => read::node(&ctx()?, id).await,
-        Command::Audit(args) => match audit::offline(&printer, &args) {
-            Some(done) => done,
-            None => audit::run(&ctx()?, args).await,
-        },
+        Command::Audit(args) => audit::run(&printer, ctx, args).await,
         Command::Cluster(command) => cluster::run(&cli.global, &printer, ctx, command).await,
         Command::Plugin(command) => match command {
             PluginCommand::New(args) => new::run(&printer, &args),

@@ -8,7 +8,7 @@ use kctl_net::endpoint;
 use kctl_net::tls::{Keys, Material, Token, write_private};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use toml_edit::{DocumentMut, Item, Table, value};
 
 use crate::cli::Global;
@@ -34,7 +34,7 @@ pub struct RocksConfig {
     pub credentials: BTreeMap<String, PathBuf>,
 }
 
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 pub struct Context {
     #[serde(default)]
     pub endpoints: Vec<String>,
@@ -42,7 +42,6 @@ pub struct Context {
     pub insecure: bool,
     /// The authorities of the members' certificates, as PEM or the path of a file with them.
     pub ca: Option<String>,
-    #[serde(skip_serializing)]
     pub token: Option<String>,
 }
 

@@ -17,7 +17,6 @@ use kctl_shared::operation::{NodeResult, Phase, StepKind, StepPhase};
 use kctl_shared::operation_log::title;
 use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView, WaitingOn};
 use kctl_shared::spec::StepWord;
-use tokio::time::Instant;
 
 use self::lines::Lines;
 pub use self::waits::Waits;
@@ -72,18 +71,10 @@ pub async fn follow_all(
     let width = operations.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
     let label = |label: &str| if width == 0 { String::new() } else { format!("{label:width$}  ") };
     let watches = operations.iter().map(|(plugin, id)| {
-        let mut shown = ProgressMode::new(style, &bars, timeout);
-        let label = label(plugin);
-        async move { watch(client, id, &label, &mut shown, until).await }
+        watch(client, id, label(plugin), ProgressMode::new(style, &bars, timeout), until)
     });
 
-    let deadline = timeout.map(|t| Instant::now() + t);
-    let expired = async {
-        match deadline {
-            Some(at) => tokio::time::sleep_until(at).await,
-            None => std::future::pending().await,
-        }
-    };
+    let expired = tokio::time::sleep(timeout.unwrap_or(Duration::MAX));
 
     let again = || {
         let each = operations.iter().map(|(_, id)| format!("kctl operation status {id} -w"));
@@ -108,8 +99,8 @@ pub async fn follow_all(
 async fn watch(
     client: &Client,
     id: &str,
-    label: &str,
-    shown: &mut ProgressMode,
+    label: String,
+    mut shown: ProgressMode,
     until: fn(&OperationView) -> bool,
 ) -> Result<OperationView, Fault> {
     loop {
@@ -119,7 +110,7 @@ async fn watch(
         loop {
             match tokio::time::timeout(TICK, stream.message()).await {
                 Ok(Ok(Some(view))) => {
-                    shown.update(&view, label);
+                    shown.update(&view, &label);
                     if until(&view) {
                         shown.finish();
                         return Ok(view);
@@ -128,8 +119,8 @@ async fn watch(
                 }
                 Ok(_) => break,
                 Err(_) => {
-                    if let (ProgressMode::Lines(_), Some(view)) = (&*shown, &last) {
-                        shown.update(view, label);
+                    if let (ProgressMode::Lines(_), Some(view)) = (&shown, &last) {
+                        shown.update(view, &label);
                     }
                 }
             }
@@ -164,9 +155,7 @@ impl ProgressMode {
                     view.steps.iter().enumerate().filter(|(_, s)| s.phase != StepPhase::Pending)
                 {
                     let bar = bars.entry(index).or_insert_with(|| {
-                        let style = BarStyle::with_template("{prefix:12} {bar:18} {pos}/{len}  {msg}");
-                        let bar = ProgressBar::new(BAR)
-                            .with_style(style.unwrap_or_else(|_| BarStyle::default_bar()));
+                        let bar = new_bar(BAR, "{prefix:12} {bar:18} {pos}/{len}  {msg}");
                         all.add(bar.with_prefix(format!("{label}{}", title(step))))
                     });
                     bar.set_length(step.nodes.len().max(1) as u64);
@@ -177,10 +166,7 @@ impl ProgressMode {
                     }
                 }
 
-                let line = waiting.get_or_insert_with(|| {
-                    let style = BarStyle::with_template("{msg}").unwrap_or_else(|_| BarStyle::default_bar());
-                    all.add(ProgressBar::new(1).with_style(style))
-                });
+                let line = waiting.get_or_insert_with(|| all.add(new_bar(1, "{msg}")));
                 let lines = waits(view)
                     .into_iter()
                     .chain(evidence(view).lines().map(str::to_owned).collect::<Vec<_>>());
@@ -200,6 +186,11 @@ impl ProgressMode {
             }
         }
     }
+}
+
+fn new_bar(length: u64, template: &str) -> ProgressBar {
+    let style = BarStyle::with_template(template).unwrap_or_else(|_| BarStyle::default_bar());
+    ProgressBar::new(length).with_style(style)
 }
 
 fn done(step: &StepView) -> usize {

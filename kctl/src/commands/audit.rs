@@ -27,25 +27,25 @@ struct VerifyOutput {
     head: String,
 }
 
-pub async fn run(ctx: &CommandContext, args: AuditArgs) -> Outcome {
+/// Verifying a file needs no control plane, and so does not call `ctx`.
+pub async fn run(
+    printer: &Printer,
+    ctx: impl FnOnce() -> Outcome<CommandContext>,
+    args: AuditArgs,
+) -> Outcome {
+    if let Some(AuditCommand::Verify { file: Some(file) }) = &args.command {
+        return prove(printer, read(file)?, None);
+    }
+
+    let client = ctx()?.client;
     if let Some(AuditCommand::Verify { .. }) = args.command {
-        let answer = ctx.client.unary(ClusterApi::audit, AuditRequest::default()).await?;
-        return prove(&ctx.printer, answer.records, Some((answer.count, answer.head)));
+        let answer = client.unary(ClusterApi::audit, AuditRequest::default()).await?;
+        return prove(printer, answer.records, Some((answer.count, answer.head)));
     }
     let since_ms = args.since.map_or(0, millis);
     let asked = AuditRequest { plugin: args.plugin, operation: args.operation, since_ms };
-    let records = ctx.client.unary(ClusterApi::audit, asked).await?.records;
-    ctx.printer.many(&records, |r| format!("record/{}", r.seq), |wide| table(&records, wide))
-}
-
-/// Verifies records from a file; needs no control plane.
-pub fn offline(printer: &Printer, args: &AuditArgs) -> Option<Outcome> {
-    match &args.command {
-        Some(AuditCommand::Verify { file: Some(file) }) => {
-            Some(read(file).and_then(|r| prove(printer, r, None)))
-        }
-        _ => None,
-    }
+    let records = client.unary(ClusterApi::audit, asked).await?.records;
+    printer.many(&records, |r| format!("record/{}", r.seq), |wide| table(&records, wide))
 }
 
 fn read(path: &Path) -> Outcome<Vec<AuditRecord>> {

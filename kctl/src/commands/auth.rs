@@ -1,6 +1,6 @@
 //! `kctl auth …`: credentials of people and scripts. Also the tokens with which machines join.
 
-use std::io::{IsTerminal as _, Read as _};
+use std::io::IsTerminal as _;
 use std::path::PathBuf;
 
 use kctl_net::tls::Authority;
@@ -15,9 +15,9 @@ use kctl_shared::proto::v1::{
 use kctl_shared::time::millis;
 use serde_json::json;
 
-use super::CommandContext;
 use super::read::get_cluster;
 use super::setup::join_command;
+use super::{CommandContext, consent};
 use crate::cli::{AuthCommand, CaCommand, Global, JoinTokenArgs, LoginArgs, RotateArgs, TokenCommand};
 use crate::client::{AuthApi, Client};
 use crate::context::{self, Context};
@@ -57,15 +57,9 @@ fn given(token: Option<String>) -> Outcome<String> {
         return Ok(token.trim().to_owned());
     }
     if std::io::stdin().is_terminal() {
-        eprint!("Token: ");
+        return Ok(consent::ask("Token: ")?);
     }
-    let mut text = String::new();
-    if std::io::stdin().is_terminal() {
-        std::io::stdin().read_line(&mut text)?;
-    } else {
-        std::io::stdin().read_to_string(&mut text)?;
-    }
-    Ok(text.trim().to_owned())
+    Ok(std::io::read_to_string(std::io::stdin())?.trim().to_owned())
 }
 
 pub async fn login(global: &Global, args: LoginArgs) -> Outcome {

@@ -40,21 +40,15 @@ pub fn run(printer: &Printer, command: ContextCommand) -> Outcome {
 fn list(printer: &Printer) -> Outcome {
     let file = context::file()?;
     let current = file.current.unwrap_or_default();
-    let contexts: Vec<_> = file.contexts.into_iter().collect();
-    let rows: Vec<_> = contexts
+    let rows: Vec<_> = file.contexts
         .iter()
         .map(|(name, c)| json!({"name": name, "current": *name == current, "endpoints": c.endpoints, "logged_in": c.token.is_some()}))
         .collect();
-    printer.many(
-        &rows,
-        |row| format!("context/{}", row["name"].as_str().unwrap_or_default()),
-        |_| {
-            let row = |(name, c): &(String, Context)| {
-                let mark = if *name == current { "✔" } else { "" };
-                let login = if c.token.is_some() { "yes" } else { "no" };
-                vec![mark.into(), name.clone(), login.into(), c.endpoints.join(", ")]
-            };
-            titled(&["CURRENT", "NAME", "LOGGED IN", "ENDPOINTS"], contexts.iter().map(row))
-        },
-    )
+    let row = |(name, c): (&String, &Context)| {
+        let mark = if *name == current { "✔" } else { "" };
+        let login = if c.token.is_some() { "yes" } else { "no" };
+        vec![mark.into(), name.clone(), login.into(), c.endpoints.join(", ")]
+    };
+    let table = titled(&["CURRENT", "NAME", "LOGGED IN", "ENDPOINTS"], file.contexts.iter().map(row));
+    printer.many(&rows, |row| format!("context/{}", row["name"].as_str().unwrap_or_default()), |_| table)
 }

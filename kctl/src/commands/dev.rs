@@ -1,5 +1,6 @@
 //! `kctl dev`: runs a cluster on this machine and uses it through kctl, as a user would.
 
+use std::env::current_exe;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -35,10 +36,6 @@ pub async fn run(args: DevArgs) -> Outcome {
     }
 }
 
-fn executable() -> Outcome<PathBuf> {
-    Ok(std::env::current_exe()?)
-}
-
 async fn plan(args: &DevArgs, dir: PathBuf) -> Outcome<Plan> {
     let kong = match (&args.kong, &args.pg) {
         (Some(bin), Some(server)) => Some((std::fs::canonicalize(bin)?, Database::create(server).await?)),
@@ -55,7 +52,7 @@ async fn plan(args: &DevArgs, dir: PathBuf) -> Outcome<Plan> {
         kong_version: args.kong_version.clone(),
         kong,
     };
-    Ok(Plan::make(&request, &executable()?)?)
+    Ok(Plan::make(&request, &current_exe()?)?)
 }
 
 /// Runs the supervisor until it receives SIGTERM. The file `dev.pid` in `dir` has its process id.
@@ -69,7 +66,7 @@ async fn supervise_here(dir: &Path) -> Outcome {
         term.recv().await;
         token.cancel();
     });
-    let ended = supervise::run(plan, executable()?, shutdown).await;
+    let ended = supervise::run(plan, current_exe()?, shutdown).await;
     std::fs::remove_file(dir.join("dev.pid"))?;
     Ok(ended?)
 }
@@ -81,7 +78,7 @@ async fn detach(args: &DevArgs) -> Outcome {
     };
     let plan = plan(args, dir).await?;
     let log = std::fs::File::options().create(true).append(true).open(plan.dir.join("log/supervisor.log"))?;
-    let mut command = Command::new(executable()?);
+    let mut command = Command::new(current_exe()?);
     command.args(["dev", "supervise", "--dir"]).arg(&plan.dir).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn()?;
     if let Err(fault) = health::wait(&plan, START_TIMEOUT).await {
@@ -137,7 +134,7 @@ async fn foreground(args: &DevArgs) -> Outcome {
     );
 
     let shutdown = CancellationToken::new();
-    let supervisor = tokio::spawn(supervise::run(plan.clone(), executable()?, shutdown.clone()));
+    let supervisor = tokio::spawn(supervise::run(plan.clone(), current_exe()?, shutdown.clone()));
     let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     let once = args.once;
     let outcome = tokio::select! {
@@ -235,11 +232,7 @@ async fn configure(plan: &Plan, http: &reqwest::Client) -> Outcome {
     for node in &plan.nodes {
         let url = format!("{}/sample", node.proxy);
         let effect = tokio::time::timeout(EFFECT, async {
-            loop {
-                let answer = http.get(&url).send().await;
-                if answer.is_ok_and(|a| a.headers().contains_key("x-hello")) {
-                    return;
-                }
+            while !http.get(&url).send().await.is_ok_and(|answer| answer.headers().contains_key("x-hello")) {
                 tokio::time::sleep(PAUSE).await;
             }
         });
@@ -253,10 +246,7 @@ async fn configure(plan: &Plan, http: &reqwest::Client) -> Outcome {
 
 async fn kctl(plan: &Plan, args: &[&str]) -> Outcome {
     eprintln!("\n$ kctl {}", args.join(" "));
-    let mut command = Command::new(executable()?);
+    let mut command = Command::new(current_exe()?);
     command.args(args).env("KCTL_CONFIG", plan.dir.join("kctl.toml")).stdin(Stdio::null());
-    match command.kill_on_drop(true).status().await?.code() {
-        Some(0) => Ok(()),
-        _ => Err(CliError::Operation),
-    }
+    if command.kill_on_drop(true).status().await?.success() { Ok(()) } else { Err(CliError::Operation) }
 }

@@ -16,8 +16,7 @@ use crate::fail::{CliError, Outcome};
 fn verdict(findings: &[Finding]) -> Outcome {
     match findings.iter().map(|f| f.severity).min() {
         None => Ok(()),
-        Some(Severity::Error) => Err(CliError::Found { errors: true }),
-        Some(Severity::Warning) => Err(CliError::Found { errors: false }),
+        Some(worst) => Err(CliError::Found { errors: worst == Severity::Error }),
     }
 }
 

@@ -1,10 +1,10 @@
 //! Prints results on standard output in the requested format.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io::{self, Write as _};
 
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::cli::{Format, Global};
 use crate::fail::{CliError, Outcome};
@@ -76,15 +76,11 @@ impl Printer {
         name: impl Fn(&T) -> String,
         table: impl FnOnce(bool) -> Table,
     ) -> Outcome {
-        let line = |text: String| text + "\n";
-        self.text(&match self.format {
-            Format::Table => self.table(&table(false)),
-            Format::Wide => self.table(&table(true)),
-            Format::Json | Format::Sarif => pretty(&values) + "\n",
-            Format::Yaml => serde_norway::to_string(&values).unwrap_or_default(),
-            Format::Jsonl => values.iter().map(json).map(line).collect(),
-            Format::Name => values.iter().map(name).map(line).collect(),
-        })
+        match self.format {
+            Format::Jsonl => self.text(&lines("", values.iter().map(json))),
+            Format::Name => self.text(&lines("", values.iter().map(name))),
+            format => self.one(&values, "", || self.table(&table(format == Format::Wide))),
+        }
     }
 }
 
@@ -97,13 +93,32 @@ pub fn write(bytes: &[u8]) -> Outcome {
     }
 }
 
+/// Prints warnings to standard error, because scripts read standard output.
+pub fn warn(warnings: impl IntoIterator<Item: Display>) {
+    eprint!("{}", lines("▲ ", warnings));
+}
+
 fn json<T: Serialize>(value: &T) -> String {
     serde_json::to_string(value).unwrap_or_default()
 }
 
 fn pretty<T: Serialize>(value: &T) -> String {
-    let value: Value = serde_json::to_value(value).unwrap_or_default();
+    let value = serde_json::to_value(value).unwrap_or_default();
     serde_json::to_string_pretty(&value).unwrap_or_default()
+}
+
+/// A line for each item, after `prefix`.
+pub fn lines(prefix: &str, items: impl IntoIterator<Item: Display>) -> String {
+    items.into_iter().map(|item| format!("{prefix}{item}\n")).collect()
+}
+
+/// `FILE:LINE: ` before a message, as far as they are known.
+pub fn place(file: &str, line: usize) -> String {
+    match (file, line) {
+        ("", _) => String::new(),
+        (file, 0) => format!("{file}: "),
+        (file, line) => format!("{file}:{line}: "),
+    }
 }
 
 /// Aligns the columns; each is as wide as its widest cell.
@@ -124,6 +139,11 @@ pub fn render(table: &[Vec<String>]) -> String {
 /// The symbol of a state, so that the state shows without colour too.
 pub fn symbol(word: &str) -> &'static str {
     kctl_shared::word::mark(word).1
+}
+
+/// A state after its symbol: `✔ Live`.
+pub fn marked(word: &str) -> String {
+    format!("{} {word}", symbol(word))
 }
 
 /// Counts states, the rarest first: `✖ 3 Lost, ✔ 997 Live`.

@@ -3,10 +3,10 @@
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{CollectRequest, InstallRequest, OperationView, Target};
+use kctl_shared::proto::v1::{CollectRequest, InstallRequest, Target};
 
 use super::CommandContext;
-use super::change::{finish, request_id, took};
+use super::change::{finish, install_request, took};
 use super::read::get_node;
 use crate::cli::AdoptArgs;
 use crate::client::{NodeApi, PluginApi};
@@ -44,35 +44,25 @@ async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcom
     let placed = !collected.method.is_empty();
     let nodes = if collected.everywhere { Vec::new() } else { collected.nodes.clone() };
     let request = InstallRequest {
-        request_id: request_id(&args.flow)?,
         plugin: plugin.clone(),
         digest: collected.digest,
         version: version.clone(),
-        group: collected.group,
         target: Some(Target { all_nodes: collected.everywhere, nodes }),
-        reason: args.flow.reason.clone(),
-        dry_run: args.flow.dry_run,
         method: if placed { collected.method } else { "path".into() },
         place: collected.place,
         make: collected.make,
         adopt: true,
-        ..InstallRequest::default()
+        ..install_request(&collected.group, &args.flow)?
     };
 
     let accepted = ctx.client.unary(PluginApi::install, request).await?;
-    finish(
-        ctx,
-        accepted,
-        &args.flow,
-        &format!("plugin/{plugin}"),
-        |view: Option<&OperationView>| match view {
-            Some(view) => format!(
-                "✔ kctl manages {plugin} {version} on {count}; its files are unchanged (operation {}{})\n",
-                view.id,
-                took(view)
-            ),
-            None => format!("✔ kctl already manages {plugin} {version}\n"),
-        },
-    )
+    finish(ctx, accepted, &args.flow, &format!("plugin/{plugin}"), |view| match view {
+        Some(view) => format!(
+            "✔ kctl manages {plugin} {version} on {count}; its files are unchanged (operation {}{})\n",
+            view.id,
+            took(view)
+        ),
+        None => format!("✔ kctl already manages {plugin} {version}\n"),
+    })
     .await
 }

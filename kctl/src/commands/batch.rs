@@ -10,6 +10,7 @@ use serde_json::json;
 use super::CommandContext;
 use crate::cli::FlowArgs;
 use crate::fail::Outcome;
+use crate::output::{lines, warn};
 use crate::progress;
 
 /// Finishes a command for `plugins`, which have the order of `accepted`: prints the plan or the ids, or follows all
@@ -24,9 +25,10 @@ pub async fn finish(
     plugins: &[String],
     line: impl Fn(&str, Option<&OperationView>, &str) -> String,
 ) -> Outcome {
-    accepted.operations.iter().for_each(super::change::warn);
+    warn(accepted.operations.iter().flat_map(|part| &part.warnings));
+    let name = plugins.iter().map(|p| format!("plugin/{p}")).collect::<Vec<_>>().join("\n");
     if flow.dry_run {
-        return plan(ctx, &accepted, plugins, line);
+        return plan(ctx, &accepted, plugins, &name, line);
     }
 
     let notes: BTreeMap<String, String> = accepted
@@ -40,12 +42,9 @@ pub async fn finish(
     let ids: Vec<&str> = begun.iter().map(|(_, id)| id.as_str()).collect();
 
     if flow.detach {
-        let shown: Vec<_> = views.iter().flatten().collect();
-        return ctx.printer.one(
-            &json!({"batch": accepted.batch, "operations": shown}),
-            &ids.join("\n"),
-            || ids.iter().map(|id| format!("{id}\n")).collect(),
-        );
+        let started: Vec<_> = views.iter().flatten().collect();
+        let shown = json!({"batch": accepted.batch, "operations": started});
+        return ctx.printer.one(&shown, &ids.join("\n"), || lines("", &ids));
     }
 
     let ended =
@@ -53,17 +52,15 @@ pub async fn finish(
     super::change::warn_of_next_start(ctx, &ended).await;
 
     let satisfied = plugins.iter().zip(&views).filter(|(_, view)| view.is_none());
-    let name: Vec<String> = plugins.iter().map(|p| format!("plugin/{p}")).collect();
-    ctx.printer.one(&json!({"batch": accepted.batch, "operations": ended}), &name.join("\n"), || {
-        let well = |v: &&OperationView| v.phase == Phase::Succeeded || progress::has_stopped(v);
-        let lines = ended.iter().filter(well).map(|v| {
+    ctx.printer.one(&json!({"batch": accepted.batch, "operations": ended}), &name, || {
+        let results = ended.iter().filter_map(|v| {
             if progress::has_stopped(v) {
-                super::change::stopped(v)
-            } else {
-                line(&v.plugins.join(" "), Some(v), notes.get(&v.id).map_or("", String::as_str))
+                return Some(super::change::stopped(v));
             }
+            let note = notes.get(&v.id).map_or("", String::as_str);
+            (v.phase == Phase::Succeeded).then(|| line(&v.plugins.join(" "), Some(v), note))
         });
-        satisfied.map(|(plugin, _)| line(plugin, None, "")).chain(lines).collect()
+        satisfied.map(|(plugin, _)| line(plugin, None, "")).chain(results).collect()
     })?;
     progress::verdicts(&ended)
 }
@@ -72,6 +69,7 @@ fn plan(
     ctx: &CommandContext,
     accepted: &BatchAccepted,
     plugins: &[String],
+    name: &str,
     line: impl Fn(&str, Option<&OperationView>, &str) -> String,
 ) -> Outcome {
     let json = |part: &OperationAccepted| {
@@ -82,8 +80,7 @@ fn plan(
         shown
     };
     let shown: Vec<_> = accepted.operations.iter().map(json).collect();
-    let name: Vec<String> = plugins.iter().map(|p| format!("plugin/{p}")).collect();
-    ctx.printer.one(&json!({"batch": accepted.batch, "operations": shown}), &name.join("\n"), || {
+    ctx.printer.one(&json!({"batch": accepted.batch, "operations": shown}), name, || {
         let text = |(plugin, part): (&String, &OperationAccepted)| match &part.operation {
             Some(view) => {
                 let before = part.preview.as_ref().map(preview::plan).unwrap_or_default();

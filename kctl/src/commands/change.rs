@@ -9,13 +9,16 @@ use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{OperationAccepted, OperationView, Probe, RolloutPolicy, Target};
+use kctl_shared::proto::v1::{
+    InstallRequest, OperationAccepted, OperationView, Probe, RolloutPolicy, Target,
+};
 use kctl_shared::time::millis;
 
 use super::CommandContext;
 use super::read::all_nodes;
 use crate::cli::{FlowArgs, RolloutArgs, TargetArgs, word};
 use crate::fail::{CliError, Outcome};
+use crate::output::warn;
 use crate::progress;
 
 /// The target nodes and the group. A change without a target is an error, so that nothing changes everywhere by accident.
@@ -70,11 +73,7 @@ pub async fn policy(ctx: &CommandContext, args: &RolloutArgs) -> Result<RolloutP
     })
 }
 
-pub fn request_id(flow: &FlowArgs) -> Outcome<String> {
-    parse_request_id(flow.request_id.as_deref())
-}
-
-pub fn parse_request_id(given: Option<&str>) -> Outcome<String> {
+pub fn request_id(given: &Option<String>) -> Outcome<String> {
     match given {
         // It becomes the id of the operation. The leader plans in the order of ids, so older operations get a node first.
         None => Ok(uuid::Uuid::now_v7().to_string()),
@@ -89,6 +88,17 @@ pub fn parse_request_id(given: Option<&str>) -> Outcome<String> {
     }
 }
 
+/// What every install takes from the command line. It has no plugin, target or policy yet.
+pub fn install_request(group: &str, flow: &FlowArgs) -> Outcome<InstallRequest> {
+    Ok(InstallRequest {
+        request_id: request_id(&flow.request_id)?,
+        group: group.to_owned(),
+        reason: flow.reason.clone(),
+        dry_run: flow.dry_run,
+        ..InstallRequest::default()
+    })
+}
+
 /// Ends a command: prints the plan of a dry run, the id with `--detach`, or follows the operation to its end.
 pub async fn finish(
     ctx: &CommandContext,
@@ -97,7 +107,7 @@ pub async fn finish(
     name: &str,
     text: impl Fn(Option<&OperationView>) -> String,
 ) -> Outcome {
-    warn(&accepted);
+    warn(&accepted.warnings);
     let Some(view) = accepted.operation else {
         return ctx.printer.one(&serde_json::json!({"started": false}), name, || text(None));
     };
@@ -151,11 +161,6 @@ pub async fn warn_of_next_start(ctx: &CommandContext, ended: &[OperationView]) {
     for (message, nodes) in warnings {
         eprintln!("▲ {}: {message}", names(&nodes));
     }
-}
-
-/// Prints what will hold the operation up.
-pub fn warn(accepted: &OperationAccepted) {
-    accepted.warnings.iter().for_each(|warning| eprintln!("▲ {warning}"));
 }
 
 /// The sentence about what was checked on traffic, with a space before it.
@@ -229,7 +234,7 @@ pub fn unchecked(view: &OperationView) -> String {
         );
     }
     if !view.absent.is_empty() {
-        let nodes = kctl_shared::attention::names(&view.absent);
+        let nodes = names(&view.absent);
         lines += &below(&format!(
             "Not checked: {nodes} (gone, or still starting). A node that reports again catches up."
         ));

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use crate::cli::{ConfCommand, ConfEditArgs, ConfFileArgs};
 use crate::fail::{CliError, Outcome};
-use crate::output::Printer;
+use crate::output::{Printer, lines, warn};
 
 /// How many lines `diff` looks ahead for the next line that both texts have.
 const AHEAD: usize = 200;
@@ -49,11 +49,10 @@ pub fn run(printer: &Printer, command: &ConfCommand) -> Outcome {
         ConfCommand::Add(args) => {
             edit(printer, args, ConfChange { add: names::checked("add", args)?, ..ConfChange::default() })
         }
-        ConfCommand::Remove(args) => edit(
-            printer,
-            args,
-            ConfChange { remove: names::checked("remove", args)?, ..ConfChange::default() },
-        ),
+        ConfCommand::Remove(args) => {
+            let remove = names::checked("remove", args)?;
+            edit(printer, args, ConfChange { remove, ..ConfChange::default() })
+        }
     }
 }
 
@@ -64,9 +63,9 @@ fn get(printer: &Printer, args: &ConfFileArgs) -> Outcome {
     let warnings = ignored_lines::warnings(&file.conf, key(grammar));
     let listed =
         ConfListOutput { conf: args.conf.display().to_string(), key: key(grammar), plugins, warnings };
-    tell(&listed.warnings);
+    warn(&listed.warnings);
     let names = listed.plugins.join("\n");
-    printer.one(&listed, &names, || listed.plugins.iter().map(|name| format!("{name}\n")).collect())
+    printer.one(&listed, &names, || lines("", &listed.plugins))
 }
 
 fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
@@ -101,15 +100,14 @@ fn edit(printer: &Printer, edit: &ConfEditArgs, change: ConfChange) -> Outcome {
         warnings,
     };
 
-    tell(&edited.warnings);
+    warn(&edited.warnings);
     printer.one(&edited, &edited.conf, || {
-        let lines: String = edited.diff.iter().map(|line| format!("{line}\n")).collect();
         let what = match (edited.changed, edited.written) {
             (false, _) => "needs no change",
             (true, true) => "was edited; Kong loads it with the next `kong prepare` and `kong reload`",
             (true, false) => "would be edited (nothing was written)",
         };
-        format!("{lines}✔ {} {what}\n", edited.conf)
+        format!("{}✔ {} {what}\n", lines("", &edited.diff), edited.conf)
     })
 }
 
@@ -152,13 +150,6 @@ fn read(args: &ConfFileArgs, grammar: Grammar, what: &str) -> Outcome<ConfFile> 
         NoKongConf::Nginx => format!("kctl conf {what} --conf /etc/kong/kong.conf"),
     };
     Err(Fault::new(error.code, error.message).hint(hint).into())
-}
-
-/// Prints warnings to standard error, because scripts read standard output.
-fn tell(warnings: &[String]) {
-    for warning in warnings {
-        eprintln!("▲ {warning}");
-    }
 }
 
 /// `--conf FILE`, and `--kong` if it was given, for the commands in hints.

@@ -15,13 +15,13 @@ use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ApplyConfigsRequest, ConfigComparison, ConfigsRequest};
 use kctl_source::Request;
 
-use super::change::parse_request_id;
+use super::change::request_id;
 use super::{CommandContext, consent, install};
 use crate::cli::{ApplyArgs, ConfigCommand, DiffArgs, FilesArgs, FlowArgs, Format, InstallArgs, WatchArgs};
 use crate::client::ConfigApi;
 use crate::fail::{CliError, Outcome};
 use files::Files;
-use inline_json::InlineJson;
+use inline_json::inline_json;
 use plugins::Install;
 use report::DiffOutput;
 
@@ -55,7 +55,7 @@ fn with_error(ctx: &CommandContext, outcome: Outcome) -> Outcome {
         && is_data
     {
         let report = DiffOutput::of_problems(vec![fault.clone().into()]);
-        ctx.printer.one(&InlineJson(&report), "config", String::new)?;
+        ctx.printer.one(&inline_json(&report), "config", String::new)?;
     }
     outcome
 }
@@ -64,15 +64,9 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     if args.files.files.is_empty() {
         return Err(CliError::usage(Code::TARGET_REQUIRED, "diff needs a file", "kctl diff -f kong.yaml"));
     }
-    let files = match Files::read(&args.files) {
-        Ok(files) => files,
-        Err(report) => return report.print(ctx),
-    };
-    let files = Files { outcome: "", ..files };
+    let files = Files { outcome: "", ..Files::read(ctx, &args.files)? };
     let (installs, _) = plugins::missing(ctx, &files, &args.servers).await?;
-    check_ahead(ctx, &files.only(|plugin| is_among(&installs, plugin))).await?;
-    let after_installs = files.only(|plugin| is_among(&installs, plugin)).request.configs.len();
-    let files = files.only(|plugin| !is_among(&installs, plugin));
+    let (files, after_installs) = without_installs(ctx, &files, &installs).await?;
     let comparison = compare(ctx, &files.request).await?;
     if let Some(path) = &args.plan_out {
         if let Some(install) = installs.first() {
@@ -102,16 +96,11 @@ async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
         };
         return change(ctx, plan.request, Some(&files), &args.flow, args.watch, Some(plan.fingerprint)).await;
     }
-    let mut files = match Files::read(&args.files) {
-        Ok(files) => files,
-        Err(report) => return report.print(ctx),
-    };
+    let mut files = Files::read(ctx, &args.files)?;
     let (installs, resolved) = plugins::missing(ctx, &files, &args.servers).await?;
     if !installs.is_empty() {
-        check_ahead(ctx, &files.only(|plugin| is_among(&installs, plugin))).await?;
-        let now = files.only(|plugin| !is_among(&installs, plugin));
+        let (now, after_installs) = without_installs(ctx, &files, &installs).await?;
         let comparison = compare(ctx, &now.request).await?;
-        let after_installs = files.request.configs.len() - now.request.configs.len();
         let report = DiffOutput { installs, after_installs, ..DiffOutput::new(comparison, Some(&now)) };
         if args.flow.dry_run || !report.problems.is_empty() {
             return report.print(ctx);
@@ -123,8 +112,16 @@ async fn apply_files(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
     change(ctx, files.request.clone(), Some(&files), &args.flow, args.watch, None).await
 }
 
-fn is_among(installs: &[Install], plugin: &str) -> bool {
-    installs.iter().any(|install| install.plugin == plugin)
+/// Checks the configurations that have to wait for `installs`. Returns the files without them, and their number.
+async fn without_installs(
+    ctx: &CommandContext,
+    files: &Files,
+    installs: &[Install],
+) -> Outcome<(Files, usize)> {
+    let waits = |plugin: &str| installs.iter().any(|install| install.plugin == plugin);
+    let later = files.only(waits);
+    check_ahead(ctx, &later).await?;
+    Ok((files.only(|plugin| !waits(plugin)), later.request.configs.len()))
 }
 
 /// Checks configurations of plugins that are not installed yet, as far as that is possible without their schemas.
@@ -150,10 +147,7 @@ pub async fn install_and_apply(ctx: &CommandContext, args: InstallArgs, sources:
     if args.config.is_empty() {
         return install::run(ctx, args, sources).await;
     }
-    let files = match Files::read(&FilesArgs::only(&args.config, args.target.group.as_deref())) {
-        Ok(files) => files,
-        Err(report) => return report.print(ctx),
-    };
+    let files = Files::read(ctx, &FilesArgs::only(&args.config, args.target.group.as_deref()))?;
     check_ahead(ctx, &files).await?;
 
     let flow = FlowArgs { timeout: None, request_id: None, yes: true, ..args.flow.clone() };
@@ -190,7 +184,7 @@ async fn change(
     watch: WatchArgs,
     fingerprint: Option<String>,
 ) -> Outcome {
-    let request_id = parse_request_id(flow.request_id.as_deref())?;
+    let request_id = request_id(&flow.request_id)?;
     let comparison = compare(ctx, &request).await?;
     let planned = fingerprint.is_some();
     if fingerprint.is_some_and(|planned| planned != comparison.fingerprint) {

@@ -9,7 +9,7 @@ use kctl_shared::operation::{OperationKind, Phase};
 use kctl_shared::proto::v1::{InstallRequest, NodeView, OperationView, PluginView, StepInRequest, Target};
 
 use super::CommandContext;
-use super::change::{finish, is_loaded, request_id};
+use super::change::{finish, install_request, is_loaded, request_id};
 use super::operation::{describe, get};
 use super::read::{all_nodes as all_nodes_of, get_plugin};
 use crate::cli::{EnableArgs, FlowArgs};
@@ -32,7 +32,7 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
 
     let removal = disabled(get(ctx, &plugin.operation).await?)?;
     let request = StepInRequest {
-        request_id: request_id(&flow)?,
+        request_id: request_id(&flow.request_id)?,
         id: removal.id,
         reason: flow.reason.clone(),
         dry_run: flow.dry_run,
@@ -83,16 +83,12 @@ async fn extend(
     }
 
     let request = InstallRequest {
-        request_id: request_id(flow)?,
         plugin: plugin.name.clone(),
         digest: plugin.digest,
         version: plugin.version.clone(),
-        group: plugin.group,
         target: Some(Target { all_nodes, nodes }),
-        reason: flow.reason.clone(),
-        dry_run: flow.dry_run,
         allow_shadow: true,
-        ..InstallRequest::default()
+        ..install_request(&plugin.group, flow)?
     };
 
     let accepted = ctx.client.unary(PluginApi::install, request).await?;

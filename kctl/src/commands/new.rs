@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::cli::NewArgs;
 use crate::fail::Outcome;
 use crate::lint::KongTarget;
-use crate::output::Printer;
+use crate::output::{Printer, lines};
 
 const HANDLER: &str = r#"local Handler = {
   -- When it runs among all plugins of a request: higher is earlier. Kong's own are between 2000000 and 1.
@@ -84,7 +84,7 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
         files: written.into_iter().map(|(path, _)| path).collect(),
     };
     printer.one(&made, &made.plugin, || {
-        let files = made.files.iter().map(|f| format!("  {f}\n")).collect::<String>();
+        let files = lines("  ", &made.files);
         let root = made.directory.display();
         format!("✔ {} in {root}\n{files}try it: kctl plugin install {root} --all-nodes\n", made.plugin)
     })

@@ -12,9 +12,10 @@ use super::CommandContext;
 use crate::cli::{OperationCommand, ProgressStyle};
 use crate::client::OperationApi;
 use crate::fail::Outcome;
-use crate::output::{time, widened};
+use crate::output::{Table, time, widened};
 use crate::progress;
 pub use describe::describe;
+use intervention::Action;
 use lookup::Purpose;
 
 pub async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome {
@@ -36,13 +37,13 @@ pub async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome
         }
         OperationCommand::Logs { id, node } => logs::run(ctx, &id, node.as_deref()).await,
         OperationCommand::Pause(args) => intervention::pause(ctx, args).await,
-        OperationCommand::Resume(args) => intervention::resume(ctx, args).await,
-        OperationCommand::Promote(args) => intervention::promote(ctx, args).await,
+        OperationCommand::Resume(args) => intervention::follow(ctx, args, Action::Resume).await,
+        OperationCommand::Promote(args) => intervention::follow(ctx, args, Action::Promote).await,
         OperationCommand::Retry { follow, failed_only } => {
-            intervention::retry(ctx, follow, failed_only).await
+            intervention::follow(ctx, follow, Action::Retry { failed_only }).await
         }
         OperationCommand::Excuse { step_in, node } => intervention::excuse(ctx, step_in, node).await,
-        OperationCommand::Abort(args) => intervention::abort(ctx, args).await,
+        OperationCommand::Abort(args) => intervention::follow(ctx, args, Action::Abort).await,
     }
 }
 
@@ -72,29 +73,26 @@ pub async fn listed(ctx: &CommandContext, request: ListOperationsRequest) -> Out
 
 async fn list(ctx: &CommandContext, limit: u32, running: bool) -> Outcome {
     let operations = listed(ctx, ListOperationsRequest { limit, running, batch: String::new() }).await?;
-    ctx.printer.many(
-        &operations,
-        |o| o.id.clone(),
-        |wide| {
-            let row = |o: &OperationView| {
-                let phase = format!("{} {}", describe::mark(o), o.phase);
-                vec![
-                    o.id.clone(),
-                    o.kind.clone(),
-                    o.plugins.join(","),
-                    o.version.clone(),
-                    phase,
-                    time(o.created_at.as_ref()),
-                    o.batch.clone(),
-                    o.reason.clone(),
-                ]
-            };
-            widened(
-                &["ID", "KIND", "PLUGIN", "VERSION", "PHASE", "CREATED"],
-                &["BATCH", "REASON"],
-                wide,
-                operations.iter().map(row),
-            )
-        },
+    ctx.printer.many(&operations, |o| o.id.clone(), |wide| table(&operations, wide))
+}
+
+fn table(operations: &[OperationView], wide: bool) -> Table {
+    let row = |o: &OperationView| {
+        vec![
+            o.id.clone(),
+            o.kind.clone(),
+            o.plugins.join(","),
+            o.version.clone(),
+            format!("{} {}", describe::mark(o), o.phase),
+            time(o.created_at.as_ref()),
+            o.batch.clone(),
+            o.reason.clone(),
+        ]
+    };
+    widened(
+        &["ID", "KIND", "PLUGIN", "VERSION", "PHASE", "CREATED"],
+        &["BATCH", "REASON"],
+        wide,
+        operations.iter().map(row),
     )
 }

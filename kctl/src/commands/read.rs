@@ -16,7 +16,7 @@ use kctl_shared::version::kong_numbers;
 use super::CommandContext;
 use crate::client::{Client, ClusterApi, NodeApi, PluginApi};
 use crate::fail::Outcome;
-use crate::output::{Table, natural, or_dash, symbol, titled, widened};
+use crate::output::{Table, marked, natural, or_dash, symbol, titled, widened};
 
 /// The installed plugins of all groups.
 pub async fn all_plugins(client: &Client) -> Result<Vec<PluginView>, Fault> {
@@ -74,7 +74,7 @@ pub fn plugin_table(plugins: &[PluginView], nodes: &[NodeView], wide: bool) -> T
             p.name.clone(),
             p.version.clone(),
             p.group.clone(),
-            format!("{} {}", symbol(reach.stage()), reach.stage()),
+            marked(reach.stage()),
             reach.versions().unwrap_or_else(|| format!("{}/{}", reach.running, p.nodes_total)),
             p.operation.clone(),
             p.digest.clone(),
@@ -166,7 +166,7 @@ pub fn node_table<'a>(nodes: impl IntoIterator<Item = &'a NodeView>) -> Table {
         vec![
             n.id.clone(),
             n.group.clone(),
-            format!("{} {}", symbol(&n.state), n.state),
+            marked(&n.state),
             format!("{} {}", n.kong_version, n.kong_state),
             match (would_restart(n), n.ready) {
                 (false, _) => "✖ would not restart",
@@ -192,7 +192,6 @@ pub async fn cluster(ctx: &CommandContext) -> Outcome {
 
 pub fn member_table(view: &ClusterView) -> Table {
     let row = |m: &kctl_shared::proto::v1::MemberView| {
-        let state = format!("{} {}", symbol(&m.state), m.state);
         let artifacts = match m.artifacts_missing {
             None => "-".into(),
             Some(0) => "all".into(),
@@ -202,7 +201,7 @@ pub fn member_table(view: &ClusterView) -> Table {
             m.id.to_string(),
             m.address.clone(),
             m.role.clone(),
-            state,
+            marked(&m.state),
             m.applied_index.to_string(),
             artifacts,
             match m.feature_level {

@@ -6,11 +6,12 @@ use kctl_shared::level::Level;
 use kctl_shared::preview;
 use kctl_shared::proto::v1::{OperationView, RemoveBatchRequest, RemovePreview, RemoveRequest};
 
-use super::change::{finish, policy, request_id, target, took, warn};
+use super::change::{finish, policy, request_id, target, took};
 use super::{CommandContext, batch, consent};
 use crate::cli::{RemovalArgs, RemoveStep, TargetArgs, word};
 use crate::client::PluginApi;
 use crate::fail::Outcome;
+use crate::output::warn;
 
 pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> Outcome {
     let verb = if matches!(step, RemoveStep::Disable) { "disable" } else { "remove" };
@@ -27,7 +28,7 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
         ctx.client.require_level(Level::FOUR, "--configs-gone").await?;
     }
 
-    let id = request_id(&args.flow)?;
+    let id = request_id(&args.flow.request_id)?;
     let policy = policy(ctx, &args.rollout).await?;
     let request = |name: &String| RemoveRequest {
         request_id: id.clone(),
@@ -58,7 +59,7 @@ pub async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> O
     let accepted = ctx.client.unary(PluginApi::remove, request.clone()).await?;
 
     if let Some(preview) = accepted.preview.as_ref().filter(|_| args.flow.dry_run) {
-        warn(&accepted);
+        warn(&accepted.warnings);
         return show(ctx, preview, accepted.operation.as_ref());
     }
     let (name, note) = (&request.plugin, accepted.note.clone());

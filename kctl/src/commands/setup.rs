@@ -22,7 +22,7 @@ use kctl_shared::certificate::JoinRole;
 use serde::Serialize;
 
 use crate::fail::Outcome;
-use crate::output::Printer;
+use crate::output::{Printer, lines};
 use plan::Plan;
 
 /// The command with which a machine joins. The token is its last word, and scripts rely on that.
@@ -64,13 +64,10 @@ fn report(
     let report = Report { subject, dry_run: done.is_none(), steps, warnings: &plan.warnings };
 
     printer.one(&report, name, || {
-        let warnings: String = plan.warnings.iter().map(|warning| format!("▲ {warning}\n")).collect();
+        let warnings = lines("▲ ", &plan.warnings);
         match done {
             Some(done) => warnings + &done,
-            None => {
-                let steps: String = plan.steps.iter().map(|step| format!("  {step}\n")).collect();
-                format!("Without --dry-run, kctl will:\n{steps}{warnings}")
-            }
+            None => format!("Without --dry-run, kctl will:\n{}{warnings}", lines("  ", &plan.steps)),
         }
     })
 }

@@ -42,7 +42,7 @@ fn table(revisions: &[RevisionView], wide: bool) -> Table {
 pub async fn undo(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     let (target, group) = target(&args.target, &format!("kctl plugin undo {} --all-nodes", args.name))?;
     let request = UndoRequest {
-        request_id: request_id(&args.flow)?,
+        request_id: request_id(&args.flow.request_id)?,
         plugin: args.name.clone(),
         group,
         to: args.to.unwrap_or_default(),

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::report::{Finding, LintReport, Verdict};
 use super::rules::{self, Severity};
+use crate::output::place;
 
 /// Lists the findings, each with what to do. Notes are only counted, unless `notes` is set.
 pub fn human(reports: &[LintReport], notes: bool) -> String {
@@ -37,11 +38,7 @@ pub fn human(reports: &[LintReport], notes: bool) -> String {
 }
 
 fn one(finding: &Finding) -> String {
-    let place = match (finding.file.as_str(), finding.line) {
-        ("", _) => String::new(),
-        (file, 0) => format!("{file}: "),
-        (file, line) => format!("{file}:{line}: "),
-    };
+    let place = place(&finding.file, finding.line as usize);
     // Lua's own message may begin with the same place.
     let message = finding.message.strip_prefix(&place).unwrap_or(&finding.message).replace('\n', "\n    ");
     let help = if finding.help.is_empty() { String::new() } else { format!("   {}", finding.help) };

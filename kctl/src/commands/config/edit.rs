@@ -6,20 +6,20 @@ use kctl_shared::proto::v1::{ConfigScope, ConfigView, ConfigsRequest, PluginConf
 use serde_json::{Map, Value};
 
 use super::change;
-use super::show::{configs, is_meant, not_found};
-use crate::cli::{ConfigIdsArgs, ConfigSetArgs, ScopeArgs};
+use super::show::{configs, is_meant, not_found, scope_of};
+use crate::cli::{ConfigIdsArgs, ConfigSetArgs};
 use crate::commands::CommandContext;
 use crate::fail::{CliError, Outcome};
 
 pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
-    let ScopeArgs { service, route, consumer, consumer_group } = args.scope;
-    let text = Option::unwrap_or_default;
+    let scope = scope_of(&args.scope);
+    let ConfigScope { service, route, consumer, consumer_group } = scope.clone();
     let new = PluginConfig {
         plugin: args.plugin,
-        service: text(service),
-        route: text(route),
-        consumer: text(consumer),
-        consumer_group: text(consumer_group),
+        service,
+        route,
+        consumer,
+        consumer_group,
         ..PluginConfig::default()
     };
 
@@ -34,8 +34,6 @@ pub async fn set(ctx: &CommandContext, args: ConfigSetArgs) -> Outcome {
         (applies || key(config) == key(&new)).then(|| config.clone())
     };
 
-    let PluginConfig { service, route, consumer, consumer_group, .. } = new.clone();
-    let scope = ConfigScope { service, route, consumer, consumer_group };
     let found = configs(ctx, &args.group.group, false, Some(scope)).await?;
     let mut config = found.iter().find_map(same).unwrap_or(new);
 
@@ -95,11 +93,8 @@ pub async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
             .into());
     }
     let ids = named.into_iter().filter_map(|view| view.config).map(|c| c.id);
-    let request = ConfigsRequest {
-        group: args.group.group.clone(),
-        delete: ids.collect(),
-        ..ConfigsRequest::default()
-    };
+    let request =
+        ConfigsRequest { group: args.group.group, delete: ids.collect(), ..ConfigsRequest::default() };
     change(ctx, request, None, &args.flow, args.watch, None).await
 }
 
@@ -107,7 +102,7 @@ pub async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
     let named = named(ctx, &args).await?;
     let configs = named.into_iter().filter_map(|view| view.config).collect();
     let request =
-        ConfigsRequest { group: args.group.group.clone(), configs, adopt: true, ..ConfigsRequest::default() };
+        ConfigsRequest { group: args.group.group, configs, adopt: true, ..ConfigsRequest::default() };
     change(ctx, request, None, &args.flow, args.watch, None).await
 }
 

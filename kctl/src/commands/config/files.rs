@@ -6,13 +6,15 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use kctl_control_plane::plugin_config::message;
-use kctl_kong_config::deck::{self, LocatedEntry, PluginRequirement, Source};
+use kctl_kong_config::deck::{self, FilePosition, LocatedEntry, PluginRequirement, Source};
 use kctl_shared::codes::Code;
 use kctl_shared::proto::v1::ConfigsRequest;
 
 use super::environment::EnvValues;
 use super::report::{DiffOutput, ProblemOutput, UNCHANGED};
 use crate::cli::FilesArgs;
+use crate::commands::CommandContext;
+use crate::fail::{CliError, Outcome};
 
 #[derive(Clone, Default)]
 pub struct Files {
@@ -27,8 +29,13 @@ pub struct Files {
 }
 
 impl Files {
-    /// Reads all files as one configuration. The error is a report that has only problems.
-    pub fn read(args: &FilesArgs) -> Result<Self, Box<DiffOutput>> {
+    /// Reads all files as one configuration. Prints their problems, if any, and fails then.
+    pub fn read(ctx: &CommandContext, args: &FilesArgs) -> Outcome<Self> {
+        Self::parse(args).or_else(|report| report.print(ctx).and(Err(CliError::Findings)))
+    }
+
+    /// The error is a report that has only problems.
+    fn parse(args: &FilesArgs) -> Result<Self, Box<DiffOutput>> {
         if args.files.is_empty() {
             return Ok(Self::default());
         }
@@ -54,14 +61,13 @@ impl Files {
             return Err(DiffOutput::of_problems(vec![conflict.into()]));
         }
         if let Some(workspace) = found.workspace.as_ref().filter(|name| *name != "default") {
+            let file = sources.first().map(|source| source.name.to_owned()).unwrap_or_default();
             return Err(DiffOutput::of_problems(vec![ProblemOutput {
                 code: Code::CONFIG_UNSUPPORTED,
                 message: format!(
                     "the file is for workspace {workspace}, but kctl manages only the default one"
                 ),
-                file: sources.first().map(|source| source.name.to_owned()).unwrap_or_default(),
-                line: 0,
-                path: "_workspace".into(),
+                place: FilePosition { file, line: 0, path: "_workspace".into() },
                 hint: "use decK for other workspaces".into(),
             }]));
         }
@@ -87,7 +93,7 @@ impl Files {
     }
 
     /// File and line of a field of the configuration at this position of the request.
-    pub fn place(&self, index: u32, field: &str) -> Option<deck::FilePosition> {
+    pub fn place(&self, index: u32, field: &str) -> Option<FilePosition> {
         self.entries.get(index as usize).map(|located| located.place_of(field))
     }
 }

@@ -10,14 +10,14 @@ use kctl_shared::proto::v1::{
 use tokio::time::Instant;
 
 use super::environment::EnvValues;
-use super::inline_json::InlineJson;
+use super::inline_json::inline_json;
 use super::report::DiffOutput;
 use crate::cli::{ConfigUndoArgs, FlowArgs, ProgressStyle};
 use crate::client::ConfigApi;
 use crate::commands::CommandContext;
-use crate::commands::change::parse_request_id;
+use crate::commands::change::request_id;
 use crate::fail::{CliError, Outcome};
-use crate::output::{Table, time, titled};
+use crate::output::{Table, lines, time, titled};
 use crate::progress::Waits;
 
 const POLL: Duration = Duration::from_millis(300);
@@ -42,7 +42,7 @@ pub async fn until_applied(
     report.revision = Some(revision);
     let name = format!("config/{revision}");
     if flow.detach {
-        return ctx.printer.one(&InlineJson(&report), &name, || format!("revision {revision}\n"));
+        return ctx.printer.one(&inline_json(&report), &name, || format!("revision {revision}\n"));
     }
 
     let deadline = flow.timeout.map(|timeout| Instant::now() + timeout);
@@ -79,13 +79,13 @@ pub async fn until_applied(
     report.result = Some(own.clone());
     if let Some(harm) = &own.harm {
         if !ctx.printer.is_table() {
-            ctx.printer.one(&InlineJson(&report), &name, String::new)?;
+            ctx.printer.one(&inline_json(&report), &name, String::new)?;
         }
         eprint!("{}", undone(&own, harm, &applied, group));
         return Err(CliError::Operation);
     }
 
-    ctx.printer.one(&InlineJson(&report), &name, || {
+    ctx.printer.one(&inline_json(&report), &name, || {
         let mark = if applied.refused.is_empty() && !own.worse { "✔" } else { "▲" };
         let checked = match own.checked.as_str() {
             "" if applied.number == revision => "not checked (a member runs an older kctl)",
@@ -138,7 +138,7 @@ pub async fn history(ctx: &CommandContext, group: &str) -> Outcome {
         let mut text = ctx.printer.table(&table(&history.revisions));
         if history.drifted > 0 {
             text += &format!("\n▲ changed without kctl: {}\n", history.drifted);
-            text += &history.drift.iter().map(|line| format!("  {line}\n")).collect::<String>();
+            text += &lines("  ", &history.drift);
         }
         text
     })
@@ -170,7 +170,7 @@ pub async fn undo(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
     let request = UndoConfigsRequest {
         group: args.group.group.clone(),
         to: args.to.unwrap_or_default(),
-        request_id: parse_request_id(args.flow.request_id.as_deref())?,
+        request_id: request_id(&args.flow.request_id)?,
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
     };

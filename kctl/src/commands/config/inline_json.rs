@@ -1,19 +1,15 @@
 //! Messages in which some fields hold JSON as text. Scripts get the JSON itself.
 
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 use serde_json::Value;
 
 /// Fields that are JSON text wherever they are text at all.
 const FOLDED: [&str; 4] = ["config", "ordering", "old", "new"];
 
-pub struct InlineJson<'a, T>(pub &'a T);
-
-impl<T: Serialize> Serialize for InlineJson<'_, T> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut value = serde_json::to_value(self.0).map_err(serde::ser::Error::custom)?;
-        unfold(&mut value);
-        value.serialize(serializer)
-    }
+pub fn inline_json(message: &impl Serialize) -> Value {
+    let mut value = serde_json::to_value(message).unwrap_or_default();
+    unfold(&mut value);
+    value
 }
 
 fn unfold(value: &mut Value) {
@@ -42,6 +38,6 @@ mod tests {
     fn json_text_becomes_json() {
         let view = json!({"config": {"plugin": "cors", "config": "{\"old\": \"1\"}", "ordering": ""}});
         let expected = json!({"config": {"plugin": "cors", "config": {"old": "1"}, "ordering": null}});
-        assert_eq!(serde_json::to_value(InlineJson(&view)).unwrap(), expected);
+        assert_eq!(inline_json(&view), expected);
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kctl_kong_config::compare::Action;
-use kctl_kong_config::deck;
+use kctl_kong_config::deck::{DeckProblem, FilePosition};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
@@ -12,10 +12,11 @@ use serde::Serialize;
 
 use super::environment::EnvValues;
 use super::files::Files;
-use super::inline_json::InlineJson;
+use super::inline_json::inline_json;
 use super::plugins::Install;
 use crate::commands::CommandContext;
 use crate::fail::{CliError, Outcome};
+use crate::output::place;
 
 #[derive(Debug, Default, Serialize)]
 pub struct DiffOutput {
@@ -51,23 +52,20 @@ pub const ONLY_INSTALLED: &str =
 pub struct ProblemOutput {
     pub code: Code,
     pub message: String,
-    pub file: String,
-    pub line: usize,
-    /// Path of the field in the file.
-    pub path: String,
+    #[serde(flatten)]
+    pub place: FilePosition,
     pub hint: String,
 }
 
-impl From<deck::DeckProblem> for ProblemOutput {
-    fn from(p: deck::DeckProblem) -> Self {
-        let deck::FilePosition { file, line, path } = p.place;
-        Self { code: p.code, message: p.message, file, line, path, hint: p.hint }
+impl From<DeckProblem> for ProblemOutput {
+    fn from(DeckProblem { code, message, place, hint }: DeckProblem) -> Self {
+        Self { code, message, place, hint }
     }
 }
 
 impl From<Fault> for ProblemOutput {
     fn from(Fault { code, message, hint }: Fault) -> Self {
-        Self { code, message, hint, file: String::new(), line: 0, path: String::new() }
+        Self { code, message, hint, place: FilePosition::default() }
     }
 }
 
@@ -84,32 +82,22 @@ impl DiffOutput {
             let place = p.index.and_then(|index| files?.place(index, &p.path));
             let other = p.other.and_then(|other| files?.place(other, ""));
             let other = other.map(|place| format!("; see {}:{}", place.file, place.line)).unwrap_or_default();
-            let place = place.unwrap_or(deck::FilePosition { file: String::new(), line: 0, path: p.path });
+            let place = place.unwrap_or(FilePosition { file: String::new(), line: 0, path: p.path });
             let code = Code::parse(&p.code);
             let hint = code.todo().to_owned();
-            ProblemOutput {
-                code,
-                message: p.message + &other,
-                file: place.file,
-                line: place.line,
-                path: place.path,
-                hint,
-            }
+            ProblemOutput { code, message: p.message + &other, place, hint }
         });
         let mut problems: Vec<_> = problems.collect();
-        problems.sort_by(|a, b| (&a.file, a.line).cmp(&(&b.file, b.line)));
+        problems.sort_by(|a, b| (&a.place.file, a.place.line).cmp(&(&b.place.file, b.place.line)));
         Self {
             problems,
             changes: comparison.changes,
             unchanged: comparison.unchanged,
             fingerprint: comparison.fingerprint,
             left_alone: files.map(|f| f.left_alone.clone()).unwrap_or_default(),
-            installs: Vec::new(),
-            after_installs: 0,
-            revision: None,
-            result: None,
             outcome: files.map_or(UNCHANGED, |files| files.outcome),
             hidden,
+            ..Self::default()
         }
     }
 
@@ -121,34 +109,24 @@ impl DiffOutput {
         Self::of_problems(vec![ProblemOutput {
             code: Code::CONFIG_FILE_INVALID,
             message: format!("cannot read the file: {error}"),
-            file,
-            line: 0,
-            path: String::new(),
+            place: FilePosition { file, ..FilePosition::default() },
             hint: "check the path".into(),
         }])
     }
 
     /// Prints the report to standard output; ends with exit code 1 if there are problems.
     pub fn print(&self, ctx: &CommandContext) -> Outcome {
-        ctx.printer.one(&InlineJson(self), "config", || self.text())?;
+        ctx.printer.one(&inline_json(self), "config", || self.text())?;
         if self.problems.is_empty() { Ok(()) } else { Err(CliError::Findings) }
     }
 
     pub fn text(&self) -> String {
-        let mut text = String::new();
-        for problem in &self.problems {
-            text += &problem.text();
-        }
         if !self.problems.is_empty() {
-            return text + self.outcome;
+            return self.problems.iter().map(ProblemOutput::text).collect::<String>() + self.outcome;
         }
 
-        for install in &self.installs {
-            text += &install.text();
-        }
-        for change in &self.changes {
-            text += &change_text(change);
-        }
+        let mut text: String = self.installs.iter().map(Install::text).collect();
+        text.extend(self.changes.iter().map(change_text));
 
         if self.changes.is_empty() && !self.installs.is_empty() {
             text += "plugins to install";
@@ -179,12 +157,9 @@ impl DiffOutput {
 
 impl ProblemOutput {
     fn text(&self) -> String {
-        let place = match (self.file.as_str(), self.line) {
-            ("", _) => String::new(),
-            (file, 0) => format!("{file}: "),
-            (file, line) => format!("{file}:{line}: "),
-        };
-        let path = if self.path.is_empty() { String::new() } else { format!("{}: ", self.path) };
+        let FilePosition { file, line, path } = &self.place;
+        let place = place(file, *line);
+        let path = if path.is_empty() { String::new() } else { format!("{path}: ") };
         format!("✖ {place}{path}{}\n    {}   {}\n", self.message, self.code, self.hint)
     }
 }

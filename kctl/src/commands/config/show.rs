@@ -4,13 +4,14 @@ use kctl_kong_config::deck;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{ConfigScope, ConfigView, ListConfigsRequest, PluginConfig};
+use serde_json::Value;
 
-use super::inline_json::InlineJson;
+use super::inline_json::inline_json;
 use crate::cli::{ConfigExportArgs, ConfigGetArgs, ConfigListArgs, ScopeArgs};
 use crate::client::ConfigApi;
 use crate::commands::CommandContext;
 use crate::fail::{CliError, Outcome};
-use crate::output::{Table, symbol, titled};
+use crate::output::{Table, marked, titled};
 use kctl_control_plane::plugin_config::entry;
 
 pub async fn configs(
@@ -23,10 +24,6 @@ pub async fn configs(
     Ok(ctx.client.unary(ConfigApi::list, request).await?.configs)
 }
 
-fn name(view: &ConfigView) -> String {
-    format!("config/{}", view.config.as_ref().map(|c| c.id.as_str()).unwrap_or_default())
-}
-
 pub async fn list(ctx: &CommandContext, args: ConfigListArgs) -> Outcome {
     let mut found = configs(ctx, &args.group.group, false, None).await?;
     found.retain(|view| {
@@ -37,8 +34,9 @@ pub async fn list(ctx: &CommandContext, args: ConfigListArgs) -> Outcome {
 }
 
 fn print(ctx: &CommandContext, views: &[ConfigView], table: impl FnOnce() -> Table) -> Outcome {
-    let unfolded: Vec<_> = views.iter().map(InlineJson).collect();
-    ctx.printer.many(&unfolded, |view| name(view.0), |_| table())
+    let unfolded: Vec<_> = views.iter().map(inline_json).collect();
+    let name = |view: &Value| format!("config/{}", view["config"]["id"].as_str().unwrap_or_default());
+    ctx.printer.many(&unfolded, name, |_| table())
 }
 
 fn table(views: &[ConfigView]) -> Table {
@@ -50,11 +48,7 @@ fn table(views: &[ConfigView]) -> Table {
             config.instance_name,
             if config.enabled == Some(false) { "no" } else { "yes" }.into(),
             if view.managed { "kctl" } else { "others" }.into(),
-            if view.state.is_empty() {
-                "-".into()
-            } else {
-                format!("{} {}", symbol(&view.state), view.state)
-            },
+            if view.state.is_empty() { "-".into() } else { marked(&view.state) },
             config.id,
         ]
     };
@@ -75,16 +69,18 @@ pub fn not_found(word: &str) -> Fault {
         .hint("kctl config list")
 }
 
+pub fn scope_of(args: &ScopeArgs) -> ConfigScope {
+    let [service, route, consumer, consumer_group] = parts(args).map(Option::unwrap_or_default);
+    ConfigScope { service, route, consumer, consumer_group }
+}
+
+fn parts(args: &ScopeArgs) -> [Option<String>; 4] {
+    [&args.service, &args.route, &args.consumer, &args.consumer_group].map(Clone::clone)
+}
+
 pub async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
-    let ScopeArgs { service, route, consumer, consumer_group } = args.scope.clone();
-    let wanted = [&service, &route, &consumer, &consumer_group].map(Clone::clone);
-    let text = Option::unwrap_or_default;
-    let request = args.effective.then(|| ConfigScope {
-        service: text(service),
-        route: text(route),
-        consumer: text(consumer),
-        consumer_group: text(consumer_group),
-    });
+    let wanted = parts(&args.scope);
+    let request = args.effective.then(|| scope_of(&args.scope));
     if request == Some(ConfigScope::default()) {
         let hint = "kctl config get --effective --route NAME";
         return Err(CliError::usage(
@@ -138,7 +134,6 @@ pub async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
     if ctx.printer.is_table() {
         return ctx.printer.text(&text);
     }
-    let file: serde_json::Value =
-        serde_norway::from_str(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
+    let file: Value = serde_norway::from_str(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
     ctx.printer.one(&file, "config", String::new)
 }

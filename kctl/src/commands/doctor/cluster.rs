@@ -13,7 +13,8 @@ use serde::Serialize;
 use super::{CommandContext, show, status, verdict};
 use crate::cli::DoctorArgs;
 use crate::commands::read;
-use crate::fail::{CliError, Outcome};
+use crate::fail::Outcome;
+use crate::output::lines;
 
 #[derive(Serialize)]
 struct Report {
@@ -47,16 +48,12 @@ pub async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
     };
 
     let report = Report { status: status(&findings), findings, passed };
-    ctx.printer.one(&report, report.status, || {
-        let passed = report.passed.iter().map(|sentence| format!("✔ {sentence}\n")).collect::<String>();
-        format!("{}{passed}", show::findings(&together(&report.findings)))
-    })?;
+    let text = || show::findings(&together(&report.findings)) + &lines("✔ ", &report.passed);
+    ctx.printer.one(&report, report.status, text)?;
 
     if args.fix && !report.findings.is_empty() {
         let message = "--fix without --local repairs nothing: nodes are repaired on the nodes themselves";
-        return Err(CliError::Fault(
-            Fault::new(Code::FIX_ON_NODE, message).hint("run each fix line on its node"),
-        ));
+        return Err(Fault::new(Code::FIX_ON_NODE, message).hint("run each fix line on its node").into());
     }
     verdict(&report.findings)
 }

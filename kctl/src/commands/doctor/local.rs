@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::{permitted, show, status, verdict};
 use crate::cli::DoctorArgs;
 use crate::fail::Outcome;
-use crate::output::Printer;
+use crate::output::{Printer, lines};
 
 /// Limit of repair rounds: one repair may reveal the next problem.
 const ROUNDS: usize = 3;
@@ -61,9 +61,6 @@ pub async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
     if args.fix {
         for round in 0..ROUNDS {
             let chosen = chosen(&findings, args.migrations);
-            if chosen.is_empty() {
-                break;
-            }
             // Later rounds repair newly found problems. Stop if one needs a confirmation that cannot be given.
             let chosen = match permitted(chosen, args.yes) {
                 Err(_) if round > 0 => break,
@@ -134,14 +131,8 @@ fn tell(what: &str) {
 
 fn text(report: &Report) -> String {
     let mut out = show::findings(&report.findings);
-    for sentence in &report.passed {
-        out.push_str(&format!("✔ {sentence}\n"));
-    }
-    for code in &report.fixed {
-        out.push_str(&format!("✔ fixed {code}\n"));
-    }
-    if let Some(why) = &report.not_fixed {
-        out.push_str(&format!("× not fixed: {why}\n"));
-    }
+    out += &lines("✔ ", &report.passed);
+    out += &lines("✔ fixed ", &report.fixed);
+    out += &lines("× not fixed: ", &report.not_fixed);
     out
 }

@@ -2,6 +2,8 @@
 
 use kctl_doctor::{Finding, Repair, Severity};
 
+use crate::output::lines;
+
 /// Column of the code; a longer message moves it to the right.
 const COLUMN: usize = 72;
 
@@ -16,15 +18,11 @@ fn one(finding: &Finding) -> String {
     };
     let node = finding.node.as_ref().map(|node| format!("{node}: ")).unwrap_or_default();
     let mut out = format!("{mark} {:<COLUMN$}  {}\n", format!("{node}{}", finding.message), finding.code);
-    for detail in &finding.details {
-        out.push_str(&format!("    {detail}\n"));
-    }
+    out.push_str(&lines("    ", &finding.details));
     if let Some(words) = &finding.kong_says {
         out.push_str(&format!("    Kong said: \"{words}\"\n"));
     }
-    if let Some(cause) = &finding.follows {
-        out.push_str(&format!("    follows from {cause}\n"));
-    }
+    out.push_str(&lines("    follows from ", &finding.follows));
     if !finding.fix.is_empty() {
         let how = match (finding.can_fix, finding.asks, &finding.repair) {
             (false, ..) => "",

@@ -13,6 +13,7 @@ use crate::commands::{CommandContext, sign, source};
 use crate::fail::Outcome;
 use crate::instance::Changes;
 use crate::lint::KongTarget as Kong;
+use crate::output::lines;
 
 pub(super) struct CheckedPlugin {
     pub package: Package,
@@ -82,12 +83,8 @@ pub(super) fn print_contents(verb: &str, package: &Package) {
         package.digest()
     );
     eprint!("{}", Changes::of(package));
-    for extra in &package.extras {
-        eprintln!("  with       {}", extra.entry.path);
-    }
-    for path in &package.left_out {
-        eprintln!("  left out   {path}");
-    }
+    eprint!("{}", lines("  with       ", package.extras.iter().map(|extra| &extra.entry.path)));
+    eprint!("{}", lines("  left out   ", &package.left_out));
 }
 
 /// Finds conflicts among the releases that the group will have, before the upload; the control plane would reject them after it.
@@ -112,9 +109,7 @@ fn no_clash(packages: &[&Package], installed: &[PluginView]) -> Result<(), Fault
 /// Prints the nginx settings that the plugin needs, and who has to set them.
 fn print_needs(package: &Package, set: bool) -> Result<(), Fault> {
     let needs = package.nginx()?;
-    for setting in &needs {
-        eprintln!("  needs      {setting}");
-    }
+    eprint!("{}", lines("  needs      ", &needs));
     match (needs.is_empty(), set) {
         (true, _) => {}
         (false, true) => eprintln!("  nginx      the agents add missing settings to kong.conf"),

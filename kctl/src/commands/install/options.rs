@@ -9,7 +9,7 @@ use kctl_shared::proto::v1::{InstallRequest, RolloutPolicy, Target};
 
 use crate::cli::{FlowArgs, InstallArgs, InstallMethod, LintPolicyArgs, MethodArgs, word};
 use crate::commands::CommandContext;
-use crate::commands::change::{policy, request_id, target};
+use crate::commands::change::{install_request, policy, target};
 use crate::fail::{CliError, Outcome};
 
 #[derive(Debug)]
@@ -44,8 +44,10 @@ impl InstallOptions {
             ));
         }
 
+        let policy = policy(ctx, &args.rollout).await?;
+        let defaults = Self::for_group(&group, args.flow.clone())?;
         let request = InstallRequest {
-            policy: Some(policy(ctx, &args.rollout).await?),
+            policy: Some(policy),
             target: Some(target),
             allow_downgrade: args.allow_downgrade,
             force_config: args.force_config,
@@ -55,21 +57,20 @@ impl InstallOptions {
             allow_shadow: args.source.allow_shadow,
             adopt: args.replace,
             set_nginx: args.set_nginx,
-            ..request(&group, &args.flow)?
+            ..defaults.request
         };
-        Ok(Self {
-            request,
-            set_nginx: BTreeMap::new(),
-            lint: args.judge.clone(),
-            signature: args.signature.clone(),
-            flow: args.flow.clone(),
-        })
+        Ok(Self { request, lint: args.judge.clone(), signature: args.signature.clone(), ..defaults })
     }
 
     /// The defaults, for all nodes of a group.
     pub fn for_group(group: &str, flow: FlowArgs) -> Outcome<Self> {
+        let request = InstallRequest {
+            target: Some(Target { all_nodes: true, nodes: Vec::new() }),
+            policy: Some(RolloutPolicy::default()),
+            ..install_request(group, &flow)?
+        };
         Ok(Self {
-            request: request(group, &flow)?,
+            request,
             set_nginx: BTreeMap::new(),
             lint: LintPolicyArgs::default(),
             signature: None,
@@ -80,18 +81,6 @@ impl InstallOptions {
     pub(super) fn sets_nginx(&self, plugin: &str) -> Option<bool> {
         self.request.set_nginx.or(self.set_nginx.get(plugin).copied())
     }
-}
-
-fn request(group: &str, flow: &FlowArgs) -> Outcome<InstallRequest> {
-    Ok(InstallRequest {
-        request_id: request_id(flow)?,
-        group: group.to_owned(),
-        target: Some(Target { all_nodes: true, nodes: Vec::new() }),
-        policy: Some(RolloutPolicy::default()),
-        reason: flow.reason.clone(),
-        dry_run: flow.dry_run,
-        ..InstallRequest::default()
-    })
 }
 
 /// The first of the given options that fits only one plugin.

@@ -16,6 +16,7 @@ use crate::commands::change::{group_name, policy, target};
 use crate::commands::read::{get_plugin, group_kongs, group_nodes, group_plugins};
 use crate::commands::{CommandContext, catalogue, operation, release, sign};
 use crate::fail::{CliError, Outcome};
+use crate::output::warn;
 
 pub async fn promote(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
     let wanted: Vec<_> =
@@ -40,9 +41,7 @@ pub async fn promote(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
         let shadowed = shadowed(ctx, &source.group, &package).await?;
         // Such modules were allowed when the release was installed in the source group.
         options.request.allow_shadow = !shadowed.is_empty();
-        for warning in doubts(ctx, &source).await?.into_iter().chain(shadowed) {
-            eprintln!("▲ {warning}");
-        }
+        warn(doubts(ctx, &source).await?.into_iter().chain(shadowed));
 
         // A group has made its own choice only if its release needs settings, or if it lets the agents set them.
         let has_chosen = |p: &PluginView| p.name == name && (p.set_nginx || !p.nginx.is_empty());

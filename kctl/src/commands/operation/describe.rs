@@ -7,30 +7,25 @@ use kctl_shared::evidence::rolled_back;
 use kctl_shared::operation::NodeResult;
 use kctl_shared::proto::v1::{OperationView, StepView, WaitingOn};
 
-use crate::output::{Printer, counts, natural, render, symbol, time};
+use crate::output::{Printer, counts, marked, natural, render, symbol, time, titled};
 use crate::progress::evidence;
 
 pub fn describe(printer: &Printer, view: &OperationView) -> String {
     let limit = printer.limit();
     let mut out = head(view);
 
-    let mut table = vec![["STEP", "WAVE", "PHASE", "NODES"].map(str::to_owned).to_vec()];
-    for step in &view.steps {
+    let row = |step: &StepView| {
         let wave = if step.wave > 0 { step.wave.to_string() } else { "-".into() };
-        let phase = format!("{} {}", symbol(&step.phase), step.phase);
-        table.push(vec![step.name.clone(), wave, phase, nodes(step, limit)]);
-    }
-    out.push_str(&render(&table));
+        vec![step.name.clone(), wave, marked(&step.phase), nodes(step, limit)]
+    };
+    out.push_str(&render(&titled(&["STEP", "WAVE", "PHASE", "NODES"], view.steps.iter().map(row))));
     out.push_str(&evidence(view));
 
     for excuse in natural(&view.excused, |excuse| &excuse.node).into_iter().take(limit) {
         out.push_str(&format!("excused {}: {}\n", excuse.node, excuse.reason));
     }
     if !view.absent.is_empty() {
-        out.push_str(&format!(
-            "gone or still starting, and not checked: {}\n",
-            kctl_shared::attention::names(&view.absent)
-        ));
+        out.push_str(&format!("gone or still starting, and not checked: {}\n", names(&view.absent)));
     }
     out.push_str(&waits(&view.waiting_on, limit));
 

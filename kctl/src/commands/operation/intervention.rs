@@ -3,29 +3,27 @@
 
 use kctl_shared::operation::Phase;
 use kctl_shared::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
-use kctl_shared::word_enum;
 
 use super::{batches, describe};
 use crate::cli::{FollowArgs, InterventionArgs};
 use crate::client::OperationApi;
 use crate::commands::CommandContext;
-use crate::commands::change::parse_request_id;
+use crate::commands::change::request_id;
 use crate::fail::Outcome;
 use crate::progress;
 
-word_enum! {
-    /// What an intervention that kctl follows does to the operation.
-    enum Effect {
-        Continues = "continues",
-        Promoted = "promoted",
-        Retried = "is retried",
-        CalledOff = "called off",
-    }
+/// An intervention after which kctl follows the operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    Resume,
+    Promote,
+    Retry { failed_only: bool },
+    Abort,
 }
 
 fn request(args: &InterventionArgs) -> Outcome<StepInRequest> {
     Ok(StepInRequest {
-        request_id: parse_request_id(args.request_id.as_deref())?,
+        request_id: request_id(&args.request_id)?,
         id: args.id.clone(),
         reason: args.why.reason.text.clone(),
         dry_run: args.why.dry_run,
@@ -48,28 +46,6 @@ pub async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: String) 
     told(ctx, &view, &args, &format!("continues without {node}{next}"))
 }
 
-pub async fn resume(ctx: &CommandContext, args: FollowArgs) -> Outcome {
-    let view = ctx.client.unary(OperationApi::resume, request(&args.step_in)?).await?;
-    follow(ctx, view, &args, Effect::Continues).await
-}
-
-pub async fn promote(ctx: &CommandContext, args: FollowArgs) -> Outcome {
-    let view = ctx.client.unary(OperationApi::promote, request(&args.step_in)?).await?;
-    follow(ctx, view, &args, Effect::Promoted).await
-}
-
-pub async fn retry(ctx: &CommandContext, args: FollowArgs, failed_only: bool) -> Outcome {
-    let message = RetryRequest { step_in: Some(request(&args.step_in)?), failed_only };
-    let view = ctx.client.unary(OperationApi::retry, message).await?;
-    follow(ctx, view, &args, Effect::Retried).await
-}
-
-/// Aborts an operation. Succeeds when everything is as it was before the operation.
-pub async fn abort(ctx: &CommandContext, args: FollowArgs) -> Outcome {
-    let view = ctx.client.unary(OperationApi::abort, request(&args.step_in)?).await?;
-    follow(ctx, view, &args, Effect::CalledOff).await
-}
-
 /// The user named a batch, and `view` is the first of its operations.
 fn is_of_batch(view: &OperationView, args: &InterventionArgs) -> bool {
     view.batch == args.id
@@ -82,10 +58,22 @@ fn told(ctx: &CommandContext, view: &OperationView, args: &InterventionArgs, wha
     })
 }
 
-async fn follow(ctx: &CommandContext, view: OperationView, args: &FollowArgs, effect: Effect) -> Outcome {
+/// An abort succeeds when everything is as it was before the operation.
+pub async fn follow(ctx: &CommandContext, args: FollowArgs, action: Action) -> Outcome {
+    let step_in = request(&args.step_in)?;
+    let (view, effect) = match action {
+        Action::Resume => (ctx.client.unary(OperationApi::resume, step_in).await?, "continues"),
+        Action::Promote => (ctx.client.unary(OperationApi::promote, step_in).await?, "promoted"),
+        Action::Retry { failed_only } => {
+            let request = RetryRequest { step_in: Some(step_in), failed_only };
+            (ctx.client.unary(OperationApi::retry, request).await?, "is retried")
+        }
+        Action::Abort => (ctx.client.unary(OperationApi::abort, step_in).await?, "called off"),
+    };
     if args.detach || args.step_in.why.dry_run {
-        return told(ctx, &view, &args.step_in, effect.as_str());
+        return told(ctx, &view, &args.step_in, effect);
     }
+
     let views = if is_of_batch(&view, &args.step_in) {
         batches::of_batch(ctx, &view.batch).await?
     } else {
@@ -93,7 +81,7 @@ async fn follow(ctx: &CommandContext, view: OperationView, args: &FollowArgs, ef
     };
     let views = batches::follow(ctx, &views, args.progress, args.timeout, progress::is_done).await?;
     batches::show(ctx, &args.step_in.id, &views)?;
-    if effect == Effect::CalledOff && views.iter().all(|view| view.phase == Phase::Aborted) {
+    if action == Action::Abort && views.iter().all(|view| view.phase == Phase::Aborted) {
         return Ok(());
     }
     progress::verdicts(&views)

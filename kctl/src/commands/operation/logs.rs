@@ -5,27 +5,19 @@ use kctl_shared::operation_log::{self, Line};
 use super::batches;
 use crate::commands::CommandContext;
 use crate::fail::Outcome;
-use crate::output::{or_dash, time, titled};
+use crate::output::{Table, or_dash, time, titled};
 
 pub async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> Outcome {
     let views = batches::find(ctx, id).await?;
     let mut lines = operation_log::of(&views);
     lines.retain(|l| node.is_none_or(|n| l.node == n));
-    ctx.printer.many(
-        &lines,
-        |line| line.what.clone(),
-        |_| {
-            let row = |l: &Line| {
-                let why = format!("{} {}", l.code, l.message);
-                vec![
-                    time(l.at.as_ref()),
-                    or_dash(&l.step),
-                    or_dash(&l.node),
-                    l.what.clone(),
-                    why.trim().to_owned(),
-                ]
-            };
-            titled(&["TIME", "STEP", "NODE", "WHAT", "WHY"], lines.iter().map(row))
-        },
-    )
+    ctx.printer.many(&lines, |line| line.what.clone(), |_| table(&lines))
+}
+
+fn table(lines: &[Line]) -> Table {
+    let row = |l: &Line| {
+        let why = format!("{} {}", l.code, l.message);
+        vec![time(l.at.as_ref()), or_dash(&l.step), or_dash(&l.node), l.what.clone(), why.trim().to_owned()]
+    };
+    titled(&["TIME", "STEP", "NODE", "WHAT", "WHY"], lines.iter().map(row))
 }

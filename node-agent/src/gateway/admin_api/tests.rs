@@ -31,7 +31,7 @@ async fn api_by_head(answer: impl Fn(&str) -> String + Send + Sync + 'static) ->
             });
         }
     });
-    AdminApi::new(Endpoint::plain(address), Duration::from_millis(500))
+    AdminApi::new(Endpoint::plain(address), Duration::from_secs(10))
 }
 
 fn answer(status: &str, body: &str) -> String {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kctl_shared::mutant::Mutant;
 
-use super::{on_all_processors, replay_command, run};
+use super::{number, on_all_processors, replay_command, run};
 
 /// Each bug must be caught within so many schedules; most need only a few.
 const WITHIN: u64 = 8_000;
@@ -19,7 +19,7 @@ const SHOWN: [(Mutant, u64); 8] = [
     (Mutant::HeldCountsAsApplied, 411),
     (Mutant::LeaverKeepsRemoved, 1_070),
     (Mutant::LeaverWaitedFor, 258),
-    (Mutant::OldStateAccepted, 2_197),
+    (Mutant::OldStateAccepted, 4_349),
     (Mutant::ReturnerKeepsRemoved, 234),
 ];
 
@@ -31,13 +31,16 @@ fn every_planted_bug_is_caught() {
     planted.retain(|mutant| only.as_ref().is_none_or(|name| name == mutant.name()));
     assert!(!planted.is_empty(), "{only:?} is none of {:?}", Mutant::ALL);
 
+    let from = number("KCTL_SIM_FROM").unwrap_or_default();
     let (next, caught) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
     // A bug is planted in one thread only, so each processor tests another one.
     on_all_processors(|| {
         while let Some(&mutant) = planted.get(next.fetch_add(1, Ordering::Relaxed)) {
             let found = mutant.plant(|| {
                 let first = SHOWN.iter().filter(|(shown, _)| shown == mutant).map(|(_, seed)| *seed);
-                first.chain(0..WITHIN).find_map(|seed| run(seed, false).violated.map(|law| (seed, law)))
+                first
+                    .chain(from..from + WITHIN)
+                    .find_map(|seed| run(seed, false).violated.map(|law| (seed, law)))
             });
             caught.lock().unwrap().insert(mutant, found);
         }

@@ -25,7 +25,6 @@ struct Round {
     upgrade: f64,
     shell_loop: f64,
     signals: f64,
-    batch: f64,
     removal: f64,
 }
 
@@ -34,6 +33,10 @@ pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
     let (cluster, by_hand) = (super::cluster(3, 3, real), ByHand::new(super::cluster(1, 3, real)));
     // The first round does not count.
     let rounds: Vec<Round> = (0..=rounds).map(|round| measure(&cluster, &by_hand, round)).collect();
+    let names: Vec<String> = (0..BATCH).map(|n| format!("{NAME}-{n}")).collect();
+    let batches: Vec<f64> =
+        (0..rounds.len()).map(|n| install(&cluster, &names, &format!("{n}.0.0"))).collect();
+
     let middle = |of: fn(&Round) -> f64| median(&rounds[1..].iter().map(of).collect::<Vec<_>>());
     // The stand-in's commands take almost no time, so with it there is no target.
     let target = |target| real.map(|_| target);
@@ -45,7 +48,7 @@ pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
     report.figure("Upgrade ÷ bare signals", middle(|r| r.upgrade / r.signals), "×");
     report.check(
         "Upgrade of ten plugins ÷ that of one",
-        middle(|r| r.batch / r.upgrade),
+        median(&batches[1..]) / middle(|r| r.upgrade),
         "×",
         target(OF_ONE),
     );
@@ -55,23 +58,10 @@ pub fn run(report: &mut Report, real: Option<(&Path, &str)>, rounds: usize) {
 
 fn measure(cluster: &Cluster, by_hand: &ByHand, round: usize) -> Round {
     let [first, second] = [0, 1].map(|minor| format!("{round}.{minor}.0"));
-    let batch: Vec<String> = (0..BATCH).map(|n| format!("{NAME}-{n}")).collect();
-    let batch: Vec<&str> = batch.iter().map(String::as_str).collect();
-    let install_all = |names: &[&str], version| {
-        let sources = names.iter().map(|name| plugins::good(cluster.temp(), name, version));
-        let mut command = cluster.command(&["plugin", "install", "--all-nodes"]);
-        command.args(sources);
-        timed(|| drop(KctlOutput::from(command.output().unwrap()).ok()))
-    };
-
-    let (install, upgrade) = (install_all(&[NAME], &first), install_all(&[NAME], &second));
+    let [install, upgrade] = [&first, &second].map(|version| install(cluster, &[NAME.to_owned()], version));
     let source = plugins::good(cluster.temp(), NAME, &second);
     let shell_loop = timed(|| by_hand.install(&source, NAME, &second));
     let signals = timed(|| by_hand.signal(NAME, &second));
-
-    install_all(&batch, &first);
-    let batch_upgrade = install_all(&batch, &second);
-    cluster.kctl(&[&["plugin", "remove", "--all-nodes", "--yes"], &batch[..]].concat()).ok();
 
     if round == 0 {
         use_on_route(cluster, NAME);
@@ -79,7 +69,13 @@ fn measure(cluster: &Cluster, by_hand: &ByHand, round: usize) -> Round {
         attach(cluster, NAME);
     }
     let removal = timed(|| drop(cluster.remove(NAME).ok()));
-    Round { install, upgrade, shell_loop, signals, batch: batch_upgrade, removal }
+    Round { install, upgrade, shell_loop, signals, removal }
+}
+
+fn install(cluster: &Cluster, names: &[String], version: &str) -> f64 {
+    let mut command = cluster.command(&["plugin", "install", "--all-nodes"]);
+    command.args(names.iter().map(|name| plugins::good(cluster.temp(), name, version)));
+    timed(|| drop(KctlOutput::from(command.output().unwrap()).ok()))
 }
 
 fn timed(change: impl FnOnce()) -> f64 {

@@ -217,11 +217,12 @@ impl Attempts {
         how: Preflight,
     ) {
         let release = |plugin: &PluginName| wanted.listed.get(plugin).cloned();
+        if let Some((plugin, grant)) = plugins.first_key_value().filter(|_| plugins.len() == 1) {
+            return self.pass(plugin, *grant, release(plugin), how);
+        }
+
         let shared = SharedPass { how, releases: plugins.keys().map(|p| (p.clone(), release(p))).collect() };
         for (plugin, grant) in plugins {
-            if plugins.len() == 1 {
-                return self.pass(plugin, *grant, release(plugin), how);
-            }
             self.succeed(plugin, *grant);
             let attempt = self.edit(plugin, *grant);
             (attempt.is_tried, attempt.shared) = (true, Some(shared.clone()));

@@ -218,19 +218,13 @@ pub trait Runtime: Send + Sync {
 /// Changes Kong's list of plugins.
 #[async_trait]
 pub trait Changes: Send + Sync {
-    /// Test-loads the plugin list of `wanted` in a scratch prefix. The running Kong does not change.
+    /// Test-loads the plugin list of `wanted` in a scratch prefix, and checks the configurations that `plugins` have in Kong
+    /// against the schemas of their new releases. The running Kong does not change.
     ///
     /// # Errors
-    /// The code names the cause (`PREFLIGHT_FAILED`, `MISSING_DEPENDENCY`, `NODE_ALREADY_BROKEN`,
+    /// The code names the cause (`PREFLIGHT_FAILED`, `MISSING_DEPENDENCY`, `NODE_ALREADY_BROKEN`, `CONFIG_BREAKS`,
     /// `EFFECTIVE_CONFIG_DIFFERS`, …), the message quotes Kong.
-    async fn preflight(&self, wanted: &WantedPlugins, how: Preflight) -> Result<(), Failure>;
-
-    /// Like [`Self::preflight`]; it also checks the configurations that `plugins` have in Kong against the schemas of
-    /// their new releases.
-    ///
-    /// # Errors
-    /// Also `CONFIG_BREAKS`.
-    async fn preflight_upgrade(
+    async fn preflight(
         &self,
         wanted: &WantedPlugins,
         how: Preflight,

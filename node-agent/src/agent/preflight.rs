@@ -29,7 +29,7 @@ impl Agent {
                 Some(plugin) if observed.kong.facts.state == KongState::Down => {
                     self.gateway.preflight_start(&wanted, how, plugin).await
                 }
-                _ => self.gateway.preflight_upgrade(&wanted, how, &checked).await,
+                _ => self.gateway.preflight(&wanted, how, &checked).await,
             }
         };
         let tried = tried.await;
@@ -70,7 +70,7 @@ impl Agent {
         wanted.unlisted.insert(plugin.clone());
         let number = self.ledger.next_generation();
         wanted.generation = Some(self.packages.link_without(number, &wanted, plugin, placement)?);
-        let tried = self.gateway.preflight(&wanted, Preflight::Parse).await;
+        let tried = self.gateway.preflight(&wanted, Preflight::Parse, &SecretFields::new()).await;
         discard(&wanted);
         tried.map_err(|failure| {
             if preflight::is_inconclusive(&failure.code) {

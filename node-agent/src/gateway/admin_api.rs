@@ -141,16 +141,24 @@ impl AdminApi {
     /// # Errors
     /// As [`Self::root`]; pages that repeat themselves are `ADMIN_API_BAD_ANSWER`.
     pub async fn entities(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure> {
-        let mut found = Vec::new();
+        Ok(self.entities_of(&[plugin]).await?.concat())
+    }
+
+    /// The entities of each of `plugins`, in one pass over the pages.
+    ///
+    /// # Errors
+    /// As [`Self::entities`].
+    pub async fn entities_of(&self, plugins: &[&PluginName]) -> Result<Vec<Vec<Entity>>, Failure> {
+        let mut found = vec![Vec::new(); plugins.len()];
         for workspace in self.workspaces().await? {
             self.each_row(&format!("{}/plugins", prefix(&workspace)), |id, row| {
-                if row["name"] == plugin.as_str() {
-                    found.push(entity(id, row, &workspace));
+                if let Some(at) = plugins.iter().position(|plugin| row["name"] == plugin.as_str()) {
+                    found[at].push(entity(id, row, &workspace));
                 }
             })
             .await?;
         }
-        found.sort();
+        found.iter_mut().for_each(|entities| entities.sort());
         Ok(found)
     }
 

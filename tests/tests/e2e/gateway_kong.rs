@@ -13,3 +13,8 @@ mod scratch;
 mod surroundings;
 mod templates;
 mod versions;
+
+use kctl_node_agent::gateway::SecretFields;
+
+/// For a preflight that checks no configurations.
+const NO_CONFIGS: &SecretFields = &SecretFields::new();

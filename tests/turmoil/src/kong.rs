@@ -139,20 +139,11 @@ impl Runtime for Kong {
 
 #[async_trait]
 impl Changes for Kong {
-    async fn preflight(&self, wanted: &WantedPlugins, _: Preflight) -> Result<(), Failure> {
+    /// Entities have no schema here, so an upgrade breaks none.
+    async fn preflight(&self, wanted: &WantedPlugins, _: Preflight, _: &SecretFields) -> Result<(), Failure> {
         self.pause(20..150).await;
         let loads = self.with(|node| node.tries(wanted));
         loads.then_some(()).ok_or_else(|| Failure::new(Code::PREFLIGHT_FAILED, "files are missing"))
-    }
-
-    /// Entities have no schema here, so an upgrade breaks none.
-    async fn preflight_upgrade(
-        &self,
-        wanted: &WantedPlugins,
-        how: Preflight,
-        _: &SecretFields,
-    ) -> Result<(), Failure> {
-        self.preflight(wanted, how).await
     }
 
     async fn preflight_start(
@@ -161,11 +152,11 @@ impl Changes for Kong {
         how: Preflight,
         _: &PluginName,
     ) -> Result<(), Failure> {
-        self.preflight(wanted, how).await
+        self.preflight(wanted, how, &SecretFields::new()).await
     }
 
     async fn arrange_start(&self, wanted: &WantedPlugins, _: &PluginName) -> Result<(), Failure> {
-        self.preflight(wanted, Preflight::Parse).await?;
+        self.preflight(wanted, Preflight::Parse, &SecretFields::new()).await?;
         if self.with(|node| node.up) {
             return Err(Failure::new(Code::KONG_RUNNING, "Kong has started meanwhile"));
         }

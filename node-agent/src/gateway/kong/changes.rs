@@ -22,11 +22,7 @@ use crate::gateway::{Changes, EnactError, Preflight, Progress, SecretFields, Wan
 
 #[async_trait]
 impl Changes for Kong {
-    async fn preflight(&self, wanted: &WantedPlugins, how: Preflight) -> Result<(), Failure> {
-        self.unless_stopping(self.tried(wanted, how, &[]).await).await
-    }
-
-    async fn preflight_upgrade(
+    async fn preflight(
         &self,
         wanted: &WantedPlugins,
         how: Preflight,

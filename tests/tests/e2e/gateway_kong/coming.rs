@@ -7,6 +7,7 @@ use kctl_tests::process::kill;
 use kctl_tests::wait::{saw, until_async};
 use serde_json::json;
 
+use super::NO_CONFIGS;
 use crate::node::{Node, enact, get, handler, without};
 
 #[tokio::test]
@@ -16,7 +17,7 @@ async fn a_plugin_is_installed_verified_and_removed_without_a_trace() {
     let kong = node.gateway();
     let before = without("hello", None);
     let wanted = node.plugin("hello", "1.0.0", "");
-    assert_eq!(kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()));
+    assert_eq!(kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS).await, Ok(()));
     assert_eq!(node.read_conf(), conf);
     enact(&kong, &wanted, &before).await.unwrap();
     assert_eq!(node.loaded("hello").as_deref(), Some("1.0.0"));

@@ -11,6 +11,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use serde_json::json;
 
+use super::NO_CONFIGS;
 use crate::node::{Node, SCHEMA, enact, handler};
 
 /// A started node with a database and these settings; `None` if the tests run on a real Kong.
@@ -42,11 +43,11 @@ async fn the_token_goes_into_the_header_that_kong_names() {
 async fn without_a_licence_plugins_and_configurations_are_parsed_and_the_node_says_so() {
     let Some(node) = enterprise("") else { return };
     let (kong, first) = (node.gateway(), node.plugin("hello", "1.0.0", ""));
-    kong.preflight(&first, Preflight::Boot).await.unwrap();
+    kong.preflight(&first, Preflight::Boot, NO_CONFIGS).await.unwrap();
     let limits = kong.observe().await.limits;
     assert!(limits.iter().any(|limit| limit.code == Code::SCRATCH_UNLICENSED), "{limits:?}");
 
-    let broken = kong.preflight(&node.plugin("hello", "2.0.0", "end"), Preflight::Boot).await;
+    let broken = kong.preflight(&node.plugin("hello", "2.0.0", "end"), Preflight::Boot, NO_CONFIGS).await;
     assert_eq!(broken.unwrap_err().code, Code::PLUGIN_SYNTAX_ERROR);
 
     enact(&kong, &first, &WantedPlugins::default()).await.unwrap();
@@ -61,7 +62,7 @@ async fn without_a_licence_plugins_and_configurations_are_parsed_and_the_node_sa
             "2.0.0",
             &[("handler.lua", &handler("2.0.0", "")), ("schema.lua", &schema)],
         )]);
-        let verdict = kong.preflight_upgrade(&next, Preflight::Boot, &plugins).await;
+        let verdict = kong.preflight(&next, Preflight::Boot, &plugins).await;
         assert_eq!(verdict.map_err(|failure| failure.code), expected);
     }
     let limits = kong.observe().await.limits;

@@ -5,6 +5,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::{KongState, StepWord};
 use serde_json::json;
 
+use super::NO_CONFIGS;
 use crate::node::{Node, enact, rolled_back, waiting, without};
 
 #[tokio::test]
@@ -25,7 +26,7 @@ async fn a_change_waits_for_a_kong_that_is_down_or_frozen() {
     assert_eq!(waiting(enact(&kong, &wanted, &before).await).code, Code::KONG_DOWN);
     assert_eq!(node.read_conf(), conf);
     // A preflight still works, and the change succeeds once Kong is back.
-    assert_eq!(kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()));
+    assert_eq!(kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS).await, Ok(()));
     node.start();
     enact(&kong, &wanted, &before).await.unwrap();
     assert_eq!(node.loaded("hello").as_deref(), Some("1.0.0"));
@@ -92,7 +93,7 @@ async fn a_change_waits_for_an_unreachable_database() {
     let kong = node.gateway();
     let (wanted, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
     let footprint = node.footprint();
-    assert_eq!(kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()));
+    assert_eq!(kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS).await, Ok(()));
     database.down();
     assert_eq!(waiting(enact(&kong, &wanted, &before).await).code, Code::DATABASE_UNREACHABLE);
     database.up();

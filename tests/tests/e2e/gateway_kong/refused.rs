@@ -9,6 +9,7 @@ use kctl_shared::spec::StepWord;
 use kctl_tests::until;
 use serde_json::Value;
 
+use super::NO_CONFIGS;
 use crate::node::{Node, SCHEMA, enact, handler, rolled_back, without};
 
 #[tokio::test]
@@ -92,7 +93,7 @@ async fn plugins_that_do_not_load_are_rejected_before_any_change() {
         let to = wanted.generation.clone().unwrap().join("kong/plugins/bad");
         fs::rename(bad.generation.unwrap().join("kong/plugins/bad"), to).unwrap();
         wanted.listed.extend(bad.listed);
-        let failure = kong.preflight(&wanted, Preflight::Parse).await.unwrap_err();
+        let failure = kong.preflight(&wanted, Preflight::Parse, NO_CONFIGS).await.unwrap_err();
         assert_eq!(failure.code, Code::parse(code), "{failure}");
         assert!(failure.message.contains(words), "{failure}");
         assert!(!failure.message.contains("stack traceback") && !failure.message.contains('\n'), "{failure}");
@@ -112,7 +113,7 @@ async fn a_failure_after_the_reload_rolls_the_upgrade_back() {
     let ready = node.ready();
 
     let init = node.plugin("hello", "1.1.0", "function H:init_worker() error('boom in init_worker') end");
-    assert_eq!(kong.preflight(&init, Preflight::Parse).await, Ok(()));
+    assert_eq!(kong.preflight(&init, Preflight::Parse, NO_CONFIGS).await, Ok(()));
     let failure = rolled_back(enact(&kong, &init, &good).await);
     assert_eq!(failure.code, Code::INIT_WORKER_FAILED, "{failure}");
     assert!(failure.message.contains("boom in init_worker"), "{failure}");
@@ -126,7 +127,7 @@ async fn a_failure_after_the_reload_rolls_the_upgrade_back() {
     ];
     let files: Vec<(&str, &str)> = files.iter().map(|(name, text)| (*name, text.as_str())).collect();
     let api = node.generation(&[("hello", "1.2.0", &files)]);
-    assert_eq!(kong.preflight(&api, Preflight::Parse).await, Ok(()));
+    assert_eq!(kong.preflight(&api, Preflight::Parse, NO_CONFIGS).await, Ok(()));
     let failure = rolled_back(enact(&kong, &api, &good).await);
     assert_eq!(failure.code, Code::ADMIN_API_BROKEN, "{failure}");
     assert!(failure.message.contains("boom in api.lua"), "{failure}");
@@ -135,9 +136,15 @@ async fn a_failure_after_the_reload_rolls_the_upgrade_back() {
 
     // A preflight that starts a scratch Kong finds both errors.
     let kong = node.gateway_with(Preflight::Boot);
-    assert_eq!(kong.preflight(&init, Preflight::Parse).await.unwrap_err().code, Code::INIT_WORKER_FAILED);
-    assert_eq!(kong.preflight(&api, Preflight::Parse).await.unwrap_err().code, Code::ADMIN_API_BROKEN);
-    assert_eq!(kong.preflight(&good, Preflight::Parse).await, Ok(()));
+    assert_eq!(
+        kong.preflight(&init, Preflight::Parse, NO_CONFIGS).await.unwrap_err().code,
+        Code::INIT_WORKER_FAILED
+    );
+    assert_eq!(
+        kong.preflight(&api, Preflight::Parse, NO_CONFIGS).await.unwrap_err().code,
+        Code::ADMIN_API_BROKEN
+    );
+    assert_eq!(kong.preflight(&good, Preflight::Parse, NO_CONFIGS).await, Ok(()));
 }
 
 #[tokio::test]
@@ -195,7 +202,8 @@ async fn a_node_that_was_already_broken_is_reported() {
     // The plugin was listed by hand. It has no files and was never loaded.
     let conf = node.read_conf().replace("plugins = bundled", "plugins = bundled,ghost");
     node.write_conf(&conf);
-    let failure = kong.preflight(&node.plugin("hello", "1.0.0", ""), Preflight::Parse).await.unwrap_err();
+    let failure =
+        kong.preflight(&node.plugin("hello", "1.0.0", ""), Preflight::Parse, NO_CONFIGS).await.unwrap_err();
     assert_eq!(failure.code, Code::NODE_ALREADY_BROKEN, "{failure}");
     assert!(failure.message.contains("ghost plugin is enabled but not installed"), "{failure}");
     assert_eq!(node.read_conf(), conf);
@@ -208,7 +216,7 @@ async fn a_plugin_that_ends_the_master_is_reported_and_kong_conf_is_restored() {
     let original = node.read_conf();
     let wanted =
         node.generation(&[("hello", "1.0.0", &[("handler.lua", "os.exit(0)"), ("schema.lua", SCHEMA)])]);
-    let failure = kong.preflight(&wanted, Preflight::Parse).await.unwrap_err();
+    let failure = kong.preflight(&wanted, Preflight::Parse, NO_CONFIGS).await.unwrap_err();
     assert_eq!(failure.code, Code::PREFLIGHT_FAILED, "{failure}");
     // Without a preflight the plugin ends the running master.
     let before = without("hello", None);

@@ -4,6 +4,7 @@ use std::fs;
 
 use kctl_node_agent::gateway::{Changes as _, Preflight, Runtime as _};
 
+use super::NO_CONFIGS;
 use crate::node::{Node, SCHEMA, enact, handler, without};
 
 /// A node with Kong's default path, and the plugin `mine` below Kong's working directory.
@@ -27,7 +28,7 @@ async fn plugins_in_the_working_directory_stay_loaded_during_changes() {
     assert!(seen.lua_path.as_ref().is_some_and(|path| path.contains(&format!("{home}/?.lua"))), "{seen:?}");
     let (wanted, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
     for how in [Preflight::Parse, Preflight::Boot] {
-        assert_eq!(kong.preflight(&wanted, how).await, Ok(()));
+        assert_eq!(kong.preflight(&wanted, how, NO_CONFIGS).await, Ok(()));
     }
     enact(&kong, &wanted, &before).await.unwrap();
     assert!(node.has("hello") && node.has("mine"));

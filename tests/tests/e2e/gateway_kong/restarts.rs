@@ -9,6 +9,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::KongState;
 use kctl_tests::wait::deadline;
 
+use super::NO_CONFIGS;
 use super::versions::plugin;
 use crate::node::{Node, enact, is_alive, rolled_back, waiting, without};
 
@@ -172,7 +173,7 @@ async fn a_kong_in_the_foreground_is_not_restarted() {
     let (kong, before) = (node.restarting(), without("hello", None));
     let wanted = node.plugin("hello", "1.0.0", "");
     let footprint = node.footprint();
-    let tried = kong.preflight(&wanted, Preflight::Parse).await.unwrap_err();
+    let tried = kong.preflight(&wanted, Preflight::Parse, NO_CONFIGS).await.unwrap_err();
     assert_eq!(tried.code, Code::RESTART_IN_FOREGROUND);
     assert_eq!(enact(&kong, &wanted, &before).await, Err(EnactError::Refused(tried)));
     assert_eq!(node.footprint(), footprint);

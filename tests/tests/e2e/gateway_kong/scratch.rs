@@ -12,6 +12,7 @@ use kctl_sandbox::dev::ports;
 use kctl_shared::codes::Code;
 use kctl_tests::{skip, until};
 
+use super::NO_CONFIGS;
 use crate::node::{Node, enact, refused};
 
 /// An executable that runs the shell code `first`, and then Kong.
@@ -35,7 +36,7 @@ async fn a_scratch_kong_starts_without_the_nodes_listeners_files_and_peers() {
     let bin = wrapped(&node, &format!("[ \"$1\" = start ] && (env; cat \"$3\") >{}", seen.display()));
 
     let kong = node.gateway_on(bin, Limits::default());
-    kong.preflight(&node.plugin("hello", "1.0.0", ""), Preflight::Boot).await.unwrap();
+    kong.preflight(&node.plugin("hello", "1.0.0", ""), Preflight::Boot, NO_CONFIGS).await.unwrap();
     let seen = fs::read_to_string(seen).unwrap();
     assert!(seen.contains("lua_max_post_args = 77"), "{seen}");
     assert!(!seen.contains("/theirs") && !seen.contains(&format!(":{port}")), "{seen}");
@@ -49,10 +50,10 @@ async fn a_scratch_kong_has_the_variables_of_the_running_one_or_says_that_it_doe
     let node = Node::new("").with_environment(&[("HELLO_REGION", "north")]);
     node.start();
     let (kong, wanted) = (node.gateway(), node.plugin("hello", "1.0.0", "assert(os.getenv('HELLO_REGION'))"));
-    kong.preflight(&wanted, Preflight::Boot).await.unwrap();
+    kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS).await.unwrap();
 
     node.stop();
-    let failure = kong.preflight(&wanted, Preflight::Boot).await.unwrap_err();
+    let failure = kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS).await.unwrap_err();
     assert!(failure.message.contains("set it for the agent too"), "{failure}");
 }
 
@@ -66,7 +67,7 @@ async fn no_command_in_a_scratch_prefix_opens_the_nodes_store() {
 
     // Kong creates a store that is missing.
     fs::rename(&store, &away).unwrap();
-    kong.preflight(&wanted, Preflight::Boot).await.unwrap();
+    kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS).await.unwrap();
     assert!(!store.exists());
     fs::rename(&away, &store).unwrap();
     enact(&kong, &wanted, &WantedPlugins::default()).await.unwrap();
@@ -86,7 +87,7 @@ async fn a_template_for_a_database_needs_no_lmdb() {
 
     let kong = Kong::new(KongConfig { nginx_conf: Some(template), ..node.config() });
     let wanted = node.plugin("hello", "1.0.0", "");
-    kong.preflight(&wanted, Preflight::Boot).await.unwrap();
+    kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS).await.unwrap();
     enact(&kong, &wanted, &WantedPlugins::default()).await.unwrap();
 }
 
@@ -99,7 +100,7 @@ async fn commands_run_as_kongs_master_whoever_owns_the_prefix() {
     assert!(Command::new("chown").args(["-R", "4711:4711"]).arg(node.prefix()).status().unwrap().success());
 
     let (kong, wanted) = (node.gateway(), node.plugin("hello", "1.0.0", ""));
-    kong.preflight(&wanted, Preflight::Boot).await.unwrap();
+    kong.preflight(&wanted, Preflight::Boot, NO_CONFIGS).await.unwrap();
     enact(&kong, &wanted, &WantedPlugins::default()).await.unwrap();
 }
 
@@ -124,7 +125,7 @@ async fn a_time_out_is_no_broken_node() {
     let bin = wrapped(&node, "case $1 in config | start) exec sleep 600 ;; esac");
     let kong = node.gateway_on(bin, Limits { command: Duration::from_secs(5), ..Limits::default() });
     for how in [Preflight::Parse, Preflight::Boot] {
-        let failure = kong.preflight(&node.plugin("hello", "1.0.0", ""), how).await.unwrap_err();
+        let failure = kong.preflight(&node.plugin("hello", "1.0.0", ""), how, NO_CONFIGS).await.unwrap_err();
         assert_eq!(failure.code, Code::KONG_HANGS, "{failure}");
     }
 }
@@ -136,7 +137,7 @@ async fn without_memory_the_list_is_only_parsed_and_the_node_says_so() {
     let bin = wrapped(&node, &format!("[ \"$1\" = start ] && touch {}", started.display()));
     let kong = node.gateway_on(bin, Limits { scratch_memory: u64::MAX, ..Limits::default() });
 
-    kong.preflight(&node.plugin("hello", "1.0.0", ""), Preflight::Boot).await.unwrap();
+    kong.preflight(&node.plugin("hello", "1.0.0", ""), Preflight::Boot, NO_CONFIGS).await.unwrap();
     let limits = kong.observe().await.limits;
     assert!(
         limits.iter().any(|l| l.code == Code::NO_PREFLIGHT && l.message.contains("memory limit")),
@@ -144,8 +145,10 @@ async fn without_memory_the_list_is_only_parsed_and_the_node_says_so() {
     );
 
     for (code, expected) in [("end", Code::PLUGIN_SYNTAX_ERROR), ("error('no')", Code::NO_PREFLIGHT)] {
-        let failure =
-            kong.preflight(&node.plugin("hello", "2.0.0", code), Preflight::Boot).await.unwrap_err();
+        let failure = kong
+            .preflight(&node.plugin("hello", "2.0.0", code), Preflight::Boot, NO_CONFIGS)
+            .await
+            .unwrap_err();
         assert_eq!(failure.code, expected, "{failure}");
     }
     assert!(!started.exists());

@@ -5,6 +5,7 @@ use kctl_node_agent::gateway::{Changes as _, Preflight, Runtime as _};
 use kctl_shared::codes::Code;
 use kctl_tests::skip;
 
+use super::NO_CONFIGS;
 use crate::node::{Node, enact, refused, rolled_back, without};
 
 #[tokio::test]
@@ -25,7 +26,7 @@ async fn settings_from_the_environment_survive() {
     };
     let before = settings(&node);
     assert!(before.contains(&"log_level = info".to_owned()), "{before:?}");
-    assert_eq!(kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()));
+    assert_eq!(kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS).await, Ok(()));
     enact(&kong, &wanted, &without("hello", None)).await.unwrap();
     assert_eq!(settings(&node), before);
     assert_eq!(node.get("/").unwrap().1["configuration"]["log_level"], "info");
@@ -42,7 +43,10 @@ async fn plugins_from_the_environment_are_left_alone() {
     let wanted = node.plugin("hello", "1.0.0", "");
     let footprint = node.footprint();
     assert_eq!(
-        kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err().code,
+        kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS)
+            .await
+            .unwrap_err()
+            .code,
         Code::ENV_OVERRIDES_CONF
     );
     let failure = refused(enact(&kong, &wanted, &without("hello", None)).await);
@@ -127,7 +131,10 @@ async fn unusable_conf_files_and_commands_are_rejected_without_a_change() {
         }
         assert_eq!(refused(enact(&kong, &wanted, &before).await).code, Code::parse(code));
         assert_eq!(
-            kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err().code,
+            kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS)
+                .await
+                .unwrap_err()
+                .code,
             Code::parse(code)
         );
         assert_eq!(std::fs::read_to_string(node.conf()).ok(), text, "{code}");
@@ -136,7 +143,10 @@ async fn unusable_conf_files_and_commands_are_rejected_without_a_change() {
     std::fs::remove_file(node.conf()).unwrap();
     std::fs::create_dir(node.conf()).unwrap();
     assert_eq!(
-        kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err().code,
+        kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS)
+            .await
+            .unwrap_err()
+            .code,
         Code::CONF_NOT_A_FILE
     );
     assert_eq!(kong.observe().await.trouble.unwrap().code, Code::CONF_NOT_A_FILE);
@@ -183,7 +193,7 @@ async fn commands_run_as_the_user_who_owns_the_prefix() {
     let owner = |path: std::path::PathBuf| std::fs::metadata(path).unwrap().uid();
     let kong = node.gateway_with(Preflight::Boot);
     let (wanted, before) = (node.plugin("hello", "1.0.0", ""), without("hello", None));
-    assert_eq!(kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()));
+    assert_eq!(kong.preflight(&wanted, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS).await, Ok(()));
     enact(&kong, &wanted, &before).await.unwrap();
     assert_eq!(owner(node.prefix().join(".kong_env")), NOBODY);
     assert_eq!(owner(node.conf()), 0);
@@ -192,7 +202,8 @@ async fn commands_run_as_the_user_who_owns_the_prefix() {
     let directory = hidden.generation.clone().unwrap().join("kong/plugins/hello");
     set_mode(&directory.join("handler.lua"), 0o644);
     set_mode(&directory.join("schema.lua"), 0o600);
-    let failure = kong.preflight(&hidden, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err();
+    let failure =
+        kong.preflight(&hidden, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS).await.unwrap_err();
     assert!(
         matches!(failure.code.as_str(), "NO_SCHEMA" | "PLUGIN_SYNTAX_ERROR" | "PREFLIGHT_FAILED"),
         "{failure}"

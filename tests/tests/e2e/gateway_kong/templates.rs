@@ -11,6 +11,7 @@ use kctl_shared::codes::Code;
 use kctl_tests::cluster::{KctlOutput, kctl_binary};
 use kctl_tests::until;
 
+use super::NO_CONFIGS;
 use crate::node::{Node, enact, refused, rolled_back, without};
 
 /// Starts a node with a template that adds a server on the returned port, and a dictionary from a file in the prefix.
@@ -41,7 +42,7 @@ async fn a_template_survives_install_failed_upgrade_and_removal() {
         let (node, template, port) = customized();
         let kong = Kong::new(KongConfig { nginx_conf: Some(template), apply, ..node.config() });
         let first = node.plugin("hello", "1.0.0", "ngx.shared.mine:set('a', 1)");
-        kong.preflight(&first, Preflight::Boot).await.unwrap();
+        kong.preflight(&first, Preflight::Boot, NO_CONFIGS).await.unwrap();
         enact(&kong, &first, &WantedPlugins::default()).await.unwrap();
         assert_serves(&node, port);
 
@@ -58,7 +59,7 @@ async fn a_template_survives_install_failed_upgrade_and_removal() {
 async fn an_unknown_or_edited_template_stops_the_change() {
     let (node, template, port) = customized();
     let (wanted, before) = (node.plugin("hello", "1.0.0", ""), node.footprint());
-    let failure = node.gateway().preflight(&wanted, Preflight::Parse).await.unwrap_err();
+    let failure = node.gateway().preflight(&wanted, Preflight::Parse, NO_CONFIGS).await.unwrap_err();
     assert_eq!(failure.code, Code::NGINX_CONF_DIFFERS);
     assert!(failure.message.contains(&format!("`listen 127.0.0.1:{port}`")), "{failure}");
     assert!(
@@ -67,7 +68,7 @@ async fn an_unknown_or_edited_template_stops_the_change() {
     );
 
     let kong = Kong::new(KongConfig { nginx_conf: Some(template.clone()), ..node.config() });
-    kong.preflight(&wanted, Preflight::Parse).await.unwrap();
+    kong.preflight(&wanted, Preflight::Parse, NO_CONFIGS).await.unwrap();
     fs::write(&template, fs::read_to_string(&template).unwrap().replace("return 204", "return 403")).unwrap();
     let failure = refused(enact(&kong, &wanted, &WantedPlugins::default()).await);
     assert!(failure.message.contains("add `return 403`"), "{failure}");
@@ -107,16 +108,22 @@ fn the_doctor_repairs_only_with_the_template() {
 #[tokio::test]
 async fn the_preflight_loads_the_stream_subsystem_where_the_node_has_one() {
     let (plain, http_only) = (Node::started(""), "require 'ngx.resp'");
-    plain.gateway().preflight(&plain.plugin("hello", "1.0.0", http_only), Preflight::Boot).await.unwrap();
+    plain
+        .gateway()
+        .preflight(&plain.plugin("hello", "1.0.0", http_only), Preflight::Boot, NO_CONFIGS)
+        .await
+        .unwrap();
 
     let node = Node::started(&format!("stream_listen = 127.0.0.1:{}\n", ports::reserve(1).unwrap()[0]));
     let kong = node.gateway();
-    let failure =
-        kong.preflight(&node.plugin("hello", "1.0.0", http_only), Preflight::Parse).await.unwrap_err();
+    let failure = kong
+        .preflight(&node.plugin("hello", "1.0.0", http_only), Preflight::Parse, NO_CONFIGS)
+        .await
+        .unwrap_err();
     assert!(failure.message.contains("unsupported subsystem: stream"), "{failure}");
 
     let good = node.plugin("hello", "2.0.0", "");
-    kong.preflight(&good, Preflight::Boot).await.unwrap();
+    kong.preflight(&good, Preflight::Boot, NO_CONFIGS).await.unwrap();
     enact(&kong, &good, &WantedPlugins::default()).await.unwrap();
     enact(&kong, &without("hello", None), &good).await.unwrap();
 }

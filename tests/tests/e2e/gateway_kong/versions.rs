@@ -6,6 +6,7 @@ use kctl_node_agent::gateway::{Changes as _, Runtime as _, WantedPlugins};
 use kctl_shared::codes::Code;
 use kctl_shared::spec::KongState;
 
+use super::NO_CONFIGS;
 use crate::node::{Node, SCHEMA, enact, rolled_back, without};
 
 /// A handler in the form that all versions before 3.0 accept.
@@ -36,7 +37,11 @@ async fn comes_is_upgraded_and_goes(version: &str) {
     let kong = node.gateway();
     let before = without("hello", None);
     let (first, second) = (plugin(&node, "1.0.0", ""), plugin(&node, "1.1.0", "-- more"));
-    assert_eq!(kong.preflight(&first, kctl_node_agent::gateway::Preflight::Parse).await, Ok(()), "{version}");
+    assert_eq!(
+        kong.preflight(&first, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS).await,
+        Ok(()),
+        "{version}"
+    );
     assert_eq!(node.read_conf(), conf, "{version}");
 
     enact(&kong, &first, &before).await.unwrap();
@@ -70,8 +75,11 @@ async fn comes_is_upgraded_and_goes(version: &str) {
 async fn an_invalid_priority_is_found_before_the_reload() {
     let Some(node) = Node::of_version("2.8.5") else { return };
     let wanted = plugin(&node, "1.0.0", r#"H.PRIORITY = "high""#);
-    let failure =
-        node.gateway().preflight(&wanted, kctl_node_agent::gateway::Preflight::Boot).await.unwrap_err();
+    let failure = node
+        .gateway()
+        .preflight(&wanted, kctl_node_agent::gateway::Preflight::Boot, NO_CONFIGS)
+        .await
+        .unwrap_err();
     assert_eq!(failure.code, Code::INIT_WORKER_FAILED, "{failure}");
     assert!(failure.message.contains("attempt to compare"), "{failure}");
 }
@@ -85,12 +93,15 @@ async fn breaks(version: &str) {
     let broken = plugin(&node, "1.0.0", "error('boom')");
     if node.since(0, 11) {
         let pid = node.pid();
-        let failure = kong.preflight(&broken, kctl_node_agent::gateway::Preflight::Parse).await.unwrap_err();
+        let failure = kong
+            .preflight(&broken, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS)
+            .await
+            .unwrap_err();
         assert!(failure.message.contains("boom"), "{version}: {failure}");
         assert_eq!(node.pid(), pid, "{version}");
     } else {
         assert_eq!(
-            kong.preflight(&broken, kctl_node_agent::gateway::Preflight::Parse).await,
+            kong.preflight(&broken, kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS).await,
             Ok(()),
             "{version}"
         );
@@ -137,7 +148,7 @@ async fn an_unsupported_kong_is_not_changed() {
         fs::copy(&node.bin, &other).unwrap();
         let kong = node.gateway_on(other, kctl_node_agent::gateway::kong::Limits::default());
         let failure = kong
-            .preflight(&plugin(&node, "1.0.0", ""), kctl_node_agent::gateway::Preflight::Parse)
+            .preflight(&plugin(&node, "1.0.0", ""), kctl_node_agent::gateway::Preflight::Parse, NO_CONFIGS)
             .await
             .unwrap_err();
         assert!(failure.code.as_str().starts_with("KONG_VERSION_"), "{failure}");

@@ -1,9 +1,7 @@
 //! Sets up the scratch Kongs that test a list of plugins with this node's settings.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
-use futures_util::future::try_join_all;
 use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
@@ -26,19 +24,25 @@ impl Kong {
         how: Preflight,
         plugins: &SecretFields,
     ) -> Result<(), Failure> {
-        let Ok(armed) = self.armed() else { return self.tried(wanted, how, &[]).await };
-        let owner = self.admin(&armed);
-        let read = async |(plugin, secrets): (&PluginName, &BTreeSet<String>)| {
-            let entities = match &owner {
-                Some(api) => api.entities(plugin).await?,
-                None => config_cache::entities(self.prefix(), &armed, plugin.as_str()),
-            };
-            Ok::<_, Failure>(ExistingConfigs { entities, secrets: secrets.clone(), owner: owner.clone() })
+        let Some(armed) = self.armed().ok().filter(|_| !plugins.is_empty()) else {
+            return self.tried(wanted, how, &[]).await;
         };
-        let reading: Vec<_> = plugins.iter().map(read).collect();
+        let (owner, names) = (self.admin(&armed), Vec::from_iter(plugins.keys()));
+        let reading = async {
+            let entities = match &owner {
+                Some(api) => api.entities_of(&names).await?,
+                None => {
+                    names.iter().map(|n| config_cache::entities(self.prefix(), &armed, n.as_str())).collect()
+                }
+            };
+            let stored = entities.into_iter().zip(plugins.values().cloned());
+            let stored =
+                stored.map(|(entities, secrets)| ExistingConfigs { entities, secrets, owner: owner.clone() });
+            Ok::<Vec<_>, Failure>(stored.collect())
+        };
 
         // The new release may be the fix for an Admin API that does not work.
-        let why = match self.unless_unresponsive(&armed, try_join_all(reading)).await {
+        let why = match self.unless_unresponsive(&armed, reading).await {
             Some(Ok(stored)) => return self.tried(wanted, how, &stored).await,
             Some(Err(failure)) if how.max(self.config.preflight) == Preflight::Boot => return Err(failure),
             Some(Err(failure)) => format!("Kong's Admin API failed ({})", failure.code),

@@ -6,6 +6,7 @@ mod preflight;
 mod proof_cache;
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,11 +36,12 @@ pub use drain::Balancer;
 use proof_cache::ProofCache;
 
 /// How often to observe Kong while nothing changes, to notice what others do to it.
-const IDLE: Duration = Duration::from_secs(1);
-/// The first pause after an action. It is short, because what is left usually waits for old workers that exit at once.
+const IDLE: Duration = Duration::from_millis(IDLE_MS);
+const IDLE_MS: u64 = 1000;
+/// The first pause after an action, if the node is not at rest. The pauses grow with the time since the action.
 const SOON: Duration = Duration::from_millis(10);
-/// How many times to check for old workers during such a pause.
-const LOOKS: u32 = 20;
+/// The pause between two checks for old workers. It grows likewise, because most of them end soon.
+const LOOK: RangeInclusive<Duration> = Duration::from_millis(5)..=Duration::from_millis(50);
 
 /// Where artifacts come from.
 #[async_trait]
@@ -85,7 +87,7 @@ impl Agent {
         self.accepted.send_replace(self.ledger.record().spec.clone());
         let mut verified = ProofCache::default();
         let mut repairs = Repairs::default();
-        let mut pause = IDLE;
+        let mut acted = Instant::now();
         // The last observation of Kong, kept across actions that do not touch Kong.
         let mut untouched: Option<(Instant, KongObservation)> = None;
 
@@ -110,9 +112,9 @@ impl Agent {
 
             // Take only the first action. It may change the node, so the next turn decides again.
             let record = self.ledger.record();
-            let action = spec
-                .as_ref()
-                .and_then(|s| reconcile(s, &observed, &record.attempts, Timestamp::now()).into_iter().next());
+            let action_at =
+                |time| reconcile(spec.as_ref()?, &observed, &record.attempts, time).into_iter().next();
+            let action = action_at(Timestamp::now());
             let prepares = matches!(action, Some(Action::Fetch { .. } | Action::Preflight { .. }));
             // An enactment observes Kong again before it changes anything. All other actions need a fresh observation.
             if reused && !prepares && !matches!(action, Some(Action::Enact { .. })) {
@@ -130,9 +132,14 @@ impl Agent {
                     verified.just_proven(&observed.kong, self.ledger.record().proven.clone());
                 }
                 untouched = prepares.then_some((seen, observed.kong));
-                pause = SOON;
+                acted = Instant::now();
                 continue;
             }
+
+            // An observation costs Kong some milliseconds, so the agent hurries only if time alone may change something.
+            let is_at_rest =
+                observed.kong.facts.ready && action_at(Timestamp::now().plus_ms(IDLE_MS)).is_none();
+            let pause = if is_at_rest { IDLE } else { acted.elapsed().clamp(SOON, IDLE) };
 
             // All arms only wait, so dropping them loses nothing.
             tokio::select! {
@@ -143,7 +150,8 @@ impl Agent {
                 },
                 _ = self.entities.changed() => {}
                 Ok(()) = self.comparisons.changed() => {}
-                () = rest(&*self.gateway, pause, observed.kong.facts.old_workers) => pause = (pause * 2).min(IDLE),
+                () = tokio::time::sleep(pause) => {}
+                () = old_worker_ends(&*self.gateway, observed.kong.facts.old_workers, acted) => {}
             }
         }
     }
@@ -318,13 +326,13 @@ impl Agent {
     }
 }
 
-/// Waits until `pause` is over, or until fewer than `old_workers` old workers of Kong are left.
-async fn rest(gateway: &dyn Gateway, pause: Duration, old_workers: u32) {
+/// Waits until fewer than `old_workers` old workers of Kong are left. `since` is the time of the last action.
+async fn old_worker_ends(gateway: &dyn Gateway, old_workers: u32, since: Instant) {
     if old_workers == 0 {
-        return tokio::time::sleep(pause).await;
+        return std::future::pending().await;
     }
-    for _ in 0..LOOKS {
-        tokio::time::sleep(pause / LOOKS).await;
+    loop {
+        tokio::time::sleep((since.elapsed() / 100).clamp(*LOOK.start(), *LOOK.end())).await;
         if gateway.old_workers() < old_workers {
             return;
         }

@@ -84,6 +84,11 @@ impl ProcessTree {
         Some((status.euid, status.egid))
     }
 
+    /// The master's executable. After a package has replaced it, the path names no file.
+    pub fn executable(&self) -> Option<PathBuf> {
+        Process::new(self.master.pid).ok()?.exe().ok()
+    }
+
     /// Sends SIGHUP to the master; returns whether it was delivered.
     pub fn hang_up(&self) -> bool {
         let master = Pid::from_raw(self.master.pid);

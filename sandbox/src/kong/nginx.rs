@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 
 use crate::kong::conf::Conf;
-use crate::kong::{log, prefix, raw, shm, version};
+use crate::kong::{directives, log, prefix, raw, shm, version};
 use cycle::{Cycle, CycleError};
 use worker::Worker;
 
@@ -46,13 +46,21 @@ pub fn command(prefix: &std::path::Path) -> Command {
     command
 }
 
-/// Runs `nginx -p PREFIX -c nginx.conf`, with which the entrypoint of Kong's image ends.
-pub fn from_command_line(mut args: impl Iterator<Item = OsString>) -> ExitCode {
+/// Runs `nginx -p PREFIX -c nginx.conf`, with which the entrypoint of Kong's image ends. With `-t`, only tests the prefix.
+pub fn from_command_line(args: impl Iterator<Item = OsString>) -> ExitCode {
     use std::os::unix::process::CommandExt;
-    match args.find(|arg| arg == "-p").and_then(|_| args.next()) {
-        Some(prefix) => eprintln!("nginx: [emerg] {}", command(prefix.as_ref()).exec()),
-        None => eprintln!("nginx: the stand-in needs -p PREFIX"),
-    }
+    let args: Vec<OsString> = args.collect();
+    let complaint = match args.iter().skip_while(|arg| *arg != "-p").nth(1).map(PathBuf::from) {
+        Some(prefix) if args.iter().any(|arg| arg == "-t") => {
+            match cycle::read_conf(&prefix).and_then(|conf| directives::check(&conf)) {
+                Ok(()) => return ExitCode::SUCCESS,
+                Err(complaint) => complaint,
+            }
+        }
+        Some(prefix) => command(&prefix).exec().to_string(),
+        None => "the stand-in needs -p PREFIX".to_owned(),
+    };
+    eprintln!("nginx: [emerg] {complaint}");
     ExitCode::FAILURE
 }
 

@@ -38,38 +38,41 @@ impl Change {
 #[derive(Clone, Debug)]
 pub struct Measurement {
     pub total: f64,
-    /// Time in the commands that the bare loop runs too, in milliseconds.
-    commands: f64,
+    /// Milliseconds in each of the bare loop's commands; `None` if it did not run.
+    commands: [Option<f64>; 2],
     gaps: [f64; 3],
     /// Additional commands.
     more: Vec<Kind>,
 }
 
 impl Measurement {
-    /// # Panics
-    /// If a needed command did not run.
     pub fn new(from: Duration, to: Duration, ran: &[TimedCommand]) -> Self {
-        let mut gaps = [0.0; 3];
-        let mut needed = NEEDED.iter().peekable();
-        let (mut since, mut commands, mut more) = (from, 0.0, Vec::new());
+        let (mut since, mut commands, mut gaps, mut more) = (from, [None; 2], [0.0; 3], Vec::new());
         for command in ran {
             // Additional commands are work of the agent: their time counts as part of the gap in which they ran.
-            if needed.peek() != Some(&&command.kind) {
+            let Some(at) =
+                NEEDED.iter().position(|kind| *kind == command.kind).filter(|at| commands[*at].is_none())
+            else {
                 more.push(command.kind);
                 continue;
-            }
-            needed.next();
-            gaps[NEEDED.len() - 1 - needed.len()] = millis(command.from.saturating_sub(since));
-            commands += millis(command.to - command.from);
+            };
+            gaps[at] = millis(command.from.saturating_sub(since));
+            commands[at] = Some(millis(command.to - command.from));
             since = command.to;
         }
-        assert!(needed.next().is_none(), "{ran:?}");
         gaps[NEEDED.len()] = millis(to.saturating_sub(since));
         Self { total: millis(to - from), commands, gaps, more }
     }
 
-    fn beyond(&self) -> f64 {
-        self.total - self.commands
+    fn in_commands(&self) -> f64 {
+        self.commands.iter().flatten().sum()
+    }
+
+    /// How much longer this took than `other`, without the commands that both ran.
+    fn beyond(&self, other: &Self) -> f64 {
+        let in_shared =
+            self.commands.iter().zip(other.commands).filter_map(|(own, other)| Some((*own)? - other?));
+        self.total - other.total - in_shared.sum::<f64>()
     }
 }
 
@@ -77,7 +80,7 @@ impl Measurement {
 pub fn record(report: &mut Report, change: Change, rounds: &[(Measurement, Measurement)]) {
     let all = |of: &dyn Fn(&(Measurement, Measurement)) -> f64| rounds.iter().map(of).collect::<Vec<_>>();
     let middle = |of: &dyn Fn(&(Measurement, Measurement)) -> f64| median(&all(of));
-    let beyond = all(&|(agent, bare)| agent.beyond() - bare.beyond());
+    let beyond = all(&|(agent, bare)| agent.beyond(bare));
     println!("\n{change:?} ({} rounds), medians in ms            agent      bare      more", rounds.len());
     println!(
         "  whole                                       {:9.1} {:9.1} {:9.1}",
@@ -87,8 +90,8 @@ pub fn record(report: &mut Report, change: Change, rounds: &[(Measurement, Measu
     );
     println!(
         "  Kong's commands                             {:9.1} {:9.1}",
-        middle(&|(a, _)| a.commands),
-        middle(&|(_, b)| b.commands)
+        middle(&|(a, _)| a.in_commands()),
+        middle(&|(_, b)| b.in_commands())
     );
     for (n, gap) in GAPS.iter().enumerate() {
         println!(

@@ -262,6 +262,29 @@ impl KongEnv {
         self.values.iter().find(|(_, value)| value.contains("{vault://env/")).map(|(key, _)| key.as_str())
     }
 
+    /// Whether a value is in a vault. Kong keeps such values beside this file, encrypted with the file's hash.
+    pub fn has_references(&self) -> bool {
+        self.values.values().any(|value| value.contains("{vault://"))
+    }
+
+    /// Whether the files that the settings name, such as certificates, are as Kong found them when it prepared `prefix`. Kong
+    /// also names files of its own in the prefix that it has not needed.
+    pub fn has_same_files(&self, prefix: &Path) -> bool {
+        let is_input = |key: &str| {
+            !["_log", "_logs", "kong_env", "lua_package_", "_cmd"].iter().any(|w| key.contains(w))
+        };
+        let named =
+            self.values.iter().filter(|(key, _)| is_input(key)).flat_map(|(_, value)| value.split(','));
+        let prefix = self.get("prefix").map_or(prefix, Path::new);
+
+        named.map(|item| Path::new(item.trim())).filter(|path| path.is_absolute()).all(|path| {
+            match fs::metadata(path) {
+                Ok(file) => !file.is_file() || changed_at(&file) <= self.modified,
+                Err(_) => path.starts_with(prefix),
+            }
+        })
+    }
+
     /// `KONG_<KEY>` variables with which Kong's command line renders this file's values for `keys`. A key that is
     /// missing here was set to an empty value.
     pub fn as_environment(&self, keys: &BTreeSet<String>) -> BTreeMap<String, String> {
@@ -278,6 +301,12 @@ impl KongEnv {
         let given = value.split(',').map(str::trim).filter(|item| !added.contains(&Some(item)));
         given.collect::<Vec<_>>().join(",")
     }
+}
+
+/// When the content, owner or mode of a file last changed. Unlike the time of modification, no tool can set it back.
+fn changed_at(file: &fs::Metadata) -> SystemTime {
+    SystemTime::UNIX_EPOCH
+        + Duration::new(file.ctime().unsigned_abs(), file.ctime_nsec().try_into().unwrap_or(0))
 }
 
 fn set(list: Option<&str>) -> BTreeSet<&str> {

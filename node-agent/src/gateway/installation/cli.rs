@@ -17,7 +17,7 @@ use super::resolve::permits;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::logs::kong_messages;
 use crate::gateway::process::start_command::TEMPLATE;
-use crate::gateway::process::supervised;
+use crate::gateway::process::{ProcessTree, supervised};
 use crate::process_group::ProcessGroup;
 
 /// Bytes that are kept of each output stream; the rest is read and dropped.
@@ -112,8 +112,7 @@ impl Cli {
         environment: &Environment,
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
-        let directory = if supervised::is_supervised() { "." } else { "/" };
-        self.run_in(Path::new(directory), args, environment, limit).await
+        self.run_in(usual_directory(), args, environment, limit).await
     }
 
     /// As [`Self::run`], but in `directory`, or in `/` if the user may not enter it. A Kong that the command starts
@@ -128,25 +127,12 @@ impl Cli {
         environment: &Environment,
         limit: Duration,
     ) -> Result<CommandOutput, Failure> {
-        self.raise_open_files()?;
-
-        let mut command = Command::new(&self.bin);
-        command
-            .args(args)
-            .env_clear()
-            .env("PATH", std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into()))
-            .env("HOME", std::env::var_os("HOME").unwrap_or_else(|| "/".into()))
-            .envs(&self.variables)
-            .envs(environment)
-            .current_dir(if self.may_enter(directory) { directory } else { Path::new("/") });
-
+        let mut command = self.command(&self.bin, directory)?;
+        command.args(args).envs(environment);
         if let Some(path) =
             self.template_path().filter(|_| args.first().is_some_and(|verb| RENDERING.contains(verb)))
         {
             command.arg(TEMPLATE).arg(path);
-        }
-        if let Some((user, group)) = self.user {
-            command.uid(user).gid(group);
         }
 
         let (child, group) = ProcessGroup::spawn(&mut command).map_err(|error| self.not_started(&error))?;
@@ -165,6 +151,34 @@ impl Cli {
                 Err(Failure::new(Code::KONG_HANGS, message))
             }
         }
+    }
+
+    /// Whether the nginx of `tree` accepts the files in `prefix`. This is the test with which `kong prepare` ends.
+    pub async fn nginx_accepts(&self, tree: &ProcessTree, prefix: &Path, limit: Duration) -> bool {
+        let tested = async {
+            let mut command = self.command(&tree.executable()?, usual_directory()).ok()?;
+            command.arg0("nginx").args(["-t", "-c", "nginx.conf", "-p"]).arg(prefix);
+            let (child, _group) = ProcessGroup::spawn(command.env("KONG_NGINX_CONF_CHECK", "true")).ok()?;
+            wait(child).await.ok()
+        };
+        tokio::time::timeout(limit, tested).await.ok().flatten().is_some_and(|ended| ended.succeeded())
+    }
+
+    /// `program` with the user, limits and variables of Kong's commands.
+    fn command(&self, program: &Path, directory: &Path) -> Result<Command, Failure> {
+        self.raise_open_files()?;
+
+        let mut command = Command::new(program);
+        command
+            .env_clear()
+            .env("PATH", std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into()))
+            .env("HOME", std::env::var_os("HOME").unwrap_or_else(|| "/".into()))
+            .envs(&self.variables)
+            .current_dir(if self.may_enter(directory) { directory } else { Path::new("/") });
+        if let Some((user, group)) = self.user {
+            command.uid(user).gid(group);
+        }
+        Ok(command)
     }
 
     fn may_enter(&self, directory: &Path) -> bool {
@@ -203,6 +217,10 @@ impl Cli {
             _ => Failure::new(Code::KONG_NOT_RUNNABLE, format!("{bin} could not be run ({error})")),
         }
     }
+}
+
+fn usual_directory() -> &'static Path {
+    Path::new(if supervised::is_supervised() { "." } else { "/" })
 }
 
 async fn wait(mut child: Child) -> io::Result<CommandOutput> {

@@ -8,6 +8,7 @@ pub(super) mod migrate;
 pub(super) mod prove;
 mod reload;
 mod render;
+mod repoint;
 mod restart;
 mod trial;
 

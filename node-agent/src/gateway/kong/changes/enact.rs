@@ -66,8 +66,13 @@ impl Kong {
 
         // Migrate before kong.conf names the release, so that a Kong that starts in between finds the plugin's tables.
         self.migrate(wanted, before, &edited, &cli, &environment).await.map_err(unchanged)?;
+        let repointing = self.repointing(&self.conf().map_err(refused)?, &edited, &armed);
         self.write(&change).map_err(refused)?;
-        if let Err(failure) = self.prepare(&cli, &environment).await {
+        let is_repointed = match &repointing {
+            Some(repointing) => self.repoint(repointing, &cli, &tree).await,
+            None => false,
+        };
+        if !is_repointed && let Err(failure) = self.prepare(&cli, &environment).await {
             self.restore_files(before, &cli, &environment).await;
             return Err(refused(failure));
         }
@@ -77,7 +82,7 @@ impl Kong {
             return Ok(());
         }
 
-        // Preparing takes seconds, in which another configuration may have been posted.
+        // Preparing may take seconds, in which another configuration may have been posted.
         if let Err(failure) = self.posted_allows(&armed, &names, IfBroken::Wait).await {
             self.restore_files(before, &cli, &environment).await;
             return Err(waiting(failure));

@@ -95,7 +95,7 @@ impl Kong {
     }
 
     /// When the files of the Kong of the last answer came onto the disk.
-    pub(super) fn installed_at(&self) -> SystemTime {
+    pub(crate) fn installed_at(&self) -> SystemTime {
         self.known.lock().as_ref().map_or(SystemTime::UNIX_EPOCH, |answer| answer.installation.changed())
     }
 

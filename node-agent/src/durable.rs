@@ -32,6 +32,7 @@ pub const STEPS: &[(&str, &[&str])] = &[
     ("kong.intend", REPLACE),
     ("kong.keep-armed", REPLACE),
     ("kong.prepare", COMMAND),
+    ("kong.repoint", &["rendered", "done"]),
     ("kong.sending", REPLACE),
     ("kong.reload", COMMAND),
     ("kong.proven", REPLACE),

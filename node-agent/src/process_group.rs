@@ -6,6 +6,8 @@ use std::process::Stdio;
 use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
 
+const NICENESS: i32 = 5;
+
 /// Kills the whole group when it is dropped.
 pub struct ProcessGroup(Option<Pid>);
 
@@ -16,6 +18,13 @@ impl ProcessGroup {
         let child = command.process_group(0).kill_on_drop(true).spawn()?;
         let group = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         Ok((child, Self(group)))
+    }
+
+    /// Makes the group give way to other processes, without starving it: against one of them, it gets a quarter of a core.
+    pub fn give_way(&self) {
+        let own = rustix::process::getpriority_process(None).unwrap_or(0);
+        // The command also works with its former priority.
+        let _lowered = self.0.map(|group| rustix::process::setpriority_pgrp(Some(group), own + NICENESS));
     }
 
     /// Lets the processes that the command has left live on.

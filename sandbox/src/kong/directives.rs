@@ -1,5 +1,7 @@
 //! The nginx directives that may be injected through `nginx_<block>_<directive>` settings.
 
+use std::path::Path;
+
 use crate::kong::conf::Conf;
 use crate::kong::template;
 
@@ -151,7 +153,7 @@ pub fn shared_dicts(conf: &Conf) -> Vec<String> {
 
 /// The complaint of `nginx -t` about the first injected directive that nginx does not know.
 pub fn check(conf: &Conf) -> Result<(), String> {
-    for (key, _) in conf.settings() {
+    for (key, value) in conf.settings() {
         let Some(rest) = key.strip_prefix("nginx_") else { continue };
         let Some((block, directive)) = rest.split_once('_') else { continue };
         if OWN.contains(&rest) || !BLOCKS.contains(&block) {
@@ -162,6 +164,10 @@ pub fn check(conf: &Conf) -> Result<(), String> {
                 "unknown directive \"{directive}\" in {}/nginx-kong.conf:94",
                 conf.text("prefix")
             ));
+        }
+        let file = Path::new(value);
+        if directive == "include" && file.is_absolute() && !value.contains(['*', ';']) && !file.exists() {
+            return Err(format!("open() \"{value}\" failed (2: No such file or directory)"));
         }
     }
     Ok(())

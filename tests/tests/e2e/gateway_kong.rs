@@ -8,6 +8,7 @@ mod entities;
 mod interrupted;
 mod refused;
 mod relative;
+mod repointed;
 mod restarts;
 mod scratch;
 mod surroundings;

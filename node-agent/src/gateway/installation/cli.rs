@@ -53,6 +53,8 @@ pub struct Cli {
     pub variables: Environment,
     /// Prefix of the node's Kong, whose variables a scratch Kong gets.
     pub node: Option<PathBuf>,
+    /// Commands run at a lower priority.
+    pub gives_way: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -94,6 +96,7 @@ impl Cli {
             template: None,
             variables: supervised::environment(),
             node: None,
+            gives_way: false,
         }
     }
 
@@ -136,6 +139,9 @@ impl Cli {
         }
 
         let (child, group) = ProcessGroup::spawn(&mut command).map_err(|error| self.not_started(&error))?;
+        if self.gives_way {
+            group.give_way();
+        }
         match tokio::time::timeout(limit, wait(child)).await {
             Ok(Ok(ended)) => {
                 // Its daemon, if it started one, is in a session of its own.

@@ -16,7 +16,7 @@ use super::NO_CONFIGS;
 use crate::node::{Node, enact, refused};
 
 /// An executable that runs the shell code `first`, and then Kong.
-fn wrapped(node: &Node, first: &str) -> PathBuf {
+pub fn wrapped(node: &Node, first: &str) -> PathBuf {
     let path = node.path("wrapped");
     fs::write(&path, format!("#!/bin/sh\n{first}\nexec {} \"$@\"\n", node.bin.display())).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();

@@ -52,8 +52,11 @@ impl Kong {
         let names = self.names(&edited).map_err(refused)?;
         self.posted_allows(&armed, &names, IfBroken::Wait).await.map_err(waiting)?;
         let clear = self.nothing_in_the_way(&armed, &tree, &names);
-        if wanted == before { clear.await } else { self.check_if_responsive(&armed, &names, clear).await }
-            .map_err(waiting)?;
+        let clear = async {
+            if wanted == before { clear.await } else { self.check_if_responsive(&armed, &names, clear).await }
+        };
+        let (repointing, clear) = tokio::join!(self.repointing(&conf, &edited, &armed, &tree), clear);
+        clear.map_err(waiting)?;
         let kept = self.reload_keeps_entities(&armed, &wanted.unlisted);
         self.check_if_responsive(&armed, &names, kept).await.map_err(refused)?;
         let cli = self.cli(Some(&armed), Some(&tree)).map_err(refused)?;
@@ -66,12 +69,8 @@ impl Kong {
 
         // Migrate before kong.conf names the release, so that a Kong that starts in between finds the plugin's tables.
         self.migrate(wanted, before, &edited, &cli, &environment).await.map_err(unchanged)?;
-        let repointing = self.repointing(&self.conf().map_err(refused)?, &edited, &armed);
         self.write(&change).map_err(refused)?;
-        let is_repointed = match &repointing {
-            Some(repointing) => self.repoint(repointing, &cli, &tree).await,
-            None => false,
-        };
+        let is_repointed = repointing.is_some_and(|repointing| self.repoint(&repointing));
         if !is_repointed && let Err(failure) = self.prepare(&cli, &environment).await {
             self.restore_files(before, &cli, &environment).await;
             return Err(refused(failure));

@@ -1,4 +1,4 @@
-//! Points Kong's prepared files at another generation, in a sixth of the time of `kong prepare`.
+//! Points Kong's prepared files at another generation, which is much faster than `kong prepare`.
 //!
 //! Most upgrades change nothing else. Before each change, the agent has compared the prepared files with those that Kong renders
 //! from kong.conf, so replacing the directory's name gives the same result as the command. Any doubt leaves the work to Kong.
@@ -6,17 +6,18 @@
 use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, fchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kctl_conf_editor::node_conf::NodeConf;
 
-use crate::durable::sorted_entries;
+use crate::durable::{pass, sorted_entries};
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_env::{self, KongEnv};
 use crate::gateway::conf::rendered;
-use crate::gateway::installation::cli::Cli;
 use crate::gateway::kong::Kong;
 use crate::gateway::process::ProcessTree;
+
+const STEP: &str = "kong.repoint";
 
 /// Two generations as they stand in a Lua path, each with its final slash.
 #[derive(Debug)]
@@ -26,31 +27,51 @@ pub(super) struct Repointing {
 }
 
 impl Kong {
-    /// What to replace, if the generation is all that `kong prepare` would change after `conf` has become `edited`.
-    pub(super) fn repointing(&self, conf: &ConfFile, edited: &[u8], armed: &KongEnv) -> Option<Repointing> {
+    /// What to replace, if the generation is all that `kong prepare` would change once `conf` is `edited`, and nginx accepts the
+    /// prepared files.
+    pub(super) async fn repointing(
+        &self,
+        conf: &ConfFile,
+        edited: &[u8],
+        armed: &KongEnv,
+        tree: &ProcessTree,
+    ) -> Option<Repointing> {
         let name = |conf: &NodeConf| Some(format!("{}/", conf.generation(&self.ours)?.to_str()?));
         let (from, to) = (name(&armed.conf)?, name(&NodeConf::parse(edited, armed.dialect.grammar).ok()?)?);
 
-        let is_only_edit = str::from_utf8(&conf.text).ok()?.replace(&from, &to).as_bytes() == edited;
+        let is_only_edit =
+            from != to && str::from_utf8(&conf.text).ok()?.replace(&from, &to).as_bytes() == edited;
         let is_prepared = self.record.memory().pending.is_none()
             && conf.modified.max(self.installed_at()) <= armed.modified
             && conf.conf.plugins().ok()? == armed.plugins().ok()?
-            && conf.conf.nginx().is_subset(&armed.conf.nginx());
-        let may_edit = !self.restarts() && !armed.has_references() && armed.has_same_files(self.prefix());
-        (from != to && is_only_edit && is_prepared && may_edit).then_some(Repointing { from, to })
+            && conf.conf.nginx().is_subset(&armed.conf.nginx())
+            && armed.has_same_files(self.prefix());
+        if !is_only_edit || !is_prepared || armed.has_references() || self.restarts() {
+            return None;
+        }
+
+        let cli = self.cli(Some(armed), Some(tree)).ok()?;
+        cli.nginx_accepts(tree, self.prefix(), self.limits.command).await.then_some(Repointing { from, to })
     }
 
-    /// Edits the prepared files and lets nginx test them, as `kong prepare` does. Returns whether both worked.
-    pub(super) async fn repoint(&self, repointing: &Repointing, cli: &Cli, tree: &ProcessTree) -> bool {
+    /// Edits the prepared files, and returns whether that worked.
+    pub(super) fn repoint(&self, repointing: &Repointing) -> bool {
         let is_rendered =
-            |path: &Path| path.file_name().is_some_and(|n| rendered::is_kongs(&n.to_string_lossy()));
-        let files = sorted_entries(self.prefix()).into_iter().filter(|path| is_rendered(path));
-        // `.kong_env` is last, because it tells what the prefix is prepared for.
-        let edited = files.chain([self.armed_path()]).try_for_each(|path| repointing.edit(&path));
+            |path: &&PathBuf| path.file_name().is_some_and(|n| rendered::is_kongs(&n.to_string_lossy()));
+        let edit_all = || {
+            sorted_entries(self.prefix())
+                .iter()
+                .filter(is_rendered)
+                .try_for_each(|path| repointing.edit(path))?;
+            pass(STEP, "rendered")?;
+            // This file is last, because it tells what the prefix is prepared for.
+            repointing.edit(&self.armed_path())?;
+            pass(STEP, "done")
+        };
 
-        edited.inspect_err(|error| tracing::debug!(%error, "cannot edit the prepared files")).is_ok()
+        edit_all().inspect_err(|error| tracing::debug!(%error, "cannot edit the prepared files")).is_ok()
             && kong_env::rendered_lua_path(self.prefix()).is_some_and(|path| path.contains(&repointing.to))
-            && cli.nginx_accepts(tree, self.prefix(), self.limits.command).await
+            && self.armed().is_ok_and(|armed| armed.lua_path().contains(&repointing.to))
     }
 }
 

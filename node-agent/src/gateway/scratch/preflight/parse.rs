@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::settings::Settings;
 use super::{Checked, ExistingConfigs, Trial, existing_configs};
+use crate::gateway::installation::cli::Cli;
 use crate::gateway::logs::kong_messages;
 use crate::gateway::scratch::Scratch;
 use crate::gateway::scratch::inheritance::Inherited;
@@ -24,10 +25,12 @@ impl Trial<'_> {
     pub(super) async fn parse(&self, settings: &Inherited) -> Result<Parsed, Failure> {
         let scratch = Scratch::new(self.prefix, self.cli.user)?;
         let (conf, prefix) = (scratch.write("kong.conf", &settings.conf)?, scratch.prefix());
+        // All nodes of a group run this at the same moment, so their clients come first.
+        let cli = Cli { gives_way: true, ..self.bare_cli() };
         let rejects = async |file: &std::path::Path| {
             let paths = [file, &conf, &prefix].map(|path| path.to_string_lossy());
             let args = ["config", "parse", &paths[0], "-c", &paths[1], "-p", &paths[2]];
-            let ended = self.bare_cli().run(&args, &settings.environment, self.limit).await?;
+            let ended = cli.run(&args, &settings.environment, self.limit).await?;
             // A plugin that calls `os.exit(0)` ends the command before it prints its result.
             let loaded = ended.succeeded() && ended.stdout.contains("parse successful");
             Ok::<_, Failure>((!loaded).then(|| ended.quoted()))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use kctl_net::network::{Dialer, Tcp, dialer};
@@ -14,7 +14,7 @@ use kctl_node_agent::packages::Packages;
 use kctl_node_agent::session::{Downloads, Identity, Session};
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, KongFacts, NodeSpec, NodeStatus, PluginStatus, Stage, StepWord};
+use kctl_shared::spec::{Failure, KongFacts, NodeSpec, NodeStatus, PluginStatus, Shipped, Stage, StepWord};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -28,6 +28,12 @@ const POLL: Duration = Duration::from_millis(5);
 const OTHER_FILES: u64 = 500;
 /// How long to wait for all agents before the run ends as broken.
 const TIMEOUT: Duration = Duration::from_secs(180);
+
+/// As many names of modules as Kong 3.9 has. Each agent sends them once in a session.
+static SHIPPED: LazyLock<Arc<Shipped>> = LazyLock::new(|| {
+    let modules = (0..1400).map(|n| format!("kong.plugins.bundled-{n:04}.handler")).collect();
+    Arc::new(Shipped { modules, ..Shipped::default() })
+});
 
 pub fn node_name(number: usize) -> String {
     format!("gateway-{number:05}")
@@ -200,7 +206,8 @@ impl Agent {
         let dialer = dialer(Arc::new(Tcp), false).with_keys(certificates.keys());
         let (specs, incoming) = mpsc::channel(4);
         let (accepted, accepts) = watch::channel(None);
-        let (status, says) = watch::channel(NodeStatus { kong: kong(), ..NodeStatus::default() });
+        let (status, says) =
+            watch::channel(NodeStatus { kong: kong(), shipped: SHIPPED.clone(), ..NodeStatus::default() });
         let (current, at) = watch::channel(CurrentMember::default());
         let session = Session {
             identity: Identity {
@@ -273,6 +280,7 @@ impl Agent {
                 ..kong()
             },
             plugins: answers(&spec).into(),
+            shipped: SHIPPED.clone(),
             ..NodeStatus::default()
         };
         self.accepted.send_replace(Some(spec));

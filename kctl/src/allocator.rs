@@ -1,7 +1,5 @@
 //! The memory allocator, and its settings for each daemon.
 
-use std::ffi::c_long;
-
 /// Members allocate many small objects on several threads, for which this is faster than the C library's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -13,27 +11,21 @@ const PURGE_DELAY: i32 = 15;
 /// 1 GiB, and a limit on address space that is set later does not cover what it allocates there.
 pub const NO_RESERVE: (&str, &str) = ("MIMALLOC_ARENA_RESERVE", "0");
 
-/// Returns memory to the kernel soon after a burst of agents, and takes no huge pages, most of which a burst leaves empty.
-///
-/// Call this before starting a second thread.
+/// As [`tune_for_agent`], and takes no huge pages, most of which a burst of agents leaves empty.
 pub fn tune_for_member() {
     // A kernel without this switch keeps its behaviour.
     let _switched = rustix::thread::disable_transparent_huge_pages(true);
-    set_purge_delay(10);
+    tune_for_agent();
 }
 
-/// Returns memory to the kernel at once: mimalloc looks for expired delays only while it works, and an agent is mostly idle.
+/// Returns freed memory to the kernel after 10 ms. Without any delay, an agent spends much of its time on page faults.
 /// Huge pages stay as they are, because a Kong that the agent starts would inherit the switch.
 ///
 /// Call this before starting a second thread.
 pub fn tune_for_agent() {
-    set_purge_delay(0);
-}
-
-fn set_purge_delay(milliseconds: c_long) {
     #[expect(unsafe_code, reason = "there is no other way to tell the allocator")]
     // SAFETY: it sets a number. Only concurrent calls are unsound, and there is a single thread.
     unsafe {
-        libmimalloc_sys::mi_option_set_default(PURGE_DELAY, milliseconds);
+        libmimalloc_sys::mi_option_set_default(PURGE_DELAY, 10);
     }
 }

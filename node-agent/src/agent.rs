@@ -41,7 +41,7 @@ const IDLE_MS: u64 = 1000;
 /// The first pause after an action, if the node is not at rest. The pauses grow with the time since the action.
 const SOON: Duration = Duration::from_millis(10);
 /// The pause between two checks for old workers. It grows likewise, because most of them end soon.
-const LOOK: RangeInclusive<Duration> = Duration::from_millis(5)..=Duration::from_millis(50);
+const LOOK: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_millis(50);
 
 /// Where artifacts come from.
 #[async_trait]
@@ -332,7 +332,7 @@ async fn old_worker_ends(gateway: &dyn Gateway, old_workers: u32, since: Instant
         return std::future::pending().await;
     }
     loop {
-        tokio::time::sleep((since.elapsed() / 100).clamp(*LOOK.start(), *LOOK.end())).await;
+        tokio::time::sleep((since.elapsed() / 50).clamp(*LOOK.start(), *LOOK.end())).await;
         if gateway.old_workers() < old_workers {
             return;
         }

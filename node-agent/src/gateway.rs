@@ -185,6 +185,8 @@ pub enum Pace {
     Busy,
     /// An operation may compare changed nodes with this one.
     Compared,
+    /// The node has just been changed, but has no traffic.
+    ChangedIdle,
     /// The node has just been changed.
     Changed,
 }

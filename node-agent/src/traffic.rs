@@ -41,6 +41,7 @@ fn pauses(pace: Pace) -> (Duration, Duration) {
         Pace::Idle => (1_000, 1_000),
         Pace::Busy => (500, 1_000),
         Pace::Compared => (500, 500),
+        Pace::ChangedIdle => (100, 1_000),
         Pace::Changed => (100, 250),
     };
     (Duration::from_millis(logs), Duration::from_millis(gauges))

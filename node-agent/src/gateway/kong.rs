@@ -20,6 +20,7 @@ use kctl_shared::nginx::NginxSetting;
 use kctl_shared::spec::Failure;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use self::changes::migrate;
 use self::entities::{declare, detach, fileless};
@@ -106,6 +107,8 @@ pub struct Kong {
     directory: working_directory::WorkingDirCache,
     sampler: Mutex<traffic::Sampler>,
     gauges: Mutex<gauges::Readings>,
+    /// When Kong last said that it is ready, unless it was reloaded since.
+    ready_at: Mutex<Option<Instant>>,
     proof_given_up: Notify,
     migrating: Mutex<migrate::MigrationFacts>,
     /// What still keeps Kong from starting after the last fix.
@@ -151,6 +154,7 @@ impl Kong {
             directory: working_directory::WorkingDirCache::default(),
             sampler: Mutex::default(),
             gauges: Mutex::default(),
+            ready_at: Mutex::default(),
             proof_given_up: Notify::new(),
             migrating: Mutex::default(),
             obstacle: Mutex::default(),

@@ -60,8 +60,12 @@ impl Recorder {
     pub fn pace(&self, now: Timestamp) -> Pace {
         let is_watching =
             self.watches.values().any(|watching| now.since(watching.began) < WATCH_MS + SLICE_MS);
+        let is_changed = is_watching || self.has_reloaded;
+        let expects_traffic =
+            self.busy_before_drain || self.watches.values().any(|watching| watching.expects_traffic);
         match (self.is_active(now), self.has_operation) {
-            _ if is_watching || self.has_reloaded => Pace::Changed,
+            (false, _) if is_changed && !expects_traffic => Pace::ChangedIdle,
+            _ if is_changed => Pace::Changed,
             (true, true) => Pace::Compared,
             (true, false) => Pace::Busy,
             (false, _) => Pace::Idle,
@@ -240,7 +244,7 @@ impl Recorder {
         };
 
         let interval = match self.pace(now) {
-            Pace::Changed | Pace::Compared => SLICE_MS,
+            Pace::Changed | Pace::ChangedIdle | Pace::Compared => SLICE_MS,
             Pace::Busy | Pace::Idle => 6 * SLICE_MS,
         };
         let is_due = self.reported.as_ref().is_none_or(|(at, last)| {

@@ -28,8 +28,10 @@ use crate::gateway::logs::kong_messages::quote;
 use crate::gateway::process::{self, ProcessId, ProcessTree};
 use crate::gateway::scratch::preflight::{crippled, runtime};
 
-/// Time between two checks of the processes. One check takes less than a millisecond.
-const POLL: Duration = Duration::from_millis(5);
+/// Time between two checks of the processes.
+const POLL: Duration = Duration::from_millis(10);
+/// The same while the master loads the plugins. nginx keeps the old workers serving for 100 ms after it has forked new ones.
+const POLL_WHILE_LOADING: Duration = Duration::from_millis(40);
 /// If all workers are new and the Admin API still fails after this time, it is broken and not just starting.
 const BROKEN_AFTER: Duration = Duration::from_secs(1);
 /// Number of requests, each on its own connection: enough that each of a few workers is likely to answer one.
@@ -166,7 +168,7 @@ impl Kong {
             match self.proven_now(wanted).await {
                 // Another program may have started or reloaded Kong a moment ago.
                 Err(failure) if may_pass(&failure.code) && Instant::now() < deadline => {
-                    tokio::time::sleep(POLL * 4).await
+                    tokio::time::sleep(POLL * 2).await
                 }
                 verdict => return verdict,
             }
@@ -205,7 +207,10 @@ impl Kong {
         let mut patience = Some(if before.ends_distress { HUNG_IN_DISTRESS_AFTER } else { HUNG_AFTER });
 
         loop {
-            if let Some((limit, tree)) = patience.zip(ProcessTree::of(self.prefix())) {
+            let tree = running(self.prefix());
+            let is_loading =
+                tree.as_ref().is_ok_and(|t| t.starting == 0 && t.serving().all(|w| before.has(w)));
+            if let Some((limit, tree)) = patience.zip(tree.as_ref().ok()) {
                 let (hung, new): (Vec<_>, Vec<_>) = tree.serving().partition(|worker| before.has(*worker));
                 if !new.is_empty() && new_since.get_or_insert_with(Instant::now).elapsed() > limit {
                     hung.into_iter().for_each(process::kill_hung);
@@ -218,7 +223,7 @@ impl Kong {
                 return Err(failure);
             }
             runtime_words = runtime_words.or_else(|| findings.iter().find_map(runtime));
-            let (why, new_workers) = match self.stage(wanted, before).await {
+            let (why, new_workers) = match self.stage(wanted, before, tree).await {
                 Ok(tree) => {
                     // Errors that the requests above caused.
                     return match crippled(&before.log.poll()) {
@@ -249,8 +254,7 @@ impl Kong {
                 });
             }
 
-            // Requests to the Admin API cost more than checks of processes.
-            tokio::time::sleep(if new_workers { POLL * 2 } else { POLL }).await;
+            tokio::time::sleep(if is_loading { POLL_WHILE_LOADING } else { POLL }).await;
         }
     }
 
@@ -259,9 +263,10 @@ impl Kong {
         &self,
         wanted: &WantedPlugins,
         before: &ReloadBaseline,
+        tree: Result<ProcessTree, Failure>,
     ) -> Result<ProcessTree, (Failure, bool)> {
         let early = |failure| (failure, false);
-        let tree = running(self.prefix()).map_err(early)?;
+        let tree = tree.map_err(early)?;
         if tree.master == before.tree.master && before.restarts {
             let message = "Kong's old master process still runs after the restart";
             return Err(early(Failure::new(Code::RESTART_FAILED, message)));
@@ -271,19 +276,22 @@ impl Kong {
             return Err(early(Failure::new(Code::KONG_RESTARTED, message)));
         }
 
-        let armed = self.armed().map_err(early)?;
-        let expected = armed.worker_processes().unwrap_or_else(|| before.tree.serving().count().max(1));
+        // Reading the prepared configuration costs more than these checks, so it waits until no old worker serves.
         let is_new = |worker: ProcessId| !before.has(worker) && worker.started + 1 >= before.at;
-        whole(&tree, expected, is_new).map_err(early)?;
+        let had = before.tree.serving().count().max(1);
+        if tree.starting > 0 || !tree.serving().all(is_new) {
+            whole(&tree, had, is_new).map_err(early)?;
+        }
+        let armed = self.armed().map_err(early)?;
+        whole(&tree, armed.worker_processes().unwrap_or(had), is_new).map_err(early)?;
 
         // Ask Kong only when all workers are new. Until then, an old worker could answer.
         let late = |failure| (failure, true);
-        let (answers, readiness) = tokio::join!(self.answers(wanted, &armed, &tree), self.readiness(&armed));
-        answers.map_err(late)?;
+        self.answers(wanted, &armed, &tree).await.map_err(late)?;
         self.posted_loads(&armed, wanted).await.map_err(late)?;
         self.files(wanted, &armed, &tree).map_err(late)?;
 
-        match readiness {
+        match self.readiness(&armed).await {
             Some(Readiness::NotReady(reason)) => {
                 let as_before =
                     !is_unfinished(&reason) && before.readiness == Some(Readiness::NotReady(reason.clone()));

@@ -55,7 +55,8 @@ impl Kong {
         // The proof, even after a crash, reads only newer log lines.
         let log = ErrorLog::from_now(&armed.error_logs(self.prefix()));
         let earlier: Option<PathBuf> = self.record.memory().proof.and_then(|proof| proof.wanted.generation);
-        let readiness = self.unless_unresponsive(&armed, self.readiness(&armed)).await.flatten();
+        let readiness = self.unless_unresponsive(&armed, self.recent_readiness(&armed)).await.flatten();
+        *self.ready_at.lock() = None;
         let ends_distress = self.is_in_distress();
         let may_end_harm = ends_distress || self.record.memory().ends_a_release(wanted);
         self.record

@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::future::join;
 use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{Failure, KongFacts, KongState, PostedConfig};
+use kctl_shared::spec::{ConfigHome, Failure, KongFacts, KongState, PostedConfig};
+use tokio::time::Instant;
 
 use crate::gateway::KongObservation;
 use crate::gateway::admin_api::Readiness;
@@ -16,6 +18,8 @@ use crate::gateway::installation::resolve;
 use crate::gateway::kong::Kong;
 use crate::gateway::kong::changes::prove::took;
 use crate::gateway::process::{ProcessTree, plugin_servers, start_command, supervised};
+
+const READY_FOR: Duration = Duration::from_millis(200);
 
 /// Limitations of this Kong compared with newer versions.
 fn limits(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
@@ -183,7 +187,7 @@ impl Kong {
                 None => None,
             }
         };
-        let answers = self.unless_unresponsive(armed, join(root, self.readiness(armed))).await;
+        let answers = self.unless_unresponsive(armed, join(root, self.recent_readiness(armed))).await;
         let is_silent = answers.is_none();
         let silence =
             Failure::new(Code::ADMIN_API_UNREACHABLE, "Kong's workers crash or hang, and do not answer");
@@ -260,6 +264,18 @@ impl Kong {
 
     /// `None` without a status listener, or when it does not answer.
     pub(crate) async fn readiness(&self, armed: &KongEnv) -> Option<Readiness> {
-        self.status_api(armed)?.readiness().await.ok()
+        let readiness = self.status_api(armed)?.readiness().await.ok();
+        *self.ready_at.lock() = (readiness == Some(Readiness::Ready)).then(Instant::now);
+        readiness
+    }
+
+    /// As [`Self::readiness`], unless Kong was ready a moment ago. It connects to its database anew for each answer.
+    pub(crate) async fn recent_readiness(&self, armed: &KongEnv) -> Option<Readiness> {
+        let was_ready = self.ready_at.lock().is_some_and(|at| at.elapsed() < READY_FOR);
+        if was_ready && armed.home() == ConfigHome::Database {
+            Some(Readiness::Ready)
+        } else {
+            self.readiness(armed).await
+        }
     }
 }

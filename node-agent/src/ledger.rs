@@ -329,20 +329,7 @@ mod tests {
     }
 
     fn spec(generation: u64) -> NodeSpec {
-        NodeSpec {
-            node: node(),
-            epoch: 1,
-            supersedes: None,
-            generation,
-            plugins: Default::default(),
-            task: None,
-            hold: None,
-            configs: None,
-            secrets: BTreeMap::new(),
-            signed: Default::default(),
-            watch: Default::default(),
-            released: false,
-        }
+        NodeSpec::empty(node(), 1, generation)
     }
 
     #[test]

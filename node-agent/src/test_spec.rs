@@ -5,20 +5,7 @@ use kctl_shared::spec::{NodeSpec, PluginSpec, ReleaseRef};
 
 /// The first spec of a node, without plugins.
 pub fn empty() -> NodeSpec {
-    NodeSpec {
-        node: "n1".parse().unwrap(),
-        epoch: 1,
-        supersedes: None,
-        generation: 1,
-        plugins: Default::default(),
-        task: None,
-        hold: None,
-        configs: None,
-        secrets: Default::default(),
-        signed: Default::default(),
-        watch: Default::default(),
-        released: false,
-    }
+    NodeSpec::empty("n1".parse().unwrap(), 1, 1)
 }
 
 pub fn enabling(plugin: &PluginName, release: &ReleaseRef) -> NodeSpec {

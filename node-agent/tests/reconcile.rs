@@ -67,20 +67,7 @@ impl Node {
         seen.kong.conf_plugins = Some(names(&["bundled", FOREIGN]));
         seen.kong.armed_plugins = seen.kong.conf_plugins.clone();
         seen.kong.loaded = Some(BTreeMap::from([(FOREIGN.to_owned(), None)]));
-        let spec = NodeSpec {
-            node: NodeId::parse("n1").unwrap(),
-            epoch: 1,
-            supersedes: None,
-            generation: 0,
-            plugins: BTreeMap::new(),
-            task: None,
-            hold: None,
-            configs: None,
-            secrets: BTreeMap::new(),
-            signed: Default::default(),
-            watch: Default::default(),
-            released: false,
-        };
+        let spec = NodeSpec::empty(NodeId::parse("n1").unwrap(), 1, 0);
         let rng = StdRng::seed_from_u64(seed);
         Self { rng, now: Timestamp(0), grants: 0, spec, seen, attempts: Attempts::default(), reloads: 0 }
     }

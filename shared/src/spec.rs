@@ -179,6 +179,24 @@ pub struct HoldSpec {
 }
 
 impl NodeSpec {
+    /// A spec that asks for nothing.
+    pub fn empty(node: NodeId, epoch: u64, generation: u64) -> Self {
+        Self {
+            node,
+            epoch,
+            supersedes: None,
+            generation,
+            plugins: BTreeMap::new(),
+            task: None,
+            hold: None,
+            configs: None,
+            secrets: BTreeMap::new(),
+            signed: Default::default(),
+            watch: Default::default(),
+            released: false,
+        }
+    }
+
     /// The spec without the parts that an agent of `level` does not know. It would compute another hash and reject the spec.
     #[must_use]
     pub fn at_level(mut self, level: Level) -> Self {

@@ -34,6 +34,14 @@ macro_rules! word_enum {
             }
         }
 
+        $crate::word_in_messages!($name);
+    };
+}
+
+/// Lets a value with `as_str` become, and be compared with, a `String` of a protobuf message.
+#[macro_export]
+macro_rules! word_in_messages {
+    ($name:ident) => {
         impl PartialEq<$name> for String {
             fn eq(&self, other: &$name) -> bool {
                 self == other.as_str()

@@ -1,7 +1,5 @@
 //! Derives the spec of each node from the replicated decisions. Specs are never stored.
 
-use std::collections::BTreeMap;
-
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
@@ -15,20 +13,8 @@ use crate::state::{conflict, leftovers};
 
 /// The spec of `node`; empty for a node that is not registered.
 pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
-    let mut spec = NodeSpec {
-        node: node.clone(),
-        epoch: state.epoch,
-        supersedes: state.approved.get(node).copied(),
-        generation: state.generation,
-        plugins: BTreeMap::new(),
-        task: None,
-        hold: None,
-        configs: None,
-        secrets: BTreeMap::new(),
-        signed: Default::default(),
-        watch: Default::default(),
-        released: false,
-    };
+    let mut spec = NodeSpec::empty(node.clone(), state.epoch, state.generation);
+    spec.supersedes = state.approved.get(node).copied();
     let Some(record) = state.nodes.get(node) else { return spec };
     let Some(group) = state.groups.get(&record.group) else { return spec };
 

@@ -150,14 +150,12 @@ impl AdminApi {
     /// As [`Self::entities`].
     pub async fn entities_of(&self, plugins: &[&PluginName]) -> Result<Vec<Vec<Entity>>, Failure> {
         let mut found = vec![Vec::new(); plugins.len()];
-        for workspace in self.workspaces().await? {
-            self.each_row(&format!("{}/plugins", prefix(&workspace)), |id, row| {
-                if let Some(at) = plugins.iter().position(|plugin| row["name"] == plugin.as_str()) {
-                    found[at].push(entity(id, row, &workspace));
-                }
-            })
-            .await?;
-        }
+        self.each_entity(|workspace, id, row| {
+            if let Some(at) = plugins.iter().position(|plugin| row["name"] == plugin.as_str()) {
+                found[at].push(entity(id, row, workspace));
+            }
+        })
+        .await?;
         found.iter_mut().for_each(|entities| entities.sort());
         Ok(found)
     }
@@ -171,15 +169,22 @@ impl AdminApi {
         plugins: &BTreeSet<String>,
     ) -> Result<BTreeMap<String, ingress::Objects>, Failure> {
         let mut uses = BTreeMap::<String, ingress::Objects>::new();
-        for workspace in self.workspaces().await? {
-            self.each_row(&format!("{}/plugins", prefix(&workspace)), |_, row| {
-                if let Some(plugin) = row["name"].as_str().filter(|name| plugins.contains(*name)) {
-                    uses.entry(plugin.to_owned()).or_default().add(row);
-                }
-            })
-            .await?;
-        }
+        self.each_entity(|_, _, row| {
+            if let Some(plugin) = row["name"].as_str().filter(|name| plugins.contains(*name)) {
+                uses.entry(plugin.to_owned()).or_default().add(row);
+            }
+        })
+        .await?;
         Ok(uses)
+    }
+
+    /// Calls `take` with the workspace, the id and the row of every entity.
+    async fn each_entity(&self, mut take: impl FnMut(&str, &str, &Value) + Send) -> Result<(), Failure> {
+        for workspace in self.workspaces().await? {
+            self.each_row(&format!("{}/plugins", prefix(&workspace)), |id, row| take(&workspace, id, row))
+                .await?;
+        }
+        Ok(())
     }
 
     /// Calls `take` with every row of a collection and its id, page by page.

@@ -151,18 +151,8 @@ impl Driven {
             ..PluginSpec::default()
         };
         NodeSpec {
-            node: NodeId::parse(NODE).unwrap(),
-            epoch: EPOCH,
-            supersedes: None,
-            generation: self.generation,
             plugins: [(PluginName::parse(plugin::NAME).unwrap(), plugin)].into(),
-            task: None,
-            hold: None,
-            configs: None,
-            secrets: BTreeMap::new(),
-            signed: Default::default(),
-            watch: Default::default(),
-            released: false,
+            ..NodeSpec::empty(NodeId::parse(NODE).unwrap(), EPOCH, self.generation)
         }
     }
 

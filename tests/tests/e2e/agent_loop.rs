@@ -26,20 +26,7 @@ impl World {
         let job = Job { root: node.temp.path().to_owned() };
         fs::write(job.path("bin"), node.bin.as_os_str().as_encoded_bytes()).unwrap();
         fs::create_dir(job.path("artifacts")).unwrap();
-        let spec = NodeSpec {
-            node: NodeId::parse("n1").unwrap(),
-            epoch: 1,
-            supersedes: None,
-            generation: 0,
-            plugins: Default::default(),
-            task: None,
-            hold: None,
-            configs: None,
-            secrets: std::collections::BTreeMap::new(),
-            signed: Default::default(),
-            watch: Default::default(),
-            released: false,
-        };
+        let spec = NodeSpec::empty(NodeId::parse("n1").unwrap(), 1, 0);
         Self { node, job, spec }
     }
 

@@ -6,7 +6,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 use serde_json::Value;
 
-use super::{AdminApi, bad, prefix};
+use super::{AdminApi, bad};
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::process::plugin_servers;
 
@@ -74,10 +74,7 @@ impl AdminApi {
         let available =
             loaded.get("enabled_plugins").ok_or_else(|| bad("GET /plugins/enabled names no plugins"))?;
         let mut enabled = BTreeSet::new();
-        for workspace in self.workspaces().await? {
-            let path = format!("{}/plugins", prefix(&workspace));
-            self.each_row(&path, |_, row| enabled.extend(row["name"].as_str().map(str::to_owned))).await?;
-        }
+        self.each_entity(|_, _, row| enabled.extend(row["name"].as_str().map(str::to_owned))).await?;
         let prepared_plugins = detour.prepared_plugins.clone();
         Ok(Root { available: versions(available), enabled, prepared_plugins, ..Root::default() })
     }

@@ -126,18 +126,8 @@ impl Machine {
             ..PluginSpec::default()
         };
         let spec = NodeSpec {
-            node: NodeId::parse("n1").unwrap(),
-            epoch: 1,
-            supersedes: None,
-            generation: self.generation,
             plugins: [(PluginName::parse(PLUGIN).unwrap(), plugin)].into(),
-            task: None,
-            hold: None,
-            configs: None,
-            secrets: std::collections::BTreeMap::new(),
-            signed: Default::default(),
-            watch: Default::default(),
-            released: false,
+            ..NodeSpec::empty(NodeId::parse("n1").unwrap(), 1, self.generation)
         };
         fs::write(self.job.path("spec.json"), serde_json::to_vec(&spec).unwrap()).unwrap();
     }

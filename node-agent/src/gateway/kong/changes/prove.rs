@@ -95,7 +95,7 @@ impl Kong {
         }
         self.says(wanted, &armed.conf, Code::NOT_ARMED, "the prepared configuration")?;
 
-        let tree = running(self.prefix())?;
+        let tree = self.running()?;
         let memory = self.record.memory();
         let remembered = memory.covers(wanted, &tree);
         took(&armed, &tree, remembered)?;
@@ -207,7 +207,7 @@ impl Kong {
         let mut patience = Some(if before.ends_distress { HUNG_IN_DISTRESS_AFTER } else { HUNG_AFTER });
 
         loop {
-            let tree = running(self.prefix());
+            let tree = self.running();
             let is_loading =
                 tree.as_ref().is_ok_and(|t| t.starting == 0 && t.serving().all(|w| before.has(w)));
             if let Some((limit, tree)) = patience.zip(tree.as_ref().ok()) {
@@ -365,16 +365,6 @@ impl Kong {
                 reader.as_ref(),
             )
         })
-    }
-}
-
-fn running(prefix: &std::path::Path) -> Result<ProcessTree, Failure> {
-    match ProcessTree::of(prefix) {
-        None => Err(Failure::new(Code::KONG_DOWN, format!("no Kong runs in {}", prefix.display()))),
-        Some(tree) if tree.stopped => {
-            Err(Failure::new(Code::KONG_STOPPED, "Kong's master process is stopped (SIGSTOP or a debugger)"))
-        }
-        Some(tree) => Ok(tree),
     }
 }
 

@@ -70,6 +70,7 @@ impl Kong {
         // Migrate before kong.conf names the release, so that a Kong that starts in between finds the plugin's tables.
         self.migrate(wanted, before, &edited, &cli, &environment).await.map_err(unchanged)?;
         self.write(&change).map_err(refused)?;
+        let repointing = repointing.filter(|_| self.conf().is_ok_and(|now| now.text == edited));
         let is_repointed = repointing.is_some_and(|repointing| self.repoint(&repointing));
         if !is_repointed && let Err(failure) = self.prepare(&cli, &environment).await {
             self.restore_files(before, &cli, &environment).await;

@@ -6,8 +6,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures_util::{TryStreamExt as _, stream};
 use http::{Request, Response};
+use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
+use kctl_shared::codec::pieces_of;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use tonic::Status;
@@ -82,6 +85,8 @@ where
 
     /// Runs the handler for its caller. If it answers `NOT_LEADER`, adds where the leader is.
     async fn serve(&mut self, request: Request<Body>, caller: Caller) -> Result<Response<Body>, Infallible> {
+        let request =
+            if request.uri().path().ends_with("/Session") { request.map(in_pieces) } else { request };
         let answer = caller.scope(self.service.call(request)).await?;
         let fault = Status::from_header_map(answer.headers()).map(|status| Fault::from_status(&status).0);
         Ok(match fault.filter(|fault| fault.code == Code::NOT_LEADER) {
@@ -154,4 +159,11 @@ impl hyper::body::Body for RevocableBody {
     fn size_hint(&self) -> hyper::body::SizeHint {
         self.body.size_hint()
     }
+}
+
+/// For the stream of an agent, whose one large message must not leave a large buffer ([`kctl_shared::codec::ShrinkingDecoder`]).
+/// tonic reserves a message's size on top of what has arrived of it, so after small pieces little room is left to fill.
+fn in_pieces(body: Body) -> Body {
+    let split = |data| stream::iter(pieces_of(256, data).map(Frame::data).map(Ok::<_, Status>));
+    Body::new(StreamBody::new(body.into_data_stream().map_ok(split).try_flatten()))
 }

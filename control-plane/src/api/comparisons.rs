@@ -202,7 +202,7 @@ impl Api {
             return Err(Fault::new(Code::STALE_GRANT, message));
         };
 
-        Ok(chunks(pieces(&bytes).collect::<Vec<_>>()))
+        Ok(chunks(pieces(&bytes)))
     }
 
     pub(super) async fn take_answer(

@@ -88,7 +88,7 @@ impl Api {
         self.as_leader().await?;
         let operation = self.task(Some(work), EntityWork::Attach)?;
         let bytes = self.saved(&operation).await?;
-        Ok(chunks(pieces(&bytes).collect::<Vec<_>>()))
+        Ok(chunks(pieces(&bytes)))
     }
 
     /// All entities that the operation recorded, each in its last saved version.

@@ -124,8 +124,7 @@ impl PeerService for Artifacts {
     ) -> Result<Response<Self::FetchArtifactStream>, Status> {
         let digest = request::digest(&r.into_inner().digest)?;
         let bytes = self.get(&digest).await?;
-        let chunks: Vec<_> =
-            pieces(&bytes).map(|data| Ok(pb::ArtifactChunk { data: data.to_vec() })).collect();
+        let chunks = pieces(&bytes).map(|data| Ok(pb::ArtifactChunk { data: data.to_vec() }));
         Ok(Response::new(Box::pin(tokio_stream::iter(chunks))))
     }
 

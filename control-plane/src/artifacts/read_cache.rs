@@ -40,8 +40,7 @@ pub struct CachedArtifact {
 impl CachedArtifact {
     /// The bytes in pieces; the slot is freed with the last of them.
     pub fn pieces(self) -> impl Iterator<Item = Bytes> + Send + 'static {
-        let pieces: Vec<_> = pieces(&self.bytes).collect();
-        pieces.into_iter().inspect(move |_| {
+        pieces(&self.bytes).inspect(move |_| {
             let _until_the_last = &self;
         })
     }

@@ -31,7 +31,9 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// As many names of modules as Kong 3.9 has. Each agent sends them once in a session.
 static SHIPPED: LazyLock<Arc<Shipped>> = LazyLock::new(|| {
-    let modules = (0..1400).map(|n| format!("kong.plugins.bundled-{n:04}.handler")).collect();
+    let made_up = (0..1400).map(|n| format!("kong.plugins.bundled-{n:04}.handler"));
+    // The linter looks for this one, which the plugins of tests require.
+    let modules = made_up.chain(["kong.db.schema.typedefs".to_owned()]).collect();
     Arc::new(Shipped { modules, ..Shipped::default() })
 });
 

@@ -67,7 +67,8 @@ impl Installed {
 
 #[tokio::test]
 async fn an_upgrade_leaves_the_files_that_kong_would_have_prepared() {
-    let mut node = Node::new("");
+    // `kong start` of version 3.4 sets this value anyway, and the agent keeps it.
+    let mut node = Node::new("pg_timeout = 60000\n");
     if rustix::process::geteuid().is_root() {
         node = node.run_by(65534);
     } else {

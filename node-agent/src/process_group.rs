@@ -23,7 +23,7 @@ impl ProcessGroup {
     /// Makes the group give way to other processes, without starving it: against one of them, it gets a quarter of a core.
     pub fn give_way(&self) {
         let own = rustix::process::getpriority_process(None).unwrap_or(0);
-        // The command also works with its former priority.
+        // If this fails, the command runs at the agent's priority.
         let _lowered = self.0.map(|group| rustix::process::setpriority_pgrp(Some(group), own + NICENESS));
     }
 

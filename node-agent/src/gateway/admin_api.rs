@@ -141,7 +141,7 @@ impl AdminApi {
     /// # Errors
     /// As [`Self::root`]; pages that repeat themselves are `ADMIN_API_BAD_ANSWER`.
     pub async fn entities(&self, plugin: &PluginName) -> Result<Vec<Entity>, Failure> {
-        Ok(self.entities_of(&[plugin]).await?.concat())
+        Ok(self.entities_of(&[plugin]).await?.pop().unwrap_or_default())
     }
 
     /// The entities of each of `plugins`, in one pass over the pages.

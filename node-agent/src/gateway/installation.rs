@@ -17,12 +17,13 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use kctl_conf_editor::dialect::Dialect;
 use kctl_shared::spec::Shipped;
 use rustix::fs::Access;
 
+use super::conf::kong_env::changed_at;
 use rocks::Manifest;
 
 const MANIFEST: &str = "lib/luarocks/rocks-5.1/manifest";
@@ -82,13 +83,9 @@ impl Installation {
         let of_file = |file: PathBuf| {
             let links = file.ancestors().filter_map(|step| fs::symlink_metadata(step).ok());
             let all = links.filter(fs::Metadata::is_symlink).chain(fs::metadata(&file));
-            all.map(|m| {
-                Duration::from_secs(m.ctime().unsigned_abs())
-                    + Duration::from_nanos(m.ctime_nsec().unsigned_abs())
-            })
-            .max()
+            all.map(|metadata| changed_at(&metadata)).max()
         };
-        SystemTime::UNIX_EPOCH + self.files().filter_map(of_file).max().unwrap_or_default()
+        self.files().filter_map(of_file).max().unwrap_or(SystemTime::UNIX_EPOCH)
     }
 
     /// A number that changes when a rock is installed or removed.

@@ -304,7 +304,7 @@ impl KongEnv {
 }
 
 /// When the content, owner or mode of a file last changed. Unlike the time of modification, no tool can set it back.
-fn changed_at(file: &fs::Metadata) -> SystemTime {
+pub(crate) fn changed_at(file: &fs::Metadata) -> SystemTime {
     SystemTime::UNIX_EPOCH
         + Duration::new(file.ctime().unsigned_abs(), file.ctime_nsec().try_into().unwrap_or(0))
 }

@@ -1,4 +1,4 @@
-//! Upgrades for which the agent edits Kong's prepared files, and those that it leaves to `kong prepare`.
+//! In an upgrade, the agent either edits Kong's prepared files or runs `kong prepare`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

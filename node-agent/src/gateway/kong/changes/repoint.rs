@@ -1,7 +1,7 @@
 //! Points Kong's prepared files at another generation, which is much faster than `kong prepare`.
 //!
-//! Most upgrades change nothing else. Before each change, the agent has compared the prepared files with those that Kong renders
-//! from kong.conf, so replacing the directory's name gives the same result as the command. Any doubt leaves the work to Kong.
+//! Most upgrades change nothing else. The agent first checks that Kong renders the same files from kong.conf. Replacing the
+//! directory's name then gives the same result as the command. If in doubt, the agent runs the command.
 
 use std::fs;
 use std::io::{self, Write as _};

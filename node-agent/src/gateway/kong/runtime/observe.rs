@@ -269,7 +269,7 @@ impl Kong {
         readiness
     }
 
-    /// As [`Self::readiness`], unless Kong was ready a moment ago. It connects to its database anew for each answer.
+    /// As [`Self::readiness`], unless Kong was ready a moment ago. Each answer costs Kong a connection to its database.
     pub(crate) async fn recent_readiness(&self, armed: &KongEnv) -> Option<Readiness> {
         let was_ready = self.ready_at.lock().is_some_and(|at| at.elapsed() < READY_FOR);
         if was_ready && armed.home() == ConfigHome::Database {

@@ -12,6 +12,7 @@ mod config;
 mod dashboard;
 mod dev;
 mod doctor;
+mod export;
 mod group;
 mod init;
 mod installed;
@@ -36,6 +37,7 @@ pub use config::*;
 pub use dashboard::*;
 pub use dev::*;
 pub use doctor::*;
+pub use export::*;
 pub use group::*;
 pub use init::*;
 pub use node::*;
@@ -83,6 +85,16 @@ pub struct Global {
     /// Allow unencrypted connections to other machines.
     #[arg(long, global = true, env = "KCTL_INSECURE", help_heading = "Connection")]
     pub insecure: bool,
+    /// Work on the Kong of this machine, without a cluster or an agent.
+    #[arg(long, global = true, help_heading = "One Kong")]
+    pub local: bool,
+    /// With --local: configuration file that Kong is started with. Default: as last time, as in its start command, or
+    /// /etc/kong/kong.conf.
+    #[arg(long, global = true, value_name = "FILE", help_heading = "One Kong")]
+    pub conf: Option<PathBuf>,
+    /// With --local: prefix directory of Kong. Default: as last time, as in kong.conf, or that of the running Kong.
+    #[arg(long, global = true, value_name = "DIR", help_heading = "One Kong")]
+    pub prefix: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

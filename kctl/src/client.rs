@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::http::HeaderMap;
 use kctl_net::endpoint::is_encrypted;
-use kctl_net::network::{Dialer, Io, MAX_MESSAGE, Tcp, Timeouts, dialer};
+use kctl_net::network::{Dialer, Io, MAX_MESSAGE, Network, Tcp, Timeouts, dialer};
 use kctl_net::tls::{Bearer, Keys, Material};
 use kctl_shared::audit::CLIENT;
 use kctl_shared::codes::{Code, Topic};
@@ -21,6 +21,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::context::Context;
+use crate::local;
 
 /// How long to look for a leader before giving up; an election takes a few seconds.
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -89,6 +90,8 @@ pub struct Client {
     pub context: Context,
     claim: CallerHeaders,
     dialer: Dialer,
+    /// The control plane runs inside this process, for `--local`.
+    pub is_local: bool,
 }
 
 impl Client {
@@ -99,7 +102,7 @@ impl Client {
         // A token never travels in the clear, e.g. to another cluster that --server names.
         let claim = CallerHeaders::new(context.token.as_deref().filter(|_| keys.always()))?;
         let dialer = dialer(Arc::new(Tcp), context.insecure).with_keys(keys);
-        Ok(Self { claim, context, dialer })
+        Ok(Self { claim, context, dialer, is_local: false })
     }
 
     /// A client that shows the certificate of this machine's member or node, in place of a token.
@@ -109,7 +112,21 @@ impl Client {
     pub fn of_machine(endpoints: Vec<String>, certificates: Material) -> Result<Self, Fault> {
         let dialer = dialer(Arc::new(Tcp), false).with_keys(Keys::new(certificates)?);
         let context = Context { endpoints, ..Context::default() };
-        Ok(Self { claim: CallerHeaders::new(None)?, context, dialer })
+        Ok(Self { claim: CallerHeaders::new(None)?, context, dialer, is_local: false })
+    }
+
+    /// A client of the member that runs inside this process.
+    ///
+    /// # Errors
+    /// None in practice.
+    pub fn local(url: String, network: Arc<dyn Network>) -> Result<Self, Fault> {
+        let context = Context { endpoints: vec![url], ..Context::default() };
+        Ok(Self { claim: CallerHeaders::new(None)?, context, dialer: dialer(network, false), is_local: true })
+    }
+
+    /// `text` with commands that reach this control plane. Only for kctl's own sentences, not for values of the user.
+    pub fn advice(&self, text: impl Into<String>) -> String {
+        if self.is_local { local::advice(&text.into()) } else { text.into() }
     }
 
     /// The headers that name the caller in an HTTP request.

@@ -19,6 +19,7 @@ mod diff;
 mod doctor;
 mod enable;
 mod explain;
+mod export;
 mod group;
 mod install;
 mod lint;
@@ -42,16 +43,18 @@ mod version;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::Parser as _;
+use clap::{CommandFactory as _, FromArgMatches as _};
 use kctl_shared::certificate::JoinRole;
 use kctl_shared::codes::Code;
 use kctl_shared::node_state::HoldChange;
 
 use crate::cli::{Cli, Command, Format, JoinTokenCommand, NodeCommand, PluginCommand, RemoveStep};
 use crate::client::Client;
-use crate::context;
 use crate::fail::{CliError, Outcome};
 use crate::output::Printer;
+use crate::{context, local};
+
+pub use setup::AGENT_CONFIG;
 
 /// What every command gets.
 pub struct CommandContext {
@@ -64,8 +67,9 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
         return completed;
     }
 
-    let cli = match Cli::try_parse_from(args) {
-        Ok(cli) => cli,
+    let parsed = Cli::command().try_get_matches_from(args);
+    let (cli, matches) = match parsed.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches))) {
+        Ok(parsed) => parsed,
         Err(e) => {
             let _closed = e.print();
             return ExitCode::from(if e.use_stderr() { 64 } else { 0 });
@@ -75,13 +79,21 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
         Ok(runtime) => runtime,
         Err(e) => return CliError::from(e).report(),
     };
-    match runtime.block_on(dispatch(cli)) {
+    let outcome = match local::Request::of(&cli, &matches) {
+        Ok(Some(request)) => {
+            runtime.block_on(local::run(request, cli, async |cli, client| dispatch(cli, Some(client)).await))
+        }
+        Ok(None) => runtime.block_on(dispatch(cli, None)),
+        Err(fail) => Err(fail),
+    };
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(fail) => fail.report(),
     }
 }
 
-async fn dispatch(cli: Cli) -> Outcome {
+/// `local`: the client of the embedded member, with `--local`.
+async fn dispatch(cli: Cli, local: Option<Client>) -> Outcome {
     let printer = Printer::new(&cli.global);
     if printer.format == Format::Sarif && !matches!(cli.command, Command::Plugin(PluginCommand::Lint(_))) {
         return Err(CliError::usage(
@@ -92,7 +104,8 @@ async fn dispatch(cli: Cli) -> Outcome {
     }
 
     let ctx = || -> Outcome<CommandContext> {
-        Ok(CommandContext { client: Client::new(context::resolve(&cli.global)?)?, printer })
+        let client = local.clone().map_or_else(|| Client::new(context::resolve(&cli.global)?), Ok)?;
+        Ok(CommandContext { client, printer })
     };
 
     match cli.command {
@@ -113,7 +126,7 @@ async fn dispatch(cli: Cli) -> Outcome {
         Command::Operation(command) => operation::run(&ctx()?, command).await,
         Command::Auth(command) => auth::run(&cli.global, ctx, command).await,
         Command::Context(command) => contexts::run(&printer, command),
-        Command::Node(NodeCommand::Init(args)) => setup::node::run(&printer, args).await,
+        Command::Node(NodeCommand::Init(args)) => setup::node::run(&printer, ctx, args).await,
         Command::Node(NodeCommand::Token(JoinTokenCommand::Create(args))) => {
             auth::join_token(&ctx()?, JoinRole::Node, args).await
         }
@@ -147,6 +160,8 @@ async fn dispatch(cli: Cli) -> Outcome {
                 let kong = Some(args.judge.kong.unwrap_or_default());
                 source::locally(&args.source, kong, async |source| pack::run(&printer, &args, source)).await
             }
+            PluginCommand::Export(args) if args.installed => export::installed(&ctx()?, &args).await,
+            PluginCommand::Export(args) => export::sources(&printer, &args).await,
             PluginCommand::Keygen(args) => sign::keygen(&printer, &args),
             PluginCommand::Sign(args) => {
                 source::locally(&args.source, args.kong, async |source| sign::sign(&printer, &args, source))

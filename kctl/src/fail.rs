@@ -80,6 +80,14 @@ impl CliError {
         Self::Usage(Fault::new(code, message).hint(hint))
     }
 
+    /// Rewrites the message and the hint.
+    pub fn with_text(mut self, rewrite: fn(&str) -> String) -> Self {
+        if let Self::Usage(fault) | Self::Fault(fault) = &mut self {
+            (fault.message, fault.hint) = (rewrite(&fault.message), rewrite(&fault.hint));
+        }
+        self
+    }
+
     /// The exit code; [`EXIT_CODES`] has the meaning of each.
     fn exit_code(&self) -> u8 {
         match self {

@@ -10,6 +10,7 @@ mod fail;
 mod file;
 mod instance;
 mod lint;
+mod local;
 mod output;
 mod progress;
 

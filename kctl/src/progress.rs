@@ -12,14 +12,13 @@ use indicatif::{MultiProgress, ProgressBar, ProgressStyle as BarStyle};
 use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
 use kctl_shared::evidence::{self, COLUMNS};
-use kctl_shared::fault::Fault;
 use kctl_shared::operation::{NodeResult, Phase, StepKind, StepPhase};
 use kctl_shared::operation_log::title;
 use kctl_shared::proto::v1::{GetOperationRequest, OperationView, StepView, WaitingOn};
 use kctl_shared::spec::StepWord;
 
 use self::lines::Lines;
-pub use self::waits::Waits;
+pub use self::waits::{Waits, is_ordinary};
 use crate::cli::ProgressStyle;
 use crate::client::{Client, OperationApi};
 use crate::fail::{CliError, Outcome};
@@ -78,18 +77,19 @@ pub async fn follow_all(
 
     let again = || {
         let each = operations.iter().map(|(_, id)| format!("kctl operation status {id} -w"));
-        each.collect::<Vec<_>>().join("\n  ")
+        client.advice(each.collect::<Vec<_>>().join("\n  "))
     };
     let goes = if operations.len() == 1 { "the operation continues" } else { "the operations continue" };
 
     // A watch has no state, so dropping it midway loses nothing.
     tokio::select! {
-        views = try_join_all(watches) => views.map_err(CliError::Fault),
+        views = try_join_all(watches) => views,
         () = expired => {
             eprintln!("still in progress; watch it again: {}", again());
             Err(CliError::Unfinished)
         }
-        _ = tokio::signal::ctrl_c() => {
+        // With --local, the operation would stop with this process. The daemons handle the signal then.
+        _ = tokio::signal::ctrl_c(), if !client.is_local => {
             eprintln!("\nno longer watching; {goes}: {}", again());
             Err(CliError::Interrupted)
         }
@@ -102,7 +102,7 @@ async fn watch(
     label: String,
     mut shown: ProgressMode,
     until: fn(&OperationView) -> bool,
-) -> Result<OperationView, Fault> {
+) -> Outcome<OperationView> {
     loop {
         let mut stream = client.unary(OperationApi::watch, GetOperationRequest { id: id.to_owned() }).await?;
         // After a broken stream, watch again at the next leader.
@@ -114,6 +114,15 @@ async fn watch(
                     if until(&view) {
                         shown.finish();
                         return Ok(view);
+                    }
+                    // No second command can resume it while this one runs.
+                    if client.is_local && view.phase == Phase::Paused {
+                        shown.finish();
+                        eprintln!(
+                            "{}",
+                            client.advice(format!("paused; to see why: kctl operation status {id}"))
+                        );
+                        return Err(CliError::Unfinished);
                     }
                     last = Some(view);
                 }
@@ -231,13 +240,13 @@ pub fn evidence(view: &OperationView) -> String {
 }
 
 /// Prints the [`verdict`] of every operation; fails if one of them failed.
-pub fn verdicts(views: &[OperationView]) -> Outcome {
-    let each: Vec<Outcome> = views.iter().map(verdict).collect();
+pub fn verdicts(client: &Client, views: &[OperationView]) -> Outcome {
+    let each: Vec<Outcome> = views.iter().map(|view| verdict(client, view)).collect();
     if each.iter().all(Result::is_ok) { Ok(()) } else { Err(CliError::Operation) }
 }
 
 /// Fails if the operation did, after printing the details to standard error.
-pub fn verdict(view: &OperationView) -> Outcome {
+pub fn verdict(client: &Client, view: &OperationView) -> Outcome {
     if (view.phase == Phase::Succeeded && !view.partial) || has_stopped(view) {
         return Ok(());
     }
@@ -260,7 +269,7 @@ pub fn verdict(view: &OperationView) -> Outcome {
     for step in &view.steps {
         for node in step.nodes_with(NodeResult::Failed) {
             eprintln!("✖ {}: {} failed", title(step), node.node);
-            eprintln!("    {}", node.message);
+            eprintln!("    {}", client.advice(&node.message));
             eprintln!("    {}", node.code);
         }
     }
@@ -271,7 +280,7 @@ pub fn verdict(view: &OperationView) -> Outcome {
             view.plugins.join(" "),
             view.phase.to_lowercase(),
             error.code,
-            error.message
+            client.advice(&error.message)
         );
     }
 
@@ -286,7 +295,10 @@ pub fn verdict(view: &OperationView) -> Outcome {
     if view.partial && !view.refused.is_empty() {
         eprintln!("▲ partial: everything was restored except the configuration named above.");
     } else if !deferred.is_empty() {
-        eprintln!("▲ not proven on the nodes named above: start Kong there, then: kctl status");
+        eprintln!(
+            "▲ not proven on the nodes named above: start Kong there, then: {}",
+            client.advice("kctl status")
+        );
     } else if view.partial {
         eprintln!(
             "▲ partial: the excused nodes catch up when they can; until then they differ from the others."
@@ -303,6 +315,6 @@ pub fn verdict(view: &OperationView) -> Outcome {
     if !late.is_empty() {
         eprintln!("  staged files may remain on {}; the agent deletes them as soon as it can", names(&late));
     }
-    eprintln!("  details: kctl operation status {}", view.id);
+    eprintln!("  details: {} {}", client.advice("kctl operation status"), view.id);
     Err(CliError::Operation)
 }

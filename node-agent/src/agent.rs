@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::action::Action;
+use crate::boot_gate::fallback;
 use crate::gateway::{Gateway, KongObservation, WantedPlugins};
 use crate::ledger::Ledger;
 use crate::packages::{Links, Packages};
@@ -182,7 +183,7 @@ impl Agent {
             rollback_due: record.rollback_due || kong.stopped_by_us,
             managed: record.managed.clone(),
             idle_generations: false,
-            notices: self.packages.notices(),
+            notices: self.packages.notices().into_iter().chain(fallback::notice(record)).collect(),
             found: self.packages.found(&kong, record),
             held: record.held.clone(),
             kong,

@@ -7,11 +7,13 @@
 //!
 //! Beside a running agent, the boot gate changes nothing.
 
+pub mod fallback;
 mod files;
 mod learn;
 pub mod plan;
 pub(crate) mod unregistered;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -21,7 +23,7 @@ use kctl_net::daemon::Daemon;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, NodeSpec, NodeStatus};
+use kctl_shared::spec::{Failure, NodeSpec, NodeStatus, ReleaseRef};
 
 use crate::config::{Config, duration};
 use crate::gateway::kong::{Kong, Limits};
@@ -29,6 +31,7 @@ use crate::gateway::process::start_environment;
 use crate::gateway::{Runtime as _, WantedPlugins};
 use crate::ledger::{Ledger, LedgerState};
 use crate::packages::{Links, Packages};
+use fallback::Fallback;
 use files::Files;
 pub use learn::enroll;
 use learn::{Learned, NoSpecReason, learn};
@@ -80,6 +83,8 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
 pub struct BootGateOptions {
     pub wait: Duration,
     pub best_effort: bool,
+    /// What Kong starts with if no member answers and the node has no earlier spec.
+    pub fallback: Option<Fallback>,
     /// False for a command that needs the plugins of an ephemeral node, but is no node, such as a migration job.
     pub registers: bool,
     pub then: NextStep,
@@ -100,6 +105,7 @@ impl BootGateOptions {
         Self {
             wait: args.get_one("wait").copied().unwrap_or(Duration::from_secs(30)),
             best_effort: args.get_flag("best-effort"),
+            fallback: None,
             registers: true,
             then: NextStep::Exits,
         }
@@ -116,7 +122,8 @@ impl BootGateOptions {
         match self.then {
             NextStep::Exits => "or let Kong start unchanged: --best-effort",
             NextStep::StartsKong => {
-                "or start Kong with the plugins that this container has: --best-effort, or KCTL_BEST_EFFORT=true"
+                "or name a directory of `kctl plugin export` in KCTL_FALLBACK_DIR; \
+                 or start Kong with the plugins that this container has: --best-effort, or KCTL_BEST_EFFORT=true"
             }
         }
     }
@@ -128,6 +135,7 @@ pub struct Prepared {
     pub sentence: String,
     /// Kong may lack a plugin or a release that its group has now.
     pub is_incomplete: bool,
+    pub is_fallback: bool,
     /// Empty if the gate changed nothing.
     pub plugins: WantedPlugins,
 }
@@ -139,7 +147,12 @@ impl Prepared {
     }
 
     fn unchanged(why: impl Into<String>) -> Self {
-        Self { sentence: why.into(), is_incomplete: false, plugins: WantedPlugins::default() }
+        Self {
+            sentence: why.into(),
+            is_incomplete: false,
+            is_fallback: false,
+            plugins: WantedPlugins::default(),
+        }
     }
 }
 
@@ -161,16 +174,21 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
     if seen.facts.master_pid != 0 {
         return Ok(Prepared::unchanged("Kong is already running; nothing was changed"));
     }
-    // A decommissioned node gets no answer, so it only looks whether the decommission was cancelled.
-    let wait = if is_released(ledger.record()) { options.wait.min(GLANCE) } else { options.wait };
+    // A decommissioned node gets no answer, so it only looks whether the decommission was cancelled. After a start from the
+    // fallback, an earlier container of the pod has waited already.
+    let has_waited = options.fallback.is_some() && ledger.record().fallback.is_some();
+    let wait =
+        if is_released(ledger.record()) || has_waited { options.wait.min(GLANCE) } else { options.wait };
     let status = NodeStatus { kong: seen.facts.clone(), ..NodeStatus::default() };
-    let Learned { missed, sources } = learn(config, wait, options.registers, &mut ledger, status).await;
+    let Learned { missed, mut sources } = learn(config, wait, options.registers, &mut ledger, status).await;
     let record = ledger.record();
     // A container's kong.conf is new, so it needs the plugins that the node keeps.
     if is_released(record) && options.then == NextStep::Exits {
         return Ok(Prepared::unchanged(RELEASED));
     }
     let spec = spec_to_follow(config, options, record, missed.as_ref())?;
+    let fallback = options.fallback.as_ref().filter(|_| spec.is_none());
+    sources.splice(..0, options.fallback.clone().map(|fallback| Box::new(fallback) as _));
 
     let names = match (&seen.conf_plugins, &seen.trouble) {
         (Some(names), _) => names.clone(),
@@ -180,16 +198,16 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
     let plan = match (&spec, options.then) {
         (Some(spec), NextStep::Exits) => plan::plan(spec, record, &names),
         (Some(spec), NextStep::StartsKong) => plan::for_container(spec, record),
-        (None, _) => plan::without_spec(record),
+        (None, _) => plan::without_spec(record, fallback, options.best_effort),
     };
     plan.notes.iter().for_each(|note| tracing::warn!("{note}"));
     let mut wanted = plan.wanted;
-    let listed: Vec<PluginName> = wanted.listed.keys().cloned().collect();
+    let own_names: Vec<PluginName> = wanted.listed.keys().cloned().collect();
 
     let packages = Packages::open(&config.lua_dir, config.kong.luarocks.clone())?;
     let lua_path = seen.lua_path.as_deref();
-    let files =
-        Files { config, options, sources: &sources, packages: &packages, spec: spec.as_ref(), lua_path };
+    let signed = spec.as_ref().map(|spec| &spec.signed).or(fallback.map(|fallback| &fallback.signed));
+    let files = Files { config, options, sources: &sources, packages: &packages, signed, lua_path };
     let lacking = files.provide(&mut wanted, &record.proven).await?;
     packages.deploy(&wanted).await.map_err(fault)?;
     let own = start_environment::own();
@@ -217,8 +235,9 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
     }
     // Record the names before writing kong.conf. The agent leaves names alone that it has not recorded as its own.
     ledger.update("ledger.managed", |r| {
-        r.managed.extend(listed);
+        r.managed.extend(own_names);
         r.takes_over = spec.is_none();
+        r.fallback = fallback.map(|fallback| fallback.releases.clone());
     });
     match kong.arrange(&wanted).await {
         Ok(changed) => {
@@ -229,6 +248,7 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
             Ok(Prepared {
                 sentence: sentence(&wanted, missed.as_ref(), spec.as_ref(), &lacking, changed),
                 is_incomplete: missed.is_some() || !lacking.is_empty(),
+                is_fallback: fallback.is_some(),
                 plugins: wanted,
             })
         }
@@ -253,7 +273,8 @@ fn spec_to_follow(
 
     let missed = missed.cloned().unwrap_or(NoSpecReason::Silence(options.wait));
     let fault = Fault::new(Code::NO_SPEC, format!("{missed}, and node {} has no earlier spec", config.node));
-    if !options.uses_what_is_there() {
+    let falls_back = options.fallback.is_some() && missed.is_outage();
+    if !options.uses_what_is_there() && !falls_back {
         return Err(fault.hint(format!("{}; {}", missed.hint(), options.way_out())));
     }
     tracing::warn!(hint = missed.hint(), "{fault}");
@@ -319,8 +340,7 @@ fn sentence(
     lacking: &[String],
     changed: bool,
 ) -> String {
-    let names: Vec<String> = wanted.listed.iter().map(|(name, r)| format!("{name} {}", r.version)).collect();
-    let names = if names.is_empty() { "no plugins from kctl".to_owned() } else { names.join(", ") };
+    let names = listed(&wanted.listed);
     let source = match (spec.map(|spec| spec.generation), missed) {
         (None, _) => "without a spec".to_owned(),
         (Some(generation), None) => format!("as the control plane requires (generation {generation})"),
@@ -332,4 +352,9 @@ fn sentence(
         if lacking.is_empty() { String::new() } else { format!("; it lacks {}", lacking.join(", ")) };
     let done = if changed { "kong.conf was updated" } else { "kong.conf was up to date" };
     format!("{names}, {source}{except}; {done}")
+}
+
+fn listed(releases: &BTreeMap<PluginName, ReleaseRef>) -> String {
+    let names: Vec<String> = releases.iter().map(|(name, r)| format!("{name} {}", r.version)).collect();
+    if names.is_empty() { "no plugins from kctl".to_owned() } else { names.join(", ") }
 }

@@ -13,7 +13,7 @@ use kctl_shared::signature;
 use serde::{Deserialize, Deserializer};
 
 use crate::gateway::installation::locate;
-use crate::gateway::kong::{Apply, KongConfig};
+use crate::gateway::kong::{Apply, KongConfig, Limits};
 use crate::gateway::{Credentials, Preflight};
 use crate::hooks::Hooks;
 use crate::reconcile::AgentPolicy;
@@ -64,6 +64,9 @@ pub struct Config {
     /// Set by `run` for its own boot gate.
     #[serde(skip)]
     pub is_supervised: bool,
+    /// Set for a command with `--local` that only reads; see [`AgentPolicy::is_passive`].
+    #[serde(skip)]
+    pub is_passive: bool,
 }
 
 /// PEM files with this node's certificate, in place of one that the cluster issues.
@@ -208,7 +211,13 @@ impl Config {
             reload_interval_ms: self.kong.reload_interval_ms.unwrap_or(RELOAD_INTERVAL_MS),
             heal: self.drift == Drift::Heal,
             drains: self.hooks.is_some(),
+            is_passive: self.is_passive,
         }
+    }
+
+    pub fn limits(&self) -> Limits {
+        let usual = Limits::default();
+        Limits { old_generations: self.kong.max_old_generations.unwrap_or(usual.old_generations), ..usual }
     }
 
     /// Where Kong is: the configured paths, and detected ones for the rest.

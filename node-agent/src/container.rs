@@ -6,7 +6,7 @@
 //!                                         └──▶ agent ◀── reads the copy
 //! ```
 //!
-//! With `--best-effort` the command also starts after a failed boot gate. The agent joins once a member answers, and then
+//! With a fallback or `--best-effort`, the command also starts without a member. The agent joins once one answers, and then
 //! treats the missing plugins like any other change of its spec.
 //!
 //! The container's own files may be read-only, so the agent edits a copy of kong.conf ([`kong_settings`]).
@@ -56,7 +56,7 @@ const AFTER_HELP: &str = "\
 The exit code is that of the command.
 
 The settings are variables: KCTL_JOIN_TOKEN or KCTL_JOIN_TOKEN_FILE, KCTL_SERVER, KCTL_INSECURE, KCTL_GROUP, KCTL_NODE, \
-KCTL_DIR, KCTL_FORGET_AFTER, KCTL_BEST_EFFORT and KCTL_WAIT.";
+KCTL_DIR, KCTL_FORGET_AFTER, KCTL_FALLBACK_DIR, KCTL_BEST_EFFORT and KCTL_WAIT.";
 
 /// The command line of `run`.
 pub fn command(daemon: Daemon) -> clap::Command {
@@ -77,7 +77,7 @@ pub fn command(daemon: Daemon) -> clap::Command {
             "If the group's plugins are unavailable, start with those that the container has, and join later. \
              Also KCTL_BEST_EFFORT=true",
         ))
-        .arg(wait.help("How long a new node waits for a member. Default: 30s, or 5s with --best-effort. Also KCTL_WAIT"))
+        .arg(wait.help("How long a new node waits for a member. Default: 30s; 3s with a fallback, 5s with --best-effort. Also KCTL_WAIT"))
         .arg(words.value_parser(value_parser!(OsString)).help("The container's entrypoint and its arguments"))
 }
 
@@ -104,9 +104,9 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
     let mut signals = Signals::listen()?;
     let variables: Variables = process::in_text(std::env::vars_os()).collect();
     let invocation = Invocation::of(words);
-    let settings = Settings::read(options, &variables)?;
+    let mut settings = Settings::read(options, &variables)?;
     let kong = KongSettings::read(invocation.conf.clone().or_else(|| settings.conf()), &variables)?;
-    let (best_effort, wait) = (settings.best_effort, settings.wait);
+    let (best_effort, fallback, wait) = (settings.best_effort, settings.fallback.take(), settings.wait);
 
     let directory = Directory::choose(&variables)?;
     let (text, config) = settings.agent_config(&directory, &invocation, &invocation.prefix(&kong))?;
@@ -122,7 +122,8 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
     };
     Directory::write(&directory.kong_conf(), kong.conf_text())?;
 
-    let gate = BootGateOptions { wait, best_effort, registers: is_node, then: NextStep::StartsKong };
+    let gate =
+        BootGateOptions { wait, best_effort, fallback, registers: is_node, then: NextStep::StartsKong };
     let passed = tokio::select! {
         signal = signals.stop() => Ok(Err(signal)),
         prepared = boot_gate::gate(&config, &gate) => announce(prepared, &gate).map(Ok),
@@ -143,7 +144,8 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
         tracing::info!(
             "the command is not `kong docker-start` or `kong start` in the foreground, so no agent runs"
         );
-        let is_watched = (best_effort && prepared.is_incomplete)
+        let is_watched = prepared.is_fallback
+            || (best_effort && prepared.is_incomplete)
             || tokio::select! {
                 signal = signals.stop() => return Ok(killed_by(signal.as_raw())),
                 fails = job::may_not_load(&config, &kong, &prepared.plugins) => fails,
@@ -188,7 +190,7 @@ pub fn running() -> Option<(KongConfig, PathBuf)> {
 /// Logs what the command starts with. With `--best-effort`, it also starts after a failed gate.
 fn announce(prepared: Result<Prepared, Fault>, gate: &BootGateOptions) -> Result<Prepared, Fault> {
     let prepared = match prepared {
-        Ok(prepared) if gate.best_effort && prepared.is_incomplete => prepared,
+        Ok(prepared) if prepared.is_fallback || (gate.best_effort && prepared.is_incomplete) => prepared,
         Ok(prepared) => {
             tracing::info!("{}", prepared.sentence);
             return Ok(prepared);
@@ -200,7 +202,11 @@ fn announce(prepared: Result<Prepared, Fault>, gate: &BootGateOptions) -> Result
         Err(fault) => return Err(fault),
     };
 
-    tracing::warn!("--best-effort: starting with the plugins that this container has: {}", prepared.sentence);
+    let how = match prepared.is_fallback {
+        true => "starting from the fallback in KCTL_FALLBACK_DIR",
+        false => "--best-effort: starting with the plugins that this container has",
+    };
+    tracing::warn!("{how}: {}", prepared.sentence);
     if gate.registers {
         tracing::warn!(
             "Kong rejects a configuration that uses a missing plugin. Once a member accepts this node, \

@@ -54,12 +54,10 @@ pub fn main(mut args: Vec<OsString>) -> ExitCode {
     DAEMON.main_of(command(), args, |_, config, shutdown| async move {
         let config = Config::load(&config)?;
         let kong = config.kong()?;
-        let mut limits = kong::Limits::default();
-        limits.old_generations = config.kong.max_old_generations.unwrap_or(limits.old_generations);
         tracing::info!(bin = %kong.bin.display(), conf = %kong.conf.display(), prefix = %kong.prefix.display(), "the Kong of this node");
         // A Kong that was never started has no prefix, so there is nothing to lock.
         let _ours = DirectoryLock::on(&[&kong.prefix])?;
-        let gateway = Arc::new(kong::Kong::with_limits(kong, limits));
+        let gateway = Arc::new(kong::Kong::with_limits(kong, config.limits()));
         let (watched, stop) = (gateway.clone(), shutdown.clone());
         let watching = tokio::spawn(async move { stop.run_until_cancelled(watched.watch_upgrades()).await });
         run(config.clone(), Ports { gateway: gateway.clone(), network: Arc::new(Tcp) }, shutdown).await?;

@@ -36,6 +36,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
 use kctl_shared::spec::{Entity, Failure, KongFacts, LatePlane, ReleaseRef, Shipped, StepWord};
+use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
 
 pub use admin_api::Credentials;
@@ -168,14 +169,24 @@ pub struct TrafficSample {
     pub predecessors: BTreeSet<i32>,
     /// Bytes of private memory of the serving workers.
     pub memory: u64,
-    /// There was no previous sample, so the errors may be of any age.
-    pub is_backlog: bool,
+    /// Only in the first sample.
+    pub past: Option<Past>,
     /// Why errors may be missing.
     pub unreadable: Option<String>,
     /// Kong restarts for every change.
     pub restarts: bool,
     /// See [`kctl_shared::traffic::TrafficReport::config_delay_ms`].
     pub config_delay_ms: u64,
+}
+
+/// What Kong's logs tell of the time before the agent started. Each list is in the order of its log.
+#[derive(Clone, Debug, Default)]
+pub struct Past {
+    /// By the beginning of their second.
+    pub answers: Vec<(Timestamp, Counts)>,
+    pub errors: Vec<(Timestamp, UncaughtError)>,
+    /// When kctl last reloaded this Kong.
+    pub reloaded_at: Option<Timestamp>,
 }
 
 /// How closely traffic is measured; ordered by effort.

@@ -63,6 +63,9 @@ pub struct LedgerState {
     /// them too, as they would have at the start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_over: bool,
+    /// The plugins of the fallback, if the container's Kong was started with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallback: Option<BTreeMap<PluginName, ReleaseRef>>,
 }
 
 impl LedgerState {
@@ -76,8 +79,19 @@ impl LedgerState {
 
     /// Becomes a new installation that follows no cluster yet. It still knows which plugins on the node are kctl's.
     pub fn start_over(&mut self, nonce: String) {
-        let Self { proven, managed, generation, tainted, .. } = std::mem::take(self);
-        *self = Self { nonce, proven, managed, generation, tainted, ..Self::default() };
+        let former = std::mem::replace(self, Self { nonce, ..Self::default() });
+        self.inherit(former);
+    }
+
+    /// Takes over the plugins of the `former` agent of the same Kong and the same Lua directory.
+    pub fn inherit(&mut self, former: Self) {
+        Self {
+            proven: self.proven,
+            managed: self.managed,
+            generation: self.generation,
+            tainted: self.tainted,
+            ..
+        } = former;
     }
 
     /// Whether the agent should switch to `spec`; false if it follows the same one already.

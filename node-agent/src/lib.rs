@@ -19,7 +19,7 @@ pub mod boot_gate;
 pub mod certificates;
 pub mod config;
 pub mod container;
-mod directory_lock;
+pub mod directory_lock;
 pub mod durable;
 pub mod entities;
 pub mod entry;

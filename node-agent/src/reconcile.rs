@@ -52,7 +52,7 @@ pub struct NodeObservation {
     /// Whether there are generation directories that neither kong.conf, nor the prepared configuration, nor a proof
     /// names.
     pub idle_generations: bool,
-    /// What the agent did not remove because it was not its own.
+    /// What the agent did not remove because it was not its own, and a start from the fallback.
     pub notices: Vec<Failure>,
     /// Placements whose files no longer match the release.
     pub damaged: BTreeMap<PluginName, BTreeSet<Placement>>,
@@ -96,11 +96,13 @@ pub struct AgentPolicy {
     pub heal: bool,
     /// Whether hooks are configured that take the node out of its load balancer and bring it back.
     pub drains: bool,
+    /// The agent changes Kong only during an operation, and to finish a rollback.
+    pub is_passive: bool,
 }
 
 impl Default for AgentPolicy {
     fn default() -> Self {
-        Self { reload_interval_ms: 0, heal: true, drains: false }
+        Self { reload_interval_ms: 0, heal: true, drains: false, is_passive: false }
     }
 }
 
@@ -172,6 +174,10 @@ fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now:
     // Delete unused generations only when nothing else is due and no old worker may still load from them.
     if actions.is_empty() && observed.idle_generations && observed.kong.facts.old_workers == 0 {
         actions.push(Action::CollectGenerations);
+    }
+
+    if observed.policy.is_passive && spec.plugins.values().all(|plugin| plugin.operation.is_empty()) {
+        actions.retain(|action| matches!(action, Action::Delete { .. } | Action::CollectGenerations));
     }
 
     // Cheap and harmless actions first, so that a reload delays as little as possible.

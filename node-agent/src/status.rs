@@ -13,7 +13,7 @@ use kctl_shared::spec::{
 };
 
 use crate::attempts::Attempts;
-use crate::reconcile::{self, DrainState, NodeObservation};
+use crate::reconcile::{self, AgentPolicy, DrainState, NodeObservation};
 
 /// The report for `spec`; `doing` is the step in progress and its plugins.
 pub fn compose(
@@ -95,10 +95,10 @@ fn missing(spec: &NodeSpec, observed: &NodeObservation) -> impl Iterator<Item = 
 
 /// Changes that others made to kctl's files and directives.
 fn drift(observed: &NodeObservation) -> impl Iterator<Item = Failure> {
-    let then = if observed.policy.heal {
-        "the agent is repairing this"
-    } else {
-        "the agent does not repair this (drift = \"report\")"
+    let then = match observed.policy {
+        AgentPolicy { heal: false, .. } => "the agent does not repair this (drift = \"report\")",
+        AgentPolicy { is_passive: true, .. } => "the next change repairs this",
+        AgentPolicy { .. } => "the agent is repairing this",
     };
     let undone = reconcile::undone(observed).map(move |plugin| {
         let message = format!("kong.conf was edited, and the next reload would drop {plugin}; {then}");

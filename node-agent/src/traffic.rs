@@ -27,6 +27,7 @@ use recorder::Recorder;
 
 /// How long Kong may take to count the probes that it has answered. It never counts those of a route without a log.
 const PROBE_COUNT_LIMIT: Duration = Duration::from_secs(2);
+const FIRST_READINGS: usize = 3;
 
 #[derive(Debug, Default)]
 pub struct Monitor {
@@ -61,9 +62,14 @@ impl Monitor {
             }
         };
         let reading = async {
-            loop {
-                let _elapsed = timeout(pauses(pace()).1, self.changed.notified()).await;
+            // A change may follow the start at once, and Kong's logs have no latency to compare it with.
+            for _ in 0..FIRST_READINGS {
                 gateway.read_gauges(pace()).await;
+                sleep(pauses(Pace::Changed).1).await;
+            }
+            loop {
+                gateway.read_gauges(pace()).await;
+                let _elapsed = timeout(pauses(pace()).1, self.changed.notified()).await;
             }
         };
         join(sampling, reading).await;

@@ -61,7 +61,8 @@ struct Node {
 impl Node {
     fn new(seed: u64) -> Self {
         let names = |list: &[&str]| list.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
-        let policy = AgentPolicy { reload_interval_ms: INTERVAL_MS, heal: true, drains: seed % 2 == 1 };
+        let policy =
+            AgentPolicy { reload_interval_ms: INTERVAL_MS, drains: seed % 2 == 1, ..AgentPolicy::default() };
         let mut seen = NodeObservation { policy, ..NodeObservation::default() };
         seen.kong.facts.state = KongState::Running;
         seen.kong.conf_plugins = Some(names(&["bundled", FOREIGN]));

@@ -169,7 +169,7 @@ message! {
 entry!(PluginStatus { plugin: PluginName, .. });
 
 message! {
-    FoundPlugin { plugin, version, digest, dir, loaded, external }
+    FoundPlugin { plugin, version, digest, dir, loaded, external, set_nginx }
     write(f) {
         method: f.placed.as_ref().map(|m| m.name().to_owned()).unwrap_or_default(),
         place: f.placed.as_ref().map(|m| m.place().to_owned()).unwrap_or_default(),

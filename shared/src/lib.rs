@@ -27,6 +27,7 @@ pub mod configs;
 pub mod convert;
 pub mod digest;
 pub mod evidence;
+pub mod export;
 pub mod fault;
 pub mod level;
 pub mod member_state;

@@ -304,18 +304,21 @@ pub struct NodeStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundPlugin {
     pub plugin: PluginName,
-    /// As Kong reports it; empty when it is not loaded.
+    /// That of the release if kctl placed it, else as Kong reports it; empty when it is not loaded.
     pub version: String,
     /// Digest of the files where Lua finds them.
     pub digest: Option<Digest>,
     pub dir: String,
     pub loaded: bool,
-    /// How kctl placed it, if it did: a cluster that was restored from an older backup does not know such plugins.
+    /// How kctl placed it, if it did: with `--local`, or before the cluster was restored from an older backup.
     #[serde(default)]
     pub placed: Option<Method>,
     /// It has no Lua files, because a plugin server runs it.
     #[serde(default)]
     pub external: bool,
+    /// kctl wrote its nginx settings into kong.conf.
+    #[serde(default)]
+    pub set_nginx: bool,
 }
 
 word_enum! {

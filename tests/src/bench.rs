@@ -9,6 +9,7 @@ pub mod configs;
 pub mod dashboard;
 pub mod fanout;
 mod figures;
+pub mod local;
 pub mod machine;
 pub mod memory;
 mod node;

@@ -12,6 +12,7 @@ pub mod daemon;
 pub mod dice;
 pub mod history;
 pub mod hosts;
+pub mod lone;
 pub mod machines;
 pub mod members;
 pub mod net;

@@ -124,6 +124,7 @@ impl Api {
             method: here.placed.as_ref().map(|m| m.name().to_owned()).unwrap_or_default(),
             place: here.placed.as_ref().map(|m| m.place().to_owned()).unwrap_or_default(),
             make: here.placed.as_ref().is_some_and(Method::makes),
+            set_nginx: here.set_nginx,
             nodes: others.into_iter().map(|(id, _)| id.to_string()).collect(),
         })
     }

@@ -11,6 +11,8 @@ customEnv:
   KCTL_JOIN_TOKEN:
     valueFrom:
       secretKeyRef: {name: kctl-join-default, key: token}
+  # A directory of `kctl plugin export --installed`, in the image or a volume. A new pod starts with it if no member answers.
+  # KCTL_FALLBACK_DIR: /opt/fallback
   # With "true", a new pod starts without the group's plugins if no member answers, and gets them later.
   KCTL_BEST_EFFORT: "false"
 

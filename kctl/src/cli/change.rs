@@ -6,8 +6,9 @@ use clap::{Args, ValueEnum};
 
 use crate::complete;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum ProgressStyle {
+    #[default]
     Auto,
     Plain,
     Json,
@@ -45,6 +46,10 @@ pub struct TargetArgs {
     /// All nodes, including nodes that join later.
     #[arg(long)]
     pub all_nodes: bool,
+    /// The Kong of this machine, without a cluster or an agent.
+    // The same argument as that of `Global`.
+    #[arg(long)]
+    pub local: bool,
     /// Only this node; repeatable.
     #[arg(long = "node", value_name = "NODE", add = complete::nodes())]
     pub nodes: Vec<String>,
@@ -54,9 +59,9 @@ pub struct TargetArgs {
 }
 
 impl std::fmt::Display for TargetArgs {
-    /// The options as a user types them.
+    /// The options as a user types them for a cluster.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let all = self.all_nodes.then(|| "--all-nodes".to_owned());
+        let all = (self.all_nodes || self.local).then(|| "--all-nodes".to_owned());
         let group = self.group.iter().map(|group| format!("--group {group}"));
         let nodes = self.nodes.iter().map(|node| format!("--node {node}"));
         f.write_str(&all.into_iter().chain(group).chain(nodes).collect::<Vec<_>>().join(" "))
@@ -163,7 +168,7 @@ pub enum PreflightArg {
     Parse,
 }
 
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Operation")]
 pub struct FlowArgs {
     /// Validate the request and show the plan; change nothing.

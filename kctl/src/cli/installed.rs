@@ -1,4 +1,4 @@
-//! `kctl plugin lint --installed`.
+//! `kctl plugin lint --installed`, and what `export --installed` shares with it.
 
 use clap::{Arg, Args};
 
@@ -10,15 +10,15 @@ pub struct InstalledArgs {
     ///
     /// What works with the running Kong but would break with that version is an error. So is a name of a plugin or module
     /// that this version takes for its own. --name selects one plugin.
-    #[arg(long, conflicts_with_all = SOURCE_ONLY)]
+    #[arg(long, conflicts_with_all = SOURCE_ONLY, conflicts_with_all = ["no_lint", "against_cluster"])]
     pub installed: bool,
     /// With --installed: check only this group. Default: all groups.
     #[arg(long, conflicts_with = "reference", add = complete::groups())]
     pub group: Option<String>,
 }
 
-/// Arguments of `lint` that make sense only with a source.
-const SOURCE_ONLY: [&str; 15] = [
+/// Arguments that make sense only with a source.
+pub(super) const SOURCE_ONLY: [&str; 13] = [
     "reference",
     "sha256",
     "as_version",
@@ -32,11 +32,9 @@ const SOURCE_ONLY: [&str; 15] = [
     "allow_native",
     "allow_build",
     "nginx",
-    "no_lint",
-    "against_cluster",
 ];
 
-/// Makes the source of `lint` optional with `--installed`. Its field needs a value, which nothing reads then.
+/// Makes the source optional with `--installed`. Its field needs a value, which nothing reads then.
 pub(super) fn source_unless_installed(arg: Arg) -> Arg {
     if arg.get_id() != "reference" {
         return arg;

@@ -7,6 +7,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::nginx::NginxSetting;
 
 use super::change::{FlowArgs, RolloutArgs, TargetArgs};
+use super::export::ExportArgs;
 use super::installed::{InstalledArgs, source_unless_installed};
 use super::release::{PluginDiffArgs, PromoteArgs, PullArgs};
 use super::rocks::{BundleArgs, OutdatedArgs, PushArgs, RocksArgs, SearchArgs, VersionsArgs};
@@ -26,6 +27,11 @@ pub enum PluginCommand {
     ///
     /// The same sources always give the same bytes.
     Pack(PackArgs),
+    /// Write plugins with their dependencies as a plain Lua tree, for an image.
+    ///
+    /// DIR/kong.env has the variables with which Kong loads them; Kong needs nothing else of kctl. If Kong is on this machine,
+    /// a scratch Kong tests them first. The same input always gives the same bytes.
+    Export(Box<ExportArgs>),
     /// Create a key pair to sign plugins with.
     ///
     /// The files have minisign's format. If the variable KCTL_KEY_PASSWORD is set, it protects the secret key.

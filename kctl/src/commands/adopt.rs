@@ -3,13 +3,13 @@
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
-use kctl_shared::proto::v1::{CollectRequest, InstallRequest, Target};
+use kctl_shared::proto::v1::{CollectRequest, CollectResponse, InstallRequest, OperationAccepted, Target};
 
 use super::CommandContext;
 use super::change::{finish, install_request, took};
 use super::read::get_node;
-use crate::cli::AdoptArgs;
-use crate::client::{NodeApi, PluginApi};
+use crate::cli::{AdoptArgs, FlowArgs};
+use crate::client::{Client, NodeApi, PluginApi};
 use crate::fail::Outcome;
 
 pub async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
@@ -34,28 +34,9 @@ pub async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
 }
 
 async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcome {
-    let request = CollectRequest { node: args.node.clone(), plugin: plugin.clone() };
-    let collected = ctx.client.unary(NodeApi::collect, request).await?;
+    let (collected, accepted) = start(&ctx.client, &args.node, &plugin, &args.flow).await?;
 
-    let (count, version) = (plural::count(collected.nodes.len(), "node"), collected.version.clone());
-    eprintln!("✔ found      {plugin} {version} on {count}   {}", collected.digest);
-
-    // A plugin that kctl placed keeps its placement.
-    let placed = !collected.method.is_empty();
-    let nodes = if collected.everywhere { Vec::new() } else { collected.nodes.clone() };
-    let request = InstallRequest {
-        plugin: plugin.clone(),
-        digest: collected.digest,
-        version: version.clone(),
-        target: Some(Target { all_nodes: collected.everywhere, nodes }),
-        method: if placed { collected.method } else { "path".into() },
-        place: collected.place,
-        make: collected.make,
-        adopt: true,
-        ..install_request(&collected.group, &args.flow)?
-    };
-
-    let accepted = ctx.client.unary(PluginApi::install, request).await?;
+    let (count, version) = (plural::count(collected.nodes.len(), "node"), collected.version);
     finish(ctx, accepted, &args.flow, &format!("plugin/{plugin}"), |view| match view {
         Some(view) => format!(
             "✔ kctl manages {plugin} {version} on {count}; its files are unchanged (operation {}{})\n",
@@ -65,4 +46,37 @@ async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcom
         None => format!("✔ kctl already manages {plugin} {version}\n"),
     })
     .await
+}
+
+/// Uploads the node's copy of the plugin, and starts the operation that adopts it.
+pub async fn start(
+    client: &Client,
+    node: &str,
+    plugin: &str,
+    flow: &FlowArgs,
+) -> Outcome<(CollectResponse, OperationAccepted)> {
+    let request = CollectRequest { node: node.to_owned(), plugin: plugin.to_owned() };
+    let collected = client.unary(NodeApi::collect, request).await?;
+
+    let (count, version) = (plural::count(collected.nodes.len(), "node"), &collected.version);
+    eprintln!("✔ found      {plugin} {version} on {count}   {}", collected.digest);
+
+    // A plugin that kctl placed keeps its placement and its settings.
+    let CollectResponse { digest, version, group, nodes, everywhere, method, place, make, set_nginx } =
+        collected.clone();
+    let placed = !method.is_empty();
+    let request = InstallRequest {
+        plugin: plugin.to_owned(),
+        digest,
+        version,
+        target: Some(Target { all_nodes: everywhere, nodes: if everywhere { Vec::new() } else { nodes } }),
+        method: if placed { method } else { "path".into() },
+        place,
+        make,
+        set_nginx: set_nginx.then_some(true),
+        allow_shadow: placed,
+        adopt: true,
+        ..install_request(&group, flow)?
+    };
+    Ok((collected, client.unary(PluginApi::install, request).await?))
 }

@@ -60,9 +60,13 @@ pub async fn finish(
             let note = notes.get(&v.id).map_or("", String::as_str);
             (v.phase == Phase::Succeeded).then(|| line(&v.plugins.join(" "), Some(v), note))
         });
-        satisfied.map(|(plugin, _)| line(plugin, None, "")).chain(results).collect()
+        satisfied
+            .map(|(plugin, _)| line(plugin, None, ""))
+            .chain(results)
+            .map(|text| ctx.client.advice(text))
+            .collect()
     })?;
-    progress::verdicts(&ended)
+    progress::verdicts(&ctx.client, &ended)
 }
 
 fn plan(

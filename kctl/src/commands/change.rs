@@ -24,12 +24,15 @@ use crate::progress;
 /// The target nodes and the group. A change without a target is an error, so that nothing changes everywhere by accident.
 pub fn target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
     let group = args.group.clone().unwrap_or_default();
-    match (args.all_nodes || (args.group.is_some() && args.nodes.is_empty()), args.nodes.is_empty()) {
+    match (
+        args.all_nodes || args.local || (args.group.is_some() && args.nodes.is_empty()),
+        args.nodes.is_empty(),
+    ) {
         (true, true) => Ok((Target { all_nodes: true, nodes: Vec::new() }, group)),
         (false, false) => Ok((Target { all_nodes: false, nodes: args.nodes.clone() }, group)),
         _ => Err(CliError::usage(
             Code::TARGET_REQUIRED,
-            "a change needs one target: --all-nodes, --group GROUP or --node NODE",
+            "a change needs one target: --all-nodes, --group GROUP or --node NODE; without a cluster, --local",
             format!("for example: {example}"),
         )),
     }
@@ -107,7 +110,8 @@ pub async fn finish(
     name: &str,
     text: impl Fn(Option<&OperationView>) -> String,
 ) -> Outcome {
-    warn(&accepted.warnings);
+    let text = |view: Option<&OperationView>| ctx.client.advice(text(view));
+    warn(accepted.warnings.iter().map(|warning| ctx.client.advice(warning)));
     let Some(view) = accepted.operation else {
         return ctx.printer.one(&serde_json::json!({"started": false}), name, || text(None));
     };
@@ -122,14 +126,14 @@ pub async fn finish(
     let view =
         progress::follow(&ctx.client, &view.id, flow.progress, flow.timeout, progress::is_done).await?;
     if progress::has_stopped(&view) {
-        return ctx.printer.one(&view, name, || stopped(&view));
+        return ctx.printer.one(&view, name, || ctx.client.advice(stopped(&view)));
     }
     if view.phase != Phase::Succeeded && ctx.printer.is_table() {
-        return progress::verdict(&view);
+        return progress::verdict(&ctx.client, &view);
     }
     warn_of_next_start(ctx, std::slice::from_ref(&view)).await;
     ctx.printer.one(&view, name, || text(Some(&view)))?;
-    progress::verdict(&view)
+    progress::verdict(&ctx.client, &view)
 }
 
 /// Prints what kctl could not check on a changed node, memory that grows there, and what may keep its next start from loading the plugins.

@@ -1,6 +1,7 @@
 //! `kctl completion SHELL`: prints a script that asks kctl for the candidates at every key press, and answers that script.
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::CommandFactory as _;
@@ -14,12 +15,22 @@ use crate::output::write;
 /// The script sets it to the name of its shell.
 const VARIABLE: &str = "KCTL_COMPLETE";
 
-/// Zsh loads a file from `fpath` as the function `_kctl`, at the first key press. Without this, that press would do nothing.
-const ZSH_AUTOLOAD: &str = "if [[ $funcstack[1] == _kctl ]]; then _clap_dynamic_completer_kctl \"$@\"; fi\n";
+/// Packages also install this name, for people whose `kctl` is an alias of `kubectl`.
+const OTHER_NAME: &str = "kong-kctl";
+
+/// Zsh loads a file from `fpath` as a function with the file's name, at the first key press. Without this line, that press
+/// would do nothing.
+fn zsh_autoload(program: &str) -> String {
+    let function = program.replace('-', "_");
+    format!("if [[ $funcstack[1] == _{program} ]]; then _clap_dynamic_completer_{function} \"$@\"; fi\n")
+}
 
 pub fn run(shell: Shell) -> Outcome {
+    let called = std::env::args_os().next().unwrap_or_default();
+    let program = if Path::new(&called).ends_with(OTHER_NAME) { OTHER_NAME } else { "kctl" };
+    let autoload = zsh_autoload(program);
     let (completer, ending): (&dyn EnvCompleter, _) = match shell {
-        Shell::Zsh => (&Zsh, ZSH_AUTOLOAD),
+        Shell::Zsh => (&Zsh, autoload.as_str()),
         Shell::Fish => (&Fish, ""),
         Shell::Elvish => (&Elvish, ""),
         Shell::PowerShell => (&Powershell, ""),
@@ -28,7 +39,7 @@ pub fn run(shell: Shell) -> Outcome {
 
     let mut script = Vec::new();
     // The script finds kctl in PATH, because packages are built in another directory than they are installed in.
-    completer.write_registration(VARIABLE, "kctl", "kctl", "kctl", &mut script)?;
+    completer.write_registration(VARIABLE, program, program, program, &mut script)?;
     script.extend(ending.as_bytes());
     write(&script)
 }

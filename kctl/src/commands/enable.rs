@@ -56,7 +56,7 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     if !ctx.printer.is_table() {
         ctx.printer.one(&view, &shown, String::new)?;
     }
-    progress::verdict(&view)
+    progress::verdict(&ctx.client, &view)
 }
 
 /// Installs on more nodes the release that some nodes already have.

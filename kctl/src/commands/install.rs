@@ -29,9 +29,10 @@ use crate::cli::{FlowArgs, InstallArgs};
 use crate::client::{Api as _, ArtifactApi, PluginApi};
 use crate::fail::{CliError, Outcome};
 use check::{CheckedPlugin, check};
+pub use check::{no_clash, print_contents};
 pub use instances::keep_priority;
 pub use options::InstallOptions;
-pub use promote::promote;
+pub use promote::{is_settled, promote};
 pub use resolve::{ResolvedPlugin, resolve};
 
 /// The leader's answer. Several plugins start as a batch, so that every node reloads once.

@@ -33,7 +33,7 @@ pub async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome
             let style = ProgressStyle::Auto;
             let views = batches::follow(ctx, &views, style, timeout, OperationView::has_ended).await?;
             batches::show(ctx, &id, &views)?;
-            progress::verdicts(&views)
+            progress::verdicts(&ctx.client, &views)
         }
         OperationCommand::Logs { id, node } => logs::run(ctx, &id, node.as_deref()).await,
         OperationCommand::Pause(args) => intervention::pause(ctx, args).await,

@@ -17,12 +17,14 @@ pub mod member;
 pub mod node;
 mod plan;
 mod service;
+mod takeover;
 
 use kctl_shared::certificate::JoinRole;
 use serde::Serialize;
 
 use crate::fail::Outcome;
 use crate::output::{Printer, lines};
+pub use files::AGENT_CONFIG;
 use plan::Plan;
 
 /// The command with which a machine joins. The token is its last word, and scripts rely on that.

@@ -12,7 +12,7 @@ use kctl_source::{Config, Fetched, Host, Options, PluginChoice, Reference, Reque
 
 use crate::cli::{LintPolicyArgs, RocksArgs, SourceArgs};
 use crate::fail::Outcome;
-use crate::lint::{self, KongTarget, SandboxEvaluator};
+use crate::lint::{self, KongTarget, LintReport, SandboxEvaluator};
 use crate::{context, instance};
 pub use destination::Destination;
 pub use lock::NewLock;
@@ -59,6 +59,18 @@ impl SourceArgs {
         std::iter::once(&self.reference).chain(&self.dependencies).map(AsRef::as_ref)
     }
 
+    /// The first of the given options that fits only one plugin.
+    pub fn for_one_plugin(&self) -> Option<&'static str> {
+        let about_one = [
+            (self.name.is_some(), "--name"),
+            (self.as_version.is_some(), "--as-version"),
+            (self.instance.is_some(), "--as"),
+            (self.priority.is_some(), "--priority"),
+            (!self.nginx.is_empty(), "--nginx"),
+        ];
+        about_one.into_iter().find_map(|(given, option)| given.then_some(option))
+    }
+
     pub fn request(&self) -> Result<Request, Fault> {
         let references = Reference::parse_all(self.words(), |word| Reference::parse(word, Path::new("")))?;
         Ok(Request::new(self.options(), references))
@@ -84,7 +96,7 @@ pub async fn locally(
 pub async fn add_dependencies(
     fetched: &mut Fetched,
     plugins: &mut [Source],
-    destination: &Destination<'_>,
+    destination: &impl kctl_source::Destination,
 ) -> Result<Option<NewLock>, Fault> {
     let resolution = fetched.add_dependencies(plugins, destination).await?;
     plan::print(fetched, &resolution);
@@ -106,15 +118,14 @@ pub fn pack(source: &Source, options: &LoadOptions) -> Result<LoadedPackage, Fau
 ///
 /// # Errors
 /// The first error that the linter finds, with the code of its rule.
-pub fn check(loaded: &LoadedPackage, args: &LintPolicyArgs, kongs: &[KnownKong]) -> Outcome {
-    if args.no_lint {
-        return Ok(());
-    }
-    for kong in kongs {
+pub fn check(loaded: &LoadedPackage, args: &LintPolicyArgs, kongs: &[KnownKong]) -> Outcome<Vec<LintReport>> {
+    let mut reports = Vec::new();
+    for kong in kongs.iter().filter(|_| !args.no_lint) {
         KongTarget::from(kong).allows(&loaded.package.plugin)?;
         let report = lint::judge(loaded, kong, &args.policy)?;
         let Some(error) = report.error() else {
             eprintln!("✔ lint       {}", report.summary());
+            reports.push(report);
             continue;
         };
         let place = match (error.file.as_str(), error.line) {
@@ -130,5 +141,5 @@ pub fn check(loaded: &LoadedPackage, args: &LintPolicyArgs, kongs: &[KnownKong])
             format!("{}; for all findings: kctl plugin lint; to skip the linter: --no-lint", error.help);
         return Err(Fault::new(error.rule.clone(), message).hint(hint).into());
     }
-    Ok(())
+    Ok(reports)
 }

@@ -30,6 +30,8 @@ pub async fn run(ctx: &CommandContext, watch: bool) -> Outcome {
 
 fn print(ctx: &CommandContext, view: &StatusView) -> Outcome {
     // Older control planes leave the list out.
-    let view = StatusView { attention: attention::list(view), ..view.clone() };
-    ctx.printer.one(&view, "status", || text::describe(&ctx.printer, &view))
+    let mut view = StatusView { attention: attention::list(view), ..view.clone() };
+    view.attention.iter_mut().for_each(|item| item.fix = ctx.client.advice(&item.fix));
+    view.cluster.take_if(|_| ctx.client.is_local);
+    ctx.printer.one(&view, "status", || ctx.client.advice(text::describe(&ctx.printer, &view)))
 }

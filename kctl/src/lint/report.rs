@@ -30,6 +30,11 @@ pub struct Finding {
 }
 
 impl Finding {
+    /// The module that the plugin requires, but that neither it nor Kong has.
+    pub fn missing_module(&self) -> Option<&str> {
+        matches!(self.rule, Code::DEPENDENCY | Code::OTHER_PLUGIN).then(|| self.message.split(' ').next())?
+    }
+
     /// A finding about the whole plugin.
     pub(super) fn of_plugin(rule: Code, severity: Severity, message: String, help: String) -> Self {
         Self { rule, severity, file: String::new(), line: 0, message, help }

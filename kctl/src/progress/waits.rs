@@ -63,7 +63,7 @@ impl Waits {
 }
 
 /// Whether a wait is part of every healthy change, and ends by itself.
-fn is_ordinary(reason: &Code) -> bool {
+pub fn is_ordinary(reason: &Code) -> bool {
     matches!(
         reason,
         Code::IN_PROGRESS

@@ -9,6 +9,8 @@ use std::time::Duration;
 use kctl_conf_editor::dialect::Dialect;
 use kctl_node_agent::config::KongSection;
 use kctl_node_agent::gateway::Credentials;
+use kctl_node_agent::gateway::conf::file::ConfFile;
+use kctl_node_agent::gateway::conf::kong_env::KongEnv;
 use kctl_node_agent::gateway::installation::locate;
 use kctl_node_agent::gateway::process::unit::Unit;
 use kctl_node_agent::gateway::process::{self, ProcessTree, working_directory};
@@ -16,7 +18,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use serde::Serialize;
 
-use crate::gather::{KongLocation, gather};
+use crate::gather::{KongLocation, gather, plain};
 use crate::origin::{Origin, origin};
 
 /// Time limit for one of Kong's commands.
@@ -76,8 +78,8 @@ fn not_located(why: impl Into<String>, option: &str) -> Fault {
 /// # Errors
 /// `KONG_NOT_FOUND`, `KONG_NOT_LOCATED`, `CONF_MISSING`.
 pub async fn kong(told: &KongSection) -> Result<Installation, Fault> {
-    let known = match &told.prefix {
-        Some(prefix) => Some(prefix.clone()),
+    let known = match told.prefix.clone().or_else(|| prefix_of(told.conf.as_deref()?)) {
+        Some(prefix) => Some(prefix),
         None if process::prefixes().is_empty() => None,
         None => Some(locate::prefix().map_err(|fault| not_located(fault.message, "--prefix"))?),
     };
@@ -121,6 +123,14 @@ pub async fn kong(told: &KongSection) -> Result<Installation, Fault> {
     })
 }
 
+/// The prefix that the file names, if Kong has used it. So a kong.conf is enough to choose one of several Kongs.
+fn prefix_of(conf: &Path) -> Option<PathBuf> {
+    let dialect = Dialect::default();
+    let written = ConfFile::read(conf, dialect.grammar).ok()?.conf.get("prefix")?;
+    let prefix: PathBuf = Path::new(&written).components().collect();
+    (prefix.is_absolute() && KongEnv::path(&prefix, &dialect).exists()).then_some(prefix)
+}
+
 /// The unit of the running Kong, else the one of Kong's package.
 fn unit(prefix: Option<&Path>, tree: Option<&ProcessTree>) -> Option<Unit> {
     // A Kong from a shell is in the unit of that shell, such as ssh.service, which must not get the boot gate.
@@ -154,7 +164,7 @@ async fn guess_conf(place: &KongLocation, is_running: bool) -> Result<PathBuf, F
             "--conf",
         ));
     }
-    if !is_running {
+    if !is_running || runs_as_written(place) == Some(true) {
         return Ok(place.conf.clone());
     }
 
@@ -165,6 +175,18 @@ async fn guess_conf(place: &KongLocation, is_running: bool) -> Result<PathBuf, F
         }
         Origin::Conf | Origin::Unloaded | Origin::Environment => Ok(place.conf.clone()),
     }
+}
+
+/// Whether Kong runs with every value of the file. This needs none of Kong's commands, which take seconds.
+fn runs_as_written(place: &KongLocation) -> Option<bool> {
+    let dialect = Dialect::default();
+    let written = ConfFile::read(&place.conf, dialect.grammar).ok()?.conf.to_map();
+    let armed = KongEnv::read(&place.prefix(dialect.grammar), &dialect).ok()?;
+
+    let bare = |value: &str| plain(value).trim_end_matches('/').replace(' ', "");
+    let is_running =
+        |(key, value): (&String, &String)| armed.get(key).is_some_and(|running| bare(running) == bare(value));
+    Some(written.iter().filter(|(_, value)| !value.is_empty()).all(is_running))
 }
 
 #[cfg(test)]

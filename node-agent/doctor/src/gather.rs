@@ -137,7 +137,7 @@ fn comparable(key: &str) -> bool {
 }
 
 /// Normalizes switches, which Kong always renders as `true` and `false`.
-fn plain(value: &str) -> &str {
+pub(crate) fn plain(value: &str) -> &str {
     match value {
         "on" => "true",
         "off" => "false",

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{NodeSpec, ReleaseRef};
+use kctl_shared::spec::{ReleaseRef, SignaturePolicy};
 use tokio::time::Instant;
 
 use super::BootGateOptions;
@@ -22,8 +22,8 @@ pub(super) struct Files<'a> {
     pub options: &'a BootGateOptions,
     pub sources: &'a [Box<dyn ArtifactSource>],
     pub packages: &'a Packages,
-    /// Without a spec nothing is fetched, because it has the signatures.
-    pub spec: Option<&'a NodeSpec>,
+    /// From the spec or the fallback. Without these signatures, nothing is fetched.
+    pub signed: Option<&'a SignaturePolicy>,
     pub lua_path: Option<&'a str>,
 }
 
@@ -67,8 +67,8 @@ impl Files<'_> {
         }
 
         let mut why = "no member answers".to_owned();
-        if let Some(spec) = self.spec {
-            spec.signed.check(&self.config.signed_by, plugin, &release.digest)?;
+        if let Some(signed) = self.signed {
+            signed.check(&self.config.signed_by, plugin, &release.digest)?;
             for source in self.sources {
                 let deadline = deadline.unwrap_or_else(|| Instant::now() + FETCH);
                 match tokio::time::timeout_at(deadline, source.fetch(&release.digest)).await {

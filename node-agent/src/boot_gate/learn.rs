@@ -50,6 +50,11 @@ pub(super) enum NoSpecReason {
 }
 
 impl NoSpecReason {
+    /// Whether the members are out of reach. Any other reason needs a person.
+    pub fn is_outage(&self) -> bool {
+        matches!(self, Self::Silence(_) | Self::Unavailable(_))
+    }
+
     pub fn hint(&self) -> String {
         match self {
             Self::Silence(_) | Self::Unavailable(_) => {

@@ -3,6 +3,7 @@
 
 use kctl_shared::spec::NodeSpec;
 
+use super::fallback::Fallback;
 use crate::gateway::WantedPlugins;
 use crate::ledger::LedgerState;
 
@@ -73,10 +74,14 @@ pub fn for_container(spec: &NodeSpec, record: &LedgerState) -> BootPlan {
     plan
 }
 
-/// Keeps the plugins that the node's directory has from an earlier start, perhaps under another name.
-pub fn without_spec(record: &LedgerState) -> BootPlan {
-    let wanted = WantedPlugins { listed: record.proven.listed.clone(), ..WantedPlugins::default() };
-    BootPlan { wanted, notes: Vec::new() }
+/// Takes the plugins of the fallback. With `best_effort`, those that the node's directory has from an earlier start come first,
+/// unless they are from a fallback too.
+pub fn without_spec(record: &LedgerState, fallback: Option<&Fallback>, best_effort: bool) -> BootPlan {
+    let mut listed = fallback.map(|fallback| fallback.releases.clone()).unwrap_or_default();
+    if best_effort && (fallback.is_none() || record.fallback.as_ref() != Some(&record.proven.listed)) {
+        listed.extend(record.proven.listed.clone());
+    }
+    BootPlan { wanted: WantedPlugins { listed, ..WantedPlugins::default() }, notes: Vec::new() }
 }
 
 #[cfg(test)]

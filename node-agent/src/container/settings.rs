@@ -13,6 +13,7 @@ use toml::{Table, Value};
 
 use super::directory::Directory;
 use super::invocation::Invocation;
+use crate::boot_gate::fallback::Fallback;
 use crate::config::{self, Config};
 use crate::gateway::installation::locate;
 use crate::gateway::process::start_environment::Variables;
@@ -22,6 +23,8 @@ pub const JOIN_TOKEN_FILE: &str = "KCTL_JOIN_TOKEN_FILE";
 const WAIT: Duration = Duration::from_secs(30);
 /// The same with `--best-effort`. The gateway may be down meanwhile, and a pod waits once for each of its containers.
 const SHORT_WAIT: Duration = Duration::from_secs(5);
+/// The same with a fallback, with which little is lost.
+const FALLBACK_WAIT: Duration = Duration::from_secs(3);
 
 /// Options of the command line.
 #[derive(Debug)]
@@ -42,6 +45,7 @@ pub struct Settings {
     /// The file that errors name.
     origin: Option<PathBuf>,
     pub best_effort: bool,
+    pub fallback: Option<Fallback>,
     /// How long the boot gate waits for a member.
     pub wait: Duration,
 }
@@ -84,9 +88,17 @@ impl Settings {
         let best_effort =
             get("KCTL_BEST_EFFORT").map(|value| switch("KCTL_BEST_EFFORT", value)).transpose()?;
         let best_effort = options.best_effort || best_effort.unwrap_or_default();
+        // Every start reads it, so that a mistake shows before an outage does. It keeps no container from starting.
+        let warn = |fault: &Fault| tracing::warn!(hint = fault.hint, "KCTL_FALLBACK_DIR: {fault}");
+        let fallback =
+            get("KCTL_FALLBACK_DIR").and_then(|dir| Fallback::read(dir.as_ref()).inspect_err(warn).ok());
         let wait = get("KCTL_WAIT").map(config::duration).transpose();
         let wait = wait.map_err(|why| invalid(format!("KCTL_WAIT: {why}")))?;
-        let wait = options.wait.or(wait).unwrap_or(if best_effort { SHORT_WAIT } else { WAIT });
+        let wait = options
+            .wait
+            .or(wait)
+            .or(fallback.as_ref().map(|_| FALLBACK_WAIT))
+            .unwrap_or(if best_effort { SHORT_WAIT } else { WAIT });
 
         let written = keys.remove("join_token").and_then(|token| token.as_str().map(str::to_owned));
         let given = options.join_token.clone().filter(|token| !token.trim().is_empty());
@@ -100,7 +112,7 @@ impl Settings {
                     .hint("on a machine with kctl: kctl node token create --uses unlimited"));
             }
         }
-        Ok(Self { keys, join_token, origin: options.file.clone(), best_effort, wait })
+        Ok(Self { keys, join_token, origin: options.file.clone(), best_effort, fallback, wait })
     }
 
     /// The kong.conf that the file names.

@@ -114,6 +114,11 @@ impl AdapterState {
         self.restarting && self.boot == process::boot_id()
     }
 
+    /// When the agent last sent this master a HUP, in ticks since boot.
+    pub fn reloaded(&self, tree: &ProcessTree) -> Option<u64> {
+        self.loads.last().map(|load| load.sent).filter(|sent| *sent > 0 && self.master == Some(tree.master))
+    }
+
     /// The log of this master's latest reload, or of its start.
     pub fn log_of(&self, tree: &ProcessTree) -> ErrorLog {
         if self.master == Some(tree.master) {
@@ -187,6 +192,14 @@ impl AdapterStateFile {
         let memory =
             fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         Self { path, armed: state_dir.join("kong_env"), memory: Mutex::new(memory) }
+    }
+
+    /// Gives the record to another agent of the same Kong, which then needs no reload for its first proof.
+    pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
+        match fs::read(Self::open(from).path) {
+            Ok(bytes) => replace("kong.intend", &Self::open(to).path, &bytes),
+            Err(_) => Ok(()),
+        }
     }
 
     /// Keeps a copy of `.kong_env`, which is deleted and written anew by every `prepare`.

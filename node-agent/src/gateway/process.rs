@@ -18,6 +18,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use kctl_shared::time::Timestamp;
 use procfs::net::TcpState;
 use procfs::process::{FDTarget, Process};
 use rustix::process::{Pid, Signal};
@@ -334,6 +335,11 @@ pub fn ticks_of(moment: SystemTime) -> u64 {
     let age = SystemTime::now().duration_since(moment).unwrap_or(Duration::ZERO);
     let ticks = age.as_millis() * u128::from(procfs::ticks_per_second()) / 1000;
     ticks_now().saturating_sub(u64::try_from(ticks).unwrap_or(u64::MAX))
+}
+
+/// The opposite of [`ticks_of`].
+pub fn time_of(ticks: u64) -> Timestamp {
+    Timestamp::now().minus_ms(ticks_now().saturating_sub(ticks) * 1000 / procfs::ticks_per_second())
 }
 
 /// Id of the current boot. Remembered ticks are valid only within one boot.

@@ -9,7 +9,7 @@ use kctl_package::{Package, hash_tree};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, FoundPlugin};
+use kctl_shared::spec::{Failure, FoundPlugin, ReleaseRef};
 
 use super::integrity::stamp;
 use super::{Packages, path_method};
@@ -21,7 +21,7 @@ pub(super) type DiscoveryCache = BTreeMap<PluginName, (PathBuf, u64, Option<Dige
 
 impl Packages {
     /// Plugins that the node lists or has loaded, but that are neither bundled with Kong nor known to the control
-    /// plane. Others installed them, or kctl did before the cluster was restored from an older backup.
+    /// plane. Others installed them, or kctl did: with `--local`, or before the cluster was restored from an older backup.
     pub fn found(&self, kong: &KongObservation, record: &LedgerState) -> Vec<FoundPlugin> {
         let proven = &record.proven.listed;
         let known_there =
@@ -55,9 +55,11 @@ impl Packages {
                 Some(release) => Some(release.digest),
                 None => place.as_ref().and_then(|dir| digest(&mut known, &plugin, dir)),
             };
+            let version = running.and_then(|said| ours.map(|r| r.version.clone()).or_else(|| said.clone()));
             FoundPlugin {
                 external: kong.has_plugin_servers && ours.is_none() && place.is_none(),
-                version: running.cloned().flatten().unwrap_or_default(),
+                version: version.unwrap_or_default(),
+                set_nginx: ours.is_some_and(|release| release.set_nginx),
                 loaded: running.is_some(),
                 dir: place.map(|dir| dir.display().to_string()).unwrap_or_default(),
                 digest,
@@ -73,6 +75,11 @@ impl Packages {
     /// # Errors
     /// `PATH_DIFFERS` if its files changed since, and those of [`Package::new`].
     pub fn pack(&self, found: &FoundPlugin) -> Result<Package, Failure> {
+        // Only kctl knows which modules outside the plugin's directory belong to a release.
+        if let (Some(method), Some(digest)) = (&found.placed, found.digest) {
+            return self.repack(&found.plugin, &ReleaseRef::new(&found.version, digest).by(method.clone()));
+        }
+
         let dir = Path::new(&found.dir);
         let changed = |why: String| Failure::new(Code::PATH_DIFFERS, format!("{}: {why}", found.dir));
         let (digest, files) = hash_tree(dir, &found.plugin).map_err(|e| changed(e.to_string()))?;

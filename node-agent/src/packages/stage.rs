@@ -150,7 +150,7 @@ impl Packages {
     }
 
     /// The package of a staged release, from its files.
-    fn repack(&self, plugin: &PluginName, release: &ReleaseRef) -> Result<Package, Failure> {
+    pub(super) fn repack(&self, plugin: &PluginName, release: &ReleaseRef) -> Result<Package, Failure> {
         let placement = release.placement();
         let (dir, root) = (self.kept_dir(plugin, &placement), self.kept_root(plugin, &placement));
         let changed = |why: String| Failure::new(Code::FILES_CHANGED, format!("{}: {why}", dir.display()));
@@ -167,7 +167,9 @@ impl Packages {
             .map_err(|e| changed(e.to_string()))?;
         let package = Package::new(plugin.clone(), files).and_then(|p| p.with_extras(extras));
         let mut package = package.map_err(|e| changed(e.message))?;
-        package.version.clone_from(&release.version);
+        if !release.version.is_empty() {
+            package.version.clone_from(&release.version);
+        }
         Ok(package)
     }
 }

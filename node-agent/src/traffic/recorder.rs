@@ -13,7 +13,7 @@ use kctl_shared::traffic::{LuaError, TrafficReport, WATCH_MS, WATCH_REQUESTS, Wa
 use super::activity::Activity;
 use super::tally::Tally;
 use super::workers::{Releases, Workers};
-use crate::gateway::{Pace, TrafficSample, UncaughtError};
+use crate::gateway::{Pace, Past, TrafficSample, UncaughtError};
 use crate::reconcile::{DrainState, NodeObservation};
 
 /// After so many milliseconds without a request, an error or a crash, the timeline has no news.
@@ -156,6 +156,9 @@ impl Recorder {
 
     pub fn record(&mut self, sample: TrafficSample, now: Timestamp) {
         let is_reload = self.workers.observe(&sample, now);
+        self.has_news |= self.next.timeline.slices.is_empty();
+        sample.past.iter().for_each(|past| self.recall(past, now));
+
         let mut counts = self.without_probes(sample.counts);
         if counts.requests > 0 {
             self.activity.record(now);
@@ -165,12 +168,11 @@ impl Recorder {
             watching.expects_traffic |= counts.requests > 0;
         }
 
-        let age = (!sample.is_backlog).then_some(now);
         for error in &sample.errors {
-            counts.lua_errors += u64::from(self.record_error(error, age) && age.is_some());
+            counts.lua_errors += u64::from(self.record_error(error, now));
         }
         for line in sample.logged.iter().filter(|line| self.workers.serves(line.pid)) {
-            self.logged.record(line, self.workers.running.get(&line.plugin).copied(), age);
+            self.logged.record(line, self.workers.running.get(&line.plugin).copied(), Some(now));
         }
         // Old workers may crash while they exit.
         for crash in sample.crashes.iter().filter(|crash| self.workers.serves(crash.pid)) {
@@ -180,7 +182,7 @@ impl Recorder {
 
         let is_first_crash =
             counts.crashes > 0 && self.next.timeline.ending_at(now).last(QUIET_MS).crashes == 0;
-        self.has_news |= is_reload || is_first_crash || self.next.timeline.slices.is_empty();
+        self.has_news |= is_reload || is_first_crash;
         let TrafficSample { least_in_flight, memory, .. } = sample;
         let has_old_workers = !sample.draining.is_empty();
         self.next.timeline.push(Slice { counts, least_in_flight, memory, is_reload, has_old_workers }, now);
@@ -188,11 +190,37 @@ impl Recorder {
         (self.is_counted, self.restarts) = (sample.is_counted, sample.restarts);
     }
 
+    /// Begins the timeline with what the logs tell, so that a change right after the start has a baseline.
+    fn recall(&mut self, past: &Past, now: Timestamp) {
+        let (timeline, mut reload) = (&mut self.next.timeline, past.reloaded_at);
+        let mut is_reload = false;
+        for (second, counts) in past.answers.iter().filter(|(second, _)| *second <= now) {
+            let end = second.plus_ms(1_000).min(now).max(timeline.until);
+            if let Some(at) = reload.take_if(|at| *at < end).filter(|_| !timeline.slices.is_empty()) {
+                timeline.push(Slice::default(), at.max(timeline.until));
+                is_reload = true;
+            }
+            if *second > timeline.until {
+                timeline
+                    .push(Slice { is_reload: std::mem::take(&mut is_reload), ..Slice::default() }, *second);
+            }
+            timeline.push(
+                Slice { counts: *counts, is_reload: std::mem::take(&mut is_reload), ..Slice::default() },
+                end,
+            );
+            self.activity.record(end);
+        }
+
+        for (at, error) in &past.errors {
+            self.record_error(error, now.min(*at));
+        }
+    }
+
     /// Returns whether it is an error of a serving worker. One of a replaced worker only adds to the count of its release.
-    fn record_error(&mut self, error: &UncaughtError, now: Option<Timestamp>) -> bool {
+    fn record_error(&mut self, error: &UncaughtError, at: Timestamp) -> bool {
         let Some(releases) = self.workers.releases_of(error.pid) else { return false };
         let (release, serves) = (releases.get(&error.plugin).copied(), self.workers.serves(error.pid));
-        self.errors.record(error, release, now.filter(|_| serves));
+        self.errors.record(error, release, serves.then_some(at));
 
         let is_concerned =
             |plugin: &PluginName| serves && (plugin.as_str() == error.plugin || error.plugin.is_empty());

@@ -39,7 +39,7 @@ impl Workers {
         let is_recent = |at: Option<Timestamp>| at.is_some_and(|at| now.since(at) < SAME_CAUSE_MS);
         let is_explained = !sample.crashes.is_empty() || is_recent(self.crashed_at.max(self.reloaded_at));
         let is_reload =
-            present.iter().any(is_new) && (self.coming.is_some() || !(is_explained || sample.is_backlog));
+            present.iter().any(is_new) && (self.coming.is_some() || !(is_explained || sample.past.is_some()));
 
         if is_reload {
             let predecessors =

@@ -1,6 +1,7 @@
 //! What all daemons share: the command line, one TOML file as configuration, a log on stderr, and shutdown by signal.
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -9,6 +10,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
+use tracing_subscriber::EnvFilter;
 
 use crate::tls;
 
@@ -74,12 +76,21 @@ impl Daemon {
             .arg(json.help("Log lines as JSON"))
     }
 
+    /// For a daemon that runs inside another command.
+    pub fn log_to_file(self, file: File) {
+        tracing_subscriber::fmt().with_env_filter(self.filter()).with_writer(file).with_ansi(false).init();
+    }
+
     fn log_to_stderr(self, json: bool) {
-        let filter = tracing_subscriber::EnvFilter::try_from_env("KCTL_LOG")
-            .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new(self.log));
-        let log =
-            tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false);
+        let log = tracing_subscriber::fmt()
+            .with_env_filter(self.filter())
+            .with_writer(std::io::stderr)
+            .with_ansi(false);
         if json { log.json().init() } else { log.init() }
+    }
+
+    fn filter(self) -> EnvFilter {
+        EnvFilter::try_from_env("KCTL_LOG").unwrap_or_else(|_| EnvFilter::new(self.log))
     }
 
     fn run<F>(self, life: impl FnOnce(CancellationToken) -> F) -> Result<(), Fault>

@@ -1,6 +1,7 @@
 //! Connections between members, agents and clients, and the start of the daemons that make them.
 //!
 //! - [`network`]: the port to the network, which simulations replace.
+//! - [`in_process`]: a network without sockets, for `--local`.
 //! - [`tls`]: certificates, encrypted connections, and the tokens of people and machines.
 //! - [`endpoint`]: which addresses may be bound or dialled.
 //! - [`http`]: HTTP clients, for Kong's Admin API and for downloads.
@@ -13,5 +14,6 @@ pub mod daemon;
 pub mod endpoint;
 pub mod file;
 pub mod http;
+pub mod in_process;
 pub mod network;
 pub mod tls;

@@ -207,6 +207,7 @@ fn node(view: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem> {
                 | Code::LEAVING
                 | Code::NO_DRAIN_HOOK
                 | Code::START_UNSEEN
+                | Code::FALLBACK_USED
                 | Code::SCRATCH_UNLICENSED
         );
         if is_planned || code == Code::PLUGIN_THROWS {

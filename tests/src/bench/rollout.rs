@@ -78,7 +78,7 @@ fn install(cluster: &Cluster, names: &[String], version: &str) -> f64 {
     timed(|| drop(KctlOutput::from(command.output().unwrap()).ok()))
 }
 
-fn timed(change: impl FnOnce()) -> f64 {
+pub(super) fn timed(change: impl FnOnce()) -> f64 {
     std::thread::sleep(REST);
     let start = Instant::now();
     change();

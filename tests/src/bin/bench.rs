@@ -8,8 +8,8 @@ use clap::builder::RangedU64ValueParser;
 use clap::{Parser, ValueEnum};
 use kctl_tests::bench::report::Report;
 use kctl_tests::bench::{
-    agent, commands, configs, dashboard, fanout, machine, memory, plan, resolve, rollout, start, throws,
-    traffic, unpack, writes,
+    agent, commands, configs, dashboard, fanout, local, machine, memory, plan, resolve, rollout, start,
+    throws, traffic, unpack, writes,
 };
 use kctl_tests::cluster::use_kctl_binary;
 
@@ -26,6 +26,8 @@ enum Part {
     Agent,
     /// Changes of one and of ten plugins on three nodes, compared with a shell loop and with bare signals.
     Rollout,
+    /// The time that --local adds to an install.
+    Local,
     /// How long clients get errors from an upgrade that throws.
     Throws,
     /// The processor time and memory that the agent needs to measure 10,000 requests a second.
@@ -57,10 +59,10 @@ struct Args {
     /// The kctl to measure, such as that of an unpacked package; by default the one beside this program.
     #[arg(long, value_name = "PATH")]
     kctl: Option<PathBuf>,
-    /// A real Kong for agent, rollout, throws, traffic, start and configs; the stand-in by default.
+    /// A real Kong for agent, rollout, local, throws, traffic, start and configs; the stand-in by default.
     #[arg(long, value_name = "PATH")]
     kong: Option<PathBuf>,
-    /// Postgres server for rollout, throws, traffic and configs with a real Kong, such as postgres://kong:kong@127.0.0.1:5432.
+    /// Postgres server for rollout, local, throws, traffic and configs with a real Kong, such as postgres://kong:kong@127.0.0.1:5432.
     #[arg(long, requires = "kong", value_name = "URL")]
     pg: Option<String>,
     /// Number of rounds; by default 20 for unpack and plan, 10 for agent, start, resolve and dashboard, and 3 for the others.
@@ -134,7 +136,7 @@ fn measure(part: Part, args: &Args, report: &mut Report) {
     let kong = args.kong.as_deref();
     let with_database = kong.zip(args.pg.as_deref());
     match part {
-        Part::Rollout | Part::Throws | Part::Traffic | Part::Configs
+        Part::Rollout | Part::Local | Part::Throws | Part::Traffic | Part::Configs
             if kong.is_some() && args.pg.is_none() =>
         {
             report.skip("All figures", "a real Kong needs --pg");
@@ -142,6 +144,7 @@ fn measure(part: Part, args: &Args, report: &mut Report) {
         Part::Memory => memory::run(report),
         Part::Agent => agent::run(report, kong, rounds(10)),
         Part::Rollout => rollout::run(report, with_database, rounds(3)),
+        Part::Local => local::run(report, with_database, rounds(3)),
         Part::Throws => throws::run(report, with_database, rounds(3)),
         Part::Traffic => traffic::run(report, with_database),
         Part::Start => start::run(report, kong, rounds(10)),

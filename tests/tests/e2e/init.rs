@@ -239,3 +239,44 @@ fn a_clone_of_an_ephemeral_machine_joins_under_its_own_host_name() {
         live.map(|node| &node["id"]).eq(["m2", "m3"]).then_some(())
     });
 }
+
+#[test]
+fn a_node_takes_over_the_plugins_of_local_without_a_reload() {
+    let Some(machines) = Machines::boot(&[Archive, Archive]) else { return };
+    let machines = &machines;
+    let reloads =
+        |n| machines.sh(n, &format!("cat {CONF}; grep -c SIGHUP /usr/local/kong/logs/error.log")).ok();
+    let install = "cd; kctl plugin new stamp; mkdir lib; echo 'return 1' >lib/acme.lua; \
+                   kctl plugin install ./stamp ./lib --nginx 'nginx_http_lua_shared_dict=stamp 1m' --set-nginx --local";
+    machines.start_kong(1, CONF);
+    machines.start_kong(2, CONF);
+    machines.sh(1, install).ok();
+    machines
+        .sh(2, "cd; kctl plugin new other; KCTL_LOCAL_DIR=/opt/mine kctl plugin install ./other --local")
+        .ok();
+    assert_eq!(machines.processes(1, "kctl"), [""; 0]);
+    let before = [1, 2].map(reloads);
+
+    // Root on the first machine is logged in.
+    let join = line(&machines.sh(1, FIRST).ok(), "kctl node init");
+    rejected(machines, 1, &join.replace(" init", " init --ephemeral"), "ALREADY_SET_UP");
+    assert!(actions(&json(machines, 1, &join)).contains(&"take-over"));
+    let adopted = json(machines, 1, "kctl plugin get stamp");
+    assert_eq!((&adopted["stage"], &adopted["set_nginx"]), (&"Enabled".into(), &true.into()));
+    assert_eq!(adopted["modules"][0]["path"], "acme.lua");
+    machines.sh(1, "kctl plugin list --local").fails_with("AGENT_RUNNING");
+    assert_eq!(reloads(1), before[0]);
+    machines
+        .sh(
+            1,
+            "kctl plugin remove stamp --all-nodes --yes; ! grep -r stamp /etc/kong /var/lib/kctl-local/lua",
+        )
+        .ok();
+
+    assert!(machines.sh(2, &join).ok().contains("kctl node adopt m2"));
+    machines.sh(1, "kctl node adopt m2").ok();
+    assert_eq!(json(machines, 1, "kctl plugin get other")["stage"], "Enabled");
+    assert_eq!(reloads(2), before[1]);
+    stop(machines, 2, AGENT);
+    machines.sh(2, "kctl plugin list --local").fails_with("AGENT_RUNNING");
+}

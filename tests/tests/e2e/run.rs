@@ -1,6 +1,7 @@
 //! `kctl node-agent run` and `copy-to`: Kong and its agent in one container.
 
 mod best_effort;
+mod fallback;
 mod processes;
 mod second_day;
 mod settings;

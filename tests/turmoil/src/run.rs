@@ -234,6 +234,7 @@ fn agent(sim: &mut Sim<'_>, name: &str, root: &Path, world: &Shared) {
             hooks: None,
             ephemeral: false,
             is_supervised: false,
+            is_passive: false,
             forget_after: Duration::ZERO,
         };
         let gateway = Arc::new(Kong { node: node.clone(), world: world.clone() });

@@ -69,7 +69,8 @@ pub async fn until_applied(
         }
 
         if deadline.is_some_and(|deadline| Instant::now() > deadline) {
-            eprintln!("still in progress; to see the state: kctl config history{}", group_flag(group));
+            let history = ctx.client.advice("kctl config history");
+            eprintln!("still in progress; to see the state: {history}{}", group_flag(group));
             return Err(CliError::Unfinished);
         }
         tokio::time::sleep(POLL).await;
@@ -81,7 +82,7 @@ pub async fn until_applied(
         if !ctx.printer.is_table() {
             ctx.printer.one(&inline_json(&report), &name, String::new)?;
         }
-        eprint!("{}", undone(&own, harm, &applied, group));
+        eprint!("{}", ctx.client.advice(undone(&own, harm, &applied, group)));
         return Err(CliError::Operation);
     }
 
@@ -92,7 +93,7 @@ pub async fn until_applied(
             "" => "not checked (a newer revision came during the watch)",
             checked => checked,
         };
-        let undo = format!("   undo: kctl config undo{}", group_flag(group));
+        let undo = format!("   undo: {}{}", ctx.client.advice("kctl config undo"), group_flag(group));
         format!("{mark} Kong has revision {revision}: {}. Traffic: {checked}.{undo}\n", applied.summary)
     })?;
     for refused in &applied.refused {

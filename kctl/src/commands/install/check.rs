@@ -72,7 +72,7 @@ pub(super) async fn check_for_group(
         .collect())
 }
 
-pub(super) fn print_contents(verb: &str, package: &Package) {
+pub fn print_contents(verb: &str, package: &Package) {
     let size: u64 = package.files.iter().chain(&package.extras).map(|f| f.entry.size).sum();
     eprintln!(
         "✔ {verb:10} {} {}   {}, {:.1} KiB   {}",
@@ -88,7 +88,7 @@ pub(super) fn print_contents(verb: &str, package: &Package) {
 }
 
 /// Finds conflicts among the releases that the group will have, before the upload; the control plane would reject them after it.
-fn no_clash(packages: &[&Package], installed: &[PluginView]) -> Result<(), Fault> {
+pub fn no_clash(packages: &[&Package], installed: &[PluginView]) -> Result<(), Fault> {
     let is_new = |name: &str| packages.iter().any(|package| package.plugin.as_str() == name);
     let staying = installed.iter().filter(|view| !is_new(&view.name)).map(OtherRelease::from);
     let all: Vec<OtherRelease> = packages.iter().copied().map(OtherRelease::from).chain(staying).collect();

@@ -85,17 +85,8 @@ impl InstallOptions {
 
 /// The first of the given options that fits only one plugin.
 pub(super) fn for_one_plugin(args: &InstallArgs) -> Option<&'static str> {
-    let source = &args.source;
-    let about_one = [
-        (source.name.is_some(), "--name"),
-        (source.as_version.is_some(), "--as-version"),
-        (source.instance.is_some(), "--as"),
-        (source.priority.is_some(), "--priority"),
-        (!source.nginx.is_empty(), "--nginx"),
-        (args.method.path.is_some(), "--path"),
-        (args.signature.is_some(), "--signature"),
-    ];
-    about_one.into_iter().find_map(|(given, option)| given.then_some(option))
+    let own = args.method.path.as_ref().map(|_| "--path").or(args.signature.as_ref().map(|_| "--signature"));
+    args.source.for_one_plugin().or(own)
 }
 
 /// The requested method, if any, and its place.

@@ -99,8 +99,8 @@ async fn options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<InstallOpt
     Ok(InstallOptions { request, lint: args.judge.clone(), ..defaults })
 }
 
-/// Checks that no operation is changing the release of the source group, and that it has the wanted version.
-fn is_settled(source: &PluginView, wanted: Option<&str>) -> Result<(), Fault> {
+/// Checks that no operation is changing the plugin's release in its group, and that it has the wanted version.
+pub fn is_settled(source: &PluginView, wanted: Option<&str>) -> Result<(), Fault> {
     let PluginView { name, group, version, operation, .. } = source;
     if !operation.is_empty() {
         let message = format!("operation {operation} is still changing {name} in group {group}");

@@ -2,9 +2,9 @@
 
 use kctl_package::LoadedPackage;
 use kctl_shared::codes::Code;
-use kctl_source::{Fetched, Request, Source};
+use kctl_source::{Destination, Fetched, Request, Source};
 
-use crate::commands::source::{self, Destination, NewLock, Terminal};
+use crate::commands::source::{self, NewLock, Terminal};
 use crate::fail::{CliError, Outcome};
 
 /// A packed plugin, held in memory.
@@ -20,7 +20,7 @@ pub struct ResolvedPlugin {
 /// Packs every plugin of the request. `for_one_plugin`: an option of the command that excludes several.
 pub async fn resolve(
     request: Request,
-    destination: &Destination<'_>,
+    destination: &impl Destination,
     for_one_plugin: Option<&str>,
 ) -> Outcome<Vec<ResolvedPlugin>> {
     let mut fetched = Fetched::new(request.replacing(destination).await?, &Terminal).await?;
@@ -30,7 +30,7 @@ pub async fn resolve(
         return Err(CliError::usage(
             Code::SEVERAL_PLUGINS,
             format!("{option} works with one plugin, but the command names several"),
-            "install that plugin with a command of its own",
+            "use a command of its own for that plugin",
         ));
     }
 

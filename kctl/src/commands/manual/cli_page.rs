@@ -38,10 +38,20 @@ Any member will do: kctl finds the leader by itself. It shows the context's toke
 ";
 
 /// Environment variables without an option: name, reader, meaning.
-const VARIABLES: [(&str, &str, &str); 13] = [
+const VARIABLES: [(&str, &str, &str); 15] = [
     ("KCTL_CONFIG", "`kctl`", "The context file, instead of `~/.config/kctl/config.toml`"),
     ("KCTL_TOKEN", "`kctl`", "The token to show, instead of that of the context"),
     ("KCTL_TOKEN_FILE", "`kctl`", "A file with that token"),
+    (
+        "KCTL_LOCAL_DIR",
+        "`kctl --local`",
+        "The [directory](without-a-cluster.md#the-directory) for its state and the plugins' files",
+    ),
+    (
+        "KCTL_FALLBACK_DIR",
+        "`kctl-node-agent run`",
+        "An export to [start with](containers.md#a-fallback) if no member answers",
+    ),
     ("KCTL_JOIN_TOKEN_FILE", "`kctl-node-agent run`", "A file with the join token"),
     ("KCTL_GROUP", "`kctl-node-agent run`", "The node's group"),
     ("KCTL_NODE", "`kctl-node-agent run`", "The node's name"),

@@ -54,7 +54,11 @@ fn is_of_batch(view: &OperationView, args: &InterventionArgs) -> bool {
 fn told(ctx: &CommandContext, view: &OperationView, args: &InterventionArgs, what: &str) -> Outcome {
     ctx.printer.one(view, &view.id, || {
         let named = if is_of_batch(view, args) { "batch" } else { "operation" };
-        if args.why.dry_run { describe(&ctx.printer, view) } else { format!("{named} {} {what}\n", args.id) }
+        if args.why.dry_run {
+            describe(&ctx.printer, view)
+        } else {
+            format!("{named} {} {}\n", args.id, ctx.client.advice(what))
+        }
     })
 }
 
@@ -84,5 +88,5 @@ pub async fn follow(ctx: &CommandContext, args: FollowArgs, action: Action) -> O
     if action == Action::Abort && views.iter().all(|view| view.phase == Phase::Aborted) {
         return Ok(());
     }
-    progress::verdicts(&views)
+    progress::verdicts(&ctx.client, &views)
 }

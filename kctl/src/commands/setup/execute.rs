@@ -23,6 +23,10 @@ pub trait Role {
     /// Returns once the cluster confirms that the daemon works. Fails only if waiting longer is pointless.
     async fn ready(&self) -> Result<(), Fault>;
 
+    fn take_over(&self) -> Result<(), Fault> {
+        Ok(())
+    }
+
     async fn prepare_kong(&self) {}
 
     async fn log_in(&self) -> Outcome {
@@ -60,6 +64,7 @@ pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
                 };
                 write(path, text.as_bytes(), mode, group).map_err(|e| not_written(path, &e))?;
             }
+            Step::TakeOver(_) => role.take_over()?,
             Step::PrepareKong => role.prepare_kong().await,
             Step::ReloadUnits => systemctl(&["daemon-reload"])?,
             Step::Enable(service) => systemctl(&["enable", service.unit()])?,

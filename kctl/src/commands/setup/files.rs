@@ -104,7 +104,13 @@ pub enum NodeKind<'a> {
     },
 }
 
-pub fn agent_config(kind: NodeKind<'_>, group: &GroupName, kong: &Installation) -> String {
+/// `lua_dir`: another than the default one.
+pub fn agent_config(
+    kind: NodeKind<'_>,
+    group: &GroupName,
+    kong: &Installation,
+    lua_dir: Option<&PathBuf>,
+) -> String {
     let identity = match kind {
         NodeKind::Permanent(node) => format!("node = \"{node}\"\n"),
         NodeKind::Ephemeral { token } => format!("ephemeral = true\njoin_token = {}\n", Value::from(token)),
@@ -117,7 +123,8 @@ pub fn agent_config(kind: NodeKind<'_>, group: &GroupName, kong: &Installation) 
 
     format!(
         "# Written by `kctl node init`, which keeps your changes. Restart the agent after a change.\n\
-         {identity}group = \"{group}\"\n\n[kong]\n{}",
+         {identity}group = \"{group}\"\n{}\n[kong]\n{}",
+        line(("lua_dir", lua_dir)).unwrap_or_default(),
         paths.filter_map(line).collect::<String>()
     )
 }

@@ -25,9 +25,11 @@ use super::join::JoinToken;
 use super::machine;
 use super::plan::{self, AgentConfig, NodeFacts};
 use super::service::POLL;
+use super::takeover::{self, LocalPlugins};
 use crate::cli::NodeInitArgs;
 use crate::client::{Client, NodeApi};
-use crate::fail::Outcome;
+use crate::commands::CommandContext;
+use crate::fail::{CliError, Outcome};
 use crate::output::Printer;
 
 /// How long the boot gate waits for a member before it uses the spec that `join` has just stored.
@@ -48,6 +50,7 @@ struct Node {
     token: JoinToken,
     /// The machine had no agent.toml.
     is_new: bool,
+    local: Option<LocalPlugins>,
 }
 
 /// What the command line says about the node; `None` where it says nothing.
@@ -58,7 +61,12 @@ struct Wanted {
     kong: KongSection,
 }
 
-pub async fn run(printer: &Printer, args: NodeInitArgs) -> Outcome {
+/// `ctx`: the user's own way to a cluster, if they are logged in.
+pub async fn run(
+    printer: &Printer,
+    ctx: impl Fn() -> Outcome<CommandContext>,
+    args: NodeInitArgs,
+) -> Outcome {
     let wanted = Wanted::of(&args)?;
     let token = JoinToken::parse(&args.join_token, "kctl node token create")?;
     let _lock = machine::claim(args.run.dry_run)?;
@@ -70,9 +78,10 @@ pub async fn run(printer: &Printer, args: NodeInitArgs) -> Outcome {
         wanted.new_config(&secret).await?
     };
     let is_new = matches!(file, AgentConfig::Missing(_));
-    let node = Node { config: Config { join_token: Some(secret), ..config }, token, is_new };
+    let local = LocalPlugins::find(&kong.conf)?.filter(|local| local.directory.lua() == config.lua_dir);
+    let node = Node { config: Config { join_token: Some(secret), ..config }, token, is_new, local };
     let facts = node.facts(file, &kong).await?;
-    let plan = plan::node(&machine::survey(kong.unit.as_deref())?, &facts);
+    let mut plan = plan::node(&machine::survey(kong.unit.as_deref())?, &facts);
 
     let Config { node: id, group, ephemeral, .. } = &node.config;
     let report = NodeReport { node: id, group, ephemeral: *ephemeral, config: AGENT_CONFIG, kong: &kong };
@@ -85,6 +94,14 @@ pub async fn run(printer: &Printer, args: NodeInitArgs) -> Outcome {
     }
 
     execute::run(&plan, &node, args.run.timeout).await?;
+    if let Some(local) = &node.local {
+        let client = ctx().ok().map(|ctx| ctx.client).filter(|client| client.context.token.is_some());
+        let adopted = match &client {
+            Some(client) => local.adopt(client, id).await.map_err(CliError::report).is_ok(),
+            None => false,
+        };
+        plan.warnings.extend((!adopted).then(|| takeover::not_adopted(id)));
+    }
     let next = if kong.is_running { "" } else { "; Kong does not run yet, so start it" };
     let done = format!("✔ node {id} is live in group {group}{next}\n");
     super::report(printer, &plan, report, &format!("node/{id}"), Some(done))
@@ -131,7 +148,15 @@ impl Wanted {
         };
 
         let kind = if self.ephemeral { NodeKind::Ephemeral { token } } else { NodeKind::Permanent(&name) };
-        let text = files::agent_config(kind, self.group.as_ref().unwrap_or(&defaults.group), &kong);
+        let local = LocalPlugins::find(&kong.conf)?.map(|local| local.directory.lua());
+        if self.ephemeral && local.is_some() {
+            let message =
+                "this Kong has plugins from --local, and an ephemeral node drops all that its group lacks";
+            let hint = "leave --ephemeral out, or remove them first: kctl plugin remove NAME --local";
+            return Err(Fault::new(Code::ALREADY_SET_UP, message).hint(hint).into());
+        }
+        let text =
+            files::agent_config(kind, self.group.as_ref().unwrap_or(&defaults.group), &kong, local.as_ref());
         Ok((parse(&text)?, AgentConfig::Missing(text), kong))
     }
 
@@ -220,6 +245,7 @@ impl Node {
             is_kong_running: kong.is_running,
             kong_unit: kong.unit.clone(),
             has_gate,
+            local: self.local.as_ref().map(|local| local.directory.root().to_owned()),
         })
     }
 
@@ -270,9 +296,18 @@ impl Role for Node {
         enrolled.map_err(|fault| self.explain(fault))
     }
 
+    fn take_over(&self) -> Result<(), Fault> {
+        self.local.iter().try_for_each(|local| local.hand_over(&self.config))
+    }
+
     async fn prepare_kong(&self) {
-        let options =
-            BootGateOptions { wait: GATE_WAIT, best_effort: false, registers: true, then: NextStep::Exits };
+        let options = BootGateOptions {
+            wait: GATE_WAIT,
+            best_effort: false,
+            fallback: None,
+            registers: true,
+            then: NextStep::Exits,
+        };
         match boot_gate::gate(&self.config, &options).await {
             Ok(report) => eprintln!("✔ Kong will start with {}", report.sentence),
             // The agent must start anyway: an install can repair a Kong that is down.

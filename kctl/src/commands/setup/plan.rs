@@ -81,6 +81,8 @@ pub struct NodeFacts {
     pub kong_unit: Option<String>,
     /// That unit requires the boot gate already.
     pub has_gate: bool,
+    /// The directory of `--local` that has plugins of this Kong.
+    pub local: Option<PathBuf>,
 }
 
 /// The state of agent.toml.
@@ -117,6 +119,8 @@ pub enum Step {
         text: String,
         readers: Readers,
     },
+    /// Gives the agent the plugins in this directory of `--local`.
+    TakeOver(PathBuf),
     /// Runs the boot gate once.
     PrepareKong,
     ReloadUnits,
@@ -144,6 +148,7 @@ impl Step {
             Self::CopyExecutable { .. } => "copy",
             Self::Link(_) => "link",
             Self::Write { .. } => "write",
+            Self::TakeOver(_) => "take-over",
             Self::PrepareKong => "prepare",
             Self::ReloadUnits => "reload-units",
             Self::Enable(_) => "enable",
@@ -164,6 +169,9 @@ impl fmt::Display for Step {
             Self::CopyExecutable { from, to } => write!(f, "copy {} to {}", from.display(), to.display()),
             Self::Link(path) => write!(f, "link {} to kctl", path.display()),
             Self::Write { path, .. } => write!(f, "write {}", path.display()),
+            Self::TakeOver(path) => {
+                write!(f, "take over the plugins in {}; Kong still loads them from there", path.display())
+            }
             Self::PrepareKong => write!(f, "prepare the group's plugins for Kong's start"),
             Self::ReloadUnits => write!(f, "reload systemd's units"),
             Self::Enable(service) => write!(f, "enable {}", service.unit()),
@@ -232,6 +240,7 @@ pub fn node(machine: &Machine, facts: &NodeFacts) -> Plan {
     if let AgentConfig::Missing(text) | AgentConfig::OtherToken(text) = &facts.config {
         plan.write(AGENT_CONFIG, text, Readers::RootOnly);
     }
+    plan.steps.extend(facts.local.clone().map(Step::TakeOver));
     // Beside a running agent the boot gate only checks, so it would reject a Kong that starts right after this command.
     if !facts.is_running && !facts.is_kong_running {
         plan.steps.push(Step::PrepareKong);

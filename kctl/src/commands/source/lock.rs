@@ -19,6 +19,11 @@ impl NewLock {
         file::beside(&self.path, "--lock").map(drop)
     }
 
+    /// Whether it names rocks that the nodes have themselves.
+    pub fn has_provided(&self) -> bool {
+        !self.lock.provided.is_empty()
+    }
+
     pub fn save(&self) -> Outcome {
         file::write(&self.path, self.lock.text().as_bytes(), "--lock")?;
         eprintln!("✔ locked     {}", self.path.display());

@@ -3,21 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::attention::{self, UnmanagedPlugin, names};
+use kctl_shared::codes::Code;
 use kctl_shared::node_state::NodeState;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{AttentionView, NodeView, StatusView};
 use kctl_shared::word::{Tone, mark};
 
 use crate::commands::{operation, read};
-use crate::output::{Printer, counts, natural};
+use crate::output::{Printer, counts, lines, natural};
 
 pub fn describe(printer: &Printer, view: &StatusView) -> String {
-    let members = view.cluster.as_ref().map(|c| printer.table(&read::member_table(c))).unwrap_or_default();
+    let members =
+        view.cluster.as_ref().map(|c| printer.table(&read::member_table(c)) + "\n").unwrap_or_default();
     let mut out = problems(&view.attention, printer.limit());
-    out.push_str(&format!("{members}\n{}", nodes(printer, view)));
+    out.push_str(&format!("{members}{}", nodes(printer, view)));
     if !view.plugins.is_empty() {
         out.push_str(&format!("\n{}", printer.table(&read::plugin_table(&view.plugins, &view.nodes, false))));
     }
+    out.push_str(&fallbacks(&view.nodes));
     let found = attention::by_hand(view);
     if !found.is_empty() {
         out.push_str("\nINSTALLED BY HAND\n");
@@ -117,6 +120,20 @@ fn is_unusual(node: &NodeView) -> bool {
     node.state != NodeState::Live
         || !node.ready
         || node.plugins.iter().any(|plugin| is_troubled(&plugin.state))
+}
+
+/// The containers that started while no member answered.
+fn fallbacks(nodes: &[NodeView]) -> String {
+    let mut started: BTreeMap<&String, Vec<&String>> = BTreeMap::new();
+    for node in natural(nodes, |node| &node.id) {
+        for condition in node.conditions.iter().filter(|condition| condition.code == Code::FALLBACK_USED) {
+            started.entry(&condition.message).or_default().push(&node.id);
+        }
+    }
+
+    let title = if started.is_empty() { "" } else { "\nSTARTED WITHOUT MEMBERS\n" };
+    title.to_owned()
+        + &lines("  · ", started.iter().map(|(message, nodes)| format!("{}: {message}", names(nodes))))
 }
 
 fn by_hand(mut plugin: UnmanagedPlugin<'_>) -> String {

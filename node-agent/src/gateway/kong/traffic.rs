@@ -1,6 +1,7 @@
 //! Samples Kong's traffic: answers from its access log, errors and crashes from its error logs, and its workers.
 
 pub(super) mod gauges;
+mod past;
 mod probe;
 
 use std::collections::BTreeSet;
@@ -53,14 +54,23 @@ pub(super) struct Sampler {
     modules: Vec<Module>,
     /// Failures of upstreams in the last sample whose answers may be still to come.
     upstream_failures: u64,
+    /// The access log showed whether Kong had traffic before the first sample.
+    knows_past: bool,
 }
 
 #[derive(Debug)]
 struct AccessLog {
     file: LogFile,
+    reader: LineReader,
+}
+
+#[derive(Debug)]
+struct LineReader {
     formats: Formats,
     /// Kong's APIs or its errors are logged there too, as is usual in containers.
     is_shared: bool,
+    /// Finds the agent's own requests.
+    own: Finder<'static>,
 }
 
 #[async_trait]
@@ -73,9 +83,10 @@ impl Traffic for Kong {
         let (armed, tree) =
             (self.armed_for_samples()?, ProcessTree::of(self.prefix()).filter(|tree| !tree.stopped)?);
         let sampler = &mut *self.sampler.lock();
-        let is_backlog = sampler.tree.is_none();
-        let mut sample = TrafficSample { is_backlog, restarts: self.restarts(), ..TrafficSample::default() };
+        let is_first = sampler.tree.is_none();
+        let mut sample = TrafficSample { restarts: self.restarts(), ..TrafficSample::default() };
         self.follow_workers(sampler, &armed, &tree);
+        sample.past = is_first.then(|| self.read_past(sampler, &armed, &tree));
 
         // nginx logs an upstream's failure before the answer, so the error log is read second.
         let gateway_errors = sampler.access_log.as_mut().map_or(0, |log| log.count(&mut sample.counts));
@@ -133,6 +144,7 @@ impl Kong {
         if former == sampler.tree {
             return;
         }
+        let back = if former.is_none() { CHUNK } else { 0 };
         let known = former.map_or_else(Vec::new, |(_, workers)| workers);
         let new = workers.iter().filter(|worker| !known.contains(worker)).count();
         self.gauges.lock().workers_changed(tree.master, armed.worker_processes(), new);
@@ -153,7 +165,7 @@ impl Kong {
         sampler.written = None;
 
         // Every request must have a line, and that must come at once.
-        let file = follow(&path("proxy_access_log", "logs/access.log"), 0);
+        let file = follow(&path("proxy_access_log", "logs/access.log"), back);
         let options: Vec<_> =
             armed.get("proxy_access_log").unwrap_or_default().split_whitespace().skip(1).collect();
         sampler.access_log =
@@ -167,11 +179,8 @@ impl Kong {
                         .any(|o| file.ids().any(|a| a == o));
                 let confs = ["nginx-kong.conf", "nginx.conf"]
                     .map(|name| fs::read_to_string(self.prefix().join(name)));
-                AccessLog {
-                    formats: Formats::of(options.first().copied(), &confs.map(Result::unwrap_or_default)),
-                    file,
-                    is_shared,
-                }
+                let formats = Formats::of(options.first().copied(), &confs.map(Result::unwrap_or_default));
+                AccessLog { file, reader: LineReader { formats, is_shared, own: Finder::new(USER_AGENT) } }
             });
 
         sampler.modules =
@@ -190,7 +199,7 @@ impl Sampler {
                         failures += 1;
                     } else if let Some(error) = uncaught::parse(entry, armed.dialect.version, &self.modules) {
                         sample.errors.push(error);
-                    } else if !sample.is_backlog {
+                    } else {
                         sample.crashes.extend(error_log::crash(entry));
                         sample.logged.extend(
                             (sample.logged.len() < LOGGED).then(|| uncaught::logged(entry)).flatten(),
@@ -222,20 +231,28 @@ impl Sampler {
 impl AccessLog {
     /// Adds the new lines to `counts`. Returns how many of them have a status that an upstream's failure may explain.
     fn count(&mut self, counts: &mut Counts) -> u64 {
-        let (mut gateway_errors, own) = (0, Finder::new(USER_AGENT));
-        read_chunks(&mut self.file, |text| {
-            for line in lines(text).filter(|line| !(self.is_shared && own.find(line).is_some())) {
-                let answer = self.formats.read(line);
-                counts.requests += u64::from(answer.is_some() || !self.is_shared);
-                let Some(Answer { status, was_proxied }) = answer else { continue };
-                counts.add_answers(status[0], 1);
-                match was_proxied {
-                    Some(true) => counts.upstream_errors += u64::from(status[0] == b'5'),
-                    _ => gateway_errors += u64::from(GATEWAY_ERRORS.contains(&status)),
-                }
-            }
+        let Self { file, reader } = self;
+        let mut gateway_errors = 0;
+        read_chunks(file, |text| {
+            gateway_errors += lines(text).map(|line| reader.count(line, counts)).sum::<u64>()
         });
         gateway_errors
+    }
+}
+
+impl LineReader {
+    /// As [`AccessLog::count`], for one line.
+    fn count(&self, line: &[u8], counts: &mut Counts) -> u64 {
+        if self.is_shared && self.own.find(line).is_some() {
+            return 0;
+        }
+        let answer = self.formats.read(line);
+        counts.requests += u64::from(answer.is_some() || !self.is_shared);
+        let Some(Answer { status, was_proxied }) = answer else { return 0 };
+
+        counts.add_answers(status[0], 1);
+        counts.upstream_errors += u64::from(was_proxied == Some(true) && status[0] == b'5');
+        u64::from(was_proxied != Some(true) && GATEWAY_ERRORS.contains(&status))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reads the status of answers from nginx's access log, in whatever format the node's owner has chosen.
 #![deny(clippy::disallowed_methods)]
 
+use kctl_shared::time::Timestamp;
 use memchr::memmem::Finder;
 
 use crate::gateway::conf::nginx_conf;
@@ -99,9 +100,34 @@ impl Format {
     }
 }
 
+/// The first `$time_local` or `$time_iso8601` of a line, in whatever format.
+pub fn time_of(line: &[u8]) -> Option<Timestamp> {
+    // Each layout with its length, and the position of its first colon.
+    const LAYOUTS: [(&str, usize, usize); 2] = [("%d/%b/%Y:%T %z", 26, 11), ("%FT%T%:z", 25, 13)];
+    let around = |colon: usize| {
+        LAYOUTS.iter().find_map(|(layout, length, before)| {
+            let text = line.get(colon.checked_sub(*before)?..)?.get(..*length)?;
+            jiff::Timestamp::strptime(layout, text.first().is_some_and(u8::is_ascii_digit).then_some(text)?)
+                .ok()
+        })
+    };
+    memchr::memchr_iter(b':', line).find_map(around)?.as_millisecond().try_into().ok().map(Timestamp)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_time_is_found_in_any_format_and_zone() {
+        for (line, expected) in [
+            (r#"::1 - - [01/Jan/1970:02:00:07 +0200] "GET /01/Jan/1971:00:00:00 +0000""#, Some(7_000)),
+            (r#"{"a":"b","time":"1969-12-31T23:00:09-01:00"}"#, Some(9_000)),
+            ("::1 500 12:00:00", None),
+        ] {
+            assert_eq!(time_of(line.as_bytes()), expected.map(Timestamp), "{line}");
+        }
+    }
 
     #[test]
     fn the_status_is_found_by_the_format_of_the_log() {

@@ -15,7 +15,7 @@ use super::{entrypoint, until_serves};
 const ANNOUNCED: &str = "--best-effort: starting with the plugins that this container has";
 
 /// A cluster with the plugin `moody` 1.0.0, whose member stays down once it is stopped.
-fn cluster() -> Cluster {
+pub(super) fn cluster() -> Cluster {
     let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
     cluster.install(&plugins::good(cluster.temp(), "moody", "1.0.0")).ok();
     cluster
@@ -30,14 +30,14 @@ fn impatient_pod(cluster: &Cluster, id: &str) -> Pod {
     pod
 }
 
-fn restart_member(cluster: &Cluster) -> Daemon {
+pub(super) fn restart_member(cluster: &Cluster) -> Daemon {
     let member = Daemon::member(&cluster.member_config(1));
     until("the member", || (cluster.kctl(&["status"]).code == 0).then_some(()));
     member
 }
 
 /// Starts Kong, and returns which of `names` it has loaded.
-fn start<const N: usize>(pod: &Pod, names: [&str; N]) -> (Container, [bool; N]) {
+pub(super) fn start<const N: usize>(pod: &Pod, names: [&str; N]) -> (Container, [bool; N]) {
     let container = pod.spawn(pod.under_run(&[pod.kong(), "start"]));
     let loaded = until("the pod's Kong", || pod.loaded());
     (container, names.map(|name| loaded.get(name).is_some()))

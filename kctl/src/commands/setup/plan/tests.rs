@@ -39,6 +39,7 @@ fn new_node(kong_unit: &str) -> NodeFacts {
         is_kong_running: true,
         kong_unit: Some(kong_unit.into()),
         has_gate: false,
+        local: None,
     }
 }
 

@@ -1,0 +1,81 @@
+//! `--local`: runs a command on the Kong of this machine, with a member and an agent inside this process.
+//!
+//! ```text
+//! request ──▶ directory (lock) ──▶ kong (find, check) ──▶ daemons ──▶ settle ──▶ the command ──▶ settle
+//! ```
+//!
+//! They are the same member and agent as in a cluster, and the commands are the same too. Both can be killed at any moment,
+//! so the next command only has to start them again and wait.
+
+mod daemons;
+pub mod directory;
+mod kong;
+mod request;
+mod settle;
+
+use std::time::Duration;
+
+use kctl_shared::spec::{KongFacts, KongRole};
+
+use crate::cli::Cli;
+use crate::client::Client;
+use crate::fail::{CliError, Outcome};
+use daemons::Daemons;
+use directory::Directory;
+use request::Effect;
+pub use request::{Request, advice};
+
+/// How long the agent measures before a change, if Kong's logs do not tell it the past.
+const BASELINE: Duration = Duration::from_secs(3);
+
+pub async fn run(
+    request: Request,
+    mut cli: Cli,
+    command: impl AsyncFnOnce(Cli, Client) -> Outcome,
+) -> Outcome {
+    let directory = Directory::open()?;
+    let config = kong::find(&directory, &request).await.inspect_err(|_| directory.remove_if_empty())?;
+    let daemons =
+        Daemons::start(&directory, config, request.effect).inspect_err(|_| directory.remove_if_empty())?;
+    let (client, gateway) = (daemons.client.clone(), daemons.gateway.clone());
+
+    let work = async {
+        let kong = daemons.ready().await?;
+        if request.effect != Effect::Steers {
+            settle::earlier_work(&client, request.effect).await?;
+        }
+        if request.changes_plugins {
+            warn_of_other_nodes(&kong);
+        }
+        if request.is_watched && !gateway.knows_past() {
+            eprintln!("… measuring the traffic for {BASELINE:?}, because Kong has no access log with times");
+            tokio::time::sleep(BASELINE).await;
+        }
+
+        directory.begin(&mut cli.command)?;
+        let outcome = command(cli, client.clone()).await;
+        if !matches!(outcome, Err(CliError::Unfinished)) {
+            settle::own_work(&client, request.effect).await?;
+            directory.end();
+        }
+        outcome
+    };
+    let outcome = tokio::select! {
+        outcome = work => outcome,
+        fault = daemons.failure() => Err(fault.into()),
+    };
+
+    daemons.stop();
+    outcome.map_err(|error| error.with_text(advice))
+}
+
+fn warn_of_other_nodes(kong: &KongFacts) {
+    let others = match kong.role {
+        KongRole::ControlPlane => "Kong is a control plane. Its data planes",
+        _ if !kong.datastore.is_empty() => "Kong has a database. Other nodes that share it",
+        _ => return,
+    };
+    eprintln!(
+        "▲ {others} need the same plugins and get the same configurations; --local changes only this node"
+    );
+}

@@ -1,0 +1,205 @@
+//! Runs the member and the agent, each on a thread of its own: the command blocks while it lints or asks a question.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use kctl_control_plane::config::{Config as MemberConfig, Listen};
+use kctl_control_plane::raft::MemberAddress;
+use kctl_control_plane::{ports, server};
+use kctl_net::in_process::InProcess;
+use kctl_node_agent::config::Config;
+use kctl_node_agent::directory_lock::DirectoryLock;
+use kctl_node_agent::entry;
+use kctl_node_agent::gateway::Runtime as _;
+use kctl_node_agent::gateway::kong::Kong;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
+use kctl_shared::proto::v1::{StatusRequest, StatusView};
+use kctl_shared::spec::KongFacts;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::directory::Directory;
+use super::request::Effect;
+use super::settle;
+use crate::client::{Api as _, Client, ClusterApi};
+
+const POLL: Duration = Duration::from_millis(5);
+/// Time limit for the start. It includes Kong's first commands, which have limits of their own.
+const START: Duration = Duration::from_secs(180);
+/// As much as a main thread has.
+const STACK: usize = 8 << 20;
+
+pub struct Daemons {
+    pub client: Client,
+    pub gateway: Arc<Kong>,
+    kong: watch::Receiver<Option<KongFacts>>,
+    failure: watch::Receiver<Option<Fault>>,
+    stop: CancellationToken,
+    agent: JoinHandle<()>,
+    _kong_lock: DirectoryLock,
+}
+
+/// The member's addresses exist only inside this process.
+fn address(port: u16) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, port).into()
+}
+
+fn member_config(directory: &Directory) -> MemberConfig {
+    let [grpc, http, raft] = [1, 2, 3].map(address);
+    let url = |address| format!("http://{address}");
+    MemberConfig {
+        id: 1,
+        data_dir: directory.member(),
+        insecure: false,
+        listen: Listen { grpc, http, raft },
+        members: [(
+            "1".into(),
+            MemberAddress { grpc: url(grpc), http: url(http), raft: url(raft), ..Default::default() },
+        )]
+        .into(),
+        sealing_key_file: None,
+        join: None,
+        join_token: None,
+        tls: Default::default(),
+        node_tokens: Default::default(),
+        webhook: None,
+    }
+}
+
+impl Daemons {
+    pub fn start(
+        directory: &Directory,
+        (config, lock): (Config, DirectoryLock),
+        effect: Effect,
+    ) -> Result<Self, Fault> {
+        kctl_control_plane::DAEMON.log_to_file(directory.log()?);
+        let member = member_config(directory);
+        let (url, network) = (member.address()?.grpc, Arc::new(InProcess::new(member.listen.grpc)));
+        let client = Client::local(url.clone(), network.clone())?;
+        let (failed, failure) = watch::channel(None);
+
+        // The member needs no stop: it has synced all that it acknowledged.
+        let ports = ports::Ports { network: network.clone(), ..ports::Ports::default() };
+        spawn(failed.clone(), async move || server::run(member, ports, CancellationToken::new()).await)?;
+
+        let config = Config { control_plane: vec![url], is_passive: effect != Effect::Changes, ..config };
+        let gateway = Arc::new(Kong::with_limits(config.kong()?, config.limits()));
+        let (observed, kong) = watch::channel(None);
+        let (stop, own_client, own_gateway) = (CancellationToken::new(), client.clone(), gateway.clone());
+        let stopped = stop.clone();
+        let agent = spawn(failed, async move || {
+            let agent = async {
+                // An agent that finds no leader pauses before its next try.
+                let (seen, led) = tokio::join!(own_gateway.observe(), until(&own_client, has_leader));
+                led?;
+                observed.send_replace(Some(seen.facts));
+                let ports = entry::Ports { gateway: own_gateway.clone(), network };
+                entry::run(config, ports, CancellationToken::new()).await
+            };
+            // Dropping the agent ends its commands and its scratch Kong.
+            let signal = tokio::select! {
+                ended = agent => return ended,
+                () = stopped.cancelled() => return Ok(()),
+                signal = interruption(&own_client) => signal?,
+            };
+            std::process::exit(128 + signal.as_raw_value())
+        })?;
+        Ok(Self { client, gateway, kong, failure, stop, agent, _kong_lock: lock })
+    }
+
+    /// Waits until the member knows the state of the node.
+    pub async fn ready(&self) -> Result<KongFacts, Fault> {
+        until(&self.client, |view| view.nodes.iter().any(|node| node.has_newest_spec)).await?;
+        Ok(self.kong.borrow().clone().unwrap_or_default())
+    }
+
+    /// Returns once a daemon has ended by itself.
+    pub async fn failure(&self) -> Fault {
+        let failure =
+            self.failure.clone().wait_for(Option::is_some).await.ok().and_then(|fault| fault.clone());
+        failure.unwrap_or_else(|| Fault::new(Code::INTERNAL, "the member or the agent has crashed"))
+    }
+
+    pub fn stop(self) {
+        self.stop.cancel();
+        let _crashed = self.agent.join();
+    }
+}
+
+fn spawn(
+    failed: watch::Sender<Option<Fault>>,
+    daemon: impl AsyncFnOnce() -> Result<(), Fault> + Send + 'static,
+) -> Result<JoinHandle<()>, Fault> {
+    let internal =
+        |error: std::io::Error| Fault::new(Code::INTERNAL, format!("cannot start a thread: {error}"));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(internal)?;
+    let life = move || {
+        let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(daemon())));
+        let crashed = |_| Err(Fault::new(Code::INTERNAL, "the member or the agent has crashed"));
+        if let Err(fault) = ended.unwrap_or_else(crashed) {
+            failed.send_replace(Some(fault));
+        }
+    };
+    thread::Builder::new().stack_size(STACK).spawn(life).map_err(internal)
+}
+
+/// Below the newest feature level, operations would run without the checks on traffic.
+fn has_leader(view: &StatusView) -> bool {
+    view.cluster
+        .as_ref()
+        .is_some_and(|cluster| cluster.leader.is_some() && cluster.feature_level >= Level::SUPPORTED.0)
+}
+
+/// Asks faster than the client's retries would.
+async fn until(client: &Client, holds: fn(&StatusView) -> bool) -> Result<(), Fault> {
+    let asking = async {
+        loop {
+            if let Ok(connection) = client.connect_any().await
+                && ClusterApi::over(connection)
+                    .status(StatusRequest {})
+                    .await
+                    .is_ok_and(|view| holds(view.get_ref()))
+            {
+                return;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    };
+    tokio::time::timeout(START, asking).await.map_err(|_| {
+        Fault::new(Code::UNREACHABLE, "the embedded member and agent did not start in time")
+            .hint("see the file state/log in KCTL_LOCAL_DIR")
+    })
+}
+
+/// Returns the signal that ends the command. The first Ctrl-C lets a change go on: it may be about to be rolled back.
+async fn interruption(client: &Client) -> Result<SignalKind, Fault> {
+    let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+    let signals: Result<Vec<_>, _> = kinds.into_iter().map(signal).collect();
+    let mut signals =
+        signals.map_err(|e| Fault::new(Code::INTERNAL, format!("cannot handle signals: {e}")))?;
+
+    let mut may_go_on = true;
+    loop {
+        let (_, index, _) =
+            futures_util::future::select_all(signals.iter_mut().map(|s| Box::pin(s.recv()))).await;
+        let is_working = client.status().await.is_ok_and(|view| settle::is_working(&view));
+        match (kinds[index] == SignalKind::interrupt(), is_working) {
+            (true, true) if std::mem::take(&mut may_go_on) => {
+                eprintln!(
+                    "\nfinishing the change, which may still be rolled back; to stop at once, press Ctrl-C again"
+                );
+                continue;
+            }
+            (true, true) => {
+                eprintln!("\nstopped in the middle of a change; to finish it: kctl status --local")
+            }
+            _ => {}
+        }
+        return Ok(kinds[index]);
+    }
+}

@@ -1,0 +1,214 @@
+//! `KCTL_LOCAL_DIR`: all that `--local` keeps.
+//!
+//! ```text
+//! local.toml                where Kong is; the keys of an agent's configuration
+//! lua/                      the plugins' files, which Kong loads
+//! state/{member,agent}/     the daemons' data; only the owner can read it
+//! state/log                 their log
+//! state/unfinished          the command in progress, if a repeat must not do it twice
+//! ```
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use kctl_conf_editor::dialect::Dialect;
+use kctl_conf_editor::kong_conf::is_usable_lua_dir;
+use kctl_net::tls::write_private;
+use kctl_node_agent::durable::make_directories;
+use kctl_node_agent::gateway::conf::file::ConfFile;
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+
+use crate::cli::{Command, ConfigCommand, PluginCommand};
+
+const VARIABLE: &str = "KCTL_LOCAL_DIR";
+const HINT: &str = "set KCTL_LOCAL_DIR to a new directory that you may write and Kong's workers may read";
+/// A longer log is replaced by a new one.
+const LOG_BYTES: u64 = 4 << 20;
+
+/// The directory, locked against other commands.
+#[derive(Debug)]
+pub struct Directory {
+    root: PathBuf,
+    _lock: File,
+}
+
+/// The Lua directories of kctl that a kong.conf names.
+pub fn lua_dirs_in(conf: &Path) -> Vec<PathBuf> {
+    let file = ConfFile::read(conf, Dialect::default().grammar).ok();
+    let path = file.and_then(|file| file.conf.get("lua_package_path")).unwrap_or_default();
+    let generations =
+        path.split(';').filter_map(|entry| Path::new(entry.trim().strip_suffix("/?.lua")?).parent());
+    let dirs = generations.filter(|all| all.ends_with("gen")).filter_map(Path::parent);
+    dirs.filter(|dir| dir.join("store").is_dir()).map(Path::to_owned).collect()
+}
+
+/// The directory of `--local` that has this Lua directory, unless an agent has taken it over.
+pub fn around(lua_dir: &Path) -> Option<&Path> {
+    lua_dir.parent().filter(|root| root.join("local.toml").exists() && root.join("state").exists())
+}
+
+fn chosen() -> Option<PathBuf> {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let own = || variable("XDG_STATE_HOME").or_else(|| Some(std::env::home_dir()?.join(".local/state")));
+    match variable(VARIABLE) {
+        None if rustix::process::geteuid().is_root() => Some("/var/lib/kctl-local".into()),
+        None => Some(own()?.join("kctl")),
+        given => given,
+    }
+}
+
+fn failed(path: &Path, why: impl std::fmt::Display) -> Fault {
+    Fault::new(Code::STATE_DIR, format!("cannot use {}: {why}", path.display())).hint(HINT)
+}
+
+impl Directory {
+    /// Creates the user's directory if it is missing.
+    ///
+    /// # Errors
+    /// `STATE_DIR`, `LUA_DIR_UNUSABLE`, `DIRECTORY_NOT_EMPTY`.
+    pub fn open() -> Result<Self, Fault> {
+        let given =
+            chosen().ok_or_else(|| Fault::new(Code::STATE_DIR, "there is no home directory").hint(HINT))?;
+        let root = std::path::absolute(&given)
+            .and_then(|root| make_directories(&root).and_then(|()| root.canonicalize()));
+        let directory = Self::lock(&root.map_err(|error| failed(&given, error))?)?;
+        directory.check().inspect_err(|_| directory.remove_if_empty())?;
+        Ok(directory)
+    }
+
+    /// Waits until no other command uses the directory.
+    ///
+    /// # Errors
+    /// `STATE_DIR`.
+    pub fn lock(root: &Path) -> Result<Self, Fault> {
+        let lock = File::open(root).map_err(|error| failed(root, error))?;
+        if lock.try_lock().is_err() {
+            eprintln!("… waiting for another command that uses {}", root.display());
+            lock.lock().map_err(|error| failed(root, error))?;
+        }
+        Ok(Self { root: root.to_owned(), _lock: lock })
+    }
+
+    fn check(&self) -> Result<(), Fault> {
+        let root = &self.root;
+        if !is_usable_lua_dir(root) {
+            let message = format!("{} cannot be used in Kong's `lua_package_path`", root.display());
+            return Err(Fault::new(Code::LUA_DIR_UNUSABLE, message)
+                .hint("set KCTL_LOCAL_DIR to a path with only letters, digits, `-`, `_`, `.` and `/`"));
+        }
+
+        // Its owner decides which code Kong runs, and could not use the files of another user.
+        let owner = fs::metadata(root).map_err(|error| failed(root, error))?.uid();
+        if owner != rustix::process::geteuid().as_raw() {
+            return Err(
+                failed(root, format_args!("it belongs to user {owner}")).hint("run the command as that user")
+            );
+        }
+        if !self.config().exists() && (self.lua().exists() || self.state().exists()) {
+            let message = format!("{} has a `lua` or `state` that is not from --local", root.display());
+            return Err(Fault::new(Code::DIRECTORY_NOT_EMPTY, message).hint(HINT));
+        }
+        Ok(())
+    }
+
+    pub fn remove_if_empty(&self) {
+        let _has_files = fs::remove_dir(&self.root);
+    }
+
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
+    pub fn config(&self) -> PathBuf {
+        self.root.join("local.toml")
+    }
+
+    pub fn lua(&self) -> PathBuf {
+        self.root.join("lua")
+    }
+
+    pub fn state(&self) -> PathBuf {
+        self.root.join("state")
+    }
+
+    pub fn agent(&self) -> PathBuf {
+        self.state().join("agent")
+    }
+
+    pub fn member(&self) -> PathBuf {
+        self.state().join("member")
+    }
+
+    /// Stores the text of [`Self::config`], and creates what the daemons need.
+    ///
+    /// # Errors
+    /// `STATE_DIR`.
+    pub fn prepare(&self, config: &str) -> Result<(), Fault> {
+        let prepare = || -> io::Result<()> {
+            // `mktemp -d` closes a directory to Kong's workers.
+            if fs::read_dir(&self.root)?.next().is_none() {
+                fs::set_permissions(&self.root, Permissions::from_mode(0o755))?;
+            }
+            if fs::read_to_string(self.config()).ok().as_deref() != Some(config) {
+                write_private(&self.config(), config.as_bytes())?;
+            }
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(self.state())
+        };
+        prepare().map_err(|error| failed(&self.root, error))
+    }
+
+    /// # Errors
+    /// `STATE_DIR`.
+    pub fn log(&self) -> Result<File, Fault> {
+        let path = self.state().join("log");
+        if fs::metadata(&path).is_ok_and(|log| log.len() > LOG_BYTES) {
+            let _kept = fs::rename(&path, path.with_extension("old"));
+        }
+        File::options().create(true).append(true).open(&path).map_err(|error| failed(&path, error))
+    }
+
+    /// Gives the repeat of a killed command the request id of its first run. A second undo would take the first one back, and a
+    /// second removal would fail.
+    ///
+    /// # Errors
+    /// `STATE_DIR`.
+    pub fn begin(&self, command: &mut Command) -> Result<(), Fault> {
+        let (what, flow) = match command {
+            Command::Plugin(PluginCommand::Undo(args)) => {
+                (format!("undo {} {:?} {:?}", args.name, args.to, args.rollout), &mut args.flow)
+            }
+            Command::Plugin(PluginCommand::Remove(args)) => {
+                let removal = &mut args.removal;
+                (
+                    format!("remove {:?} {:?} {:?}", removal.names, args.step, removal.rollout),
+                    &mut removal.flow,
+                )
+            }
+            Command::Config(ConfigCommand::Undo(args)) => {
+                (format!("config undo {:?}", args.to), &mut args.flow)
+            }
+            _ => return Ok(()),
+        };
+        if flow.dry_run || flow.request_id.is_some() {
+            return Ok(());
+        }
+
+        let (path, what) = (self.unfinished(), format!("{what} {:?}\n", flow.reason));
+        let earlier =
+            fs::read_to_string(&path).ok().and_then(|text| Some(text.strip_prefix(&what)?.to_owned()));
+        let id = flow.request_id.insert(earlier.unwrap_or_else(|| uuid::Uuid::now_v7().to_string()));
+        write_private(&path, format!("{what}{id}").as_bytes()).map_err(|error| failed(&path, error))
+    }
+
+    /// The user has seen how things are now, so the next command is a new one.
+    pub fn end(&self) {
+        let _none = fs::remove_file(self.unfinished());
+    }
+
+    fn unfinished(&self) -> PathBuf {
+        self.state().join("unfinished")
+    }
+}

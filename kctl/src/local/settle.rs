@@ -1,0 +1,95 @@
+//! Waits until the daemons have no work, because no process goes on with it after the command.
+
+use std::time::Duration;
+
+use kctl_shared::codes::Code;
+use kctl_shared::fault::Fault;
+use kctl_shared::operation::Phase;
+use kctl_shared::proto::v1::{GetOperationRequest, NodeView, StatusView, WaitingOn};
+use kctl_shared::spec::{KongState, StepWord};
+use kctl_shared::word::{Tone, mark};
+use tokio::time::Instant;
+
+use super::request::Effect;
+use crate::client::{Client, OperationApi};
+use crate::progress;
+
+const POLL: Duration = Duration::from_millis(25);
+/// How long an obstacle must last until kctl leaves the work to a later command. Some pass, such as a Kong that is unready
+/// after a reload.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// The same for old workers, which a websocket can keep for days.
+const OLD_WORKERS_SECONDS: i64 = 60;
+
+/// Finishes what a killed command has left, and tells how it ended.
+pub async fn earlier_work(client: &Client, effect: Effect) -> Result<(), Fault> {
+    let view = client.status().await?;
+    let unfinished: Vec<_> =
+        view.operations.iter().filter(|operation| operation.phase != Phase::Paused).collect();
+    for operation in &unfinished {
+        eprintln!(
+            "… finishing  the {} of {}, which an earlier command began",
+            operation.kind,
+            operation.plugins.join(" ")
+        );
+    }
+    if view.groups.iter().any(|group| group.configs_waiting.is_some()) {
+        eprintln!(
+            "… finishing  a change of configurations, which an earlier command began: kctl config history --local"
+        );
+    }
+
+    own_work(client, effect).await?;
+    for operation in unfinished {
+        let now = client.unary(OperationApi::get, GetOperationRequest { id: operation.id.clone() }).await?;
+        let what = format!("the {} of {}", now.kind, now.plugins.join(" "));
+        if !progress::is_done(&now) {
+            eprintln!("▲ {what} still waits: kctl operation status --local {}", now.id);
+        } else if progress::verdict(client, &now).is_ok() {
+            eprintln!("✔ finished   {what}");
+        }
+    }
+    Ok(())
+}
+
+/// Waits while operations advance or the agent acts.
+pub async fn own_work(client: &Client, effect: Effect) -> Result<(), Fault> {
+    let mut worked = Instant::now();
+    loop {
+        let view = client.status().await?;
+        let has_operation = view.operations.iter().any(|operation| operation.phase != Phase::Paused)
+            || view.groups.iter().any(|group| group.configs_waiting.is_some());
+        let will_repair = effect == Effect::Changes && view.nodes.iter().any(needs_repair);
+
+        if is_working(&view) {
+            worked = Instant::now();
+        } else if !(has_operation || will_repair) || worked.elapsed() > PATIENCE {
+            return Ok(());
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Whether something is in progress that ends by itself.
+pub fn is_working(view: &StatusView) -> bool {
+    let mut running = view.operations.iter().filter(|operation| operation.phase != Phase::Paused);
+    let mut states = view.nodes.iter().flat_map(|node| &node.plugins).filter(|plugin| plugin.code.is_empty());
+    running.any(|operation| operation.waiting_on.iter().all(passes))
+        || view.groups.iter().filter_map(|group| group.configs_waiting.as_ref()).any(passes)
+        || states.any(|plugin| mark(&plugin.state).0 == Tone::Busy || plugin.state == StepWord::RollingBack)
+}
+
+fn passes(wait: &WaitingOn) -> bool {
+    let lasts = |since: prost_types::Timestamp| {
+        jiff::Timestamp::now().as_second() - since.seconds > OLD_WORKERS_SECONDS
+    };
+    match Code::parse(&wait.reason) {
+        Code::OLD_WORKERS => !wait.since.is_some_and(lasts),
+        reason => progress::is_ordinary(&reason),
+    }
+}
+
+fn needs_repair(node: &NodeView) -> bool {
+    let differs = |state: &String| *state == StepWord::Pending || *state == StepWord::Drifted;
+    node.kong_state == KongState::Running && node.plugins.iter().any(|plugin| differs(&plugin.state))
+}

@@ -1,0 +1,97 @@
+//! The fallback: a directory of `kctl plugin export`, for a container that reaches no member.
+//!
+//! Its releases are placed like fetched ones. So the agent later upgrades or removes them as usual, and needs no reload for
+//! those that the group still has.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use kctl_package::Package;
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::export::{ExportedRelease, MANIFEST, Manifest};
+use kctl_shared::fault::Fault;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{Failure, ReleaseRef, SignaturePolicy};
+
+use crate::agent::ArtifactSource;
+use crate::ledger::LedgerState;
+
+#[derive(Clone, Debug, Default)]
+pub struct Fallback {
+    pub releases: BTreeMap<PluginName, ReleaseRef>,
+    /// Only the signatures. The group's keys are unknown without a member.
+    pub signed: SignaturePolicy,
+    artifacts: BTreeMap<Digest, Bytes>,
+}
+
+impl Fallback {
+    /// Reads all releases, and checks them against their digests.
+    ///
+    /// # Errors
+    /// `CONFIG_INVALID`, `FILES_CHANGED`.
+    pub fn read(dir: &Path) -> Result<Self, Fault> {
+        let unusable = |code, why: String| {
+            Fault::new(code, format!("the fallback in {} is unusable: {why}", dir.display()))
+                .hint("write it again: kctl plugin export --installed --to DIR")
+        };
+        let text = fs::read(dir.join(MANIFEST)).map_err(|error| error.to_string());
+        let manifest = text.and_then(|text| serde_json::from_slice(&text).map_err(|error| error.to_string()));
+        let manifest: Manifest =
+            manifest.map_err(|why| unusable(Code::CONFIG_INVALID, format!("{MANIFEST}: {why}")))?;
+
+        let mut fallback = Self::default();
+        for (plugin, exported) in manifest.plugins {
+            let package = pack(dir, &plugin, &exported).map_err(|why| unusable(Code::FILES_CHANGED, why))?;
+            fallback.artifacts.insert(exported.release.digest, package.to_artifact().into());
+            fallback.signed.signatures.insert(exported.release.digest, exported.signatures);
+            fallback.releases.insert(plugin, exported.release);
+        }
+        Ok(fallback)
+    }
+}
+
+fn pack(dir: &Path, plugin: &PluginName, exported: &ExportedRelease) -> Result<Package, String> {
+    let (mut own, mut others) = (Vec::new(), Vec::new());
+    for path in &exported.files {
+        let bytes = fs::read(dir.join(path)).map_err(|error| format!("{path}: {error}"))?;
+        match path.strip_prefix(&format!("kong/plugins/{plugin}/")) {
+            Some(inside) => own.push((inside.to_owned(), bytes)),
+            None => others.push((path.clone(), bytes)),
+        }
+    }
+
+    let package = Package::new(plugin.clone(), own).and_then(|package| package.with_extras(others));
+    let package = package.map_err(|fault| fault.message)?;
+    if package.digest() != exported.release.digest {
+        return Err(format!("the files of {plugin} {} were changed", exported.release.version));
+    }
+    Ok(package)
+}
+
+#[async_trait]
+impl ArtifactSource for Fallback {
+    async fn fetch(&self, digest: &Digest) -> Result<Bytes, Fault> {
+        let missing = || Fault::new(Code::ARTIFACT_NOT_FOUND, "the fallback does not have this release");
+        self.artifacts.get(digest).cloned().ok_or_else(missing)
+    }
+}
+
+/// The node's condition after a start from the fallback.
+pub fn notice(record: &LedgerState) -> Option<Failure> {
+    let started = record.fallback.as_ref()?;
+    let plugins = record.spec.iter().flat_map(|spec| &spec.plugins);
+    let wanted = plugins.filter_map(|(plugin, spec)| Some((plugin, spec.enabled.as_ref()?.digest)));
+    let is_current = wanted.eq(started.iter().map(|(plugin, release)| (plugin, release.digest)));
+
+    let renew =
+        if is_current { "" } else { "; the group has other releases now, so export the fallback again" };
+    let message = format!(
+        "started from the fallback with {}, because no member answered{renew}",
+        super::listed(started)
+    );
+    Some(Failure::new(Code::FALLBACK_USED, message))
+}

@@ -1,0 +1,226 @@
+//! `--local`: one Kong, no cluster.
+
+use std::fs;
+use std::process::{Child, Stdio};
+
+use kctl_tests::clients::Clients;
+use kctl_tests::cluster::{Cluster, KctlOutput, header};
+use kctl_tests::lone::{LoneKong, listeners, path_with_kong};
+use kctl_tests::process::{signal, stop};
+use kctl_tests::shapes::{kong, reshape, text, until_served, use_on_route};
+use kctl_tests::{plugins, until};
+use serde_json::Value;
+
+const ANSWERS: &str = "function Handler:access() return kong.response.exit(200) end";
+const THROWS: &str = "function Handler:access(conf) return conf.limits.minute end";
+const FAILS: &str = "function Handler:access() return kong.response.exit(500) end";
+
+/// A Kong whose route `/r` uses `moody` 1.0.0 with this code.
+fn with_plugin(code: &str) -> LoneKong {
+    let lone = LoneKong::start();
+    lone.install(&plugins::with_code(lone.temp(), "moody", "1.0.0", code)).ok();
+    use_on_route(&lone.cluster, "moody");
+    serves(&lone, Some("1.0.0"));
+    lone
+}
+
+fn serves(lone: &LoneKong, version: Option<&str>) {
+    until_served(std::slice::from_ref(&lone.node), version);
+}
+
+fn traffic(lone: &LoneKong) -> Clients {
+    let clients = Clients::of(std::slice::from_ref(&lone.node));
+    until("some traffic", || (clients.fewest_requests() > 80).then_some(()));
+    clients
+}
+
+/// Starts a command, and returns once the daemons' log has one more line with `words`.
+fn until_logged(lone: &LoneKong, args: &[&str], words: &str) -> Child {
+    let count =
+        || fs::read_to_string(lone.directory().join("state/log")).unwrap_or_default().matches(words).count();
+    let before = count();
+    let child = lone.command(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    until(words, || (count() > before).then_some(()));
+    child
+}
+
+fn kill_at(lone: &LoneKong, args: &[&str], words: &str) {
+    let mut child = until_logged(lone, args, words);
+    assert_eq!(listeners(child.id()), [0_u16; 0]);
+    child.kill().unwrap();
+    child.wait().unwrap();
+}
+
+fn revisions(lone: &LoneKong) -> Vec<Value> {
+    lone.json(&["plugin", "history", "moody"]).as_array().unwrap().iter().map(|r| r["what"].clone()).collect()
+}
+
+#[test]
+fn a_plugin_comes_fails_goes_and_returns_with_one_command_each() {
+    let lone = LoneKong::start();
+    let conf = fs::read_to_string(text(&lone.node, "conf")).unwrap();
+    let installed = lone.install(&plugins::with_code(lone.temp(), "moody", "1.0.0", ANSWERS));
+    assert!(installed.err.contains("Other nodes that share it need the same plugins"), "{installed:?}");
+    assert!(installed.ok().contains("✔ moody 1.0.0 is loaded on 1/1 node"));
+    use_on_route(&lone.cluster, "moody");
+    serves(&lone, Some("1.0.0"));
+
+    let clients = traffic(&lone);
+    for (version, code, why) in [("2.0.0", THROWS, "PLUGIN_THROWS"), ("3.0.0", FAILS, "ERRORS_ROSE")] {
+        let upgraded = lone.install(&plugins::with_code(lone.temp(), "moody", version, code));
+        assert!(
+            upgraded.code == 3 && upgraded.err.contains("kctl operation status --local "),
+            "{upgraded:?}"
+        );
+        upgraded.fails_with(why);
+        assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
+    }
+    drop(clients);
+
+    let removed = lone.kctl(&["plugin", "remove", "moody", "--yes"]).ok();
+    assert!(removed.contains("undo: kctl plugin undo moody --local\n"), "{removed}");
+    assert_eq!(fs::read_to_string(text(&lone.node, "conf")).unwrap(), conf);
+    assert_eq!(lone.json(&["plugin", "list"]), serde_json::json!([]));
+
+    lone.kctl(&["plugin", "undo", "moody"]).ok();
+    serves(&lone, Some("1.0.0"));
+    let status = lone.kctl(&["status"]).ok();
+    assert!(status.contains("✔ moody 1.0.0") && !status.contains("MEMBER"), "{status}");
+}
+
+#[test]
+fn a_harmful_configuration_is_undone_each_time_with_or_without_an_access_log() {
+    let code =
+        "function Handler:access(conf) assert(conf.header ~= 'bad') return kong.response.exit(200) end";
+    let lone = with_plugin(code);
+    lone.kctl(&[
+        "config",
+        "adopt",
+        text(&lone.cluster.entities(&lone.node, "moody").unwrap()[0], "id"),
+        "--yes",
+    ])
+    .ok();
+
+    for log in ["logs/access.log", "logs/access.log", "off"] {
+        if log == "off" {
+            reshape(&lone.node, &[("proxy_access_log", log)]);
+        }
+        let _clients = traffic(&lone);
+        let set = lone.kctl(&["config", "set", "moody", "header=bad", "--route", "r", "--yes"]);
+        assert_eq!(set.err.contains("measuring the traffic"), log == "off", "{set:?}");
+        set.fails_with("↺ Undone");
+        serves(&lone, Some("1.0.0"));
+    }
+}
+
+#[test]
+fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
+    let lone = LoneKong::start();
+    let source = plugins::with_code(lone.temp(), "moody", "1.0.0", ANSWERS);
+    kill_at(&lone, &["plugin", "install", source.to_str().unwrap()], "trying a scratch Kong");
+    assert_eq!(lone.json(&["plugin", "list"])[0]["stage"], "Enabled");
+    use_on_route(&lone.cluster, "moody");
+    serves(&lone, Some("1.0.0"));
+
+    let clients = traffic(&lone);
+    let bad = plugins::with_code(lone.temp(), "moody", "2.0.0", THROWS);
+    kill_at(&lone, &["plugin", "install", bad.to_str().unwrap()], "changing the running Kong");
+    lone.kctl(&["status"]).ok();
+    assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
+    drop(clients);
+
+    let remove = ["plugin", "remove", "moody", "--yes"];
+    kill_at(&lone, &remove, "trying a scratch Kong without");
+    assert!(lone.kctl(&remove).ok().contains("✔ removed moody"));
+
+    let (undo, before) = (["plugin", "undo", "moody"], revisions(&lone).len());
+    kill_at(&lone, &undo, "trying a scratch Kong with");
+    assert!(lone.kctl(&undo).ok().contains("✔ moody is 1.0.0 again"));
+    assert_eq!(revisions(&lone).len(), before + 1);
+    serves(&lone, Some("1.0.0"));
+}
+
+#[test]
+fn ctrl_c_lets_a_harmful_release_roll_back() {
+    let lone = with_plugin(ANSWERS);
+    let _clients = traffic(&lone);
+    let bad = plugins::with_code(lone.temp(), "moody", "2.0.0", FAILS);
+    let child =
+        until_logged(&lone, &["plugin", "install", bad.to_str().unwrap()], "changing the running Kong");
+
+    signal(&child.id().into(), "INT");
+    KctlOutput::from(child.wait_with_output().unwrap()).fails_with("↺ Rolled back");
+    assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
+}
+
+#[test]
+fn only_a_change_repairs_what_others_did() {
+    let lone = LoneKong::start();
+    let source = plugins::good(lone.temp(), "moody", "1.0.0");
+    let (conf, prefix) = (text(&lone.node, "conf"), text(&lone.node, "prefix"));
+    let original = fs::read(conf).unwrap();
+    lone.install(&source).ok();
+    fs::write(conf, &original).unwrap();
+    kong(&lone.node, &["restart", "-c", conf, "-p", prefix]);
+    until("Kong", || (lone.json(&["status"])["nodes"][0]["ready"] == true).then_some(()));
+
+    let status = lone.kctl(&["status"]).ok();
+    assert!(status.contains("DRIFT_CONF") && status.contains("the next change repairs this"), "{status}");
+    lone.kctl(&["plugin", "install", source.to_str().unwrap(), "--dry-run"]).ok();
+    assert_eq!((fs::read(conf).unwrap(), lone.loaded("moody")), (original, None));
+
+    lone.install(&source).ok();
+    assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
+}
+
+#[test]
+fn status_shows_errors_from_before_the_command() {
+    let lone = with_plugin(ANSWERS);
+    lone.kctl(&[
+        "plugin",
+        "install",
+        plugins::with_code(lone.temp(), "moody", "2.0.0", THROWS).to_str().unwrap(),
+        "--no-traffic-check",
+    ])
+    .ok();
+    assert!(!lone.kctl(&["status"]).ok().contains("PLUGIN_THROWS"));
+
+    header(&lone.node, "/r", "x-tried");
+    let status = lone.kctl(&["status"]).ok();
+    assert!(
+        status.contains("PLUGIN_THROWS") && status.contains("kctl plugin undo moody --local"),
+        "{status}"
+    );
+}
+
+#[test]
+fn a_kong_with_an_agent_or_another_directory_is_rejected() {
+    let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
+    let (managed, directory) = (cluster.node("kong-2"), cluster.temp().join("second"));
+    let source = plugins::good(cluster.temp(), "moody", "1.0.0");
+    cluster.kctl(&["plugin", "install", source.to_str().unwrap(), "--node", "kong-2"]).ok();
+    let lone = LoneKong::of(cluster);
+    let list = |node: &Value, directory: &std::path::Path| {
+        let mut command = lone.cluster.command(&["plugin", "list", "--local", "--conf", text(node, "conf")]);
+        KctlOutput::from(
+            command.env("KCTL_LOCAL_DIR", directory).env("PATH", path_with_kong(node)).output().unwrap(),
+        )
+    };
+
+    list(&managed, &directory).fails_with("AGENT_RUNNING");
+    stop(&managed["agent_pid"]);
+    list(&managed, &directory).fails_with("AGENT_RUNNING");
+
+    lone.install(&source).ok();
+    list(&lone.node, &directory).fails_with(&format!("KCTL_LOCAL_DIR={}", lone.directory().display()));
+    list(&managed, &lone.directory()).fails_with("ALREADY_SET_UP");
+    assert!(!directory.exists());
+
+    for args in [
+        &["plugin", "undo", "moody", "--all-nodes"][..],
+        &["plugin", "undo", "moody", "--detach"],
+        &["dashboard"],
+    ] {
+        assert_eq!(lone.kctl(args).code, 64, "{args:?}");
+    }
+}

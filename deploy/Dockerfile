@@ -6,7 +6,8 @@
 #
 #   docker build -f deploy/Dockerfile --build-arg BINARY=target/image/kctl --build-arg BUILDER=debian:bookworm-slim .
 #
-# The executable also runs in Kong's image. A builder with a newer C library than that image's may break it there.
+# The executable also runs in Kong's image. A builder with a newer C library than that image's may break it there; the
+# executable from `deploy/package` needs only glibc 2.17.
 ARG BUILDER=rust:1-bookworm
 ARG BASE=debian:bookworm-slim
 

@@ -36,7 +36,7 @@ pub async fn run(
     let directory = Directory::open()?;
     let config = kong::find(&directory, &request).await.inspect_err(|_| directory.remove_if_empty())?;
     let daemons =
-        Daemons::start(&directory, config, request.effect).inspect_err(|_| directory.remove_if_empty())?;
+        Daemons::start(&directory, config, &request).inspect_err(|_| directory.remove_if_empty())?;
     let (client, gateway) = (daemons.client.clone(), daemons.gateway.clone());
 
     let work = async {

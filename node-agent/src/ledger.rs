@@ -83,8 +83,17 @@ impl LedgerState {
         self.inherit(former);
     }
 
-    /// Takes over the plugins of the `former` agent of the same Kong and the same Lua directory.
-    pub fn inherit(&mut self, former: Self) {
+    /// Takes over the plugins of the `former` agent of the same Kong and the same Lua directory. Those that the cluster does not
+    /// know stay loaded while it adopts or installs them.
+    pub fn take_over(&mut self, former: Self) {
+        self.inherit(former);
+        let is_unknown =
+            |plugin: &&PluginName| self.spec.iter().all(|spec| !spec.plugins.contains_key(*plugin));
+        self.held =
+            self.proven.listed.keys().filter(is_unknown).map(|plugin| (plugin.clone(), None)).collect();
+    }
+
+    fn inherit(&mut self, former: Self) {
         Self {
             proven: self.proven,
             managed: self.managed,

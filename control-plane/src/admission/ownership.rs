@@ -5,6 +5,7 @@ use kctl_shared::attention::group_flag;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::NodeId;
+use kctl_shared::spec::FoundPlugin;
 
 use crate::state::model::Release;
 use crate::state::operation::Operation;
@@ -22,7 +23,9 @@ pub(super) fn check(s: ViewSources<'_>, operation: &Operation) -> Result<(), Fau
         let message = format!("{plugin} comes with {kong}, which runs on node {node}");
         return Err(Fault::new(Code::PLUGIN_BUNDLED, message).hint("give the plugin another name"));
     }
-    let is_foreign = |node: &&NodeId| s.found(node).any(|f| f.plugin == *plugin && f.placed.is_none());
+    // A rollback could not return to a release that the cluster does not know, even if kctl has placed it.
+    let is_other = |f: &FoundPlugin| f.placed.is_none() || f.digest != Some(operation.release);
+    let is_foreign = |node: &&NodeId| s.found(node).any(|f| f.plugin == *plugin && is_other(f));
     match nodes.iter().find(is_foreign).filter(|_| !operation.adopt) {
         None => Ok(()),
         Some(node) if s.found(node).any(|f| f.plugin == *plugin && f.external) => {
@@ -33,7 +36,7 @@ pub(super) fn check(s: ViewSources<'_>, operation: &Operation) -> Result<(), Fau
                 .hint("give the Lua plugin another name: add --as NAME"))
         }
         Some(node) => {
-            let message = format!("node {node} has a copy of {plugin} that kctl did not install");
+            let message = format!("node {node} has a copy of {plugin} that this cluster did not install");
             Err(Fault::new(Code::PLUGIN_NOT_OURS, message).hint(format!(
                 "keep the copy: kctl node adopt {node} {plugin}; or install this release instead: \
                  kctl plugin install {plugin} --replace --all-nodes{}",

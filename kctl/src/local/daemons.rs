@@ -17,26 +17,30 @@ use kctl_node_agent::gateway::kong::Kong;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
-use kctl_shared::proto::v1::{StatusRequest, StatusView};
+use kctl_shared::name::NodeId;
+use kctl_shared::proto::v1::{ClusterRequest, GetNodeRequest};
 use kctl_shared::spec::KongFacts;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tonic::Response;
 
 use super::directory::Directory;
-use super::request::Effect;
+use super::request::{Effect, Request};
 use super::settle;
-use crate::client::{Api as _, Client, ClusterApi};
+use crate::client::{Api as _, Client, ClusterApi, Connection, NodeApi};
 
 const POLL: Duration = Duration::from_millis(5);
 /// Time limit for the start. It includes Kong's first commands, which have limits of their own.
 const START: Duration = Duration::from_secs(180);
 /// As much as a main thread has.
 const STACK: usize = 8 << 20;
+const SEE_LOG: &str = "see the file state/log in KCTL_LOCAL_DIR";
 
 pub struct Daemons {
     pub client: Client,
     pub gateway: Arc<Kong>,
+    node: NodeId,
     kong: watch::Receiver<Option<KongFacts>>,
     failure: watch::Receiver<Option<Fault>>,
     stop: CancellationToken,
@@ -75,7 +79,7 @@ impl Daemons {
     pub fn start(
         directory: &Directory,
         (config, lock): (Config, DirectoryLock),
-        effect: Effect,
+        request: &Request,
     ) -> Result<Self, Fault> {
         kctl_control_plane::DAEMON.log_to_file(directory.log()?);
         let member = member_config(directory);
@@ -85,36 +89,41 @@ impl Daemons {
 
         // The member needs no stop: it has synced all that it acknowledged.
         let ports = ports::Ports { network: network.clone(), ..ports::Ports::default() };
-        spawn(failed.clone(), async move || server::run(member, ports, CancellationToken::new()).await)?;
+        spawn(failed.clone(), async move || {
+            server::run(member, ports, CancellationToken::new()).await.map(|()| None)
+        })?;
 
-        let config = Config { control_plane: vec![url], is_passive: effect != Effect::Changes, ..config };
+        let config =
+            Config { control_plane: vec![url], is_passive: request.effect != Effect::Changes, ..config };
+        let for_change = request.changes_plugins;
         let gateway = Arc::new(Kong::with_limits(config.kong()?, config.limits()));
         let (observed, kong) = watch::channel(None);
         let (stop, own_client, own_gateway) = (CancellationToken::new(), client.clone(), gateway.clone());
-        let stopped = stop.clone();
+        let (stopped, node) = (stop.clone(), config.node.clone());
         let agent = spawn(failed, async move || {
             let agent = async {
                 // An agent that finds no leader pauses before its next try.
-                let (seen, led) = tokio::join!(own_gateway.observe(), until(&own_client, has_leader));
-                led?;
-                observed.send_replace(Some(seen.facts));
+                tokio::join!(own_gateway.warm_up(for_change), until(&own_client, has_leader)).1?;
+                observed.send_replace(Some(own_gateway.observe().await.facts));
                 let ports = entry::Ports { gateway: own_gateway.clone(), network };
                 entry::run(config, ports, CancellationToken::new()).await
             };
-            // Dropping the agent ends its commands and its scratch Kong.
-            let signal = tokio::select! {
-                ended = agent => return ended,
-                () = stopped.cancelled() => return Ok(()),
-                signal = interruption(&own_client) => signal?,
-            };
-            std::process::exit(128 + signal.as_raw_value())
+            tokio::select! {
+                ended = agent => ended.map(|()| None),
+                () = stopped.cancelled() => Ok(None),
+                signal = interruption(&own_client) => signal.map(Some),
+            }
         })?;
-        Ok(Self { client, gateway, kong, failure, stop, agent, _kong_lock: lock })
+        Ok(Self { client, gateway, node, kong, failure, stop, agent, _kong_lock: lock })
     }
 
     /// Waits until the member knows the state of the node.
     pub async fn ready(&self) -> Result<KongFacts, Fault> {
-        until(&self.client, |view| view.nodes.iter().any(|node| node.has_newest_spec)).await?;
+        let has_reported = async |connection| {
+            let request = GetNodeRequest { id: self.node.to_string(), with_modules: false };
+            NodeApi::over(connection).get(request).await.is_ok_and(|node| node.get_ref().has_newest_spec)
+        };
+        until(&self.client, has_reported).await?;
         Ok(self.kong.borrow().clone().unwrap_or_default())
     }
 
@@ -122,7 +131,7 @@ impl Daemons {
     pub async fn failure(&self) -> Fault {
         let failure =
             self.failure.clone().wait_for(Option::is_some).await.ok().and_then(|fault| fault.clone());
-        failure.unwrap_or_else(|| Fault::new(Code::INTERNAL, "the member or the agent has crashed"))
+        failure.unwrap_or_else(crashed)
     }
 
     pub fn stop(self) {
@@ -131,48 +140,47 @@ impl Daemons {
     }
 }
 
+/// `daemon` may return a signal, which then ends the process.
 fn spawn(
     failed: watch::Sender<Option<Fault>>,
-    daemon: impl AsyncFnOnce() -> Result<(), Fault> + Send + 'static,
+    daemon: impl AsyncFnOnce() -> Result<Option<SignalKind>, Fault> + Send + 'static,
 ) -> Result<JoinHandle<()>, Fault> {
     let internal =
         |error: std::io::Error| Fault::new(Code::INTERNAL, format!("cannot start a thread: {error}"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(internal)?;
     let life = move || {
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(daemon())));
-        let crashed = |_| Err(Fault::new(Code::INTERNAL, "the member or the agent has crashed"));
-        if let Err(fault) = ended.unwrap_or_else(crashed) {
-            failed.send_replace(Some(fault));
+        // This ends the agent's commands and its scratch Kong.
+        drop(runtime);
+        match ended.unwrap_or_else(|_| Err(crashed())) {
+            Ok(Some(signal)) => std::process::exit(128 + signal.as_raw_value()),
+            Ok(None) => {}
+            Err(fault) => drop(failed.send_replace(Some(fault))),
         }
     };
     thread::Builder::new().stack_size(STACK).spawn(life).map_err(internal)
 }
 
+fn crashed() -> Fault {
+    Fault::new(Code::INTERNAL, "the embedded member or agent has crashed").hint(SEE_LOG)
+}
+
 /// Below the newest feature level, operations would run without the checks on traffic.
-fn has_leader(view: &StatusView) -> bool {
-    view.cluster
-        .as_ref()
-        .is_some_and(|cluster| cluster.leader.is_some() && cluster.feature_level >= Level::SUPPORTED.0)
+async fn has_leader(connection: Connection) -> bool {
+    let cluster = ClusterApi::over(connection).cluster(ClusterRequest {}).await.map(Response::into_inner);
+    cluster.is_ok_and(|cluster| cluster.leader.is_some() && cluster.feature_level >= Level::SUPPORTED.0)
 }
 
 /// Asks faster than the client's retries would.
-async fn until(client: &Client, holds: fn(&StatusView) -> bool) -> Result<(), Fault> {
+async fn until(client: &Client, holds: impl AsyncFn(Connection) -> bool) -> Result<(), Fault> {
+    let connection = client.connect_any().await?;
     let asking = async {
-        loop {
-            if let Ok(connection) = client.connect_any().await
-                && ClusterApi::over(connection)
-                    .status(StatusRequest {})
-                    .await
-                    .is_ok_and(|view| holds(view.get_ref()))
-            {
-                return;
-            }
+        while !holds(connection.clone()).await {
             tokio::time::sleep(POLL).await;
         }
     };
     tokio::time::timeout(START, asking).await.map_err(|_| {
-        Fault::new(Code::UNREACHABLE, "the embedded member and agent did not start in time")
-            .hint("see the file state/log in KCTL_LOCAL_DIR")
+        Fault::new(Code::UNREACHABLE, "the embedded member and agent did not start in time").hint(SEE_LOG)
     })
 }
 

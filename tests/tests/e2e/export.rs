@@ -9,7 +9,7 @@ use std::process::Command;
 use kctl_tests::cluster::{Cluster, KctlOutput, header, kctl_binary};
 use kctl_tests::container::Pod;
 use kctl_tests::lone::path_with_kong;
-use kctl_tests::rocks::TestRock;
+use kctl_tests::rocks::{TestRock, write_files};
 use kctl_tests::shapes::{attach, use_on_route};
 use kctl_tests::{plugins, until};
 
@@ -37,8 +37,9 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 fn library(root: &Path, name: &str, text: &str) {
-    fs::create_dir_all(root.join(name)).unwrap();
-    fs::write(root.join(name).join("acme.lua"), text).unwrap();
+    let rock =
+        TestRock { files: vec![("acme.lua".into(), text.into())], ..TestRock::library("acme", "1.0-1", &[]) };
+    write_files(&root.join(name), &[vec![rock.rockspec()], rock.files].concat());
 }
 
 #[test]

@@ -247,6 +247,8 @@ fn a_node_takes_over_the_plugins_of_local_without_a_reload() {
     let reloads =
         |n| machines.sh(n, &format!("cat {CONF}; grep -c SIGHUP /usr/local/kong/logs/error.log")).ok();
     let install = "cd; kctl plugin new stamp; mkdir lib; echo 'return 1' >lib/acme.lua; \
+                   echo \"package = 'acme' version = '1.0-1' source = { url = 'file:///acme' } \
+                   build = { type = 'builtin', modules = { acme = 'acme.lua' } }\" >lib/acme-1.0-1.rockspec; \
                    kctl plugin install ./stamp ./lib --nginx 'nginx_http_lua_shared_dict=stamp 1m' --set-nginx --local";
     machines.start_kong(1, CONF);
     machines.start_kong(2, CONF);
@@ -274,6 +276,8 @@ fn a_node_takes_over_the_plugins_of_local_without_a_reload() {
         .ok();
 
     assert!(machines.sh(2, &join).ok().contains("kctl node adopt m2"));
+    machines.sh(1, "cd; kctl plugin new other; echo >>other/kong/plugins/other/handler.lua").ok();
+    machines.sh(1, "cd; kctl plugin install ./other --all-nodes").fails_with("kctl node adopt m2 other");
     machines.sh(1, "kctl node adopt m2").ok();
     assert_eq!(json(machines, 1, "kctl plugin get other")["stage"], "Enabled");
     assert_eq!(reloads(2), before[1]);

@@ -19,7 +19,7 @@ use crate::cli::{ExportPreflight, LintPolicyArgs};
 use crate::commands::{install, source};
 use crate::fail::Outcome;
 use crate::lint::KongTarget;
-use crate::output::place;
+use crate::output::{lines, place};
 
 const SETTINGS: &str = "database = off\nanonymous_reports = off\n";
 
@@ -124,15 +124,19 @@ impl LocalKong {
         }
         let (copy, version) = (self.work.path().join("lua"), &self.known.version);
         tree.write_files(&copy)?;
-        fs::write(
-            self.work.path().join("kong.conf"),
-            [SETTINGS.as_bytes(), tree.settings(&copy)?.text()].concat(),
-        )?;
+        let settings = tree
+            .settings(&copy)?
+            .into_iter()
+            .map(|(key, value)| format!("{key} = {}", value.replace('#', r"\#")));
+        fs::write(self.work.path().join("kong.conf"), SETTINGS.to_owned() + &lines("", settings))?;
 
         let how = if how == ExportPreflight::Boot { Preflight::Boot } else { Preflight::Parse };
         self.gateway.preflight(&WantedPlugins::default(), how, &Default::default()).await.map_err(
             |failure| {
-                let words = failure.message.replace(&format!("{}/", copy.display()), "");
+                // What comes before Kong's words is advice for a node.
+                let words =
+                    failure.message.split_once("Kong said: ").map_or(&*failure.message, |(_, words)| words);
+                let words = words.replace(&format!("{}/", copy.display()), "");
                 let hint = match failure.code {
                     Code::INIT_WORKER_FAILED => {
                         "correct the plugin; if it needs the real node, add --preflight parse".into()

@@ -44,8 +44,8 @@ impl<'a> Tree<'a> {
         Ok(tree)
     }
 
-    /// The lines of a kong.conf that loads the tree from `dir`.
-    pub fn settings(&self, dir: &Path) -> Result<KongConf, Fault> {
+    /// The settings with which Kong loads the tree from `dir`.
+    pub fn settings(&self, dir: &Path) -> Result<BTreeMap<String, String>, Fault> {
         let plugins = &self.manifest.plugins;
         let names: String = plugins.keys().map(|plugin| format!(",{plugin}")).collect();
         let text = format!(
@@ -58,14 +58,14 @@ impl<'a> Tree<'a> {
             let change = ConfChange { nginx, ..ConfChange::default() };
             KongConf::parse(&KongConf::parse(text.as_bytes())?.edit(&change, &ManagedLuaPath::new(dir))?)
         };
-        edit().map_err(|Failure { code, message }| {
+        edit().map(|conf| conf.to_map()).map_err(|Failure { code, message }| {
             Fault::new(code.clone(), message).hint(format!("kctl explain {code}"))
         })
     }
 
     /// The same as variables.
     pub fn environment(&self, dir: &Path) -> Result<BTreeMap<String, String>, Fault> {
-        Ok(self.settings(dir)?.to_map().into_iter().map(|(key, value)| (variable(&key), value)).collect())
+        Ok(self.settings(dir)?.into_iter().map(|(key, value)| (variable(&key), value)).collect())
     }
 
     pub fn write_files(&self, dir: &Path) -> io::Result<()> {

@@ -54,7 +54,7 @@ impl LocalPlugins {
         let mut ledger = Ledger::lock(agent)?;
         let (from, state) = (self.directory.agent(), self.directory.state());
         AdapterStateFile::copy(&from, &agent.state_dir).map_err(|e| not_written(&agent.state_dir, &e))?;
-        ledger.update("ledger.managed", |record| record.inherit(self.state.clone()));
+        ledger.update("ledger.managed", |record| record.take_over(self.state.clone()));
 
         let aside = state.with_extension(jiff::Timestamp::now().as_second().to_string());
         fs::rename(&state, &aside).map_err(|e| not_written(&aside, &e))

@@ -41,6 +41,8 @@ pub fn variable(key: &str) -> String {
 #[derive(Debug, Default)]
 pub struct EnvironmentCache {
     known: Mutex<InferredEnvironment>,
+    /// A second caller waits for the result of the first.
+    settling: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -103,6 +105,7 @@ impl EnvironmentCache {
             return Err(Failure::new(Code::SECRETS_FROM_ENVIRONMENT, message));
         }
 
+        let _one = self.settling.lock().await;
         let mut keys = {
             let mut known = self.known.lock();
             if known.master != master {

@@ -70,6 +70,13 @@ impl Kong {
         )
     }
 
+    /// Fills the cache of [`Self::environment`].
+    pub(crate) async fn render_ahead(&self) -> Option<Environment> {
+        let (conf, armed, tree) = (self.conf().ok()?, self.armed().ok()?, ProcessTree::of(self.prefix())?);
+        let cli = self.cli(Some(&armed), Some(&tree)).ok()?;
+        self.environment(&cli, &conf.text, &armed, &WantedPlugins::default(), Some(tree.master)).await.ok()
+    }
+
     /// The environment in which rendering `text` changes only settings that kctl manages.
     pub(super) async fn environment(
         &self,

@@ -83,6 +83,29 @@ impl Kong {
         Ok(dialect)
     }
 
+    /// Asks Kong all its first questions at once, for an agent that a person waits for. With `for_change`, it also begins to
+    /// render the settings, as the first change would. Errors show when the agent asks again.
+    pub async fn warm_up(self: &Arc<Self>, for_change: bool) {
+        let (installation, newest) = (Installation::of(&self.config.bin), Dialect::default());
+        let stamp = self.stamp(&installation);
+        let version = async {
+            let dialect = self.run_version().await.ok()?;
+            *self.known.lock() =
+                Some(Answer { installation, stamp: None, dialect, distribution: None, shipped: None });
+            let kong = self.clone();
+            for_change.then(|| tokio::spawn(async move { kong.render_ahead().await }))
+        };
+        let (_, distribution) = tokio::join!(
+            version,
+            Distribution::ask(&self.config.bin, self.prefix(), &newest, self.limits.command)
+        );
+
+        if let (Some(answer), Some(distribution)) = (&mut *self.known.lock(), distribution) {
+            answer.dialect.bundled = distribution.bundled.clone();
+            (answer.stamp, answer.distribution) = (Some(stamp), Some((stamp.0, distribution)));
+        }
+    }
+
     async fn run_version(&self) -> Result<Dialect, Failure> {
         // The command reads and writes no files of Kong, so it can run as any user.
         let cli = Cli::plain(&self.config.bin);

@@ -109,7 +109,8 @@ async fn watch(
         let mut last = None;
         loop {
             match tokio::time::timeout(TICK, stream.message()).await {
-                Ok(Ok(Some(view))) => {
+                Ok(Ok(Some(mut view))) => {
+                    view.waiting_on.iter_mut().for_each(|wait| wait.message = client.advice(&wait.message));
                     shown.update(&view, &label);
                     if until(&view) {
                         shown.finish();

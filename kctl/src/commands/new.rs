@@ -86,6 +86,6 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
     printer.one(&made, &made.plugin, || {
         let files = lines("  ", &made.files);
         let root = made.directory.display();
-        format!("✔ {} in {root}\n{files}on this machine's Kong: kctl plugin install {root} --local\ntry it: kctl plugin install {root} --all-nodes\n", made.plugin)
+        format!("✔ {} in {root}\n{files}without a cluster: kctl plugin install {root} --local\ntry it: kctl plugin install {root} --all-nodes\n", made.plugin)
     })
 }

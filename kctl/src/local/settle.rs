@@ -28,7 +28,7 @@ pub async fn earlier_work(client: &Client, effect: Effect) -> Result<(), Fault> 
         view.operations.iter().filter(|operation| operation.phase != Phase::Paused).collect();
     for operation in &unfinished {
         eprintln!(
-            "… finishing  the {} of {}, which an earlier command began",
+            "… finishing  {} {}, which an earlier command began",
             operation.kind,
             operation.plugins.join(" ")
         );
@@ -42,7 +42,7 @@ pub async fn earlier_work(client: &Client, effect: Effect) -> Result<(), Fault> 
     own_work(client, effect).await?;
     for operation in unfinished {
         let now = client.unary(OperationApi::get, GetOperationRequest { id: operation.id.clone() }).await?;
-        let what = format!("the {} of {}", now.kind, now.plugins.join(" "));
+        let what = format!("{} {}", now.kind, now.plugins.join(" "));
         if !progress::is_done(&now) {
             eprintln!("▲ {what} still waits: kctl operation status --local {}", now.id);
         } else if progress::verdict(client, &now).is_ok() {

@@ -58,7 +58,7 @@ pub async fn follow(
 /// # Errors
 /// Of standard output.
 pub fn show(ctx: &CommandContext, id: &str, views: &[OperationView]) -> Outcome {
-    let describe = |view| describe(&ctx.printer, view);
+    let describe = |view| ctx.client.advice(describe(&ctx.printer, view));
     match views {
         [view] => ctx.printer.one(view, &view.id, || describe(view)),
         _ => {

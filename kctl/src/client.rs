@@ -154,7 +154,7 @@ impl Client {
             }
             let cause = fault.message.strip_prefix(&format!("{url}: ")).unwrap_or(&fault.message).to_owned();
             Fault::new(Code::UNREACHABLE, format!("no member answers at {url}: {cause}"))
-                .hint("check --server, and that the member runs")
+                .hint("check --server, and that the member runs; without a cluster, add --local")
         })
     }
 

@@ -54,10 +54,14 @@ pub async fn run(
 
         directory.begin(&mut cli.command)?;
         let outcome = command(cli, client.clone()).await;
-        if !matches!(outcome, Err(CliError::Unfinished)) {
-            settle::own_work(&client, request.effect).await?;
-            directory.end();
+        if matches!(outcome, Err(CliError::Unfinished)) {
+            eprintln!("nothing continues or watches the change until the next command with --local");
+            return outcome;
         }
+
+        directory.end();
+        settle::own_work(&client, request.effect).await?;
+        settle::migrations(&gateway).await;
         outcome
     };
     let outcome = tokio::select! {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_net::network::{Dialer, MAX_MESSAGE, REDIRECT_UNLESS};
+use kctl_package::Package;
 use kctl_package::upload::messages;
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::{Class, Code};
@@ -411,9 +412,19 @@ impl Session {
 async fn upload(packages: Packages, found: FoundPlugin, url: &str, dialer: &Dialer) -> Result<(), Fault> {
     let package = blocking(move || packages.pack(&found)).await.map_err(|f| Fault::new(f.code, f.message))?;
     let channel = dialer.connect(url, TIMEOUTS).await?;
-    let messages = messages(&package, &package.to_artifact().into(), "");
-    let sent = ArtifactServiceClient::new(channel).upload(tokio_stream::iter(messages)).await;
-    sent.map(drop).map_err(leader::fault)
+    let send = |package: &Package| {
+        let messages = tokio_stream::iter(messages(package, &package.to_artifact().into(), ""));
+        let mut member = ArtifactServiceClient::new(channel.clone());
+        async move { member.upload(messages).await.map(drop).map_err(leader::fault) }
+    };
+
+    match send(&package).await {
+        // The catalogue has other files with this version, such as those of an install that the node's copy kept out.
+        Err(fault) if fault.code == Code::VERSION_CONFLICT => {
+            send(&Package { version: package.generated_version(), ..package }).await
+        }
+        sent => sent,
+    }
 }
 
 fn period(welcome: &pb::Welcome) -> Duration {

@@ -5,7 +5,7 @@
 mod check;
 mod tree;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use kctl_package::{KnownKong, LoadedPackage, Package};
@@ -23,7 +23,7 @@ use super::read::{group_kongs, group_nodes, group_plugins};
 use super::source::NewLock;
 use super::{CommandContext, catalogue, release, sign};
 use crate::cli::ExportArgs;
-use crate::fail::Outcome;
+use crate::fail::{CliError, Outcome};
 use crate::output::{Printer, lines};
 use check::LocalKong;
 use tree::{Target, Tree};
@@ -40,7 +40,7 @@ struct ExportOutput<'a> {
     directory: &'a PathBuf,
     plugins: Vec<PluginOutput>,
     /// The content of kong.env.
-    environment: &'a std::collections::BTreeMap<String, String>,
+    environment: &'a BTreeMap<String, String>,
     /// The version of the Kong that loaded the plugins; `None` if none did.
     tested_with: Option<String>,
 }
@@ -150,7 +150,11 @@ async fn write(
     let tree = Tree::of(releases)?;
     lock.map_or(Ok(()), NewLock::check)?;
     let tested_with = match kong {
-        Some(kong) => kong.test(&tree, args.preflight).await?,
+        // Dropping the test ends its scratch Kong, which the terminal's signal does not reach.
+        Some(kong) => tokio::select! {
+            tested = kong.test(&tree, args.preflight) => tested?,
+            _ = tokio::signal::ctrl_c() => return Err(CliError::Interrupted),
+        },
         None => None,
     };
     if tested_with.is_none() {

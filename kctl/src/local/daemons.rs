@@ -1,6 +1,7 @@
 //! Runs the member and the agent, each on a thread of its own: the command blocks while it lints or asks a question.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -12,13 +13,14 @@ use kctl_net::in_process::InProcess;
 use kctl_node_agent::config::Config;
 use kctl_node_agent::directory_lock::DirectoryLock;
 use kctl_node_agent::entry;
-use kctl_node_agent::gateway::Runtime as _;
 use kctl_node_agent::gateway::kong::Kong;
+use kctl_node_agent::gateway::{Runtime as _, scratch};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
-use kctl_shared::proto::v1::{ClusterRequest, GetNodeRequest};
+use kctl_shared::node_state::NodeState;
+use kctl_shared::proto::v1::{ClusterRequest, GetNodeRequest, NodeView};
 use kctl_shared::spec::KongFacts;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -41,6 +43,7 @@ pub struct Daemons {
     pub client: Client,
     pub gateway: Arc<Kong>,
     node: NodeId,
+    prefix: PathBuf,
     kong: watch::Receiver<Option<KongFacts>>,
     failure: watch::Receiver<Option<Fault>>,
     stop: CancellationToken,
@@ -96,7 +99,9 @@ impl Daemons {
         let config =
             Config { control_plane: vec![url], is_passive: request.effect != Effect::Changes, ..config };
         let for_change = request.changes_plugins;
-        let gateway = Arc::new(Kong::with_limits(config.kong()?, config.limits()));
+        let located = config.kong()?;
+        let (prefix, gateway) =
+            (located.prefix.clone(), Arc::new(Kong::with_limits(located, config.limits())));
         let (observed, kong) = watch::channel(None);
         let (stop, own_client, own_gateway) = (CancellationToken::new(), client.clone(), gateway.clone());
         let (stopped, node) = (stop.clone(), config.node.clone());
@@ -114,16 +119,23 @@ impl Daemons {
                 signal = interruption(&own_client) => signal.map(Some),
             }
         })?;
-        Ok(Self { client, gateway, node, kong, failure, stop, agent, _kong_lock: lock })
+        Ok(Self { client, gateway, node, prefix, kong, failure, stop, agent, _kong_lock: lock })
     }
 
     /// Waits until the member knows the state of the node.
     pub async fn ready(&self) -> Result<KongFacts, Fault> {
+        let request = GetNodeRequest { id: self.node.to_string(), with_modules: false };
+        let is_refused = |node: &NodeView| node.state == NodeState::Refused;
         let has_reported = async |connection| {
-            let request = GetNodeRequest { id: self.node.to_string(), with_modules: false };
-            NodeApi::over(connection).get(request).await.is_ok_and(|node| node.get_ref().has_newest_spec)
+            let node = NodeApi::over(connection).get(request.clone()).await.map(Response::into_inner);
+            node.is_ok_and(|node| node.has_newest_spec || is_refused(&node))
         };
         until(&self.client, has_reported).await?;
+
+        if is_refused(&self.client.unary(NodeApi::get, request).await?) {
+            let message = "state/member and state/agent in KCTL_LOCAL_DIR do not belong together";
+            return Err(Fault::new(Code::STATE_DIR, message).hint("restore both from the same backup"));
+        }
         Ok(self.kong.borrow().clone().unwrap_or_default())
     }
 
@@ -137,6 +149,8 @@ impl Daemons {
     pub fn stop(self) {
         self.stop.cancel();
         let _crashed = self.agent.join();
+        // A scratch Kong of a killed command may have been starting when this one began.
+        scratch::sweep(&self.prefix);
     }
 }
 
@@ -195,18 +209,17 @@ async fn interruption(client: &Client) -> Result<SignalKind, Fault> {
     loop {
         let (_, index, _) =
             futures_util::future::select_all(signals.iter_mut().map(|s| Box::pin(s.recv()))).await;
-        let is_working = client.status().await.is_ok_and(|view| settle::is_working(&view));
-        match (kinds[index] == SignalKind::interrupt(), is_working) {
-            (true, true) if std::mem::take(&mut may_go_on) => {
-                eprintln!(
-                    "\nfinishing the change, which may still be rolled back; to stop at once, press Ctrl-C again"
-                );
-                continue;
-            }
-            (true, true) => {
-                eprintln!("\nstopped in the middle of a change; to finish it: kctl status --local")
-            }
-            _ => {}
+        let view = client.status().await.unwrap_or_default();
+        let is_ctrl_c = kinds[index] == SignalKind::interrupt();
+        if is_ctrl_c && settle::is_working(&view) && std::mem::take(&mut may_go_on) {
+            eprintln!(
+                "\nfinishing the change, which may still be rolled back; to stop at once, press Ctrl-C again"
+            );
+            continue;
+        }
+        // After a hangup there may be no terminal to print to.
+        if is_ctrl_c && settle::is_unfinished(&view) {
+            eprintln!("\nstopped in the middle of a change; to finish it: kctl status --local");
         }
         return Ok(kinds[index]);
     }

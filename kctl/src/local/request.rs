@@ -88,7 +88,9 @@ impl Request {
             (true, Some(_)) if is_given("dry_run") => Effect::Reads,
             (true, Some(effect)) => effect,
         };
-        if let Some((_, option)) = FOR_CLUSTERS.into_iter().find(|(id, _)| is_given(id)) {
+        // These commands name their node or group with an argument of the same id.
+        let is_operand = |id: &str| matches!((noun, id), ("node", "nodes") | ("group", "group"));
+        if let Some((_, option)) = FOR_CLUSTERS.into_iter().find(|(id, _)| is_given(id) && !is_operand(id)) {
             return usage(
                 format!("{option} is for a cluster, and --local uses none"),
                 "leave one of them out",

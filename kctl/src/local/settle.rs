@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kctl_node_agent::gateway::kong::Kong;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::operation::Phase;
@@ -12,6 +13,7 @@ use tokio::time::Instant;
 
 use super::request::Effect;
 use crate::client::{Client, OperationApi};
+use crate::output::warn;
 use crate::progress;
 
 const POLL: Duration = Duration::from_millis(25);
@@ -20,6 +22,8 @@ const POLL: Duration = Duration::from_millis(25);
 const PATIENCE: Duration = Duration::from_secs(3);
 /// The same for old workers, which a websocket can keep for days.
 const OLD_WORKERS_SECONDS: i64 = 60;
+/// Time for the old workers to end, and for the heartbeat with which the member then requests the migrations.
+const MIGRATIONS_BEGIN: Duration = Duration::from_secs(10);
 
 /// Finishes what a killed command has left, and tells how it ended.
 pub async fn earlier_work(client: &Client, effect: Effect) -> Result<(), Fault> {
@@ -57,17 +61,34 @@ pub async fn own_work(client: &Client, effect: Effect) -> Result<(), Fault> {
     let mut worked = Instant::now();
     loop {
         let view = client.status().await?;
-        let has_operation = view.operations.iter().any(|operation| operation.phase != Phase::Paused)
-            || view.groups.iter().any(|group| group.configs_waiting.is_some());
         let will_repair = effect == Effect::Changes && view.nodes.iter().any(needs_repair);
 
         if is_working(&view) {
             worked = Instant::now();
-        } else if !(has_operation || will_repair) || worked.elapsed() > PATIENCE {
+        } else if !(is_unfinished(&view) || will_repair) || worked.elapsed() > PATIENCE {
             return Ok(());
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// Waits for the second part of migrations, which the member requests once no old worker is left.
+pub async fn migrations(gateway: &Kong) {
+    if gateway.has_migrations_to_finish() {
+        eprintln!("… finishing  the migrations");
+    }
+    let begun = Instant::now();
+    while gateway.is_changing() || (gateway.has_migrations_to_finish() && begun.elapsed() < MIGRATIONS_BEGIN)
+    {
+        tokio::time::sleep(POLL).await;
+    }
+    warn(gateway.unfinished().map(|why| format!("{}; to try again: kctl status --local", why.message)));
+}
+
+/// Whether an operation or a change of configurations has not ended, and is not paused.
+pub fn is_unfinished(view: &StatusView) -> bool {
+    view.operations.iter().any(|operation| operation.phase != Phase::Paused)
+        || view.groups.iter().any(|group| group.configs_waiting.is_some())
 }
 
 /// Whether something is in progress that ends by itself.

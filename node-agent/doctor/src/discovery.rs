@@ -161,7 +161,7 @@ async fn guess_conf(place: &KongLocation, is_running: bool) -> Result<PathBuf, F
     if !place.conf.is_file() {
         return Err(not_located(
             format!("there is no {usual}, and no command shows which file Kong reads"),
-            "--conf",
+            &format!("--conf; for a Kong that has only variables: --conf {usual}"),
         ));
     }
     if !is_running || runs_as_written(place) == Some(true) {

@@ -224,3 +224,21 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
         assert_eq!(lone.kctl(args).code, 64, "{args:?}");
     }
 }
+
+#[test]
+fn migrations_are_finished_before_the_command_ends() {
+    let lone = LoneKong::start();
+    let conf = text(&lone.node, "conf");
+    lone.install(&plugins::with_tables(lone.temp(), "moody", "1.0.0", &[("000_base", false)])).ok();
+    lone.install(&plugins::with_tables(
+        lone.temp(),
+        "moody",
+        "2.0.0",
+        &[("000_base", false), ("001_more", true)],
+    ))
+    .ok();
+
+    let listed = kong(&lone.node, &["migrations", "list", "-c", conf]);
+    assert!(listed.contains("001_more") && !listed.contains("Pending"), "{listed}");
+    assert_eq!(lone.json(&["status"])["attention"], serde_json::json!([]));
+}

@@ -100,8 +100,18 @@ impl Kong {
         }
     }
 
+    /// Whether the second part of migrations is still to be tried.
+    pub fn has_migrations_to_finish(&self) -> bool {
+        self.record.memory().migrating && self.migrating.lock().hindrance.is_none()
+    }
+
+    /// Whether a change of Kong or of its database is in progress.
+    pub fn is_changing(&self) -> bool {
+        self.changing.try_lock().is_err()
+    }
+
     /// The condition of a node whose migrations are not done.
-    pub(crate) fn unfinished(&self) -> Option<Failure> {
+    pub fn unfinished(&self) -> Option<Failure> {
         let hindrance = self.migrating.lock().hindrance.clone().map(|(_, why)| why);
         let why = hindrance.map_or_else(
             || "kctl finishes them once every node of the group is proven to run the new release".to_owned(),

@@ -60,7 +60,8 @@ pub fn main(mut args: Vec<OsString>) -> ExitCode {
         let gateway = Arc::new(kong::Kong::with_limits(kong, config.limits()));
         let (watched, stop) = (gateway.clone(), shutdown.clone());
         let watching = tokio::spawn(async move { stop.run_until_cancelled(watched.watch_upgrades()).await });
-        run(config.clone(), Ports { gateway: gateway.clone(), network: Arc::new(Tcp) }, shutdown).await?;
+        let ports = Ports { gateway: gateway.clone(), network: Arc::new(Tcp), rejection: Default::default() };
+        run(config.clone(), ports, shutdown).await?;
         drop(watching.await);
 
         if config.ephemeral && goodbye::is_due(&*gateway).await {
@@ -76,6 +77,8 @@ pub fn main(mut args: Vec<OsString>) -> ExitCode {
 pub struct Ports {
     pub gateway: Arc<dyn Gateway>,
     pub network: Arc<dyn Network>,
+    /// Receives why the control plane rejects the agent, which keeps trying.
+    pub rejection: watch::Sender<Option<Fault>>,
 }
 
 /// Runs an agent until `shutdown`.
@@ -83,7 +86,7 @@ pub struct Ports {
 /// # Errors
 /// If it cannot start: `AGENT_RUNNING`, `LEDGER_CORRUPT`, `STATE_DIR`, `LUA_DIR`.
 pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> Result<(), Fault> {
-    let Ports { gateway, network } = ports;
+    let Ports { gateway, network, rejection } = ports;
     let mut ledger = Ledger::lock(&config)?;
     let certificates = tokio::select! {
         () = shutdown.cancelled() => return Ok(()),
@@ -118,7 +121,7 @@ pub async fn run(config: Config, ports: Ports, shutdown: CancellationToken) -> R
         status: reported,
         lease,
         current,
-        rejection: watch::Sender::new(None),
+        rejection,
         packages: packages.clone(),
         references: Some(References::new(gateway.clone())),
         configs: Some(configs::Questions::new(gateway.clone(), leader.clone())),

@@ -19,8 +19,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
-use kctl_shared::node_state::NodeState;
-use kctl_shared::proto::v1::{ClusterRequest, GetNodeRequest, NodeView};
+use kctl_shared::proto::v1::{ClusterRequest, GetNodeRequest};
 use kctl_shared::spec::KongFacts;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -106,15 +105,17 @@ impl Daemons {
         let (stop, own_client, own_gateway) = (CancellationToken::new(), client.clone(), gateway.clone());
         let (stopped, node) = (stop.clone(), config.node.clone());
         let agent = spawn(failed, async move || {
+            let (rejection, rejected) = watch::channel(None);
             let agent = async {
                 // An agent that finds no leader pauses before its next try.
                 tokio::join!(own_gateway.warm_up(for_change), until(&own_client, has_leader)).1?;
                 observed.send_replace(Some(own_gateway.observe().await.facts));
-                let ports = entry::Ports { gateway: own_gateway.clone(), network };
+                let ports = entry::Ports { gateway: own_gateway.clone(), network, rejection };
                 entry::run(config, ports, CancellationToken::new()).await
             };
             tokio::select! {
                 ended = agent => ended.map(|()| None),
+                Some(fault) = mismatch(rejected) => Err(fault),
                 () = stopped.cancelled() => Ok(None),
                 signal = interruption(&own_client) => signal.map(Some),
             }
@@ -125,17 +126,11 @@ impl Daemons {
     /// Waits until the member knows the state of the node.
     pub async fn ready(&self) -> Result<KongFacts, Fault> {
         let request = GetNodeRequest { id: self.node.to_string(), with_modules: false };
-        let is_refused = |node: &NodeView| node.state == NodeState::Refused;
         let has_reported = async |connection| {
             let node = NodeApi::over(connection).get(request.clone()).await.map(Response::into_inner);
-            node.is_ok_and(|node| node.has_newest_spec || is_refused(&node))
+            node.is_ok_and(|node| node.has_newest_spec)
         };
         until(&self.client, has_reported).await?;
-
-        if is_refused(&self.client.unary(NodeApi::get, request).await?) {
-            let message = "state/member and state/agent in KCTL_LOCAL_DIR do not belong together";
-            return Err(Fault::new(Code::STATE_DIR, message).hint("restore both from the same backup"));
-        }
         Ok(self.kong.borrow().clone().unwrap_or_default())
     }
 
@@ -173,6 +168,15 @@ fn spawn(
         }
     };
     thread::Builder::new().stack_size(STACK).spawn(life).map_err(internal)
+}
+
+/// Returns once the member rejects the agent for good.
+async fn mismatch(mut rejected: watch::Receiver<Option<Fault>>) -> Option<Fault> {
+    let lasting = [Code::AGENT_AHEAD, Code::AGENT_ROLLED_BACK, Code::EPOCH_CHANGED, Code::NODE_ID_IN_USE];
+    let is_lasting = |fault: &Option<Fault>| fault.as_ref().is_some_and(|f| lasting.contains(&f.code));
+    let code = rejected.wait_for(is_lasting).await.ok()?.as_ref()?.code.clone();
+    let message = format!("state/member and state/agent in KCTL_LOCAL_DIR do not belong together ({code})");
+    Some(Fault::new(Code::STATE_DIR, message).hint("restore the whole directory from one backup"))
 }
 
 fn crashed() -> Fault {

@@ -242,3 +242,20 @@ fn migrations_are_finished_before_the_command_ends() {
     assert!(listed.contains("001_more") && !listed.contains("Pending"), "{listed}");
     assert_eq!(lone.json(&["status"])["attention"], serde_json::json!([]));
 }
+
+#[test]
+fn half_of_the_state_is_an_error_and_changes_nothing() {
+    let lone = LoneKong::start();
+    lone.install(&plugins::good(lone.temp(), "moody", "1.0.0")).ok();
+    let aside = lone.temp().join("aside");
+
+    for half in ["state/member", "state/agent"].map(|half| lone.directory().join(half)) {
+        std::fs::rename(&half, &aside).unwrap();
+        lone.kctl(&["plugin", "remove", "moody", "--yes"]).fails_with("do not belong together");
+        std::fs::remove_dir_all(&half).unwrap();
+        std::fs::rename(&aside, &half).unwrap();
+    }
+
+    assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
+    lone.kctl(&["plugin", "remove", "moody", "--yes"]).ok();
+}

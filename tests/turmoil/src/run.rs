@@ -238,7 +238,7 @@ fn agent(sim: &mut Sim<'_>, name: &str, root: &Path, world: &Shared) {
             forget_after: Duration::ZERO,
         };
         let gateway = Arc::new(Kong { node: node.clone(), world: world.clone() });
-        let ports = AgentPorts { gateway, network: Arc::new(Simulated) };
+        let ports = AgentPorts { gateway, network: Arc::new(Simulated), rejection: Default::default() };
         async move { Ok(entry::run(config, ports, CancellationToken::new()).await?) }
     });
 }

@@ -185,8 +185,9 @@ impl ConfFile {
         let now = file.metadata().map_err(failed)?;
         if (now.uid(), now.gid()) != self.owner {
             fchown(&file, Some(self.owner.0), Some(self.owner.1)).map_err(|_| {
+                let whom = if now.uid() == self.owner.0 { "group" } else { "user" };
                 let message = format!(
-                    "{} belongs to another user, and the agent may not write files for that user",
+                    "{} belongs to another {whom}, and the agent may not write files for that {whom}",
                     self.target.display()
                 );
                 Failure::new(Code::CONF_OWNER, message)

@@ -40,7 +40,11 @@ pub fn new(libraries: StdLib) -> mlua::Result<(Lua, Rc<Budget>)> {
     let _opened = lua.load("return 1LL").into_function()?;
     let loaded: Option<mlua::Table> = lua.named_registry_value("_LOADED")?;
     loaded.map_or(Ok(()), |loaded| loaded.raw_set("ffi", mlua::Value::Nil))?;
-    lua.set_memory_limit(MEMORY)?;
+    match lua.set_memory_limit(MEMORY) {
+        // On arm64, our allocator's addresses can exceed LuaJIT's 47 bits, so LuaJIT uses its own. The kernel's limit remains.
+        Ok(_) | Err(mlua::Error::MemoryControlNotAvailable) => {}
+        Err(error) => return Err(error),
+    }
     let budget = Rc::new(Budget { left: Cell::new(u64::MAX), spent: Cell::new(false) });
     let watched = Rc::clone(&budget);
     lua.set_global_hook(HookTriggers::new().every_nth_instruction(STEP), move |_, _| {

@@ -149,6 +149,10 @@ async fn foreground(args: &DevArgs) -> Outcome {
     if args.dir.is_some() {
         plan.clean_up()?;
     }
+    // The error names the logs there.
+    if matches!(&outcome, Err(CliError::Fault(fault)) if fault.code == Code::DEV_UNHEALTHY) {
+        let _kept = temporary.map(tempfile::TempDir::keep);
+    }
     outcome?;
     Ok(ended?)
 }

@@ -142,7 +142,9 @@ impl Title {
     /// Takes possession of the argv memory: the environment is moved to the heap first, as nginx does, which also
     /// leaves `/proc/PID/environ` empty. `std::env::args` must not be used afterwards.
     pub fn claim() -> Option<Self> {
-        let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+        // qemu-user fakes the second file, without the addresses. Linux before 3.17 lacks the first.
+        let files = ["/proc/thread-self/stat", "/proc/self/stat"];
+        let stat = files.into_iter().find_map(|file| std::fs::read_to_string(file).ok())?;
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         // Fields are numbered from 1 in proc(5) and the first one after the name is field 3.
         let field = |number: usize| fields.get(number - 3)?.parse::<usize>().ok();
@@ -162,7 +164,7 @@ impl Title {
         let bytes = title.as_bytes();
         let length = bytes.len().min(self.capacity.saturating_sub(1));
         let area = self.start as *mut u8;
-        // SAFETY: [start, start + capacity) is the process's own writable argv/environ area, found in /proc/self/stat;
+        // SAFETY: [start, start + capacity) is the process's own writable argv/environ area, found in its `stat`;
         // after `claim` nothing else reads or writes it.
         unsafe {
             std::ptr::write_bytes(area, 0, self.capacity);

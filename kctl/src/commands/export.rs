@@ -16,6 +16,7 @@ use kctl_shared::plural;
 use kctl_shared::proto::v1::PluginView;
 use kctl_source::{Destination, PUBLIC};
 use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::change::group_name;
 use super::install::{self, ResolvedPlugin};
@@ -149,11 +150,13 @@ async fn write(
 ) -> Outcome {
     let tree = Tree::of(releases)?;
     lock.map_or(Ok(()), NewLock::check)?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let tested_with = match kong {
         // Dropping the test ends its scratch Kong, which the terminal's signal does not reach.
         Some(kong) => tokio::select! {
             tested = kong.test(&tree, args.preflight) => tested?,
             _ = tokio::signal::ctrl_c() => return Err(CliError::Interrupted),
+            _ = terminate.recv() => return Err(CliError::Interrupted),
         },
         None => None,
     };

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
-use rustix::fs::Access;
-use rustix::process::{Resource, Rlimit};
+use rustix::fs::{Access, Mode};
+use rustix::process::{Resource, Rlimit, umask};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 
@@ -173,6 +173,7 @@ impl Cli {
     /// `program` with the user, limits and variables of Kong's commands.
     fn command(&self, program: &Path, directory: &Path) -> Result<Command, Failure> {
         self.raise_open_files()?;
+        loosen_umask();
 
         let mut command = Command::new(program);
         command
@@ -223,6 +224,12 @@ impl Cli {
             _ => Failure::new(Code::KONG_NOT_RUNNABLE, format!("{bin} could not be run ({error})")),
         }
     }
+}
+
+/// Changes the umask of this process, which commands inherit. With 027, workers of another user could not read a new prefix.
+fn loosen_umask() {
+    let usual = Mode::from_raw_mode(0o022);
+    umask(umask(usual) & usual);
 }
 
 fn usual_directory() -> &'static Path {

@@ -13,10 +13,14 @@ use crate::cluster::{KctlOutput, kctl_binary};
 use crate::hosts::{Daemon, Hosts};
 use crate::skip;
 
-/// Process 1 of a machine; `$1` is kctl and `$2` the host name. It ends, with all other processes, when its input closes.
+/// Process 1 of a machine; `$1` is kctl, `$2` the host name and `$3` the shared directory. It ends, with all other processes, when its
+/// input closes. Kongs with the same prefix need a /tmp each: an agent deletes the scratch directories of its prefix.
 const BOOT: &str = r#"
 mount -t tmpfs -o mode=755 run /run
 touch /run/kctl && mount --bind "$1" /run/kctl
+mkdir /run/shared && mount --bind "$3" /run/shared
+mount -t tmpfs -o mode=1777 empty /tmp
+mkdir "$3" && mount --bind /run/shared "$3"
 
 cp -a /etc /run/etc
 rm -rf /run/etc/kctl /run/etc/kong /run/etc/kong.conf
@@ -79,7 +83,8 @@ impl Machines {
                 BOOT,
                 "boot",
             ]);
-            init.arg(kctl_binary()).arg(format!("m{n}")).stdin(Stdio::piped()).stdout(Stdio::piped());
+            init.arg(kctl_binary()).arg(format!("m{n}")).arg(machines.shared.path());
+            init.stdin(Stdio::piped()).stdout(Stdio::piped());
             let mut init = Daemon(init.spawn().unwrap());
 
             let said = BufReader::new(init.0.stdout.take().unwrap()).lines().next();

@@ -146,6 +146,11 @@ impl Prepared {
         Self { is_incomplete: true, ..Self::unchanged("no plugins from kctl") }
     }
 
+    /// Whether Kong starts from the fallback, or with an incomplete result that `--best-effort` accepts.
+    pub fn is_makeshift(&self, best_effort: bool) -> bool {
+        self.is_fallback || (best_effort && self.is_incomplete)
+    }
+
     fn unchanged(why: impl Into<String>) -> Self {
         Self {
             sentence: why.into(),

@@ -144,8 +144,7 @@ async fn run(words: &[OsString], options: &Options) -> Result<i32, Fault> {
         tracing::info!(
             "the command is not `kong docker-start` or `kong start` in the foreground, so no agent runs"
         );
-        let is_watched = prepared.is_fallback
-            || (best_effort && prepared.is_incomplete)
+        let is_watched = prepared.is_makeshift(best_effort)
             || tokio::select! {
                 signal = signals.stop() => return Ok(killed_by(signal.as_raw())),
                 fails = job::may_not_load(&config, &kong, &prepared.plugins) => fails,
@@ -190,7 +189,7 @@ pub fn running() -> Option<(KongConfig, PathBuf)> {
 /// Logs what the command starts with. With `--best-effort`, it also starts after a failed gate.
 fn announce(prepared: Result<Prepared, Fault>, gate: &BootGateOptions) -> Result<Prepared, Fault> {
     let prepared = match prepared {
-        Ok(prepared) if prepared.is_fallback || (gate.best_effort && prepared.is_incomplete) => prepared,
+        Ok(prepared) if prepared.is_makeshift(gate.best_effort) => prepared,
         Ok(prepared) => {
             tracing::info!("{}", prepared.sentence);
             return Ok(prepared);

@@ -83,8 +83,8 @@ impl LedgerState {
         self.inherit(former);
     }
 
-    /// Takes over the plugins of the `former` agent of the same Kong and the same Lua directory. Those that the cluster does not
-    /// know stay loaded while it adopts or installs them.
+    /// Takes over the plugins of the `former` agent of the same Kong and the same Lua directory. A plugin that is new to the
+    /// cluster stays loaded during its adoption or install.
     pub fn take_over(&mut self, former: Self) {
         self.inherit(former);
         let is_unknown =

@@ -24,7 +24,7 @@ const FOR_CLUSTERS: [(&str, &str); 6] = [
 pub enum Effect {
     /// Nothing, except that an interrupted change is finished.
     Reads,
-    /// It also repairs what others have changed.
+    /// The command changes Kong, and repairs edits of kctl's files and settings.
     Changes,
     /// It is about an operation, so it must not wait for that to end.
     Steers,

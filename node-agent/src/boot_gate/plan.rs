@@ -74,8 +74,8 @@ pub fn for_container(spec: &NodeSpec, record: &LedgerState) -> BootPlan {
     plan
 }
 
-/// Takes the plugins of the fallback. With `best_effort`, those that the node's directory has from an earlier start come first,
-/// unless they are from a fallback too.
+/// Takes the plugins of the fallback. With `best_effort`, the releases of an earlier start replace them, unless that start
+/// used a fallback too.
 pub fn without_spec(record: &LedgerState, fallback: Option<&Fallback>, best_effort: bool) -> BootPlan {
     let mut listed = fallback.map(|fallback| fallback.releases.clone()).unwrap_or_default();
     if best_effort && (fallback.is_none() || record.fallback.as_ref() != Some(&record.proven.listed)) {

@@ -87,7 +87,7 @@ pub fn assignments(environment: &BTreeMap<String, String>) -> impl Iterator<Item
     })
 }
 
-/// Kong's workers must be able to read it, whatever the umask is.
+/// Writes a file that Kong's workers can read. The umask does not apply.
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     path.parent().map_or(Ok(()), make_directories)?;
     kctl_net::file::replace(path, 0o644, |file| {

@@ -100,7 +100,7 @@ impl Format {
     }
 }
 
-/// The first `$time_local` or `$time_iso8601` of a line, in whatever format.
+/// Finds the first `$time_local` or `$time_iso8601` in a line. The log may have any format.
 pub fn time_of(line: &[u8]) -> Option<Timestamp> {
     // Each layout with its length, and the position of its first colon.
     const LAYOUTS: [(&str, usize, usize); 2] = [("%d/%b/%Y:%T %z", 26, 11), ("%FT%T%:z", 25, 13)];

@@ -1,6 +1,9 @@
 //! `--local`: one Kong, no cluster.
 
 use std::fs;
+use std::io::Write as _;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
 
 use kctl_tests::clients::Clients;
@@ -35,20 +38,29 @@ fn traffic(lone: &LoneKong) -> Clients {
 }
 
 /// Starts a command, and returns once the daemons' log has one more line with `words`.
-fn until_logged(lone: &LoneKong, args: &[&str], words: &str) -> Child {
+fn until_logged(lone: &LoneKong, args: &[&str], words: &str, out: Stdio) -> Child {
     let count =
         || fs::read_to_string(lone.directory().join("state/log")).unwrap_or_default().matches(words).count();
     let before = count();
-    let child = lone.command(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let child = lone.command(args).stdout(out).stderr(Stdio::piped()).spawn().unwrap();
     until(words, || (count() > before).then_some(()));
     child
 }
 
 fn kill_at(lone: &LoneKong, args: &[&str], words: &str) {
-    let mut child = until_logged(lone, args, words);
-    assert_eq!(listeners(child.id()), [0_u16; 0]);
+    // The stand-in can finish a change between two looks at the log. With a full output, the command cannot report it and end.
+    let (mut full, _unread) = UnixStream::pair().unwrap();
+    full.set_nonblocking(true).unwrap();
+    while full.write(&[0; 4096]).is_ok() {}
+    full.set_nonblocking(false).unwrap();
+
+    let mut child = until_logged(lone, args, words, OwnedFd::from(full).into());
+    let ports = listeners(child.id());
     child.kill().unwrap();
-    child.wait().unwrap();
+
+    let ended = child.wait_with_output().unwrap();
+    assert_eq!(ended.status.code(), None, "{args:?} ended before the kill: {ended:?}");
+    assert_eq!(ports, [0_u16; 0]);
 }
 
 fn revisions(lone: &LoneKong) -> Vec<Value> {
@@ -124,7 +136,8 @@ fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
 
     let clients = traffic(&lone);
     let bad = plugins::with_code(lone.temp(), "moody", "2.0.0", THROWS);
-    kill_at(&lone, &["plugin", "install", bad.to_str().unwrap()], "changing the running Kong");
+    // Only as JSON does a rollback have a result on standard output.
+    kill_at(&lone, &["plugin", "install", bad.to_str().unwrap(), "-o", "json"], "changing the running Kong");
     lone.kctl(&["status"]).ok();
     assert_eq!(lone.loaded("moody").as_deref(), Some("1.0.0"));
     drop(clients);
@@ -145,8 +158,12 @@ fn ctrl_c_lets_a_harmful_release_roll_back() {
     let lone = with_plugin(ANSWERS);
     let _clients = traffic(&lone);
     let bad = plugins::with_code(lone.temp(), "moody", "2.0.0", FAILS);
-    let child =
-        until_logged(&lone, &["plugin", "install", bad.to_str().unwrap()], "changing the running Kong");
+    let child = until_logged(
+        &lone,
+        &["plugin", "install", bad.to_str().unwrap()],
+        "changing the running Kong",
+        Stdio::piped(),
+    );
 
     signal(&child.id().into(), "INT");
     KctlOutput::from(child.wait_with_output().unwrap()).fails_with("↺ Rolled back");

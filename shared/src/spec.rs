@@ -5,6 +5,7 @@
 
 mod config_home;
 mod kong_role;
+mod runtime;
 mod shipped;
 mod step_word;
 
@@ -29,6 +30,7 @@ use crate::traffic::TrafficReport;
 use crate::word_enum;
 pub use config_home::ConfigHome;
 pub use kong_role::KongRole;
+pub use runtime::{Architecture, DUMP, Runtime};
 pub use shipped::{KongRocks, Shipped};
 pub use step_word::StepWord;
 

@@ -7,8 +7,10 @@
 //! - [`http`]: HTTP clients, for Kong's Admin API and for downloads.
 //! - [`cookies`]: the cookies of a browser's request.
 //! - [`file`]: atomic writes.
+//! - [`blob`]: artifacts in transit, in memory or in a file.
 //! - [`daemon`]: command line, log and signals of a member or an agent.
 
+pub mod blob;
 pub mod cookies;
 pub mod daemon;
 pub mod endpoint;

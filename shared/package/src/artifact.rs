@@ -5,7 +5,7 @@
 //! with owner and time zero. There are no directories, no extensions and no compression. The same files give the same
 //! bytes on every machine and in every version. The reader rejects anything else that a tar could contain.
 
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 
 use ::tar::{EntryType, Header};
 use kctl_shared::codes::Code;
@@ -15,11 +15,16 @@ use kctl_shared::name::PluginName;
 use super::error::refused;
 use super::limits::{MAX_FILES, MAX_TOTAL_BYTES};
 use super::tree::Tree;
-use super::{Package, layout, tar};
+use super::{Package, archive, go, layout, tar};
 
-const BLOCK: usize = 512;
+pub(super) const BLOCK: usize = 512;
 const NAME: usize = 100;
 const PREFIX: usize = 155;
+/// Bytes of the artifact of a release in Lua.
+const MAX_LUA: u64 = MAX_TOTAL_BYTES + (MAX_FILES as u64 + 2) * 2 * BLOCK as u64;
+
+/// Gets each executable of an artifact while it is read, with its path in the release.
+pub type ExecutableSink<'a> = &'a mut dyn FnMut(&str, &mut dyn Read) -> Result<(), Fault>;
 
 /// (prefix, name) as a ustar header holds a path, or `None` if it cannot.
 pub(super) fn split(path: &str) -> Option<(&str, &str)> {
@@ -34,6 +39,42 @@ pub(super) fn full_path(plugin: &PluginName, path: &str) -> String {
     format!("kong/plugins/{plugin}/{path}")
 }
 
+/// The only header that a file may have; `None` if the path is too long.
+pub(super) fn header(path: &str, size: u64) -> Option<Header> {
+    let (prefix, name) = split(path)?;
+    let mut header = Header::new_ustar();
+    let ustar = header.as_ustar_mut()?;
+    ustar.name[..name.len()].copy_from_slice(name.as_bytes());
+    ustar.prefix[..prefix.len()].copy_from_slice(prefix.as_bytes());
+    header.set_entry_type(EntryType::Regular);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mtime(0);
+    header.set_size(size);
+    header.set_cksum();
+    Some(header)
+}
+
+/// Writes an artifact of files that are in its order: each with its path in a Lua root, its size and its content.
+pub(super) fn write(
+    files: impl Iterator<Item = io::Result<(String, u64, impl Read)>>,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    for file in files {
+        let (path, size, content) = file?;
+        out.write_all(header(&path, size).ok_or(io::ErrorKind::InvalidFilename)?.as_bytes())?;
+        io::copy(&mut content.take(size), out)?;
+        out.write_all(&[0; BLOCK][..padding(size)])?;
+    }
+    out.write_all(&[0; 2 * BLOCK])
+}
+
+/// The number of zeros after a file of this size.
+pub(super) fn padding(size: u64) -> usize {
+    (size.next_multiple_of(BLOCK as u64) - size) as usize
+}
+
 impl Package {
     /// The artifact; see the head of this file for its form.
     pub fn to_artifact(&self) -> Vec<u8> {
@@ -46,26 +87,7 @@ impl Package {
     }
 
     fn write_artifact(&self, out: &mut impl Write) -> io::Result<()> {
-        for (path, bytes) in self.placed() {
-            let (prefix, name) = split(&path).ok_or(io::ErrorKind::InvalidFilename)?;
-            let mut header = Header::new_ustar();
-            if let Some(ustar) = header.as_ustar_mut() {
-                ustar.name[..name.len()].copy_from_slice(name.as_bytes());
-                ustar.prefix[..prefix.len()].copy_from_slice(prefix.as_bytes());
-            }
-            header.set_entry_type(EntryType::Regular);
-            header.set_mode(0o644);
-            header.set_uid(0);
-            header.set_gid(0);
-            header.set_mtime(0);
-            header.set_size(bytes.len() as u64);
-            header.set_cksum();
-            out.write_all(header.as_bytes())?;
-            out.write_all(bytes)?;
-            let rest = bytes.len().next_multiple_of(BLOCK) - bytes.len();
-            out.write_all(&[0; BLOCK][..rest])?;
-        }
-        out.write_all(&[0; 2 * BLOCK])
+        write(self.placed().map(|(path, bytes)| Ok((path, bytes.len() as u64, bytes))), out)
     }
 
     /// Reads an artifact and checks everything again, because its source is not trusted. The version is the one in the
@@ -75,8 +97,49 @@ impl Package {
     /// `ARTIFACT_NOT_CANONICAL` for any byte that [`Package::to_artifact`] would not have written; else the codes of
     /// [`super::load`].
     pub fn from_artifact(bytes: &[u8]) -> Result<Self, Fault> {
-        let headers = (MAX_FILES as u64 + 2) * 2 * BLOCK as u64;
-        if bytes.len() as u64 > MAX_TOTAL_BYTES + headers {
+        let mut executables = Vec::new();
+        let mut package = Self::outline_with(bytes, &mut |path, content| {
+            let mut bytes = Vec::new();
+            content.read_to_end(&mut bytes).map_err(|e| archive::unreadable(&e, path))?;
+            executables.push((path.to_owned(), bytes));
+            Ok(())
+        })?;
+
+        for (path, bytes) in executables {
+            if let Some(file) = package.files.iter_mut().find(|file| file.entry.path == path) {
+                file.bytes = bytes;
+            }
+        }
+        Ok(package)
+    }
+
+    /// Checks an artifact like [`Self::from_artifact`], but keeps only the entries of its executables. So the memory does not
+    /// grow with their size.
+    ///
+    /// # Errors
+    /// As [`Self::from_artifact`].
+    pub fn outline(artifact: impl Read) -> Result<Self, Fault> {
+        Self::outline_with(artifact, &mut |_, _| Ok(()))
+    }
+
+    /// As [`Self::outline`], and passes each executable to `sink`. Its bytes are unchecked until this function succeeds.
+    ///
+    /// # Errors
+    /// Also those of `sink`.
+    pub fn outline_with(mut artifact: impl Read, sink: ExecutableSink<'_>) -> Result<Self, Fault> {
+        let unreadable = |e| archive::unreadable(&e, "");
+        let mut bytes = Vec::new();
+        artifact.by_ref().take(BLOCK as u64).read_to_end(&mut bytes).map_err(unreadable)?;
+        if let Some(plugin) = go::plugin_of_artifact(&bytes) {
+            return go::read_artifact(plugin, &mut bytes.chain(artifact), sink);
+        }
+
+        artifact.take(MAX_LUA).read_to_end(&mut bytes).map_err(unreadable)?;
+        Self::from_lua_artifact(&bytes)
+    }
+
+    fn from_lua_artifact(bytes: &[u8]) -> Result<Self, Fault> {
+        if bytes.len() as u64 > MAX_LUA {
             return Err(refused(Code::ARCHIVE_TOO_LARGE, "the artifact is larger than a release may be"));
         }
         let mut tree = Tree::new();
@@ -89,9 +152,11 @@ impl Package {
         if package.write_artifact(&mut same).is_ok() && same.expected.is_empty() {
             return Ok(package);
         }
-        Err(not_canonical("its bytes are not the ones that kctl writes for these files"))
+        Err(not_canonical(OTHER_BYTES))
     }
 }
+
+pub(super) const OTHER_BYTES: &str = "its bytes are not the ones that kctl writes for these files";
 
 pub(super) fn not_canonical(why: &str) -> Fault {
     Fault::new(Code::ARTIFACT_NOT_CANONICAL, format!("this is not the artifact of a release: {why}"))

@@ -5,16 +5,20 @@ use std::collections::BTreeMap;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
+use kctl_shared::spec::Runtime;
 
 use super::error::{refused, shown};
 use super::layout::MARKS;
 use super::limits::{MAX_FILE_BYTES, MAX_FILES, MAX_TOTAL_BYTES};
-use super::{artifact, path, tree};
+use super::{artifact, go, path, tree};
 
 /// How LuaJIT and Lua begin a compiled chunk (the next byte tells them apart).
 const BYTECODE: &[u8] = b"\x1bL";
 
 pub(super) fn files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> Result<(), Fault> {
+    if Runtime::of(files.iter().map(|(path, _)| path)) == Runtime::Go {
+        return go::check_files(plugin, files);
+    }
     if !files.iter().any(|(path, _)| MARKS.contains(&path.as_str())) {
         return Err(refused(
             Code::NO_PLUGIN_FOUND,
@@ -33,6 +37,14 @@ pub(super) fn files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> Result<
 
 /// Checks the extra modules, together with the plugin's own files.
 pub(super) fn extras(package: &super::Package, extras: &[(String, Vec<u8>)]) -> Result<(), Fault> {
+    if let (Runtime::Go, Some((file, _))) = (package.runtime(), extras.first()) {
+        let message =
+            format!("{} is written in Go, and cannot use the Lua module {}", package.plugin, shown(file));
+        return Err(Fault::new(Code::NOT_A_DEPENDENCY, message).hint("name the plugin alone"));
+    }
+    if extras.is_empty() {
+        return Ok(());
+    }
     totals(package.files.iter().map(|f| &f.bytes).chain(extras.iter().map(|(_, bytes)| bytes)))?;
     for (file, bytes) in extras {
         extra(file, bytes)?;

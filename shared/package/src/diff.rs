@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 use similar::TextDiff;
 
-use crate::Package;
+use crate::{Package, PackagedFile};
 
 /// After this time for one file, its diff is still correct but no longer the shortest.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -55,22 +55,27 @@ impl FileChange {
 }
 
 pub fn changes(old: &Package, new: &Package) -> Vec<FileChange> {
-    let (old, new): (BTreeMap<_, _>, BTreeMap<_, _>) = (old.placed().collect(), new.placed().collect());
+    let (old, new) = (files(old), files(new));
     let paths: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
+
     let change = |path: &String| {
         let (old, new) = (old.get(path).copied(), new.get(path).copied());
         Some(FileChange {
             path: path.clone(),
-            change: Change::between(old, new)?,
+            change: Change::between(old.map(|file| file.entry.sha256), new.map(|file| file.entry.sha256))?,
             diff: unified(path, old, new),
         })
     };
     paths.into_iter().filter_map(change).collect()
 }
 
-fn unified(path: &str, old: Option<&[u8]>, new: Option<&[u8]>) -> String {
+fn files(package: &Package) -> BTreeMap<String, &PackagedFile> {
+    package.placed().map(|(path, _)| path).zip(package.files.iter().chain(&package.extras)).collect()
+}
+
+fn unified(path: &str, old: Option<&PackagedFile>, new: Option<&PackagedFile>) -> String {
     let name =
-        |side: &str, bytes: Option<_>| bytes.map_or("/dev/null".to_owned(), |_| format!("{side}/{path}"));
+        |side: &str, file: Option<_>| file.map_or("/dev/null".to_owned(), |_| format!("{side}/{path}"));
     let (from, to) = (name("a", old), name("b", new));
     let (Some(old), Some(new)) = (text(old), text(new)) else {
         return format!("Binary files {from} and {to} differ\n");
@@ -78,7 +83,8 @@ fn unified(path: &str, old: Option<&[u8]>, new: Option<&[u8]>) -> String {
     TextDiff::configure().timeout(TIMEOUT).diff_lines(old, new).unified_diff().header(&from, &to).to_string()
 }
 
-/// A missing file is an empty text.
-fn text(bytes: Option<&[u8]>) -> Option<&str> {
-    std::str::from_utf8(bytes.unwrap_or_default()).ok().filter(|text| !text.contains('\0'))
+/// A missing file is an empty text. An executable of an outline is none.
+fn text(file: Option<&PackagedFile>) -> Option<&str> {
+    let Some(PackagedFile { entry, bytes }) = file else { return Some("") };
+    std::str::from_utf8(bytes).ok().filter(|text| text.len() as u64 == entry.size && !text.contains('\0'))
 }

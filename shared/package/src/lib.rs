@@ -7,8 +7,8 @@
 //! ```
 //!
 //! All input counts as hostile until it is a [`Package`]: readers stream, stop at the first error and never hold more
-//! than [`limits`] allows. This crate writes nothing to disk and runs no Lua. The caller's [`Evaluator`] runs
-//! rockspecs, and Kong and the linter judge the code.
+//! than [`limits`] allows. This crate runs no Lua. The caller's [`Evaluator`] runs rockspecs, and Kong and the
+//! linter judge the code. Only [`go`] writes to disk and starts a process.
 
 mod archive;
 mod around;
@@ -20,6 +20,7 @@ pub mod diff;
 mod directory;
 mod error;
 mod extras;
+pub mod go;
 mod hash;
 mod import;
 mod known_kong;
@@ -42,6 +43,7 @@ use kctl_shared::digest::{Digest, FileEntry};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1::RockOrigin;
+use kctl_shared::spec::{Architecture, Runtime};
 
 pub use archive::check_archive;
 pub use around::sources_of;
@@ -62,6 +64,7 @@ pub use source::{LoadOptions, LoadedPackage, Sources, load, read, read_published
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PackagedFile {
     pub entry: FileEntry,
+    /// Empty for an executable of a [`Package::outline`].
     pub bytes: Vec<u8>,
 }
 
@@ -94,17 +97,30 @@ impl Package {
     /// `CASE_COLLISION`, `BYTECODE_NOT_ALLOWED`.
     pub fn new(plugin: PluginName, files: Vec<(String, Vec<u8>)>) -> Result<Self, Fault> {
         check::files(&plugin, &files)?;
+        Ok(Self::of_checked(plugin, sorted(files)))
+    }
+
+    fn of_checked(plugin: PluginName, files: Vec<PackagedFile>) -> Self {
         let mut package = Self {
             plugin,
             version: String::new(),
-            files: sorted(files),
+            files,
             extras: Vec::new(),
             left_out: Vec::new(),
             origin: None,
             libraries: Vec::new(),
         };
         package.version = naming::version_of_code(&package).unwrap_or_else(|| package.generated_version());
-        Ok(package)
+        package
+    }
+
+    pub fn runtime(&self) -> Runtime {
+        Runtime::of(self.files.iter().map(|f| &f.entry.path))
+    }
+
+    /// Those that it has an executable for.
+    pub fn architectures(&self) -> Vec<Architecture> {
+        Architecture::all_in(&self.plugin, self.files.iter().map(|f| &f.entry))
     }
 
     /// The version of a plugin that names none.

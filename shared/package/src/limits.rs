@@ -1,13 +1,15 @@
-//! The size limits of packages. Together they keep the memory of packing and of checking an artifact below 64 MiB.
+//! The size limits of packages. Together they keep the memory of packing Lua and of checking an artifact below 64 MiB.
 
 const MIB: u64 = 1024 * 1024;
 
 /// Files of one release. Large public plugins have about a hundred.
 pub const MAX_FILES: usize = 2_000;
-/// Bytes of all files of one release. An artifact is held in memory when it is checked, sent and stored.
+/// Bytes of all files of a release in Lua. Its artifact is held in memory when it is checked.
 pub const MAX_TOTAL_BYTES: u64 = 12 * MIB;
-/// Bytes of an artifact, its headers and padding included.
-pub const MAX_ARTIFACT: u64 = 2 * MAX_TOTAL_BYTES;
+/// Bytes of one executable of a release in Go. Members and agents never hold one in memory.
+pub const MAX_EXECUTABLE: u64 = 128 * MIB;
+/// Bytes of an artifact: an executable for each of two architectures, and the other files.
+pub const MAX_ARTIFACT: u64 = 2 * MAX_EXECUTABLE + MAX_TOTAL_BYTES;
 /// Bytes of one file. LuaJIT itself refuses a chunk with more than 65 536 constants long before this.
 pub const MAX_FILE_BYTES: u64 = 4 * MIB;
 /// Entries of an archive or directory, directories and foreign files included: a plugin's repository with its tests.

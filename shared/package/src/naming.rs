@@ -23,6 +23,9 @@ pub fn is_version(s: &str) -> bool {
 }
 
 pub(super) fn version_of_code(package: &Package) -> Option<String> {
+    if let Some(dump) = super::go::Dump::of(package) {
+        return Some(dump.version().to_owned()).filter(|v| is_version(v));
+    }
     let source = ["handler.lua", "handler/init.lua"].iter().find_map(|p| package.file(p))?;
     Scan::of(source).field("VERSION").filter(|v| is_version(v)).map(str::to_owned)
 }

@@ -166,11 +166,19 @@ pub fn archive(package: &Package) -> io::Result<Vec<u8>> {
 
 /// Writes a tar whose entries have no owner and no time.
 pub fn tar<'a, W: io::Write>(files: impl IntoIterator<Item = (String, &'a [u8])>, out: W) -> io::Result<W> {
+    tar_with_modes(files, out, |_| 0o644)
+}
+
+pub(super) fn tar_with_modes<'a, W: io::Write>(
+    files: impl IntoIterator<Item = (String, &'a [u8])>,
+    out: W,
+    mode: fn(&[u8]) -> u32,
+) -> io::Result<W> {
     let mut tar = ::tar::Builder::new(out);
     for (path, bytes) in files {
         let mut header = ::tar::Header::new_gnu();
         header.set_size(bytes.len() as u64);
-        header.set_mode(0o644);
+        header.set_mode(mode(bytes));
         header.set_mtime(0);
         tar.append_data(&mut header, path, bytes)?;
     }

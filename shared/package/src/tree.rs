@@ -5,14 +5,14 @@
 //! dropped, which is an error only if the file turns out to be the plugin's.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
+use std::io::{self, Read};
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 
 use super::error::{refused, shown};
 use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES, MAX_INNER, MAX_TOTAL_BYTES};
-use super::{archive, path};
+use super::{archive, go, path};
 
 const BUFFER: usize = 64 * 1024;
 
@@ -41,6 +41,8 @@ pub(super) struct Tree {
     /// Bytes that may still be kept of files below `kong/plugins`, of other Lua, of archives inside, and of Lua in
     /// directories of tests.
     left: [u64; 4],
+    /// It keeps the files of a plugin in Go instead.
+    is_for_executables: bool,
 }
 
 /// The budget in `left` that a file's content counts against; `None` for content that is not kept.
@@ -72,7 +74,11 @@ fn budget(path: &str) -> Option<usize> {
 impl Tree {
     pub fn new() -> Self {
         let left = [MAX_TOTAL_BYTES, MAX_TOTAL_BYTES, MAX_INNER, MAX_FILE_BYTES];
-        Self { nodes: BTreeMap::new(), linked: BTreeSet::new(), entries: 0, left }
+        Self { nodes: BTreeMap::new(), linked: BTreeSet::new(), entries: 0, left, is_for_executables: false }
+    }
+
+    pub fn for_executables() -> Self {
+        Self { is_for_executables: true, ..Self::new() }
     }
 
     pub fn is_built_rock(&self) -> bool {
@@ -107,6 +113,9 @@ impl Tree {
     /// Adds a file. Reads all of `content` and returns its length.
     pub fn file(&mut self, raw: &[u8], size: u64, content: &mut dyn Read) -> Result<u64, Fault> {
         let path = self.admit(raw)?;
+        if self.is_for_executables {
+            return self.executable(path, content);
+        }
         let budget = budget(&path);
         let most = budget.map_or(0, |b| {
             let one = if b == 2 { MAX_INNER } else { MAX_FILE_BYTES };
@@ -145,6 +154,22 @@ impl Tree {
         };
         self.put(path, Node::File(body))?;
         Ok(read)
+    }
+
+    /// Only the limit of the whole archive bounds what this keeps.
+    fn executable(&mut self, path: String, content: &mut dyn Read) -> Result<u64, Fault> {
+        let mut read = || -> io::Result<(u64, Body)> {
+            let mut bytes = Vec::new();
+            content.take(go::HEAD as u64).read_to_end(&mut bytes)?;
+            if !go::is_kept(&path, &bytes) {
+                return Ok((bytes.len() as u64 + io::copy(content, &mut io::sink())?, Body::Foreign));
+            }
+            content.read_to_end(&mut bytes)?;
+            Ok((bytes.len() as u64, Body::Kept(bytes)))
+        };
+
+        let (size, body) = read().map_err(|e| archive::unreadable(&e, &path))?;
+        self.put(path, Node::File(body)).map(|()| size)
     }
 
     /// Adds a file that was not read, because it is too large or its content does not matter.

@@ -1,0 +1,213 @@
+//! Releases in Go: executables that are built with go-pdk, each of them a plugin server.
+//!
+//! ```text
+//! kctl-dump.json        what `-dump` prints; Kong reads this file, so no executable runs as root
+//! kctl.toml             optional, as for Lua
+//! linux-amd64/NAME      at least one executable
+//! linux-arm64/NAME
+//! ```
+
+mod dump;
+mod find;
+mod format;
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::path::Path;
+
+use ::tar::Header;
+use kctl_shared::codes::Code;
+use kctl_shared::digest::{Digest, FileEntry};
+use kctl_shared::fault::Fault;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{Architecture, DUMP};
+use sha2::{Digest as _, Sha256};
+
+use super::archive::{fill, truncated, unreadable};
+use super::artifact::{self, BLOCK, ExecutableSink, OTHER_BYTES, not_canonical};
+use super::error::{refused, shown};
+use super::limits::{MAX_EXECUTABLE, MAX_FILE_BYTES};
+use super::{DECLARATION, Package, PackagedFile, hash_tree, rock};
+pub use dump::Dump;
+pub(super) use find::is_kept;
+pub use find::load;
+use format::Format;
+pub(super) use format::HEAD;
+
+/// Checks the files of a release, as [`read_artifact`] does.
+pub(super) fn check_files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> Result<(), Fault> {
+    for (path, bytes) in files {
+        check_size(plugin, path, bytes.len() as u64)?;
+        check_content(plugin, path, bytes)?;
+    }
+    has_executable(plugin, files.iter().map(|(path, _)| path))
+}
+
+fn check_size(plugin: &PluginName, path: &str, size: u64) -> Result<(), Fault> {
+    match Architecture::of_executable(plugin, path) {
+        Some(_) => at_most(path, size, MAX_EXECUTABLE),
+        None if [DUMP, DECLARATION].contains(&path) => at_most(path, size, MAX_FILE_BYTES),
+        None => {
+            let message = format!("{} cannot be a file of a plugin that has a {DUMP}", shown(path));
+            Err(Fault::new(Code::PATH_INVALID, message)
+                .hint(format!("if the plugin is in Lua, delete {DUMP}")))
+        }
+    }
+}
+
+fn at_most(path: &str, size: u64, limit: u64) -> Result<(), Fault> {
+    if size <= limit {
+        return Ok(());
+    }
+    let message = format!("{} has {size} bytes, but at most {limit} are allowed", shown(path));
+    Err(Fault::new(Code::ARCHIVE_TOO_LARGE, message)
+        .hint("build it without symbols: go build -ldflags='-s -w'"))
+}
+
+/// Of an executable, `bytes` may be only the beginning.
+fn check_content(plugin: &PluginName, path: &str, bytes: &[u8]) -> Result<(), Fault> {
+    if path == DUMP {
+        let dump = Dump::parse(bytes).map_err(|why| not_canonical(&format!("{DUMP} {why}")))?;
+        if dump.name() != plugin.as_str() {
+            let message = format!("{DUMP} describes {}, not {plugin}", shown(dump.name()));
+            return Err(refused(Code::NAME_MISMATCH, message));
+        }
+    }
+    match Architecture::of_executable(plugin, path) {
+        Some(named) if Format::of(bytes) != Some(Format::Linux(named)) => {
+            Err(not_canonical(&format!("{path} is no executable for Linux on {named}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn has_executable<'a>(plugin: &PluginName, mut paths: impl Iterator<Item = &'a String>) -> Result<(), Fault> {
+    if paths.any(|path| Architecture::of_executable(plugin, path).is_some()) {
+        return Ok(());
+    }
+    Err(not_canonical(&format!("it has a {DUMP}, but no executable")))
+}
+
+/// The plugin, if `first` is the block with which the artifact of a release in Go begins.
+pub(super) fn plugin_of_artifact(first: &[u8]) -> Option<PluginName> {
+    let path = (first.len() == BLOCK).then(|| Header::from_byte_slice(first).path_bytes())?;
+    let name = str::from_utf8(&path).ok()?.strip_prefix("kong/plugins/")?.strip_suffix(DUMP)?;
+    PluginName::parse(name.strip_suffix('/')?).ok()
+}
+
+/// Reads an artifact in one pass, and returns its outline.
+pub(super) fn read_artifact(
+    plugin: PluginName,
+    input: &mut dyn Read,
+    sink: ExecutableSink<'_>,
+) -> Result<Package, Fault> {
+    let mut files: Vec<PackagedFile> = Vec::new();
+    while let Some((path, size)) = next_header(&plugin, input)? {
+        if files.last().is_some_and(|last| last.entry.path >= path) {
+            return Err(not_canonical(OTHER_BYTES));
+        }
+        files.push(read_file(&plugin, path, size, input, sink)?);
+        zeros(input, artifact::padding(size))?;
+    }
+
+    zeros(input, BLOCK)?;
+    if fill(input, &mut [0]).map_err(|e| unreadable(&e, ""))? > 0 {
+        return Err(not_canonical(OTHER_BYTES));
+    }
+    has_executable(&plugin, files.iter().map(|file| &file.entry.path))?;
+    Ok(Package::of_checked(plugin, files))
+}
+
+/// The path in the release and the size of the next file; `None` at the end.
+fn next_header(plugin: &PluginName, input: &mut dyn Read) -> Result<Option<(String, u64)>, Fault> {
+    let mut block = [0; BLOCK];
+    input.read_exact(&mut block).map_err(|e| unreadable(&e, ""))?;
+    if block == [0; BLOCK] {
+        return Ok(None);
+    }
+
+    let header = Header::from_byte_slice(&block);
+    let (full, size) = (String::from_utf8_lossy(&header.path_bytes()).into_owned(), header.entry_size());
+    let size =
+        size.ok().filter(|size| artifact::header(&full, *size).is_some_and(|h| *h.as_bytes() == block));
+    let path = full.strip_prefix(&artifact::full_path(plugin, "")).map(str::to_owned);
+    path.zip(size).map(Some).ok_or_else(|| not_canonical(OTHER_BYTES))
+}
+
+fn read_file(
+    plugin: &PluginName,
+    path: String,
+    size: u64,
+    input: &mut dyn Read,
+    sink: ExecutableSink<'_>,
+) -> Result<PackagedFile, Fault> {
+    check_size(plugin, &path, size)?;
+    let is_executable = Architecture::of_executable(plugin, &path).is_some();
+    let mut content = Hashing { inner: input.take(size), hasher: Sha256::new() };
+
+    let mut bytes = Vec::new();
+    let kept = if is_executable { HEAD as u64 } else { size };
+    content.by_ref().take(kept).read_to_end(&mut bytes).map_err(|e| unreadable(&e, &path))?;
+    check_content(plugin, &path, &bytes)?;
+
+    if is_executable {
+        sink(&path, &mut std::mem::take(&mut bytes).chain(&mut content))?;
+        io::copy(&mut content, &mut io::sink()).map_err(|e| unreadable(&e, &path))?;
+    }
+    if content.inner.limit() > 0 {
+        return Err(truncated(&shown(&path)));
+    }
+    Ok(PackagedFile {
+        entry: FileEntry { path, sha256: Digest(content.hasher.finalize().into()), size },
+        bytes,
+    })
+}
+
+fn zeros(input: &mut dyn Read, count: usize) -> Result<(), Fault> {
+    let block = &mut [0; BLOCK][..count];
+    input.read_exact(block).map_err(|e| unreadable(&e, ""))?;
+    if block.iter().all(|byte| *byte == 0) { Ok(()) } else { Err(not_canonical(OTHER_BYTES)) }
+}
+
+struct Hashing<R> {
+    inner: R,
+    hasher: Sha256,
+}
+
+impl<R: Read> Read for Hashing<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.inner.read(buffer)?;
+        self.hasher.update(&buffer[..read]);
+        Ok(read)
+    }
+}
+
+/// Writes the artifact of the release that is placed in `dir`, without holding a file in memory. It checks nothing.
+///
+/// # Errors
+/// Those of [`hash_tree`], and of `out`.
+pub fn write_artifact(dir: &Path, plugin: &PluginName, out: &mut impl Write) -> io::Result<()> {
+    let open = |file: FileEntry| {
+        Ok((artifact::full_path(plugin, &file.path), file.size, File::open(dir.join(file.path))?))
+    };
+    artifact::write(hash_tree(dir, plugin)?.1.into_iter().map(open), out)
+}
+
+/// The name of the file and of the folder of [`archive`].
+pub fn stem(package: &Package) -> String {
+    format!("{}-{}", package.plugin, package.version)
+}
+
+/// A gzipped tar with the files of the release in one folder. [`load`] makes the same release of it, and runs nothing.
+///
+/// # Errors
+/// None in practice: it writes to memory.
+pub fn archive(package: &Package) -> io::Result<Vec<u8>> {
+    let gz = ::flate2::GzBuilder::new().mtime(0).write(Vec::new(), ::flate2::Compression::fast());
+    let files =
+        package.files.iter().map(|file| (format!("{}/{}", stem(package), file.entry.path), &*file.bytes));
+    rock::tar_with_modes(files, gz, |bytes| if Format::of(bytes).is_some() { 0o755 } else { 0o644 })?.finish()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,144 @@
+//! What an executable of go-pdk prints for `-dump`: the name, version, priority, phases and schema of its plugin.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kctl_shared::spec::DUMP;
+use rustix::process::{Pid, Signal, geteuid, kill_process_group};
+use serde_json::Value;
+
+use crate::Package;
+use crate::error::shown;
+use crate::limits::MAX_FILE_BYTES;
+
+const TIME_LIMIT: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(10);
+/// The user and group `nobody`.
+const NOBODY: (u32, u32) = (65_534, 65_534);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Dump(Value);
+
+impl Dump {
+    /// `None` for a release in Lua.
+    pub fn of(package: &Package) -> Option<Self> {
+        Self::parse(package.file(DUMP)?).ok()
+    }
+
+    /// Drops what differs from run to run: the order of keys, and the socket.
+    ///
+    /// # Errors
+    /// What is wrong, as a sentence without its subject.
+    pub fn parse(text: &[u8]) -> Result<Self, String> {
+        let mut all: Value =
+            serde_json::from_slice(text).map_err(|error| format!("is not JSON ({error})"))?;
+        let is_whole = |plugin: &Value| {
+            plugin["Name"].is_string() && plugin["Priority"].is_number() && plugin["Schema"].is_object()
+        };
+        if !all["Plugins"].as_array().is_some_and(|plugins| matches!(&plugins[..], [one] if is_whole(one))) {
+            return Err("does not describe one plugin in the way of go-pdk 0.7 and later".into());
+        }
+
+        all.as_object_mut().and_then(|keys| keys.remove("SocketPath"));
+        all.sort_all_objects();
+        Ok(Self(all))
+    }
+
+    /// Runs `executable -dump` with only these variables, and never as root: root runs it as `user`, or else as `nobody`.
+    ///
+    /// # Errors
+    /// What went wrong, as a sentence without its subject.
+    pub fn query(
+        executable: &Path,
+        user: Option<(u32, u32)>,
+        variables: &BTreeMap<String, String>,
+    ) -> Result<Self, String> {
+        let deadline = Instant::now() + TIME_LIMIT;
+        let mut child = loop {
+            match spawn(executable, user, variables) {
+                // Another thread's child may hold the file that was just written, until it runs its own program.
+                Err(error)
+                    if error.kind() == io::ErrorKind::ExecutableFileBusy && Instant::now() < deadline =>
+                {
+                    thread::sleep(POLL);
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    return Err("cannot run: it needs a C library that this machine lacks; build it with CGO_ENABLED=0".into());
+                }
+                started => break started.map_err(|error| format!("cannot run: {error}"))?,
+            }
+        };
+        let (output, errors) = (read(child.stdout.take()), read(child.stderr.take()));
+
+        let mut status = None;
+        while status.is_none() && Instant::now() < deadline {
+            thread::sleep(POLL);
+            status = child.try_wait().ok().flatten();
+        }
+        let _ended = kill_process_group(Pid::from_child(&child), Signal::KILL);
+        let _reaped = child.wait();
+
+        let [output, errors] =
+            [output, errors].map(|stream| stream.recv_timeout(100 * POLL).unwrap_or_default());
+        let errors = String::from_utf8_lossy(&errors);
+        let said =
+            errors.lines().find(|line| !line.trim().is_empty()).map(|line| format!(": {}", shown(line)));
+        match status {
+            None => Err(format!("did not end within {TIME_LIMIT:?}")),
+            Some(status) if status.success() => {
+                Self::parse(&output).map_err(|why| format!("prints what {why}"))
+            }
+            Some(status) => Err(format!("failed ({status}){}", said.unwrap_or_default())),
+        }
+    }
+
+    /// The description of the plugin, with the keys `Name`, `Version`, `Priority`, `Phases` and `Schema`.
+    pub fn plugin(&self) -> &Value {
+        &self.0["Plugins"][0]
+    }
+
+    pub fn name(&self) -> &str {
+        self.plugin()["Name"].as_str().unwrap_or_default()
+    }
+
+    pub fn version(&self) -> &str {
+        self.plugin()["Version"].as_str().unwrap_or_default()
+    }
+
+    pub fn to_bytes(&self) -> Vec<u8> {
+        format!("{:#}\n", self.0).into_bytes()
+    }
+}
+
+/// The program is the open file, because its user may not be allowed to enter the directory.
+fn spawn(
+    executable: &Path,
+    user: Option<(u32, u32)>,
+    variables: &BTreeMap<String, String>,
+) -> io::Result<Child> {
+    let mut command = Command::new("/proc/self/fd/0");
+    command.arg0(executable).arg("-dump").env_clear().envs(variables).current_dir("/").process_group(0);
+    command.stdin(File::open(executable)?).stdout(Stdio::piped()).stderr(Stdio::piped());
+    if geteuid().is_root() {
+        let (user, group) = user.filter(|(user, _)| *user != 0).unwrap_or(NOBODY);
+        command.uid(user).gid(group);
+    }
+    command.spawn()
+}
+
+fn read(stream: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {
+    let (done, all) = mpsc::channel();
+    thread::spawn(move || {
+        let mut bytes = Vec::new();
+        let _cut = stream.map(|stream| stream.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
+        let _late = done.send(bytes);
+    });
+    all
+}

@@ -5,6 +5,7 @@
 #![deny(clippy::disallowed_methods)]
 
 pub(crate) mod configs;
+mod executables;
 pub(crate) mod hybrid;
 mod install;
 mod order;

@@ -33,14 +33,12 @@ pub use peer::MemberKeys;
 pub use read_cache::CachedArtifact;
 use read_cache::ReadCache;
 use store::FileStore;
-pub(crate) use store::{check, file_name};
+pub(crate) use store::{check, file_name, outline};
 
 /// How often a member looks for missing artifacts of the catalogue.
 const REPAIR: Duration = Duration::from_secs(5);
 /// How long sealed entities are kept before an entry in the log names them. After that none ever will.
 const UNNAMED: Duration = Duration::from_secs(3_600);
-/// Time limit for copying one artifact to or from a peer.
-const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Cheap to clone.
@@ -74,12 +72,12 @@ impl Artifacts {
     pub async fn lend(&self, digest: &Digest) -> Result<CachedArtifact, Fault> {
         let read = async {
             self.ensure(digest).await?;
-            let bytes = self.get(digest).await?;
-            if sealed::is_sealed(&bytes) {
+            let blob = self.get(digest).await?;
+            if store::is_sealed(&blob) {
                 let fault = Fault::new(Code::ARTIFACT_NOT_FOUND, format!("{digest} is not a release"));
                 return Err(fault.hint("kctl plugin list"));
             }
-            Ok(bytes)
+            Ok(blob)
         };
         self.lent.lend(digest, read).await
     }
@@ -141,18 +139,15 @@ impl Artifacts {
     /// # Errors
     /// `NO_QUORUM` if a majority did not confirm.
     pub async fn replicate(&self, digest: &Digest) -> Result<usize, Fault> {
-        let bytes = &self.get(digest).await?;
+        let blob = &self.get(digest).await?;
         let others: Vec<_> = self.peers().into_iter().filter(|(_, p)| p.voter).collect();
         let voters = 1 + others.len();
         let majority = voters / 2 + 1;
         let mut copies = 1;
 
         let send = |(id, p): (u64, MemberInfo)| async move {
-            let sent = peer::send(&p.address.raft, &self.dialer, *digest, bytes.clone());
-            let sent = tokio::time::timeout(COPY_TIMEOUT, sent).await;
-            let late = |_| Err(Fault::new(Code::UNREACHABLE, "the peer did not answer in time"));
-            sent.unwrap_or_else(late)
-                .map_err(|fault| tracing::warn!(member = id, %fault, "cannot copy the artifact to a member"))
+            let sent = peer::send(&p.address.raft, &self.dialer, *digest, blob).await;
+            sent.map_err(|fault| tracing::warn!(member = id, %fault, "cannot copy the artifact to a member"))
         };
         let mut sending: FuturesUnordered<_> = others.into_iter().map(send).collect();
 
@@ -181,19 +176,16 @@ impl Artifacts {
             return Ok(());
         }
         for (id, p) in self.peers() {
-            let fetched =
-                tokio::time::timeout(COPY_TIMEOUT, peer::fetch(&p.address.raft, &self.dialer, digest)).await;
-            match fetched {
-                Ok(Ok(bytes)) => match self.put(digest, bytes).await {
+            match peer::fetch(&p.address.raft, &self.dialer, digest, self.spool()).await {
+                Ok(blob) => match self.put(digest, blob).await {
                     Ok(()) => return Ok(()),
                     Err(fault) => {
                         tracing::warn!(member = id, %digest, %fault, "a peer sent an invalid artifact")
                     }
                 },
-                Ok(Err(fault)) => {
-                    tracing::debug!(member = id, %digest, %fault, "the peer does not have the artifact")
+                Err(fault) => {
+                    tracing::debug!(member = id, %digest, %fault, "the peer did not send the artifact")
                 }
-                Err(_) => tracing::debug!(member = id, %digest, "the peer did not answer in time"),
             }
         }
         Err(Fault::new(Code::ARTIFACT_NOT_FOUND, format!("no reachable member has {digest}"))

@@ -55,7 +55,8 @@ impl Vault {
         // Only the stored data tells which key the members had.
         let mut lacking = Ok(());
         for digest in self.consensus.with_state(ClusterState::sealed_artifacts) {
-            let Some(id) = self.artifacts.get(&digest).await.ok().and_then(|bytes| sealed_with(&bytes))
+            let Some(id) =
+                self.artifacts.get_sealed(&digest).await.ok().and_then(|bytes| sealed_with(&bytes))
             else {
                 continue;
             };
@@ -129,7 +130,7 @@ impl Vault {
     pub async fn keep(&self, about: &str, plain: &[u8]) -> Result<Digest, Fault> {
         let bytes = Bytes::from(sealed::seal(&self.key().await?, about, plain)?);
         let digest = Digest::of(&bytes);
-        self.artifacts.put(&digest, bytes).await?;
+        self.artifacts.put(&digest, bytes.into()).await?;
         self.artifacts.replicate(&digest).await?;
         Ok(digest)
     }
@@ -138,7 +139,7 @@ impl Vault {
     /// `ARTIFACT_NOT_FOUND`, `SEALING_KEY_WRONG`, `ARTIFACT_STORE`.
     pub async fn open(&self, about: &str, digest: &Digest) -> Result<Vec<u8>, Fault> {
         self.artifacts.ensure(digest).await?;
-        let bytes = self.artifacts.get(digest).await?;
+        let bytes = self.artifacts.get_sealed(digest).await?;
         self.unseal(about, &bytes)
     }
 

@@ -72,6 +72,10 @@ pub fn make(
         Some(name) => format!("cannot make {name} of {old}"),
         None => format!("cannot change the priority of {old}"),
     };
+    if !loaded.package.runtime().is_lua() {
+        return Err(Fault::new(Code::INSTANCE_UNSUPPORTED, format!("{what}: it is an executable"))
+            .hint("--name gives it another name; its priority is an argument of server.StartServer"));
+    }
     let refuse = |fault: Fault| match fault.code {
         Code::INSTANCE_UNSUPPORTED => Fault { message: format!("{what}: {}", fault.message), ..fault },
         _ => fault,

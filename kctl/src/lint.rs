@@ -10,6 +10,7 @@
 //! A plugin can harm only its own child process; a child that dies is a finding.
 
 mod child;
+mod described;
 mod dicts;
 mod inspect;
 mod isolated;

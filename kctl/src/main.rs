@@ -18,6 +18,8 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
+use kctl_node_agent::servers::keeper;
+
 fn main() -> ExitCode {
     let mut args: Vec<_> = std::env::args_os().collect();
     if kctl_sandbox::kong::is_invoked() {
@@ -27,6 +29,10 @@ fn main() -> ExitCode {
     match args.first().and_then(|program| Path::new(program).file_name()?.to_str()) {
         Some("kctl-control-plane") => return member(args),
         Some("kctl-node-agent") => return agent(args),
+        Some(keeper::PROGRAM) => {
+            allocator::tune_for_agent();
+            return keeper::main(&args);
+        }
         _ => {}
     }
     match args.get(1).and_then(|a| a.to_str()) {

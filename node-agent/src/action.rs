@@ -30,7 +30,7 @@ pub enum Action {
     RollBack,
     /// Remove a placement of a release, by its method.
     Delete { plugin: PluginName, placement: Placement },
-    /// Delete generation directories that nothing reads any more.
+    /// Delete generation directories that nothing reads any more, and end their plugin servers.
     CollectGenerations,
 }
 

@@ -7,12 +7,12 @@ mod proof_cache;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
+use kctl_net::blob::Blob;
 use kctl_shared::codes::Code;
 use kctl_shared::configs::ConfigReport;
 use kctl_shared::digest::Digest;
@@ -47,9 +47,11 @@ const LOOK: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::fro
 /// Where artifacts come from.
 #[async_trait]
 pub trait ArtifactSource: Send + Sync {
+    /// A large artifact gets a file in the directory `temporary`.
+    ///
     /// # Errors
     /// Any reason why the fetch failed; the agent retries it.
-    async fn fetch(&self, digest: &Digest) -> Result<Bytes, Fault>;
+    async fn fetch(&self, digest: &Digest, temporary: &Path) -> Result<Blob, Fault>;
 }
 
 /// The loop with its ports; built by [`crate::entry`], or by tests with simulated ports.
@@ -105,6 +107,7 @@ impl Agent {
                 None => (Instant::now(), self.gateway.observe().await),
             };
             let observed = self.observed(&mut verified, &mut repairs, kong).await;
+            self.packages.keep_servers(&used(&observed));
 
             // Report before acting, because an action can take long.
             let spec = self.ledger.record().spec.clone();
@@ -197,7 +200,9 @@ impl Agent {
         };
         observed.repairs_stopped =
             repairs.observe(record.spec.as_ref(), &observed, unproven, Timestamp::now());
-        observed.idle_generations = !self.packages.idle_generations(&used(&observed)).is_empty();
+        let used = used(&observed);
+        observed.idle_generations = !(self.packages.idle_generations(&used).is_empty()
+            && self.packages.idle_servers(&used).is_empty());
         observed
     }
 
@@ -227,7 +232,7 @@ impl Agent {
                     return self.fail(&plugin, grant, fault.into());
                 }
 
-                let placed = match self.artifacts.fetch(&release.digest).await {
+                let placed = match self.artifacts.fetch(&release.digest, &self.packages.staging_dir()).await {
                     Ok(bytes) => {
                         let lua_path = observed.kong.lua_path.as_deref();
                         self.packages.stage(&plugin, &release, bytes, lua_path).await
@@ -279,7 +284,7 @@ impl Agent {
                 }
             }
             Action::CollectGenerations => {
-                if let Err(failure) = self.packages.collect(&used(observed)) {
+                if let Err(failure) = self.collect(observed).await {
                     tracing::warn!(%failure, "could not delete old generations");
                     tokio::time::sleep(IDLE).await;
                 }
@@ -300,6 +305,13 @@ impl Agent {
         self.packages.link(self.ledger.next_generation(), wanted, links)
     }
 
+    /// Deletes the generations that nothing uses, and ends the plugin servers that only they needed.
+    async fn collect(&self, observed: &NodeObservation) -> Result<(), Failure> {
+        let used = used(observed);
+        self.packages.remove_idle_servers(&used).await?;
+        self.packages.collect(&used)
+    }
+
     /// Undoes a placement. `stays` means that another release of the plugin remains.
     async fn delete(
         &mut self,
@@ -309,7 +321,7 @@ impl Agent {
         observed: &NodeObservation,
     ) -> Result<(), Failure> {
         // Delete the generations that link to the files first, so that no dangling link remains.
-        self.packages.collect(&used(observed))?;
+        self.collect(observed).await?;
         if !stays && self.packages.is_reachable(plugin, placement) {
             self.nobody_requires(plugin, placement, observed).await?;
         }

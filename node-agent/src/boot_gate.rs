@@ -225,6 +225,11 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
         Some(generation) => Some(generation),
         None => packages.link(ledger.next_generation(), &wanted, Links::Placed).map_err(fault)?,
     };
+    // Under `run`, Kong's query starts the servers, so that a command that needs none gets none.
+    match options.then {
+        NextStep::StartsKong => kong.set_up_servers(&wanted).await.map_err(fault)?,
+        NextStep::Exits => kong.start_servers(&wanted).await.map_err(fault)?,
+    }
     match options.then {
         NextStep::StartsKong => {}
         NextStep::Exits if located.bin.is_file() => {

@@ -1,6 +1,6 @@
 //! Configuration of an agent: a TOML file.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use kctl_net::endpoint;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
-use kctl_shared::name::{GroupName, NodeId};
+use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::signature;
 use serde::{Deserialize, Deserializer};
 
@@ -17,6 +17,7 @@ use crate::gateway::kong::{Apply, KongConfig, Limits};
 use crate::gateway::{Credentials, Preflight};
 use crate::hooks::Hooks;
 use crate::reconcile::AgentPolicy;
+use crate::servers::Variables;
 
 /// The default of [`KongSection::reload_interval_ms`].
 const RELOAD_INTERVAL_MS: u64 = 1000;
@@ -113,6 +114,8 @@ pub struct KongSection {
     pub reload_interval_ms: Option<u64>,
     /// How many generations of old workers may still run when a reload adds another one. Each uses its own memory.
     pub max_old_generations: Option<usize>,
+    /// Variables for the servers of plugins in Go, by plugin. They also get those that nginx's `env` directive names.
+    pub server_env: BTreeMap<PluginName, Variables>,
 }
 
 fn host_name() -> NodeId {
@@ -236,6 +239,7 @@ impl Config {
             preflight: told.preflight,
             apply: told.apply,
             credentials: Credentials::new(told.admin_token_file, told.admin_cert_file, told.admin_key_file),
+            server_env: told.server_env,
         })
     }
 }

@@ -41,7 +41,7 @@ impl DirectoryLock {
 }
 
 /// Takes the lock on `file`, unless another process keeps it for [`WAIT`].
-fn stays_locked(file: &File) -> bool {
+pub(crate) fn stays_locked(file: &File) -> bool {
     let deadline = Instant::now() + WAIT;
     while let Err(std::fs::TryLockError::WouldBlock) = file.try_lock() {
         if Instant::now() >= deadline {

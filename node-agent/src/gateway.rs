@@ -32,6 +32,7 @@ use async_trait::async_trait;
 use kctl_conf_editor::dialect::Dialect;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, Needs};
+use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
@@ -74,6 +75,11 @@ impl WantedPlugins {
         }
     }
 
+    /// The listed releases that a plugin server runs.
+    pub fn in_go(&self) -> impl Iterator<Item = (&PluginName, &ReleaseRef)> {
+        self.listed.iter().filter(|(_, release)| !release.runtime.is_lua())
+    }
+
     /// The nginx settings that the listed plugins need in kong.conf.
     pub fn nginx(&self) -> BTreeSet<NginxSetting> {
         self.listed.values().flat_map(ReleaseRef::sets).cloned().collect()
@@ -97,6 +103,8 @@ pub struct KongObservation {
     pub armed_generation: Option<PathBuf>,
     /// The nginx settings in the conf file; `None` when it cannot be read.
     pub conf_nginx: Option<BTreeSet<NginxSetting>>,
+    /// The releases in Go that the conf file gives Kong a server for.
+    pub conf_servers: BTreeSet<Digest>,
     /// The nginx settings of the last `prepare`, from the file or the environment.
     pub armed_nginx: BTreeSet<NginxSetting>,
     /// Names and versions that the running Kong reports (`plugins.available_on_server`); without an Admin API, the
@@ -162,6 +170,7 @@ pub struct TrafficSample {
     /// Some of the warnings and errors that plugins logged themselves.
     pub logged: Vec<UncaughtError>,
     pub crashes: Vec<Crash>,
+    pub exits: Vec<ServerExit>,
     /// The pids of the workers.
     pub serving: BTreeSet<i32>,
     pub draining: BTreeSet<i32>,
@@ -177,6 +186,14 @@ pub struct TrafficSample {
     pub restarts: bool,
     /// See [`kctl_shared::traffic::TrafficReport::config_delay_ms`].
     pub config_delay_ms: u64,
+}
+
+/// An exit of the server of a release in Go.
+#[derive(Clone, Debug)]
+pub struct ServerExit {
+    pub plugin: PluginName,
+    pub release: Digest,
+    pub words: String,
 }
 
 /// What Kong's logs tell of the time before the agent started. Each list is in the order of its log.

@@ -10,7 +10,7 @@
 //! Watches carry state (the newest wins), the channel carries specs. [`reconcile`], [`attempts`] and [`action`] are
 //! pure; [`gateway`] is the port to Kong, [`packages`] the one to plugin files. [`entities`] reads and writes Kong's
 //! plugin entities beside the loop. [`boot_gate`] prepares a node before Kong starts, without the loop.
-//! [`entry`] wires everything together.
+//! [`servers`] runs the plugins in Go. [`entry`] wires everything together.
 
 pub mod action;
 pub mod agent;
@@ -34,6 +34,7 @@ pub mod packages;
 mod process_group;
 pub mod reconcile;
 mod repairs;
+pub mod servers;
 pub mod session;
 pub mod status;
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! <lua_dir>/{store,luarocks,path}/<plugin>/…   one slot for each placement, see [`slot`]
 //! <lua_dir>/gen/<n>/kong/plugins/<plugin> ->   its files: in the slot, in a shared tree, or in a directory of others
 //! <lua_dir>/gen/<n>/resty/foo.lua ->           modules packed with a plugin, one link each
+//! <lua_dir>/run/<id>/                          the server of a release in Go, see [`crate::servers`]
 //! <lua_dir>/staging, <lua_dir>/trash           temporary: files being placed or deleted
 //! ```
 //!
@@ -19,6 +20,7 @@ mod integrity;
 mod luarocks;
 mod path_method;
 mod remove;
+mod running;
 mod slot;
 mod stage;
 mod tree;
@@ -31,16 +33,19 @@ use std::sync::Arc;
 
 use kctl_package::hash_release;
 use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
 use kctl_shared::runtime::spawn_blocking;
-use kctl_shared::spec::{Failure, Placement};
+use kctl_shared::spec::{DUMP, Failure, Placement};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use crate::gateway::WantedPlugins;
-use disk::{failed, make_dirs};
+pub(crate) use discovered::artifact_in_go;
+pub(crate) use disk::failed;
+use disk::make_dirs;
 pub use generation::Links;
 use luarocks::Luarocks;
 use slot::{Note, TREE_LUA, modules, slot};
@@ -61,6 +66,11 @@ pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     spawn_blocking(work).await.unwrap_or_else(|e| Err(Failure::new(Code::INTERNAL, e.to_string())))
+}
+
+/// The plugin's own directory of a release with the method `store`.
+pub(crate) fn stored_dir(lua_dir: &Path, plugin: &PluginName, digest: Digest) -> PathBuf {
+    Packages::beside(lua_dir).kept_dir(plugin, &Placement { digest, method: Method::Store })
 }
 
 impl Packages {
@@ -102,8 +112,13 @@ impl Packages {
         self.root.join(slot(plugin, placement))
     }
 
+    /// The directory for temporary files.
+    pub fn staging_dir(&self) -> PathBuf {
+        self.root.join("staging")
+    }
+
     fn staging(&self) -> Result<TempDir, Failure> {
-        let dir = self.root.join("staging");
+        let dir = self.staging_dir();
         tempfile::tempdir_in(&dir).map_err(|e| failed("cannot work in", &dir, &e))
     }
 
@@ -168,6 +183,19 @@ impl Packages {
 
     /// Whether the staged files still match the release.
     pub fn verify(&self, plugin: &PluginName, placement: &Placement) -> bool {
+        // Executables are too large to hash for every change of any plugin.
+        if self.is_in_go(plugin, placement) {
+            self.is_intact(plugin, placement)
+        } else {
+            self.has_digest(plugin, placement)
+        }
+    }
+
+    fn is_in_go(&self, plugin: &PluginName, placement: &Placement) -> bool {
+        placement.method.is_store() && self.kept_dir(plugin, placement).join(DUMP).is_file()
+    }
+
+    fn has_digest(&self, plugin: &PluginName, placement: &Placement) -> bool {
         let (dir, root) = (self.kept_dir(plugin, placement), self.kept_root(plugin, placement));
         let found = hash_release(&dir, plugin, &root, &self.extras(plugin, placement));
         found.is_ok_and(|(found, ..)| found == placement.digest)

@@ -260,7 +260,7 @@ pub fn how(spec: &PluginSpec) -> Preflight {
     if spec.boot { Preflight::Boot } else { Preflight::Parse }
 }
 
-/// Proven plugins that the next reload would drop, because others removed them, or the nginx settings that they need,
+/// Proven plugins that the next reload would drop, because others removed them, or the settings that they need,
 /// from kong.conf.
 pub fn undone(observed: &NodeObservation) -> impl Iterator<Item = &PluginName> {
     let kong = &observed.kong;
@@ -270,6 +270,7 @@ pub fn undone(observed: &NodeObservation) -> impl Iterator<Item = &PluginName> {
     };
     let given = |release: &ReleaseRef| {
         kong.conf_nginx.as_ref().is_none_or(|nginx| release.sets().all(|s| nginx.contains(s)))
+            && (release.runtime.is_lua() || kong.conf_servers.contains(&release.digest))
     };
     let readable = kong.conf_plugins.is_some();
     let proven = observed.proven.listed.iter();

@@ -6,9 +6,12 @@ mod search;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use kctl_net::blob::Blob;
 use kctl_net::network::{Dialer, MAX_MESSAGE, REDIRECT_UNLESS};
 use kctl_package::Package;
-use kctl_package::upload::messages;
+use kctl_package::upload;
 use kctl_shared::certificate::CertificateReport;
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::fault::Fault;
@@ -22,8 +25,10 @@ use kctl_shared::word::{Tone, mark};
 use rand::RngExt as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval};
+use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
 
 use crate::certificates::Certificates;
 use crate::config::Config;
@@ -35,7 +40,6 @@ use crate::ledger::LedgerState;
 use crate::members::Members;
 use crate::packages::{Packages, blocking};
 pub use downloads::Downloads;
-pub(crate) use downloads::append_chunk;
 use search::MemberSearch;
 
 /// How many missing acknowledgements make the agent try another member.
@@ -409,19 +413,29 @@ impl Session {
     }
 }
 
-async fn upload(packages: Packages, found: FoundPlugin, url: &str, dialer: &Dialer) -> Result<(), Fault> {
-    let package = blocking(move || packages.pack(&found)).await.map_err(|f| Fault::new(f.code, f.message))?;
-    let channel = dialer.connect(url, TIMEOUTS).await?;
-    let send = |package: &Package| {
-        let messages = tokio_stream::iter(messages(package, &package.to_artifact().into(), ""));
-        let mut member = ArtifactServiceClient::new(channel.clone());
-        async move { member.upload(messages).await.map(drop).map_err(leader::fault) }
-    };
+async fn send(
+    member: &mut ArtifactServiceClient<Channel>,
+    package: &Package,
+    artifact: &Blob,
+) -> Result<(), Fault> {
+    let header = tokio_stream::once(upload::header(package, artifact.size(), ""));
+    let messages: BoxStream<'static, _> =
+        Box::pin(header.chain(artifact.pieces().map_while(Result::ok).map(upload::chunk)));
+    // Without the box, the compiler cannot tell that this future is `Send`.
+    let sent: BoxFuture<'_, _> = Box::pin(member.upload(messages));
+    sent.await.map(drop).map_err(leader::fault)
+}
 
-    match send(&package).await {
+async fn upload(packages: Packages, found: FoundPlugin, url: &str, dialer: &Dialer) -> Result<(), Fault> {
+    let (package, artifact) =
+        blocking(move || packages.artifact(&found)).await.map_err(|f| Fault::new(f.code, f.message))?;
+    let channel = dialer.connect(url, TIMEOUTS).await?;
+    let member = &mut ArtifactServiceClient::new(channel);
+
+    match send(member, &package, &artifact).await {
         // The catalogue has other files with this version, such as those of an install that the node's copy kept out.
         Err(fault) if fault.code == Code::VERSION_CONFLICT => {
-            send(&Package { version: package.generated_version(), ..package }).await
+            send(member, &Package { version: package.generated_version(), ..package }, &artifact).await
         }
         sent => sent,
     }

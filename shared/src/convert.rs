@@ -19,7 +19,7 @@ use crate::nginx::NginxSetting;
 use crate::proto::agent as pb;
 use crate::spec::{
     Entity, EntityReport, EntityTask, Failure, FoundPlugin, Grant, HoldSpec, KongFacts, LatePlane, LostPlane,
-    NodeSpec, NodeStatus, PluginSpec, PluginStatus, PostedConfig, ReleaseRef, SignaturePolicy,
+    NodeSpec, NodeStatus, PluginSpec, PluginStatus, PostedConfig, ReleaseRef, Runtime, SignaturePolicy,
 };
 use crate::time::Timestamp;
 
@@ -30,6 +30,10 @@ fn bad(what: &str, why: impl std::fmt::Display) -> Fault {
 
 fn method(name: &str, place: &str, make: bool) -> Result<Method, Fault> {
     Method::parse(name, place, make).map_err(|e| bad("method", e.message))
+}
+
+fn runtime(name: &str) -> Result<Runtime, Fault> {
+    if name.is_empty() { Ok(Runtime::Lua) } else { Runtime::parse(name).ok_or_else(|| bad("runtime", name)) }
 }
 
 impl From<Grant> for pb::Grant {
@@ -72,8 +76,9 @@ message! {
         method: if r.method.is_store() { String::new() } else { r.method.name().into() },
         place: r.method.place().into(),
         make: r.method.makes(),
+        runtime: if r.runtime.is_lua() { String::new() } else { r.runtime.into() },
     }
-    read(m) { method: method(&m.method, &m.place, m.make)? }
+    read(m) { method: method(&m.method, &m.place, m.make)?, runtime: runtime(&m.runtime)? }
 }
 
 impl Wire<pb::NginxSetting> for NginxSetting {
@@ -147,7 +152,7 @@ message! {
 message! {
     KongFacts {
         version, state, ready, has_admin_api, database, datastore, old_workers, propagation_ms, master_pid,
-        role, cluster, in_use, plane, lost_planes, posted, plugins, plugins_origin, reloads,
+        role, cluster, in_use, plane, lost_planes, posted, plugins, plugins_origin, reloads, architecture,
     }
 }
 

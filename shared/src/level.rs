@@ -22,7 +22,7 @@ impl Level {
     /// 0.2.0: the level is replicated and stored; ephemeral nodes.
     pub const THREE: Self = Self(3);
     /// 0.3.0: a release records the rock and server of each of its libraries; removals and configurations are watched on
-    /// traffic.
+    /// traffic; releases in Go.
     pub const FOUR: Self = Self(4);
     /// The highest level of this build.
     pub const SUPPORTED: Self = Self::FOUR;

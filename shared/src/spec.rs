@@ -62,6 +62,8 @@ pub struct ReleaseRef {
     /// Add these settings to kong.conf while the release is enabled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub set_nginx: bool,
+    #[serde(default, skip_serializing_if = "Runtime::is_lua")]
+    pub runtime: Runtime,
 }
 
 /// A release placed by one method. The agent stores each placement separately.
@@ -80,6 +82,7 @@ impl ReleaseRef {
             method: Method::default(),
             nginx: BTreeSet::new(),
             set_nginx: false,
+            runtime: Runtime::Lua,
         }
     }
 
@@ -205,6 +208,15 @@ impl NodeSpec {
         if level < Level::TWO {
             (self.configs, self.secrets, self.signed) = Default::default();
             self.plugins.values_mut().for_each(|plugin| plugin.force_config = false);
+        }
+        if level < Level::FOUR {
+            // Such an agent then rejects the artifact of a release in Go, and follows the rest of the spec.
+            for plugin in self.plugins.values_mut() {
+                let as_lua = |release| ReleaseRef { runtime: Runtime::Lua, ..release };
+                plugin.enabled = plugin.enabled.take().map(as_lua);
+                plugin.preflight = plugin.preflight.take().map(as_lua);
+                plugin.staged = std::mem::take(&mut plugin.staged).into_iter().map(as_lua).collect();
+            }
         }
         self
     }
@@ -373,6 +385,9 @@ pub struct KongFacts {
     /// How often the agent has reloaded or restarted Kong since the agent started.
     #[serde(default)]
     pub reloads: u64,
+    /// The node's processor; see [`Architecture::own_name`]. Empty from agents that run no plugins in Go.
+    #[serde(default)]
+    pub architecture: String,
 }
 
 impl KongFacts {

@@ -77,13 +77,18 @@ pub struct LuaError {
     /// The latest error before that series.
     #[serde(default)]
     pub earlier: Option<Timestamp>,
+    /// These are exits of the release's plugin server, and `words` tell of the latest.
+    #[serde(default)]
+    pub is_exit: bool,
 }
 
 impl LuaError {
-    /// Whether `former` is the same error in another release. Lines move between releases, so the words decide.
+    /// Whether `former` is the same error in another release. Lines move between releases, so the words decide. No exit is
+    /// excused by an earlier one: it harms all requests.
     pub fn repeats(&self, former: &Self) -> bool {
         let says_enough = !former.pattern.is_empty() || self.line == former.line;
         (&self.plugin, &self.file) == (&former.plugin, &former.file)
+            && !self.is_exit
             && says_enough
             && self.pattern.starts_with(&former.pattern)
     }

@@ -10,7 +10,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1;
 use kctl_shared::version;
 
-use super::{Decision, OperationRequest, known, operation_request, order, ownership, request};
+use super::{Decision, OperationRequest, executables, known, operation_request, order, ownership, request};
 use crate::rollout::runbook;
 use crate::state::installed::InstalledRelease;
 use crate::state::model::{ClusterState, Plugin, Target};
@@ -36,7 +36,8 @@ pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Deci
 
     let present = state.plugin(&requested.group, &requested.plugin);
     let before = present.and_then(Plugin::installed);
-    let method = method(r, before, &digest)?;
+    let built = executables::of(state, &digest, r);
+    let method = method(r, before.filter(|_| built.is_empty()), &digest)?;
     let set_nginx = r.set_nginx.unwrap_or(before.is_some_and(|b| b.set_nginx));
     let wanted = InstalledRelease { release: digest, method: &method, set_nginx };
 
@@ -60,7 +61,8 @@ pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Deci
     operation.allow_downgrade = r.allow_downgrade;
     operation.force_config = r.force_config;
 
-    ownership::check(s, &operation)?;
+    executables::check(s, &operation, &built)?;
+    ownership::check(s, &operation, built.is_empty())?;
     if let Some(release) = state.releases.get(&digest).filter(|_| !r.allow_shadow) {
         ownership::check_modules(s, &operation, release)?;
     }

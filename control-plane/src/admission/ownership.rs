@@ -13,7 +13,7 @@ use crate::views::ViewSources;
 
 /// # Errors
 /// `PLUGIN_BUNDLED`, `PLUGIN_NOT_OURS`.
-pub(super) fn check(s: ViewSources<'_>, operation: &Operation) -> Result<(), Fault> {
+pub(super) fn check(s: ViewSources<'_>, operation: &Operation, is_lua: bool) -> Result<(), Fault> {
     let plugin = &operation.plugin;
     let nodes = operation.nodes();
     let bundled = nodes
@@ -29,6 +29,11 @@ pub(super) fn check(s: ViewSources<'_>, operation: &Operation) -> Result<(), Fau
     match nodes.iter().find(is_foreign).filter(|_| !operation.adopt) {
         None => Ok(()),
         Some(node) if s.found(node).any(|f| f.plugin == *plugin && f.external) => {
+            if !is_lua {
+                let message =
+                    format!("node {node} has a plugin server for {plugin} that this cluster did not install");
+                return Err(Fault::new(Code::PLUGIN_NOT_OURS, message).hint("to take it over, add --replace"));
+            }
             let message = format!(
                 "{plugin} is an external plugin on node {node}, and a Lua plugin would take its place"
             );

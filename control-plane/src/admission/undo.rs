@@ -76,6 +76,7 @@ pub(crate) fn undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Decision, 
         adopt: false,
         set_nginx: Some(installed.set_nginx),
         signature: String::new(),
+        architectures: Vec::new(),
     };
 
     let decision = install(s, &request)?;

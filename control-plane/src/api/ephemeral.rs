@@ -1,5 +1,6 @@
 //! Serves ephemeral nodes: their arrival, their goodbye, the start of a Kong that does not wait for a majority, and its failure.
 
+use futures_util::StreamExt as _;
 use kctl_net::tls::Token;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -12,7 +13,7 @@ use kctl_shared::time::Timestamp;
 use kctl_shared::version::kong_numbers;
 
 use super::Api;
-use super::entities::{Chunks, chunks};
+use super::entities::Chunks;
 use crate::access::{Privilege, caller, learn_token, speaks_for};
 use crate::desired::boot_spec;
 use crate::rollout::failed_starts::FailedStart;
@@ -91,7 +92,8 @@ impl Api {
             Fault::new(Code::ARTIFACT_NOT_FOUND, format!("node {} does not need this release", spec.node))
         })?;
 
-        Ok(chunks(self.artifacts.lend(&digest).await?.pieces()))
+        let pieces = self.artifacts.lend(&digest).await?.pieces();
+        Ok(pieces.map(|data| Ok(pb::EntityChunk { data: data?.into() })).boxed())
     }
 
     pub(super) async fn report_failed_start(

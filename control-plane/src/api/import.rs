@@ -59,7 +59,7 @@ fn pack_blocking(asked: ImportRequest) -> Result<Packed, Fault> {
         origin: None,
         libraries: Vec::new(),
     };
-    Ok(Packed { release: validate(&artifact, &header)?, artifact, warnings })
+    Ok(Packed { release: validate(&package, &header)?, artifact, warnings })
 }
 
 /// The hints of packing name flags of the command line, which a client of the API does not have.

@@ -3,6 +3,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::proto::v1::{self, plugin_service_server::PluginService};
+use kctl_shared::spec::Runtime;
 use tonic::{Request, Response, Status};
 
 use super::{Api, request};
@@ -76,7 +77,17 @@ impl PluginService for Api {
     ) -> Result<Response<v1::OperationAccepted>, Status> {
         let r = self.on_leader(r).await?;
         let decision = self.publisher.view(|s| admission::install(s, &r))?;
-        Ok(Response::new(self.act(decision, r.dry_run).await?))
+        let warning = match &decision {
+            Decision::Start(plan) if !r.architectures.is_empty() => {
+                self.publisher.view(|s| s.skipping_nodes(plan, Runtime::Go))
+            }
+            _ => None,
+        };
+
+        // The plan of a dry run does not know the runtime of a release that is not uploaded.
+        let mut accepted = self.act(decision, r.dry_run).await?;
+        accepted.warnings.extend(warning.filter(|warning| !accepted.warnings.contains(warning)));
+        Ok(Response::new(accepted))
     }
 
     async fn install_batch(

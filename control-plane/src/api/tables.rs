@@ -1,9 +1,9 @@
 //! Finds the tables that a plugin's migrations create in Kong's database. Neither Kong nor a removal drops them.
 
-use kctl_package::Package;
 use kctl_shared::digest::Digest;
 
 use super::Api;
+use crate::artifacts::outline;
 use crate::state::operation::{Operation, OperationKind};
 
 impl Api {
@@ -24,8 +24,8 @@ impl Api {
     }
 
     async fn tables(&self, release: &Digest) -> Vec<String> {
-        let Ok(bytes) = self.artifacts.get(release).await else { return Vec::new() };
-        let Ok(package) = Package::from_artifact(&bytes) else { return Vec::new() };
+        let Ok(blob) = self.artifacts.get(release).await else { return Vec::new() };
+        let Ok(package) = outline(blob).await else { return Vec::new() };
         let mut found = Vec::new();
         for (_, content) in package.placed().filter(|(path, _)| path.contains("/migrations/")) {
             for name in made(&String::from_utf8_lossy(content)) {

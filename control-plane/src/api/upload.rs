@@ -2,8 +2,8 @@
 
 use std::pin::Pin;
 
-use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
+use kctl_net::blob::Blob;
 use kctl_package::limits::MAX_ARTIFACT;
 use kctl_package::{MAX_VERSION, Package, is_version};
 use kctl_shared::codes::Code;
@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::import::{Packed, pack};
 use super::{Api, request};
 use crate::access::caller;
+use crate::artifacts::outline;
 use crate::http::MemberReads as _;
 use crate::state::command::Command;
 use crate::state::model::{Release, RockOrigin};
@@ -31,7 +32,7 @@ impl Api {
     async fn receive(
         &self,
         mut stream: Streaming<v1::UploadMessage>,
-    ) -> Result<(Bytes, v1::UploadHeader), Status> {
+    ) -> Result<(Blob, v1::UploadHeader), Status> {
         let limit = MAX_ARTIFACT;
         let bad = |message: &str| {
             Status::from(Fault::new(Code::BAD_UPLOAD, message).hint("upload it again with kctl"))
@@ -47,30 +48,34 @@ impl Api {
             );
             return Err(fault.hint("remove files that the plugin does not need at run time").into());
         }
-        let mut bytes = Vec::new();
+        let mut spool = self.artifacts.spool();
         while let Some(message) = stream.message().await? {
             let Some(Part::Chunk(chunk)) = message.part else {
                 return Err(bad("the upload has a second header"));
             };
-            if bytes.len() + chunk.len() > header.size as usize {
+            if spool.size() + chunk.len() as u64 > header.size {
                 return Err(bad("the upload has more bytes than its header says"));
             }
-            bytes.extend_from_slice(&chunk);
+            spool.push(&chunk).await?;
         }
-        if bytes.len() as u64 != header.size {
+        if spool.size() != header.size {
             return Err(bad("the upload has fewer bytes than its header says"));
         }
-        Ok((bytes.into(), header))
+        Ok((spool.finish().await?, header))
     }
 
     /// Stores the artifact on a majority of members, and then adds its release to the catalogue.
-    async fn register(&self, mut release: Release, artifact: Bytes) -> Result<v1::UploadResponse, Fault> {
+    async fn register(&self, mut release: Release, artifact: Blob) -> Result<v1::UploadResponse, Fault> {
         // Older members cannot store the origins, and the install does not need them.
         let level = self.consensus.with_state(|s| s.level());
         if level < Level::THREE {
             release.origin = None;
         }
         if level < Level::FOUR {
+            if !release.runtime().is_lua() {
+                let message = "a plugin in Go needs feature level 4 on all members";
+                return Err(Fault::new(Code::FEATURE_LEVEL, message).hint("finish the upgrade: kctl status"));
+            }
             release.libraries.clear();
         }
         let digest = release.digest;
@@ -89,7 +94,7 @@ impl Api {
     }
 }
 
-pub(super) fn validate(bytes: &[u8], header: &v1::UploadHeader) -> Result<Release, Fault> {
+pub(super) fn validate(package: &Package, header: &v1::UploadHeader) -> Result<Release, Fault> {
     let plugin = request::plugin(&header.plugin)?;
     let digest = request::digest(&header.digest)?;
     if !is_version(&header.version) {
@@ -97,7 +102,6 @@ pub(super) fn validate(bytes: &[u8], header: &v1::UploadHeader) -> Result<Releas
             .hint(format!("1 to {MAX_VERSION} letters, digits, `.`, `_`, `+`, `-`")));
     }
 
-    let package = Package::from_artifact(bytes)?;
     if package.digest() != digest || package.plugin != plugin {
         return Err(Fault::new(
             Code::DIGEST_MISMATCH,
@@ -149,9 +153,9 @@ impl ArtifactService for Api {
         r: Request<Streaming<v1::UploadMessage>>,
     ) -> Result<Response<v1::UploadResponse>, Status> {
         self.as_leader().await?;
-        let (bytes, header) = self.receive(r.into_inner()).await?;
-        let release = validate(&bytes, &header)?;
-        Ok(Response::new(self.register(release, bytes).await?))
+        let (blob, header) = self.receive(r.into_inner()).await?;
+        let release = validate(&outline(blob.clone()).await?, &header)?;
+        Ok(Response::new(self.register(release, blob).await?))
     }
 
     async fn import(&self, r: Request<v1::ImportRequest>) -> Result<Response<v1::ImportResponse>, Status> {
@@ -159,7 +163,7 @@ impl ArtifactService for Api {
         let Packed { release, artifact, warnings } = pack(r.into_inner()).await?;
 
         let (plugin, version) = (release.plugin.to_string(), release.version.clone());
-        let v1::UploadResponse { digest, copies, stored } = self.register(release, artifact).await?;
+        let v1::UploadResponse { digest, copies, stored } = self.register(release, artifact.into()).await?;
         Ok(Response::new(v1::ImportResponse { plugin, version, digest, copies, stored, warnings }))
     }
 
@@ -171,7 +175,6 @@ impl ArtifactService for Api {
     ) -> Result<Response<Self::DownloadStream>, Status> {
         let digest = request::digest(&r.into_inner().digest)?;
         let loan = self.artifact(digest, Some(caller()?)).await?;
-        let chunks = loan.pieces().map(|data| Ok(v1::Chunk { data: data.to_vec() }));
-        Ok(Response::new(tokio_stream::iter(chunks).boxed()))
+        Ok(Response::new(loan.pieces().map(|data| Ok(v1::Chunk { data: data?.into() })).boxed()))
     }
 }

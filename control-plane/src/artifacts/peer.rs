@@ -1,19 +1,21 @@
 //! Transfers artifacts between members.
 
 use std::pin::Pin;
+use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::Stream;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use kctl_net::blob::{Blob, Spool};
 use kctl_net::network::Dialer;
 use kctl_net::tls::Keys;
-use kctl_package::limits::MAX_ARTIFACT;
-use kctl_shared::codec::pieces;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::proto::raft::peer_service_client::PeerServiceClient;
 use kctl_shared::proto::raft::{self as pb, peer_service_server::PeerService};
+use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Artifacts;
@@ -21,15 +23,27 @@ use crate::admission::request;
 use crate::raft::PEER_TIMEOUTS;
 use crate::state::members::MemberState;
 
-const LIMIT: usize = MAX_ARTIFACT as usize;
+/// How long a peer may take to answer, or to send the next piece.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// Sending may also take as long as it does at this many bytes a second.
+const SLOWEST: u64 = 1 << 20;
 
-pub(super) async fn send(url: &str, dialer: &Dialer, digest: Digest, bytes: Bytes) -> Result<(), Fault> {
+async fn within<T>(limit: Duration, answer: impl Future<Output = Result<T, Status>>) -> Result<T, Fault> {
+    let answer = tokio::time::timeout(limit, answer).await;
+    let answer = answer.map_err(|_| Fault::new(Code::UNREACHABLE, "the peer did not answer in time"))?;
+    answer.map_err(|s| Fault::from_status(&s).0)
+}
+
+pub(super) async fn send(url: &str, dialer: &Dialer, digest: Digest, blob: &Blob) -> Result<(), Fault> {
     let mut client = PeerServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
-    let size = bytes.len() as u64;
-    let part = move |data: Bytes| pb::ArtifactPart { digest: digest.to_string(), size, data: data.to_vec() };
-    let parts: Vec<_> = pieces(&bytes).map(part).collect();
-    let answer =
-        client.store_artifact(tokio_stream::iter(parts)).await.map_err(|s| Fault::from_status(&s).0)?;
+    let size = blob.size();
+    // After a failed read, the peer finds the artifact truncated.
+    let parts: BoxStream<'static, _> = Box::pin(blob.pieces().map_while(move |data| {
+        Some(pb::ArtifactPart { digest: digest.to_string(), size, data: data.ok()?.into() })
+    }));
+
+    let stored: BoxFuture<'_, _> = Box::pin(client.store_artifact(parts));
+    let answer = within(PATIENCE + Duration::from_secs(size / SLOWEST), stored).await?;
     if answer.into_inner().present {
         Ok(())
     } else {
@@ -37,22 +51,19 @@ pub(super) async fn send(url: &str, dialer: &Dialer, digest: Digest, bytes: Byte
     }
 }
 
-pub(super) async fn fetch(url: &str, dialer: &Dialer, digest: &Digest) -> Result<Bytes, Fault> {
+pub(super) async fn fetch(
+    url: &str,
+    dialer: &Dialer,
+    digest: &Digest,
+    mut spool: Spool,
+) -> Result<Blob, Fault> {
     let mut client = PeerServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
     let request = pb::FetchArtifactRequest { digest: digest.to_string() };
-    let stream = client.fetch_artifact(request).await.map_err(|s| Fault::from_status(&s).0)?;
-    let mut stream = stream.into_inner();
-    let mut bytes = Vec::new();
-    while let Some(chunk) = stream.message().await.map_err(|s| Fault::from_status(&s).0)? {
-        if bytes.len() + chunk.data.len() > LIMIT {
-            return Err(Fault::new(
-                Code::ARCHIVE_TOO_LARGE,
-                "the peer sent more bytes than an artifact may have",
-            ));
-        }
-        bytes.extend_from_slice(&chunk.data);
+    let mut stream = within(PATIENCE, client.fetch_artifact(request)).await?.into_inner();
+    while let Some(chunk) = within(PATIENCE, stream.message()).await? {
+        spool.push(&chunk.data).await?;
     }
-    Ok(bytes.into())
+    spool.finish().await
 }
 
 pub(super) async fn holdings(
@@ -103,16 +114,13 @@ impl PeerService for Artifacts {
     ) -> Result<Response<pb::StoreArtifactResponse>, Status> {
         let mut stream = r.into_inner();
         let mut digest = None;
-        let mut bytes = Vec::new();
+        let mut spool = self.spool();
         while let Some(part) = stream.message().await? {
-            if bytes.len() + part.data.len() > LIMIT {
-                return Err(Status::resource_exhausted("the artifact is too large"));
-            }
             digest = Some(request::digest(&part.digest)?);
-            bytes.extend_from_slice(&part.data);
+            spool.push(&part.data).await?;
         }
         let digest = digest.ok_or_else(|| Status::invalid_argument("the upload is empty"))?;
-        self.put(&digest, bytes.into()).await?;
+        self.put(&digest, spool.finish().await?).await?;
         Ok(Response::new(pb::StoreArtifactResponse { present: true }))
     }
 
@@ -123,9 +131,9 @@ impl PeerService for Artifacts {
         r: Request<pb::FetchArtifactRequest>,
     ) -> Result<Response<Self::FetchArtifactStream>, Status> {
         let digest = request::digest(&r.into_inner().digest)?;
-        let bytes = self.get(&digest).await?;
-        let chunks = pieces(&bytes).map(|data| Ok(pb::ArtifactChunk { data: data.to_vec() }));
-        Ok(Response::new(Box::pin(tokio_stream::iter(chunks))))
+        let chunks =
+            self.get(&digest).await?.pieces().map(|data| Ok(pb::ArtifactChunk { data: data?.into() }));
+        Ok(Response::new(Box::pin(chunks)))
     }
 
     async fn has_artifact(

@@ -1,11 +1,12 @@
 //! Cache for artifacts that are being sent to agents. When a release is announced, every agent wants the same bytes at
-//! once. They are read from disk once, shared by all transfers, and sent to a limited number of agents at a time.
+//! once. Small ones are read from disk once and shared by all transfers. All go to a limited number of agents at a time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use bytes::Bytes;
-use kctl_shared::codec::pieces;
+use futures_util::{Stream, StreamExt as _};
+use kctl_net::blob::Blob;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
@@ -14,7 +15,7 @@ use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 const SENT_AT_ONCE: usize = 256;
 
 /// Artifacts that are being read or sent. They are dropped after their last transfer.
-type CacheEntries = BTreeMap<Digest, Weak<OnceCell<Bytes>>>;
+type CacheEntries = BTreeMap<Digest, Weak<OnceCell<Blob>>>;
 
 #[derive(Debug)]
 pub(super) struct ReadCache {
@@ -31,16 +32,16 @@ impl Default for ReadCache {
 /// An artifact for one receiver. Dropping it frees the slot for the next receiver.
 #[derive(Debug)]
 pub struct CachedArtifact {
-    pub bytes: Bytes,
+    pub blob: Blob,
     /// Keeps the bytes cached for receivers that ask meanwhile.
-    _cell: Arc<OnceCell<Bytes>>,
+    _cell: Arc<OnceCell<Blob>>,
     _turn: Option<OwnedSemaphorePermit>,
 }
 
 impl CachedArtifact {
     /// The bytes in pieces; the slot is freed with the last of them.
-    pub fn pieces(self) -> impl Iterator<Item = Bytes> + Send + 'static {
-        pieces(&self.bytes).inspect(move |_| {
+    pub fn pieces(self) -> impl Stream<Item = Result<Bytes, Fault>> + Send + 'static {
+        self.blob.pieces().inspect(move |_| {
             let _until_the_last = &self;
         })
     }
@@ -51,7 +52,7 @@ impl ReadCache {
     pub(super) async fn lend(
         &self,
         digest: &Digest,
-        read: impl Future<Output = Result<Bytes, Fault>>,
+        read: impl Future<Output = Result<Blob, Fault>>,
     ) -> Result<CachedArtifact, Fault> {
         // The semaphore is never closed.
         let turn = self.turns.clone().acquire_owned().await.ok();
@@ -65,8 +66,8 @@ impl ReadCache {
                 new
             })
         };
-        let bytes = cell.get_or_try_init(|| read).await?.clone();
-        Ok(CachedArtifact { bytes, _cell: cell, _turn: turn })
+        let blob = cell.get_or_try_init(|| read).await?.clone();
+        Ok(CachedArtifact { blob, _cell: cell, _turn: turn })
     }
 }
 
@@ -85,15 +86,16 @@ mod tests {
         let read = || async {
             reads.fetch_add(1, Ordering::Relaxed);
             tokio::task::yield_now().await;
-            Ok(Bytes::from(vec![7; 100_000]))
+            Ok(Blob::from(vec![7; 100_000]))
         };
         let loans = futures_util::future::try_join_all((0..SENT_AT_ONCE).map(|_| lent.lend(&digest, read())));
         let loans = loans.await.unwrap();
         assert_eq!(reads.load(Ordering::Relaxed), 1);
         let turn = tokio::time::timeout(std::time::Duration::from_millis(20), lent.lend(&digest, read()));
         assert!(turn.await.is_err(), "it exceeds the limit of transfers");
-        let whole: Vec<u8> = loans.into_iter().next().unwrap().pieces().flatten().collect();
-        assert_eq!(whole, [7; 100_000]);
+        let first = loans.into_iter().next().unwrap();
+        let whole: Vec<Bytes> = first.pieces().map(Result::unwrap).collect().await;
+        assert_eq!(whole.concat(), [7; 100_000]);
         lent.lend(&digest, read()).await.unwrap();
         assert_eq!(reads.load(Ordering::Relaxed), 2, "the cache is empty after the last transfer");
     }
@@ -103,6 +105,6 @@ mod tests {
         let (lent, digest) = (ReadCache::default(), Digest::of(b"a"));
         let failed = lent.lend(&digest, async { Err(Fault::new(Code::ARTIFACT_STORE, "no")) }).await;
         assert_eq!(failed.unwrap_err().code, Code::ARTIFACT_STORE);
-        assert_eq!(lent.lend(&digest, async { Ok(Bytes::from_static(b"x")) }).await.unwrap().bytes, "x");
+        assert_eq!(lent.lend(&digest, async { Ok(Blob::from("x")) }).await.unwrap().blob.size(), 1);
     }
 }

@@ -12,7 +12,7 @@ use crate::state::SealingKey;
 const MAGIC: &[u8; 16] = b"\x89kctl-sealed-1\r\n";
 const KEY_ID: usize = 8;
 const NONCE: usize = 24;
-const HEAD: usize = MAGIC.len() + KEY_ID + NONCE;
+pub(super) const HEAD: usize = MAGIC.len() + KEY_ID + NONCE;
 
 pub(crate) fn is_sealed(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)

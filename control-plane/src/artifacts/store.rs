@@ -1,33 +1,43 @@
 //! The file store: one directory with files named by digest.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io::{self, Write as _};
+use std::fs::{self, File};
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kctl_net::blob::{Blob, Spool};
 use kctl_package::Package;
+use kctl_package::limits::MAX_ARTIFACT;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::runtime::spawn_blocking;
+use kctl_shared::saved_entities::MAX_BODIES;
 
 use super::Artifacts;
-use super::sealed::is_sealed;
+use super::sealed;
 use crate::raft::Consensus;
 
 const RELEASE: &str = "tar";
 const SEALED: &str = "sealed";
 const KINDS: [&str; 2] = [RELEASE, SEALED];
+/// Bytes of sealed entities, which are checked in memory.
+const MAX_SEALED: u64 = 2 * MAX_BODIES as u64;
 
 fn name(digest: &Digest, kind: &str) -> String {
     format!("{}.{kind}", digest.hex())
 }
 
+pub(super) fn is_sealed(blob: &Blob) -> bool {
+    let mut head = Vec::new();
+    blob.reader().take(sealed::HEAD as u64).read_to_end(&mut head).is_ok() && sealed::is_sealed(&head)
+}
+
 /// Name of the file with these bytes, in the store and in a backup.
-pub(crate) fn file_name(digest: &Digest, bytes: &[u8]) -> String {
-    name(digest, if is_sealed(bytes) { SEALED } else { RELEASE })
+pub(crate) fn file_name(digest: &Digest, blob: &Blob) -> String {
+    name(digest, if is_sealed(blob) { SEALED } else { RELEASE })
 }
 
 #[derive(Debug)]
@@ -67,18 +77,19 @@ impl FileStore {
         u32::try_from(named.iter().filter(|d| !self.has(d)).count()).unwrap_or(u32::MAX)
     }
 
-    fn write(&self, digest: &Digest, bytes: &[u8]) -> io::Result<()> {
+    fn write(&self, digest: &Digest, blob: &Blob) -> io::Result<()> {
         if self.has(digest) {
             return Ok(());
         }
-        kctl_net::file::replace(&self.dir.join(file_name(digest, bytes)), 0o600, |file| file.write_all(bytes))
+        let path = self.dir.join(file_name(digest, blob));
+        kctl_net::file::replace(&path, 0o600, |file| io::copy(&mut blob.reader(), file).map(drop))
     }
 
-    fn read(&self, digest: &Digest) -> io::Result<Vec<u8>> {
-        match fs::read(self.path(digest, RELEASE)) {
-            Err(e) if e.kind() == io::ErrorKind::NotFound => fs::read(self.path(digest, SEALED)),
-            read => read,
-        }
+    fn read(&self, digest: &Digest) -> io::Result<Blob> {
+        Blob::of(match File::open(self.path(digest, RELEASE)) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => File::open(self.path(digest, SEALED)),
+            opened => opened,
+        }?)
     }
 
     fn forget_sealed(&self, named: &BTreeSet<Digest>, older: Duration) -> io::Result<()> {
@@ -99,15 +110,16 @@ impl FileStore {
 ///
 /// # Errors
 /// `DIGEST_MISMATCH`, and those of an invalid package.
-pub(crate) fn check(digest: &Digest, bytes: &[u8]) -> Result<(), Fault> {
-    if is_sealed(bytes) {
-        let same = Digest::of(bytes) == *digest;
+pub(crate) fn check(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
+    if is_sealed(blob) {
+        let same =
+            blob.size() <= MAX_SEALED && Digest::of(&blob.to_bytes().map_err(|e| failed(&e))?) == *digest;
         let other = || {
             Fault::new(Code::DIGEST_MISMATCH, format!("the sealed bytes do not match the digest {digest}"))
         };
         return if same { Ok(()) } else { Err(other().hint("send it again")) };
     }
-    let package = Package::from_artifact(bytes)?;
+    let package = Package::outline(blob.reader())?;
     if &package.digest() == digest {
         return Ok(());
     }
@@ -118,24 +130,44 @@ pub(crate) fn check(digest: &Digest, bytes: &[u8]) -> Result<(), Fault> {
     .hint("send it again"))
 }
 
+/// Checks an artifact on another thread; see [`Package::outline`].
+pub(crate) async fn outline(blob: Blob) -> Result<Package, Fault> {
+    let read = spawn_blocking(move || Package::outline(blob.reader())).await;
+    read.unwrap_or_else(|e| Err(Fault::new(Code::INTERNAL, e.to_string())))
+}
+
 impl Artifacts {
     /// Stores the artifact durably on this member, after checking that the bytes match `digest`.
     ///
     /// # Errors
     /// `DIGEST_MISMATCH` and the package's codes, `ARTIFACT_STORE`.
-    pub async fn put(&self, &digest: &Digest, bytes: Bytes) -> Result<(), Fault> {
+    pub async fn put(&self, &digest: &Digest, blob: Blob) -> Result<(), Fault> {
         self.blocking(move |store| {
-            check(&digest, &bytes)?;
-            store.write(&digest, &bytes).map_err(|e| failed(&e))
+            check(&digest, &blob)?;
+            store.write(&digest, &blob).map_err(|e| failed(&e))
         })
         .await
     }
 
+    /// A place for an artifact that arrives.
+    pub(crate) fn spool(&self) -> Spool {
+        Spool::new(&self.store.dir, MAX_ARTIFACT)
+    }
+
+    /// All bytes of sealed entities.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub async fn get_sealed(&self, digest: &Digest) -> Result<Bytes, Fault> {
+        let blob = self.get(digest).await?;
+        self.blocking(move |_| blob.to_bytes().map_err(|e| failed(&e))).await
+    }
+
     /// # Errors
     /// `ARTIFACT_NOT_FOUND`, `ARTIFACT_STORE`.
-    pub async fn get(&self, &digest: &Digest) -> Result<Bytes, Fault> {
+    pub async fn get(&self, &digest: &Digest) -> Result<Blob, Fault> {
         self.blocking(move |store| match store.read(&digest) {
-            Ok(bytes) => Ok(bytes.into()),
+            Ok(blob) => Ok(blob),
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 Err(Fault::new(Code::ARTIFACT_NOT_FOUND, format!("this member does not have {digest}")))
             }

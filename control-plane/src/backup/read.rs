@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
 
+use kctl_net::blob::Blob;
 use kctl_package::limits::MAX_ARTIFACT;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
@@ -43,7 +44,7 @@ fn foreign(path: &Path, why: impl std::fmt::Display) -> Fault {
 /// `BACKUP_NOT_FOUND`, `BACKUP_INVALID`, `BACKUP_FORMAT`, `BACKUP_DAMAGED`, and those of `artifact`.
 pub fn read(
     path: &Path,
-    mut artifact: impl FnMut(&Digest, &[u8]) -> Result<(), Fault>,
+    mut artifact: impl FnMut(&Digest, &Blob) -> Result<(), Fault>,
 ) -> Result<VerifiedBackup, Fault> {
     let file = File::open(path).map_err(|e| {
         Fault::new(Code::BACKUP_NOT_FOUND, format!("cannot read {}: {e}", path.display()))
@@ -86,6 +87,7 @@ pub fn read(
             return Err(bad("it is truncated"));
         }
 
+        let part = Part { name: name.clone(), size: bytes.len() as u64, sha256: Digest::of(&bytes) };
         match name.as_str() {
             MARK if !marked => {
                 let mark: FormatMarker = serde_json::from_slice(&bytes).map_err(|e| foreign(path, e))?;
@@ -117,19 +119,18 @@ pub fn read(
                 );
             }
             other => {
-                let file = other.strip_prefix(ARTIFACTS);
+                let (file, blob) = (other.strip_prefix(ARTIFACTS), Blob::from(bytes));
                 let digest: Option<Digest> =
                     file.and_then(|f| f.split_once('.')).and_then(|(digest, _)| digest.parse().ok());
-                let known = digest.filter(|d| file == Some(file_name(d, &bytes).as_str()));
+                let known = digest.filter(|d| file == Some(file_name(d, &blob).as_str()));
                 let digest = known.ok_or_else(|| bad("it has a part of an unknown kind"))?;
-                check(&digest, &bytes)
+                check(&digest, &blob)
                     .map_err(|_| damaged(path, format!("the artifact {digest} does not match its digest")))?;
                 present.insert(digest);
-                artifact(&digest, &bytes)?;
+                artifact(&digest, &blob)?;
             }
         }
 
-        let part = Part { name, size: bytes.len() as u64, sha256: Digest::of(&bytes) };
         seen.push(part);
     }
 

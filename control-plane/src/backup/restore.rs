@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use kctl_shared::codes::Code;
@@ -73,10 +73,10 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoreSummary, 
     let artifacts = made.path().join("artifacts");
     fs::create_dir(&artifacts).map_err(failed)?;
 
-    let whole = read(file, |digest, bytes| {
+    let whole = read(file, |digest, blob| {
         let write = || {
-            let mut file = File::create(artifacts.join(file_name(digest, bytes)))?;
-            file.write_all(bytes)?;
+            let mut file = File::create(artifacts.join(file_name(digest, blob)))?;
+            io::copy(&mut blob.reader(), &mut file)?;
             file.sync_all()
         };
         write().map_err(failed)

@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use futures_util::{FutureExt as _, TryStreamExt as _};
 use kctl_package::Package;
 use kctl_shared::codes::Code;
 
@@ -45,7 +46,8 @@ fn backup(dir: &Path) -> PathBuf {
         ..ClusterState::default()
     };
     let (mut writer, mut bytes) = Writer::begin(&StateAtIndex { index: 40, state }, Timestamp(9)).unwrap();
-    bytes.extend(writer.artifact(&package.digest(), &package.to_artifact()).unwrap());
+    let pieces = writer.artifact(package.digest(), package.to_artifact().into()).try_collect::<Vec<_>>();
+    bytes.extend(pieces.now_or_never().unwrap().unwrap().concat());
     bytes.extend(writer.end().unwrap());
     let path = dir.join("backup");
     std::fs::write(&path, bytes).unwrap();

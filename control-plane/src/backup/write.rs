@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use futures_util::Stream;
+use kctl_net::blob::Blob;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
 use kctl_shared::time::Timestamp;
+use sha2::{Digest as _, Sha256};
 use tar::Header;
 
 use super::{ARTIFACTS, FORMAT, FormatMarker, MANIFEST, MARK, Manifest, Part, SEAL, STATE};
@@ -33,8 +35,25 @@ impl Writer {
         Ok((writer, bytes))
     }
 
-    pub(super) fn artifact(&mut self, digest: &Digest, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
-        self.part(&format!("{ARTIFACTS}{}", file_name(digest, bytes)), bytes)
+    pub(super) fn artifact(
+        &mut self,
+        digest: Digest,
+        blob: Blob,
+    ) -> impl Stream<Item = Result<Bytes, Fault>> {
+        async_stream::try_stream! {
+            let (name, size) = (format!("{ARTIFACTS}{}", file_name(&digest, &blob)), blob.size());
+            yield Bytes::from(header(&name, size)?);
+
+            let mut hasher = Sha256::new();
+            for await piece in blob.pieces() {
+                let piece = piece?;
+                hasher.update(&piece);
+                yield piece;
+            }
+
+            yield Bytes::from(vec![0; (size.next_multiple_of(BLOCK as u64) - size) as usize]);
+            self.manifest.parts.push(Part { name, size, sha256: Digest(hasher.finalize().into()) });
+        }
     }
 
     fn part(&mut self, name: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
@@ -60,13 +79,17 @@ fn internal(e: &dyn std::fmt::Display) -> Fault {
     Fault::new(Code::INTERNAL, format!("writing a backup: {e}"))
 }
 
-fn entry(name: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
+fn header(name: &str, size: u64) -> Result<Vec<u8>, Fault> {
     let mut header = Header::new_ustar();
     header.set_path(name).map_err(|e| internal(&e))?;
     header.set_mode(0o600);
-    header.set_size(bytes.len() as u64);
+    header.set_size(size);
     header.set_cksum();
-    let mut out = header.as_bytes().to_vec();
+    Ok(header.as_bytes().to_vec())
+}
+
+fn entry(name: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
+    let mut out = header(name, bytes.len() as u64)?;
     out.extend_from_slice(bytes);
     out.resize(out.len().next_multiple_of(BLOCK), 0);
     Ok(out)
@@ -82,8 +105,10 @@ pub fn stream(captured: StateAtIndex, artifacts: Artifacts) -> impl Stream<Item 
         yield Bytes::from(first);
         for digest in captured.state.artifacts() {
             artifacts.ensure(&digest).await?;
-            let bytes = artifacts.get(&digest).await?;
-            yield Bytes::from(writer.artifact(&digest, &bytes)?);
+            let blob = artifacts.get(&digest).await?;
+            for await piece in writer.artifact(digest, blob) {
+                yield piece?;
+            }
         }
         yield Bytes::from(writer.end()?);
     }

@@ -23,13 +23,12 @@ pub(super) async fn serve(
     };
     match shared.state.reads.artifact(digest, caller.map(|caller| caller.0)).await {
         Ok(loan) => {
-            let length = loan.bytes.len();
-            let pieces = futures_util::stream::iter(loan.pieces().map(Ok::<_, std::convert::Infallible>));
+            let length = loan.blob.size();
             let headers = [
                 (header::CONTENT_TYPE, "application/x-tar".to_owned()),
                 (header::CONTENT_LENGTH, length.to_string()),
             ];
-            (headers, Body::from_stream(pieces)).into_response()
+            (headers, Body::from_stream(loan.pieces())).into_response()
         }
         Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND => refuse(StatusCode::NOT_FOUND, &fault),
         Err(fault) => refuse(StatusCode::INTERNAL_SERVER_ERROR, &fault),

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use kctl_package::limits::MAX_COMPRESSED;
+use kctl_package::limits::MAX_ARTIFACT;
 use kctl_package::{LoadOptions, sources_of};
 use kctl_rocks::{Lock, LockedDownload, Requirement, RockFile, RockVersion, bundle};
 use kctl_shared::codes::Code;
@@ -149,7 +149,7 @@ impl Fetched {
     async fn add_url(&mut self, url: &Url) -> Result<(), FetchError> {
         let shown = download::shown(url);
         self.servers().host.fetching(&shown);
-        let answer = self.catalog.servers.http.file(url, MAX_COMPRESSED).await?;
+        let answer = self.catalog.servers.http.file(url, MAX_ARTIFACT).await?;
 
         let sha256 = Digest::of(&answer.body);
         if let Some(file) = self.catalog.lock.as_ref().filter(|file| !file.is_bundled) {

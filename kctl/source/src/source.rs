@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use kctl_package::{LoadOptions, LoadedPackage, Sources, gather, read, read_published};
+use kctl_package::{LoadOptions, LoadedPackage, Sources, gather, go, read, read_published};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
@@ -31,7 +31,11 @@ pub struct Source {
     host: &'static dyn Host,
     /// Clones share what one of them has read.
     read: Rc<RefCell<BTreeMap<Reading, Result<Sources, Fault>>>>,
+    /// Likewise for a plugin in Go, by the name that was asked for.
+    executables: Rc<RefCell<BTreeMap<Option<PluginName>, InGo>>>,
 }
+
+type InGo = Result<Option<LoadedPackage>, Fault>;
 
 /// The options that decide what reading finds.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,8 +48,20 @@ struct Reading {
 
 impl Source {
     pub(crate) fn new(path: PathBuf, options: Options, host: &'static dyn Host) -> Self {
-        let (is_download, published, choices, dependencies, libraries, read) = Default::default();
-        Self { path, is_download, options, published, choices, dependencies, libraries, host, read }
+        let (is_download, published, choices, dependencies, libraries, read, executables) =
+            Default::default();
+        Self {
+            path,
+            is_download,
+            options,
+            published,
+            choices,
+            dependencies,
+            libraries,
+            host,
+            read,
+            executables,
+        }
     }
 
     /// The options for packing the chosen plugin.
@@ -93,7 +109,10 @@ impl Source {
         let options = LoadOptions { version: options.version.clone().or(version), ..options.clone() };
         options.check()?;
 
-        let mut loaded = self.read(&options)?.pack(&options)?;
+        let mut loaded = match self.read(&options) {
+            Ok(sources) => sources.pack(&options)?,
+            Err(error) => self.in_go(&error, &options)?.ok_or(error)?,
+        };
         loaded.package.origin = origin;
         Ok(loaded)
     }
@@ -106,6 +125,23 @@ impl Source {
         let reading = Reading { name, allow_native, ignore_rockspec, is_published };
         let mut known = self.read.borrow_mut();
         known.entry(reading).or_insert_with(|| read(&self.path, options, self.host.lua())).clone()
+    }
+
+    /// Looks for executables where the search for Lua has ended with `error`.
+    fn in_go(&self, error: &Fault, options: &LoadOptions) -> InGo {
+        let has_no_lua =
+            [Code::NO_PLUGIN_FOUND, Code::NOT_AN_ARCHIVE, Code::ARCHIVE_TOO_LARGE, Code::TOO_MANY_ENTRIES];
+        if self.published.is_some() || !has_no_lua.contains(&error.code) {
+            return Ok(None);
+        }
+
+        let mut known = self.executables.borrow_mut();
+        let mut loaded =
+            known.entry(options.name.clone()).or_insert_with(|| go::load(&self.path, options)).clone()?;
+        if let Some((loaded, version)) = loaded.as_mut().zip(options.version.as_ref()) {
+            loaded.package.version.clone_from(version);
+        }
+        Ok(loaded)
     }
 
     fn may_build(&self, error: &Fault) -> bool {

@@ -3,6 +3,7 @@
 //! It gets the releases as an install would, or from the cluster. All checks come before the first write.
 
 mod check;
+mod servers;
 mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -162,6 +163,13 @@ async fn write(
     };
     if tested_with.is_none() {
         eprintln!("▲ no Kong has loaded these plugins; to test them, run this command in Kong's image");
+    }
+
+    for plugin in tree.in_go() {
+        eprintln!(
+            "▲ the server of {plugin} was not tried. Without kctl, Kong starts it with its workers, so the first requests get 500, \
+             or pass without the plugin before Kong 3.8"
+        );
     }
 
     let environment = tree.environment(&target.lua_dir)?;

@@ -16,7 +16,9 @@ mod resolve;
 
 use bytes::Bytes;
 use kctl_package::upload::messages;
+use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::level::Level;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::{BatchAccepted, InstallBatchRequest, InstallRequest, OperationAccepted};
 use kctl_source::Request;
@@ -62,9 +64,15 @@ pub async fn roll_out(
     let plugins = check(ctx, plugins, options).await?;
     if !options.flow.dry_run {
         lock.as_ref().map_or(Ok(()), NewLock::check)?;
+        // An upload binds the version to its executables, so a missing architecture must be found before it.
+        if plugins.iter().any(|plugin| !plugin.package.runtime().is_lua()) {
+            ctx.client.require_level(Level::FOUR, "a plugin in Go").await?;
+            let lacks_build = |fault: &Fault| fault.code == Code::ARCHITECTURE_MISSING;
+            start(ctx, &plugins, options, true).await.err().filter(lacks_build).map_or(Ok(()), Err)?;
+        }
         upload(ctx, &plugins).await?;
     }
-    let accepted = start(ctx, &plugins, options).await?;
+    let accepted = start(ctx, &plugins, options, options.flow.dry_run).await?;
     let outcome = follow(ctx, accepted, &plugins, &options.flow).await;
 
     // The lock names what the group has, or what an operation still brings. A partial success has this error too.
@@ -85,9 +93,9 @@ async fn has_all(ctx: &CommandContext, group: &str, plugins: &[CheckedPlugin]) -
 
 async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), Fault> {
     for CheckedPlugin { package, signature } in plugins {
-        let messages = messages(package, &Bytes::from(package.to_artifact()), signature);
+        let artifact = Bytes::from(package.to_artifact());
         let stored = ctx.client.call(|channel| {
-            let messages = tokio_stream::iter(messages.clone());
+            let messages = tokio_stream::iter(messages(package, &artifact, signature));
             async move { Ok(ArtifactApi::over(channel).upload(messages).await?.into_inner()) }
         });
         eprintln!("✔ uploaded   {}", plural::count(stored.await?.copies, "copy"));
@@ -99,13 +107,21 @@ async fn start(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
+    dry_run: bool,
 ) -> Result<Accepted, Fault> {
+    // A check before the real request must not look like a retry of it.
+    let is_check = dry_run && !options.flow.dry_run;
+    let request_id =
+        if is_check { uuid::Uuid::now_v7().to_string() } else { options.request.request_id.clone() };
     let request = |CheckedPlugin { package, signature }: &CheckedPlugin| InstallRequest {
         plugin: package.plugin.to_string(),
         digest: package.digest().to_string(),
         version: package.version.clone(),
         signature: signature.clone(),
         set_nginx: options.sets_nginx(package.plugin.as_str()),
+        architectures: package.architectures().into_iter().filter(|_| dry_run).map(Into::into).collect(),
+        request_id: request_id.clone(),
+        dry_run,
         ..options.request.clone()
     };
     if let [plugin] = plugins {
@@ -113,9 +129,9 @@ async fn start(
     }
 
     let batch = InstallBatchRequest {
-        request_id: options.request.request_id.clone(),
+        request_id: request_id.clone(),
         installs: plugins.iter().map(request).collect(),
-        dry_run: options.flow.dry_run,
+        dry_run,
     };
     Ok(Accepted::Batch(ctx.client.unary(PluginApi::install_batch, batch).await?))
 }

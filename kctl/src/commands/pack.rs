@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
-use kctl_package::{Package, rock};
+use kctl_package::{Package, go, rock};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
+use kctl_shared::spec::Runtime;
 use kctl_source::Source;
 use serde::Serialize;
 
@@ -36,12 +37,8 @@ pub fn run(printer: &Printer, args: &PackArgs, source: &Source) -> Outcome {
     let loaded = source::take(source)?;
     source::check(&loaded, &args.judge, &[args.judge.kong.unwrap_or_default().into()])?;
     let package = loaded.package;
-    let unpacked = |e: std::io::Error| Fault::new(Code::PACK_FAILED, e.to_string());
-    let (bytes, suffix) = match args.format {
-        PackFormat::Rock => (rock::rock(&package).map_err(unpacked)?, "all.rock"),
-        PackFormat::TarGz => (rock::archive(&package).map_err(unpacked)?, "tar.gz"),
-    };
-    let file = args.file.clone().unwrap_or_else(|| format!("{}.{suffix}", rock::stem(&package)).into());
+    let (bytes, name) = to_file(&package, args.format)?;
+    let file = args.file.clone().unwrap_or(name);
     file::write(&file, &bytes, "--file")?;
     let packed = describe(&package, file, bytes.len());
     printer.one(&packed, &packed.file.display().to_string(), || {
@@ -59,6 +56,20 @@ pub fn run(printer: &Printer, args: &PackArgs, source: &Source) -> Outcome {
             packed.file.display()
         )
     })
+}
+
+/// The content of the file and its usual name. A rock cannot hold a plugin in Go, so that always gets a tar.
+pub fn to_file(package: &Package, format: PackFormat) -> Result<(Vec<u8>, PathBuf), Fault> {
+    let (bytes, name) = match (package.runtime(), format) {
+        (Runtime::Go, _) => (go::archive(package), format!("{}.tar.gz", go::stem(package))),
+        (Runtime::Lua, PackFormat::Rock) => {
+            (rock::rock(package), format!("{}.all.rock", rock::stem(package)))
+        }
+        (Runtime::Lua, PackFormat::TarGz) => {
+            (rock::archive(package), format!("{}.tar.gz", rock::stem(package)))
+        }
+    };
+    Ok((bytes.map_err(|e| Fault::new(Code::PACK_FAILED, e.to_string()))?, name.into()))
 }
 
 fn describe(package: &Package, file: PathBuf, size: usize) -> PackOutput {

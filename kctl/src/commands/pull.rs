@@ -1,9 +1,12 @@
-//! `kctl plugin pull`: writes a release of the cluster as a rock.
+//! `kctl plugin pull`: writes a release of the cluster as a rock, or as a tar if it is in Go.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use kctl_package::{KnownKong, LoadOptions, Package, load, module_name, rock};
+use super::pack;
+use crate::cli::PackFormat;
+use kctl_package::go::Dump;
+use kctl_package::{KnownKong, LoadOptions, Package, load, module_name};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::signature::check_subject;
@@ -30,10 +33,10 @@ struct PullOutput {
 pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
     let found = catalogue::find(ctx, &args.installed).await?;
     let package = release::download(&ctx.client, &found.digest, &found.version).await?;
-    let bytes = rock::rock(&package).map_err(|e| Fault::new(Code::PACK_FAILED, e.to_string()))?;
+    let (bytes, name) = pack::to_file(&package, PackFormat::Rock)?;
     let install_options = install_options(&package, &bytes)?;
 
-    let file = args.file.unwrap_or_else(|| format!("{}.all.rock", rock::stem(&package)).into());
+    let file = args.file.unwrap_or(name);
     file::write(&file, &bytes, "--file")?;
     let signatures = write_signatures(&file, &found.signatures, &package)?;
 
@@ -52,6 +55,11 @@ pub async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
 
 /// Reads the rock back as an install would, and returns the options with which it is the same release.
 fn install_options(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> {
+    if let Some(dump) = Dump::of(package) {
+        let is_own = [dump.version(), &package.generated_version()].contains(&package.version.as_str());
+        return Ok(Vec::from_iter((!is_own).then(|| format!("--as-version {}", package.version))));
+    }
+
     let mut file = tempfile::Builder::new().suffix(".all.rock").tempfile()?;
     file.write_all(rock)?;
     let allow_shadow = package.extras.iter().any(|extra| KnownKong::any_has(&module_name(&extra.entry.path)));

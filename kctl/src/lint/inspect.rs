@@ -58,6 +58,9 @@ impl Inspection {
 /// # Errors
 /// Those of starting a process.
 pub fn inspect(loaded: &LoadedPackage) -> std::io::Result<Inspection> {
+    if let Some(lua) = super::described::as_lua(loaded) {
+        return inspect(&lua);
+    }
     let [newest, older @ ..] = KONGS.map(|(major, minor)| KongTarget { major, minor });
     let first = for_kong(loaded, newest)?;
     if first.errors().any(|error| error.contains("not found") || error.contains("typedef")) {

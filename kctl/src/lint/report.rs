@@ -174,6 +174,12 @@ pub(super) fn job<'a>(loaded: &'a LoadedPackage, kong: &KnownKong) -> (PluginJob
 /// # Errors
 /// Those of starting a process.
 pub fn judge(loaded: &LoadedPackage, kong: &KnownKong, policies: &[Policy]) -> std::io::Result<LintReport> {
+    if let Some(lua) = super::described::as_lua(loaded) {
+        return Ok(LintReport {
+            digest: loaded.package.digest().to_string(),
+            ..judge(&lua, kong, policies)?
+        });
+    }
     let package = &loaded.package;
     let (job, bytes) = job(loaded, kong);
     let told = child::run(&Job::Plugin(job.clone()), &bytes)?;

@@ -1,5 +1,5 @@
 //! Lossless editor for the kong.conf of every Kong version. It reads the file as that Kong does. It changes only two
-//! values, and its own lines with the nginx settings that plugins need.
+//! values, its own lines with the nginx settings that plugins need, and its own plugin [`servers`].
 //!
 //! Pure: bytes in, bytes out. It reads the result of every edit again, and returns an error if anything else changed.
 //!
@@ -15,6 +15,7 @@ mod lua_path;
 mod names;
 mod nginx;
 mod repeated;
+pub mod servers;
 mod style;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +52,8 @@ pub struct ConfChange {
     pub generation: Option<PathBuf>,
     /// All nginx settings in kctl's own lines; `None` leaves these lines unchanged.
     pub nginx: Option<BTreeSet<NginxSetting>>,
+    /// All plugin servers of kctl's, by plugin; `None` leaves them unchanged.
+    pub servers: Option<BTreeMap<String, servers::ServerSettings>>,
 }
 
 /// A kong.conf, or any file of that grammar, as Kong reads it.
@@ -151,6 +154,16 @@ impl KongConf {
             touched = self.own_nginx_keys();
             touched.extend(wanted.iter().map(|s| s.key.clone()));
             edited = nginx::edit(&edited, wanted)?;
+        }
+        if let Some(wanted) = &change.servers {
+            let former = edited.to_map();
+            edited = servers::edit(edited, wanted, change)?;
+            touched.extend(
+                former
+                    .into_keys()
+                    .chain(edited.to_map().into_keys())
+                    .filter(|key| key.starts_with("pluginserver_")),
+            );
         }
 
         let others = |conf: &Self| {

@@ -23,7 +23,7 @@ fn set(names: &[&str]) -> BTreeSet<String> {
 }
 
 fn edit(text: &str, add: &[&str], remove: &[&str]) -> Result<String, Code> {
-    let change = ConfChange { add: set(add), remove: set(remove), generation: None, nginx: None };
+    let change = ConfChange { add: set(add), remove: set(remove), ..ConfChange::default() };
     changed(text, CUSTOM, &change)
 }
 

@@ -232,6 +232,7 @@ impl<'a> Repairer<'a> {
             preflight: Preflight::Boot,
             apply: Apply::default(),
             credentials: self.place.credentials.clone(),
+            server_env: Default::default(),
         };
         Kong::beside(config, Limits { command: self.place.limit, ..Limits::default() })
     }

@@ -5,27 +5,35 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
-use bytes::Bytes;
-use kctl_package::Package;
+use kctl_net::blob::Blob;
+use kctl_package::{Package, hash_tree};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::export::{ExportedRelease, MANIFEST, Manifest};
 use kctl_shared::fault::Fault;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, ReleaseRef, SignaturePolicy};
+use kctl_shared::spec::{Failure, ReleaseRef, Runtime, SignaturePolicy};
 
 use crate::agent::ArtifactSource;
 use crate::ledger::LedgerState;
+use crate::packages::artifact_in_go;
 
 #[derive(Clone, Debug, Default)]
 pub struct Fallback {
     pub releases: BTreeMap<PluginName, ReleaseRef>,
     /// Only the signatures. The group's keys are unknown without a member.
     pub signed: SignaturePolicy,
-    artifacts: BTreeMap<Digest, Bytes>,
+    artifacts: BTreeMap<Digest, Artifact>,
+}
+
+#[derive(Clone, Debug)]
+enum Artifact {
+    Lua(Blob),
+    /// The plugin's directory. Its executables are too large for memory.
+    Go(PluginName, PathBuf),
 }
 
 impl Fallback {
@@ -45,13 +53,32 @@ impl Fallback {
 
         let mut fallback = Self::default();
         for (plugin, exported) in manifest.plugins {
-            let package = pack(dir, &plugin, &exported).map_err(|why| unusable(Code::FILES_CHANGED, why))?;
-            fallback.artifacts.insert(exported.release.digest, package.to_artifact().into());
+            let artifact =
+                artifact(dir, &plugin, &exported).map_err(|why| unusable(Code::FILES_CHANGED, why))?;
+            fallback.artifacts.insert(exported.release.digest, artifact);
             fallback.signed.signatures.insert(exported.release.digest, exported.signatures);
             fallback.releases.insert(plugin, exported.release);
         }
         Ok(fallback)
     }
+}
+
+fn artifact(dir: &Path, plugin: &PluginName, exported: &ExportedRelease) -> Result<Artifact, String> {
+    let (digest, artifact) = match exported.release.runtime {
+        Runtime::Lua => {
+            let package = pack(dir, plugin, exported)?;
+            (package.digest(), Artifact::Lua(package.to_artifact().into()))
+        }
+        Runtime::Go => {
+            let own = dir.join("kong/plugins").join(plugin.as_str());
+            let (digest, _) = hash_tree(&own, plugin).map_err(|error| format!("{plugin}: {error}"))?;
+            (digest, Artifact::Go(plugin.clone(), own))
+        }
+    };
+    if digest != exported.release.digest {
+        return Err(format!("the files of {plugin} {} were changed", exported.release.version));
+    }
+    Ok(artifact)
 }
 
 fn pack(dir: &Path, plugin: &PluginName, exported: &ExportedRelease) -> Result<Package, String> {
@@ -65,18 +92,17 @@ fn pack(dir: &Path, plugin: &PluginName, exported: &ExportedRelease) -> Result<P
     }
 
     let package = Package::new(plugin.clone(), own).and_then(|package| package.with_extras(others));
-    let package = package.map_err(|fault| fault.message)?;
-    if package.digest() != exported.release.digest {
-        return Err(format!("the files of {plugin} {} were changed", exported.release.version));
-    }
-    Ok(package)
+    package.map_err(|fault| fault.message)
 }
 
 #[async_trait]
 impl ArtifactSource for Fallback {
-    async fn fetch(&self, digest: &Digest) -> Result<Bytes, Fault> {
-        let missing = || Fault::new(Code::ARTIFACT_NOT_FOUND, "the fallback does not have this release");
-        self.artifacts.get(digest).cloned().ok_or_else(missing)
+    async fn fetch(&self, digest: &Digest, temporary: &Path) -> Result<Blob, Fault> {
+        match self.artifacts.get(digest) {
+            Some(Artifact::Lua(artifact)) => Ok(artifact.clone()),
+            Some(Artifact::Go(plugin, dir)) => artifact_in_go(dir, plugin, temporary).map_err(super::fault),
+            None => Err(Fault::new(Code::ARTIFACT_NOT_FOUND, "the fallback does not have this release")),
+        }
     }
 }
 

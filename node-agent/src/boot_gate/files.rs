@@ -71,7 +71,12 @@ impl Files<'_> {
             signed.check(&self.config.signed_by, plugin, &release.digest)?;
             for source in self.sources {
                 let deadline = deadline.unwrap_or_else(|| Instant::now() + FETCH);
-                match tokio::time::timeout_at(deadline, source.fetch(&release.digest)).await {
+                match tokio::time::timeout_at(
+                    deadline,
+                    source.fetch(&release.digest, &self.packages.staging_dir()),
+                )
+                .await
+                {
                     Ok(Ok(bytes)) => {
                         let staged = self.packages.stage(plugin, release, bytes, self.lua_path).await;
                         return staged.map_err(super::fault);

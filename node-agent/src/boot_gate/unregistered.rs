@@ -1,14 +1,16 @@
 //! Gets the spec and the files for an ephemeral node without registering it. That needs no write to the log, so any one member
 //! can answer, and the join token serves in place of a certificate.
 
+use std::path::Path;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use kctl_net::blob::{Blob, Spool};
 use kctl_net::network::Dialer;
 use kctl_net::tls::Material;
+use kctl_package::limits::MAX_ARTIFACT;
 use kctl_shared::codes::{Class, Code};
 use kctl_shared::digest::Digest;
 use kctl_shared::fault::Fault;
@@ -23,7 +25,7 @@ use crate::leader;
 use crate::leader::connect;
 use crate::ledger::Ledger;
 use crate::packages::Packages;
-use crate::session::{Identity, append_chunk};
+use crate::session::Identity;
 
 /// Time limit for one member's spec.
 const ANSWER: Duration = Duration::from_secs(3);
@@ -142,15 +144,15 @@ impl BootSource {
 
 #[async_trait]
 impl ArtifactSource for BootSource {
-    async fn fetch(&self, digest: &Digest) -> Result<Bytes, Fault> {
+    async fn fetch(&self, digest: &Digest, temporary: &Path) -> Result<Blob, Fault> {
         let request = pb::BootRequest { digest: digest.to_string(), ..self.request.clone() };
         let mut client = connect(&self.dialer, &self.url).await?;
         let mut chunks = client.boot_artifact(request).await.map_err(leader::fault)?.into_inner();
 
-        let mut arrived = Vec::new();
+        let mut arrived = Spool::new(temporary, MAX_ARTIFACT);
         while let Some(chunk) = chunks.message().await.map_err(leader::fault)? {
-            append_chunk(&mut arrived, &chunk.data)?;
+            arrived.push(&chunk.data).await?;
         }
-        Ok(arrived.into())
+        arrived.finish().await
     }
 }

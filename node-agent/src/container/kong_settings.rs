@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kctl_conf_editor::kong_conf::KongConf;
+use kctl_conf_editor::kong_conf::{KongConf, servers};
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::nginx::NginxSetting;
@@ -102,14 +102,21 @@ impl KongSettings {
     pub fn to_start_with(&self, copy: &Path) -> Result<Vec<(String, Option<String>)>, Fault> {
         let edited = KongConf::parse(&read(copy)?).map_err(fault)?;
         let keys = EDITED.into_iter().map(str::to_owned).chain(edited.own_nginx_keys());
+        let has_servers = !edited.own_servers().is_empty();
+        let keys = keys.chain(
+            edited
+                .to_map()
+                .into_keys()
+                .filter(|key| servers::is_own_key(key) || (has_servers && key == servers::NAMES)),
+        );
         let files = EDITED.into_iter().map(|key| (format!("{}_FILE", effective::variable(key)), None));
         Ok(keys.map(|key| (effective::variable(&key), edited.get(&key))).chain(files).collect())
     }
 }
 
-/// Whether a plugin may ask for a setting with this key.
+/// Whether a plugin may need kctl to change the setting with this key.
 fn may_be_needed(key: &str) -> bool {
-    NginxSetting::new(key, "on").is_ok()
+    NginxSetting::new(key, "on").is_ok() || key.starts_with("pluginserver_")
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Fault> {

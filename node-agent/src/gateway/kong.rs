@@ -7,7 +7,7 @@ mod entities;
 mod runtime;
 mod traffic;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
@@ -37,6 +37,7 @@ use super::installation::locate;
 use super::process::{self, ProcessTree, supervised, working_directory};
 use super::scratch::preflight;
 use super::{Preflight, WantedPlugins, scratch};
+use crate::servers::{Server, Variables};
 
 /// Where a node's Kong is. All paths are absolute.
 #[derive(Clone, Debug)]
@@ -52,6 +53,8 @@ pub struct KongConfig {
     pub preflight: Preflight,
     pub apply: Apply,
     pub credentials: Credentials,
+    /// Variables for the servers of plugins in Go.
+    pub server_env: BTreeMap<PluginName, Variables>,
 }
 
 /// How Kong loads a changed list of plugins. Kong before 0.11 is always restarted.
@@ -239,10 +242,30 @@ impl Kong {
         })
     }
 
+    /// The edit that makes the configuration file match `wanted`.
+    fn change_for(&self, wanted: &WantedPlugins) -> ConfChange {
+        let settings = |server: Server| (server.plugin.to_string(), server.settings(self.dialect().version));
+        ConfChange {
+            add: wanted.listed.keys().map(ToString::to_string).collect(),
+            remove: wanted.unlisted.iter().map(ToString::to_string).collect(),
+            generation: wanted.generation.clone(),
+            nginx: Some(wanted.nginx()),
+            servers: Some(self.servers(wanted).into_iter().map(settings).collect()),
+        }
+    }
+
+    /// The servers of the releases in Go.
+    fn servers(&self, wanted: &WantedPlugins) -> Vec<Server> {
+        wanted
+            .in_go()
+            .map(|(plugin, release)| Server::new(&self.config.lua_dir, plugin, release.digest))
+            .collect()
+    }
+
     /// The text with `change` applied, if this Kong supports it.
     ///
     /// # Errors
-    /// `NGINX_UNSUPPORTED`, and those of the editor.
+    /// `NGINX_UNSUPPORTED`, `KONG_VERSION_UNSUPPORTED`, and those of the editor.
     fn edit(&self, conf: &ConfFile, change: &ConfChange) -> Result<Vec<u8>, Failure> {
         let dialect = self.dialect();
         let first = change.nginx.iter().flatten().next();
@@ -252,6 +275,13 @@ impl Kong {
                 "Kong {version} cannot pass `{setting}` from kong.conf to nginx; Kong 0.15 and later can"
             );
             return Err(Failure::new(Code::NGINX_UNSUPPORTED, message));
+        }
+        if let Some((plugin, _)) =
+            change.servers.iter().flatten().next().filter(|_| dialect.version.line() < (2, 4))
+        {
+            let message =
+                format!("Kong {} cannot run {plugin}; plugins in Go need Kong 2.4 or later", dialect.version);
+            return Err(Failure::new(Code::KONG_VERSION_UNSUPPORTED, message));
         }
         conf.conf.edit(change, &self.ours)
     }
@@ -273,16 +303,5 @@ impl Kong {
     /// Whether Kong restarts to load a change.
     fn restarts(&self) -> bool {
         self.config.apply == Apply::Restart || self.dialect().takes == ReloadMethod::Restart
-    }
-}
-
-/// The edit that makes the configuration file match `wanted`.
-fn change_for(wanted: &WantedPlugins) -> ConfChange {
-    let names = |set: &BTreeSet<PluginName>| set.iter().map(ToString::to_string).collect();
-    ConfChange {
-        add: wanted.listed.keys().map(ToString::to_string).collect(),
-        remove: names(&wanted.unlisted),
-        generation: wanted.generation.clone(),
-        nginx: Some(wanted.nginx()),
     }
 }

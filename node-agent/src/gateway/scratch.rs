@@ -3,7 +3,7 @@
 //! Its path is short, because Kong creates unix sockets in it. All users can enter it, because nginx's workers run as
 //! another user. Dropping it deletes it and ends every process in it.
 
-mod inheritance;
+pub(crate) mod inheritance;
 mod isolation;
 mod memory;
 pub mod preflight;

@@ -5,14 +5,15 @@ use std::fs;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::path::{Path, PathBuf};
 
-use kctl_package::{Package, hash_tree};
+use kctl_net::blob::Blob;
+use kctl_package::{Package, go, hash_tree};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, FoundPlugin, ReleaseRef};
+use kctl_shared::spec::{Failure, FoundPlugin, Placement, ReleaseRef};
 
 use super::integrity::stamp;
-use super::{Packages, path_method};
+use super::{Packages, failed, path_method};
 use crate::gateway::KongObservation;
 use crate::ledger::LedgerState;
 
@@ -70,7 +71,30 @@ impl Packages {
         names.into_iter().map(one).collect()
     }
 
-    /// Packs a discovered plugin.
+    /// Packs a discovered plugin, and makes its artifact.
+    ///
+    /// # Errors
+    /// As [`Self::pack`] and [`artifact_in_go`].
+    pub fn artifact(&self, found: &FoundPlugin) -> Result<(Package, Blob), Failure> {
+        let placement =
+            found.digest.zip(found.placed.clone()).map(|(digest, method)| Placement { digest, method });
+        if let Some(placement) = placement.filter(|placement| self.is_in_go(&found.plugin, placement)) {
+            let artifact = artifact_in_go(
+                &self.kept_dir(&found.plugin, &placement),
+                &found.plugin,
+                &self.staging_dir(),
+            )?;
+            let outline = Package::outline(artifact.reader())?;
+            let version = if found.version.is_empty() { &outline.version } else { &found.version }.clone();
+            return Ok((Package { version, ..outline }, artifact));
+        }
+
+        let package = self.pack(found)?;
+        let artifact = package.to_artifact().into();
+        Ok((package, artifact))
+    }
+
+    /// Packs a discovered plugin in Lua.
     ///
     /// # Errors
     /// `PATH_DIFFERS` if its files changed since, and those of [`Package::new`].
@@ -98,6 +122,19 @@ impl Packages {
         }
         Ok(package)
     }
+}
+
+/// The artifact of the release in Go whose files are in `dir`, in an unnamed file in `temporary`.
+///
+/// # Errors
+/// `DISK_FULL`, `PLACING_FAILED`.
+pub(crate) fn artifact_in_go(dir: &Path, plugin: &PluginName, temporary: &Path) -> Result<Blob, Failure> {
+    let write = || {
+        let mut file = tempfile::tempfile_in(temporary)?;
+        go::write_artifact(dir, plugin, &mut file)?;
+        Blob::of(file)
+    };
+    write().map_err(|error| failed("cannot pack", dir, &error))
 }
 
 fn digest(known: &mut DiscoveryCache, plugin: &PluginName, dir: &Path) -> Option<Digest> {

@@ -11,7 +11,7 @@ use kctl_shared::spec::Failure;
 use crate::durable;
 pub(super) use crate::durable::make_directories as make_dirs;
 
-pub(super) fn failed(what: &str, path: &Path, e: &io::Error) -> Failure {
+pub(crate) fn failed(what: &str, path: &Path, e: &io::Error) -> Failure {
     let code = if e.kind() == io::ErrorKind::StorageFull { Code::DISK_FULL } else { Code::PLACING_FAILED };
     Failure::new(code, format!("{what} {}: {e}", path.display()))
 }

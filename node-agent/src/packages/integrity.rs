@@ -12,6 +12,7 @@ use kctl_shared::spec::Placement;
 
 use super::Packages;
 use crate::durable::sorted_entries;
+use crate::servers::Server;
 
 /// The last stamp of each placement's files, and whether they matched the release.
 pub(super) type IntegrityCache = BTreeMap<(PluginName, Placement), (u64, bool)>;
@@ -20,20 +21,34 @@ impl Packages {
     /// Placements whose files no longer match the release.
     pub fn damaged(&self) -> BTreeMap<PluginName, BTreeSet<Placement>> {
         let stored = self.stored();
-        let mut seen = self.seen.lock();
-        seen.retain(|(plugin, placement), _| stored.get(plugin).is_some_and(|s| s.contains(placement)));
+        self.seen
+            .lock()
+            .retain(|(plugin, placement), _| stored.get(plugin).is_some_and(|s| s.contains(placement)));
+
         let mut damaged: BTreeMap<PluginName, BTreeSet<Placement>> = BTreeMap::new();
         for (plugin, placement) in stored.iter().flat_map(|(p, s)| s.iter().map(move |d| (p, d))) {
-            let key = (plugin.clone(), placement.clone());
-            let stamp = self.stamp(plugin, placement);
-            let known = seen.get(&key).filter(|(at, _)| *at == stamp).map(|(_, intact)| *intact);
-            let intact = known.unwrap_or_else(|| self.verify(plugin, placement));
-            seen.insert(key, (stamp, intact));
-            if !intact {
+            if !self.is_intact(plugin, placement) {
                 damaged.entry(plugin.clone()).or_default().insert(placement.clone());
             }
         }
         damaged
+    }
+
+    pub(super) fn is_intact(&self, plugin: &PluginName, placement: &Placement) -> bool {
+        let (key, stamp) = ((plugin.clone(), placement.clone()), self.stamp(plugin, placement));
+        let known = self.seen.lock().get(&key).filter(|(at, _)| *at == stamp).map(|(_, intact)| *intact);
+        let intact =
+            known.unwrap_or_else(|| self.has_digest(plugin, placement) && self.can_run(plugin, placement));
+        self.seen.lock().insert(key, (stamp, intact));
+        intact
+    }
+
+    /// The digest does not cover the mode of an executable.
+    fn can_run(&self, plugin: &PluginName, placement: &Placement) -> bool {
+        let server =
+            self.is_in_go(plugin, placement).then(|| Server::new(&self.root, plugin, placement.digest));
+        let file = server.and_then(|server| fs::metadata(server.executable()?).ok());
+        file.is_none_or(|file| file.mode() & 0o555 == 0o555)
     }
 
     fn stamp(&self, plugin: &PluginName, placement: &Placement) -> u64 {

@@ -1,15 +1,20 @@
 //! Places releases. A release gets its final name only when it is complete and synced. Shared trees are filled from it.
 
 use std::fs;
+use std::fs::{File, Permissions};
 use std::io;
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use kctl_net::blob::Blob;
 use kctl_package::{Package, hash_release};
 use kctl_shared::codes::Code;
 use kctl_shared::digest::FileEntry;
+use kctl_shared::fault::Fault;
 use kctl_shared::method::Method;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, ReleaseRef};
+use kctl_shared::spec::{Failure, ReleaseRef, Runtime};
 
 use super::disk::{failed, make_dirs, sync_all, sync_dirs, write_all_new};
 use super::slot::Note;
@@ -21,9 +26,10 @@ use crate::gateway::WantedPlugins;
 /// Disk space of a file besides its bytes, rounded up: its last block and its name.
 const PER_FILE: u64 = 4096;
 
-fn checked(plugin: &PluginName, release: &ReleaseRef, artifact: &[u8]) -> Result<Package, Failure> {
-    let mut package = Package::from_artifact(artifact)?;
-    if package.digest() != release.digest || package.plugin != *plugin {
+fn checked(plugin: &PluginName, release: &ReleaseRef, artifact: &Blob) -> Result<Package, Failure> {
+    let mut package = Package::outline(artifact.reader())?;
+    if package.digest() != release.digest || package.plugin != *plugin || package.runtime() != release.runtime
+    {
         let message = format!("the control plane sent {}, not {}", package.digest(), release.digest);
         return Err(Failure::new(Code::DIGEST_MISMATCH, message));
     }
@@ -34,13 +40,30 @@ fn checked(plugin: &PluginName, release: &ReleaseRef, artifact: &[u8]) -> Result
 /// The disk space that a release needs, in bytes.
 fn room_for(package: &Package, method: &Method) -> u64 {
     let files = package.files.iter().chain(&package.extras);
-    let once = files.map(|file| file.bytes.len() as u64 + PER_FILE).sum::<u64>();
+    let once = files.map(|file| file.entry.size + PER_FILE).sum::<u64>();
     match method {
         Method::Path { .. } => PER_FILE,
         Method::Store => once,
         // LuaRocks works on a copy.
         Method::Luarocks { .. } => 2 * once,
     }
+}
+
+/// Writes and syncs the executables of an artifact, which its outline does not have.
+fn write_executables(artifact: &Blob, dir: &Path) -> Result<(), Failure> {
+    let mut write = |path: &str, content: &mut dyn Read| {
+        let path = dir.join(path);
+        let mut write = || -> io::Result<()> {
+            make_dirs(path.parent().unwrap_or(dir))?;
+            let mut file = File::create_new(&path)?;
+            io::copy(content, &mut file)?;
+            file.set_permissions(Permissions::from_mode(0o755))?;
+            durable::sync(&file);
+            Ok(())
+        };
+        write().map_err(|e| failed("cannot write", &path, &e)).map_err(|f| Fault::new(f.code, f.message))
+    };
+    Ok(Package::outline_with(artifact.reader(), &mut write).map(drop)?)
 }
 
 impl Packages {
@@ -54,11 +77,12 @@ impl Packages {
         &self,
         plugin: &PluginName,
         release: &ReleaseRef,
-        artifact: bytes::Bytes,
+        artifact: impl Into<Blob>,
         lua_path: Option<&str>,
     ) -> Result<(), Failure> {
-        let (name, wanted) = (plugin.clone(), release.clone());
-        let package = blocking(move || checked(&name, &wanted, &artifact)).await?;
+        let artifact: Blob = artifact.into();
+        let (name, wanted, read) = (plugin.clone(), release.clone(), artifact.clone());
+        let package = blocking(move || checked(&name, &wanted, &read)).await?;
         self.note(plugin, None);
 
         let placement = release.placement();
@@ -100,11 +124,17 @@ impl Packages {
 
         let unpacks = matches!(release.method, Method::Store | Method::Luarocks { tree: Some(_), .. });
         let to = target.clone();
-        blocking(move || {
+        let (packages, name, slot) = (self.clone(), plugin.clone(), placement.clone());
+        let is_verified = blocking(move || {
+            let is_in_go = package.runtime() == Runtime::Go;
+            if is_in_go {
+                write_executables(&artifact, &root.join("kong/plugins").join(name.as_str()))?;
+            }
             let write = || -> io::Result<()> {
                 let note = note.file().map(|(name, bytes)| (root.join(name), bytes));
                 let placed =
                     package.placed().filter(|_| unpacks).map(|(path, bytes)| (root.join(path), bytes));
+                let placed = placed.filter(|(path, _)| !(is_in_go && path.exists()));
                 let noted = note.iter().map(|(path, bytes)| (path.clone(), &**bytes));
                 write_all_new(&placed.chain(noted).collect::<Vec<_>>())?;
 
@@ -119,11 +149,12 @@ impl Packages {
                 }
                 durable::rename("store.release", &root, &to)
             };
-            write().map_err(|e| failed("cannot place", &to, &e))
+            write().map_err(|e| failed("cannot place", &to, &e))?;
+            Ok(packages.verify(&name, &slot))
         })
         .await?;
 
-        if self.verify(plugin, &placement) {
+        if is_verified {
             return Ok(());
         }
         self.discard(&target)?;
@@ -149,7 +180,7 @@ impl Packages {
         Ok(())
     }
 
-    /// The package of a staged release, from its files.
+    /// The package of a staged release in Lua, from its files.
     pub(super) fn repack(&self, plugin: &PluginName, release: &ReleaseRef) -> Result<Package, Failure> {
         let placement = release.placement();
         let (dir, root) = (self.kept_dir(plugin, &placement), self.kept_root(plugin, &placement));

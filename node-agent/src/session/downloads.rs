@@ -1,10 +1,11 @@
 //! Downloads artifacts from the member of the present session. It uses the session's connection, so a release for thousands of
 //! agents costs the member no TLS handshakes.
 
+use std::path::Path;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
+use kctl_net::blob::{Blob, Spool};
 use kctl_net::network::Dialer;
 use kctl_package::limits::MAX_ARTIFACT;
 use kctl_shared::codes::Code;
@@ -28,21 +29,9 @@ pub struct Downloads {
     pub dialer: Dialer,
 }
 
-/// Adds a chunk to the bytes that have `arrived`, up to the size limit of an artifact.
-pub(crate) fn append_chunk(arrived: &mut Vec<u8>, chunk: &[u8]) -> Result<(), Fault> {
-    if (arrived.len() + chunk.len()) as u64 > MAX_ARTIFACT {
-        return Err(Fault::new(
-            Code::ARCHIVE_TOO_LARGE,
-            "the download exceeds the size limit of an artifact",
-        ));
-    }
-    arrived.extend_from_slice(chunk);
-    Ok(())
-}
-
 #[async_trait]
 impl ArtifactSource for Downloads {
-    async fn fetch(&self, digest: &Digest) -> Result<Bytes, Fault> {
+    async fn fetch(&self, digest: &Digest, temporary: &Path) -> Result<Blob, Fault> {
         let CurrentMember { grpc: url, channel } = self.current.borrow().clone();
         let channel = match channel {
             Some(channel) => channel,
@@ -52,11 +41,11 @@ impl ArtifactSource for Downloads {
         let mut member = ArtifactServiceClient::new(channel);
         let request = DownloadRequest { digest: digest.to_string() };
         let mut chunks = unless_stalled(&url, member.download(request)).await?.into_inner();
-        let mut arrived = Vec::new();
+        let mut arrived = Spool::new(temporary, MAX_ARTIFACT);
         while let Some(chunk) = unless_stalled(&url, chunks.message()).await? {
-            append_chunk(&mut arrived, &chunk.data)?;
+            arrived.push(&chunk.data).await?;
         }
-        Ok(arrived.into())
+        arrived.finish().await
     }
 }
 

@@ -171,6 +171,13 @@ impl Recorder {
         for error in &sample.errors {
             counts.lua_errors += u64::from(self.record_error(error, now));
         }
+        for exit in &sample.exits {
+            counts.lua_errors += 1;
+            self.errors.record_exit(exit, Some(now));
+            self.watches
+                .entry(exit.plugin.clone())
+                .and_modify(|watching| watching.errors.record_exit(exit, None));
+        }
         for line in sample.logged.iter().filter(|line| self.workers.serves(line.pid)) {
             self.logged.record(line, self.workers.running.get(&line.plugin).copied(), Some(now));
         }

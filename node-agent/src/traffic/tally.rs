@@ -5,7 +5,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::time::Timestamp;
 use kctl_shared::traffic::LuaError;
 
-use crate::gateway::UncaughtError;
+use crate::gateway::{ServerExit, UncaughtError};
 
 /// Lines that are kept for one plugin, over all its releases, and for the node.
 const KEPT: (usize, usize) = (16, 64);
@@ -24,18 +24,17 @@ impl Tally {
     /// `now` is `None` for an error that says nothing about the present.
     pub fn record(&mut self, seen: &UncaughtError, release: Option<Digest>, now: Option<Timestamp>) {
         let UncaughtError { plugin, file, line, words, .. } = seen.clone();
-        let ongoing = now.map(|now| (now, now));
-        let mut error = LuaError {
-            plugin,
-            release,
-            file,
-            line,
-            pattern: pattern(&words),
-            words,
-            count: 1,
-            ongoing,
-            earlier: None,
-        };
+        self.add(LuaError { plugin, release, file, line, words, ..LuaError::default() }, now);
+    }
+
+    pub fn record_exit(&mut self, exit: &ServerExit, now: Option<Timestamp>) {
+        let (plugin, release, words) = (exit.plugin.to_string(), Some(exit.release), exit.words.clone());
+        self.add(LuaError { plugin, release, words, is_exit: true, ..LuaError::default() }, now);
+    }
+
+    fn add(&mut self, seen: LuaError, now: Option<Timestamp>) {
+        let (ongoing, plugin) = (now.map(|now| (now, now)), seen.plugin.clone());
+        let mut error = LuaError { pattern: pattern(&seen.words), count: 1, ongoing, ..seen };
 
         if let Some(at) = self.errors.iter().position(|known| key(known) == key(&error)) {
             let known = self.errors.remove(at);
@@ -52,8 +51,7 @@ impl Tally {
         }
         self.errors.push(error);
 
-        let its: Vec<_> =
-            (0..self.errors.len()).filter(|at| self.errors[*at].plugin == seen.plugin).collect();
+        let its: Vec<_> = (0..self.errors.len()).filter(|at| self.errors[*at].plugin == plugin).collect();
         if its.len() > KEPT.0 {
             self.errors.remove(its[0]);
         } else if self.errors.len() > KEPT.1 {
@@ -82,8 +80,8 @@ impl Tally {
     }
 }
 
-fn key(error: &LuaError) -> (&str, Option<Digest>, &str, u32) {
-    (&error.plugin, error.release, &error.file, error.line)
+fn key(error: &LuaError) -> (&str, Option<Digest>, &str, u32, bool) {
+    (&error.plugin, error.release, &error.file, error.line, error.is_exit)
 }
 
 /// The words with `#` for each that has a digit: addresses, ids and paths of generations differ every time. Names in

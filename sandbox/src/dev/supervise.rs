@@ -89,10 +89,19 @@ pub async fn run(plan: Plan, executable: PathBuf, shutdown: CancellationToken) -
         tasks.spawn(agent(board.clone(), index, executable.clone(), shutdown.clone()));
     }
     while tasks.join_next().await.is_some() {}
+    for keeper in keepers(&board.plan) {
+        let _unfinished = Command::new(keeper).arg("stop").status().await;
+    }
     if let Some(database) = &board.plan.database {
         database.drop().await?;
     }
     Ok(())
+}
+
+/// The programs that run the servers of plugins in Go. These outlive Kong and the agent.
+fn keepers(plan: &Plan) -> Vec<PathBuf> {
+    let homes = plan.nodes.iter().flat_map(|node| fs::read_dir(node.lua_dir.join("run"))).flatten().flatten();
+    homes.map(|home| home.path().join("kctl-keeper")).collect()
 }
 
 /// Creates the tables in the new database of a real Kong.

@@ -65,7 +65,9 @@ pub fn describe(servers: &[Server], plugin: &str) -> Result<Option<Value>, Strin
 
         let mut plugins = dump["Plugins"].as_array().into_iter().flatten();
         if let Some(mut found) = plugins.find(|found| found["Name"] == plugin).cloned() {
-            found["Socket"] = server.socket.to_string_lossy().into();
+            // These versions use a server only after they have checked it, which they do only for one that they start.
+            let is_ready = server.start.is_some() || !version::since(3, 1, 0) || version::since(3, 5, 0);
+            found["Socket"] = if is_ready { server.socket.to_string_lossy() } else { "".into() }.into();
             return Ok(Some(found));
         }
     }

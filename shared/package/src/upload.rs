@@ -9,16 +9,28 @@ use crate::Package;
 
 /// The messages for a package whose artifact is `bytes`: the header, then the bytes in pieces. `signature`: see
 /// [`kctl_shared::signature`]; empty for an unsigned plugin.
-pub fn messages(package: &Package, bytes: &Bytes, signature: &str) -> Vec<UploadMessage> {
+pub fn messages(
+    package: &Package,
+    bytes: &Bytes,
+    signature: &str,
+) -> impl Iterator<Item = UploadMessage> + use<> {
+    std::iter::once(header(package, bytes.len() as u64, signature)).chain(pieces(bytes).map(chunk))
+}
+
+/// The first message, for an artifact of `size` bytes.
+pub fn header(package: &Package, size: u64, signature: &str) -> UploadMessage {
     let header = UploadHeader {
         plugin: package.plugin.to_string(),
         version: package.version.clone(),
         digest: package.digest().to_string(),
-        size: bytes.len() as u64,
+        size,
         signature: signature.to_owned(),
         origin: package.origin.clone(),
         libraries: package.libraries.clone(),
     };
-    let parts = std::iter::once(Part::Header(header)).chain(pieces(bytes).map(|c| Part::Chunk(c.to_vec())));
-    parts.map(|part| UploadMessage { part: Some(part) }).collect()
+    UploadMessage { part: Some(Part::Header(header)) }
+}
+
+pub fn chunk(piece: Bytes) -> UploadMessage {
+    UploadMessage { part: Some(Part::Chunk(piece.into())) }
 }

@@ -210,7 +210,8 @@ fn node(view: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem> {
                 | Code::FALLBACK_USED
                 | Code::SCRATCH_UNLICENSED
         );
-        if is_planned || code == Code::PLUGIN_THROWS {
+        let is_listed = view.errors.iter().any(|error| error.ongoing && code_of(error) == code);
+        if is_planned || is_listed || code == Code::PLUGIN_THROWS {
             continue;
         }
         let (message, remedy) = match condition.message.split_once(UNDO) {
@@ -240,10 +241,16 @@ fn node(view: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem> {
 /// The message has no count, so that it is the same on all nodes.
 fn throws(error: &PluginErrorView) -> AttentionItem {
     let release = format!("{} {}", error.plugin, error.version);
-    let message = format!("{} throws errors: {}", release.trim_end(), error.message);
-    let remedy = if error.fix.is_empty() { Code::PLUGIN_THROWS.todo().to_owned() } else { error.fix.clone() };
-    let item = AttentionItem::new(true, Code::PLUGIN_THROWS, message, remedy);
-    item.about(&error.plugin).detail(format!("errors at this line: {}", error.count))
+    let (does, counted) =
+        if error.is_exit { ("crashes", "exits") } else { ("throws errors", "errors at this line") };
+    let message = format!("{} {does}: {}", release.trim_end(), error.message);
+    let remedy = if error.fix.is_empty() { code_of(error).todo().to_owned() } else { error.fix.clone() };
+    let item = AttentionItem::new(true, code_of(error), message, remedy);
+    item.about(&error.plugin).detail(format!("{counted}: {}", error.count))
+}
+
+fn code_of(error: &PluginErrorView) -> Code {
+    if error.is_exit { Code::PLUGIN_SERVER_DOWN } else { Code::PLUGIN_THROWS }
 }
 
 /// Whether everything still works with this condition, also after a restart.

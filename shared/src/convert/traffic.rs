@@ -95,7 +95,7 @@ message! {
 }
 
 message! {
-    LuaError { plugin, release, file, line, words, pattern, count }
+    LuaError { plugin, release, file, line, words, pattern, count, is_exit }
     write(e) {
         first_ms: e.ongoing.map(|(first, _)| first.0),
         latest_ms: e.ongoing.map(|(_, latest)| latest.0),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use bytes::Bytes;
+use kctl_net::blob::Blob;
 use kctl_node_agent::agent::{Agent, ArtifactSource, Balancer};
 use kctl_node_agent::gateway::Preflight;
 use kctl_node_agent::gateway::kong::Apply;
@@ -48,9 +48,9 @@ struct Directory(PathBuf);
 
 #[async_trait]
 impl ArtifactSource for Directory {
-    async fn fetch(&self, digest: &Digest) -> Result<Bytes, Fault> {
+    async fn fetch(&self, digest: &Digest, _: &std::path::Path) -> Result<Blob, Fault> {
         let bytes = std::fs::read(self.0.join(digest.hex()));
-        bytes.map(Bytes::from).map_err(|e| Fault::new(Code::parse("ARTIFACT_UNKNOWN"), e.to_string()))
+        bytes.map(Blob::from).map_err(|e| Fault::new(Code::parse("ARTIFACT_UNKNOWN"), e.to_string()))
     }
 }
 
@@ -85,6 +85,7 @@ pub async fn run_watched(
         preflight: Preflight::Parse,
         apply: Apply::default(),
         credentials: Default::default(),
+        server_env: Default::default(),
     }));
     let ledger = Ledger::open(&job.path("state"), &spec.node).unwrap();
     let packages = Packages::open(&job.lua_dir(), None).unwrap();

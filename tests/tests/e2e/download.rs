@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
-use kctl_package::limits::MAX_COMPRESSED;
+use kctl_package::limits::MAX_ARTIFACT;
 use kctl_shared::digest::Digest;
 use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
 use kctl_tests::plugins;
@@ -45,7 +45,7 @@ fn answer(mut stream: TcpStream, rock: &[u8]) -> std::io::Result<()> {
         "/endless.rock" => {
             stream.write_all(head("200 OK", "").as_bytes())?;
             let block = vec![b'x'; 1 << 20];
-            (0..=MAX_COMPRESSED >> 20).try_for_each(|_| stream.write_all(&block))
+            (0..=MAX_ARTIFACT >> 20).try_for_each(|_| stream.write_all(&block))
         }
         "/probe-2.1.0-1.all.rock" => {
             stream.write_all(head("200 OK", &format!("Content-Length: {}\r\n", rock.len())).as_bytes())?;

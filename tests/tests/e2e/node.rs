@@ -351,6 +351,7 @@ impl Node {
             preflight: Preflight::Parse,
             apply: Apply::Reload,
             credentials: Default::default(),
+            server_env: Default::default(),
         }
     }
 

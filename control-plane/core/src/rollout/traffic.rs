@@ -35,8 +35,6 @@ use crate::state::progress::settled;
 use release::Rollout;
 use verdict::Harm;
 
-pub const THROWS: Code = Code::PLUGIN_THROWS;
-
 /// How long a node is watched once an earlier wave has seen traffic: enough to find what fails on this node alone.
 const LATER_WAVE_MS: u64 = 1_500;
 
@@ -55,6 +53,10 @@ pub fn is_harmed(
         })
     });
     throws || later::harm(state, fleet, node, now).iter().any(|harm| harm.code != Code::MEMORY_GROWS)
+}
+
+pub(crate) fn code_of(error: &LuaError) -> Code {
+    if error.is_exit { Code::PLUGIN_SERVER_DOWN } else { Code::PLUGIN_THROWS }
 }
 
 /// Whether requests arrive at the node.
@@ -171,11 +173,10 @@ fn harmed(round: &PlanningRound<'_>, rollout: &Rollout<'_>, wave: &Step) -> BTre
         let watch = watch(round, node, entry);
         let throws = || {
             let new = watch?.errors.iter().filter(|error| names_plugin(error) && is_new(round, error));
-            let error = new.max_by_key(|error| error.count)?.message();
-            Some(Failure::new(
-                THROWS,
-                format!("{} {} throws errors: {error}", operation.plugin, operation.version),
-            ))
+            let error = new.max_by_key(|error| error.count)?;
+            let does = if error.is_exit { "crashes" } else { "throws errors" };
+            let message = format!("{} {} {does}: {}", operation.plugin, operation.version, error.message());
+            Some(Failure::new(code_of(error), message))
         };
         let judged = enforces(round).then(|| throws().or_else(|| rollout.failure(node, |_| true))).flatten();
         let probed = || Some(Failure::new(Code::PROBE_FAILED, watch?.probe_failure.clone()?));

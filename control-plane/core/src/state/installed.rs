@@ -65,6 +65,7 @@ impl ClusterState {
             method: method.clone(),
             nginx: found.nginx.iter().cloned().collect(),
             set_nginx,
+            runtime: found.runtime(),
         })
     }
 }

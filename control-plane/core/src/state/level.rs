@@ -42,7 +42,11 @@ impl Command {
     /// The lowest level whose members decode the whole command. Every variant is named, so that a new one needs a decision.
     pub fn level(&self) -> Level {
         match self {
-            Self::RegisterRelease { release } if !release.libraries.is_empty() => Level::FOUR,
+            Self::RegisterRelease { release }
+                if !release.libraries.is_empty() || !release.runtime().is_lua() =>
+            {
+                Level::FOUR
+            }
             Self::RegisterRelease { release } if release.origin.is_some() => Level::THREE,
             Self::RegisterRelease { release } if !release.signatures.is_empty() => Level::TWO,
             Self::StartOperation { operation } => of_operation(operation),

@@ -10,7 +10,7 @@ use kctl_shared::method::Method;
 use kctl_shared::name::{GroupName, NodeId, PluginName};
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{Grant, KongFacts, KongState};
+use kctl_shared::spec::{Grant, KongFacts, KongState, Runtime};
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -352,6 +352,12 @@ pub struct Release {
     /// The rocks of servers that were packed with the plugin. Only the first upload sets them, too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub libraries: Vec<RockOrigin>,
+}
+
+impl Release {
+    pub fn runtime(&self) -> Runtime {
+        Runtime::of(self.files.iter().map(|file| &file.path))
+    }
 }
 
 /// A rock that a release was packed from.

@@ -265,7 +265,9 @@ impl Operation {
 
     /// Whether the leader has aborted the removal for the harm that it did.
     pub fn is_aborted_for_harm(&self) -> bool {
-        let is_harm = |error: &Failure| matches!(error.code, Code::PLUGIN_THROWS | Code::WORKERS_CRASH);
+        let is_harm = |error: &Failure| {
+            matches!(error.code, Code::PLUGIN_THROWS | Code::PLUGIN_SERVER_DOWN | Code::WORKERS_CRASH)
+        };
         self.kind == OperationKind::Remove && self.error.as_ref().is_some_and(is_harm)
     }
 

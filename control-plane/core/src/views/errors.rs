@@ -11,7 +11,7 @@ use kctl_shared::traffic::LuaError;
 
 use super::ViewSources;
 use crate::rollout::traffic::witness::Witness;
-use crate::rollout::traffic::{self, THROWS, later};
+use crate::rollout::traffic::{self, code_of, later};
 use crate::state::history::Revision;
 use crate::state::model::{Group, Target};
 use crate::state::operation::{OperationKind, Phase};
@@ -53,6 +53,7 @@ impl ViewSources<'_> {
                 version: loaded.map(|release| release.version.clone()).unwrap_or_default(),
                 message: error.message(),
                 count: error.count,
+                is_exit: error.is_exit,
                 ongoing: began.is_some(),
                 fix: began.and_then(|at| self.undo(group, record, managed, error, at)).unwrap_or_default(),
             });
@@ -163,12 +164,16 @@ fn undo_plugin(plugin: &str, history: &[Revision], flag: &str) -> Option<String>
 
 /// Shows an ongoing error as a condition of the node and as the state of its plugin.
 fn mark(view: &mut v1::NodeView, error: &LuaError) {
-    let message = format!("{}: {}", plural::count(error.count, "uncaught error"), error.message());
-    view.conditions
-        .push(v1::Condition { code: THROWS.into(), message: format!("{} had {message}", error.plugin) });
+    let what = if error.is_exit { "exit" } else { "uncaught error" };
+    let (code, message) =
+        (code_of(error), format!("{}: {}", plural::count(error.count, what), error.message()));
+    view.conditions.push(v1::Condition {
+        code: code.clone().into(),
+        message: format!("{} had {message}", error.plugin),
+    });
     if let Some(plugin) =
         view.plugins.iter_mut().find(|p| p.name == error.plugin && p.state == StepWord::Healthy)
     {
-        (plugin.state, plugin.code, plugin.message) = ("throwing".into(), THROWS.into(), message);
+        (plugin.state, plugin.code, plugin.message) = ("throwing".into(), code.into(), message);
     }
 }

@@ -6,7 +6,7 @@ use kctl_shared::attention::names;
 use kctl_shared::level::Level;
 use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::KongState;
+use kctl_shared::spec::{KongRole, KongState, Runtime};
 
 use super::ViewSources;
 use crate::rollout::clones;
@@ -54,7 +54,29 @@ impl ViewSources<'_> {
                 .to_owned()
         });
         let configs = self.unchecked_configs(operation, &nodes);
-        lost.into_iter().chain(cloned).chain(unchecked).chain(configs).collect()
+        let release = self.state.releases.get(&operation.release);
+        let skipping = release.and_then(|release| self.skipping_nodes(operation, release.runtime()));
+        lost.into_iter().chain(cloned).chain(unchecked).chain(configs).chain(skipping).collect()
+    }
+
+    /// The warning about nodes whose Kong would serve requests without the plugin while its server is down.
+    pub fn skipping_nodes(&self, operation: &Operation, runtime: Runtime) -> Option<String> {
+        let skips = |node: &&NodeId| {
+            self.fleet.reports.get(*node).is_some_and(|report| {
+                report.status.kong.role != KongRole::ControlPlane
+                    && runtime.is_skipped_when_down(report.kong_version())
+            })
+        };
+        let nodes = operation.nodes();
+        let nodes: Vec<_> = nodes.iter().filter(skips).map(NodeId::as_str).collect();
+
+        (operation.kind != OperationKind::Remove && !nodes.is_empty()).then(|| {
+            format!(
+                "{}: if the server of {} crashes, Kong before 3.8 lets requests through without the plugin until the server is back",
+                names(&nodes),
+                operation.plugin
+            )
+        })
     }
 
     /// Agents read the configurations in a database through the Admin API of a running Kong.

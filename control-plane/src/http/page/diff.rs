@@ -2,7 +2,6 @@
 
 use askama::Template;
 use axum::response::Response;
-use bytes::Bytes;
 use kctl_package::Package;
 use kctl_package::diff::{self, FileChange};
 use kctl_shared::codes::Code;
@@ -16,6 +15,7 @@ use super::catalogue::short;
 use super::fix::Fix;
 use super::visit::answer;
 use super::{Content, Visit, clip, link, snapshot};
+use crate::artifacts::outline;
 
 /// Most lines on the page. Files after them are only named.
 const LINES: usize = 3_000;
@@ -61,9 +61,9 @@ async fn render(visit: &Visit) -> Result<Content, Fault> {
     let (from, to) = (release(&visit.query.from)?, release(&visit.query.to)?);
 
     let (old, new) = (artifact(visit, from.1).await?, artifact(visit, to.1).await?);
-    let changes = spawn_blocking(move || Ok::<_, Fault>(diff::changes(&unpack(&old)?, &unpack(&new)?))).await;
+    let changes = spawn_blocking(move || diff::changes(&old, &new)).await;
     let changes =
-        changes.map_err(|e| Fault::new(Code::INTERNAL, format!("cannot compare the releases: {e}")))??;
+        changes.map_err(|e| Fault::new(Code::INTERNAL, format!("cannot compare the releases: {e}")))?;
 
     let mut left = LINES;
     let mut files = Vec::new();
@@ -81,13 +81,9 @@ async fn render(visit: &Visit) -> Result<Content, Fault> {
     Ok(Content::new(format!("{} {} → {}", visit.name, from.0, to.0), &page))
 }
 
-async fn artifact(visit: &Visit, digest: &str) -> Result<Bytes, Fault> {
+async fn artifact(visit: &Visit, digest: &str) -> Result<Package, Fault> {
     let digest: Digest = digest.parse().map_err(|e| Fault::new(Code::INVALID_DIGEST, format!("{e}")))?;
-    Ok(visit.shared.state.reads.artifact(digest, visit.caller.clone()).await?.bytes)
-}
-
-fn unpack(artifact: &[u8]) -> Result<Package, Fault> {
-    Package::from_artifact(artifact)
+    outline(visit.shared.state.reads.artifact(digest, visit.caller.clone()).await?.blob).await
 }
 
 fn class(line: &str) -> &'static str {

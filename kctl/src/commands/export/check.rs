@@ -101,6 +101,7 @@ impl LocalKong {
             preflight,
             apply,
             credentials,
+            server_env: Default::default(),
         });
         let seen = gateway.observe().await;
         let Some(known) = KnownKong::new(&seen.facts.version, seen.shipped) else {

@@ -1,5 +1,6 @@
 //! The files of an export, and the directory that gets them.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
@@ -9,19 +10,26 @@ use std::path::{Component, Path, PathBuf};
 use kctl_conf_editor::kong_conf::{ConfChange, KongConf, ManagedLuaPath, is_usable_lua_dir};
 use kctl_node_agent::durable::make_directories;
 use kctl_node_agent::gateway::conf::effective::variable;
+use kctl_package::Package;
 use kctl_shared::codes::Code;
 use kctl_shared::export::{ExportedRelease, MANIFEST, Manifest};
 use kctl_shared::fault::Fault;
+use kctl_shared::name::PluginName;
 use kctl_shared::spec::{Failure, ReleaseRef};
 
-use super::Release;
+use super::{Release, servers};
 use crate::cli::ExportArgs;
 
 pub const ENVIRONMENT: &str = "kong.env";
 
 pub struct Tree<'a> {
     manifest: Manifest,
-    files: BTreeMap<String, &'a [u8]>,
+    files: BTreeMap<String, File<'a>>,
+}
+
+struct File<'a> {
+    bytes: Cow<'a, [u8]>,
+    mode: u32,
 }
 
 impl<'a> Tree<'a> {
@@ -33,15 +41,26 @@ impl<'a> Tree<'a> {
             let release = ReleaseRef {
                 nginx,
                 set_nginx: *set_nginx,
+                runtime: package.runtime(),
                 ..ReleaseRef::new(&package.version, package.digest())
             };
-            let files = package.placed().map(|(path, _)| path).collect();
+            let own: BTreeMap<_, _> = placed(package).chain(servers::scripts(package).map(script)).collect();
+            let files = own.keys().cloned().collect();
 
-            tree.files.extend(package.placed());
+            tree.files.extend(own);
             let exported = ExportedRelease { release, files, signatures: signatures.clone() };
             tree.manifest.plugins.insert(package.plugin.clone(), exported);
         }
         Ok(tree)
+    }
+
+    /// The plugins in Go.
+    pub fn in_go(&self) -> impl Iterator<Item = &PluginName> {
+        self.manifest
+            .plugins
+            .iter()
+            .filter(|(_, exported)| !exported.release.runtime.is_lua())
+            .map(|(plugin, _)| plugin)
     }
 
     /// The settings with which Kong loads the tree from `dir`.
@@ -51,7 +70,7 @@ impl<'a> Tree<'a> {
         let text = format!(
             "plugins = bundled{names}\nlua_package_path = {0}/?.lua;{0}/?/init.lua;;\n",
             dir.display()
-        );
+        ) + &servers::settings(&Vec::from_iter(self.in_go()), dir);
         let nginx = Some(plugins.values().flat_map(|plugin| plugin.release.nginx.clone()).collect());
 
         let edit = || {
@@ -69,8 +88,24 @@ impl<'a> Tree<'a> {
     }
 
     pub fn write_files(&self, dir: &Path) -> io::Result<()> {
-        self.files.iter().try_for_each(|(path, bytes)| write(&dir.join(path), bytes))
+        self.files
+            .iter()
+            .try_for_each(|(path, file)| write_with_mode(&dir.join(path), &file.bytes, file.mode))
     }
+}
+
+fn placed(package: &Package) -> impl Iterator<Item = (String, File<'_>)> {
+    let executables =
+        Vec::from_iter(package.architectures().into_iter().map(|a| a.executable(&package.plugin)));
+    package.placed().map(move |(path, bytes)| {
+        let mode =
+            if executables.iter().any(|executable| path.ends_with(executable)) { 0o755 } else { 0o644 };
+        (path, File { bytes: bytes.into(), mode })
+    })
+}
+
+fn script<'a>((path, text): (String, String)) -> (String, File<'a>) {
+    (path, File { bytes: text.into_bytes().into(), mode: 0o755 })
 }
 
 /// The lines of kong.env.
@@ -89,9 +124,13 @@ pub fn assignments(environment: &BTreeMap<String, String>) -> impl Iterator<Item
 
 /// Writes a file that Kong's workers can read. The umask does not apply.
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    write_with_mode(path, bytes, 0o644)
+}
+
+fn write_with_mode(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     path.parent().map_or(Ok(()), make_directories)?;
-    kctl_net::file::replace(path, 0o644, |file| {
-        file.set_permissions(Permissions::from_mode(0o644))?;
+    kctl_net::file::replace(path, mode, |file| {
+        file.set_permissions(Permissions::from_mode(mode))?;
         file.write_all(bytes)
     })
 }

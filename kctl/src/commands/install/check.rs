@@ -5,6 +5,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::plural;
 use kctl_shared::proto::v1::PluginView;
+use kctl_shared::spec::Architecture;
 
 use super::{InstallOptions, ResolvedPlugin, instances};
 use crate::commands::change::group_name;
@@ -82,6 +83,10 @@ pub fn print_contents(verb: &str, package: &Package) {
         size as f64 / 1024.0,
         package.digest()
     );
+    let architectures = Vec::from_iter(package.architectures().into_iter().map(Architecture::as_str));
+    if !architectures.is_empty() {
+        eprintln!("  in Go      for {}", architectures.join(", "));
+    }
     eprint!("{}", Changes::of(package));
     eprint!("{}", lines("  with       ", package.extras.iter().map(|extra| &extra.entry.path)));
     eprint!("{}", lines("  left out   ", &package.left_out));

@@ -93,6 +93,9 @@ pub(super) async fn warn_of_lost_priority(ctx: &CommandContext, package: &Packag
     else {
         return;
     };
+    if !package.runtime().is_lua() {
+        return;
+    }
     // An old release that the members lost must not prevent its upgrade.
     let old = release::download(&ctx.client, &view.digest, &view.version).await;
     if let Some(priority) = old.ok().and_then(|old| Changes::of(&old).priority) {

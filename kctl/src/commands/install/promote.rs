@@ -59,7 +59,7 @@ pub async fn promote(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
     if args.signature.is_some() && !options.flow.dry_run {
         upload(ctx, &plugins).await?;
     }
-    let accepted = start(ctx, &plugins, &options).await.map_err(|fault| {
+    let accepted = start(ctx, &plugins, &options, options.flow.dry_run).await.map_err(|fault| {
         // The error of a batch begins with the name of its plugin.
         let named = sources.iter().find(|source| fault.message.starts_with(&format!("{}: ", source.name)));
         with_own_hint(fault, named.unwrap_or(&sources[0]))

@@ -7,7 +7,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
 use super::grammar::{self, Entry};
-use super::style::{CUSTOM, Lists, PLUGINS};
+use super::style::{Lists, PLUGINS};
 use super::{ConfChange, KongConf, unmanaged};
 
 /// A name with its place in the joined line.
@@ -47,7 +47,7 @@ fn effective(key: &str, tokens: &[Token]) -> Vec<String> {
     }
 }
 
-fn names_in(conf: &KongConf, key: &str) -> Result<Vec<String>, Failure> {
+pub(super) fn names_in(conf: &KongConf, key: &str) -> Result<Vec<String>, Failure> {
     if !conf.is_managed(key) {
         return Err(unmanaged(key));
     }
@@ -106,7 +106,7 @@ pub(super) fn edit(conf: &KongConf, change: &ConfChange) -> Result<KongConf, Fai
     Ok(edited)
 }
 
-fn edit_key(
+pub(super) fn edit_key(
     conf: &KongConf,
     key: &'static str,
     add: &BTreeSet<&str>,
@@ -141,7 +141,7 @@ fn edit_key(
     let mut cut = |range: Range<usize>| {
         splices.extend(entry.line.ranges(&conf.text, range).into_iter().map(|place| (place, Vec::new())));
     };
-    if kept.is_empty() && key == CUSTOM {
+    if kept.is_empty() && key != PLUGINS {
         // Also cut the blanks before the list. The first new name brings its own.
         let joined = entry.line.joined(&conf.text);
         let equals = joined.iter().position(|b| *b == b'=').unwrap_or(entry.raw.start);
@@ -159,7 +159,7 @@ fn edit_key(
     if !add.is_empty() {
         let at = entry.line.place(entry.raw.end - 1) + 1;
         let empty = kept.is_empty() || (tokens.len() == 1 && tokens[0].name.is_empty());
-        let before = if empty && key == CUSTOM {
+        let before = if empty && key != PLUGINS {
             " "
         } else if kept.is_empty() {
             ""

@@ -11,7 +11,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::Path;
 use std::time::Duration;
 
-use kctl_conf_editor::kong_conf::ManagedLuaPath;
+use kctl_conf_editor::kong_conf::{KongConf, ManagedLuaPath, servers};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
@@ -19,8 +19,9 @@ use kctl_shared::spec::Failure;
 use parking_lot::Mutex;
 
 use super::file::ConfFile;
-use super::kong_env::{self, KongEnv, OURS};
+use super::kong_env::{self, KongEnv, is_ours};
 use super::rendered::NginxFiles;
+use crate::gateway::WantedPlugins;
 use crate::gateway::installation::cli::Cli;
 use crate::gateway::process::start_environment::Variables;
 use crate::gateway::process::{ProcessId, supervised};
@@ -154,7 +155,7 @@ impl EnvironmentCache {
 fn fingerprint(conf: &NodeConf, armed: &KongEnv, template: Option<&Path>) -> u64 {
     let mut hasher = DefaultHasher::new();
     for settings in [&conf.to_map(), &armed.values] {
-        Vec::from_iter(settings.iter().filter(|(key, _)| !OURS.contains(&key.as_str()))).hash(&mut hasher);
+        Vec::from_iter(settings.iter().filter(|(key, _)| !is_ours(key))).hash(&mut hasher);
     }
     template.and_then(|path| std::fs::read(path).ok()).unwrap_or_default().hash(&mut hasher);
     hasher.finish()
@@ -265,6 +266,37 @@ pub fn check_directives(
         ));
     }
     Ok(())
+}
+
+/// Returns an error when kctl is about to edit `pluginserver_names`, but the running Kong has that list from elsewhere.
+///
+/// # Errors
+/// `ENV_OVERRIDES_CONF`, or `EFFECTIVE_CONFIG_DIFFERS` when the file is newer than the running configuration.
+pub fn check_servers(file: &ConfFile, armed: &KongEnv, wanted: &WantedPlugins) -> Result<(), Failure> {
+    let (Some(written), Some(running)) = (file.conf.as_conf(), armed.conf.as_conf()) else { return Ok(()) };
+    let only_in = |one: &KongConf, other: &KongConf| {
+        let known: BTreeSet<_> =
+            other.servers().into_iter().chain(other.replaced_servers().into_values()).collect();
+        one.servers().into_iter().find(|server| !servers::is_own(server) && !known.contains(server))
+    };
+    let is_edited = wanted.in_go().next().is_some() || !written.own_servers().is_empty();
+    let Some(server) = only_in(running, written).or_else(|| only_in(written, running)).filter(|_| is_edited)
+    else {
+        return Ok(());
+    };
+
+    let (code, why) = if file.modified > armed.modified {
+        (Code::EFFECTIVE_CONFIG_DIFFERS, "the file was edited after Kong last read it; reload Kong by hand")
+    } else {
+        (
+            Code::ENV_OVERRIDES_CONF,
+            "KONG_PLUGINSERVER_NAMES is set in Kong's start environment; move it into the file",
+        )
+    };
+    Err(Failure::new(
+        code,
+        format!("the running Kong and kong.conf differ in the plugin server `{server}`: {why}"),
+    ))
 }
 
 /// Returns an error when the running Kong has other nginx directives under a key that kctl adds to, and they come

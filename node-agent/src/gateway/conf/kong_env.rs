@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use kctl_conf_editor::dialect::{Dialect, Grammar};
+use kctl_conf_editor::kong_conf::servers;
 use kctl_conf_editor::kong_conf::{Comments, DEFAULT_LUA_PATH, Style};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
@@ -25,8 +26,11 @@ use crate::gateway::process::{self, ProcessTree, supervised};
 
 /// A list to which Kong adds the certificate of its cluster at every load, even if the list already has it.
 const TRUSTED: &str = "lua_ssl_trusted_certificate";
-/// The values that kctl may change. All others must stay the same.
-pub(super) const OURS: [&str; 3] = ["plugins", "custom_plugins", "lua_package_path"];
+
+/// Whether kctl may change the value. All others must stay the same.
+pub(super) fn is_ours(key: &str) -> bool {
+    ["plugins", "custom_plugins", "lua_package_path"].contains(&key) || servers::is_own_key(key)
+}
 
 #[derive(Clone, Debug)]
 pub struct KongEnv {
@@ -252,7 +256,7 @@ impl KongEnv {
                 TRUSTED => set(self.get(key)) == set(theirs.as_deref()),
                 _ => self.get(key) == theirs.as_deref(),
             };
-            !OURS.contains(&key.as_str()) && !same
+            !is_ours(key) && !same
         };
         keys.iter().filter(differs).map(|key| (**key).clone()).collect()
     }

@@ -10,6 +10,7 @@ mod reload;
 mod render;
 mod repoint;
 mod restart;
+mod servers;
 mod trial;
 
 use async_trait::async_trait;
@@ -17,7 +18,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
-use super::{Kong, change_for};
+use super::Kong;
 use crate::gateway::logs::error_log::ErrorLog;
 use crate::gateway::{Changes, EnactError, Preflight, Progress, SecretFields, WantedPlugins};
 
@@ -43,10 +44,11 @@ impl Changes for Kong {
 
     async fn arrange_start(&self, wanted: &WantedPlugins, plugin: &PluginName) -> Result<(), Failure> {
         let armed = self.armed().ok();
+        self.set_up_servers(wanted).await?;
         if wanted.listed.contains_key(plugin) {
             let (environment, other) = self.tried_for_start(wanted, plugin, Preflight::Parse).await?;
             let cli = self.cli(armed.as_ref(), None)?;
-            let (_, edited) = self.edited(&change_for(wanted))?;
+            let (_, edited) = self.edited(&self.change_for(wanted))?;
             let obstacle = match self.migrate_up(&[plugin], &edited, &cli, &environment).await {
                 // The owner has to migrate before Kong starts, and Kong's command may need this release for that.
                 Err(failure) if failure.code == Code::MIGRATIONS_NOT_OURS => Some(failure),

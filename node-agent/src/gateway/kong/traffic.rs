@@ -18,6 +18,7 @@ use memchr::memmem::Finder;
 use tokio::time::Instant;
 
 use super::Kong;
+use crate::gateway::ServerExit;
 use crate::gateway::admin_api::USER_AGENT;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::{self, resolve};
@@ -25,9 +26,12 @@ use crate::gateway::logs::access_log::{Answer, Formats};
 use crate::gateway::logs::error_log;
 use crate::gateway::logs::log_file::{LogFile, id};
 use crate::gateway::logs::uncaught::{self, Module};
+use crate::gateway::process::plugin_servers;
 use crate::gateway::process::supervised::{self, Stream};
 use crate::gateway::process::{self, ProcessId, ProcessTree};
 use crate::gateway::{Pace, Traffic, TrafficSample};
+use crate::servers::{Exits, Server};
+use kctl_shared::time::Timestamp;
 
 /// Bytes of a log that are in memory at once. An agent that starts reads as many of the past.
 const CHUNK: u64 = 256 << 10;
@@ -52,6 +56,8 @@ pub(super) struct Sampler {
     written: Option<Vec<(u64, u64)>>,
     access_log: Option<AccessLog>,
     modules: Vec<Module>,
+    /// The servers of kctl's that Kong's settings name, with their number of exits once it was read.
+    servers: Vec<(Server, Option<u64>)>,
     /// Failures of upstreams in the last sample whose answers may be still to come.
     upstream_failures: u64,
     /// The access log showed whether Kong had traffic before the first sample.
@@ -91,6 +97,7 @@ impl Traffic for Kong {
         // nginx logs an upstream's failure before the answer, so the error log is read second.
         let gateway_errors = sampler.access_log.as_mut().map_or(0, |log| log.count(&mut sample.counts));
         let (failures, skipped) = sampler.read_errors(&armed, &mut sample);
+        sample.exits = sampler.read_exits(&armed);
         let too_fast = (skipped > 0).then(|| "it grows too fast to read all of it".to_owned());
         sample.unreadable = sampler.unreadable(&armed, tree.master.pid).or(too_fast);
         let known = if sample.unreadable.is_some() { u64::MAX } else { sampler.upstream_failures + failures };
@@ -183,6 +190,9 @@ impl Kong {
                 AccessLog { file, reader: LineReader { formats, is_shared, own: Finder::new(USER_AGENT) } }
             });
 
+        let counted = |server: &Server| sampler.servers.iter().find(|(known, _)| known == server)?.1;
+        let servers = plugin_servers::of(armed).into_iter().filter_map(|server| server.own());
+        sampler.servers = servers.map(|server| (server.clone(), counted(&server))).collect();
         sampler.modules =
             armed.conf.generation(&self.ours).map(|generation| modules(&generation)).unwrap_or_default();
     }
@@ -209,6 +219,22 @@ impl Sampler {
             });
         }
         (failures, skipped)
+    }
+
+    /// The latest exit of each server that has had one since the last sample. A server restarts at most once a second.
+    fn read_exits(&mut self, armed: &KongEnv) -> Vec<ServerExit> {
+        let in_use_since = process::time_of(process::ticks_of(armed.modified));
+        let since = in_use_since.max(Timestamp::now().minus_ms(plugin_servers::RECENT_MS));
+        let exit = |(server, counted): &mut (Server, Option<u64>)| {
+            let Exits { count, at, last } = server.exits();
+            let is_new = counted.replace(count).map_or(at >= since, |counted| count > counted);
+            is_new.then(|| ServerExit {
+                plugin: server.plugin.clone(),
+                release: server.digest,
+                words: format!("its server {last}"),
+            })
+        };
+        self.servers.iter_mut().filter_map(exit).collect()
     }
 
     /// Why errors of plugins do not reach the agent.

@@ -8,15 +8,20 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::KongVersion;
+pub use kctl_conf_editor::kong_conf::servers::key;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::{Failure, KongRole};
+use kctl_shared::time::Timestamp;
 
 use super::ProcessTree;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::locate;
 use crate::gateway::logs::error_log;
 use crate::gateway::process;
+use crate::servers::Server;
 
+/// An exit counts for so many milliseconds.
+pub const RECENT_MS: u64 = 60_000;
 /// Kong starts a server with its new workers. The server gets this time to listen.
 const START_TIME: Duration = Duration::from_secs(5);
 /// Where Kong looks for a program that no setting names.
@@ -35,9 +40,17 @@ pub struct PluginServer {
     pub query: Option<String>,
 }
 
-/// The key of a server's setting, such as `start_cmd`.
-pub fn key(server: &str, setting: &str) -> String {
-    format!("pluginserver_{}_{setting}", server.replace('-', "_"))
+impl PluginServer {
+    /// The server of kctl's that this is.
+    pub fn own(&self) -> Option<Server> {
+        Server::of_query(self.query.as_deref()?)
+    }
+
+    /// The same with a query command that starts nothing.
+    #[must_use]
+    pub fn passive(self) -> Self {
+        Self { query: self.own().map(|own| own.passive_query()).or(self.query), ..self }
+    }
 }
 
 /// The servers of a Kong with these settings.
@@ -118,13 +131,23 @@ pub async fn outages(armed: &KongEnv, tree: &ProcessTree, prefix: &Path, directo
     }
 
     let mut outages = Vec::new();
-    for PluginServer { name, socket, .. } in servers {
+    for server in servers {
+        let (own, PluginServer { name, socket, .. }) = (server.own(), server);
         let is_dead = is_dead(&directory.join(&socket)).await;
-        let what = match exits.get(&name) {
-            Some(how) if is_dead => format!("exited ({how}), and nothing listens on {}", socket.display()),
-            Some(how) => format!("exited ({how}) in the last minute"),
-            None if is_dead => format!("does not listen on {}", socket.display()),
-            None => continue,
+        let what = match (own, exits.get(&name)) {
+            (Some(own), _) if is_dead => {
+                let exit = Some(own.exits()).filter(|exit| Timestamp::now().since(exit.at) < RECENT_MS);
+                let how = exit.map_or("does not listen".to_owned(), |exit| exit.last);
+                format!("{how}; its output is in {}", own.log().display())
+            }
+            // Its exits are among the errors of its release.
+            (Some(_), _) => continue,
+            (None, Some(how)) if is_dead => {
+                format!("exited ({how}), and nothing listens on {}", socket.display())
+            }
+            (None, Some(how)) => format!("exited ({how}) in the last minute"),
+            (None, None) if is_dead => format!("does not listen on {}", socket.display()),
+            (None, None) => continue,
         };
         let message = format!("the plugin server `{name}` {what}; {}", effect(armed.dialect.version));
         outages.push(Outage { server: name, failure: Failure::new(Code::PLUGIN_SERVER_DOWN, message) });

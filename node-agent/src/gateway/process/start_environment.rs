@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use kctl_conf_editor::kong_conf::servers;
 use kctl_shared::codes::Code;
 use kctl_shared::spec::Failure;
 
@@ -122,6 +123,7 @@ pub fn check(variables: &Variables, wanted: &WantedPlugins) -> Result<(), Failur
     }
     let mut others = vec!["KONG_LUA_PACKAGE_PATH".to_owned()];
     others.extend(wanted.nginx().iter().map(|s| variable(&s.key)));
+    others.extend(wanted.in_go().next().map(|_| variable(servers::NAMES)));
     match others.into_iter().find(|key| !wanted.listed.is_empty() && variables.contains_key(key)) {
         Some(key) => overrides(format!("{key} {before}; unset it there")),
         None => Ok(()),

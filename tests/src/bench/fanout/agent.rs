@@ -267,7 +267,7 @@ impl Agent {
         let new = asked.filter(|e| *had != Some(e.digest));
         if let Some(new) = new.as_ref().filter(|e| e.fetching) {
             let source = Downloads { current: self.current.clone(), dialer: self.dialer.clone() };
-            while let Err(fault) = source.fetch(&new.digest).await {
+            while let Err(fault) = source.fetch(&new.digest, &std::env::temp_dir()).await {
                 eprintln!("{fault}");
             }
         }

@@ -80,7 +80,7 @@ impl Person {
         calm: bool,
     ) -> Result<Option<String>, Broken> {
         let bytes = Bytes::from(package.to_artifact());
-        let upload = messages(package, &bytes, "");
+        let upload = Vec::from_iter(messages(package, &bytes, ""));
         let sent = self.insist(move |c| {
             let sent = tokio_stream::iter(upload.clone());
             async move { ArtifactServiceClient::new(c).upload(sent).await }

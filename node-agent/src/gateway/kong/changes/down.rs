@@ -6,7 +6,7 @@ use kctl_shared::name::PluginName;
 use kctl_shared::spec::Failure;
 
 use crate::gateway::conf::effective::Environment;
-use crate::gateway::kong::{Kong, change_for};
+use crate::gateway::kong::Kong;
 use crate::gateway::process::start_environment;
 use crate::gateway::scratch::preflight::{Trial, is_inconclusive};
 use crate::gateway::{Preflight, WantedPlugins};
@@ -25,11 +25,12 @@ impl Kong {
         let dialect = self.ask_version().await?;
         let started = start_environment::of_next_start(self.prefix());
         start_environment::check(&started, wanted)?;
-        let (conf, edited) = self.edited(&change_for(wanted))?;
+        let (conf, edited) = self.edited(&self.change_for(wanted))?;
         if dialect.trials == PreflightSupport::None {
             return Ok((Environment::new(), None));
         }
 
+        self.try_servers(wanted).await?;
         let armed = self.armed().ok();
         let cli = self.cli(armed.as_ref(), None)?;
         let mut environment = self.start_settings(&cli, &conf, wanted, &started).await?;

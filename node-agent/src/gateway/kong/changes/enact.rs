@@ -19,8 +19,8 @@ use crate::gateway::conf::effective::{self, Environment};
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::cli::Cli;
+use crate::gateway::kong::Kong;
 use crate::gateway::kong::entities::fileless::IfBroken;
-use crate::gateway::kong::{Kong, change_for};
 use crate::gateway::logs::error_log::ErrorLog;
 use crate::gateway::process::ProcessTree;
 use crate::gateway::{EnactError, Progress, WantedPlugins};
@@ -43,12 +43,13 @@ impl Kong {
         let (waiting, refused) = (EnactError::Waiting, EnactError::Refused);
         let tree = self.running().map_err(waiting)?;
         let armed = self.armed().map_err(refused)?;
-        let change = change_for(wanted);
+        let change = self.change_for(wanted);
         let (conf, edited) = self.edited(&change).map_err(refused)?;
         ensure_room(&[self.prefix(), &self.config.state_dir], 0).map_err(refused)?;
         self.can_be_restarted(&armed, Some(&tree)).map_err(refused)?;
         effective::check_directives(&conf, &armed, &self.ours, &self.explained(wanted)).map_err(refused)?;
         effective::check_nginx(&conf, &armed, &self.own_nginx(&conf, wanted)).map_err(refused)?;
+        effective::check_servers(&conf, &armed, wanted).map_err(refused)?;
         let names = self.names(&edited).map_err(refused)?;
         self.posted_allows(&armed, &names, IfBroken::Wait).await.map_err(waiting)?;
         let clear = self.nothing_in_the_way(&armed, &tree, &names);
@@ -66,6 +67,10 @@ impl Kong {
         self.note_start(before.listed.is_empty() && !wanted.listed.is_empty(), Some(&tree));
 
         progress(StepWord::Configuring);
+        // A repair has nothing to refuse. The agent tries again, a limited number of times.
+        self.start_servers(wanted).await.map_err(if wanted == before { waiting } else { refused })?;
+        let mut new_servers = self.servers(wanted);
+        new_servers.retain(|server| !self.servers(before).contains(server));
 
         // Migrate before kong.conf names the release, so that a Kong that starts in between finds the plugin's tables.
         self.migrate(wanted, before, &edited, &cli, &environment).await.map_err(unchanged)?;
@@ -92,7 +97,7 @@ impl Kong {
         // After it, Kong may run the change and needs a full rollback.
         let reloaded = tokio::select! {
             biased;
-            reloaded = self.reload(wanted, &cli, &environment, progress) => reloaded,
+            reloaded = self.reload(wanted, &new_servers, &cli, &environment, progress) => reloaded,
             // The proof only reads, so it can be dropped.
             () = self.proof_given_up.notified() => {
                 self.reloads.fetch_add(1, Ordering::Relaxed);
@@ -156,6 +161,7 @@ impl Kong {
             self.environment(&cli, &edited, &armed, before, tree.as_ref().map(|t| t.master)).await?;
         self.write(&change)?;
         self.prepare(&cli, &environment).await?;
+        self.start_servers(before).await?;
 
         if tree.is_none() && (self.restarts() || self.record.memory().stopped_by_us()) {
             // The new configuration did not start, or the agent ended before it could. Start Kong with the former one.
@@ -172,7 +178,7 @@ impl Kong {
         // Check first: a HUP that Kong rejects would do harm once more.
         self.posted_allows(&armed, &names, IfBroken::Reload).await?;
         self.check_if_responsive(&armed, &names, self.all_in_use_are_listed(&armed, &tree, &names)).await?;
-        match self.reload(before, &cli, &environment, progress).await {
+        match self.reload(before, &[], &cli, &environment, progress).await {
             Ok(()) => Ok(()),
             Err(ReloadFailure::NotSent(failure) | ReloadFailure::Sent(failure)) => Err(failure),
         }
@@ -181,7 +187,7 @@ impl Kong {
     /// Names that may differ between the running Kong and kong.conf: those in `wanted`, and those of an interrupted
     /// edit by the agent.
     pub(super) fn explained(&self, wanted: &WantedPlugins) -> BTreeSet<String> {
-        let ConfChange { add, remove, .. } = change_for(wanted);
+        let ConfChange { add, remove, .. } = self.change_for(wanted);
         [add, remove, self.record.memory().unproven()].into_iter().flatten().collect()
     }
 
@@ -350,7 +356,7 @@ impl Kong {
 
     /// The edit that restores `before`. It also reverts the names that an unproven edit by the agent changed.
     fn rollback_change(&self, before: &WantedPlugins) -> ConfChange {
-        let mut change = change_for(before);
+        let mut change = self.change_for(before);
         let pending = self.record.memory().pending.unwrap_or_default();
         change.remove.extend(pending.added.into_iter().filter(|name| !change.add.contains(name)));
         change.add.extend(pending.removed.into_iter().filter(|name| !change.remove.contains(name)));

@@ -8,8 +8,8 @@ use kctl_shared::spec::Failure;
 use super::reload::ReloadFailure;
 use crate::durable::ensure_room;
 use crate::gateway::conf::effective::Environment;
+use crate::gateway::kong::Kong;
 use crate::gateway::kong::entities::fileless::IfBroken;
-use crate::gateway::kong::{Kong, change_for};
 use crate::gateway::process::ProcessTree;
 use crate::gateway::{WantedPlugins, admin_api};
 
@@ -36,7 +36,7 @@ impl Kong {
         let wanted =
             WantedPlugins { generation: conf.conf.generation(&self.ours), ..WantedPlugins::default() };
         self.prepare(&cli, environment).await?;
-        match self.reload(&wanted, &cli, environment, &|_| {}).await {
+        match self.reload(&wanted, &[], &cli, environment, &|_| {}).await {
             Ok(()) => Ok(()),
             Err(ReloadFailure::NotSent(failure) | ReloadFailure::Sent(failure)) => Err(failure),
         }
@@ -78,7 +78,7 @@ impl Kong {
             return Err(Failure::new(Code::KONG_RUNNING, message));
         }
         ensure_room(&[self.config.conf.parent().unwrap_or(Path::new("/")), &self.config.state_dir], 0)?;
-        let change = change_for(wanted);
+        let change = self.change_for(wanted);
         let (conf, edited) = self.edited(&change)?;
         self.write(&change)?;
         Ok(edited != conf.text)

@@ -5,7 +5,8 @@
 //!
 //! - All workers are newer than the reload.
 //! - The Admin API lists the expected names on new connections.
-//! - The files that Lua finds match the digest. A handler's VERSION is no proof, because code may compute it.
+//! - The files that Lua finds match the digest. A handler's VERSION is no proof, because code may compute it. For a
+//!   release in Go, its executable listens on its socket and has not exited.
 //! - The log has no new error of the master or of a new worker.
 
 use std::time::Duration;
@@ -27,6 +28,7 @@ use crate::gateway::logs::error_log::{ErrorLog, LoggedError};
 use crate::gateway::logs::kong_messages::quote;
 use crate::gateway::process::{self, ProcessId, ProcessTree};
 use crate::gateway::scratch::preflight::{crippled, runtime};
+use crate::servers::Server;
 
 /// Time between two checks of the processes.
 const POLL: Duration = Duration::from_millis(10);
@@ -56,6 +58,8 @@ pub(super) struct ReloadBaseline {
     pub restarts: bool,
     /// Its workers crash or hang.
     pub ends_distress: bool,
+    /// The servers that the reload brings into use, with their number of exits.
+    pub new_servers: Vec<(Server, u64)>,
 }
 
 impl ReloadBaseline {
@@ -63,7 +67,19 @@ impl ReloadBaseline {
     pub fn down(log: ErrorLog) -> Self {
         let nobody = ProcessId { pid: 0, started: 0 };
         let tree = ProcessTree { master: nobody, stopped: false, workers: Vec::new(), starting: 0 };
-        Self { tree, at: process::ticks_now(), readiness: None, log, restarts: true, ends_distress: false }
+        Self {
+            tree,
+            at: process::ticks_now(),
+            readiness: None,
+            log,
+            restarts: true,
+            ends_distress: false,
+            new_servers: Vec::new(),
+        }
+    }
+
+    fn exit(&self) -> Option<Failure> {
+        self.new_servers.iter().find_map(|(server, exits)| server.exit_since(*exits))
     }
 
     fn has(&self, worker: ProcessId) -> bool {
@@ -151,7 +167,7 @@ impl Kong {
     }
 
     /// The Lua path of the running Kong.
-    fn searched(&self, armed: &KongEnv) -> String {
+    pub(super) fn searched(&self, armed: &KongEnv) -> String {
         kong_env::rendered_lua_path(self.prefix()).unwrap_or_else(|| armed.lua_path().to_owned())
     }
 
@@ -183,6 +199,9 @@ impl Kong {
         }
         if let Some(plugin) = wanted.unlisted.iter().find(has) {
             return Err(Failure::new(code, format!("{what} still lists {plugin}")));
+        }
+        if self.servers_in(conf) != wanted.in_go().map(|(_, release)| release.digest).collect() {
+            return Err(Failure::new(code, format!("{what} does not name the wanted plugin servers")));
         }
         if conf.generation(&self.ours) != wanted.generation {
             return Err(Failure::new(code, format!("{what} does not name the wanted directory of plugins")));
@@ -226,13 +245,16 @@ impl Kong {
             let (why, new_workers) = match self.stage(wanted, before, tree).await {
                 Ok(tree) => {
                     // Errors that the requests above caused.
-                    return match crippled(&before.log.poll()) {
+                    return match crippled(&before.log.poll()).or_else(|| before.exit()) {
                         Some(failure) => Err(failure),
                         None => self.record.proven(&tree, wanted),
                     };
                 }
                 Err(stage) => stage,
             };
+            if let Some(failure) = new_workers.then(|| before.exit()).flatten() {
+                return Err(failure);
+            }
 
             // Give up at once on an error that waiting cannot fix. Prefer the log's words, which name the cause.
             let broken = why.code == Code::ADMIN_API_BROKEN && new_workers;
@@ -355,16 +377,19 @@ impl Kong {
         let path = self.searched(armed);
         let reader: Option<WorkerUser> =
             tree.serving().next().and_then(|worker| process::credentials(worker.pid));
-        wanted.listed.iter().try_for_each(|(plugin, release)| {
-            resolve::check(
-                &path,
-                &self.running_in(),
-                wanted.generation.as_deref().filter(|_| !release.method.is_in_place()),
-                plugin,
-                release,
-                reader.as_ref(),
-            )
-        })
+        self.servers(wanted).iter().try_for_each(|server| self.prove_server(server, armed, tree))?;
+        wanted.listed.iter().filter(|(_, release)| release.runtime.is_lua()).try_for_each(
+            |(plugin, release)| {
+                resolve::check(
+                    &path,
+                    &self.running_in(),
+                    wanted.generation.as_deref().filter(|_| !release.method.is_in_place()),
+                    plugin,
+                    release,
+                    reader.as_ref(),
+                )
+            },
+        )
     }
 }
 

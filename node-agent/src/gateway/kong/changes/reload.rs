@@ -16,6 +16,7 @@ use crate::gateway::logs::error_log::ErrorLog;
 use crate::gateway::logs::kong_messages;
 use crate::gateway::process::{self, ProcessTree};
 use crate::gateway::{Progress, WantedPlugins};
+use crate::servers::Server;
 
 /// How an unproven reload ended.
 pub(super) enum ReloadFailure {
@@ -26,15 +27,16 @@ pub(super) enum ReloadFailure {
 }
 
 impl Kong {
-    /// Sends the HUP, or restarts Kong, and proves the result.
+    /// Sends the HUP, or restarts Kong, and proves the result. An exit of one of the `new_servers` fails the proof.
     pub(super) async fn reload(
         &self,
         wanted: &WantedPlugins,
+        new_servers: &[Server],
         cli: &Cli,
         environment: &Environment,
         progress: Progress<'_>,
     ) -> Result<(), ReloadFailure> {
-        let outcome = self.signal_and_prove(wanted, cli, environment, progress).await;
+        let outcome = self.signal_and_prove(wanted, new_servers, cli, environment, progress).await;
         if !matches!(outcome, Err(ReloadFailure::NotSent(_))) {
             self.reloads.fetch_add(1, Ordering::Relaxed);
         }
@@ -44,6 +46,7 @@ impl Kong {
     async fn signal_and_prove(
         &self,
         wanted: &WantedPlugins,
+        new_servers: &[Server],
         cli: &Cli,
         environment: &Environment,
         progress: Progress<'_>,
@@ -69,6 +72,7 @@ impl Kong {
             tree,
             restarts: false,
             ends_distress,
+            new_servers: new_servers.iter().map(|server| (server.clone(), server.exits().count)).collect(),
         };
 
         progress(StepWord::Reloading);

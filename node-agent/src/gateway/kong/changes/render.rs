@@ -90,7 +90,7 @@ impl Kong {
             // This Kong has no command to render with. The callers already checked where plugins and paths come from.
             return Ok(Environment::new());
         }
-        let ours = self.nginx_keys(text, wanted, armed)?;
+        let ours = self.changing_keys(text, wanted, armed)?;
         let renderer =
             effective::Renderer { cli, prefix: self.prefix(), limit: self.limits.command, ours: &ours };
         let inferred = self.inferred.settle(&renderer, text, armed, master).await;
@@ -101,15 +101,17 @@ impl Kong {
 
     /// Keys whose values may differ from the running Kong. These are the keys of kctl's nginx lines, in the current
     /// file, in `text` and in the last proof. They are also the keys of the user's lines that plugins need and that
-    /// Kong has not loaded yet.
-    pub(super) fn nginx_keys(
+    /// Kong has not loaded yet, and those that change with kctl's plugin servers.
+    pub(super) fn changing_keys(
         &self,
         text: &[u8],
         wanted: &WantedPlugins,
         armed: &KongEnv,
     ) -> Result<BTreeSet<String>, Failure> {
         let conf = NodeConf::parse(text, self.dialect().grammar)?;
-        let mut keys = &self.conf()?.conf.own_nginx_keys() | &conf.own_nginx_keys();
+        let present = self.conf()?.conf;
+        let mut keys = &present.own_nginx_keys() | &conf.own_nginx_keys();
+        keys.extend(super::servers::shared_keys([&present, &conf, &armed.conf]));
         let proven = self.record.memory().proof.map(|proof| proof.wanted.nginx()).unwrap_or_default();
         keys.extend(proven.into_iter().chain(wanted.nginx()).map(|setting| setting.key));
         let (users, running) = (conf.users_nginx(), armed.conf.nginx());

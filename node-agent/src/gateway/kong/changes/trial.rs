@@ -11,7 +11,7 @@ use crate::gateway::conf::effective::{self, Environment};
 use crate::gateway::conf::file::ConfFile;
 use crate::gateway::entities::config_cache;
 use crate::gateway::installation::cli::Cli;
-use crate::gateway::kong::{Kong, change_for};
+use crate::gateway::kong::Kong;
 use crate::gateway::process::{ProcessTree, start_environment};
 use crate::gateway::scratch::preflight::{Checked, ExistingConfigs, Trial};
 use crate::gateway::{Preflight, SecretFields, WantedPlugins};
@@ -63,10 +63,12 @@ impl Kong {
         stored: &[ExistingConfigs],
     ) -> Result<(), Failure> {
         let dialect = self.ask_version().await?;
-        let (conf, edited) = self.edited(&change_for(wanted))?;
+        let (conf, edited) = self.edited(&self.change_for(wanted))?;
         if dialect.trials == PreflightSupport::None {
             return Ok(());
         }
+        self.try_servers(wanted).await?;
+
         let tree = ProcessTree::of(self.prefix());
         let armed = self.armed().ok();
         let cli = self.cli(armed.as_ref(), tree.as_ref())?;
@@ -81,6 +83,7 @@ impl Kong {
                 self.can_be_restarted(armed, tree.as_ref())?;
                 effective::check_directives(&conf, armed, &self.ours, &self.explained(wanted))?;
                 effective::check_nginx(&conf, armed, &self.own_nginx(&conf, wanted))?;
+                effective::check_servers(&conf, armed, wanted)?;
                 start_environment::check(&started, wanted)?;
                 let master = tree.as_ref().map(|t| t.master);
                 let environment = self.environment(&cli, &edited, armed, wanted, master).await?;
@@ -115,7 +118,7 @@ impl Kong {
     /// As [`crate::gateway::Changes::preflight`].
     pub async fn test_load(&self, wanted: &WantedPlugins, own: &Environment) -> Result<(), Failure> {
         let dialect = self.ask_version().await?;
-        let (conf, edited) = self.edited(&change_for(wanted))?;
+        let (conf, edited) = self.edited(&self.change_for(wanted))?;
         if dialect.trials == PreflightSupport::None {
             return Ok(());
         }
@@ -136,8 +139,8 @@ impl Kong {
         own: &Environment,
     ) -> Result<Environment, Failure> {
         let Ok(armed) = self.armed() else { return Ok(own.clone()) };
-        let edited = self.edit(conf, &change_for(wanted))?;
-        let ours = self.nginx_keys(&edited, wanted, &armed)?;
+        let edited = self.edit(conf, &self.change_for(wanted))?;
+        let ours = self.changing_keys(&edited, wanted, &armed)?;
         let renderer =
             effective::Renderer { cli, prefix: self.prefix(), limit: self.limits.command, ours: &ours };
         let (mut keys, _) = renderer.render(&edited, own, &armed).await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
 use kctl_shared::codes::Code;
-use kctl_shared::spec::{ConfigHome, Failure, KongFacts, KongState, PostedConfig};
+use kctl_shared::spec::{Architecture, ConfigHome, Failure, KongFacts, KongState, PostedConfig};
 use tokio::time::Instant;
 
 use crate::gateway::KongObservation;
@@ -49,6 +49,7 @@ impl Kong {
         }
         let on_disk = seen.trouble.is_none().then_some(seen.dialect.version);
         seen.shipped = self.shipped();
+        seen.facts.architecture = Architecture::own_name().into();
         seen.facts.reloads = self.reloads.load(Ordering::Relaxed);
 
         let conf = match &seen.trouble {
@@ -60,6 +61,7 @@ impl Kong {
             Ok((plugins, conf)) => {
                 seen.conf_plugins = Some(plugins);
                 seen.conf_nginx = Some(conf.nginx());
+                seen.conf_servers = self.servers_in(&conf);
                 seen.conf_generation = conf.generation(&self.ours);
             }
             Err(failure) => seen.trouble = Some(failure),

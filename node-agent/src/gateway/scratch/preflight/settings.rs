@@ -10,6 +10,7 @@ use kctl_shared::spec::Failure;
 use super::Trial;
 use crate::gateway::conf::effective::Environment;
 use crate::gateway::installation::resolve;
+use crate::gateway::process::plugin_servers::PluginServer;
 use crate::gateway::process::{plugin_servers, start_environment, supervised};
 use crate::gateway::scratch::inheritance::{self, Datastore, Inherited};
 use crate::gateway::scratch::isolation;
@@ -76,6 +77,7 @@ impl Settings {
         let needs_database = dialect.trials == PreflightSupport::BootOnDatabase;
         let datastore = if needs_database { Datastore::Nodes } else { Datastore::Own };
         let servers = plugin_servers::configured(|key| nodes.get(key).cloned(), dialect.version);
+        let servers = Vec::from_iter(servers.into_iter().map(PluginServer::passive));
         let mut inherited = Inherited::from(&conf, &variables, datastore);
         inherited.query(&servers, directory);
         if datastore == Datastore::Own {

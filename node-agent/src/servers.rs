@@ -1,0 +1,229 @@
+//! The plugin servers of releases in Go. Each release has its own, so old workers keep theirs during a reload.
+//!
+//! ```text
+//! <lua_dir>/run/<id>/kctl-keeper       a copy of kctl; see [`keeper`]
+//!                    server.json       the release, and the user of its server
+//!                    variables.json    its variables; only that user can read them
+//!                    s/                belongs to that user: NAME.socket, output.log, exits.json
+//! ```
+//!
+//! This home is all that a server needs, so it runs without an agent, and without the kctl that set it up. Root reads
+//! only `server.json` as instructions, and follows no link in `s/`.
+
+mod control;
+pub mod keeper;
+mod output;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{PermissionsExt as _, chown, fchown};
+use std::path::{Path, PathBuf};
+
+use kctl_conf_editor::dialect::KongVersion;
+use kctl_conf_editor::kong_conf::servers::ServerSettings;
+use kctl_shared::codes::Code;
+use kctl_shared::digest::Digest;
+use kctl_shared::name::PluginName;
+use kctl_shared::spec::{Architecture, DUMP, Failure};
+use serde::{Deserialize, Serialize};
+
+use crate::durable::{make_directories, sync_directory};
+use crate::packages;
+pub use output::Exits;
+
+const HOMES: &str = "run";
+const RECORD: &str = "server.json";
+const VARIABLES: &str = "variables.json";
+/// Hexadecimal digits of the digest that name a home.
+const ID: usize = 12;
+/// Bytes of the path of a socket.
+const MAX_SOCKET: usize = 107;
+/// Kong 3.1 to 3.4 use only servers that have a start command. Kong runs this one again when it ends.
+const IDLE_START: &str = "sleep 86400";
+
+pub type Variables = BTreeMap<String, String>;
+
+/// The user of Kong's workers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct User {
+    pub id: u32,
+    pub group: u32,
+    pub groups: BTreeSet<u32>,
+}
+
+impl User {
+    pub fn new(id: u32, group: u32, groups: impl IntoIterator<Item = u32>) -> Self {
+        Self { id, group, groups: groups.into_iter().chain([group]).collect() }
+    }
+}
+
+/// The content of `server.json`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    plugin: PluginName,
+    digest: Digest,
+    /// `None` on a control plane, which runs no server.
+    user: Option<User>,
+}
+
+/// The server of one release, whether it exists or not.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Server {
+    pub plugin: PluginName,
+    pub digest: Digest,
+    lua_dir: PathBuf,
+}
+
+impl Server {
+    pub fn new(lua_dir: &Path, plugin: &PluginName, digest: Digest) -> Self {
+        Self { plugin: plugin.clone(), digest, lua_dir: lua_dir.to_owned() }
+    }
+
+    /// The server that is set up in `home`.
+    pub fn at(home: &Path) -> Option<Self> {
+        let Record { plugin, digest, .. } = read(&home.join(RECORD))?;
+        Some(Self::new(home.parent()?.parent()?, &plugin, digest))
+    }
+
+    /// The server whose query command this is, if it is one of kctl's and is set up.
+    pub fn of_query(command: &str) -> Option<Self> {
+        let program = shlex::split(command)?.into_iter().next().map(PathBuf::from)?;
+        Self::at(program.parent().filter(|_| program.ends_with(keeper::PROGRAM))?)
+    }
+
+    /// The homes in a Lua directory, including unfinished ones.
+    pub fn homes(lua_dir: &Path) -> Vec<PathBuf> {
+        fs::read_dir(lua_dir.join(HOMES)).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+    }
+
+    fn home(&self) -> PathBuf {
+        self.lua_dir.join(HOMES).join(&self.digest.hex()[..ID])
+    }
+
+    /// The directory that the server and its keeper may write.
+    fn work(&self) -> PathBuf {
+        self.home().join("s")
+    }
+
+    fn keeper(&self) -> PathBuf {
+        self.home().join(keeper::PROGRAM)
+    }
+
+    /// The directory with the files of the release.
+    pub fn files(&self) -> PathBuf {
+        packages::stored_dir(&self.lua_dir, &self.plugin, self.digest)
+    }
+
+    pub fn executable(&self) -> Option<PathBuf> {
+        Some(self.files().join(Architecture::own()?.executable(&self.plugin)))
+    }
+
+    fn socket(&self) -> PathBuf {
+        self.work().join(format!("{}.socket", self.plugin))
+    }
+
+    /// `None` until it is set up, and on a control plane.
+    pub fn user(&self) -> Option<User> {
+        read::<Record>(&self.home().join(RECORD))?.user
+    }
+
+    pub fn variables(&self) -> Variables {
+        read(&self.home().join(VARIABLES)).unwrap_or_default()
+    }
+
+    pub fn is_set_up(&self) -> bool {
+        self.keeper().is_file() && self.work().is_dir() && Self::at(&self.home()).as_ref() == Some(self)
+    }
+
+    /// Its settings in the kong.conf of this version.
+    pub fn settings(&self, kong: KongVersion) -> ServerSettings {
+        ServerSettings {
+            socket: self.socket().display().to_string(),
+            query: format!("{} {}", quoted(&self.keeper()), keeper::QUERY),
+            start: ((3, 1)..=(3, 4)).contains(&kong.line()).then(|| IDLE_START.into()),
+        }
+    }
+
+    /// Whether Kong reaches it with `found`. A start command that an older Kong needed does no harm.
+    pub fn fits(&self, found: &ServerSettings, kong: KongVersion) -> bool {
+        let needed = self.settings(kong);
+        *found == needed || *found == ServerSettings { start: Some(IDLE_START.into()), ..needed }
+    }
+
+    /// A query command that starts no server.
+    pub fn passive_query(&self) -> String {
+        format!("cat {}", quoted(&self.files().join(DUMP)))
+    }
+
+    /// Makes the home, or brings it up to date, durably. A running server gets other variables at its next start.
+    ///
+    /// # Errors
+    /// `LUA_DIR_UNUSABLE`, `DISK_FULL`, `PLACING_FAILED`.
+    pub fn set_up(&self, user: Option<&User>, variables: &Variables) -> Result<(), Failure> {
+        let (home, socket) = (self.home(), self.socket());
+        if user.is_some() && socket.as_os_str().len() > MAX_SOCKET {
+            let message = format!(
+                "the socket {} would have more than {MAX_SOCKET} bytes; shorten lua_dir or the plugin's name",
+                socket.display()
+            );
+            return Err(Failure::new(Code::LUA_DIR_UNUSABLE, message));
+        }
+        if self.is_set_up() && self.user().as_ref() == user && self.variables() == *variables {
+            return Ok(());
+        }
+
+        let owner = user.filter(|_| rustix::process::geteuid().is_root());
+        let record = Record { plugin: self.plugin.clone(), digest: self.digest, user: user.cloned() };
+        let write = || -> io::Result<()> {
+            make_directories(&home)?;
+            if self.user().map(|user| user.id) != user.map(|user| user.id) && self.work().exists() {
+                self.stop();
+                fs::remove_dir_all(self.work())?;
+            }
+            make_directories(&self.work())?;
+            fs::set_permissions(self.work(), Permissions::from_mode(0o700))?;
+            chown(self.work(), owner.map(|user| user.id), owner.map(|user| user.group))?;
+
+            if !self.keeper().is_file() {
+                replace(&self.keeper(), 0o755, |file| {
+                    io::copy(&mut File::open("/proc/self/exe")?, file).map(drop)
+                })?;
+            }
+            replace(&home.join(VARIABLES), 0o400, |file| {
+                fchown(&*file, owner.map(|user| user.id), None)?;
+                file.write_all(&serde_json::to_vec(variables)?)
+            })?;
+            replace(&home.join(RECORD), 0o644, |file| file.write_all(&serde_json::to_vec(&record)?))?;
+            home.ancestors().skip(1).take(2).try_for_each(sync_directory)
+        };
+        write().map_err(|error| packages::failed("cannot set up", &home, &error))
+    }
+}
+
+/// Stops the server of a home, and deletes the home. Blocks.
+///
+/// # Errors
+/// `PLACING_FAILED`.
+pub fn remove(home: &Path) -> Result<(), Failure> {
+    Server::at(home).inspect(Server::stop);
+    fs::remove_dir_all(home).map_err(|error| packages::failed("cannot delete", home, &error))?;
+    let _others_remain = home.parent().map(fs::remove_dir);
+    Ok(())
+}
+
+fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
+/// The umask does not apply.
+fn replace(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+    kctl_net::file::replace(path, mode, |file| {
+        file.set_permissions(Permissions::from_mode(mode))?;
+        fill(file)
+    })
+}
+
+fn quoted(path: &Path) -> String {
+    shlex::try_quote(&path.to_string_lossy()).unwrap_or_default().into_owned()
+}

@@ -1,0 +1,235 @@
+//! Starts, checks and stops a server from outside its keeper. Every function may block.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, BufRead as _, BufReader, Read as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use kctl_package::go::Dump;
+use kctl_shared::codes::Code;
+use kctl_shared::spec::{Architecture, DUMP, Failure};
+use procfs::process::{Process, all_processes};
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+
+use super::{Server, keeper};
+
+/// How long a server may take to listen.
+const START: Duration = Duration::from_secs(20);
+/// How long a server on trial has to stay up after it listens.
+const TRIAL: Duration = Duration::from_millis(300);
+/// How long a server may take to end by itself.
+const STOP: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(10);
+/// A server that ran before gets so many more tries to listen.
+const RETRIES: u64 = 3;
+
+impl Server {
+    /// Whether its keeper or the server itself runs.
+    pub fn is_running(&self) -> bool {
+        self.is_kept() || self.connect().is_ok()
+    }
+
+    fn is_kept(&self) -> bool {
+        File::open(self.work())
+            .is_ok_and(|work| matches!(work.try_lock_shared(), Err(TryLockError::WouldBlock)))
+    }
+
+    /// Starts the keeper if it should run and does not. Returns whether it did.
+    ///
+    /// # Errors
+    /// `PLUGIN_SERVER_DOWN`.
+    pub fn keep_running(&self) -> Result<bool, Failure> {
+        if self.user().is_none() || self.is_kept() {
+            return Ok(false);
+        }
+
+        let mut detach = Command::new(self.keeper());
+        detach.arg(keeper::DETACH).env_clear().current_dir("/").stdin(Stdio::null());
+        let why = match patiently(|| detach.output()) {
+            Ok(ended) if ended.status.success() => return Ok(true),
+            Ok(ended) => String::from_utf8_lossy(&ended.stderr).trim().to_owned(),
+            Err(error) => error.to_string(),
+        };
+        Err(self.down(&format!(
+            "cannot start: {why}; Kong's workers must be able to run programs in {}, so check its modes and that it is not \
+             mounted noexec",
+            self.lua_dir.display()
+        )))
+    }
+
+    /// Starts the server unless it runs, and waits until its socket accepts. A server that fails here is stopped again, unless
+    /// it ran before.
+    ///
+    /// # Errors
+    /// `PLUGIN_SERVER_DOWN`, with the server's last words.
+    pub fn start(&self) -> Result<(), Failure> {
+        if self.user().is_none() {
+            return Ok(());
+        }
+        let (exits, was_running) = (self.exits().count, self.is_running());
+        self.keep_running()?;
+
+        let (deadline, allowed) = (Instant::now() + START, if was_running { RETRIES } else { 0 });
+        let failure = loop {
+            let now = self.exits();
+            if self.connect().is_ok() {
+                return Ok(());
+            } else if now.count > exits + allowed {
+                break self.down(&format!("does not start: it {}", now.last));
+            } else if Instant::now() > deadline {
+                break self.down(&format!("does not listen on {} after {START:?}", self.socket().display()));
+            }
+            sleep(POLL);
+        };
+        if !was_running {
+            self.stop();
+        }
+        Err(failure)
+    }
+
+    /// Checks that a server that does not run yet is the plugin that its release describes, and that it starts and stays up.
+    ///
+    /// # Errors
+    /// `ARCHITECTURE_MISSING`, `PREFLIGHT_FAILED`, `PLUGIN_SERVER_DOWN`.
+    pub fn try_out(&self) -> Result<(), Failure> {
+        let Some(user) = self.user().filter(|_| !self.is_running()) else { return Ok(()) };
+        let (plugin, own) = (&self.plugin, Architecture::own_name());
+        let Some(executable) = self.executable().filter(|path| path.is_file()) else {
+            let message = format!("this release of {plugin} has no executable for {own}");
+            return Err(Failure::new(Code::ARCHITECTURE_MISSING, message));
+        };
+
+        let described = fs::read(self.files().join(DUMP)).ok().and_then(|text| Dump::parse(&text).ok());
+        let why = match Dump::query(&executable, Some((user.id, user.group)), &self.variables()) {
+            Ok(dump) if described.as_ref().is_some_and(|described| described.plugin() == dump.plugin()) => {
+                None
+            }
+            Ok(dump) => Some(format!(
+                "describes {} {}, and differs from the {DUMP} of the release; build all executables from the same sources",
+                dump.name(),
+                dump.version()
+            )),
+            Err(why) => Some(why),
+        };
+        if let Some(why) = why {
+            let message = format!("the executable of {plugin} for {own} with -dump {why}");
+            return Err(Failure::new(Code::PREFLIGHT_FAILED, message));
+        }
+
+        let exits = self.exits().count;
+        self.start()?;
+        sleep(TRIAL);
+        let outcome = self.exit_since(exits).map_or(Ok(()), Err);
+        self.stop();
+        outcome
+    }
+
+    /// The latest exit, if the server has had more than `count`.
+    pub fn exit_since(&self, count: u64) -> Option<Failure> {
+        Some(self.exits()).filter(|exits| exits.count > count).map(|exits| self.down(&exits.last))
+    }
+
+    /// Proves that the socket accepts, and that the release's executable listens on it.
+    ///
+    /// # Errors
+    /// `PLUGIN_SERVER_DOWN`, `FILES_CHANGED`.
+    pub fn prove(&self) -> Result<(), Failure> {
+        let socket = self.socket();
+        let peer = self.connect().and_then(rustix::net::sockopt::socket_peercred);
+        let peer =
+            peer.map_err(|error| self.down(&format!("does not accept on {}: {error}", socket.display())))?;
+
+        let (pid, expected) = (peer.pid.as_raw_pid(), self.executable().unwrap_or_default());
+        let is_expected = match is_same_file(Path::new(&format!("/proc/{pid}/exe")), &expected) {
+            // In a container, even root may not look at the program of another user.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                running(&expected).contains(&peer.pid)
+            }
+            Err(error) => return Err(self.down(&format!("has ended: {error}"))),
+            Ok(is_same) => is_same,
+        };
+        if is_expected {
+            return Ok(());
+        }
+        let message =
+            format!("process {pid} listens on {}, but does not run {}", socket.display(), expected.display());
+        Err(Failure::new(Code::FILES_CHANGED, message))
+    }
+
+    /// Ends the keeper and the server, and waits for that.
+    pub fn stop(&self) {
+        let program = self.executable().unwrap_or_default();
+        for (program, signal) in
+            [(&self.keeper(), Signal::KILL), (&program, Signal::TERM), (&program, Signal::KILL)]
+        {
+            let (pids, deadline) = (running(program), Instant::now() + STOP);
+            for pid in &pids {
+                let _ended = kill_process_group(*pid, signal).or_else(|_| kill_process(*pid, signal));
+            }
+            while pids.iter().any(|pid| runs(*pid, program)) && Instant::now() < deadline {
+                sleep(POLL);
+            }
+        }
+    }
+
+    /// Does not wait for a server whose queue of connections is full.
+    pub(super) fn connect(&self) -> Result<OwnedFd, Errno> {
+        let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+        let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+        rustix::net::connect(&socket, &SocketAddrUnix::new(self.socket())?).map(|()| socket)
+    }
+
+    fn down(&self, what: &str) -> Failure {
+        Failure::new(Code::PLUGIN_SERVER_DOWN, format!("the server of {} {what}", self.plugin))
+    }
+}
+
+/// Tries again while another thread's child still holds a program that was just written.
+pub(super) fn patiently<T>(mut run: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let deadline = Instant::now() + STOP;
+    loop {
+        match run() {
+            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy && Instant::now() < deadline => {
+                sleep(POLL)
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+/// The processes that were started as `program` to be a server or a keeper.
+pub(super) fn running(program: &Path) -> Vec<Pid> {
+    let all = all_processes().into_iter().flatten().flatten();
+    all.filter_map(|process| Pid::from_raw(process.pid())).filter(|pid| runs(*pid, program)).collect()
+}
+
+pub(super) fn runs(pid: Pid, program: &Path) -> bool {
+    let words = Process::new(pid.as_raw_pid()).and_then(|process| process.cmdline());
+    words.is_ok_and(|words| matches!(&words[..], [first, verb, ..] if Path::new(first) == program && [keeper::KEEP, keeper::SERVE].contains(&verb.as_str())))
+}
+
+/// A repair replaces the file while the server runs the former one, so equal content counts too.
+fn is_same_file(one: &Path, other: &Path) -> io::Result<bool> {
+    let (one, mut other) = (File::open(one)?, File::open(other)?);
+    let (a, b) = (one.metadata()?, other.metadata()?);
+    if (a.dev(), a.ino()) == (b.dev(), b.ino()) || a.len() != b.len() {
+        return Ok(a.len() == b.len());
+    }
+
+    let (mut one, mut expected) = (BufReader::new(one), Vec::new());
+    loop {
+        let piece = one.fill_buf()?;
+        expected.resize(piece.len(), 0);
+        other.read_exact(&mut expected)?;
+        if piece.is_empty() || piece != expected {
+            return Ok(piece.is_empty());
+        }
+        one.consume(expected.len());
+    }
+}

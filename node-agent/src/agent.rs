@@ -185,6 +185,7 @@ impl Agent {
             proof_holds: unproven.is_none(),
             rollback_due: record.rollback_due || kong.stopped_by_us,
             managed: record.managed.clone(),
+            takeovers: record.takeovers.clone(),
             idle_generations: false,
             notices: self.packages.notices().into_iter().chain(fallback::notice(record)).collect(),
             found: self.packages.found(&kong, record),

@@ -26,6 +26,7 @@ use crate::durable;
 use crate::gateway::WantedPlugins;
 use crate::next_start::NextStart;
 use crate::reconcile::DrainState;
+use crate::takeovers::Takeovers;
 
 /// How many numbers for generation directories are reserved with one write.
 const GENERATIONS: u64 = 12;
@@ -66,6 +67,8 @@ pub struct LedgerState {
     /// The plugins of the fallback, if the container's Kong was started with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback: Option<BTreeMap<PluginName, ReleaseRef>>,
+    #[serde(default, skip_serializing_if = "Takeovers::is_empty")]
+    pub takeovers: Takeovers,
 }
 
 impl LedgerState {

@@ -37,6 +37,7 @@ mod repairs;
 pub mod servers;
 pub mod session;
 pub mod status;
+pub mod takeovers;
 #[cfg(test)]
 mod test_spec;
 pub mod traffic;

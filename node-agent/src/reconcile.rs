@@ -28,6 +28,7 @@ use crate::action::Action;
 use crate::attempts::Attempts;
 use crate::gateway::{KongObservation, Preflight, WantedPlugins};
 use crate::next_start::NextStart;
+use crate::takeovers::Takeovers;
 use companions::Choice;
 pub use companions::Conflicts;
 use round::{Next, PluginRound};
@@ -49,6 +50,7 @@ pub struct NodeObservation {
     pub rollback_due: bool,
     /// Plugins that this agent has ever listed. It leaves all other names in the directive alone.
     pub managed: BTreeSet<PluginName>,
+    pub takeovers: Takeovers,
     /// Whether there are generation directories that neither kong.conf, nor the prepared configuration, nor a proof
     /// names.
     pub idle_generations: bool,
@@ -246,6 +248,9 @@ fn enact(
     let mut wanted = observed.proven.clone();
     wanted.generation = None;
     together().for_each(|turn| wanted.change(turn.plugin, turn.spec.enabled.as_ref()));
+    for turn in together().filter(|turn| turn.gives_back()) {
+        wanted.unlisted.remove(turn.plugin);
+    }
     let plugins = together().map(|t| (t.plugin.clone(), t.spec.grant)).collect();
 
     // A plugin may load only beside the others of its preflight.

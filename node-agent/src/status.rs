@@ -65,7 +65,9 @@ pub fn compose(
             answer.waiting = attempts.repeated_wait(plugin, wanted.grant).filter(|_| !is_past_it).cloned();
         } else if reconcile::is_foreign(plugin, wanted, observed) {
             let message = format!("{plugin} is in this node's `plugins`, but kctl did not add it");
-            answer.failure = Some(Failure::new(Code::PLUGIN_NOT_OURS, message));
+            // The preflight of a takeover has its own reasons to fail.
+            let own = answer.failure.take().filter(|_| wanted.preflight.is_some());
+            answer.failure = own.or(Some(Failure::new(Code::PLUGIN_NOT_OURS, message)));
             answer.word = StepWord::Failed;
         } else if wanted.operation.is_empty() && reconcile::is_held(plugin, wanted, observed) {
             let message = format!(

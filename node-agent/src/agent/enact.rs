@@ -37,7 +37,14 @@ impl Agent {
 
         // Record ownership before kong.conf changes.
         // After a crash, the agent would otherwise take the plugin for a user's.
+        let specs =
+            || spec.iter().flat_map(|spec| &spec.plugins).filter(|(plugin, _)| plugins.contains_key(*plugin));
         self.ledger.update("ledger.managed", |r| {
+            for (plugin, spec) in specs() {
+                let is_listed =
+                    observed.kong.conf_plugins.iter().flatten().any(|name| name == plugin.as_str());
+                r.takeovers.changing(plugin, spec, is_listed && !r.managed.contains(plugin));
+            }
             r.managed.extend(plugins.keys().cloned());
             r.last_reload = Some(Timestamp::now());
         });
@@ -56,6 +63,9 @@ impl Agent {
                 r.proven = wanted;
                 r.next_start.confirm();
                 r.tainted.retain(|p| !plugins.contains_key(p));
+                r.managed.retain(|p| {
+                    !specs().any(|(plugin, spec)| plugin == p && r.takeovers.gives_back(plugin, spec))
+                });
                 plugins.iter().for_each(|(plugin, grant)| r.attempts.succeed(plugin, *grant));
             }),
             Err(error) => self.failed(plugins, error),

@@ -47,7 +47,7 @@ pub fn plan(spec: &NodeSpec, record: &LedgerState, names: &[String]) -> BootPlan
 
         if let Some(release) = release {
             plan.wanted.listed.insert(plugin.clone(), release.clone());
-        } else if managed {
+        } else if managed && !record.takeovers.gives_back(plugin, wanted) {
             plan.wanted.unlisted.insert(plugin.clone());
         }
     }

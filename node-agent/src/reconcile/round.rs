@@ -112,7 +112,10 @@ impl PluginRound<'_> {
         }
         let enabled = self.spec.enabled.as_ref();
         let is_arranged = self.observed.next_start.awaits(self.plugin) && self.has_release();
-        if !is_arranged && !self.attempts.has_passed(self.plugin, enabled, Preflight::Parse) {
+        if !is_arranged
+            && !self.gives_back()
+            && !self.attempts.has_passed(self.plugin, enabled, Preflight::Parse)
+        {
             return Some(Next::now(self.preflight(enabled, Preflight::Parse)));
         }
         Some(Next::Turn)
@@ -229,7 +232,14 @@ impl PluginRound<'_> {
 
     /// Whether the plugin is in the directive, but this agent did not add it.
     pub(super) fn is_foreign(&self) -> bool {
-        !self.observed.managed.contains(self.plugin) && !self.spec.adopt && self.is_listed()
+        !self.observed.managed.contains(self.plugin)
+            && (!self.spec.adopt || self.gives_back())
+            && self.is_listed()
+    }
+
+    /// Whether the spec rolls a takeover back, so that the plugin stays in the directive.
+    pub(super) fn gives_back(&self) -> bool {
+        self.observed.takeovers.gives_back(self.plugin, self.spec)
     }
 
     /// Deletes files that neither the directive, nor a proof, nor a running worker of any age needs.

@@ -1,4 +1,4 @@
-//! The plugin servers of releases in Go. Each release has its own, so old workers keep theirs during a reload.
+//! The plugin servers of releases in Go. Each release has its own, so old workers keep theirs during a reload (I23).
 //!
 //! ```text
 //! <lua_dir>/run/<id>/kctl-keeper       a copy of kctl; see [`keeper`]
@@ -55,6 +55,11 @@ pub struct User {
 impl User {
     pub fn new(id: u32, group: u32, groups: impl IntoIterator<Item = u32>) -> Self {
         Self { id, group, groups: groups.into_iter().chain([group]).collect() }
+    }
+
+    /// Whether it may connect to the socket of a server that runs as `other`.
+    pub fn can_reach(&self, other: &Self) -> bool {
+        [0, other.id].contains(&self.id)
     }
 }
 
@@ -115,8 +120,9 @@ impl Server {
         packages::stored_dir(&self.lua_dir, &self.plugin, self.digest)
     }
 
-    pub fn executable(&self) -> Option<PathBuf> {
-        Some(self.files().join(Architecture::own()?.executable(&self.plugin)))
+    /// The one for this machine, which the release may lack.
+    pub fn executable(&self) -> PathBuf {
+        self.files().join(Architecture::executable_for(Architecture::own_name(), &self.plugin))
     }
 
     fn socket(&self) -> PathBuf {
@@ -159,9 +165,14 @@ impl Server {
     /// Makes the home, or brings it up to date, durably. A running server gets other variables at its next start.
     ///
     /// # Errors
-    /// `LUA_DIR_UNUSABLE`, `DISK_FULL`, `PLACING_FAILED`.
+    /// `ARCHITECTURE_MISSING`, `LUA_DIR_UNUSABLE`, `DISK_FULL`, `PLACING_FAILED`.
     pub fn set_up(&self, user: Option<&User>, variables: &Variables) -> Result<(), Failure> {
         let (home, socket) = (self.home(), self.socket());
+        if user.is_some() && !self.executable().is_file() && self.files().join(DUMP).is_file() {
+            let message =
+                format!("this release of {} has no executable for {}", self.plugin, Architecture::own_name());
+            return Err(Failure::new(Code::ARCHITECTURE_MISSING, message));
+        }
         if user.is_some() && socket.as_os_str().len() > MAX_SOCKET {
             let message = format!(
                 "the socket {} would have more than {MAX_SOCKET} bytes; shorten lua_dir or the plugin's name",

@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod container;
 pub mod daemon;
 pub mod dice;
+pub mod go;
 pub mod history;
 pub mod hosts;
 pub mod lone;

@@ -25,7 +25,7 @@ pub enum PluginCommand {
     Lint(LintArgs),
     /// Pack a plugin into one file for LuaRocks, tar and kctl.
     ///
-    /// The same sources always give the same bytes.
+    /// The same sources always give the same bytes. A plugin in Go always becomes a .tar.gz.
     Pack(PackArgs),
     /// Write plugins with their dependencies as a plain Lua tree, for an image.
     ///
@@ -68,7 +68,7 @@ pub enum PluginCommand {
     ///
     /// The release keeps its digest and its signatures. No sources are needed.
     Promote(Box<PromoteArgs>),
-    /// Write a release of the cluster as a rock, with its signature beside it.
+    /// Write a release of the cluster as a rock, or a .tar.gz if it is in Go, with its signature beside it.
     Pull(PullArgs),
     /// Show the files and schema fields in which a source differs from a release of the cluster.
     Diff(Box<PluginDiffArgs>),
@@ -163,7 +163,7 @@ pub struct SignArgs {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Source")]
 pub struct SourceArgs {
-    /// The plugin: a directory, .rock, .tar.gz, .zip or .rockspec file, the URL of one, a bundle, or the name of a rock.
+    /// The plugin: a directory, .rock, .tar.gz, .zip or .rockspec file, an executable in Go, the URL of one, a bundle, or the name of a rock.
     ///
     /// A name means the newest release; `NAME VERSION` and `NAME@VERSION` choose another. `USER/NAME` is the rock of that
     /// user. An existing file of that name comes first.
@@ -172,7 +172,7 @@ pub struct SourceArgs {
     /// Expected SHA-256 of the file; a different file is an error.
     #[arg(long, value_name = "HEX")]
     pub sha256: Option<Digest>,
-    /// Plugin to take if the source contains several.
+    /// Plugin to take if the source contains several; the name for an executable in Go.
     #[arg(long)]
     pub name: Option<String>,
     /// Record this version instead of the plugin's own.

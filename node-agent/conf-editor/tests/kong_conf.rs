@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use kctl_conf_editor::kong_conf::servers::ServerSettings;
 use kctl_conf_editor::dialect::{Dialect, Grammar};
 use kctl_conf_editor::kong_conf::{ConfChange, KongConf, ManagedLuaPath, Style};
 use kctl_shared::codes::Code;
@@ -453,4 +454,56 @@ fn conflicting_and_unreadable_nginx_settings_are_errors() {
     ] {
         assert_eq!(edit(text, &nginx(wanted)), Err(code), "{text}");
     }
+}
+
+/// Lists these plugins with a server each, in generation `n`.
+fn with_servers(plugins: &[&str], n: u64) -> ConfChange {
+    let settings = |plugin: &&str| {
+        let start = n.is_multiple_of(2).then(|| "sleep 1".to_owned());
+        (plugin.to_string(), ServerSettings { socket: format!("/s#{n}/{plugin}.socket"), query: "q".into(), start })
+    };
+    ConfChange { servers: Some(plugins.iter().map(settings).collect()), ..add(plugins, n) }
+}
+
+fn without_servers(removed: &[&str]) -> ConfChange {
+    ConfChange { servers: Some(Default::default()), ..take(removed) }
+}
+
+#[test]
+fn servers_come_and_go_without_a_trace() {
+    for text in [
+        "a = 1\n",
+        "a = 1",
+        "plugins = bundled\r\n#pluginserver_names =\r\nb = 2\r\n",
+        "pluginserver_names =\n",
+        "pluginserver_names = py , js # mine\npluginserver_py_socket = /p.sock\n",
+        "pluginserver_names = py",
+    ] {
+        let mut now = text.to_owned();
+        for (plugins, n) in [(&["my-auth"][..], 1), (&["my-auth", "b"], 2), (&["my-auth", "b"], 3)] {
+            let change = with_servers(plugins, n);
+            now = edit(&now, &change).unwrap();
+            assert_eq!(edit(&now, &change).unwrap(), now);
+            let read = KongConf::parse(now.as_bytes()).unwrap().own_servers();
+            assert!(read.values().eq(change.servers.unwrap().values()), "{now}");
+        }
+        assert_eq!(edit(&now, &without_servers(&["my-auth", "b"])).unwrap(), text);
+    }
+
+    assert_eq!(edit("a = 1\n", &with_servers(&["a-b", "a_b"], 1)).unwrap_err(), Code::CONF_EDIT_UNSAFE);
+    let unknown = "pluginserver_names = {vault://env/names}\n";
+    assert_eq!(edit(unknown, &with_servers(&["a"], 1)).unwrap_err(), Code::UNMANAGED_VALUE);
+    assert_eq!(edit(unknown, &without_servers(&[])).unwrap(), unknown);
+}
+
+#[test]
+fn a_replaced_server_returns_after_a_rollback_and_goes_with_its_plugin() {
+    let others = "pluginserver_py_socket = /p.sock\n";
+    let text = format!("plugins = bundled,x\npluginserver_names = py,go\npluginserver_go_socket = /k/x.socket\n{others}");
+    let taken = edit(&edit(&text, &with_servers(&["x"], 1)).unwrap(), &with_servers(&["x"], 2)).unwrap();
+    assert_eq!(KongConf::parse(taken.as_bytes()).unwrap().servers(), set(&["kctl_x", "py"]));
+
+    assert_eq!(edit(&taken, &without_servers(&[])).unwrap(), text);
+    let removed = edit(&taken, &without_servers(&["x"])).unwrap();
+    assert_eq!(removed, format!("plugins = bundled\npluginserver_names = py\n{others}"));
 }

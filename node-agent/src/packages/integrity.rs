@@ -47,7 +47,7 @@ impl Packages {
     fn can_run(&self, plugin: &PluginName, placement: &Placement) -> bool {
         let server =
             self.is_in_go(plugin, placement).then(|| Server::new(&self.root, plugin, placement.digest));
-        let file = server.and_then(|server| fs::metadata(server.executable()?).ok());
+        let file = server.and_then(|server| fs::metadata(server.executable()).ok());
         file.is_none_or(|file| file.mode() & 0o555 == 0o555)
     }
 

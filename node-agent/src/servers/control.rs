@@ -96,17 +96,13 @@ impl Server {
     /// Checks that a server that does not run yet is the plugin that its release describes, and that it starts and stays up.
     ///
     /// # Errors
-    /// `ARCHITECTURE_MISSING`, `PREFLIGHT_FAILED`, `PLUGIN_SERVER_DOWN`.
+    /// `PREFLIGHT_FAILED`, `PLUGIN_SERVER_DOWN`.
     pub fn try_out(&self) -> Result<(), Failure> {
         let Some(user) = self.user().filter(|_| !self.is_running()) else { return Ok(()) };
         let (plugin, own) = (&self.plugin, Architecture::own_name());
-        let Some(executable) = self.executable().filter(|path| path.is_file()) else {
-            let message = format!("this release of {plugin} has no executable for {own}");
-            return Err(Failure::new(Code::ARCHITECTURE_MISSING, message));
-        };
 
         let described = fs::read(self.files().join(DUMP)).ok().and_then(|text| Dump::parse(&text).ok());
-        let why = match Dump::query(&executable, Some((user.id, user.group)), &self.variables()) {
+        let why = match Dump::query(&self.executable(), Some((user.id, user.group)), &self.variables()) {
             Ok(dump) if described.as_ref().is_some_and(|described| described.plugin() == dump.plugin()) => {
                 None
             }
@@ -145,7 +141,7 @@ impl Server {
         let peer =
             peer.map_err(|error| self.down(&format!("does not accept on {}: {error}", socket.display())))?;
 
-        let (pid, expected) = (peer.pid.as_raw_pid(), self.executable().unwrap_or_default());
+        let (pid, expected) = (peer.pid.as_raw_pid(), self.executable());
         let is_expected = match is_same_file(Path::new(&format!("/proc/{pid}/exe")), &expected) {
             // In a container, even root may not look at the program of another user.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -164,7 +160,7 @@ impl Server {
 
     /// Ends the keeper and the server, and waits for that.
     pub fn stop(&self) {
-        let program = self.executable().unwrap_or_default();
+        let program = self.executable();
         for (program, signal) in
             [(&self.keeper(), Signal::KILL), (&program, Signal::TERM), (&program, Signal::KILL)]
         {

@@ -120,7 +120,7 @@ fn keep(server: &Server) -> io::Result<()> {
     if stays_locked(&lock) {
         return Ok(());
     }
-    let program = server.executable().unwrap_or_default();
+    let program = server.executable();
     let mut orphan = running(&program).into_iter().find(|_| server.connect().is_ok());
 
     loop {

@@ -63,7 +63,12 @@ impl Architecture {
 
     /// The path of its executable in a release. go-pdk takes the plugin's name from that of the file.
     pub fn executable(self, plugin: &PluginName) -> String {
-        format!("linux-{self}/{plugin}")
+        Self::executable_for(self.as_str(), plugin)
+    }
+
+    /// The same by the name of an architecture.
+    pub fn executable_for(name: &str, plugin: &PluginName) -> String {
+        format!("linux-{name}/{plugin}")
     }
 
     /// The architecture whose executable has this path in a release.

@@ -9,7 +9,7 @@ use kctl_tests::newcomer::new_node_in;
 use kctl_tests::process::kill;
 use kctl_tests::relay::Relay;
 use kctl_tests::shapes::{comes, goes, kong, reshape, text, until_served, use_on_route};
-use kctl_tests::{plugins, until};
+use kctl_tests::{go, plugins, until};
 use serde_json::{Value, json};
 
 /// Where the control plane listens for data planes: the address of its proxy, because a control plane has none.
@@ -61,6 +61,30 @@ fn a_hybrid_cluster_can_be_one_group() {
     until_known(&nodes[0], 2);
     comes(&cluster, "golden", || use_on_route(&cluster, "golden"));
     goes(&cluster, "golden");
+}
+
+#[test]
+fn a_control_plane_knows_a_plugin_in_go_without_running_it() {
+    if !go::can_build() {
+        return;
+    }
+    let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
+    let nodes = cluster.nodes();
+    let pair = make_control(&cluster, &nodes[0]);
+    make_data(&nodes[1], &nodes[0], &pair, &[("admin_listen", "")]);
+    until_known(&nodes[0], 1);
+    let install = |version| cluster.install(&go::build(cluster.temp(), version, go::Mode::Good)).ok();
+    let servers =
+        || Vec::from_iter(nodes.iter().map(|node| go::processes(text(node, "lua_dir"), go::NAME).len()));
+
+    install("1.0.0");
+    go::guard_route(&nodes[0], go::NAME);
+    go::until_guarded(&nodes[1..]);
+    assert_eq!(servers(), [0, 1]);
+    assert_eq!(go::wrong_answers(&nodes[1..], || drop(install("1.1.0"))), [].into());
+
+    cluster.remove(go::NAME).ok();
+    assert_eq!(servers(), [0, 0]);
 }
 
 #[test]

@@ -26,6 +26,7 @@ mod fleet;
 mod frozen_leader;
 mod gateway_kong;
 mod getting_started;
+mod go;
 mod grpc;
 mod hybrid;
 mod ingress;

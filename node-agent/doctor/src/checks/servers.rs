@@ -7,7 +7,11 @@ use crate::{Facts, Finding};
 
 pub fn check(facts: &Facts) -> Vec<Finding> {
     let down = facts.servers.outages.iter().map(|outage| {
-        Finding::of(&outage.failure).about(&outage.server).fix(format!(
+        let finding = Finding::of(&outage.failure).about(&outage.server);
+        if outage.is_own {
+            return finding.fix("read its output; if the release is at fault: kctl plugin undo NAME --all-nodes");
+        }
+        finding.fix(format!(
             "run its start command by hand as the user of Kong's workers, to see why it ends; if it works: {}",
             facts.reload_command()
         ))

@@ -102,6 +102,8 @@ pub fn of(armed: &KongEnv) -> Vec<PluginServer> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outage {
     pub server: String,
+    /// kctl runs the server, and the message names its output.
+    pub is_own: bool,
     pub failure: Failure,
 }
 
@@ -134,7 +136,7 @@ pub async fn outages(armed: &KongEnv, tree: &ProcessTree, prefix: &Path, directo
     for server in servers {
         let (own, PluginServer { name, socket, .. }) = (server.own(), server);
         let is_dead = is_dead(&directory.join(&socket)).await;
-        let what = match (own, exits.get(&name)) {
+        let what = match (&own, exits.get(&name)) {
             (Some(own), _) if is_dead => {
                 let exit = Some(own.exits()).filter(|exit| Timestamp::now().since(exit.at) < RECENT_MS);
                 let how = exit.map_or("does not listen".to_owned(), |exit| exit.last);
@@ -150,7 +152,11 @@ pub async fn outages(armed: &KongEnv, tree: &ProcessTree, prefix: &Path, directo
             (None, None) => continue,
         };
         let message = format!("the plugin server `{name}` {what}; {}", effect(armed.dialect.version));
-        outages.push(Outage { server: name, failure: Failure::new(Code::PLUGIN_SERVER_DOWN, message) });
+        outages.push(Outage {
+            server: name,
+            is_own: own.is_some(),
+            failure: Failure::new(Code::PLUGIN_SERVER_DOWN, message),
+        });
     }
     outages
 }

@@ -3,19 +3,18 @@
 //! With a real Kong, `KCTL_TEST_GO_AUTH` names a build of that plugin with go-pdk; see `src/bin/plugin_server.rs`.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary, request};
+use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
+use kctl_tests::go::{RIGHT, answers, guard_route, until_guarded};
 use kctl_tests::process::kill;
 use kctl_tests::shapes::{reshape, text};
 use kctl_tests::{plugins, skip, until};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 struct Guarded {
     cluster: Cluster,
@@ -64,38 +63,11 @@ impl Guarded {
             ],
         );
 
-        for (path, body) in [
-            ("/routes", json!({"name": "r", "paths": ["/r"]})),
-            ("/routes/r/plugins", json!({"name": "go-auth", "config": {"key": "secret"}})),
-            ("/routes/r/plugins", json!({"name": "request-termination", "config": {"status_code": 200}})),
-        ] {
-            let post = || {
-                request(reqwest::Method::POST, &format!("{}{path}", text(&node, "admin")), Some(body.clone()))
-            };
-            let (status, said) = until("the Admin API", || post().ok());
-            assert_eq!(status, 201, "{said}");
-        }
+        guard_route(&node, "go-auth");
         let earlier_reloads = cluster.hups(&node);
         let guarded = Self { cluster, node, home, earlier_reloads, settled: AtomicUsize::new(0) };
-        // Each worker learns of the route by itself.
-        until("the route", || (0..40).all(|_| guarded.answers() == RIGHT).then_some(()));
+        until_guarded(std::slice::from_ref(&guarded.node));
         Some(guarded)
-    }
-
-    /// The status codes of a request without the key and of one with it.
-    fn answers(&self) -> [u16; 2] {
-        ["wrong", "secret"].map(|key| {
-            let ask = || {
-                let mut stream =
-                    TcpStream::connect(text(&self.node, "proxy").trim_start_matches("http://")).ok()?;
-                write!(stream, "GET /r HTTP/1.1\r\nHost: kong\r\nConnection: close\r\nX-Key: {key}\r\n\r\n")
-                    .ok()?;
-                let mut answer = String::new();
-                stream.read_to_string(&mut answer).ok()?;
-                answer.split(' ').nth(1)?.parse().ok()
-            };
-            ask().unwrap_or_default()
-        })
     }
 
     fn reloads(&self) -> usize {
@@ -115,7 +87,7 @@ impl Guarded {
             let servers = self.servers();
             assert!(servers.len() <= reloads + 1, "{servers:?}");
             let is_alone = servers.len() == reloads + 1 && !servers[..reloads].iter().any(runs);
-            (is_alone && self.answers() == RIGHT).then_some(())
+            (is_alone && answers(&self.node) == RIGHT).then_some(())
         });
         self.settled.store(reloads, Ordering::SeqCst);
     }
@@ -127,7 +99,7 @@ impl Guarded {
             let client = scope.spawn(move || {
                 let mut wrong = Vec::new();
                 while over.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {
-                    let (settled, answers) = (self.settled.load(Ordering::SeqCst), self.answers());
+                    let (settled, answers) = (self.settled.load(Ordering::SeqCst), answers(&self.node));
                     wrong.extend((answers != RIGHT && self.reloads() == settled).then_some(answers));
                 }
                 wrong
@@ -147,8 +119,6 @@ impl Guarded {
         until(words, || Some(self.cluster.kctl(&["status"]).out).filter(|status| status.contains(words)))
     }
 }
-
-const RIGHT: [u16; 2] = [401, 200];
 
 fn changes_leave_the_server_alone(version: &str) {
     let Some(guarded) = Guarded::start(version) else { return };
@@ -207,7 +177,7 @@ fn a_dead_socket_and_a_server_that_exits_are_named() {
 
     fs::write(guarded.home.join("broken"), "").unwrap();
     kill(&guarded.servers()[0].into());
-    assert_ne!(guarded.answers(), RIGHT);
+    assert_ne!(answers(&guarded.node), RIGHT);
     is_named("`go-auth` exited (exit 3)");
     assert_eq!(guarded.reloads(), 0);
 }

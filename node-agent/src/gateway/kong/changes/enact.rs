@@ -35,6 +35,10 @@ impl Kong {
         before: &WantedPlugins,
         progress: Progress<'_>,
     ) -> Result<(), EnactError> {
+        // A repair may need no more than this. If it fails, the agent tries again, a limited number of times.
+        if wanted == before {
+            self.start_servers(wanted).await.map_err(EnactError::Waiting)?;
+        }
         if self.proven_soon(wanted).await.is_ok() {
             return Ok(());
         }
@@ -67,8 +71,7 @@ impl Kong {
         self.note_start(before.listed.is_empty() && !wanted.listed.is_empty(), Some(&tree));
 
         progress(StepWord::Configuring);
-        // A repair has nothing to refuse. The agent tries again, a limited number of times.
-        self.start_servers(wanted).await.map_err(if wanted == before { waiting } else { refused })?;
+        self.start_servers(wanted).await.map_err(refused)?;
         let mut new_servers = self.servers(wanted);
         new_servers.retain(|server| !self.servers(before).contains(server));
 

@@ -21,6 +21,9 @@ use crate::gateway::scratch::inheritance::is_for_plugins;
 use crate::packages::blocking;
 use crate::servers::{Server, User, Variables};
 
+/// The user of the workers, where it exists and no setting names another.
+const DEFAULT_USER: &str = "kong";
+
 impl Kong {
     /// Checks that each server of `wanted` that does not run yet would start. Leaves none of them running.
     pub(super) async fn try_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
@@ -66,7 +69,7 @@ impl Kong {
     async fn set_up(&self, server: &Server) -> Result<(), Failure> {
         let tree = ProcessTree::of(self.prefix());
         let serves = self.setting("role").is_none_or(|role| KongRole::parse(&role) != KongRole::ControlPlane);
-        let user = serves.then(|| self.workers_user(tree.as_ref()));
+        let user = serves.then(|| self.server_user(server, tree.as_ref()));
         let (server, variables) = (server.clone(), self.server_variables(server));
 
         blocking(move || {
@@ -89,27 +92,35 @@ impl Kong {
         variable.or_else(|| self.conf().ok()?.conf.get(key)).or_else(armed).filter(|value| !value.is_empty())
     }
 
-    /// The user that the workers have, or that nginx will give them.
-    fn workers_user(&self, tree: Option<&ProcessTree>) -> User {
-        let running =
-            tree.and_then(|tree| tree.serving().find_map(|worker| process::credentials(worker.pid)));
-        if let Some((id, groups)) = running {
-            return User::new(id, groups.last().copied().unwrap_or_default(), groups);
+    /// The user of the workers. A running server keeps its own while they can reach it, because a restart harms requests.
+    fn server_user(&self, server: &Server, tree: Option<&ProcessTree>) -> User {
+        match (tree.and_then(workers_user), server.user()) {
+            (Some(workers), Some(own)) if workers.can_reach(&own) && server.is_running() => own,
+            (Some(workers), _) => workers,
+            (None, former) => self.next_user(former),
+        }
+    }
+
+    /// The user that nginx will give the workers. `former` is the one that they had.
+    fn next_user(&self, former: Option<User>) -> User {
+        let own = User::new(geteuid().as_raw(), getegid().as_raw(), []);
+        // Only a master that is root changes the user.
+        if own.id != 0 {
+            return own;
         }
 
-        let own = User::new(geteuid().as_raw(), getegid().as_raw(), []);
-        // Only a master that is root changes the user. Kong reports its default as if it were set.
+        // Kong reports its default as if it were set.
         let named = self.setting("nginx_main_user").or_else(|| self.setting("nginx_user"));
-        let named = named.filter(|names| !matches!(names.as_str(), "kong kong" | "kong"));
-        let master = self.armed().ok().map(|armed| armed.user(tree)).filter(|(id, _)| *id != 0);
-        let look_up = |names: &str| user_named(names.split_whitespace().next()?);
-        let found = match (own.id, named, master) {
-            (1.., ..) => None,
-            (0, Some(named), _) => look_up(&named),
-            (0, None, Some((id, group))) => look_up(&id.to_string()).or(Some(User::new(id, group, []))),
-            (0, None, None) => look_up("kong").or_else(|| look_up("nobody")),
+        let named = named
+            .as_deref()
+            .and_then(|names| names.split_whitespace().next())
+            .filter(|name| *name != DEFAULT_USER);
+        let master = || {
+            let (id, group) = self.armed().ok().map(|armed| armed.user(None)).filter(|(id, _)| *id != 0)?;
+            user_named(&id.to_string()).or(Some(User::new(id, group, [])))
         };
-        found.unwrap_or(own)
+        let default = || user_named(DEFAULT_USER).or_else(|| user_named("nobody"));
+        named.and_then(user_named).or(former).or_else(master).or_else(default).unwrap_or(own)
     }
 
     /// The variables that nginx's `env` directives name, as for a server that Kong starts, and those of the agent's configuration.
@@ -164,12 +175,9 @@ impl Kong {
             return Ok(());
         }
 
-        let workers = self.workers_user(Some(tree)).id;
-        if server.user().is_none_or(|user| user.id != workers) {
-            let message = format!(
-                "the server of {} does not run as user {workers}, who runs Kong's workers",
-                server.plugin
-            );
+        if !workers_user(tree).zip(server.user()).is_some_and(|(workers, own)| workers.can_reach(&own)) {
+            let message =
+                format!("the server of {} does not run as the user of Kong's workers", server.plugin);
             return Err(Failure::new(Code::PLUGIN_SERVER_DOWN, message));
         }
         server.prove()
@@ -196,6 +204,11 @@ pub(super) fn shared_keys(files: [&NodeConf; 3]) -> BTreeSet<String> {
         }
     }
     keys
+}
+
+fn workers_user(tree: &ProcessTree) -> Option<User> {
+    let (id, groups) = tree.serving().find_map(|worker| process::credentials(worker.pid))?;
+    Some(User::new(id, *groups.last()?, groups))
 }
 
 /// `id` knows every source of users, unlike /etc/passwd.

@@ -62,6 +62,7 @@ pub async fn run(
         directory.end();
         settle::own_work(&client, request.effect).await?;
         settle::migrations(&gateway).await;
+        settle::old_servers(&gateway, request.effect).await;
         outcome
     };
     let outcome = tokio::select! {

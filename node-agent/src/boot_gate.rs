@@ -228,7 +228,7 @@ pub async fn gate(config: &Config, options: &BootGateOptions) -> Result<Prepared
     // Under `run`, Kong's query starts the servers, so that a command that needs none gets none.
     match options.then {
         NextStep::StartsKong => kong.set_up_servers(&wanted).await.map_err(fault)?,
-        NextStep::Exits => kong.start_servers(&wanted).await.map_err(fault)?,
+        NextStep::Exits => kong.restart_servers(&wanted).await.map_err(fault)?,
     }
     match options.then {
         NextStep::StartsKong => {}

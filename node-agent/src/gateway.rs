@@ -118,6 +118,8 @@ pub struct KongObservation {
     /// Generation directories that old workers may still read from.
     pub old_generations: BTreeSet<PathBuf>,
     pub trouble: Option<Failure>,
+    /// Its workers cannot use a server of kctl's, although it may listen.
+    pub has_unusable_server: bool,
     /// Its workers crash or hang, so its APIs told nothing.
     pub is_unresponsive: bool,
     /// Kong is down because a restart by the agent did not finish.

@@ -48,6 +48,7 @@ pub(crate) use disk::failed;
 use disk::make_dirs;
 pub use generation::Links;
 use luarocks::Luarocks;
+pub use running::linked_releases;
 use slot::{Note, TREE_LUA, modules, slot};
 use tree::RockTree;
 

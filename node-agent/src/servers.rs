@@ -19,6 +19,7 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{PermissionsExt as _, chown, fchown};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_conf_editor::kong_conf::servers::ServerSettings;
@@ -40,7 +41,8 @@ const ID: usize = 12;
 /// Bytes of the path of a socket.
 const MAX_SOCKET: usize = 107;
 /// Kong 3.1 to 3.4 use only servers that have a start command. Kong runs this one again when it ends.
-const IDLE_START: &str = "sleep 86400";
+/// It closes its output, because an old worker that reads from it would stay for another ten seconds.
+const IDLE_START: &str = "sleep 86400 >/dev/null 2>&1";
 
 pub type Variables = BTreeMap<String, String>;
 
@@ -102,6 +104,10 @@ impl Server {
         fs::read_dir(lua_dir.join(HOMES)).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
     }
 
+    pub fn is_home_of(home: &Path, release: &Digest) -> bool {
+        home.ends_with(&release.hex()[..ID])
+    }
+
     fn home(&self) -> PathBuf {
         self.lua_dir.join(HOMES).join(&self.digest.hex()[..ID])
     }
@@ -129,6 +135,11 @@ impl Server {
         self.work().join(format!("{}.socket", self.plugin))
     }
 
+    /// When it made its present socket.
+    pub fn listens_since(&self) -> Option<SystemTime> {
+        fs::symlink_metadata(self.socket()).ok()?.modified().ok()
+    }
+
     /// `None` until it is set up, and on a control plane.
     pub fn user(&self) -> Option<User> {
         read::<Record>(&self.home().join(RECORD))?.user
@@ -147,7 +158,7 @@ impl Server {
         ServerSettings {
             socket: self.socket().display().to_string(),
             query: format!("{} {}", quoted(&self.keeper()), keeper::QUERY),
-            start: ((3, 1)..=(3, 4)).contains(&kong.line()).then(|| IDLE_START.into()),
+            start: needs_start_command(kong).then(|| IDLE_START.into()),
         }
     }
 
@@ -210,6 +221,10 @@ impl Server {
         };
         write().map_err(|error| packages::failed("cannot set up", &home, &error))
     }
+}
+
+pub fn needs_start_command(kong: KongVersion) -> bool {
+    ((3, 1)..=(3, 4)).contains(&kong.line())
 }
 
 /// Stops the server of a home, and deletes the home. Blocks.

@@ -66,9 +66,8 @@ impl Api {
         if here.external {
             let message =
                 format!("{plugin} runs in a plugin server on node {node}, so it has no files to adopt");
-            return Err(
-                Fault::new(Code::NOTHING_TO_ADOPT, message).hint("if it is in Go: kctl plugin install ./EXECUTABLE --replace --all-nodes")
-            );
+            return Err(Fault::new(Code::NOTHING_TO_ADOPT, message)
+                .hint("if it is in Go: kctl plugin install ./EXECUTABLE --replace --all-nodes"));
         }
         let Some(digest) = here.digest else {
             return Err(Fault::new(

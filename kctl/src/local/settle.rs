@@ -22,6 +22,8 @@ const POLL: Duration = Duration::from_millis(25);
 const PATIENCE: Duration = Duration::from_secs(3);
 /// The same for old workers, which a websocket can keep for days.
 const OLD_WORKERS_SECONDS: i64 = 60;
+/// How long a change waits for the old workers that use a plugin server.
+const OLD_SERVERS: Duration = Duration::from_secs(15);
 /// Time for the old workers to end, and for the heartbeat with which the member then requests the migrations.
 const MIGRATIONS_BEGIN: Duration = Duration::from_secs(10);
 
@@ -83,6 +85,17 @@ pub async fn migrations(gateway: &Kong) {
         tokio::time::sleep(POLL).await;
     }
     warn(gateway.unfinished().map(|why| format!("{}; to try again: kctl status --local", why.message)));
+}
+
+/// Waits until the agent has ended the servers of former releases in Go, which it does after the last old worker.
+pub async fn old_servers(gateway: &Kong, effect: Effect) {
+    let (begun, limit) = (Instant::now(), if effect == Effect::Changes { OLD_SERVERS } else { PATIENCE });
+    while !gateway.old_servers().is_empty() && begun.elapsed() < limit {
+        tokio::time::sleep(POLL).await;
+    }
+    let runs_on =
+        "old workers still use the server of a former release; to end it after them: kctl status --local";
+    warn((!gateway.old_servers().is_empty()).then(|| runs_on.to_owned()));
 }
 
 /// Whether an operation or a change of configurations has not ended, and is not paused.

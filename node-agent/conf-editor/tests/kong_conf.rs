@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kctl_conf_editor::kong_conf::servers::ServerSettings;
 use kctl_conf_editor::dialect::{Dialect, Grammar};
+use kctl_conf_editor::kong_conf::servers::ServerSettings;
 use kctl_conf_editor::kong_conf::{ConfChange, KongConf, ManagedLuaPath, Style};
 use kctl_shared::codes::Code;
 use kctl_shared::nginx::NginxSetting;
@@ -460,7 +460,10 @@ fn conflicting_and_unreadable_nginx_settings_are_errors() {
 fn with_servers(plugins: &[&str], n: u64) -> ConfChange {
     let settings = |plugin: &&str| {
         let start = n.is_multiple_of(2).then(|| "sleep 1".to_owned());
-        (plugin.to_string(), ServerSettings { socket: format!("/s#{n}/{plugin}.socket"), query: "q".into(), start })
+        (
+            plugin.to_string(),
+            ServerSettings { socket: format!("/s#{n}/{plugin}.socket"), query: "q".into(), start },
+        )
     };
     ConfChange { servers: Some(plugins.iter().map(settings).collect()), ..add(plugins, n) }
 }
@@ -499,7 +502,9 @@ fn servers_come_and_go_without_a_trace() {
 #[test]
 fn a_replaced_server_returns_after_a_rollback_and_goes_with_its_plugin() {
     let others = "pluginserver_py_socket = /p.sock\n";
-    let text = format!("plugins = bundled,x\npluginserver_names = py,go\npluginserver_go_socket = /k/x.socket\n{others}");
+    let text = format!(
+        "plugins = bundled,x\npluginserver_names = py,go\npluginserver_go_socket = /k/x.socket\n{others}"
+    );
     let taken = edit(&edit(&text, &with_servers(&["x"], 1)).unwrap(), &with_servers(&["x"], 2)).unwrap();
     assert_eq!(KongConf::parse(taken.as_bytes()).unwrap().servers(), set(&["kctl_x", "py"]));
 

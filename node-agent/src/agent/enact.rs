@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, Grant, NodeSpec, StepWord};
+use kctl_shared::spec::{Failure, Grant, NodeSpec, PluginSpec, StepWord};
 use kctl_shared::time::Timestamp;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{Agent, IDLE, may_pass, send};
 use crate::gateway::{EnactError, WantedPlugins};
+use crate::ledger::LedgerState;
 use crate::packages::Links;
 use crate::reconcile::NodeObservation;
 use crate::status;
@@ -37,15 +38,8 @@ impl Agent {
 
         // Record ownership before kong.conf changes.
         // After a crash, the agent would otherwise take the plugin for a user's.
-        let specs =
-            || spec.iter().flat_map(|spec| &spec.plugins).filter(|(plugin, _)| plugins.contains_key(*plugin));
         self.ledger.update("ledger.managed", |r| {
-            for (plugin, spec) in specs() {
-                let is_listed =
-                    observed.kong.conf_plugins.iter().flatten().any(|name| name == plugin.as_str());
-                r.takeovers.changing(plugin, spec, is_listed && !r.managed.contains(plugin));
-            }
-            r.managed.extend(plugins.keys().cloned());
+            plugins.keys().for_each(|plugin| manage(r, plugin, spec, observed));
             r.last_reload = Some(Timestamp::now());
         });
 
@@ -63,9 +57,11 @@ impl Agent {
                 r.proven = wanted;
                 r.next_start.confirm();
                 r.tainted.retain(|p| !plugins.contains_key(p));
-                r.managed.retain(|p| {
-                    !specs().any(|(plugin, spec)| plugin == p && r.takeovers.gives_back(plugin, spec))
-                });
+                for plugin in plugins.keys() {
+                    if spec_of(spec, plugin).is_some_and(|spec| r.takeovers.gives_back(plugin, spec)) {
+                        r.managed.remove(plugin);
+                    }
+                }
                 plugins.iter().for_each(|(plugin, grant)| r.attempts.succeed(plugin, *grant));
             }),
             Err(error) => self.failed(plugins, error),
@@ -140,7 +136,7 @@ impl Agent {
             Ok(wanted) => wanted,
             Err(error) => return self.failed(&[(plugin.clone(), grant)].into(), error),
         };
-        self.ledger.update("ledger.managed", |r| r.managed.extend([plugin.clone()]));
+        self.ledger.update("ledger.managed", |r| manage(r, plugin, spec, observed));
 
         let Err(failure) = self.gateway.arrange_start(&wanted, plugin).await else {
             return self.ledger.update("ledger.arranged", |r| {
@@ -273,5 +269,23 @@ impl Agent {
         // Others may have removed the proven one from kong.conf while Kong still runs it.
         let known = [&observed.kong.conf_generation, &observed.proven.generation];
         known.into_iter().flatten().find(|g| self.packages.links_exactly(g, wanted)).cloned()
+    }
+}
+
+fn spec_of<'a>(spec: Option<&'a NodeSpec>, plugin: &PluginName) -> Option<&'a PluginSpec> {
+    spec?.plugins.get(plugin)
+}
+
+/// Records that the plugin is the agent's from now on, and whether it is taken over from others.
+fn manage(
+    record: &mut LedgerState,
+    plugin: &PluginName,
+    spec: Option<&NodeSpec>,
+    observed: &NodeObservation,
+) {
+    let is_listed = observed.kong.conf_plugins.iter().flatten().any(|name| name == plugin.as_str());
+    let was_theirs = record.managed.insert(plugin.clone()) && is_listed;
+    if let Some(spec) = spec_of(spec, plugin) {
+        record.takeovers.changing(plugin, spec, was_theirs);
     }
 }

@@ -48,7 +48,7 @@ impl ProofCache {
         if kong.armed_plugins.is_some() && kong.armed_generation != proven.generation {
             self.checked = None;
         }
-        if self.checked.as_ref() != Some(&key) {
+        if kong.has_unusable_server || self.checked.as_ref() != Some(&key) {
             let proof = gateway.proven(proven).await;
             proof.inspect_err(|failure| tracing::debug!(%failure, "the earlier proof no longer holds"))?;
             self.checked = Some(key);

@@ -26,8 +26,6 @@ const TRIAL: Duration = Duration::from_millis(300);
 /// How long a server may take to end by itself.
 const STOP: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(10);
-/// A server that ran before gets so many more tries to listen.
-const RETRIES: u64 = 3;
 
 impl Server {
     /// Whether its keeper or the server itself runs.
@@ -63,34 +61,38 @@ impl Server {
         )))
     }
 
-    /// Starts the server unless it runs, and waits until its socket accepts. A server that fails here is stopped again, unless
-    /// it ran before.
+    /// Starts the server unless it runs, and waits until its socket accepts. It may exit meanwhile: after a reboot, what it
+    /// depends on may still be starting.
     ///
     /// # Errors
     /// `PLUGIN_SERVER_DOWN`, with the server's last words.
     pub fn start(&self) -> Result<(), Failure> {
-        if self.user().is_none() {
-            return Ok(());
+        self.start_despite(u64::MAX)
+    }
+
+    fn start_despite(&self, allowed_exits: u64) -> Result<(), Failure> {
+        let Some(user) = self.user() else { return Ok(()) };
+        if self.connect().err() == Some(Errno::ACCESS) {
+            return Err(
+                self.down(&format!("runs as user {}; only that user and root can load the plugin", user.id))
+            );
         }
-        let (exits, was_running) = (self.exits().count, self.is_running());
+        let (before, deadline) = (self.exits().count, Instant::now() + START);
         self.keep_running()?;
 
-        let (deadline, allowed) = (Instant::now() + START, if was_running { RETRIES } else { 0 });
-        let failure = loop {
-            let now = self.exits();
-            if self.connect().is_ok() {
-                return Ok(());
-            } else if now.count > exits + allowed {
-                break self.down(&format!("does not start: it {}", now.last));
-            } else if Instant::now() > deadline {
-                break self.down(&format!("does not listen on {} after {START:?}", self.socket().display()));
+        while self.connect().is_err() {
+            let exits = self.exits();
+            let (new_exits, is_late) = (exits.count.saturating_sub(before), Instant::now() > deadline);
+            if new_exits > allowed_exits || (is_late && new_exits > 0) {
+                return Err(self.down(&format!("does not start: it {}", exits.last)));
+            } else if is_late {
+                return Err(
+                    self.down(&format!("does not listen on {} after {START:?}", self.socket().display()))
+                );
             }
             sleep(POLL);
-        };
-        if !was_running {
-            self.stop();
         }
-        Err(failure)
+        Ok(())
     }
 
     /// Checks that a server that does not run yet is the plugin that its release describes, and that it starts and stays up.
@@ -119,9 +121,10 @@ impl Server {
         }
 
         let exits = self.exits().count;
-        self.start()?;
-        sleep(TRIAL);
-        let outcome = self.exit_since(exits).map_or(Ok(()), Err);
+        let outcome = self.start_despite(0).and_then(|()| {
+            sleep(TRIAL);
+            self.exit_since(exits).map_or(Ok(()), Err)
+        });
         self.stop();
         outcome
     }

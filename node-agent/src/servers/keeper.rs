@@ -22,7 +22,6 @@ use std::time::{Duration, Instant};
 
 use kctl_shared::spec::DUMP;
 use rustix::fs::Mode;
-use rustix::io::Errno;
 use rustix::process::{Gid, Pid, Signal, Uid, geteuid, kill_process_group};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 
@@ -73,10 +72,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
 }
 
 fn query(server: &Server) -> io::Result<()> {
-    // Other users run Kong's commands too, such as `kong config parse`. They cannot start a server, and need none.
-    if server.connect().err() != Some(Errno::ACCESS) {
-        server.start().map_err(|failure| io::Error::other(failure.message))?;
-    }
+    server.start().map_err(|failure| io::Error::other(failure.message))?;
     io::stdout().write_all(&fs::read(server.files().join(DUMP))?)
 }
 

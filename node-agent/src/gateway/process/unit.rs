@@ -9,7 +9,7 @@ use crate::gateway::process;
 
 /// Units in Kong's packages.
 const PACKAGED: [&str; 2] = ["kong.service", "kong-enterprise-edition.service"];
-const PROPERTIES: &str = "--property=Id,MainPID,LoadState,WorkingDirectory,Environment,EnvironmentFiles,ExecStartPre,ExecStart,ExecReload";
+const PROPERTIES: &str = "--property=Id,MainPID,LoadState,User,WorkingDirectory,Environment,EnvironmentFiles,ExecStartPre,ExecStart,ExecReload";
 
 /// The answer of `systemctl show` about one unit.
 #[derive(Clone, Debug)]
@@ -42,6 +42,11 @@ impl Unit {
 
     pub fn name(&self) -> Option<String> {
         self.values("Id").next().map(str::to_owned)
+    }
+
+    /// The name or number of the user that it starts Kong as.
+    pub fn user(&self) -> &str {
+        self.values("User").find(|user| !user.is_empty()).unwrap_or("root")
     }
 
     pub fn main_pid(&self) -> Option<i32> {

@@ -109,7 +109,14 @@ fn deleted_settings_and_homes_are_restored_and_output_is_bounded() {
         (size(log.clone()) < 1 << 20 && size(log.with_extension("log.1")) == 1 << 20).then_some(())
     });
 
-    let (server, _) = only_server(node);
+    // The server does not depend on the links of a generation.
+    let server = only_server(node);
+    files(&lua_dir(node).join("gen")).iter().for_each(|link| fs::remove_file(link).unwrap());
+    fs::create_dir(lua_dir(node).join("gen/0")).unwrap();
+    until("a collection", || (!lua_dir(node).join("gen/0").exists()).then_some(()));
+    assert_eq!((only_server(node), answers(node)), (server, RIGHT));
+
+    let (server, _) = server;
     until("the home to go", || fs::rename(lua_dir(node).join("run"), cluster.temp().join("gone")).ok());
     until("another server", || Some(only_server(node)).filter(|(now, _)| *now != server));
     until_guarded(&nodes);

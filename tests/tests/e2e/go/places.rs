@@ -88,6 +88,28 @@ fn a_takeover_that_fails_gives_the_plugin_back() {
 }
 
 #[test]
+fn a_plugin_of_another_kind_of_server_is_not_replaced() {
+    let Some(cluster) = cluster(1, NEWEST) else { return };
+    let (node, program) = (&cluster.nodes()[0], go::build(cluster.temp(), "0.9.0", Mode::Good));
+    let query = format!("{} -dump", program.display());
+    reshape(
+        node,
+        &[
+            ("plugins", "bundled,my-auth"),
+            ("pluginserver_names", "py"),
+            ("pluginserver_py_query_cmd", &query),
+        ],
+    );
+    until("the plugin to be found", || {
+        cluster.kctl(&["status"]).out.contains("EXTERNAL PLUGINS").then_some(())
+    });
+
+    let before = conf(node);
+    replace(&cluster, "1.0.0", Mode::Good).fails_with("the plugin server `py` has my-auth too");
+    assert_eq!(conf(node), before);
+}
+
+#[test]
 fn a_pod_checks_its_first_request_also_from_the_fallback() {
     let Some((cluster, _)) = guarded(1, NEWEST) else { return };
     let mut pod = Pod::new(&cluster, "pod");

@@ -30,7 +30,7 @@ impl Kong {
             return Ok((Environment::new(), None));
         }
 
-        self.try_servers(wanted).await?;
+        self.try_servers(wanted, &edited).await?;
         let armed = self.armed().ok();
         let cli = self.cli(armed.as_ref(), None)?;
         let mut environment = self.start_settings(&cli, &conf, wanted, &started).await?;

@@ -1,37 +1,40 @@
 //! Provides the servers of releases in Go as this node's Kong needs them, and proves that its workers can use them.
 
+mod identity;
+
 use std::collections::BTreeSet;
-use std::process::Command;
+use std::path::PathBuf;
+use std::time::Duration;
 
 use kctl_conf_editor::kong_conf::servers::{self as settings, NAMES};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
 use kctl_shared::digest::Digest;
 use kctl_shared::spec::{Failure, KongRole};
-use rustix::process::{getegid, geteuid};
+use serde_json::Value;
 
 use crate::gateway::WantedPlugins;
-use crate::gateway::conf::effective::variable;
+use crate::gateway::conf::effective::Environment;
 use crate::gateway::conf::kong_env::KongEnv;
-use crate::gateway::conf::{nginx_conf, rendered};
+use crate::gateway::installation::cli::Cli;
 use crate::gateway::installation::resolve;
 use crate::gateway::kong::Kong;
-use crate::gateway::process::{self, ProcessTree, start_environment};
-use crate::gateway::scratch::inheritance::is_for_plugins;
+use crate::gateway::process::{self, ProcessId, ProcessTree, plugin_servers};
 use crate::packages::blocking;
-use crate::servers::{Server, User, Variables};
+use crate::servers::{self, Server};
+use identity::workers_user;
 
-/// The user of the workers, where it exists and no setting names another.
-const DEFAULT_USER: &str = "kong";
+/// A worker of Kong 3.1 to 3.4 tries a socket for 20 s after its start, and then skips the plugin for good.
+const WORKERS_PATIENCE: Duration = Duration::from_secs(15);
 
 impl Kong {
-    /// Checks that each server of `wanted` that does not run yet would start. Leaves none of them running.
-    pub(super) async fn try_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
-        for server in self.servers(wanted) {
+    /// Checks that each server of `wanted` that does not run yet would start, and be the one that Kong uses with the kong.conf
+    /// `edited`. Leaves none of them running.
+    pub(super) async fn try_servers(&self, wanted: &WantedPlugins, edited: &[u8]) -> Result<(), Failure> {
+        for server in self.servers(wanted).into_iter().filter(|server| !server.is_running()) {
             self.check_not_shadowed(&server, &self.setting("lua_package_path").unwrap_or_default())?;
-            if !server.is_running() {
-                self.set_up(&server).await?;
-            }
+            self.check_only_server(&server, edited).await?;
+            self.set_up(&server).await?;
             blocking(move || server.try_out()).await?;
         }
         Ok(())
@@ -48,11 +51,17 @@ impl Kong {
         Ok(())
     }
 
-    /// Makes the servers of `wanted` listen.
+    /// Starts the servers of `wanted` anew, with their present variables. Only while Kong is down.
     ///
     /// # Errors
     /// Those of [`Server::set_up`] and [`Server::start`].
-    pub async fn start_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
+    pub async fn restart_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
+        self.servers(wanted).iter().for_each(Server::stop);
+        self.start_servers(wanted).await
+    }
+
+    /// Makes the servers of `wanted` listen.
+    pub(super) async fn start_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         self.set_up_servers(wanted).await?;
         for server in self.servers(wanted) {
             let start = move || {
@@ -70,82 +79,37 @@ impl Kong {
         let tree = ProcessTree::of(self.prefix());
         let serves = self.setting("role").is_none_or(|role| KongRole::parse(&role) != KongRole::ControlPlane);
         let user = serves.then(|| self.server_user(server, tree.as_ref()));
-        let (server, variables) = (server.clone(), self.server_variables(server));
+        let (server, variables) = (server.clone(), self.server_variables(server, tree.as_ref()));
+        blocking(move || server.set_up(user.as_ref(), &variables)).await
+    }
 
-        blocking(move || {
-            // While Kong is down, a restart for other variables harms no request.
-            if tree.is_none() && server.variables() != variables {
-                server.stop();
+    /// Kong would take the plugin from only one of two servers. `edited` is the kong.conf that Kong is about to load.
+    async fn check_only_server(&self, server: &Server, edited: &[u8]) -> Result<(), Failure> {
+        let (dialect, plugin) = (self.dialect(), server.plugin.as_str());
+        let conf = NodeConf::parse(edited, dialect.grammar)?;
+        let (armed, tree) = (self.armed().ok(), ProcessTree::of(self.prefix()));
+        let shell = Cli { bin: "/bin/sh".into(), ..self.cli(armed.as_ref(), tree.as_ref())? };
+
+        for other in plugin_servers::configured(|key| conf.get(key), dialect.version) {
+            let Some(query) = other.query.filter(|_| !settings::is_own(&other.name)) else { continue };
+            let dump = shell
+                .run_in(&self.running_in(), &["-c", &query], &Environment::new(), self.limits.command)
+                .await?;
+            let dump: Value = serde_json::from_str(&dump.stdout).unwrap_or_default();
+            if dump
+                .get("Plugins")
+                .unwrap_or(&dump)
+                .as_array()
+                .is_some_and(|all| all.iter().any(|one| one["Name"] == plugin))
+            {
+                let message = format!(
+                    "the plugin server `{}` has {plugin} too, and kctl replaces only a server of go-pdk; give one of them another name",
+                    other.name
+                );
+                return Err(Failure::new(Code::PLUGIN_NOT_OURS, message));
             }
-            server.set_up(user.as_ref(), &variables)
-        })
-        .await
-    }
-
-    /// A setting of the running Kong, or of its next start.
-    fn setting(&self, key: &str) -> Option<String> {
-        let armed = || self.armed().ok()?.get(key).map(str::to_owned);
-        if ProcessTree::of(self.prefix()).is_some() {
-            return armed();
         }
-        let variable = start_environment::of_next_start(self.prefix()).remove(&variable(key));
-        variable.or_else(|| self.conf().ok()?.conf.get(key)).or_else(armed).filter(|value| !value.is_empty())
-    }
-
-    /// The user of the workers. A running server keeps its own while they can reach it, because a restart harms requests.
-    fn server_user(&self, server: &Server, tree: Option<&ProcessTree>) -> User {
-        match (tree.and_then(workers_user), server.user()) {
-            (Some(workers), Some(own)) if workers.can_reach(&own) && server.is_running() => own,
-            (Some(workers), _) => workers,
-            (None, former) => self.next_user(former),
-        }
-    }
-
-    /// The user that nginx will give the workers. `former` is the one that they had.
-    fn next_user(&self, former: Option<User>) -> User {
-        let own = User::new(geteuid().as_raw(), getegid().as_raw(), []);
-        // Only a master that is root changes the user.
-        if own.id != 0 {
-            return own;
-        }
-
-        // Kong reports its default as if it were set.
-        let named = self.setting("nginx_main_user").or_else(|| self.setting("nginx_user"));
-        let named = named
-            .as_deref()
-            .and_then(|names| names.split_whitespace().next())
-            .filter(|name| *name != DEFAULT_USER);
-        let master = || {
-            let (id, group) = self.armed().ok().map(|armed| armed.user(None)).filter(|(id, _)| *id != 0)?;
-            user_named(&id.to_string()).or(Some(User::new(id, group, [])))
-        };
-        let default = || user_named(DEFAULT_USER).or_else(|| user_named("nobody"));
-        named.and_then(user_named).or(former).or_else(master).or_else(default).unwrap_or(own)
-    }
-
-    /// The variables that nginx's `env` directives name, as for a server that Kong starts, and those of the agent's configuration.
-    fn server_variables(&self, server: &Server) -> Variables {
-        let prefix = self.prefix();
-        let setting = self.setting("nginx_main_env").map(|value| format!("env {value};"));
-        let texts = rendered::read(&prefix.join(rendered::MAIN)).into_iter().chain(setting);
-        let directives = texts
-            .flat_map(|text| nginx_conf::parse(&text))
-            .filter(|d| d.name == "env" && d.context.is_empty());
-
-        // Kong's variables may be invisible while it is down.
-        let visible = start_environment::of_running(prefix).unwrap_or_else(|| {
-            server.variables().into_iter().chain(start_environment::guessed(prefix)).collect()
-        });
-        let with_value = |entry: &str| match entry.split_once('=') {
-            Some((name, value)) => Some((name.to_owned(), value.to_owned())),
-            None => Some((entry.to_owned(), visible.get(entry)?.clone())),
-        };
-
-        let mut variables: Variables =
-            directives.filter_map(|directive| with_value(directive.first())).collect();
-        variables.retain(|name, _| is_for_plugins(name) || name == "PATH");
-        variables.extend(self.config.server_env.get(&server.plugin).cloned().unwrap_or_default());
-        variables
+        Ok(())
     }
 
     /// Kong prefers a Lua module to a plugin server.
@@ -171,16 +135,49 @@ impl Kong {
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
         self.check_not_shadowed(server, &self.searched(armed))?;
-        if armed.role() == KongRole::ControlPlane {
+        self.check_usable(server, armed, tree)?;
+        if armed.role() == KongRole::ControlPlane { Ok(()) } else { server.prove() }
+    }
+
+    /// Checks that the workers of `tree` can use the server whenever it listens. Cheap enough for every observation.
+    pub(crate) fn check_usable(
+        &self,
+        server: &Server,
+        armed: &KongEnv,
+        tree: &ProcessTree,
+    ) -> Result<(), Failure> {
+        let unusable = |why: &str| {
+            Err(Failure::new(Code::PLUGIN_SERVER_DOWN, format!("the server of {} {why}", server.plugin)))
+        };
+        let Some(workers) = workers_user(tree).filter(|_| armed.role() != KongRole::ControlPlane) else {
             return Ok(());
+        };
+        if !server.user().is_some_and(|own| workers.can_reach(&own)) {
+            return unusable("does not run as the user of Kong's workers");
         }
 
-        if !workers_user(tree).zip(server.user()).is_some_and(|(workers, own)| workers.can_reach(&own)) {
-            let message =
-                format!("the server of {} does not run as the user of Kong's workers", server.plugin);
-            return Err(Failure::new(Code::PLUGIN_SERVER_DOWN, message));
+        // A worker that a proof covers has reached the socket once, which is enough.
+        let proven = self.record.memory().proof.map(|proof| proof.workers).unwrap_or_default();
+        let late = server
+            .listens_since()
+            .and_then(|since| since.checked_sub(WORKERS_PATIENCE))
+            .map(process::ticks_of);
+        let has_given_up =
+            |worker: ProcessId| !proven.contains(&worker) && late.is_some_and(|late| worker.started < late);
+        if servers::needs_start_command(armed.dialect.version) && tree.serving().any(has_given_up) {
+            return unusable(
+                "began to listen so late that a worker may skip the plugin until the next reload",
+            );
         }
-        server.prove()
+        Ok(())
+    }
+
+    /// The homes of servers that kong.conf does not name. They end after the last old worker.
+    pub fn old_servers(&self) -> Vec<PathBuf> {
+        let named = self.conf().map(|file| self.servers_in(&file.conf)).unwrap_or_default();
+        let mut homes = Server::homes(&self.config.lua_dir);
+        homes.retain(|home| !named.iter().any(|digest| Server::is_home_of(home, digest)));
+        homes
     }
 
     /// The releases whose servers are set up, and named in `conf` as this Kong needs it.
@@ -204,18 +201,4 @@ pub(super) fn shared_keys(files: [&NodeConf; 3]) -> BTreeSet<String> {
         }
     }
     keys
-}
-
-fn workers_user(tree: &ProcessTree) -> Option<User> {
-    let (id, groups) = tree.serving().find_map(|worker| process::credentials(worker.pid))?;
-    Some(User::new(id, *groups.last()?, groups))
-}
-
-/// `id` knows every source of users, unlike /etc/passwd.
-fn user_named(name: &str) -> Option<User> {
-    let ask = |option: &str| -> Option<Vec<u32>> {
-        let output = Command::new("id").args([option, "--", name]).output().ok()?;
-        String::from_utf8_lossy(&output.stdout).split_whitespace().map(|number| number.parse().ok()).collect()
-    };
-    Some(User::new(*ask("-u")?.first()?, *ask("-g")?.first()?, ask("-G")?))
 }

@@ -67,7 +67,7 @@ impl Kong {
         if dialect.trials == PreflightSupport::None {
             return Ok(());
         }
-        self.try_servers(wanted).await?;
+        self.try_servers(wanted, &edited).await?;
 
         let tree = ProcessTree::of(self.prefix());
         let armed = self.armed().ok();

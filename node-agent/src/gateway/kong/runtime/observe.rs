@@ -94,6 +94,12 @@ impl Kong {
                 if let Some(tree) = tree.as_ref().filter(|tree| !tree.stopped) {
                     hides_version = !seen.facts.has_admin_api || seen.loaded.is_some();
                     seen.limits.extend(self.server_outages(&armed, tree).await);
+                    let own = plugin_servers::of(&armed).into_iter().filter_map(|server| server.own());
+                    let unusable = Vec::from_iter(
+                        own.filter_map(|server| self.check_usable(&server, &armed, tree).err()),
+                    );
+                    seen.has_unusable_server = !unusable.is_empty();
+                    seen.limits.extend(unusable);
                 }
             }
             Err(failure) => drop(seen.trouble.get_or_insert(failure)),

@@ -41,6 +41,7 @@ fn check(path: &Path, text: &[u8], grammar: Grammar) {
     let edit = |text: &[u8], add: &[&str], remove: &[&str], generation: Option<&str>| {
         let set = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect();
         let change = ConfChange {
+            servers: None,
             add: set(add),
             remove: set(remove),
             generation: generation.map(PathBuf::from),

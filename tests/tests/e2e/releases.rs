@@ -7,6 +7,7 @@ use std::path::Path;
 
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::Daemon;
+use kctl_tests::go::{self, Mode};
 use kctl_tests::newcomer::new_node_in;
 use kctl_tests::shapes::stop_kong;
 use kctl_tests::shapes::{reshape, text};
@@ -61,6 +62,25 @@ impl Drop for Prod {
     fn drop(&mut self) {
         stop_kong(&self.node);
     }
+}
+
+#[test]
+fn a_plugin_in_go_is_promoted_to_a_node_without_a_database() {
+    if !go::can_build() {
+        return;
+    }
+    let cluster = Cluster::start(1, 1);
+    let prod = Prod::join(&cluster);
+    let servers = || go::processes(cluster.dir.join("nodes/prod-1"), go::NAME);
+    cluster.install(&go::build(cluster.temp(), "1.0.0", Mode::Good)).ok();
+
+    run(&cluster, "plugin promote my-auth --from default --group prod").ok();
+    let digest = |group| run_json(&cluster, &format!("plugin get my-auth --group {group}"))["digest"].clone();
+    assert_eq!((digest("prod"), servers().len()), (digest("default"), 1));
+
+    run(&cluster, "plugin remove my-auth --group prod --yes").ok();
+    assert!(servers().is_empty());
+    assert!(!fs::read_to_string(text(&prod.node, "conf")).unwrap().contains("pluginserver"));
 }
 
 #[test]

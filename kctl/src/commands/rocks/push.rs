@@ -80,7 +80,7 @@ fn directory(to: &Path) -> Result<&Path, Fault> {
 fn read(path: &Path) -> Result<(RockFile, Vec<u8>), Fault> {
     let not_a_rock = || {
         Fault::new(Code::NOT_AN_ARCHIVE, format!("{} is neither a .rock nor a .rockspec", path.display()))
-            .hint("`kctl plugin pack PATH` writes a rock")
+            .hint("`kctl plugin pack PATH` writes a rock of a plugin in Lua")
     };
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     if path.is_dir() || !(name.ends_with(".rock") || is_rockspec(path)) {

@@ -114,7 +114,7 @@ pub struct KongSection {
     pub reload_interval_ms: Option<u64>,
     /// How many generations of old workers may still run when a reload adds another one. Each uses its own memory.
     pub max_old_generations: Option<usize>,
-    /// Variables for the servers of plugins in Go, by plugin. They also get those that nginx's `env` directive names.
+    /// Variables for the servers of plugins in Go, by plugin. They also get the variables that nginx's `env` directive names.
     pub server_env: BTreeMap<PluginName, Variables>,
 }
 

@@ -83,7 +83,7 @@ fn unified(path: &str, old: Option<&PackagedFile>, new: Option<&PackagedFile>) -
     TextDiff::configure().timeout(TIMEOUT).diff_lines(old, new).unified_diff().header(&from, &to).to_string()
 }
 
-/// A missing file is an empty text. An executable of an outline is none.
+/// A missing file is an empty text. An outline has no text for an executable.
 fn text(file: Option<&PackagedFile>) -> Option<&str> {
     let Some(PackagedFile { entry, bytes }) = file else { return Some("") };
     std::str::from_utf8(bytes).ok().filter(|text| text.len() as u64 == entry.size && !text.contains('\0'))

@@ -28,7 +28,7 @@ use identity::workers_user;
 const WORKERS_PATIENCE: Duration = Duration::from_secs(15);
 
 impl Kong {
-    /// Checks that each server of `wanted` that does not run yet would start, and be the one that Kong uses with the kong.conf
+    /// Checks that each server of `wanted` that does not run yet would start, and that Kong would use it with the kong.conf
     /// `edited`. Leaves none of them running.
     pub(super) async fn try_servers(&self, wanted: &WantedPlugins, edited: &[u8]) -> Result<(), Failure> {
         for server in self.servers(wanted).into_iter().filter(|server| !server.is_running()) {

@@ -34,7 +34,7 @@ impl Kong {
         }
     }
 
-    /// The user that nginx will give the workers. `former` is the one that they had.
+    /// The user that nginx will give the workers. `former` is their previous user.
     fn next_user(&self, former: Option<User>, tree: Option<&ProcessTree>) -> User {
         // Only a master that is root changes the user.
         let master = self.master_user(tree);
@@ -83,7 +83,7 @@ impl Kong {
         variables
     }
 
-    /// The variables of Kong's master. Where they cannot be read, the server keeps those that it had.
+    /// The variables of Kong's master. Where they cannot be read, the server keeps its previous variables.
     fn visible_variables(&self, server: &Server, tree: Option<&ProcessTree>) -> Variables {
         start_environment::of_running(self.prefix()).unwrap_or_else(|| {
             // Kong's user writes the directives, and must not get root's variables through them.

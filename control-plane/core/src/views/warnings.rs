@@ -56,7 +56,34 @@ impl ViewSources<'_> {
         let configs = self.unchecked_configs(operation, &nodes);
         let release = self.state.releases.get(&operation.release);
         let skipping = release.and_then(|release| self.skipping_nodes(operation, release.runtime()));
-        lost.into_iter().chain(cloned).chain(unchecked).chain(configs).chain(skipping).collect()
+        let takeover = self.replaced_servers(operation, &nodes);
+        lost.into_iter()
+            .chain(cloned)
+            .chain(unchecked)
+            .chain(configs)
+            .chain(skipping)
+            .chain(takeover)
+            .collect()
+    }
+
+    /// A server that Kong started is a child of its first worker, so kctl cannot keep it for the other old workers.
+    fn replaced_servers(&self, operation: &Operation, nodes: &BTreeSet<NodeId>) -> Option<String> {
+        let plugin = &operation.plugin;
+        let has_server = |node: &&NodeId| {
+            self.fleet.status(node).is_some_and(|status| {
+                status.kong.role != KongRole::ControlPlane
+                    && status.found.iter().any(|found| found.plugin == *plugin && found.external)
+            })
+        };
+        let nodes: Vec<_> = nodes.iter().filter(has_server).map(NodeId::as_str).collect();
+
+        (operation.kind != OperationKind::Remove && !nodes.is_empty()).then(|| {
+            format!(
+                "{}: if Kong started the present server of {plugin}, that server ends with the first old worker, as in every reload. \
+                 Requests in other old workers then fail, or pass without the plugin before Kong 3.8",
+                names(&nodes)
+            )
+        })
     }
 
     /// The warning about nodes whose Kong would serve requests without the plugin while its server is down.

@@ -53,12 +53,17 @@ fn replace_takes_over_a_server_that_kong_ran() {
     let Some(cluster) = cluster(1, "3.4.2") else { return };
     let nodes = cluster.nodes();
     let node = &nodes[0];
-    reshape(node, &[("nginx_main_env", "AUTH_REALM=inner"), ("plugins", "bundled")]);
+    // Kong ends its own server with the first worker, so a second one could lose it in the middle of a request.
+    let one_worker = ("nginx_main_worker_processes", "1");
+    reshape(node, &[one_worker, ("nginx_main_env", "AUTH_REALM=inner"), ("plugins", "bundled")]);
     let original = conf(node);
     set_up_by_hand(&cluster, node);
 
     install(&cluster, "1.0.0", Mode::Good).fails_with("add --replace");
-    let wrong = wrong_answers(&nodes, || drop(replace(&cluster, "1.0.0", Mode::Good).ok()));
+    let wrong = wrong_answers(&nodes, || {
+        let done = replace(&cluster, "1.0.0", Mode::Good);
+        assert!(done.code == 0 && done.err.contains("ends with the first old worker"), "{done:?}");
+    });
     assert_eq!((wrong, cluster.loaded(node, NAME)), ([].into(), Some("1.0.0".into())));
     assert!(variables(only_server(node).0).contains("AUTH_REALM=inner"));
     until("the former server to end", || {

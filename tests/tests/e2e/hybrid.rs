@@ -27,7 +27,7 @@ fn new_pair(cluster: &Cluster, node: &Value) -> Pair {
     pair
 }
 
-fn make_control(cluster: &Cluster, node: &Value) -> Pair {
+pub fn make_control(cluster: &Cluster, node: &Value) -> Pair {
     let pair = new_pair(cluster, node);
     let lines = [("role", "control_plane"), ("cluster_listen", outlet(node))];
     reshape(node, &[&lines[..], &secured(&pair)].concat());
@@ -38,12 +38,12 @@ fn secured([certificate, key]: &Pair) -> [(&str, &str); 2] {
     [("cluster_cert", certificate), ("cluster_cert_key", key)]
 }
 
-fn make_data(node: &Value, control: &Value, pair: &Pair, more: &[(&str, &str)]) {
+pub fn make_data(node: &Value, control: &Value, pair: &Pair, more: &[(&str, &str)]) {
     let lines = [("role", "data_plane"), ("database", "off"), ("cluster_control_plane", outlet(control))];
     reshape(node, &[&lines[..], &secured(pair), more].concat());
 }
 
-fn until_known(control: &Value, count: usize) {
+pub fn until_known(control: &Value, count: usize) {
     let url = format!("{}/clustering/data-planes", text(control, "admin"));
     until("the control plane to know its data planes", || {
         let (_, planes) = get(&url).ok()?;

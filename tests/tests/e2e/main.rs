@@ -54,6 +54,7 @@ mod remove;
 mod rocks;
 mod rollout;
 mod run;
+mod sequences;
 mod shapes;
 mod signatures;
 mod undo;

@@ -1,0 +1,150 @@
+//! Random sequences of a user's commands, through the real executable. After each, clients must get what a model says.
+//!
+//! To add a command, give it a word in [`script`], its rules in [`model`], and its command line in [`user`].
+
+mod checks;
+mod gateway;
+mod model;
+mod releases;
+mod script;
+mod user;
+mod websockets;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use kctl_tests::dice::number;
+use kctl_tests::go;
+
+use script::{Language, Script};
+use user::User;
+
+/// The length of the sequences with fixed seeds.
+const COMMANDS: usize = 12;
+
+/// A script that broke a law.
+struct Failure {
+    /// It ends with the command that failed.
+    script: Script,
+    /// The command lines of each command.
+    typed: Vec<Vec<String>>,
+    /// Its first line names the law.
+    message: String,
+}
+
+impl Failure {
+    fn is_like(&self, other: &Self) -> bool {
+        self.script.commands.last() == other.script.commands.last()
+            && self.message.lines().next() == other.message.lines().next()
+    }
+}
+
+fn play(script: &Script) -> Result<(), Failure> {
+    let mut user = User::of(script.setup);
+    let mut typed = Vec::new();
+    for command in &script.commands {
+        let outcome = catch_unwind(AssertUnwindSafe(|| user.run(*command)));
+        typed.push(user.take_command_lines());
+        if let Err(panic) = outcome {
+            user.gateway.print_logs();
+            let script = Script { setup: script.setup, commands: script.commands[..typed.len()].to_vec() };
+            let message = panic.downcast_ref::<String>().cloned().unwrap_or_default();
+            return Err(Failure { script, typed, message });
+        }
+    }
+    Ok(())
+}
+
+/// Leaves commands out while the script still fails in the same way. Each try needs a new gateway, so their number is limited.
+fn shrink(mut failure: Failure) -> Failure {
+    let mut tried = Vec::new();
+    for _ in 0..number("KCTL_TEST_SHRINKS", 6) {
+        let Some(shorter) = failure.script.shortenings().find(|script| !tried.contains(script)) else {
+            break;
+        };
+        match play(&shorter) {
+            Err(again) if again.is_like(&failure) => failure = again,
+            _ => tried.push(shorter),
+        }
+    }
+    failure
+}
+
+fn assert_passes(script: &Script) {
+    if script.setup.language == Language::Go && !go::can_build() {
+        return;
+    }
+    let Err(failure) = play(script) else {
+        return println!("{} commands passed on: {}", script.commands.len(), script.setup);
+    };
+
+    let Failure { script, typed, message } = shrink(failure);
+    let mut text = script.setup.to_string();
+    for (command, lines) in script.commands.iter().zip(typed) {
+        text += &format!("\n{:18} # {}", command.as_str(), lines.join("; "));
+    }
+    panic!(
+        "{message}\n\nKCTL_TEST_SCRIPT='{text}\n' ./tests/run sequences::a_given_script --run-ignored all\n"
+    );
+}
+
+/// One test for each seed, so that they run side by side.
+macro_rules! fixed_seeds {
+    ($($name:ident: $seed:literal,)+) => { $(
+        #[test]
+        fn $name() {
+            assert_passes(&Script::random($seed, COMMANDS));
+        }
+    )+ };
+}
+
+fixed_seeds! {
+    seed_0_keeps_the_laws: 0,
+    seed_1_keeps_the_laws: 1,
+    seed_2_keeps_the_laws: 2,
+    seed_3_keeps_the_laws: 3,
+    seed_4_keeps_the_laws: 4,
+    seed_5_keeps_the_laws: 5,
+}
+
+#[test]
+fn a_rollback_and_the_fix_pass_the_limit_on_old_workers() {
+    assert_passes(&Script::parse(
+        "postgres cluster lua few-routes websockets
+         install set-key install install install-throwing install",
+    ));
+}
+
+#[test]
+fn a_declarative_file_has_its_configurations_again_when_the_command_ends() {
+    assert_passes(&Script::parse(
+        "db-less local lua 1000-routes short-requests
+         install set-key remove undo detach-and-abort disable enable",
+    ));
+}
+
+#[test]
+fn a_value_that_an_undo_drops_returns_with_its_field() {
+    for store in ["postgres", "db-less"] {
+        assert_passes(&Script::parse(&format!(
+            "{store} cluster lua few-routes short-requests
+             install set-key change-schema set-extra undo set-key restart undo reset-extra"
+        )));
+    }
+}
+
+#[test]
+#[ignore = "takes long; tests/soak runs it"]
+fn many_seeds_keep_the_laws() {
+    let first = number("KCTL_TEST_SEED", 0);
+    let length = number("KCTL_TEST_COMMANDS", 25).try_into().unwrap();
+    for seed in first..first + number("KCTL_TEST_SEQUENCES", 40) {
+        println!("seed {seed}");
+        assert_passes(&Script::random(seed, length));
+    }
+}
+
+#[test]
+#[ignore = "needs KCTL_TEST_SCRIPT"]
+fn a_given_script_keeps_the_laws() {
+    assert_passes(&Script::parse(&std::env::var("KCTL_TEST_SCRIPT").expect("KCTL_TEST_SCRIPT")));
+}

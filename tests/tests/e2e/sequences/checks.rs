@@ -1,0 +1,142 @@
+//! The laws that hold after every command. The first line of each message names the law.
+
+use std::process::Command;
+use std::time::Duration;
+
+use kctl_tests::cluster::{KctlOutput, kctl_binary};
+use kctl_tests::go::NAME;
+use kctl_tests::wait::within;
+use serde_json::Value;
+
+use super::gateway::Gateway;
+use super::model::{DEFAULT_EXTRA, Model, Release, Route};
+use super::releases::HEADER;
+use super::script::Language;
+use super::websockets::send;
+
+/// Each request is sent so often, to meet more than one worker.
+const REPEATS: usize = 3;
+/// `status` forgets an error after a minute, whether its release still runs or not.
+const QUIET_WITHIN: Duration = Duration::from_secs(40);
+/// The words after `kctl` that begin a command, and no sentence.
+const NOUNS: [&str; 12] = [
+    "apply",
+    "auth",
+    "cluster",
+    "config",
+    "diff",
+    "doctor",
+    "explain",
+    "group",
+    "node",
+    "operation",
+    "plugin",
+    "status",
+];
+
+#[derive(Debug, PartialEq)]
+struct Answer {
+    status: u16,
+    header: Option<String>,
+}
+
+fn ask(node: &Value, route: Route, key: &str) -> Answer {
+    let (_, head) = send(node, route.as_str(), &format!("Connection: close\r\nX-Key: {key}\r\n"));
+    let header = head.lines().find_map(|line| line.strip_prefix(HEADER)?.strip_prefix(": "));
+    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
+    Answer { status: status.unwrap_or_default(), header: header.map(str::to_owned) }
+}
+
+fn predict(model: &Model, language: Language, route: Route, key: &str) -> Answer {
+    let Some((release, config)) = model.release().zip(model.config(route)) else {
+        return Answer { status: 200, header: None };
+    };
+    let extra =
+        if release.has_extra { config.extra.unwrap_or(DEFAULT_EXTRA).to_string() } else { "-".to_owned() };
+    Answer {
+        status: if key == config.key { 200 } else { 401 },
+        header: (language == Language::Lua).then(|| format!("{} {extra}", release.version())),
+    }
+}
+
+/// The first answer of a proxy that differs from the model.
+pub fn find_wrong_answer(gateway: &Gateway, model: &Model) -> Option<String> {
+    for node in gateway.proxies() {
+        for &route in Route::ALL {
+            let right_key = model.config(route).map_or("none", |config| &config.key);
+            for key in [right_key, "wrong"].repeat(REPEATS) {
+                let expected = predict(model, gateway.setup.language, route, key);
+                let answer = ask(node, route, key);
+                if answer != expected {
+                    return Some(format!("{} /{route} with {key}: {answer:?}, not {expected:?}", node["id"]));
+                }
+            }
+        }
+    }
+    None
+}
+
+/// It does not wait: a command ends only when clients get its result.
+pub fn assert_served(gateway: &Gateway, model: &Model) {
+    if let Some(wrong) = find_wrong_answer(gateway, model) {
+        panic!("clients do not get what the model says\n{wrong}");
+    }
+    // The plugin in Go does not tell its version to clients.
+    let loaded = gateway.cluster().loaded(&gateway.nodes[0], NAME);
+    assert_eq!(loaded, model.release().map(Release::version), "Kong runs another release");
+}
+
+/// The codes of the problems that `status` names.
+pub fn problems(status: &Value) -> Vec<&str> {
+    status["attention"].as_array().into_iter().flatten().filter_map(|item| item["code"].as_str()).collect()
+}
+
+pub fn assert_at_rest(gateway: &Gateway, model: &Model, has_websockets: bool) {
+    // A disabled plugin is a paused removal.
+    let expected: &[&str] = if model.is_disabled { &["OPERATION_WAITING"] } else { &[] };
+    within(QUIET_WITHIN, "a quiet status", || {
+        let status = gateway.status();
+        let running = status["operations"].as_array().map_or(0, Vec::len);
+        assert_eq!(running, expected.len(), "an operation is left running\n{status:#}");
+        assert_fixes_parse(&status);
+
+        let mut named = problems(&status);
+        if has_websockets {
+            named.retain(|code| *code != "OLD_WORKERS");
+        }
+        (named == expected).then_some(())
+    });
+}
+
+pub fn assert_fixes_parse(status: &Value) {
+    for item in status["attention"].as_array().into_iter().flatten() {
+        assert_commands_parse(item["fix"].as_str().unwrap_or_default());
+    }
+}
+
+pub fn assert_commands_parse(text: &str) {
+    for command in suggested_commands(text) {
+        // kctl rejects this format and this directory right after it has parsed its arguments, so nothing runs.
+        let mut kctl = Command::new(kctl_binary());
+        kctl.args(command.split(' ')).args(["-o", "sarif"]).env("KCTL_LOCAL_DIR", "/dev/null/local");
+        let error = KctlOutput::from(kctl.output().unwrap()).err;
+        let has_parsed = error.contains("FORMAT_UNKNOWN") || error.contains("STATE_DIR");
+        assert!(has_parsed, "a suggested command does not parse\nkctl {command}\n{error}");
+    }
+}
+
+/// The arguments of the kctl commands in a text.
+fn suggested_commands(text: &str) -> impl Iterator<Item = &str> {
+    const ENDS: [&str; 8] = ["\n", ";", ", ", ". ", "  ", "`", ")", " &&"];
+    let phrases = text.split("kctl ").skip(1).map(|rest| {
+        let end = ENDS.iter().filter_map(|end| rest.find(end)).min().unwrap_or(rest.len());
+        rest[..end].trim_end_matches(['.', ' '])
+    });
+    phrases.filter(|phrase| phrase.split(' ').next().is_some_and(|word| NOUNS.contains(&word)))
+}
+
+#[test]
+#[should_panic(expected = "a suggested command does not parse\nkctl operation excuse ID")]
+fn a_suggested_command_without_a_required_option_breaks_the_law() {
+    assert_commands_parse("kctl waits: kctl status --local; or: kctl operation excuse ID -m REASON.");
+}

@@ -1,0 +1,243 @@
+//! What each command should lead to. The model shares no code with the product.
+//!
+//! The plugin answers 401 unless a request has the route's key. In Lua, it also tells its version and the value of `extra`.
+
+use std::collections::BTreeMap;
+
+use kctl_shared::word_enum;
+
+use super::script::{Command, Language, Setup, Store};
+
+pub const DEFAULT_EXTRA: u32 = 5;
+/// kctl keeps so many revisions of a plugin.
+const KEPT_REVISIONS: usize = 20;
+
+word_enum! {
+    #[derive(PartialOrd, Ord)]
+    pub enum Route {
+        /// It gets traffic while a throwing release is installed.
+        Busy = "r",
+        Idle = "idle",
+        /// kctl does not manage its configuration.
+        ByHand = "by-hand",
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Flaw {
+    Throws,
+    DoesNotStart,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Release {
+    pub number: u32,
+    pub has_extra: bool,
+    pub flaw: Option<Flaw>,
+}
+
+impl Release {
+    pub fn version(self) -> String {
+        format!("1.{}.0", self.number)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Config {
+    pub key: String,
+    /// It stays while a release without the field runs.
+    pub extra: Option<u32>,
+}
+
+pub type Configs = BTreeMap<Route, Config>;
+
+/// A file for `kctl apply`.
+#[derive(Clone, Debug)]
+pub struct File {
+    pub release: Release,
+    pub configs: Configs,
+}
+
+#[derive(Clone, Debug)]
+pub struct Model {
+    setup: Setup,
+    /// Counts the commands. It makes each version and each value new.
+    step: u32,
+    /// The plugin's revisions; `None` is a removal.
+    history: Vec<Option<Release>>,
+    pub is_disabled: bool,
+    /// The configurations that kctl manages, and their revision before.
+    configs: Configs,
+    former_configs: Option<Configs>,
+    by_hand: Option<Config>,
+    pub oldest_file: Option<File>,
+}
+
+impl Model {
+    pub fn new(setup: Setup) -> Self {
+        Self {
+            setup,
+            step: 1,
+            history: Vec::new(),
+            is_disabled: false,
+            configs: Configs::new(),
+            former_configs: None,
+            by_hand: None,
+            oldest_file: None,
+        }
+    }
+
+    /// The release that Kong runs.
+    pub fn release(&self) -> Option<Release> {
+        if self.is_disabled { None } else { *self.history.last()? }
+    }
+
+    /// The configuration with which the plugin runs on the route.
+    pub fn config(&self, route: Route) -> Option<&Config> {
+        self.release()?;
+        if route == Route::ByHand { self.by_hand.as_ref() } else { self.configs.get(&route) }
+    }
+
+    pub fn has_extra(&self) -> bool {
+        self.release().is_some_and(|release| release.has_extra)
+    }
+
+    /// The value that the user gave `extra`, if it is in effect.
+    pub fn chosen_extra(&self) -> Option<u32> {
+        if self.has_extra() { self.config(Route::Busy)?.extra } else { None }
+    }
+
+    pub fn new_release(&self, flaw: Option<Flaw>) -> Release {
+        Release { number: self.step, has_extra: self.has_extra(), flaw }
+    }
+
+    /// A new release that has `extra` if its language can.
+    pub fn new_wide_release(&self, flaw: Option<Flaw>) -> Release {
+        Release { has_extra: self.setup.language == Language::Lua, ..self.new_release(flaw) }
+    }
+
+    pub fn new_schema(&self) -> Release {
+        Release { has_extra: !self.has_extra(), ..self.new_release(None) }
+    }
+
+    pub fn new_key(&self) -> String {
+        format!("key-{}", self.step)
+    }
+
+    pub fn new_extra(&self) -> u32 {
+        1000 + self.step
+    }
+
+    /// The first file keeps the schema. Later ones use `extra`.
+    pub fn new_file(&self) -> File {
+        let release =
+            if self.oldest_file.is_none() { self.new_release(None) } else { self.new_wide_release(None) };
+        let config = Config { key: self.new_key(), extra: release.has_extra.then(|| self.new_extra()) };
+        File { release, configs: [(Route::Busy, config)].into() }
+    }
+
+    fn undo_target(&self) -> Option<Release> {
+        let former = *self.history.iter().nth_back(1)?;
+        former.filter(|release| release.flaw.is_none())
+    }
+
+    /// Whether a user would run the command now.
+    pub fn allows(&self, command: Command) -> bool {
+        if self.is_disabled {
+            return matches!(command, Command::Enable | Command::Restart);
+        }
+        let is_installed = self.release().is_some();
+        let is_used = self.config(Route::Busy).is_some();
+        match command {
+            Command::Install | Command::InstallBroken | Command::CanaryAndAbort | Command::Apply => true,
+            Command::Restart => !self.history.is_empty(),
+            Command::Enable => false,
+            Command::SetKey | Command::SetIdleKey | Command::Disable | Command::Remove => is_installed,
+            Command::InstallThrowing | Command::HarmAndUndo | Command::DetachAndAbort => is_used,
+            Command::ChangeSchema => is_installed && self.setup.language == Language::Lua,
+            Command::SetExtra => is_used && self.has_extra(),
+            Command::ResetExtra => self.chosen_extra().is_some(),
+            Command::ConfigureByHand => {
+                is_installed && self.by_hand.is_none() && self.setup.store != Store::DbLess
+            }
+            Command::UndoConfig => is_installed && self.former_configs.is_some(),
+            Command::ApplyFormer => {
+                self.oldest_file.as_ref().is_some_and(|file| Some(file.release) != self.release())
+            }
+            Command::Undo | Command::UndoAndAbort => {
+                self.undo_target().is_some_and(|target| Some(target) != self.release())
+            }
+            Command::UndoToFirst => {
+                (2..=KEPT_REVISIONS).contains(&self.history.len()) && self.history[0] != self.release()
+            }
+        }
+    }
+
+    pub fn follow(&mut self, command: Command) {
+        let key = self.new_key();
+        let extra = self.new_extra();
+        match command {
+            Command::Install => self.install(self.new_release(None)),
+            // On the way forward, kctl drops no value that a user has chosen.
+            Command::ChangeSchema if self.chosen_extra().is_some() => {}
+            Command::ChangeSchema => self.install(self.new_schema()),
+            Command::HarmAndUndo => {
+                let harmful = self.new_wide_release(Some(Flaw::Throws));
+                self.history.extend([Some(harmful), self.release()]);
+            }
+            Command::SetKey => self.edit(Route::Busy, |config| config.key = key),
+            Command::SetIdleKey => self.edit(Route::Idle, |config| config.key = key),
+            Command::SetExtra => self.edit(Route::Busy, |config| config.extra = Some(extra)),
+            Command::ResetExtra => self.edit(Route::Busy, |config| config.extra = None),
+            Command::ConfigureByHand => self.by_hand = Some(Config { key, extra: None }),
+            Command::UndoConfig => self.configure(self.former_configs.clone().unwrap()),
+            Command::Apply => self.apply(self.new_file()),
+            Command::ApplyFormer => self.apply(self.oldest_file.clone().unwrap()),
+            Command::Disable => self.is_disabled = true,
+            Command::Enable => self.is_disabled = false,
+            Command::Remove => self.history.push(None),
+            Command::Undo => self.history.push(self.undo_target()),
+            Command::UndoToFirst => self.history.push(self.history[0]),
+            Command::InstallThrowing
+            | Command::InstallBroken
+            | Command::CanaryAndAbort
+            | Command::UndoAndAbort
+            | Command::DetachAndAbort
+            | Command::Restart => {}
+        }
+        self.step += 1;
+    }
+
+    fn install(&mut self, release: Release) {
+        // After a removal, only an undo brings configurations back.
+        if self.release().is_none() {
+            self.configs.clear();
+            self.former_configs = None;
+            self.by_hand = None;
+        }
+        self.history.push(Some(release));
+    }
+
+    fn apply(&mut self, mut file: File) {
+        self.oldest_file.get_or_insert(file.clone());
+        self.install(file.release);
+        if !file.release.has_extra {
+            for (route, config) in &mut file.configs {
+                config.extra = self.configs.get(route).and_then(|former| former.extra);
+            }
+        }
+        self.configure(file.configs);
+    }
+
+    fn edit(&mut self, route: Route, change: impl FnOnce(&mut Config)) {
+        let mut configs = self.configs.clone();
+        change(configs.entry(route).or_default());
+        self.configure(configs);
+    }
+
+    fn configure(&mut self, configs: Configs) {
+        if configs != self.configs {
+            self.former_configs = Some(std::mem::replace(&mut self.configs, configs));
+        }
+    }
+}

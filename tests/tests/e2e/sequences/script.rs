@@ -1,0 +1,196 @@
+//! A script names a gateway and the commands that a user runs on it. It comes from a seed, or from text.
+
+use std::fmt;
+
+use kctl_shared::word_enum;
+use proptest::prelude::*;
+use proptest::sample::select;
+use proptest::test_runner::{Config, RngSeed, TestRunner};
+
+use super::model::Model;
+
+word_enum! {
+    pub enum Store {
+        Postgres = "postgres",
+        DbLess = "db-less",
+        Hybrid = "hybrid",
+    }
+}
+
+word_enum! {
+    pub enum Control {
+        Cluster = "cluster",
+        Local = "local",
+    }
+}
+
+word_enum! {
+    pub enum Language {
+        Lua = "lua",
+        Go = "go",
+    }
+}
+
+word_enum! {
+    pub enum Routes {
+        Few = "few-routes",
+        Thousand = "1000-routes",
+    }
+}
+
+word_enum! {
+    pub enum Connections {
+        Short = "short-requests",
+        /// A client opens a websocket before each change of the release, and keeps it open.
+        Websockets = "websockets",
+    }
+}
+
+word_enum! {
+    pub enum Command {
+        /// Installs a new release, with the same schema.
+        Install = "install",
+        /// Upgrades to a schema that gains or loses the field `extra`.
+        ChangeSchema = "change-schema",
+        /// The release throws on every request, under traffic.
+        InstallThrowing = "install-throwing",
+        /// The release fails when Kong starts it.
+        InstallBroken = "install-broken",
+        /// A throwing release reaches all nodes unchecked, and the user undoes it.
+        HarmAndUndo = "harm-and-undo",
+        /// An install pauses after its first wave, and the user aborts it.
+        CanaryAndAbort = "canary-and-abort",
+        /// The same for an undo.
+        UndoAndAbort = "undo-and-abort",
+        DetachAndAbort = "detach-and-abort",
+        SetKey = "set-key",
+        SetIdleKey = "set-idle-key",
+        SetExtra = "set-extra",
+        ResetExtra = "reset-extra",
+        /// Another tool configures the plugin on a route, through the Admin API.
+        ConfigureByHand = "configure-by-hand",
+        UndoConfig = "undo-config",
+        /// Applies a new file, with a new release and new values.
+        Apply = "apply",
+        /// Applies the oldest file again.
+        ApplyFormer = "apply-former",
+        Disable = "disable",
+        Enable = "enable",
+        Remove = "remove",
+        Undo = "undo",
+        UndoToFirst = "undo-to-first",
+        Restart = "restart",
+    }
+}
+
+impl Command {
+    /// Faults of the way back need a history with configurations and schemas, so some commands are more likely.
+    fn weight(self) -> usize {
+        match self {
+            Self::Undo | Self::SetExtra => 4,
+            Self::Enable | Self::SetKey | Self::ChangeSchema => 3,
+            Self::Apply | Self::ApplyFormer | Self::InstallThrowing | Self::Remove | Self::UndoConfig => 2,
+            _ => 1,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Setup {
+    pub store: Store,
+    pub control: Control,
+    pub language: Language,
+    pub routes: Routes,
+    pub connections: Connections,
+}
+
+impl Setup {
+    /// The periods have no common factor. So neighbouring seeds differ in much, and 420 seeds have every combination.
+    fn of(seed: u64) -> Self {
+        // `--local` changes one Kong, and hybrid mode has two.
+        let (store, control) = match seed % 5 {
+            0 => (Store::Postgres, Control::Cluster),
+            1 => (Store::DbLess, Control::Local),
+            2 => (Store::Hybrid, Control::Cluster),
+            3 => (Store::DbLess, Control::Cluster),
+            _ => (Store::Postgres, Control::Local),
+        };
+        Self {
+            store,
+            control,
+            language: if seed % 4 == 3 { Language::Go } else { Language::Lua },
+            routes: if seed % 7 == 1 { Routes::Thousand } else { Routes::Few },
+            connections: if seed % 3 == 2 { Connections::Short } else { Connections::Websockets },
+        }
+    }
+}
+
+impl fmt::Display for Setup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { store, control, language, routes, connections } = self;
+        write!(f, "{store} {control} {language} {routes} {connections}")
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Script {
+    pub setup: Setup,
+    pub commands: Vec<Command>,
+}
+
+impl Script {
+    pub fn random(seed: u64, length: usize) -> Self {
+        let mut runner = TestRunner::new(Config { rng_seed: RngSeed::Fixed(seed), ..Config::default() });
+        let weighted = Command::ALL.iter().flat_map(|command| vec![*command; command.weight()]);
+        let strategy = select(Vec::from_iter(weighted));
+        let random = std::iter::repeat_with(|| strategy.new_tree(&mut runner).unwrap().current());
+
+        let setup = Setup::of(seed);
+        Self { setup, commands: keep_possible(setup, random).take(length).collect() }
+    }
+
+    /// Reads the words of a [`Setup`], and then those of commands. `#` begins a comment.
+    pub fn parse(text: &str) -> Self {
+        let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default());
+        let words: Vec<&str> = lines.flat_map(str::split_whitespace).collect();
+        let [store, control, language, routes, connections, commands @ ..] = &words[..] else {
+            panic!("a script begins with a gateway, such as: {}", Setup::of(0));
+        };
+        let setup = Setup {
+            store: Store::parse(store).expect(store),
+            control: Control::parse(control).expect(control),
+            language: Language::parse(language).expect(language),
+            routes: Routes::parse(routes).expect(routes),
+            connections: Connections::parse(connections).expect(connections),
+        };
+        Self { setup, commands: commands.iter().map(|word| Command::parse(word).expect(word)).collect() }
+    }
+
+    /// The scripts that lack a run of commands, but end with the same one. Those that lack the longest runs come first.
+    pub fn shortenings(&self) -> impl Iterator<Item = Self> {
+        let last = self.commands.len() - 1;
+        let lengths = std::iter::successors(Some(last.div_ceil(2).max(1)), |length| {
+            (*length > 1).then_some(length / 2)
+        });
+        let gaps = lengths.flat_map(move |length| {
+            (1..=last).rev().step_by(length).map(move |end| end.saturating_sub(length)..end)
+        });
+        let scripts = gaps.map(|gap| {
+            let rest = self.commands[..gap.start].iter().chain(&self.commands[gap.end..]);
+            Self { setup: self.setup, commands: keep_possible(self.setup, rest.copied()).collect() }
+        });
+        scripts.filter(|script| script.commands.last() == self.commands.last())
+    }
+}
+
+/// Skips each command that makes no sense after the earlier ones.
+fn keep_possible(setup: Setup, commands: impl Iterator<Item = Command>) -> impl Iterator<Item = Command> {
+    let mut model = Model::new(setup);
+    commands.filter(move |command| {
+        let is_possible = model.allows(*command);
+        if is_possible {
+            model.follow(*command);
+        }
+        is_possible
+    })
+}

@@ -24,8 +24,10 @@ impl Level {
     /// 0.3.0: a release records the rock and server of each of its libraries; removals and configurations are watched on
     /// traffic; releases in Go.
     pub const FOUR: Self = Self(4);
+    /// 0.4.0: operations have a purpose, and end only when their configurations are served.
+    pub const FIVE: Self = Self(5);
     /// The highest level of this build.
-    pub const SUPPORTED: Self = Self::FOUR;
+    pub const SUPPORTED: Self = Self::FIVE;
 
     /// The level in a protobuf field. Builds before level 3 leave the field out.
     pub fn reported(number: u32) -> Option<Self> {

@@ -12,6 +12,7 @@ mod order;
 mod ownership;
 mod pin;
 mod policy;
+mod purpose;
 mod remove;
 pub(crate) mod request;
 mod undo;
@@ -31,7 +32,7 @@ use crate::views::ViewSources;
 pub(crate) use install::install;
 pub(crate) use pin::pin;
 pub(crate) use remove::remove;
-pub(crate) use undo::undo;
+pub(crate) use undo::{Obstacle, obstacle_to_undo, undo};
 
 /// The answer to a request.
 pub(crate) enum Decision {
@@ -143,8 +144,11 @@ impl OperationRequest {
                     self.plugin,
                     self.group
                 );
-                Err(Fault::new(Code::PLUGIN_BUSY, message)
-                    .hint(format!("kctl operation status {} -w", live.id)))
+                let mut hint = format!("kctl operation status {} -w", live.id);
+                if live.phase != Phase::RollingBack {
+                    hint += &format!("; to take it back: kctl operation abort {}", live.id);
+                }
+                Err(Fault::new(Code::PLUGIN_BUSY, message).hint(hint))
             }
         }
     }

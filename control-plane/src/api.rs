@@ -22,6 +22,7 @@ mod reads;
 mod references;
 mod related_groups;
 mod tables;
+mod undo;
 mod upload;
 
 use std::sync::Arc;

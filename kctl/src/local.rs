@@ -42,7 +42,7 @@ pub async fn run(
     let work = async {
         let kong = daemons.ready().await?;
         if request.effect != Effect::Steers {
-            settle::earlier_work(&client, request.effect).await?;
+            settle::earlier_work(&client, &request).await?;
         }
         if request.changes_plugins {
             warn_of_other_nodes(&kong);

@@ -314,7 +314,8 @@ pub fn verdict(client: &Client, view: &OperationView) -> Outcome {
     let unstaged = view.steps_of(StepKind::Unstage).flat_map(|s| &s.nodes);
     let late: Vec<_> = unstaged.filter(|n| n.status == NodeResult::Excused).map(|n| &n.node).collect();
     if !late.is_empty() {
-        eprintln!("  staged files may remain on {}; the agent deletes them as soon as it can", names(&late));
+        let who = if client.is_local { "a later command" } else { "the agent" };
+        eprintln!("  staged files may remain on {}; {who} deletes them as soon as it can", names(&late));
     }
     eprintln!("  details: {} {}", client.advice("kctl operation status"), view.id);
     Err(CliError::Operation)

@@ -13,7 +13,7 @@ use kctl_shared::signature;
 use serde::{Deserialize, Deserializer};
 
 use crate::gateway::installation::locate;
-use crate::gateway::kong::{Apply, KongConfig, Limits};
+use crate::gateway::kong::{Apply, KongConfig};
 use crate::gateway::{Credentials, Preflight};
 use crate::hooks::Hooks;
 use crate::reconcile::AgentPolicy;
@@ -215,12 +215,8 @@ impl Config {
             heal: self.drift == Drift::Heal,
             drains: self.hooks.is_some(),
             is_passive: self.is_passive,
+            max_old_sets: self.kong.max_old_generations.unwrap_or(AgentPolicy::default().max_old_sets),
         }
-    }
-
-    pub fn limits(&self) -> Limits {
-        let usual = Limits::default();
-        Limits { old_generations: self.kong.max_old_generations.unwrap_or(usual.old_generations), ..usual }
     }
 
     /// Where Kong is: the configured paths, and detected ones for the rest.

@@ -67,7 +67,7 @@ const COMMAND: &[&str] = &["before", "done"];
 const SYNCS: usize = 8;
 
 /// Bytes that must stay free on the disk besides the ones to write.
-const HEADROOM: u64 = 4 << 20;
+pub const HEADROOM: u64 = 4 << 20;
 
 /// Syncs a file or directory. If that fails, the process exits: the content of the disk is unknown then, and a second
 /// sync may wrongly report success.
@@ -256,11 +256,17 @@ pub fn replace_all(files: &[Replacement<'_>]) -> io::Result<()> {
 /// # Errors
 /// `DISK_FULL` when one of the directories has no room for `bytes` and some more.
 pub fn ensure_room(directories: &[&Path], bytes: u64) -> Result<(), Failure> {
+    ensure_free(directories, HEADROOM.saturating_add(bytes))
+}
+
+/// # Errors
+/// `DISK_FULL` when one of the directories has no room for `bytes`.
+pub fn ensure_free(directories: &[&Path], bytes: u64) -> Result<(), Failure> {
     for directory in directories {
         // If the free space is unknown, assume that there is enough. The write fails otherwise.
         let Ok(stat) = rustix::fs::statvfs(*directory) else { continue };
         let free = stat.f_bavail.saturating_mul(stat.f_frsize);
-        if free < HEADROOM.saturating_add(bytes) {
+        if free < bytes {
             let message = format!(
                 "{} has only {free} bytes free, so nothing was changed; free some space",
                 directory.display()

@@ -57,7 +57,7 @@ pub fn main(mut args: Vec<OsString>) -> ExitCode {
         tracing::info!(bin = %kong.bin.display(), conf = %kong.conf.display(), prefix = %kong.prefix.display(), "the Kong of this node");
         // A Kong that was never started has no prefix, so there is nothing to lock.
         let _ours = DirectoryLock::on(&[&kong.prefix])?;
-        let gateway = Arc::new(kong::Kong::with_limits(kong, config.limits()));
+        let gateway = Arc::new(kong::Kong::new(kong));
         let (watched, stop) = (gateway.clone(), shutdown.clone());
         let watching = tokio::spawn(async move { stop.run_until_cancelled(watched.watch_upgrades()).await });
         let ports = Ports { gateway: gateway.clone(), network: Arc::new(Tcp), rejection: Default::default() };

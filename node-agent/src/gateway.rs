@@ -36,7 +36,7 @@ use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::nginx::NginxSetting;
 use kctl_shared::probe::Probe;
-use kctl_shared::spec::{Entity, Failure, KongFacts, LatePlane, ReleaseRef, Shipped, StepWord};
+use kctl_shared::spec::{Entity, Failure, KongFacts, LatePlane, Purpose, ReleaseRef, Shipped, StepWord};
 use kctl_shared::time::Timestamp;
 use kctl_shared::timeline::Counts;
 
@@ -117,6 +117,10 @@ pub struct KongObservation {
     pub lua_path: Option<String>,
     /// Generation directories that old workers may still read from.
     pub old_generations: BTreeSet<PathBuf>,
+    /// How many complete sets of workers the old ones amount to, rounded up.
+    pub old_sets: usize,
+    /// Beside the old workers, the memory limit has no room for the workers of a change and of its rollback.
+    pub lacks_memory: bool,
     pub trouble: Option<Failure>,
     /// Its workers cannot use a server of kctl's, although it may listen.
     pub has_unusable_server: bool,
@@ -129,6 +133,12 @@ pub struct KongObservation {
     pub unproven: BTreeSet<String>,
     /// What else users should know, such as a Kong that must restart for every change, or a plugin server that is down.
     pub limits: Vec<Failure>,
+}
+
+/// What the spec says about a change, besides its plugins.
+#[derive(Clone, Debug, Default)]
+pub struct Intent {
+    pub purpose: Purpose,
 }
 
 /// How [`Changes::enact`] ended when it did not succeed.
@@ -284,6 +294,7 @@ pub trait Changes: Send + Sync {
         &self,
         wanted: &WantedPlugins,
         before: &WantedPlugins,
+        intent: &Intent,
         progress: Progress<'_>,
     ) -> Result<(), EnactError>;
 

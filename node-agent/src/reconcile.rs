@@ -12,6 +12,7 @@
 #![deny(clippy::disallowed_methods)]
 
 mod companions;
+pub mod old_workers;
 mod preflights;
 mod round;
 
@@ -19,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::name::PluginName;
 use kctl_shared::spec::{
-    Failure, FoundPlugin, Grant, KongState, NodeSpec, Placement, PluginSpec, ReleaseRef,
+    Failure, FoundPlugin, Grant, KongState, NodeSpec, Placement, PluginSpec, Purpose, ReleaseRef,
 };
 use kctl_shared::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -100,11 +101,13 @@ pub struct AgentPolicy {
     pub drains: bool,
     /// The agent changes Kong only during an operation, and to finish a rollback.
     pub is_passive: bool,
+    /// A change waits while so many sets of old workers run.
+    pub max_old_sets: usize,
 }
 
 impl Default for AgentPolicy {
     fn default() -> Self {
-        Self { reload_interval_ms: 0, heal: true, drains: false, is_passive: false }
+        Self { reload_interval_ms: 0, heal: true, drains: false, is_passive: false, max_old_sets: 4 }
     }
 }
 
@@ -157,14 +160,22 @@ fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now:
         }
     }
     let mut actions = preflights::shared(actions, observed, attempts);
+    turns.retain(|turn| old_workers::obstacle(turn.plugin, spec, observed).is_none());
     let ready: BTreeSet<_> = turns.iter().map(|turn| turn.plugin.clone()).collect();
     turns.retain(|turn| turn.companions(spec).is_some_and(|all| all.is_subset(&ready)));
+    // A rescue shares its reload with no other change, which could fail it.
+    let is_rescue = |turn: &&PluginRound<'_>| spec.purpose(turn.plugin) == Purpose::Rescue;
+    let rescues = turns.iter().any(is_rescue);
+    if rescues {
+        turns.retain(is_rescue);
+    }
 
-    // Where the policy asks for it, drain the node before the reload.
+    // Where the policy asks for it, drain the node before the reload. A rescue goes on if that fails.
+    let must_drain = observed.policy.drains
+        && observed.traffic != DrainState::Out
+        && !(rescues && observed.hook_failure.is_some());
     match enact(&turns, &rounds, spec, observed, now) {
-        Some(Action::Enact { plugins, .. })
-            if observed.policy.drains && observed.traffic != DrainState::Out =>
-        {
+        Some(Action::Enact { plugins, .. }) if must_drain => {
             actions.extend(drain(observed, true, plugins));
         }
         Some(action) => actions.push(action),
@@ -182,9 +193,10 @@ fn follow(spec: &NodeSpec, observed: &NodeObservation, attempts: &Attempts, now:
         actions.retain(|action| matches!(action, Action::Delete { .. } | Action::CollectGenerations));
     }
 
-    // Cheap and harmless actions first, so that a reload delays as little as possible.
+    // Cheap and harmless actions first, so that a reload delays as little as possible. Only a rescue comes before them.
     actions.sort_by_key(|a| match a {
         Action::RollBack | Action::Confirm => 0,
+        Action::Drain { .. } | Action::Enact { .. } if rescues => 0,
         Action::Fetch { .. } => 1,
         Action::Preflight { .. } => 2,
         Action::Drain { .. } | Action::Enact { .. } | Action::Arrange { .. } => 3,
@@ -232,7 +244,8 @@ fn enact(
     now: Timestamp,
 ) -> Option<Action> {
     let too_soon = observed.last_reload.is_some_and(|at| now.since(at) < observed.policy.reload_interval_ms);
-    if too_soon || turns.is_empty() {
+    let goes_back = turns.iter().any(|turn| spec.purpose(turn.plugin).goes_back());
+    if (too_soon && !goes_back) || turns.is_empty() {
         return None;
     }
     let missing = || rounds.iter().filter(|r| r.is_missed());
@@ -258,6 +271,11 @@ fn enact(
         Some(how) => Some(Action::Preflight { plugins, wanted, how }),
         None => Some(Action::Enact { plugins, wanted }),
     }
+}
+
+/// The purpose of an action for these plugins: that of the least urgent one.
+pub fn purpose(plugins: &BTreeMap<PluginName, Grant>, spec: Option<&NodeSpec>) -> Purpose {
+    spec.and_then(|spec| plugins.keys().map(|plugin| spec.purpose(plugin)).min()).unwrap_or_default()
 }
 
 /// How thorough a preflight the spec asks for.

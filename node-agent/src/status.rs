@@ -75,6 +75,8 @@ pub fn compose(
             );
             answer.waiting = Some(Failure::new(Code::HELD_AFTER_RESTORE, message));
             answer.word = StepWord::Held;
+        } else if answer.failure.is_none() {
+            answer.waiting = reconcile::old_workers::obstacle(plugin, spec, observed).or(answer.waiting);
         }
         Arc::make_mut(&mut status.plugins).insert(plugin.clone(), answer);
     }

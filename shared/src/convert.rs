@@ -19,7 +19,8 @@ use crate::nginx::NginxSetting;
 use crate::proto::agent as pb;
 use crate::spec::{
     Entity, EntityReport, EntityTask, Failure, FoundPlugin, Grant, HoldSpec, KongFacts, LatePlane, LostPlane,
-    NodeSpec, NodeStatus, PluginSpec, PluginStatus, PostedConfig, ReleaseRef, Runtime, SignaturePolicy,
+    NodeSpec, NodeStatus, PluginSpec, PluginStatus, PostedConfig, Purpose, ReleaseRef, Runtime,
+    SignaturePolicy,
 };
 use crate::time::Timestamp;
 
@@ -94,7 +95,7 @@ impl Wire<pb::NginxSetting> for NginxSetting {
 // Specs.
 
 message! {
-    NodeSpec { plugins, task, node, epoch, supersedes, generation, configs, secrets, watch, released }
+    NodeSpec { plugins, task, node, epoch, supersedes, generation, configs, secrets, watch, released, purposes }
     write(s) {
         hash: s.hash(),
         hold: s.hold.map(|h| pb::Hold { drain: h.drain }),
@@ -128,6 +129,7 @@ impl Entry<PluginName, PluginSpec> for pb::PluginSpec {
     }
 }
 
+entry!(PluginPurpose { plugin: PluginName, purpose: Purpose });
 entry!(SecretFields { plugin: String, paths: BTreeSet<String> });
 entry!(SignedRelease { digest: Digest, signatures: BTreeSet<String> });
 message!(EntityTask { grant, operation, plugin, delete, attach, scan_only });

@@ -76,6 +76,10 @@ mutants! {
     PeersIgnored,
     /// A removal goes on although workers crash without the plugin.
     HarmfulRemovalGoesOn,
+    /// A rollback waits until few old workers are left, like any other reload.
+    RescueWaitsForOldWorkers,
+    /// A rollback ends only after old workers have let its files be deleted.
+    RollbackWaitsForFiles,
     /// The store acknowledges a write before it is on disk.
     NoFdatasync,
 }

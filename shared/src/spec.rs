@@ -5,6 +5,7 @@
 
 mod config_home;
 mod kong_role;
+mod purpose;
 mod runtime;
 mod shipped;
 mod step_word;
@@ -30,6 +31,7 @@ use crate::traffic::TrafficReport;
 use crate::word_enum;
 pub use config_home::ConfigHome;
 pub use kong_role::KongRole;
+pub use purpose::Purpose;
 pub use runtime::{Architecture, DUMP, Runtime};
 pub use shipped::{KongRocks, Shipped};
 pub use step_word::StepWord;
@@ -150,6 +152,9 @@ pub struct NodeSpec {
     /// The node leaves the cluster with its plugins: the boot gate changes nothing any more. The hash leaves it out too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub released: bool,
+    /// The plugins whose grant is for more than an ordinary change. The hash leaves it out, like `watch`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub purposes: BTreeMap<PluginName, Purpose>,
 }
 
 /// Who may sign releases, and the signatures of those that the spec names.
@@ -199,7 +204,12 @@ impl NodeSpec {
             signed: Default::default(),
             watch: Default::default(),
             released: false,
+            purposes: BTreeMap::new(),
         }
+    }
+
+    pub fn purpose(&self, plugin: &PluginName) -> Purpose {
+        self.purposes.get(plugin).copied().unwrap_or_default()
     }
 
     /// The spec without the parts that an agent of `level` does not know. It would compute another hash and reject the spec.

@@ -3,7 +3,7 @@
 use kctl_shared::configs::ConfigTask;
 use kctl_shared::mutant::Mutant;
 use kctl_shared::name::{NodeId, PluginName};
-use kctl_shared::spec::{EntityTask, Grant, HoldSpec, NodeSpec, PluginSpec, SignaturePolicy};
+use kctl_shared::spec::{EntityTask, Grant, HoldSpec, NodeSpec, PluginSpec, Purpose, SignaturePolicy};
 
 use crate::state::configs::suspended;
 use crate::state::ephemeral::{self, EphemeralAgent};
@@ -52,6 +52,10 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
         if let Some(plugin_spec) = plugin_spec(state, node, plugin, operation) {
             if let Some(operation) = operation.filter(|o| is_watched(o, node, plugin_spec.grant)) {
                 spec.watch.insert(name.clone(), operation.policy.probes.clone());
+            }
+            let purpose = operation.map_or(Purpose::Change, |operation| purpose_on(operation, node));
+            if !purpose.is_change() {
+                spec.purposes.insert(name.clone(), purpose);
             }
             spec.plugins.insert(name.clone(), plugin_spec);
         }
@@ -191,6 +195,16 @@ fn hold_back_conflicts(state: &ClusterState, group: &Group, spec: &mut NodeSpec)
         let former = plugin.installed().filter(|_| plugin.target.includes(&spec.node));
         let former = former.and_then(|installed| state.release_ref(installed));
         spec.plugins.entry(name.clone()).and_modify(|held| held.enabled = former);
+    }
+}
+
+/// The purpose of the last step that was dispatched to the node. So it changes only with the node's grant.
+fn purpose_on(operation: &Operation, node: &NodeId) -> Purpose {
+    let is_dispatched = |step: &&Step| step.nodes.get(node).is_some_and(|entry| entry.grant.is_some());
+    match operation.steps.iter().rfind(is_dispatched).map(|step| step.kind) {
+        None => Purpose::Change,
+        Some(StepKind::Restore | StepKind::Unstage) => Purpose::Rescue,
+        Some(_) => operation.policy.purpose,
     }
 }
 

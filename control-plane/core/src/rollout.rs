@@ -20,9 +20,9 @@ pub mod migrations;
 mod next_start;
 mod node_lookup;
 mod on_failure;
+mod rescue;
 pub mod runbook;
 pub mod traffic;
-mod unstage;
 pub mod waves;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -225,7 +225,7 @@ impl<'a> PlanningRound<'a> {
             return Some(stop);
         }
 
-        if let Some(excuse) = unstage::excuse_held(self, step) {
+        if let Some(excuse) = rescue::excuse(self, step) {
             return Some(excuse);
         }
         if step.open_nodes().next().is_none() {
@@ -307,11 +307,13 @@ impl<'a> PlanningRound<'a> {
         if step.kind.reloads() {
             let busy = reloading.entry(operation.group.clone()).or_default();
             let half = (self.state.nodes_of(&operation.group).count() / 2).max(1);
-            let mut own = operation.policy.max_parallel.saturating_sub(step.acting_nodes().count());
+            let acting = step.acting_nodes().filter(|node| rescue::takes_place(self, node)).count();
+            let stuck = busy.iter().filter(|node| !rescue::takes_place(self, node)).count();
+            let mut own = operation.policy.max_parallel.saturating_sub(acting);
             for node in waiting {
                 // At most half of a group's nodes reload at the same time, whatever the policies allow. A node that
                 // already reloads for another operation is not counted again.
-                let has_room = own > 0 && (busy.contains(&node) || busy.len() < half);
+                let has_room = own > 0 && (busy.contains(&node) || busy.len() - stuck < half);
                 if has_room || traffic::is_urgent(self, step, &node) {
                     own = own.saturating_sub(1);
                     busy.insert(node.clone());

@@ -26,7 +26,7 @@ pub mod grouping;
 pub mod history;
 pub mod installed;
 mod interning;
-mod intervene;
+pub(crate) mod intervene;
 pub(crate) mod leftovers;
 mod level;
 mod lifecycle;

@@ -10,7 +10,9 @@ use kctl_shared::name::PluginName;
 use kctl_shared::proto::v1;
 use kctl_shared::version;
 
-use super::{Decision, OperationRequest, executables, known, operation_request, order, ownership, request};
+use super::{
+    Decision, OperationRequest, executables, known, operation_request, order, ownership, purpose, request,
+};
 use crate::rollout::runbook;
 use crate::state::installed::InstalledRelease;
 use crate::state::model::{ClusterState, Plugin, Target};
@@ -19,6 +21,15 @@ use crate::state::{is_signed, not_pinned, same_content};
 use crate::views::ViewSources;
 
 pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Decision, Fault> {
+    install_revision(s, r, None)
+}
+
+/// `undo_to`: the revision that an undo brings back.
+pub(super) fn install_revision(
+    s: ViewSources<'_>,
+    r: &v1::InstallRequest,
+    undo_to: Option<u32>,
+) -> Result<Decision, Fault> {
     let state = s.state;
     let mut requested = operation_request!(OperationKind::Install, r);
 
@@ -60,6 +71,8 @@ pub(crate) fn install(s: ViewSources<'_>, r: &v1::InstallRequest) -> Result<Deci
     operation.adopt = r.adopt;
     operation.allow_downgrade = r.allow_downgrade;
     operation.force_config = r.force_config;
+    operation.undo_to = undo_to;
+    purpose::assign(s, &mut operation, &r.policy.clone().unwrap_or_default())?;
 
     executables::check(s, &operation, &built)?;
     ownership::check(s, &operation, built.is_empty())?;

@@ -6,6 +6,7 @@ use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
 use kctl_shared::probe::Probe;
 use kctl_shared::proto::v1;
+use kctl_shared::spec::Purpose;
 
 use crate::rollout::waves;
 use crate::state::operation::{
@@ -85,6 +86,7 @@ pub(super) fn policy(
         urgent: false,
         accept: accepted(&policy.accept)?,
         configs_gone: false,
+        purpose: Purpose::Change,
         waves,
     })
 }

@@ -2,13 +2,15 @@
 
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
+use kctl_shared::operation_id::OperationId;
 use kctl_shared::plural;
 use kctl_shared::proto::v1;
 
-use super::{Decision, hybrid, install, known, order, request};
+use super::install::install_revision;
+use super::{Decision, hybrid, known, purpose, request};
 use crate::state::history::{Revision, taken_away};
 use crate::state::model::{ClusterState, Group, Target};
-use crate::state::operation::{Operation, Step, StepKind};
+use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
 use crate::views::ViewSources;
 
 /// The revision with number `to`; with 0, the one before the newest. A removal's own revision holds what it removed.
@@ -79,15 +81,57 @@ pub(crate) fn undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Decision, 
         architectures: Vec::new(),
     };
 
-    let decision = install(s, &request)?;
+    let decision = install_revision(s, &request, Some(wanted.number))?;
     let Decision::Start(mut operation) = decision else { return Ok(decision) };
 
     // Store the hash of the undo request, not that of the derived install: a retry is compared with it above.
     operation.request_body = body;
-    operation.undo_to = Some(wanted.number);
-    order::harmed_first(s, &mut operation, r.policy.as_ref())?;
+
     attach(state, &record, &mut operation)?;
     Ok(Decision::Start(operation))
+}
+
+/// A running operation that locks a plugin while clients suffer.
+pub(crate) enum Obstacle {
+    /// It does the harm, so its abort is the undo.
+    Harmful(OperationId),
+    /// The undo begins after its abort.
+    InTheWay(OperationId),
+}
+
+/// The operation that an undo aborts. Without visible harm, an undo leaves other people's operations alone.
+pub(crate) fn obstacle_to_undo(s: ViewSources<'_>, r: &v1::UndoRequest) -> Result<Option<Obstacle>, Fault> {
+    let plugin = request::plugin(&r.plugin)?;
+    let group = request::group(&r.group)?;
+    let Some(running) = s.state.operation_on(&group, &plugin) else { return Ok(None) };
+    let (harmed, _) = purpose::split_by_harm(s, running);
+    let is_retry = s.state.requests.contains_key(&r.request_id);
+    if r.dry_run || is_retry || harmed.is_empty() || running.policy.purpose.goes_back() {
+        return Ok(None);
+    }
+
+    let has_loaded = |node| {
+        s.fleet
+            .status(node)?
+            .plugins
+            .get(&plugin)?
+            .loaded
+            .as_ref()
+            .map(|release| release.digest == running.release)
+    };
+    let is_cause =
+        running.kind == OperationKind::Remove || harmed.iter().all(|node| has_loaded(node) == Some(true));
+    if r.to == 0 && (is_cause || running.phase == Phase::RollingBack) {
+        return Ok(Some(Obstacle::Harmful(running.id.clone())));
+    }
+
+    // An undo that is going to be rejected must abort nothing.
+    let mut unlocked = s.state.clone();
+    if let Some(entry) = unlocked.groups.get_mut(&group).and_then(|group| group.plugins.get_mut(&plugin)) {
+        entry.operation = None;
+    }
+    undo(ViewSources { state: &unlocked, ..s }, r)?;
+    Ok(Some(Obstacle::InTheWay(running.id.clone())))
 }
 
 /// Adds the step that restores configurations, if there are any to restore.

@@ -197,8 +197,11 @@ impl Api {
             return Ok(v1::ConfigsAccepted { comparison: Some(comparison), revision: 0 });
         }
 
-        let changed = comparison.changes.iter().map(|change| change.plugin.as_str());
-        self.publisher.view(|s| admission::configs::not_busy(s, &update.group, changed))?;
+        // An undo may end harm, so it does not wait for an operation on the plugin.
+        if update.undo_to.is_none() {
+            let changed = comparison.changes.iter().map(|change| change.plugin.as_str());
+            self.publisher.view(|s| admission::configs::not_busy(s, &update.group, changed))?;
+        }
 
         // Store the set before proposing the revision, which only refers to it.
         let bytes = serde_json::to_vec(set).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;

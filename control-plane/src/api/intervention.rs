@@ -103,23 +103,32 @@ impl Api {
         intervention: &InterventionRequest,
     ) -> Result<v1::OperationView, Fault> {
         let reason = request::reason(&asked.reason)?;
-        let id = request::request_id(&asked.request_id)?;
-        let target = OperationId::new(&asked.id);
-        let view = |s: ViewSources<'_>| s.state.operation(&target).map(|o| s.operation(o));
+        let key = RequestKey { id: request::request_id(&asked.request_id)?, body: intervention.body(&asked) };
+        self.propose_intervention(&OperationId::new(&asked.id), key, &reason, intervention, asked.dry_run)
+            .await
+    }
+
+    pub(super) async fn propose_intervention(
+        &self,
+        target: &OperationId,
+        key: RequestKey,
+        reason: &str,
+        intervention: &InterventionRequest,
+        dry_run: bool,
+    ) -> Result<v1::OperationView, Fault> {
+        let view = |s: ViewSources<'_>| s.state.operation(target).map(|o| s.operation(o));
         for left in (0..TRIES).rev() {
             let command = self.consensus.with_state(|state| {
-                let operation = state.operation(&target)?;
-                let what = intervention.expand(state, operation, &reason)?;
-                let body = intervention.body(&asked);
-                let request = RequestKey { id: id.clone(), body };
+                let operation = state.operation(target)?;
+                let what = intervention.expand(state, operation, reason)?;
                 Ok::<_, Fault>(Command::Intervene {
                     operation: target.clone(),
-                    request,
-                    reason: reason.clone(),
+                    request: key.clone(),
+                    reason: reason.to_owned(),
                     what,
                 })
             })?;
-            if asked.dry_run {
+            if dry_run {
                 return self.dry_run(vec![command], view).await?;
             }
             match self.propose(command).await {

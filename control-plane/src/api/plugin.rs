@@ -106,7 +106,7 @@ impl PluginService for Api {
 
     async fn undo(&self, r: Request<v1::UndoRequest>) -> Result<Response<v1::OperationAccepted>, Status> {
         let r = self.on_leader(r).await?;
-        let decision = self.publisher.view(|s| admission::undo(s, &r))?;
+        let decision = self.decide_undo(&r).await?;
         Ok(Response::new(self.act(decision, r.dry_run).await?))
     }
 

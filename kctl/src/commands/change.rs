@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_shared::attention::names;
 use kctl_shared::codes::Code;
+use kctl_shared::evidence;
 use kctl_shared::fault::Fault;
 use kctl_shared::level::Level;
 use kctl_shared::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
@@ -133,6 +134,28 @@ pub async fn finish(
     }
     warn_of_next_start(ctx, std::slice::from_ref(&view)).await;
     ctx.printer.one(&view, name, || text(Some(&view)))?;
+    progress::verdict(&ctx.client, &view)
+}
+
+/// Follows a rollback that the user wants. The command succeeds if everything is as before the operation.
+pub async fn follow_rollback(
+    ctx: &CommandContext,
+    id: &str,
+    flow: &FlowArgs,
+    name: &str,
+    text: impl Fn(&OperationView) -> String,
+) -> Outcome {
+    let view =
+        progress::follow(&ctx.client, id, flow.progress, flow.timeout, OperationView::has_ended).await?;
+    let is_restored = view.phase == Phase::Aborted
+        || view.phase == Phase::Compensated
+        || evidence::rolled_back(&view).is_some();
+    if is_restored && view.refused.is_empty() {
+        return ctx.printer.one(&view, name, || text(&view));
+    }
+    if !ctx.printer.is_table() {
+        ctx.printer.one(&view, name, String::new)?;
+    }
     progress::verdict(&ctx.client, &view)
 }
 

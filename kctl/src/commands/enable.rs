@@ -9,7 +9,7 @@ use kctl_shared::operation::{OperationKind, Phase};
 use kctl_shared::proto::v1::{InstallRequest, NodeView, OperationView, PluginView, StepInRequest, Target};
 
 use super::CommandContext;
-use super::change::{finish, install_request, is_loaded, request_id};
+use super::change::{finish, follow_rollback, install_request, is_loaded, request_id};
 use super::operation::{describe, get};
 use super::read::{all_nodes as all_nodes_of, get_plugin};
 use crate::cli::{EnableArgs, FlowArgs};
@@ -46,17 +46,10 @@ pub async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
         return ctx.printer.one(&view, &view.id, || format!("{}\n", view.id));
     }
 
-    let view = progress::follow(&ctx.client, &view.id, flow.progress, flow.timeout, OperationView::has_ended)
-        .await?;
-    if view.refused.is_empty() && (view.phase == Phase::Aborted || view.phase == Phase::Compensated) {
-        let line =
-            || format!("✔ {name} {} is enabled again on every node that had disabled it.\n", view.version);
-        return ctx.printer.one(&view, &shown, line);
-    }
-    if !ctx.printer.is_table() {
-        ctx.printer.one(&view, &shown, String::new)?;
-    }
-    progress::verdict(&ctx.client, &view)
+    let line = |view: &OperationView| {
+        format!("✔ {name} {} is enabled again on every node that had disabled it.\n", view.version)
+    };
+    follow_rollback(ctx, &view.id, &flow, &shown, line).await
 }
 
 /// Installs on more nodes the release that some nodes already have.

@@ -1,10 +1,10 @@
 //! `kctl plugin history | undo | pin | unpin`: lists a plugin's revisions, returns to one, and pins its version.
 
 use kctl_shared::operation::StepKind;
-use kctl_shared::proto::v1::{HistoryRequest, PinRequest, RevisionView, UndoRequest};
+use kctl_shared::proto::v1::{HistoryRequest, OperationView, PinRequest, RevisionView, UndoRequest};
 
 use super::CommandContext;
-use super::change::{checked, finish, policy, request_id, target, took};
+use super::change::{checked, finish, follow_rollback, policy, request_id, target, took};
 use crate::cli::{GroupPluginArgs, PinArgs, UndoArgs};
 use crate::client::PluginApi;
 use crate::fail::Outcome;
@@ -54,6 +54,14 @@ pub async fn undo(ctx: &CommandContext, args: UndoArgs) -> Outcome {
 
     let accepted = ctx.client.unary(PluginApi::undo, request).await?;
 
+    // The leader answers with another operation if it has aborted that one in place of an undo.
+    if let Some(aborted) = accepted.operation.as_ref().filter(|view| view.undo_to == 0)
+        && !args.flow.detach
+    {
+        eprintln!("… aborting   {} {}, which harms clients", aborted.kind, args.name);
+        let line = |view: &OperationView| format!("✔ {} is as before operation {}.\n", args.name, view.id);
+        return follow_rollback(ctx, &aborted.id, &args.flow, &format!("plugin/{}", args.name), line).await;
+    }
     let note = if accepted.note.is_empty() { String::new() } else { format!(" {}", accepted.note) };
     finish(ctx, accepted, &args.flow, &format!("plugin/{}", args.name), |view| match view {
         Some(view) => {

@@ -59,6 +59,8 @@ pub struct Request {
     pub changes_plugins: bool,
     /// The change is checked on traffic.
     pub is_watched: bool,
+    /// It may end harm, so it waits as little as possible.
+    pub is_undo: bool,
 }
 
 impl Request {
@@ -97,11 +99,11 @@ impl Request {
             );
         }
 
-        // An undo may be the rescue, and must not wait.
+        let is_undo = verb == "undo";
         let is_watched =
-            effect == Effect::Changes && noun != "node" && verb != "undo" && !is_given("no_traffic_check");
+            effect == Effect::Changes && noun != "node" && !is_undo && !is_given("no_traffic_check");
         let changes_plugins = noun == "plugin" && Effect::of(noun, verb) == Some(Effect::Changes);
-        Ok(Some(Self { conf, prefix, effect, changes_plugins, is_watched }))
+        Ok(Some(Self { conf, prefix, effect, changes_plugins, is_watched, is_undo }))
     }
 }
 

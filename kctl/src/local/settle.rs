@@ -5,13 +5,13 @@ use std::time::Duration;
 use kctl_node_agent::gateway::kong::Kong;
 use kctl_shared::codes::Code;
 use kctl_shared::fault::Fault;
-use kctl_shared::operation::Phase;
+use kctl_shared::operation::{OperationKind, Phase};
 use kctl_shared::proto::v1::{GetOperationRequest, NodeView, StatusView, WaitingOn};
 use kctl_shared::spec::{KongState, StepWord};
 use kctl_shared::word::{Tone, mark};
 use tokio::time::Instant;
 
-use super::request::Effect;
+use super::request::{Effect, Request};
 use crate::client::{Client, OperationApi};
 use crate::output::warn;
 use crate::progress;
@@ -22,13 +22,15 @@ const POLL: Duration = Duration::from_millis(25);
 const PATIENCE: Duration = Duration::from_secs(3);
 /// The same for old workers, which a websocket can keep for days.
 const OLD_WORKERS_SECONDS: i64 = 60;
+/// How long an undo waits for the removals of earlier commands.
+const BEFORE_UNDO: Duration = Duration::from_secs(3);
 /// How long a change waits for the old workers that use a plugin server.
 const OLD_SERVERS: Duration = Duration::from_secs(15);
 /// Time for the old workers to end, and for the heartbeat with which the member then requests the migrations.
 const MIGRATIONS_BEGIN: Duration = Duration::from_secs(10);
 
 /// Finishes what a killed command has left, and tells how it ended.
-pub async fn earlier_work(client: &Client, effect: Effect) -> Result<(), Fault> {
+pub async fn earlier_work(client: &Client, request: &Request) -> Result<(), Fault> {
     let view = client.status().await?;
     let unfinished: Vec<_> =
         view.operations.iter().filter(|operation| operation.phase != Phase::Paused).collect();
@@ -45,7 +47,14 @@ pub async fn earlier_work(client: &Client, effect: Effect) -> Result<(), Fault> 
         );
     }
 
-    own_work(client, effect).await?;
+    // A removal that waits for old workers must not hold up an undo.
+    let only_removals =
+        !unfinished.is_empty() && unfinished.iter().all(|operation| operation.kind == OperationKind::Remove);
+    if request.is_undo && only_removals {
+        let _unfinished = tokio::time::timeout(BEFORE_UNDO, own_work(client, request.effect)).await;
+    } else {
+        own_work(client, request.effect).await?;
+    }
     for operation in unfinished {
         let now = client.unary(OperationApi::get, GetOperationRequest { id: operation.id.clone() }).await?;
         let what = format!("{} {}", now.kind, now.plugins.join(" "));

@@ -14,10 +14,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{Agent, IDLE, may_pass, send};
-use crate::gateway::{EnactError, WantedPlugins};
+use crate::gateway::{EnactError, Intent, WantedPlugins};
 use crate::ledger::LedgerState;
 use crate::packages::Links;
-use crate::reconcile::NodeObservation;
+use crate::reconcile::{NodeObservation, purpose};
 use crate::status;
 
 /// A proof may take so long, even if its change is no longer wanted.
@@ -113,9 +113,10 @@ impl Agent {
             self.gateway.give_up_proof();
             None::<Infallible>
         };
+        let intent = Intent { purpose: purpose(plugins, spec) };
         let outcome = tokio::select! {
             biased;
-            outcome = self.gateway.enact(wanted, before, &progress) => outcome,
+            outcome = self.gateway.enact(wanted, before, &intent, &progress) => outcome,
             Some(never) = giving_up => match never {},
         };
 

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
-use kctl_shared::spec::{Failure, Grant, KongState, NodeSpec, Placement};
+use kctl_shared::spec::{Failure, Grant, KongState, NodeSpec, Placement, Purpose};
 
 use super::{Agent, may_pass};
 use crate::action::names;
 use crate::gateway::scratch::preflight;
 use crate::gateway::{Preflight, SecretFields, WantedPlugins};
 use crate::packages::Links;
-use crate::reconcile::NodeObservation;
+use crate::reconcile::{NodeObservation, purpose};
 
 impl Agent {
     pub(super) async fn preflight(
@@ -32,7 +32,16 @@ impl Agent {
                 _ => self.gateway.preflight(&wanted, how, &checked).await,
             }
         };
-        let tried = tried.await;
+        let tried = match tried.await {
+            // The release has run before, and the reload has its own checks and its proof.
+            Err(failure)
+                if purpose(plugins, spec) == Purpose::Rescue && preflight::is_inconclusive(&failure.code) =>
+            {
+                tracing::warn!(%failure, "going back without a preflight");
+                Ok(())
+            }
+            verdict => verdict,
+        };
         discard(&wanted);
 
         match tried {

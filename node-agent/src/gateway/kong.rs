@@ -68,7 +68,7 @@ pub enum Apply {
     Restart,
 }
 
-/// Time limits, and how many old configurations may still have workers.
+/// Limits on time and memory.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// One of Kong's commands; a start with a port clash alone takes several seconds.
@@ -77,8 +77,6 @@ pub struct Limits {
     pub proof: Duration,
     /// One HTTP answer.
     pub http: Duration,
-    /// Generations of old workers that may still run when Kong is reloaded again.
-    pub old_generations: usize,
     /// Bytes of memory that must be free in the agent's cgroup to start a scratch Kong.
     pub scratch_memory: u64,
 }
@@ -89,7 +87,7 @@ impl Default for Limits {
             command: Duration::from_secs(60),
             proof: Duration::from_secs(30),
             http: Duration::from_secs(5),
-            old_generations: 4,
+
             scratch_memory: preflight::MEMORY,
         }
     }

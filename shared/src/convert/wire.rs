@@ -8,7 +8,7 @@ use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::name::{NodeId, PluginName};
 use crate::operation_id::OperationId;
-use crate::spec::{KongRole, KongState, Stage, StepWord};
+use crate::spec::{KongRole, KongState, Purpose, Stage, StepWord};
 
 /// A value that travels as `P`.
 pub(super) trait Wire<P>: Sized {
@@ -119,6 +119,7 @@ scalars! {
     NodeId as String: ToString::to_string, |text| NodeId::parse(&text).map_err(|e| bad("node id", e.message));
     OperationId as String: ToString::to_string, |text| Ok(OperationId::new(text));
     PluginName as String: ToString::to_string, |text| PluginName::parse(&text).map_err(|e| bad("plugin name", e.message));
+    Purpose as String: ToString::to_string, |text| Ok(Purpose::parse(&text).unwrap_or_default());
     Stage as String: ToString::to_string, |text| Stage::parse(&text).ok_or_else(|| bad("stage", text));
     StepWord as String: ToString::to_string, |text| Ok(StepWord::parse(&text).unwrap_or_default());
 }

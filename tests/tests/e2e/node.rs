@@ -441,7 +441,7 @@ pub fn without(name: &str, generation: Option<PathBuf>) -> WantedPlugins {
 }
 
 pub async fn enact(kong: &Kong, wanted: &WantedPlugins, before: &WantedPlugins) -> Result<(), EnactError> {
-    kong.enact(wanted, before, &|_| {}).await
+    kong.enact(wanted, before, &Default::default(), &|_| {}).await
 }
 
 pub fn rolled_back(result: Result<(), EnactError>) -> Failure {

@@ -143,7 +143,7 @@ impl World {
         let ids: Vec<_> = self.nodes.keys().cloned().collect();
         for id in &ids {
             if let Some(node) = self.nodes.get_mut(id) {
-                node.machine.old.clear();
+                node.machine.end_short_requests();
                 if !node.machine.up {
                     node.machine.start(&used);
                 }

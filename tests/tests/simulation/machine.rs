@@ -58,6 +58,10 @@ pub struct Machine {
     /// Its agent has commands that take it out of a load balancer.
     pub drains: bool,
     pub clients: Option<Clients>,
+    /// Clients keep a websocket to every set of workers.
+    pub has_websockets: bool,
+    /// How many of the `old` sets such a websocket keeps.
+    pub long_lived_sets: usize,
 }
 
 impl Machine {
@@ -77,6 +81,8 @@ impl Machine {
             broken: BTreeSet::new(),
             is_strange: false,
             clients: None,
+            has_websockets: false,
+            long_lived_sets: 0,
             may_have_more: false,
             drains: false,
         }
@@ -114,7 +120,13 @@ impl Machine {
         let Some(new) = self.resolve(&self.armed, in_use).filter(|_| self.up) else { return false };
         let former = std::mem::replace(&mut self.loaded, new);
         self.old.push(former);
+        self.long_lived_sets += usize::from(self.has_websockets);
         true
+    }
+
+    /// Lets the old workers end that no websocket keeps.
+    pub fn end_short_requests(&mut self) {
+        self.old.truncate(self.long_lived_sets);
     }
 
     pub fn stop(&mut self) {
@@ -191,6 +203,7 @@ impl Machine {
                 master_pid: self.pid,
                 ..KongFacts::default()
             },
+            old_sets: self.long_lived_sets,
             conf_plugins: Some(self.conf.names()),
             armed_plugins: Some(self.armed.names()),
             conf_generation: self.conf.generation.clone(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use kctl_control_plane::state::Command;
 use kctl_control_plane::state::operation::{Phase, StepKind, TrafficCheck};
+use kctl_node_agent::reconcile::AgentPolicy;
 use kctl_shared::digest::Digest;
 use kctl_shared::name::PluginName;
 use kctl_shared::operation_id::OperationId;
@@ -121,8 +122,27 @@ impl World {
             Phase::Compensated,
             "workers that need the plugin",
         )?;
+        self.roll_back_beside_websockets().map_err(|law| Law::new("I24", law.detail))?;
         self.count("changes under traffic");
         Ok(())
+    }
+
+    /// The harmful release takes the last reload that the limit on old workers allows, and no old worker ends.
+    fn roll_back_beside_websockets(&mut self) -> Result<(), Law> {
+        for machine in self.nodes.values_mut().map(|node| &mut node.machine) {
+            machine.has_websockets = true;
+            machine.long_lived_sets = AgentPolicy::default().max_old_sets - 1;
+            machine.old = vec![machine.loaded.clone(); machine.long_lived_sets];
+        }
+        let harmful = |world: &Self, ask: &Ask| requests::install(&world.truth, &plugin(0), HARMFUL, ask);
+        self.expect(Clients::default(), harmful, Phase::Failed, "open websockets")?;
+
+        // The files go once the clients have left.
+        for machine in self.nodes.values_mut().map(|node| &mut node.machine) {
+            machine.has_websockets = false;
+            machine.long_lived_sets = 0;
+        }
+        self.converge()
     }
 
     /// Runs a watched operation while every node has these clients.

@@ -444,7 +444,9 @@ impl World {
             let staged: BTreeSet<Placement> =
                 wanted.iter().flat_map(|p| &p.staged).map(ReleaseRef::placement).collect();
             let stored = machine.stored.get(&name).cloned().unwrap_or_default();
-            if stored != staged {
+            let has_right_files =
+                if machine.has_websockets { stored.is_superset(&staged) } else { stored == staged };
+            if !has_right_files {
                 return Some(format!("{id} stores {stored:?} of {name}, should {staged:?}"));
             }
         }

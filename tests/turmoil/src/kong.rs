@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use kctl_kong_config::declarative::Edit;
 use kctl_kong_config::exchange::{KongSnapshot, Needs};
 use kctl_node_agent::gateway::{
-    Changes, Configurations, EnactError, Entities, KongObservation, Pace, Preflight, Progress, Runtime,
-    SecretFields, Traffic, TrafficSample, WantedPlugins,
+    Changes, Configurations, EnactError, Entities, Intent, KongObservation, Pace, Preflight, Progress,
+    Runtime, SecretFields, Traffic, TrafficSample, WantedPlugins,
 };
 use kctl_shared::codes::Code;
 use kctl_shared::name::PluginName;
@@ -170,6 +170,7 @@ impl Changes for Kong {
         &self,
         wanted: &WantedPlugins,
         before: &WantedPlugins,
+        _: &Intent,
         progress: Progress<'_>,
     ) -> Result<(), EnactError> {
         if self.proves(wanted) {

@@ -13,7 +13,7 @@ use kctl_shared::time::Timestamp;
 
 use super::fleet::{GRACE_MS, Liveness};
 use super::node_lookup::JoinedNode;
-use super::{PlanningRound, WaitingOn, clones, limits, next_start, unstage};
+use super::{PlanningRound, WaitingOn, clones, limits, next_start, rescue};
 use crate::state::fence;
 use crate::state::model::Target;
 use crate::state::operation::{NodeStep, Operation, OperationKind, RETRY_MS, Step, StepKind, Verdict};
@@ -50,11 +50,11 @@ pub(crate) fn judge(
         }
     }
 
+    let awaits_start = !is_ephemeral
+        && answer.is_some_and(|answer| next_start::is_deferred(round, step, answer, dispatched));
     // Older members would not remember what such a node has left over.
     if round.state.feature_level >= Level::THREE
-        && !is_ephemeral
-        && (unstage::is_excused(round, step, place.node, dispatched)
-            || answer.is_some_and(|answer| next_start::is_deferred(round, step, answer, dispatched)))
+        && (awaits_start || rescue::leaves_files(round, step, place.node, answer, dispatched))
     {
         return Judgement::Over(Verdict::Excused);
     }

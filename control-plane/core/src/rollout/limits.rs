@@ -6,7 +6,7 @@
 use kctl_shared::codes::Code;
 use kctl_shared::name::NodeId;
 use kctl_shared::operation_id::OperationId;
-use kctl_shared::spec::{Failure, Grant, KongState, NodeStatus, Stage};
+use kctl_shared::spec::{Failure, Grant, KongState, NodeStatus, Purpose, Stage};
 
 use super::fleet::Fleet;
 use super::node_lookup::present;
@@ -15,7 +15,7 @@ use crate::desired::node_spec;
 use crate::state::command::Command;
 use crate::state::maintenance::NodeChange;
 use crate::state::model::{ClusterState, Node};
-use crate::state::operation::{Phase, StepKind};
+use crate::state::operation::StepKind;
 use crate::state::window;
 
 /// The reason that a person gave, in parentheses; empty if there is none.
@@ -23,7 +23,7 @@ pub(crate) fn because(reason: &str) -> String {
     if reason.is_empty() { String::new() } else { format!(" ({reason})") }
 }
 
-/// Why nothing new may begin in the operation's group, if so. A rollback also continues outside of maintenance windows.
+/// Why nothing new may begin in the operation's group, if so. A rescue also continues outside of maintenance windows.
 pub(crate) fn closed(round: &PlanningRound<'_>, kind: StepKind) -> Option<WaitingOn> {
     let name = &round.operation.group;
     let group = round.state.groups.get(name)?;
@@ -34,7 +34,7 @@ pub(crate) fn closed(round: &PlanningRound<'_>, kind: StepKind) -> Option<Waitin
         return waiting(Code::GROUP_HELD, message, hold.since);
     }
     let serves = kind.reloads() || kind == StepKind::Detach;
-    if !serves || round.operation.phase == Phase::RollingBack {
+    if !serves || round.operation.purpose() == Purpose::Rescue {
         return None;
     }
     let opens = window::opens_at(&group.windows, round.now)?;

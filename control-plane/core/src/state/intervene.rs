@@ -10,7 +10,9 @@ mod pace;
 mod retry;
 
 use kctl_shared::codes::Code;
+use kctl_shared::level::Level;
 use kctl_shared::operation_id::OperationId;
+use kctl_shared::spec::Purpose;
 
 pub(super) use abort::roll_back;
 
@@ -47,7 +49,7 @@ pub(super) fn intervene(
         let message = format!("operation {id} has ended: {}", operation.phase.as_str());
         return Err(see_status(id, Code::OPERATION_ENDED, message));
     }
-    if operation.interventions.notes.len() >= MAX_NOTES {
+    if !has_room_for(state, operation, &what) {
         let message = format!("operation {id} has had {MAX_NOTES} interventions, the maximum");
         return Err(
             Rejection::new(Code::RESOURCE_EXHAUSTED, message).hint(format!("kctl operation abort {id}"))
@@ -74,6 +76,17 @@ pub(super) fn intervene(
     }
     state.requests.insert(request.id, RequestRecord { body: request.body, operation: id.to_owned() });
     Ok(events)
+}
+
+/// Whether the operation may get one more note. The limit does not hold up a rescue, whose notes are limited anyway: one for
+/// the abort, and one for each node.
+pub(crate) fn has_room_for(state: &ClusterState, operation: &Operation, what: &Intervention) -> bool {
+    let rescues = match what {
+        Intervention::Abort { .. } => true,
+        Intervention::Excuse { .. } => operation.purpose() == Purpose::Rescue,
+        _ => false,
+    };
+    operation.interventions.notes.len() < MAX_NOTES || (rescues && state.feature_level >= Level::FIVE)
 }
 
 /// Pauses the operation because its policy says so.

@@ -91,6 +91,7 @@ impl Command {
 
 fn of_operation(operation: &Operation) -> Level {
     match operation {
+        Operation { policy, .. } if !policy.purpose.is_change() => Level::FIVE,
         Operation { policy, .. } if !policy.accept.is_empty() || policy.configs_gone => Level::FOUR,
         Operation { policy, kind: OperationKind::Remove, .. } if policy.watches() => Level::FOUR,
         Operation { policy, .. } if policy.watches() || policy.urgent => Level::THREE,

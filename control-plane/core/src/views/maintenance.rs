@@ -79,6 +79,11 @@ pub(super) fn left_over(state: &ClusterState, id: &NodeId, fleet: &Fleet) -> Vec
     let group = state.nodes.get(id).and_then(|node| state.groups.get(&node.group));
     let Some(group) = group.filter(|group| !group.leftovers.is_empty()) else { return Vec::new() };
     let left = group.leftovers.iter().filter(|(_, nodes)| nodes.contains_key(id));
+    // Files that only wait for old workers are no problem of their own.
+    let left = left.filter(|(plugin, _)| {
+        let status = fleet.status(id).and_then(|status| status.plugins.get(*plugin));
+        !status.is_some_and(|status| status.loaded.is_none() && status.old_workers > 0)
+    });
     let left = left.map(|(plugin, _)| v1::Condition {
         code: Code::LEFT_OVER.into(),
         message: format!("{plugin} was removed from the group without this node; its agent removes it here as soon as it can"),

@@ -20,7 +20,7 @@ use kctl_shared::spec::Failure;
 
 use super::Kong;
 use crate::gateway::logs::error_log::ErrorLog;
-use crate::gateway::{Changes, EnactError, Preflight, Progress, SecretFields, WantedPlugins};
+use crate::gateway::{Changes, EnactError, Intent, Preflight, Progress, SecretFields, WantedPlugins};
 
 #[async_trait]
 impl Changes for Kong {
@@ -67,11 +67,12 @@ impl Changes for Kong {
         &self,
         wanted: &WantedPlugins,
         before: &WantedPlugins,
+        intent: &Intent,
         progress: Progress<'_>,
     ) -> Result<(), EnactError> {
         let _one = self.changing.lock().await;
         self.ask_version().await.map_err(EnactError::Refused)?;
-        self.unless_stopping(self.enact_now(wanted, before, progress).await).await
+        self.unless_stopping(self.enact_now(wanted, before, intent.purpose, progress).await).await
     }
 
     fn give_up_proof(&self) {

@@ -100,7 +100,7 @@ async fn a_foreign_reload_does_not_confuse_the_verification() {
             node.signal("HUP");
         }
     };
-    kong.enact(&wanted, &before, &progress).await.unwrap();
+    kong.enact(&wanted, &before, &Default::default(), &progress).await.unwrap();
     assert_eq!(node.loaded("hello").as_deref(), Some("1.0.0"));
     // The second foreign reload may still be running.
     until_async("the proof", || async { saw(kong.proven(&wanted).await).ok() }).await;

@@ -104,7 +104,10 @@ async fn a_change_waits_for_an_unreachable_database() {
             database.down();
         }
     };
-    assert_eq!(waiting(kong.enact(&wanted, &before, &progress).await).code, Code::DATABASE_UNREACHABLE);
+    assert_eq!(
+        waiting(kong.enact(&wanted, &before, &Default::default(), &progress).await).code,
+        Code::DATABASE_UNREACHABLE
+    );
     database.up();
     assert_eq!(node.footprint(), footprint);
     enact(&kong, &wanted, &before).await.unwrap();
@@ -125,7 +128,7 @@ async fn an_entity_created_just_before_the_reload_rolls_the_removal_back() {
             assert_eq!(node.send("POST", "/plugins", json!({"name": "hello"})).0, 201);
         }
     };
-    let failure = rolled_back(kong.enact(&without, &wanted, &progress).await);
+    let failure = rolled_back(kong.enact(&without, &wanted, &Default::default(), &progress).await);
     assert_eq!(failure.code, Code::IN_USE_NOT_ENABLED, "{failure}");
     assert_eq!(node.read_conf(), conf);
     assert_eq!(node.ready().0, 200);

@@ -165,7 +165,7 @@ async fn errors_of_the_workers_that_a_rollback_replaces_do_not_count_against_it(
             until("a broken worker to answer", || node.get("/").ok().filter(|_| complaints() > before));
         }
     };
-    let failure = rolled_back(kong.enact(&broken, &good, &send_request).await);
+    let failure = rolled_back(kong.enact(&broken, &good, &Default::default(), &send_request).await);
     assert_eq!((failure.code, reloads.into_inner()), (Code::INIT_WORKER_FAILED, 2));
 
     // An agent that ended before it could record the proof reads the same log.

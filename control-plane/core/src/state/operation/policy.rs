@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use kctl_shared::name::NodeId;
 use kctl_shared::probe::Probe;
+use kctl_shared::spec::Purpose;
 use kctl_shared::time::Timestamp;
 use kctl_shared::word_enum;
 use serde::{Deserialize, Serialize};
@@ -51,6 +52,8 @@ pub struct Policy {
     /// plugin.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub configs_gone: bool,
+    #[serde(default, skip_serializing_if = "Purpose::is_change")]
+    pub purpose: Purpose,
 }
 
 impl Policy {
@@ -113,6 +116,11 @@ word_enum! {
 }
 
 impl Operation {
+    /// The purpose of the steps that are left.
+    pub fn purpose(&self) -> Purpose {
+        if self.phase == Phase::RollingBack { Purpose::Rescue } else { self.policy.purpose }
+    }
+
     /// What the failures of `step` lead to; `None` if the barrier may be passed in spite of them.
     pub fn stops_at(&self, step: &Step) -> Option<OnFailure> {
         let failures = step.failed_nodes().count();

@@ -8,12 +8,11 @@ use kctl_conf_editor::dialect::ReloadMethod;
 use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_shared::codes::Code;
-use kctl_shared::plural;
-use kctl_shared::spec::{ConfigHome, Failure, StepWord};
+use kctl_shared::spec::{ConfigHome, Failure, Purpose, StepWord};
 
 use super::prove::ReloadBaseline;
 use super::reload::ReloadFailure;
-use crate::durable::{self, ensure_room};
+use crate::durable::{self, ensure_free};
 use crate::gateway::adapter_state::PendingEdit;
 use crate::gateway::conf::effective::{self, Environment};
 use crate::gateway::conf::file::ConfFile;
@@ -27,12 +26,15 @@ use crate::gateway::{EnactError, Progress, WantedPlugins};
 
 /// How often an edit of kong.conf is tried while another program writes the file.
 const EDIT_TRIES: usize = 3;
+/// Bytes for the files that one reload writes. Other changes keep much more free, so that the way back finds them.
+const ROOM_TO_GO_BACK: u64 = 256 << 10;
 
 impl Kong {
     pub(super) async fn enact_now(
         &self,
         wanted: &WantedPlugins,
         before: &WantedPlugins,
+        purpose: Purpose,
         progress: Progress<'_>,
     ) -> Result<(), EnactError> {
         // A repair may need no more than this. If it fails, the agent tries again, a limited number of times.
@@ -49,7 +51,8 @@ impl Kong {
         let armed = self.armed().map_err(refused)?;
         let change = self.change_for(wanted);
         let (conf, edited) = self.edited(&change).map_err(refused)?;
-        ensure_room(&[self.prefix(), &self.config.state_dir], 0).map_err(refused)?;
+        let room = if purpose.goes_back() { ROOM_TO_GO_BACK } else { durable::HEADROOM };
+        ensure_free(&[self.prefix(), &self.config.state_dir], room).map_err(refused)?;
         self.can_be_restarted(&armed, Some(&tree)).map_err(refused)?;
         effective::check_directives(&conf, &armed, &self.ours, &self.explained(wanted)).map_err(refused)?;
         effective::check_nginx(&conf, &armed, &self.own_nginx(&conf, wanted)).map_err(refused)?;
@@ -76,7 +79,10 @@ impl Kong {
         new_servers.retain(|server| !self.servers(before).contains(server));
 
         // Migrate before kong.conf names the release, so that a Kong that starts in between finds the plugin's tables.
-        self.migrate(wanted, before, &edited, &cli, &environment).await.map_err(unchanged)?;
+        // The release of a rescue has run on this database, and the open migrations of others must not hold it up.
+        if purpose != Purpose::Rescue {
+            self.migrate(wanted, before, &edited, &cli, &environment).await.map_err(unchanged)?;
+        }
         self.write(&change).map_err(refused)?;
         let repointing = repointing.filter(|_| self.conf().is_ok_and(|now| now.text == edited));
         let is_repointed = repointing.is_some_and(|repointing| self.repoint(&repointing));
@@ -212,8 +218,7 @@ impl Kong {
         Ok((conf, edited))
     }
 
-    /// Returns an error for every outside condition that would make this reload fail, or that the reload should wait
-    /// for.
+    /// Returns an error for every outside condition that would make this reload fail.
     pub(super) async fn nothing_in_the_way(
         &self,
         armed: &KongEnv,
@@ -235,19 +240,7 @@ impl Kong {
                 "Kong cannot reach its database and would reject a reload",
             ));
         }
-        in_use?;
-
-        let expected = armed.worker_processes().unwrap_or_else(|| tree.serving().count()).max(1);
-        let old = tree.draining().count().div_ceil(expected);
-        if old >= self.limits.old_generations {
-            let message = format!(
-                "workers of {} still serve long requests; the next reload waits for them \
-                 (nginx_main_worker_shutdown_timeout limits how long)",
-                plural::count(old, "earlier configuration")
-            );
-            return Err(Failure::new(Code::TOO_MANY_OLD_WORKERS, message));
-        }
-        Ok(())
+        in_use
     }
 
     /// Checks that `names` has every plugin that an entity uses. Kong rejects any other list, and is in a worse state

@@ -17,7 +17,8 @@ use crate::gateway::conf::kong_env::KongEnv;
 use crate::gateway::installation::resolve;
 use crate::gateway::kong::Kong;
 use crate::gateway::kong::changes::prove::took;
-use crate::gateway::process::{ProcessTree, plugin_servers, start_command, supervised};
+use crate::gateway::process::{ProcessTree, plugin_servers, private_memory, start_command, supervised};
+use crate::gateway::scratch::memory;
 
 const READY_FOR: Duration = Duration::from_millis(200);
 
@@ -37,6 +38,16 @@ fn limits(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
         limits.push(Failure::new(Code::NO_PREFLIGHT, message));
     }
     limits
+}
+
+fn observe_old_workers(armed: &KongEnv, tree: &ProcessTree, seen: &mut KongObservation) {
+    let set = armed.worker_processes().unwrap_or_else(|| tree.serving().count()).max(1);
+    seen.old_sets = tree.draining().count().div_ceil(set);
+    // Without old workers, waiting frees no memory.
+    if seen.old_sets > 0 {
+        let one_set: u64 = tree.serving().filter_map(|worker| private_memory(worker.pid)).sum();
+        seen.lacks_memory = memory::room() < 2 * one_set;
+    }
 }
 
 impl Kong {
@@ -92,6 +103,7 @@ impl Kong {
             Ok(armed) => {
                 self.observe_armed(&armed, &mut seen).await;
                 if let Some(tree) = tree.as_ref().filter(|tree| !tree.stopped) {
+                    observe_old_workers(&armed, tree, &mut seen);
                     hides_version = !seen.facts.has_admin_api || seen.loaded.is_some();
                     seen.limits.extend(self.server_outages(&armed, tree).await);
                     let own = plugin_servers::of(&armed).into_iter().filter_map(|server| server.own());

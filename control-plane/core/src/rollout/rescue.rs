@@ -1,0 +1,97 @@
+//! Keeps single nodes from holding up the way back for the others (I24).
+//!
+//! Files never hold up a rollback. By the step `unstage`, new requests get the former release, and each agent deletes the files
+//! as soon as it can.
+
+use kctl_shared::mutant::Mutant;
+use kctl_shared::name::NodeId;
+use kctl_shared::spec::{PluginStatus, Purpose};
+use kctl_shared::time::Timestamp;
+
+use super::PlanningRound;
+use super::fleet::Liveness;
+use crate::state::command::Command;
+use crate::state::intervene::has_room_for;
+use crate::state::operation::{Intervention, RequestKey, Step, StepKind};
+
+/// How many milliseconds a connected agent gets to delete the files.
+const DEADLINE_MS: u64 = 30_000;
+/// The same while old workers may need the files. Most of them end sooner; one with a websocket may run for days.
+const OLD_WORKERS_MS: u64 = 2_000;
+
+/// Whether the rollback goes on without a node that was `dispatched` and has not deleted its files yet.
+pub(super) fn leaves_files(
+    round: &PlanningRound<'_>,
+    step: &Step,
+    node: &NodeId,
+    answer: Option<&PluginStatus>,
+    dispatched: Timestamp,
+) -> bool {
+    if step.kind != StepKind::Unstage || Mutant::RollbackWaitsForFiles.is_planted() {
+        return false;
+    }
+    let waited_ms = round.now.since(dispatched);
+    if answer.is_some_and(|answer| answer.old_workers > 0) && waited_ms > OLD_WORKERS_MS {
+        return true;
+    }
+    // Ephemeral nodes have their own rules for silence.
+    !round.state.is_ephemeral(node) && (is_unreachable(round, node) || waited_ms > DEADLINE_MS)
+}
+
+/// Excuses a node as a person would, if it cannot act and the other nodes need not wait for it.
+pub(super) fn excuse(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
+    let operation = round.operation;
+    if operation.purpose() != Purpose::Rescue {
+        return None;
+    }
+    let (node, reason) =
+        step.open_nodes().find_map(|(node, _)| Some((node, reason_to_excuse(round, step, node)?)))?;
+    let excused = &operation.interventions.excused;
+    let is_last = operation.nodes().iter().all(|other| other == node || excused.contains_key(other));
+    let what = Intervention::Excuse { node: node.clone() };
+    (!is_last && has_room_for(round.state, operation, &what)).then(|| Command::Intervene {
+        operation: operation.id.clone(),
+        request: RequestKey { id: format!("{}/{}/{node}", operation.id, step.kind), body: String::new() },
+        reason: reason.into(),
+        what,
+    })
+}
+
+fn reason_to_excuse(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> Option<&'static str> {
+    let is_held = round.state.is_held(node);
+    match step.kind {
+        StepKind::Unstage if is_held => Some("it is held, and deletes its staged files afterwards"),
+        // The undo of a removal restores configurations. A node without the plugin could not start with them.
+        _ if round.operation.previous.is_none() => None,
+        StepKind::Stage | StepKind::Preflight | StepKind::Enable => {
+            if is_held {
+                Some("it is held, and the other nodes must not wait with a harmful release")
+            } else if is_unreachable(round, node) && !round.state.is_ephemeral(node) {
+                Some("it cannot be reached, and the other nodes must not wait with a harmful release")
+            } else {
+                None
+            }
+        }
+        _ => None,
+    }
+}
+
+/// Whether a dispatched node counts for the limits on nodes that reload at once. A node that is stuck does not reload. On the
+/// way back, it must not keep its place from the others.
+pub(super) fn takes_place(round: &PlanningRound<'_>, node: &NodeId) -> bool {
+    if !round.operation.purpose().goes_back() {
+        return true;
+    }
+    let is_stuck = |plugin: &PluginStatus| plugin.waiting.is_some() || plugin.failure.is_some();
+    match round.fleet.status(node) {
+        // It is out of service, and the limits keep the others in.
+        Some(status) if status.drained && !round.state.is_held(node) => true,
+        Some(status) if status.plugins.values().any(is_stuck) => false,
+        _ => !round.state.is_held(node) && !is_unreachable(round, node),
+    }
+}
+
+fn is_unreachable(round: &PlanningRound<'_>, node: &NodeId) -> bool {
+    matches!(round.fleet.liveness(node, round.now), Liveness::Suspect | Liveness::Lost)
+        || round.fleet.is_cloned(node, round.now)
+}

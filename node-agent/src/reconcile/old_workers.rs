@@ -1,0 +1,46 @@
+//! Limits the old workers that reloads leave behind. The limit keeps room for the way back, which passes it (I24).
+#![deny(clippy::disallowed_methods)]
+
+use kctl_shared::codes::Code;
+use kctl_shared::mutant::Mutant;
+use kctl_shared::name::PluginName;
+use kctl_shared::plural;
+use kctl_shared::spec::{Failure, NodeSpec, Purpose};
+
+use super::NodeObservation;
+
+/// A bad release and its rollback leave two sets of old workers, which must not hold up the fix.
+const SETS_OF_A_ROLLBACK: usize = 2;
+
+/// Why the change that an operation wants for the plugin does not begin yet.
+pub fn obstacle(plugin: &PluginName, spec: &NodeSpec, observed: &NodeObservation) -> Option<Failure> {
+    let wanted = spec.plugins.get(plugin)?;
+    let kong = &observed.kong;
+    // Outside of an operation, the node repairs itself or catches up, perhaps with a rollback.
+    let is_change =
+        !wanted.operation.is_empty() && wanted.enabled.as_ref() != observed.proven.listed.get(plugin);
+    // After a crash of the agent, Kong may run the change already.
+    let has_begun = kong.armed_generation != observed.proven.generation;
+    if !is_change || has_begun {
+        return None;
+    }
+
+    let usual = observed.policy.max_old_sets;
+    let limit = match spec.purpose(plugin) {
+        _ if Mutant::RescueWaitsForOldWorkers.is_planted() => usual,
+        Purpose::Change => usual,
+        Purpose::Fix => usual.saturating_add(SETS_OF_A_ROLLBACK),
+        Purpose::Return | Purpose::Rescue => return None,
+    };
+    if kong.old_sets < limit && !kong.lacks_memory {
+        return None;
+    }
+    let sets = plural::count(kong.old_sets, "earlier configuration");
+    let memory =
+        if kong.lacks_memory { ", and leave too little memory for a change and its rollback" } else { "" };
+    let message = format!(
+        "workers of {sets} still serve long requests{memory}; the next reload waits for them \
+         (nginx_main_worker_shutdown_timeout limits how long)"
+    );
+    Some(Failure::new(Code::TOO_MANY_OLD_WORKERS, message))
+}

@@ -1,0 +1,30 @@
+//! Why a node gets a release. That decides which limits the change may pass (I24).
+
+use serde::{Deserialize, Serialize};
+
+use crate::word_enum;
+
+word_enum! {
+    /// Ordered by urgency.
+    #[derive(Default, PartialOrd, Ord, Serialize, Deserialize)]
+    pub enum Purpose {
+        #[default]
+        Change = "change",
+        /// A new release that follows a rollback, or replaces a harmful release.
+        Fix = "fix",
+        /// An undo or a downgrade. It may end harm that kctl cannot see.
+        Return = "return",
+        /// A rollback, an abort, or a return from a release that visibly does harm.
+        Rescue = "rescue",
+    }
+}
+
+impl Purpose {
+    pub fn is_change(&self) -> bool {
+        *self == Self::Change
+    }
+
+    pub fn goes_back(self) -> bool {
+        self >= Self::Return
+    }
+}
